@@ -78,11 +78,14 @@ func (m meshConn) NewStream(
 	return stream, err
 }
 
-// withFailover runs attempt, and runs it again on the next connection if it reports that nothing was delivered.
+// withFailover runs attempt, and runs it again if it reports that nothing was delivered. Behind a proxy, the same
+// connection can reach another node.
 func (m meshConn) withFailover(ctx context.Context, attempt func(*connection) (undelivered bool, err error)) error {
 	waiting, cancel := m.client.withRequestTimeout(ctx)
 	defer cancel()
-	for {
+	var previous *connection
+	var giveUpAt time.Time
+	for failures := 1; ; failures++ {
 		conn, failure := m.client.connector.acquire(waiting)
 		if failure != nil && waiting.Err() != nil {
 			return contextError(waiting, failure)
@@ -93,12 +96,17 @@ func (m meshConn) withFailover(ctx context.Context, attempt func(*connection) (u
 		if !undelivered {
 			return err
 		}
+		if conn != previous {
+			previous = conn
+			giveUpAt = time.Now().Add((silentTicksMax + 2) * watchdogTick)
+		} else if time.Now().After(giveUpAt) {
+			return err
+		}
 		select {
 		case <-conn.retired:
 		case <-waiting.Done():
 			return err
-		case <-time.After((silentTicksMax + 2) * watchdogTick):
-			return err
+		case <-time.After(backoff(failures, nil)):
 		}
 	}
 }
@@ -127,6 +135,7 @@ func isPrintableASCII(text string) bool {
 
 // callError converts the failures of Weft and of the connection, and leaves those of a service unchanged.
 func (c *connection) callError(ctx context.Context, err error, trailer metadata.MD) error {
+	c.checkRejection(err)
 	code := status.Code(err)
 	isLost := (code == codes.Unavailable || code == codes.Canceled) && ctx.Err() == nil && len(trailer) == 0
 	if err != nil && (firstValue(trailer, "weft-code") != "" || isLost && c.channel.GetState() != connectivity.Ready) {

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"weft.local/weft/weftv1"
 )
@@ -21,6 +23,8 @@ const (
 	// Ticks are counted instead of elapsed time, so that a paused process does not blame the node.
 	silentTicksMax = 10
 )
+
+var errSilentNode = newError(ErrUnreachable, RetryIfIdempotent, "no heartbeat for %v", silentTicksMax*watchdogTick)
 
 // connection is the gRPC channel to one node, with the member stream that proves the node alive.
 type connection struct {
@@ -35,6 +39,7 @@ type connection struct {
 	cancel context.CancelFunc
 	// rejectsCompression is set once the node has turned out not to accept gzip.
 	rejectsCompression atomic.Bool
+	streams            streamMonitor
 }
 
 // dial connects to a node and returns its first member list.
@@ -138,9 +143,17 @@ func (c *connection) monitor(onMembers func([]*weftv1.Member)) *Error {
 			return reason
 		case <-ticker.C:
 			if silentTicks.Add(1) > silentTicksMax {
-				return newError(ErrUnreachable, RetryIfIdempotent, "no heartbeat for %v", silentTicksMax*watchdogTick)
+				return errSilentNode
 			}
 		}
+	}
+}
+
+// checkRejection has the connection replaced if a proxy rejects it. nginx completes the handshake with an expired
+// certificate, and then responds to every request with 400, which grpc-go reports only as text.
+func (c *connection) checkRejection(err error) {
+	if status.Code(err) == codes.Internal && strings.Contains(err.Error(), "HTTP status code received from server: 400") {
+		c.cancel()
 	}
 }
 

@@ -14,7 +14,7 @@ const (
 	learnedMembersMax = 256
 	dialTimeoutFirst  = time.Second
 	dialTimeoutMax    = 5 * time.Second
-	// drainGrace is how long calls may continue on a node that is shutting down.
+	// drainGrace is how long calls may continue on a connection that has been replaced.
 	drainGrace = 5 * time.Second
 )
 
@@ -140,12 +140,13 @@ func (m *connector) serve(conn *connection, isFirst bool) {
 		m.state.set(StateReconnecting, reason)
 	}
 
-	if reason.Code != ErrNotReady && !reason.isAccessError() {
-		conn.close()
-		return
-	}
 	m.tasks.Go(func() {
-		sleep(m.ctx, drainGrace)
+		if reason != errSilentNode {
+			sleep(m.ctx, drainGrace)
+		}
+		// Behind a proxy, consumers can have other nodes than the member stream had.
+		for conn.streams.hasLiveConsumer() && sleep(m.ctx, watchdogTick) {
+		}
 		conn.close()
 	})
 }

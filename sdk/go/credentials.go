@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"maps"
+	"net"
 	"os"
 	"strings"
 	"sync"
@@ -14,9 +15,11 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// tlsSource reads the TLS files for each connection attempt, so that renewed certificates take effect.
+// tlsSource reads the TLS files for each handshake, so that renewed certificates take effect.
 type tlsSource struct {
 	config *clientConfig
+
+	mu sync.Mutex
 	// lastGood stays in use while the files are missing, half written or do not match.
 	lastGood     *tls.Config
 	isUnreadable bool
@@ -29,6 +32,13 @@ func (s *tlsSource) transportCredentials() (credentials.TransportCredentials, *E
 	if s.config.tls != nil {
 		return credentials.NewTLS(s.config.tls), nil
 	}
+	current, failure := s.load()
+	return reloadingCredentials{current, s}, failure
+}
+
+func (s *tlsSource) load() (credentials.TransportCredentials, *Error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	loaded, failure := s.config.loadTLSFiles()
 	switch {
 	case failure == nil:
@@ -41,6 +51,22 @@ func (s *tlsSource) transportCredentials() (credentials.TransportCredentials, *E
 	s.isUnreadable = failure != nil
 	return credentials.NewTLS(s.lastGood), nil
 }
+
+// reloadingCredentials also covers the connections that gRPC opens by itself after a GOAWAY.
+type reloadingCredentials struct {
+	credentials.TransportCredentials
+	source *tlsSource
+}
+
+func (r reloadingCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	current, failure := r.source.load()
+	if failure != nil {
+		return nil, nil, failure
+	}
+	return current.ClientHandshake(ctx, authority, raw)
+}
+
+func (r reloadingCredentials) Clone() credentials.TransportCredentials { return r }
 
 // credentialsCanChange reports whether the client may authenticate differently later.
 func (c *clientConfig) credentialsCanChange() bool {

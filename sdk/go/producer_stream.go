@@ -110,6 +110,7 @@ func (s *eventSender) open(ctx context.Context, timeout time.Duration) (*publish
 		Namespace:         s.client.config.namespace,
 		Ack:               weftv1.Ack(s.config.ack),
 		WatchSettings:     true,
+		HeartbeatMs:       streamHeartbeatMs,
 		FollowsPartitions: true,
 		KnownPartitions:   uint32(len(s.session.partitions)),
 		TopicId:           s.session.topic.GetId(),

@@ -3,6 +3,8 @@ package weft
 import (
 	"context"
 	"io"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -53,6 +55,7 @@ func (c *connection) invoke(ctx context.Context, method string, request, respons
 	if err == nil {
 		return nil
 	}
+	c.checkRejection(err)
 	failure := errorFromStatus(err, trailer)
 	// A call without a peer never left this process.
 	if failure.Code == ErrUnreachable && node.Addr == nil {
@@ -67,10 +70,17 @@ type nodeStream[Response any] struct {
 	token  callToken
 	first  *Response
 	cancel context.CancelFunc
+
+	conn     *connection
+	activity streamActivity
+	isSilent atomic.Bool
+	// sending serializes the owner's requests with the keep-alives.
+	sending      sync.Mutex
+	isHalfClosed bool
 }
 
 // openStream starts a streaming method, sends one request, and waits up to timeout for the first response. It
-// compresses requests only if the node accepts that.
+// compresses requests only if the node accepts that. The request must enable heartbeats.
 func openStream[Response any](
 	ctx context.Context, c *Client, timeout time.Duration, method string, request any, compression Compression,
 ) (*nodeStream[Response], *Error) {
@@ -92,7 +102,7 @@ func openStream[Response any](
 		options = append(options, grpc.UseCompressor(gzip.Name))
 	}
 	stream, err := conn.channel.NewStream(ctx, description, method, options...)
-	opened := &nodeStream[Response]{stream: stream, token: token, cancel: cancel}
+	opened := &nodeStream[Response]{stream: stream, token: token, cancel: cancel, conn: conn}
 	if err != nil {
 		failure = errorFromStatus(err, nil)
 	} else if failure = opened.send(request); failure == nil {
@@ -110,22 +120,45 @@ func openStream[Response any](
 		cancel()
 		return nil, failure
 	}
+	opened.monitor(ctx, method)
 	return opened, nil
 }
 
 // send returns only local failures. If the stream has ended, receive reports why.
 func (s *nodeStream[Response]) send(request any) *Error {
+	s.sending.Lock()
+	defer s.sending.Unlock()
+	if s.isHalfClosed {
+		return closedError("stream")
+	}
 	if err := s.stream.SendMsg(request); err != nil && err != io.EOF {
 		return errorFromStatus(err, nil)
 	}
 	return nil
 }
 
+// halfClose ends the requests. The node responds by ending the stream.
+func (s *nodeStream[Response]) halfClose() {
+	s.sending.Lock()
+	defer s.sending.Unlock()
+	s.isHalfClosed = true
+	// CloseSend never fails.
+	_ = s.stream.CloseSend()
+}
+
 // receive treats the end of the stream as a lost connection.
 func (s *nodeStream[Response]) receive() (*Response, *Error) {
 	response := new(Response)
-	if err := s.stream.RecvMsg(response); err != nil {
-		return nil, s.token.classify(errorFromStatus(err, s.stream.Trailer()))
+	s.activity.isReading.Store(true)
+	err := s.stream.RecvMsg(response)
+	s.activity.isReading.Store(false)
+	if err == nil {
+		s.activity.silentTicks.Store(0)
+		return response, nil
 	}
-	return response, nil
+	if s.isSilent.Load() {
+		return nil, newError(ErrUnreachable, RetryIfIdempotent, "the node has stopped responding")
+	}
+	s.conn.checkRejection(err)
+	return nil, s.token.classify(errorFromStatus(err, s.stream.Trailer()))
 }

@@ -62,7 +62,7 @@ func (r *Registration) watchSlots(ctx context.Context) {
 	}
 	defer reporter.report(nil)
 	instance := r.config.request
-	request := &weftv1.WatchSlotsRequest{Service: instance.Service, Namespace: instance.Namespace, Address: instance.Address}
+	request := &weftv1.WatchSlotsRequest{Service: instance.Service, Namespace: instance.Namespace, Address: instance.Address, HeartbeatMs: streamHeartbeatMs}
 
 	for failures := 1; ; failures++ {
 		stream, failure := openStream[weftv1.SlotsUpdate](ctx, r.client, r.client.config.requestTimeout, weftv1.Ownership_WatchSlots_FullMethodName, request, CompressionNone)
@@ -92,7 +92,9 @@ func readSlots(stream *nodeStream[weftv1.SlotsUpdate], reporter *slotReporter) *
 		for _, gained := range update.Gained {
 			owned[gained.Slot] = gained.Epoch
 		}
-		reporter.report(owned)
+		if !update.Heartbeat {
+			reporter.report(owned)
+		}
 
 		var failure *Error
 		if update, failure = stream.receive(); failure != nil {

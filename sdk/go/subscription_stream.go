@@ -13,6 +13,7 @@ import (
 type subscribeStream = nodeStream[weftv1.SubscribeResponse]
 
 func (c *Client) subscribe(ctx context.Context, open *weftv1.SubscribeOpen) (*subscribeStream, *Error) {
+	open.HeartbeatMs = streamHeartbeatMs
 	request := &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_Open{Open: open}}
 	return openStream[weftv1.SubscribeResponse](ctx, c, c.config.requestTimeout, weftv1.Events_Subscribe_FullMethodName, request, CompressionNone)
 }
@@ -105,6 +106,8 @@ func (s *subscription) open(ctx context.Context, topicID uint32) (*subscribeStre
 		defer consumer.mu.Unlock()
 		s.interrupt = nil
 		s.acks.outputs.isUnsupported = !stream.first.GetOpened().GetAcceptsOutputs()
+		// Nodes that are too old for outputs keep their subscriptions open while they are isolated.
+		stream.activity.keepsConnection.Store(!s.acks.outputs.isUnsupported)
 		s.maxDeliveries = stream.first.GetOpened().GetGroup().GetSettings().GetMaxDeliveries()
 		s.setAckDeadline(stream.first.GetOpened().GetAckDeadlineMs())
 	}
@@ -152,8 +155,7 @@ func (s *subscription) write(stream *subscribeStream, stop <-chan struct{}) {
 			}
 		}
 		if last {
-			// CloseSend never fails. The node responds by ending the stream.
-			_ = stream.stream.CloseSend()
+			stream.halfClose()
 			return
 		}
 		timer.Reset(time.Until(wakeAt))

@@ -12,6 +12,7 @@ import pytest
 from weft import WeftError
 from weft._config import Config
 from weft._node import Node
+from weft._stream_monitor import SILENT_TICKS_MAX, StreamMonitor
 from weft._transport import hpack, http2
 from weft._transport.dial import Endpoint
 from weft.v1.events_pb2 import Event
@@ -36,6 +37,7 @@ def frame(kind, flags, stream_id, payload=b""):
 async def open_calls(count):
     connection = http2.Http2Connection()
     connection.connection_made(RecordingTransport())
+    connection.data_received(frame(http2.SETTINGS, 0, 0))
     calls = [connection.start([]) for _ in range(count)]
     await asyncio.sleep(0)
     return connection, calls
@@ -112,6 +114,32 @@ async def test_response_may_arrive_in_any_pieces():
     for byte in response:
         connection.data_received(bytes([byte]))
     assert [call.receive() for _ in range(3)] == [b"hi", b"!", None]
+
+
+async def test_streams_follow_the_acknowledgement_of_the_settings():
+    connection, transport = http2.Http2Connection(), RecordingTransport()
+    connection.connection_made(transport)
+    connection.start([("name", "value")])
+    await asyncio.sleep(0)
+    connection.data_received(frame(http2.SETTINGS, 0, 0))
+    await asyncio.sleep(0)
+    assert transport.written.index(frame(http2.SETTINGS, http2.ACK, 0)) < transport.written.index(b"value")
+
+
+async def test_slow_and_unread_streams_are_not_silent():
+    _, calls = await open_calls(3)
+    silent, slow, unread = calls
+    monitor = StreamMonitor()
+    for call in calls:
+        monitor.add("Events/PublishStream", call)
+    monitor.close()
+    silent.on_data(bytes(5), 5)
+    slow.on_data(b"\0\0\0\1\0", 5)
+    unread.on_data(b"\0\0\0\0\1x", 6)
+    for _ in range(SILENT_TICKS_MAX):
+        slow.on_data(b"x", 1)
+        monitor.tick(sends_keep_alives=False)
+    assert [call.has_ended for call in calls] == [True, False, False]
 
 
 async def test_goaway_fails_only_the_calls_that_were_not_accepted():

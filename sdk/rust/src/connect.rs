@@ -295,7 +295,7 @@ pub(crate) async fn open(
     let connector = connector.clone();
     let target = address.to_owned();
     let (greeted, greeting) = watch::channel(Greeting::Pending);
-    let liveness = Arc::new(Liveness::default());
+    let liveness = Arc::new(Liveness::new(timeout.keep_alive));
     let watched = liveness.clone();
     let service = tower::service_fn(move |_| {
         let liveness = watched.clone();

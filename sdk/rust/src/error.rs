@@ -166,8 +166,8 @@ impl From<tonic::Status> for Error {
 
 /// Returns whether the request was certainly not processed: it was never sent, or the node refused the stream, as it
 /// does when shutting down (RFC 9113, 6.8 and 8.7).
-fn was_not_processed(status: &tonic::Status) -> bool {
-    let mut cause = std::error::Error::source(status);
+pub(crate) fn was_not_processed(failure: &dyn std::error::Error) -> bool {
+    let mut cause = failure.source();
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref::<h2::Error>() {
             return error.is_remote() && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM));
@@ -178,6 +178,13 @@ fn was_not_processed(status: &tonic::Status) -> bool {
         cause = error.source();
     }
     false
+}
+
+/// Returns whether the server has refused only this stream, and not its connection.
+pub(crate) fn is_refused_stream(status: &tonic::Status) -> bool {
+    std::iter::successors(std::error::Error::source(status), |error| error.source())
+        .filter_map(|error| error.downcast_ref::<h2::Error>())
+        .any(|error| error.is_reset() && error.reason() == Some(h2::Reason::REFUSED_STREAM))
 }
 
 /// Describes a transport error, without the type names that libraries add.

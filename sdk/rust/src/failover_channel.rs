@@ -1,18 +1,24 @@
 //! A gRPC channel that follows a client from node to node.
 
-use std::task::{Context, Poll};
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
+use hyper::body::{Body as HttpBody, Frame};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::{HeaderValue, Request, Response};
+use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode};
 use tower::{BoxError, Service, ServiceExt};
 
 use crate::client::Client;
 use crate::connect::is_forbidden;
+use crate::error::{Error, was_not_processed};
 
 const NAMESPACE_HEADER: &str = "weft-namespace";
+/// How often a call is repeated if no server has accepted it, as when a proxy retires the connection.
+const REPEATS_MAX: u32 = 4;
 
 /// A channel for tonic-generated clients that sends each call to the node that a [`Client`] is connected to. Cheap to
 /// clone. Created by [`Client::channel`].
@@ -57,11 +63,68 @@ impl Service<Request<Body>> for FailoverChannel {
         Box::pin(async move {
             let namespace = HeaderValue::from_str(client.namespace())?;
             request.headers_mut().entry(NAMESPACE_HEADER).or_insert(namespace);
-            let connection = client.connection(Instant::now() + client.timeout()).await.map_err(|error| {
-                let code = if is_forbidden(&error) { tonic::Code::Unauthenticated } else { tonic::Code::Unavailable };
-                Status::new(code, error.to_string())
-            })?;
-            connection.channel.oneshot(request).await.map_err(BoxError::from)
+            let (head, body) = request.into_parts();
+            let body = PeekedBody::new(body);
+            for tries in 0..REPEATS_MAX {
+                let Some(copy) = body.try_clone() else { break };
+                match send(&client, Request::from_parts(head.clone(), Body::new(copy))).await {
+                    Err(error) if was_not_processed(&*error) => tokio::time::sleep(client.backoff(tries)).await,
+                    outcome => return outcome,
+                }
+            }
+            send(&client, Request::from_parts(head, Body::new(body))).await
         })
+    }
+}
+
+async fn send(client: &Client, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+    let connection = client.connection(Instant::now() + client.timeout()).await.map_err(|error| {
+        let code = if is_forbidden(&error) { tonic::Code::Unauthenticated } else { tonic::Code::Unavailable };
+        Status::new(code, error.to_string())
+    })?;
+    let response = connection.channel.clone().oneshot(request).await?;
+    // nginx completes the handshake with an expired certificate, and then responds to every request with 400.
+    if response.status() == StatusCode::BAD_REQUEST {
+        client.fail_over_on(&connection, &Error::Unreachable("a proxy rejects the connection".into()));
+    }
+    Ok(response)
+}
+
+type NextFrame = Poll<Option<Result<Frame<Bytes>, Status>>>;
+
+/// A request body that can be sent again if it was complete from the start, like that of a unary call.
+struct PeekedBody {
+    /// The results of the first two polls. `Pending` stands for none.
+    peeked: [NextFrame; 2],
+    rest: Body,
+}
+
+impl PeekedBody {
+    fn new(mut rest: Body) -> PeekedBody {
+        let mut cx = Context::from_waker(Waker::noop());
+        let first = Pin::new(&mut rest).poll_frame(&mut cx);
+        let second = match first {
+            Poll::Ready(Some(Ok(_))) => Pin::new(&mut rest).poll_frame(&mut cx),
+            _ => Poll::Pending,
+        };
+        PeekedBody { peeked: [first, second], rest }
+    }
+
+    fn try_clone(&self) -> Option<PeekedBody> {
+        let [Poll::Ready(Some(Ok(frame))), Poll::Ready(None)] = &self.peeked else { return None };
+        let copy = Frame::data(frame.data_ref()?.clone());
+        Some(PeekedBody { peeked: [Poll::Ready(Some(Ok(copy))), Poll::Ready(None)], rest: Body::empty() })
+    }
+}
+
+impl HttpBody for PeekedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> NextFrame {
+        match self.peeked.iter_mut().find(|frame| frame.is_ready()) {
+            Some(frame) => std::mem::replace(frame, Poll::Pending),
+            None => Pin::new(&mut self.rest).poll_frame(cx),
+        }
     }
 }

@@ -78,6 +78,7 @@ mod manager;
 mod nodes;
 mod request;
 mod serializer;
+mod stream_monitor;
 #[cfg_attr(not(feature = "opentelemetry"), path = "telemetry_disabled.rs")]
 mod telemetry;
 mod tls;

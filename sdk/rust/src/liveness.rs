@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::task::AtomicWaker;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -14,12 +15,28 @@ use crate::connect::Io;
 /// Shared between a channel's socket and its watchdog.
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
+    /// The interval between the channel's HTTP/2 pings.
+    pub(crate) keep_alive: Duration,
+    has_heartbeats: AtomicBool,
     has_received: AtomicBool,
     is_aborted: AtomicBool,
     waker: AtomicWaker,
 }
 
 impl Liveness {
+    pub(crate) fn new(keep_alive: Duration) -> Liveness {
+        Liveness { keep_alive, ..Liveness::default() }
+    }
+
+    pub(crate) fn expect_heartbeats(&self) {
+        self.has_heartbeats.store(true, Ordering::Relaxed);
+    }
+
+    /// Older nodes send no heartbeats. HTTP/2 pings detect their silence.
+    pub(crate) fn has_heartbeats(&self) -> bool {
+        self.has_heartbeats.load(Ordering::Relaxed)
+    }
+
     /// Returns whether bytes have arrived since the last call.
     ///
     /// Any bytes count, because on a slow network a heartbeat can wait behind a large event.

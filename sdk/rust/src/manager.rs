@@ -13,7 +13,7 @@ use weft_proto::v1::{WatchMembersRequest, WatchMembersResponse};
 
 use crate::connect::{self, Connector, Timing};
 use crate::connection_state::StateReporter;
-use crate::error::{Error, ErrorCode};
+use crate::error::{Error, ErrorCode, is_refused_stream};
 use crate::nodes::Nodes;
 use crate::token::{Channel, Token};
 
@@ -159,7 +159,14 @@ impl ConnectionManager {
         let channel = connect::open(&self.connector, address, token, self.timeout).await?;
         let mut cluster = ClusterClient::new(channel.clone());
         let request = WatchMembersRequest { heartbeat_ms: self.heartbeat_ms() };
-        match tokio::time::timeout(self.timeout.connect, cluster.watch_members(request)).await {
+        let watching = async {
+            match cluster.watch_members(request).await {
+                // With a window below the default, nginx refuses streams that precede the acknowledgement of its settings.
+                Err(status) if is_refused_stream(&status) => cluster.watch_members(request).await,
+                outcome => outcome,
+            }
+        };
+        match tokio::time::timeout(self.timeout.connect, watching).await {
             Ok(Ok(watch)) => Ok((channel, Some(watch.into_inner()))),
             // A server without membership can still serve other requests.
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Ok((channel, None)),
@@ -196,8 +203,6 @@ impl ConnectionManager {
         let mut ticks =
             tokio::time::interval(Duration::from_millis((self.heartbeat_ms() / TICKS_PER_HEARTBEAT).into()));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Older nodes send no heartbeats. HTTP/2 pings detect their silence.
-        let mut has_heartbeats = false;
         let mut silent_ticks = 0;
         loop {
             tokio::select! {
@@ -210,13 +215,15 @@ impl ConnectionManager {
                 members = next(&mut watch) => match members {
                     Ok(Some(update)) if update.heartbeat => {}
                     Ok(Some(update)) => {
-                        has_heartbeats |= update.heartbeat_ms > 0;
+                        if update.heartbeat_ms > 0 {
+                            liveness.expect_heartbeats();
+                        }
                         self.nodes.learn(&update.members);
                     }
                     Ok(None) => return Error::Lost(format!("{address}: the node is closing the connection").into()),
                     Err(status) => return Error::Lost(format!("{address}: {}", Error::from(status).cause()).into()),
                 },
-                _ = ticks.tick(), if has_heartbeats => {
+                _ = ticks.tick(), if liveness.has_heartbeats() => {
                     silent_ticks = if liveness.take_activity() { 0 } else { silent_ticks + 1 };
                     if silent_ticks >= SILENT_TICKS_MAX {
                         liveness.abort();

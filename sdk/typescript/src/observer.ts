@@ -4,6 +4,7 @@ import { Deferred, ignore, onAbort } from "./async.js";
 import type { Connection } from "./connection/connection.js";
 import type { NodeCall, NodeChannel } from "./connection/node.js";
 import { encode, keepStreaming } from "./connection/requests.js";
+import { STREAM_HEARTBEAT_MS } from "./connection/stream-monitor.js";
 import { pollUntil, type ReceiveOptions, type WaitOptions, withDeadline } from "./deadline.js";
 import {
     checkInteger,
@@ -170,7 +171,8 @@ export class Observer implements AsyncIterable<StoredEvent> {
         const start = this.nextOffsets.size > 0 ? resumed : this.start;
         const isWholeTopic = !untilEnd && !this.start.offsets && this.start.partition === undefined;
         const state = { topicId, watch: this.watch, allPartitions: start.offsets && isWholeTopic };
-        const value = { topic, namespace, untilEnd, filter, name, plain: true, ...start, ...state };
+        const heartbeatMs = STREAM_HEARTBEAT_MS;
+        const value = { topic, namespace, untilEnd, filter, name, plain: true, heartbeatMs, ...start, ...state };
         const open = encode(pb.SubscribeRequestSchema, { frame: { case: "open", value } });
         const call = node.start(pb.Events.method.subscribe, open, (message) => {
             const hasEvents = readFrameItems(message, EVENTS_FIELD, (reader) => {

@@ -29,7 +29,12 @@ export class ScriptedCall<Input extends DescMessage, Output extends DescMessage>
         const received = new EventEmitter();
         this.requests = on(received, "message") as AsyncIterator<Buffer[]>;
         this.halfClosed = once(received, "end");
-        stream.on("data", (message) => received.emit("message", message));
+        stream.on("data", (message: Buffer) => {
+            // A keep-alive is a frame without content. An empty response serves as the heartbeat.
+            const isKeepAlive = method.methodKind === "bidi_streaming" && message.length === 2 && message[1] === 0;
+            if (!isKeepAlive) received.emit("message", message);
+            else if (stream.writable) stream.write(new Uint8Array());
+        });
         stream.on("end", () => received.emit("end"));
     }
 

@@ -17,6 +17,7 @@ from ._connection import Connection
 from ._errors import ErrorCode, WeftError, unreachable
 from ._node import Node
 from ._tasks import spawn
+from ._tls import TlsCredentials
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 CANCELLATION_GRACE_S = 0.05
 
 MetadataPairs = tuple[tuple[str, Any], ...]
+ChannelKey = tuple[Node, TlsCredentials | None]
 
 
 def call_metadata(config: Config, metadata: Iterable[tuple[str, Any]] | None) -> MetadataPairs:
@@ -53,9 +55,9 @@ def to_rpc_error(error: WeftError) -> grpc.aio.AioRpcError:
 class _NodeChannel:
     """The grpcio channel to one node, which is closed with the node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, tls: TlsCredentials | None) -> None:
         self.node = node
-        self.channel = node.open_grpc_channel(grpc.aio)
+        self.channel = node.open_grpc_channel(grpc.aio, tls)
         # gRPC cancels a call that the application has dropped, unless something else refers to it.
         self.calls: WeakSet[grpc.aio.Call] = WeakSet()
 
@@ -84,11 +86,11 @@ class _NodeChannel:
 
 
 class FailoverChannel(grpc.aio.Channel):
-    """Calls wait for a connected node. They are never retried: a call whose node fails ends with UNAVAILABLE."""
+    """Calls wait for a connected node. A call whose node fails ends with UNAVAILABLE, and is not retried."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._channels: dict[Node, _NodeChannel] = {}
+        self._channels: dict[ChannelKey, _NodeChannel] = {}
         self._closing: set[asyncio.Task[None]] = set()
 
     def unary_unary(self, method: str, *arguments: Any, **options: Any) -> Any:
@@ -124,13 +126,14 @@ class FailoverChannel(grpc.aio.Channel):
 
     async def _acquire(self, timeout: float) -> _NodeChannel:
         node = await self._connection.acquire(timeout)
-        if node not in self._channels:
-            self._channels[node] = _NodeChannel(node)
-            node.on_close.append(lambda: self._retire(node))
-        return self._channels[node]
+        key = (node, node.credentials())
+        if key not in self._channels:
+            self._channels[key] = _NodeChannel(*key)
+            node.on_close.append(lambda: self._retire(key))
+        return self._channels[key]
 
-    def _retire(self, node: Node) -> None:
-        closing = spawn(self._channels.pop(node).close())
+    def _retire(self, key: ChannelKey) -> None:
+        closing = spawn(self._channels.pop(key).close())
         self._closing.add(closing)
         closing.add_done_callback(self._closing.discard)
 

@@ -117,8 +117,10 @@ class Connection:
             await asyncio.sleep(delay)
 
     def report(self, node: Node, error: WeftError) -> None:
-        """Leaves a node that has rejected a call because it is shutting down."""
-        if error.code is ErrorCode.NOT_READY and node is self.node and self._member_stream:
+        """Leaves a node that has rejected a call because it is shutting down, or a connection that a proxy rejects."""
+        # nginx completes the handshake with an expired certificate, and then responds to every request with 400.
+        is_rejected = error.code is ErrorCode.UNREACHABLE and error.message.endswith("HTTP status 400")
+        if (error.code is ErrorCode.NOT_READY or is_rejected) and node is self.node and self._member_stream:
             self.node = None
             self._member_stream.call.end(error)
 
@@ -222,11 +224,12 @@ class Connection:
             self.node = None
             self.last_error = error
             self._failed = node.endpoint
-            is_token_replaced = error.code is ErrorCode.UNAUTHENTICATED and error.retry is not Retry.NEVER
-            if error.code is ErrorCode.NOT_READY or is_token_replaced:
-                self._loop.call_later(DRAIN_GRACE_S, node.close)
-            else:
+            if self._silent_ticks >= SILENT_TICKS_MAX:
+                node.retire()
+            elif error.code in ACCESS_ERRORS and error.retry is Retry.NEVER:
                 node.close()
+            else:
+                self._loop.call_later(DRAIN_GRACE_S, node.retire)
             log.warning("lost the connection to %s, reconnecting: %s", node.address, error)
             self.reporter.set("reconnecting", error)
         finally:

@@ -14,6 +14,7 @@ from ._delivery_queue import DeliveryQueue
 from ._dispatch import PREFETCH_MAX, BatchHandler, BatchLimits, Handler, WorkerPool, check_handler
 from ._errors import ErrorCode, Retry, WeftError, closed, invalid
 from ._producer import CLOSE_TIMEOUT_S, close_timeout
+from ._stream_monitor import STREAM_HEARTBEAT_MS
 from ._subscription import Subscription
 from ._tasks import Signal, log, spawn
 from .v1 import events_pb2
@@ -70,6 +71,7 @@ class Consumer:
                 filter=options.get("filter", ""),
                 prefetch=max(in_range("prefetch", options.get("prefetch", 256), 1, PREFETCH_MAX), self._concurrency),
                 watch_settings=True,
+                heartbeat_ms=STREAM_HEARTBEAT_MS,
             )
             for name in names
         ]

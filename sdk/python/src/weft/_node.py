@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import time
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
@@ -12,7 +13,9 @@ from google.protobuf.message import DecodeError, Message
 
 from ._config import Config
 from ._errors import ErrorCode, Retry, WeftError, unreachable
+from ._stream_monitor import TICK_S, StreamMonitor
 from ._tasks import spawn, wait_for
+from ._tls import TlsCredentials
 from ._token import Metadata
 from ._transport.call import MESSAGE_BYTES_MAX, Call
 from ._transport.dial import Endpoint, dial
@@ -21,6 +24,7 @@ from ._transport.http2 import Http2Connection, is_tls_failure
 Response = TypeVar("Response", bound=Message)
 
 REDIAL_TIMEOUT_S = 5.0
+TLS_REREAD_INTERVAL_S = 1.0
 # The header grpc-timeout has at most eight digits.
 _TIMEOUT_MS_MAX = 99_999_999
 
@@ -36,7 +40,9 @@ class Node:
         # Cleared when the node turns out to run a release without gzip.
         self.accepts_compression = True
         self.on_close: list[Callable[[], object]] = []
-        self._tls = config.tls.current() if config.tls else None
+        self.streams = StreamMonitor()
+        self._tls: TlsCredentials | None = None
+        self._tls_read_at = -math.inf
         self._http2 = Http2Connection()
         # Connections that take no new calls, but whose calls continue.
         self._retired: list[Http2Connection] = []
@@ -46,9 +52,17 @@ class Node:
     def has_rejected_tls(self) -> bool:
         return is_tls_failure(self._http2.socket_error)
 
+    def credentials(self, age_max: float = TLS_REREAD_INTERVAL_S) -> TlsCredentials | None:
+        """Returns what the TLS files held at most `age_max` seconds ago."""
+        if self.config.tls and (now := time.monotonic()) - self._tls_read_at >= age_max:
+            self._tls_read_at = now
+            self._tls = self.config.tls.current()
+        return self._tls
+
     async def connect(self, timeout: float) -> None:
+        tls = self.credentials(age_max=0)
         try:
-            await wait_for(dial(self.endpoint, self._tls and self._tls.context, self._http2), timeout)
+            await wait_for(dial(self.endpoint, tls and tls.context, self._http2), timeout)
         except (OSError, ValueError, asyncio.TimeoutError) as error:
             self._http2.socket_error = error
             raise unreachable(str(error) or f"no response within {timeout:g} s") from None
@@ -86,7 +100,7 @@ class Node:
         token = self.config.tokens.metadata()
         headers = [
             (":method", "POST"),
-            (":scheme", "https" if self._tls else "http"),
+            (":scheme", "https" if self.config.tls else "http"),
             (":path", f"/weft.v1.{method}"),
             (":authority", self.address),
             ("content-type", "application/grpc"),
@@ -94,15 +108,21 @@ class Node:
             *token,
             *metadata,
         ]
-        return Stream(self, self._http2.start(headers, compresses), response, token)
+        call = self._http2.start(headers, compresses)
+        self.streams.add(method, call)
+        return Stream(self, call, response, token)
 
-    def open_grpc_channel(self, api: Any) -> Any:
-        """Returns a channel of `api`, which is `grpc` or `grpc.aio`, with this connection's route and credentials."""
+    def open_grpc_channel(self, api: Any, tls: TlsCredentials | None) -> Any:
+        """Returns a channel of `api`, which is `grpc` or `grpc.aio`, with this connection's route.
+
+        grpcio reconnects with the same credentials, so renewed ones need another channel.
+        """
         endpoint = self.endpoint
         options: list[tuple[str, int | str]] = [
             ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
             ("grpc.max_metadata_size", 128 << 10),
-            ("grpc.enable_retries", 0),
+            # Without a service config, grpcio repeats only the calls that no server has accepted, as after a GOAWAY.
+            ("grpc.enable_retries", 1),
             ("grpc.enable_http_proxy", int(endpoint.proxy is not None)),
             ("grpc.service_config_disable_resolution", 1),
             ("grpc.default_authority", self.address),
@@ -115,15 +135,23 @@ class Node:
         else:
             target = f"ipv6:[{endpoint.ip}]" if ":" in endpoint.ip else f"ipv4:{endpoint.ip}"
             target += f":{endpoint.port}"
-        if not self._tls:
+        if not tls:
             return api.insecure_channel(target, options)
         options.append(("grpc.ssl_target_name_override", endpoint.host))
-        return api.secure_channel(target, grpc.ssl_channel_credentials(*self._tls.pems), options)
+        return api.secure_channel(target, grpc.ssl_channel_credentials(*tls.pems), options)
+
+    def retire(self) -> None:
+        """Closes a replaced connection once no consumer on it has a live node, which can differ behind a proxy."""
+        if self.streams.has_live_consumer():
+            asyncio.get_running_loop().call_later(TICK_S / 2, self.retire)
+        else:
+            self.close()
 
     def close(self) -> None:
         if self.is_closed:
             return
         self.is_closed = True
+        self.streams.close()
         if self._redialing:
             self._redialing.cancel()
         for connection in (self._http2, *self._retired):

@@ -13,6 +13,7 @@ from ._consumer import START_POSITIONS
 from ._errors import ErrorCode, Retry, WeftError, closed, invalid
 from ._events import StoredEvent
 from ._node import Stream
+from ._stream_monitor import STREAM_HEARTBEAT_MS
 from ._tasks import backoff, log, spawn, wait_to_receive
 from .v1 import events_pb2
 
@@ -48,6 +49,7 @@ def _open_request(topic: str, namespace: str, options: ObserverOptions) -> event
         until_end=options.get("until_end", False),
         filter=options.get("filter", ""),
         plain=True,
+        heartbeat_ms=STREAM_HEARTBEAT_MS,
     )
     if "offsets" in options:
         if not options["offsets"]:

@@ -14,6 +14,7 @@ from ._connection import Connection
 from ._errors import ACCESS_ERRORS, ErrorCode, Retry, WeftError, closed, unreachable
 from ._node import Stream
 from ._producer_state import ProducerState
+from ._stream_monitor import STREAM_HEARTBEAT_MS
 from ._tasks import Signal, backoff, log, spawn
 from .v1 import errors_pb2, events_pb2
 
@@ -57,6 +58,7 @@ class ProducerSession:
             groups=settings.groups,
             handled_timeout_ms=settings.handled_timeout_ms,
             watch_settings=True,
+            heartbeat_ms=STREAM_HEARTBEAT_MS,
             follows_partitions=True,
         )
         self._loop = asyncio.get_running_loop()

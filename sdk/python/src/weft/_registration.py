@@ -12,6 +12,7 @@ from ._arguments import check_options, check_timeout, in_range, to_list, to_mill
 from ._connection import Connection
 from ._errors import ErrorCode, WeftError
 from ._ownership import SlotChange, difference
+from ._stream_monitor import STREAM_HEARTBEAT_MS
 from ._tasks import backoff, log, spawn, within
 from .v1 import ownership_pb2, services_pb2
 
@@ -174,13 +175,15 @@ class Registration:
         while not self._closing or self.slots:
             try:
                 node = await self._connection.acquire()
-                request = ownership_pb2.WatchSlotsRequest(instance=self.instance)
+                request = ownership_pb2.WatchSlotsRequest(instance=self.instance, heartbeat_ms=STREAM_HEARTBEAT_MS)
                 stream = node.watch("Ownership/WatchSlots", request, ownership_pb2.SlotsUpdate)
                 try:
                     # The first update of a stream lists all slots.
                     owned: dict[int, int] = {}
+                    timeout: float | None = self._connection.config.timeout
                     while not self._closing or self.slots:
-                        update = await stream.read()
+                        update = await stream.read(timeout)
+                        timeout = None
                         failures = 0
                         for lost in update.lost:
                             owned.pop(lost.slot, None)

@@ -90,6 +90,9 @@ class Subscription:
             self.state.max_deliveries = opened.group.settings.max_deliveries
             self._is_streaming = True
             self.state.output_acks.is_supported = opened.accepts_outputs
+            # Nodes that are too old for outputs keep their subscriptions open while they are isolated.
+            if opened.accepts_outputs:
+                node.streams.consumers.add(stream.call)
             if not self.opened.done():
                 self.opened.set_result(None)
             helpers = [spawn(self._write_frames(stream)), spawn(self._extend_deadlines())]

@@ -8,6 +8,7 @@ use weft_proto::v1::{SlotEpoch, SlotsUpdate, WatchSlotsRequest};
 
 use crate::client::Client;
 use crate::error::{Error, ErrorCode};
+use crate::stream_monitor::{HEARTBEAT_MS, MonitoredChannel};
 
 /// The epoch of each owned slot.
 type OwnedSlots = BTreeMap<u32, u64>;
@@ -45,6 +46,7 @@ impl SlotWatch {
             service: service.to_owned(),
             namespace: client.namespace().to_owned(),
             address: address.to_owned(),
+            heartbeat_ms: HEARTBEAT_MS,
             ..WatchSlotsRequest::default()
         };
         SlotWatch { client, request, stream: None, is_first_update: true, attempts: 0, owned: OwnedSlots::new() }
@@ -88,6 +90,9 @@ impl SlotWatch {
             self.stream = None;
             return Ok(None);
         };
+        if update.heartbeat {
+            return Ok(None);
+        }
 
         self.attempts = 0;
         let mut owned = if std::mem::take(&mut self.is_first_update) { OwnedSlots::new() } else { self.owned.clone() };
@@ -104,7 +109,7 @@ impl SlotWatch {
         }
         self.attempts = self.attempts.saturating_add(1);
         let opening = self.client.rpc("watch slots", self.request.clone(), |channel, request| async move {
-            OwnershipClient::new(channel).watch_slots(request).await
+            OwnershipClient::new(MonitoredChannel(channel)).watch_slots(request).await
         });
         self.stream = Some(opening.await?);
         self.is_first_update = true;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::publish_stream_request::Frame;
@@ -21,6 +20,7 @@ use super::single::publish_on_own_stream;
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, ErrorCode, Retry};
 use crate::manager::Connection;
+use crate::stream_monitor::{HEARTBEAT_MS, MonitoredChannel, with_keep_alives};
 
 /// The number of frames queued for the connection, ahead of its flow control.
 const FRAMES_AHEAD: usize = 16;
@@ -106,6 +106,7 @@ impl Sender {
             groups: settings.groups.clone(),
             handled_timeout_ms: u32::try_from(settings.handled_timeout.as_millis()).unwrap_or(u32::MAX),
             topic_id: topic.id,
+            heartbeat_ms: HEARTBEAT_MS,
             follows_partitions: true,
             known_partitions: self.session.lock().partitions(),
             ..PublishOpen::default()
@@ -114,11 +115,16 @@ impl Sender {
 
     async fn open(&mut self, connection: &Connection) -> Result<Stream, Error> {
         let (requests, frames) = mpsc::channel(FRAMES_AHEAD);
-        let open = PublishOpen { watch_settings: true, ..self.open_frame() };
+        // Packed batches name their own producer. Only the keep-alive frames need this one.
+        let producer_id = self.session.id;
+        let open = PublishOpen { watch_settings: true, producer_id, ..self.open_frame() };
         let first = requests.try_send(PublishStreamRequest { frame: Some(Frame::Open(open)) });
         debug_assert!(first.is_ok(), "the channel is new and empty");
-        let mut events = EventsClient::new(connection.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let opening = events.publish_stream(ReceiverStream::new(frames));
+        let keep_alive = PublishStreamRequest { frame: Some(Frame::Batches(PublishBatches::default())) };
+        let frames = with_keep_alives(&connection.channel, frames, keep_alive);
+        let channel = MonitoredChannel(connection.channel.clone());
+        let mut events = EventsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let opening = events.publish_stream(frames);
         match tokio::time::timeout(OPEN_TIMEOUT, opening).await {
             Ok(answers) => Ok(Stream { requests, answers: answers?.into_inner() }),
             Err(_) => Err(Error::Lost(format!("{}: no response to a publish stream", connection.address).into())),

@@ -17,6 +17,7 @@ use super::open_identity;
 use super::partition_queue::Identity;
 use crate::client::Client;
 use crate::error::{Error, ErrorCode, Retry};
+use crate::stream_monitor::{HEARTBEAT_MS, MonitoredChannel};
 use crate::telemetry;
 use crate::token::Channel;
 
@@ -94,6 +95,7 @@ impl Client {
             topic_id: session.topic.id,
             producer_id: session.identity.id,
             producer_epoch: session.identity.epoch,
+            heartbeat_ms: HEARTBEAT_MS,
             ..PublishOpen::default()
         };
         let frames = [Frame::Open(open), Frame::Batches(PublishBatches { batches: vec![batch] })];
@@ -149,8 +151,13 @@ pub(super) async fn publish_on_own_stream(
     frames: [Frame; 2],
 ) -> Result<(Receipt, Vec<RejectedEvent>), Error> {
     let requests = tokio_stream::iter(frames.map(|frame| PublishStreamRequest { frame: Some(frame) }));
-    let mut responses = EventsClient::new(channel).publish_stream(requests).await?.into_inner();
-    let answer = responses.message().await?.and_then(|response| response.answers.into_iter().next());
+    let mut responses = EventsClient::new(MonitoredChannel(channel)).publish_stream(requests).await?.into_inner();
+    let mut answer = None;
+    while answer.is_none()
+        && let Some(response) = responses.message().await?
+    {
+        answer = response.answers.into_iter().next();
+    }
     match answer {
         Some(PublishAnswer { result: Some(publish_answer::Result::Receipt(receipt)), rejected, .. }) => {
             Ok((receipt, rejected))

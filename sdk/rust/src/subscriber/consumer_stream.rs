@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
 use weft_proto::v1::{SubscribeOpen, SubscribeRequest, SubscribeResponse, SubscribeSettings};
 
-use super::OPEN_TIMEOUT;
 use super::consumer::ConsumerShared;
 use super::leases::Leases;
+use super::{OPEN_TIMEOUT, keep_alive};
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, Retry};
 use crate::manager::Connection;
+use crate::stream_monitor::{MonitoredChannel, with_keep_alives};
 
 /// The number of frames queued for the connection, ahead of its flow control.
 const FRAMES_AHEAD: usize = 16;
@@ -77,9 +77,11 @@ impl ConsumerStream {
         let (requests, frames) = mpsc::channel(FRAMES_AHEAD);
         let first = requests.try_send(SubscribeRequest { frame: Some(Request::Open(self.open.clone())) });
         debug_assert!(first.is_ok(), "the channel is new and empty");
-        let mut events = EventsClient::new(connection.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let frames = with_keep_alives(&connection.channel, frames, keep_alive());
+        let channel = MonitoredChannel(connection.channel.clone());
+        let mut events = EventsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let opening = async {
-            let mut responses = events.subscribe(ReceiverStream::new(frames)).await?.into_inner();
+            let mut responses = events.subscribe(frames).await?.into_inner();
             let first = responses.message().await?;
             Ok::<_, tonic::Status>((first, responses))
         };

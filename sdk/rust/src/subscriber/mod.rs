@@ -24,6 +24,7 @@ pub use runner::HandlerError;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::stream_monitor::HEARTBEAT_MS;
 
 /// How long one node may take to open a subscription. It exceeds the node's own waits for the registry and shard owners
 /// (`events.open_timeout`, 8 s) and for a new group to reach all shards (3 s), so that the node's more specific error
@@ -224,7 +225,13 @@ impl SubscriberBuilder {
             offsets: self.offsets.clone(),
             filter: self.filter.clone(),
             name: self.name.clone(),
+            heartbeat_ms: HEARTBEAT_MS,
             ..SubscribeOpen::default()
         }
     }
+}
+
+/// Returns a request without effect.
+fn keep_alive() -> v1::SubscribeRequest {
+    v1::SubscribeRequest { frame: Some(v1::subscribe_request::Frame::Extend(v1::ExtendFrame::default())) }
 }

@@ -10,17 +10,17 @@ use futures::stream::{SelectAll, Stream};
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
 use weft_batch::{Batch, COMPRESSIONS, is_event};
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
 use weft_proto::v1::{Event, PackedFrame, StartAt, SubscribeOpen, SubscribeRequest, SubscribeResponse, Topic};
 
-use super::{OPEN_TIMEOUT, SubscriberBuilder};
+use super::{OPEN_TIMEOUT, SubscriberBuilder, keep_alive};
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, ErrorCode, Retry};
 use crate::manager::Connection;
+use crate::stream_monitor::{MonitoredChannel, with_keep_alives};
 
 /// The default prefetch limit, in bytes.
 const CREDIT_BYTES: u64 = 4 << 20;
@@ -390,9 +390,11 @@ impl Observer {
         let (requests, frames) = mpsc::channel(16);
         let first = requests.try_send(request(Request::Open(open)));
         debug_assert!(first.is_ok(), "the channel is new and empty");
-        let mut events = EventsClient::new(connection.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let frames = with_keep_alives(&connection.channel, frames, keep_alive());
+        let channel = MonitoredChannel(connection.channel.clone());
+        let mut events = EventsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let opening = async {
-            let mut responses = events.subscribe(ReceiverStream::new(frames)).await?.into_inner();
+            let mut responses = events.subscribe(frames).await?.into_inner();
             // The first response is `opened` or an error.
             match responses.message().await? {
                 Some(first) => Ok((first.frame, responses)),

@@ -83,9 +83,9 @@ export class Connection {
         }
     }
 
-    /** Moves to another node if `error` shows that `node` is starting or shutting down. */
+    /** Reconnects if `error` shows that `node` is starting or shutting down, or that a proxy rejects the connection. */
     report(node: NodeChannel, error: WeftError): void {
-        if (error.code === "NOT_READY" && node === this.current) {
+        if ((error.code === "NOT_READY" || isProxyRejection(error)) && node === this.current) {
             this.disconnect(error);
             this.abandonCurrent?.(error);
         }
@@ -197,15 +197,18 @@ export class Connection {
         const error = (await call.ended) ?? connectionLost("the node closed the connection");
         clearInterval(watchdog);
         this.disconnect(error);
-        const retire = () => {
-            this.channels.delete(node);
-            const isTokenRejected = error.code === "UNAUTHENTICATED" && !isStaleToken(error);
-            node.close(isTokenRejected ? error : connectionLost(`lost node ${address}: ${error.message}`));
-        };
-        const mayFinishCalls = error.code === "NOT_READY" || isStaleToken(error);
-        if (wasConnected && mayFinishCalls) void pause(DRAIN_GRACE_MS, this.closed).then(retire);
-        else retire();
+        const mayFinishCalls = wasConnected && ticksLeft > 0 && (isStaleToken(error) || !isAccessError(error));
+        void this.retire(node, error, mayFinishCalls);
         return { wasConnected, error };
+    }
+
+    /** Closes a replaced channel once no consumer on it has a live node, which can differ behind a proxy. */
+    private async retire(node: NodeChannel, error: WeftError, mayFinishCalls: boolean): Promise<void> {
+        const isTokenRejected = error.code === "UNAUTHENTICATED" && !isStaleToken(error);
+        if (mayFinishCalls) await pause(DRAIN_GRACE_MS, this.closed);
+        while (node.hasLiveConsumer && !isTokenRejected) await pause(TICK_MS, this.closed);
+        this.channels.delete(node);
+        node.close(isTokenRejected ? error : connectionLost(`lost node ${node.address}: ${error.message}`));
     }
 
     private adopt(node: NodeChannel): void {
@@ -244,4 +247,9 @@ export class Connection {
 
 function failedAttempt(thrown: unknown): Attempt {
     return { wasConnected: false, error: connectionLost(messageOf(thrown)) };
+}
+
+/** nginx completes the handshake with an expired certificate, and then responds to every request with 400. */
+export function isProxyRejection(error: WeftError): boolean {
+    return error.code === "UNREACHABLE" && error.message.includes("HTTP status code 400");
 }

@@ -17,6 +17,7 @@ import { hostOf, isLoopback } from "./address.js";
 import type { Endpoint } from "./endpoints.js";
 import type { ConnectionSettings } from "./options.js";
 import { IP_OPTION, RESOLVER_SCHEME, SOCKET_SIGNAL_OPTION } from "./resolver.js";
+import { LIVE_TICKS } from "./stream-monitor.js";
 
 const MESSAGE_BYTES_MAX = 64 * 1024 * 1024;
 const FLOW_CONTROL_WINDOW_BYTES = 2 * 1024 * 1024;
@@ -25,10 +26,22 @@ const SOCKET_CLOSE_MS = 100;
 /** grpc-js always sends a TLS server name, and Node.js objects to an IP address as one. This name replaces it. */
 const PLACEHOLDER_SERVER_NAME = "weft.invalid";
 
+/** What the monitor of a stream knows about a call. */
+export interface CallActivity {
+    readonly method: DescMethod;
+    /** Every response resets this. */
+    silentTicks: number;
+    hasResponse?: boolean;
+    isPaused?: boolean;
+    /** Whether a replaced connection stays open for this call. */
+    keepsConnection?: boolean;
+}
+
 /** A gRPC call of any kind, with encoded messages. Its methods do nothing after it has ended. */
 export interface NodeCall {
     /** Resolves after the last message, with the error unless the status is OK. Never rejects. */
     readonly ended: Promise<WeftError | undefined>;
+    readonly activity: CallActivity;
     write(message: Uint8Array): void;
     halfClose(): void;
     pause(): void;
@@ -49,7 +62,7 @@ export interface StartOptions {
 export class NodeChannel {
     readonly address: string;
     readonly grpc: GrpcClient;
-    readonly calls = new Set<{ cancel(error: WeftError): void }>();
+    readonly calls = new Set<{ cancel(error: WeftError): void; activity?: CallActivity }>();
     /** Cleared when the node turns out to run a release without gzip. */
     acceptsCompression = true;
     /** grpc-js compresses all calls of a channel or none, so compressed calls have a channel of their own. */
@@ -65,6 +78,11 @@ export class NodeChannel {
         this.grpc = this.createClient({});
     }
 
+    /** Whether a consumer on this channel has a live node. */
+    get hasLiveConsumer(): boolean {
+        return [...this.calls].some(({ activity }) => activity?.keepsConnection && activity.silentTicks < LIVE_TICKS);
+    }
+
     /** Starts a call with its first message. If `onMessage` throws, the call ends with that error. */
     start(
         method: DescMethod,
@@ -76,9 +94,11 @@ export class NodeChannel {
         const { tokens } = this.settings;
         const token = tokens.current();
         const classify = (error: WeftError): WeftError => tokens.classify(error, token);
+        const activity: CallActivity = { method, silentTicks: 0 };
         if (this.closeReason) {
             const ended = Promise.resolve(this.closeReason);
-            return { ended, write: ignore, halfClose: ignore, pause: ignore, resume: ignore, cancel: ignore, classify };
+            const operations = { write: ignore, halfClose: ignore, pause: ignore, resume: ignore, cancel: ignore };
+            return { ended, activity, classify, ...operations };
         }
         const metadata = new Metadata();
         if (token) metadata.set("weft-token", token);
@@ -99,10 +119,17 @@ export class NodeChannel {
         };
         const call: NodeCall = {
             ended: ended.promise,
+            activity,
             write: (message) => void (isWritable() && stream.write(message)),
             halfClose: () => void (isWritable() && stream.end()),
-            pause: () => void stream.pause(),
-            resume: () => void stream.resume(),
+            pause: () => {
+                activity.isPaused = true;
+                stream.pause();
+            },
+            resume: () => {
+                activity.isPaused = false;
+                stream.resume();
+            },
             cancel: (error) => {
                 finish(error ?? connectionLost("the call was cancelled"));
                 stream.cancel();
@@ -113,6 +140,8 @@ export class NodeChannel {
 
         let failure: WeftError | undefined;
         stream.on("data", (message: Buffer) => {
+            activity.hasResponse = true;
+            activity.silentTicks = 0;
             try {
                 if (this.calls.has(call)) onMessage(message);
             } catch (error) {
@@ -159,7 +188,8 @@ export class NodeChannel {
             // A pooled connection would outlive this channel, and be reused after its node has gone silent.
             "grpc.use_local_subchannel_pool": 1,
             "grpc.max_reconnect_backoff_ms": 1000,
-            "grpc.enable_retries": 0,
+            // Without a service config, grpc-js repeats only the calls that no server has accepted, as after a GOAWAY.
+            "grpc.enable_retries": 1,
             "grpc.enable_channelz": 0,
             "grpc.service_config_disable_resolution": 1,
             "grpc.enable_http_proxy": isLoopback(address) ? 0 : 1,

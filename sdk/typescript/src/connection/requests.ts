@@ -12,6 +12,7 @@ import { backoffMs, onAbort, pause } from "../async.js";
 import { checkInteger, connectionLost, invalidArgument, messageOf, toWeftError, WeftError } from "../errors.js";
 import type { Connection } from "./connection.js";
 import type { NodeCall, NodeChannel, StartOptions } from "./node.js";
+import { StreamMonitor } from "./stream-monitor.js";
 
 /** A stream that fails this often in a row is reported to the logger. */
 const WARNING_FAILURES = 30;
@@ -78,7 +79,7 @@ export interface StreamOwner {
     description: string;
     /** Ends the loop. The owner ends the current call itself. */
     stop: AbortSignal;
-    /** Starts a call, which must invoke `onOpened` when the node has accepted it. */
+    /** Starts a call with heartbeats, which must invoke `onOpened` when the node has accepted it. */
     open(node: NodeChannel, onOpened: () => void): NodeCall;
     /** Called after each call has ended. */
     onLost(error: WeftError): void;
@@ -90,6 +91,7 @@ export interface StreamOwner {
 
 /** Reopens a stream on a live node until it is stopped. Returns the error if it fails permanently. */
 export async function keepStreaming(connection: Connection, owner: StreamOwner): Promise<WeftError | undefined> {
+    const monitor = new StreamMonitor();
     let failures = 0;
     try {
         while (!owner.stop.aborted) {
@@ -102,6 +104,7 @@ export async function keepStreaming(connection: Connection, owner: StreamOwner):
             }
 
             const call = owner.open(node, () => (failures = 0));
+            monitor.watch(call);
             const error = (await call.ended) ?? connectionLost("the node ended the stream");
             owner.onLost(error);
             const isTransient = owner.isTransient?.(error) ?? error.retry !== "NEVER";

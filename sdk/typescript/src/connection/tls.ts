@@ -37,6 +37,18 @@ export class TlsSource {
 
     /** Returns credentials that accept only a certificate for `host`. */
     credentialsFor(host: string): ChannelCredentials {
+        // A channel reconnects by itself after a GOAWAY, so each handshake takes the current files.
+        const reloading = this.snapshotFor(host);
+        const createConnector = reloading._createSecureConnector.bind(reloading);
+        reloading._createSecureConnector = (...target) => {
+            const connector = createConnector(...target);
+            connector.connect = (socket) => this.snapshotFor(host)._createSecureConnector(...target).connect(socket);
+            return connector;
+        };
+        return reloading;
+    }
+
+    private snapshotFor(host: string): ChannelCredentials {
         this.reread();
         const { ca, cert, key } = this.pems;
         return credentials.createSsl(ca, key, cert, {

@@ -4,6 +4,7 @@ import { Deferred, waitAtMost } from "../async.js";
 import type { Connection } from "../connection/connection.js";
 import type { NodeCall, NodeChannel } from "../connection/node.js";
 import { type CallOptions, encode, keepStreaming } from "../connection/requests.js";
+import { STREAM_HEARTBEAT_MS } from "../connection/stream-monitor.js";
 import { WeftError } from "../errors.js";
 import type { EventOptions, WeftEvent } from "../event.js";
 import * as pb from "../generated/weft/v1/events_pb.js";
@@ -154,7 +155,8 @@ export class Subscription implements DeliverySource {
         const { group, start, prefetch, ackDeadlineMs, filter } = this.settings;
         const { topic, topicId } = this;
         const { namespace } = this.connection.settings;
-        const value = { topic, namespace, group, start, prefetch, ackDeadlineMs, filter, topicId, watchSettings: true };
+        const updates = { watchSettings: true, heartbeatMs: STREAM_HEARTBEAT_MS };
+        const value = { topic, namespace, group, start, prefetch, ackDeadlineMs, filter, topicId, ...updates };
         const open = encode(pb.SubscribeRequestSchema, { frame: { case: "open", value } });
         this.call = node.start(pb.Events.method.subscribe, open, (message) => {
             const now = performance.now();
@@ -172,6 +174,8 @@ export class Subscription implements DeliverySource {
             onOpened();
             this.isOpen = true;
             this.outputAcks.isSupported = frame.value.acceptsOutputs;
+            // Nodes that are too old for outputs keep their subscriptions open while they are isolated.
+            if (this.call) this.call.activity.keepsConnection = frame.value.acceptsOutputs;
             this.topicId = frame.value.topic?.id ?? 0;
             this.maxDeliveries = frame.value.group?.settings?.maxDeliveries ?? 0;
             this.scheduleExtensions(frame.value.ackDeadlineMs);

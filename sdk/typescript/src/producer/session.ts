@@ -4,6 +4,7 @@ import { Deferred, sharedController } from "../async.js";
 import type { Connection } from "../connection/connection.js";
 import type { NodeCall, NodeChannel } from "../connection/node.js";
 import { encode, keepStreaming, unary } from "../connection/requests.js";
+import { STREAM_HEARTBEAT_MS } from "../connection/stream-monitor.js";
 import { closedError, fromProto, isStaleToken, toWeftError, WeftError } from "../errors.js";
 import { WeftEvent } from "../event.js";
 import * as pb from "../generated/weft/v1/events_pb.js";
@@ -162,6 +163,7 @@ export class ProducerSession {
             groups,
             handledTimeoutMs,
             watchSettings: true,
+            heartbeatMs: STREAM_HEARTBEAT_MS,
             followsPartitions: true,
             knownPartitions: this.partitions,
             topicId: this.topic?.id,

@@ -1,8 +1,8 @@
 import { type ChannelInterface, connectivityState, Metadata, status as GrpcStatus } from "@grpc/grpc-js";
 
-import type { Connection } from "../connection/connection.js";
+import { type Connection, isProxyRejection } from "../connection/connection.js";
 import type { NodeChannel } from "../connection/node.js";
-import { toWeftError, type WeftError } from "../errors.js";
+import { fromStatus, toWeftError, type WeftError } from "../errors.js";
 import { activeTraceHeaders } from "../tracing.js";
 
 type GrpcCall = ReturnType<ChannelInterface["createCall"]>;
@@ -10,7 +10,7 @@ type CallArguments = Parameters<ChannelInterface["createCall"]>;
 type ChannelzRef = ReturnType<ChannelInterface["getChannelzRef"]>;
 type CallListener = Parameters<GrpcCall["start"]>[1];
 
-/** A gRPC channel that sends each new call to the client's current node. It never retries a call. */
+/** A gRPC channel that sends each new call to the client's current node. It retries no call that may have run. */
 export class FailoverChannel implements ChannelInterface {
     constructor(private readonly connection: Connection) {}
 
@@ -139,6 +139,8 @@ class ForwardedCall implements GrpcCall {
             onReceiveMessage: (message) => listener.onReceiveMessage(message),
             onReceiveStatus: (status) => {
                 node.calls.delete(tracked);
+                const error = status.code === GrpcStatus.INTERNAL && fromStatus(status);
+                if (error && isProxyRejection(error)) this.connection.report(node, error);
                 listener.onReceiveStatus(status);
             },
         });

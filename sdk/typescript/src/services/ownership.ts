@@ -4,6 +4,7 @@ import { type Metadata, ServerInterceptingCall, type ServerInterceptor, status a
 import { onAbort } from "../async.js";
 import type { Connection } from "../connection/connection.js";
 import { encode, keepStreaming } from "../connection/requests.js";
+import { STREAM_HEARTBEAT_MS } from "../connection/stream-monitor.js";
 import { invalidArgument, isAccessError, toWeftError, WeftError } from "../errors.js";
 import * as pb from "../generated/weft/v1/ownership_pb.js";
 import { describeThrown } from "../logging.js";
@@ -58,7 +59,8 @@ export async function watchSlots(
     };
 
     const { service, address } = instance;
-    const request = encode(pb.WatchSlotsRequestSchema, { service, address, namespace: connection.settings.namespace });
+    const watch = { service, address, namespace: connection.settings.namespace, heartbeatMs: STREAM_HEARTBEAT_MS };
+    const request = encode(pb.WatchSlotsRequestSchema, watch);
     const failure = await keepStreaming(connection, {
         description: `slot watch of service ${service}`,
         stop,

@@ -40,6 +40,10 @@ class Call:
         self.has_sent_end = False
         self.has_ended = False
         self.drained = Signal()
+        # The encoded heartbeat, which is discarded on arrival.
+        self.heartbeat: bytes | None = None
+        # Any data resets this, because a large message can take long on a slow network. None until data has arrived.
+        self.silent_ticks: int | None = None
         self._compresses = compresses
         self._on_change = on_change
         self._error: WeftError | None = None
@@ -47,6 +51,10 @@ class Call:
         self._messages: deque[bytes] = deque()
         self._received_bytes = 0
         self._readable = Signal()
+
+    @property
+    def has_unread_messages(self) -> bool:
+        return bool(self._messages)
 
     def send(self, message: bytes | None) -> None:
         """Buffers a message, or half-closes the call with None."""
@@ -90,6 +98,7 @@ class Call:
 
     def on_data(self, data: bytes, frame_bytes: int) -> None:
         self._received_bytes += frame_bytes
+        self.silent_ticks = 0
         partial = self._partial
         partial += data
         while len(partial) >= _PREFIX.size:
@@ -100,9 +109,11 @@ class Call:
             end = _PREFIX.size + length
             if len(partial) < end:
                 break
-            self._messages.append(bytes(memoryview(partial)[_PREFIX.size : end]))
+            message = bytes(memoryview(partial)[_PREFIX.size : end])
             del partial[:end]
-            self._readable.notify()
+            if message != self.heartbeat:
+                self._messages.append(message)
+                self._readable.notify()
         self._request_credit()
 
     def on_headers(self, headers: dict[str, str]) -> None:

@@ -70,6 +70,7 @@ class Http2Connection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._failure: WeftError | None = None
+        self._has_settings = False
         self._is_going_away = False
         self._is_paused = False
         self._is_flush_scheduled = False
@@ -230,6 +231,7 @@ class Http2Connection(asyncio.Protocol):
                 self._frame_bytes_max = min(max(value, DEFAULT_FRAME_BYTES), FRAME_BYTES_MAX)
             elif name == MAX_CONCURRENT_STREAMS:
                 self._streams_max = value
+        self._has_settings = True
         self._add_frame(SETTINGS, ACK, 0, b"")
         self._schedule_flush()
 
@@ -258,7 +260,8 @@ class Http2Connection(asyncio.Protocol):
         if self._failure or self._is_paused or not self._transport:
             return
         self._serve_calls()
-        if self._queued:
+        # With a window below the default, nginx refuses streams that precede the acknowledgement of its settings.
+        if self._queued and self._has_settings:
             self._open_streams()
             self._serve_calls()
         if self._outgoing:

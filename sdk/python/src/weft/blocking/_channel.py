@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from .._channel import call_metadata, to_rpc_error
+from .._channel import ChannelKey, call_metadata, to_rpc_error
 from .._connection import Connection
 from .._errors import WeftError
-from .._node import Node
 from .._tasks import run_in_thread, spawn
 from ._loop_thread import LoopThread
 
@@ -23,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class FailoverChannel(grpc.Channel):
-    """Calls wait for a connected node. They are never retried: a call whose node fails ends with an error."""
+    """Calls wait for a connected node. A call whose node fails ends with an error, and is not retried."""
 
     def __init__(self, node_channels: Callable[[], NodeChannels]) -> None:
         self.node_channels = node_channels
@@ -64,11 +63,11 @@ class NodeChannels:
         self.config = connection.config
         self._thread = thread
         self._connection = connection
-        self._channels: dict[Node, grpc.Channel] = {}
+        self._channels: dict[ChannelKey, grpc.Channel] = {}
 
     def current(self, timeout: float) -> grpc.Channel:
         node = self._connection.node
-        channel = self._channels.get(node) if node else None
+        channel = self._channels.get((node, node.credentials())) if node else None
         try:
             return channel or self._thread.run(lambda: self._open(timeout))
         except WeftError as error:
@@ -76,12 +75,13 @@ class NodeChannels:
 
     async def _open(self, timeout: float) -> grpc.Channel:
         node = await self._connection.acquire(timeout)
-        if node not in self._channels:
+        key = (node, node.credentials())
+        if key not in self._channels:
             _adapt_grpc_to_gevent()
-            self._channels[node] = node.open_grpc_channel(grpc)
+            self._channels[key] = node.open_grpc_channel(grpc, key[1])
             # Closing waits for the channel's calls to end, which must not block the event loop.
-            node.on_close.append(lambda: spawn(run_in_thread(self._channels.pop(node).close)))
-        return self._channels[node]
+            node.on_close.append(lambda: spawn(run_in_thread(self._channels.pop(key).close)))
+        return self._channels[key]
 
 
 def _adapt_grpc_to_gevent() -> None:

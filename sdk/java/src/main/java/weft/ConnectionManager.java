@@ -2,6 +2,7 @@ package weft;
 
 import io.grpc.CallOptions;
 import io.grpc.ClientCall;
+import io.grpc.ManagedChannel;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import java.lang.System.Logger.Level;
@@ -46,7 +47,7 @@ final class ConnectionManager {
   final Set<Runnable> reconnectListeners = new LinkedHashSet<>();
 
   private final Set<CompletableFuture<NodeConnection>> waiters = new LinkedHashSet<>();
-  private final Set<NodeConnection> draining = new HashSet<>();
+  private final Set<ManagedChannel> draining = new HashSet<>();
   private List<ServerAddress> learned = List.of();
   private ConnectionRound round;
   private Endpoint lost;
@@ -105,11 +106,17 @@ final class ConnectionManager {
         "no node is reachable (" + lastProblem + "); check the addresses and TLS settings");
   }
 
-  /** Moves to another node if a call has failed because this one is not ready. */
+  /** Reconnects if a call has failed because the node is not ready, or a proxy rejects it. */
   void report(NodeConnection connection, WeftException error) {
-    if (error.code() == Code.NOT_READY && connection == current) {
+    boolean isRejected = error.code() == Code.UNREACHABLE && isProxyRejection(error.detail());
+    if ((error.code() == Code.NOT_READY || isRejected) && connection == current) {
       watch.end(error);
     }
+  }
+
+  /** nginx completes the handshake with an expired certificate, and then responds with 400. */
+  static boolean isProxyRejection(String description) {
+    return description != null && description.startsWith("HTTP status code 400");
   }
 
   /**
@@ -129,7 +136,7 @@ final class ConnectionManager {
       watch.end(error);
     }
     failWaiters(error);
-    draining.forEach(connection -> connection.channel().shutdownNow());
+    draining.forEach(ManagedChannel::shutdownNow);
     if (state.get() != null) {
       state.set(ConnectionState.CLOSED, null);
     }
@@ -280,7 +287,9 @@ final class ConnectionManager {
 
     void start() {
       ticksLeft = connectTicks();
-      CallOptions options = CallOptions.DEFAULT.withExecutor(loop);
+      RejectionTracer tracer =
+          new RejectionTracer(status -> loop.execute(() -> onClose(status, new Metadata())));
+      CallOptions options = CallOptions.DEFAULT.withExecutor(loop).withStreamTracerFactory(tracer);
       call = connection.newCall(ClusterGrpc.getWatchMembersMethod(), options);
       call.start(this, new Metadata());
       call.sendMessage(WatchMembersRequest.newBuilder().setHeartbeatMs(HEARTBEAT_MS).build());
@@ -339,8 +348,7 @@ final class ConnectionManager {
       isWarm |= error.getCause() == null;
       watchdog.cancel(false);
       call.cancel("the client leaves this node", null);
-      boolean isRejected = error.isAccessError() || error.isStaleToken();
-      if (wasUp && (error.code() == Code.NOT_READY || isRejected)) {
+      if (wasUp && !isClosed) {
         drain();
       } else {
         connection.channel().shutdownNow();
@@ -360,13 +368,18 @@ final class ConnectionManager {
 
     private void drain() {
       connection.channel().shutdown();
-      draining.add(connection);
-      loop.after(
-          DRAIN_MS,
-          () -> {
-            draining.remove(connection);
-            connection.channel().shutdownNow();
-          });
+      draining.add(connection.channel());
+      loop.after(ticksLeft > 0 ? DRAIN_MS : 0, this::closeWhenUnused);
+    }
+
+    /** Behind a proxy, consumers can have other nodes than the member stream had. */
+    private void closeWhenUnused() {
+      if (!isClosed && connection.consumers().stream().anyMatch(StreamMonitor::isLive)) {
+        loop.after(TICK_MS, this::closeWhenUnused);
+      } else {
+        draining.remove(connection.channel());
+        connection.channel().shutdownNow();
+      }
     }
   }
 }

@@ -6,6 +6,7 @@ import io.grpc.Channel;
 import io.grpc.ClientCall;
 import io.grpc.Context;
 import io.grpc.Deadline;
+import io.grpc.ForwardingClientCallListener.SimpleForwardingClientCallListener;
 import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import io.grpc.Status;
@@ -43,6 +44,21 @@ final class FailoverChannel extends Channel {
       status = Status.Code.valueOf(failure.code().name()).toStatus();
     }
     return status.withDescription(error.getMessage()).withCause(error);
+  }
+
+  /** Returns a listener that also has the connection replaced if a proxy rejects it. */
+  private <R> ClientCall.Listener<R> reporting(
+      NodeConnection connection, ClientCall.Listener<R> listener) {
+    return new SimpleForwardingClientCallListener<>(listener) {
+      @Override
+      public void onClose(Status status, Metadata trailers) {
+        if (ConnectionManager.isProxyRejection(status.getDescription())) {
+          WeftException error = Errors.fromStatus(status, trailers);
+          connections.loop.execute(() -> connections.report(connection, error));
+        }
+        super.onClose(status, trailers);
+      }
+    };
   }
 
   /** Records the operations on a call until there is a connection to replay them on. */
@@ -111,7 +127,7 @@ final class FailoverChannel extends Channel {
     private void replay(NodeConnection connection, Listener<R> listener, Metadata headers) {
       ClientCall<Q, R> call = connection.newCallInContext(method, options);
       started = call;
-      call.start(listener, headers);
+      call.start(reporting(connection, listener), headers);
       while (true) {
         Consumer<ClientCall<Q, R>> operation;
         synchronized (this) {

@@ -61,9 +61,9 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
 
   GroupStream(
       ConnectionManager connections, DeliveryTable table, SubscribeOpen open, long holdNanosMax) {
-    super(connections, EventsGrpc.getSubscribeMethod());
+    super(connections, EventsGrpc.getSubscribeMethod(), StreamMonitor.SUBSCRIBE_KEEP_ALIVE);
     this.table = table;
-    this.open = open;
+    this.open = open.toBuilder().setHeartbeatMs(StreamMonitor.HEARTBEAT_MS).build();
     this.holdNanosMax = holdNanosMax;
     metrics = Metrics.forTopic(open.getTopic(), open.getGroup());
   }
@@ -107,6 +107,10 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     scheduleExtensions(response.getAckDeadlineMs());
     unconfirmed.keySet().forEach(this::sendAck);
     acceptsOutputs = response.getAcceptsOutputs();
+    // Nodes that are too old for outputs keep their subscriptions open while they are isolated.
+    if (acceptsOutputs) {
+      keepConnection();
+    }
     opened.complete(null);
     advance();
   }

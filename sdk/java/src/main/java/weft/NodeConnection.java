@@ -7,6 +7,8 @@ import io.grpc.ManagedChannel;
 import io.grpc.MethodDescriptor;
 import io.grpc.netty.shaded.io.grpc.netty.NettyChannelBuilder;
 import java.net.InetSocketAddress;
+import java.util.HashSet;
+import java.util.Set;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicBoolean;
 
@@ -14,12 +16,14 @@ import java.util.concurrent.atomic.AtomicBoolean;
  * A gRPC channel to one node, which adds the token to each call.
  *
  * @param rejectsCompression set once the node has turned out not to accept gzip
+ * @param consumers the streams for which a replaced connection stays open; confined to the loop
  */
 record NodeConnection(
     Endpoint endpoint,
     ManagedChannel channel,
     TokenSource tokens,
-    AtomicBoolean rejectsCompression) {
+    AtomicBoolean rejectsCompression,
+    Set<StreamMonitor> consumers) {
   private static final int MESSAGE_BYTES_MAX = 64 << 20;
 
   /**
@@ -29,7 +33,10 @@ record NodeConnection(
    */
   static NodeConnection create(Endpoint endpoint, ClientSettings settings, Executor executor) {
     ServerAddress address = endpoint.address();
-    ChannelCredentials credentials = settings.credentials().get();
+    ChannelCredentials credentials =
+        settings.credentials() instanceof TlsFiles files
+            ? ReloadingSslContext.credentials(files)
+            : settings.credentials().get();
     NettyChannelBuilder builder;
     if (endpoint.ip() == null) {
       builder = NettyChannelBuilder.forAddress(address.host(), address.port(), credentials);
@@ -39,9 +46,12 @@ record NodeConnection(
       InetSocketAddress resolved = new InetSocketAddress(endpoint.ip(), address.port());
       builder = NettyChannelBuilder.forAddress(resolved, credentials);
     }
-    builder.maxInboundMessageSize(MESSAGE_BYTES_MAX).disableRetry().disableServiceConfigLookUp();
+    // Without a service config, gRPC repeats only the calls that no server has accepted, as after
+    // a GOAWAY.
+    builder.maxInboundMessageSize(MESSAGE_BYTES_MAX).disableServiceConfigLookUp();
+    ManagedChannel channel = builder.executor(executor).build();
     return new NodeConnection(
-        endpoint, builder.executor(executor).build(), settings.tokens(), new AtomicBoolean());
+        endpoint, channel, settings.tokens(), new AtomicBoolean(), new HashSet<>());
   }
 
   /** Creates a call of the SDK, which no gRPC context of the application can cancel. */

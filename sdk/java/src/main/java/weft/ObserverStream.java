@@ -151,8 +151,9 @@ final class ObserverStream extends EventStream<ObservedEvent> {
     private final Map<Integer, Long> nextOffsets = new HashMap<>();
 
     Reader(SubscribeOpen.Builder open, Predicate<Event> filter) {
-      super(client.connections, EventsGrpc.getSubscribeMethod());
-      this.open = open;
+      super(
+          client.connections, EventsGrpc.getSubscribeMethod(), StreamMonitor.SUBSCRIBE_KEEP_ALIVE);
+      this.open = open.setHeartbeatMs(StreamMonitor.HEARTBEAT_MS);
       this.filter = filter;
       isWholeTopic = open.getOffsetsCount() == 0 && !open.getUntilEnd();
     }

@@ -57,7 +57,7 @@ final class ProducerSession
   private WeftException endError;
 
   private ProducerSession(WeftClient client, ProducerSettings settings) {
-    super(client.connections, EventsGrpc.getPublishStreamMethod());
+    super(client.connections, EventsGrpc.getPublishStreamMethod(), StreamMonitor.PUBLISH_KEEP_ALIVE);
     this.settings = settings;
     sharedSessions = client.sharedSessions;
   }
@@ -213,6 +213,7 @@ final class ProducerSession
     PublishOpen.Builder open =
         settings.open().toBuilder()
             .setWatchSettings(true)
+            .setHeartbeatMs(StreamMonitor.HEARTBEAT_MS)
             .setFollowsPartitions(true)
             .setKnownPartitions(partitions.size())
             .setProducerId(identity.getProducerId())

@@ -8,6 +8,8 @@ import io.grpc.Status;
 import java.lang.System.Logger.Level;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
+import weft.WeftException.Code;
+import weft.WeftException.RetryClass;
 
 /** A stream that is opened again after each retryable failure. Confined to the event loop. */
 abstract class ReconnectingStream<Q, R> {
@@ -15,22 +17,29 @@ abstract class ReconnectingStream<Q, R> {
   final EventLoop loop;
 
   private final MethodDescriptor<Q, R> method;
+  private final Q keepAlive;
+  private final StreamMonitor monitor = new StreamMonitor();
   private AuthenticatedCall<Q, R> call;
+  private NodeConnection callConnection;
+  private Future<?> monitorTimer;
   private Future<?> pendingOpen;
   private boolean isReading;
+  private boolean isHalfClosed;
   private boolean isStopped;
   private boolean isParked;
   private boolean hasOpened;
   private int failures;
   private WeftException lastError;
 
-  ReconnectingStream(ConnectionManager connections, MethodDescriptor<Q, R> method) {
+  /** {@code keepAlive} is a request without effect, or null if the method takes one request. */
+  ReconnectingStream(ConnectionManager connections, MethodDescriptor<Q, R> method, Q keepAlive) {
     this.connections = connections;
     this.method = method;
+    this.keepAlive = keepAlive;
     loop = connections.loop;
   }
 
-  /** Returns the first message of each stream. */
+  /** Returns the first message of each stream, which must enable heartbeats. */
   abstract Q openRequest();
 
   abstract void onResponse(R response);
@@ -101,7 +110,13 @@ abstract class ReconnectingStream<Q, R> {
   }
 
   final void halfClose() {
+    isHalfClosed = true;
     call.halfClose();
+  }
+
+  /** Keeps the current call's connection open after its replacement, while the call is live. */
+  final void keepConnection() {
+    callConnection.consumers().add(monitor);
   }
 
   final void read() {
@@ -156,6 +171,17 @@ abstract class ReconnectingStream<Q, R> {
     if (call != null) {
       call.cancel("the client closed the stream", null);
       call = null;
+      EventLoop.cancel(monitorTimer);
+      callConnection.consumers().remove(monitor);
+    }
+  }
+
+  private void checkActivity() {
+    if (!monitor.tick(isReading)) {
+      String problem = "the node does not respond";
+      restart(new WeftException(Code.UNREACHABLE, RetryClass.IF_IDEMPOTENT, problem));
+    } else if (monitor.isKeepAliveDue() && !isHalfClosed) {
+      send(keepAlive);
     }
   }
 
@@ -165,13 +191,18 @@ abstract class ReconnectingStream<Q, R> {
     AuthenticatedCall<Q, R> opened =
         connection.newCall(method, isCompressed ? options.withCompression("gzip") : options);
     call = opened;
+    callConnection = connection;
     isReading = false;
+    isHalfClosed = false;
+    monitor.onCallStarted();
+    monitorTimer = loop.every(StreamMonitor.TICK_MS, this::checkActivity);
     opened.start(
         new ClientCall.Listener<>() {
           @Override
           public void onMessage(R response) {
             if (call == opened) {
               isReading = false;
+              monitor.onResponse();
               onResponse(response);
               read();
             }
@@ -196,7 +227,7 @@ abstract class ReconnectingStream<Q, R> {
         new Metadata());
     opened.sendMessage(openRequest());
     if (method.getType().clientSendsOneMessage()) {
-      opened.halfClose();
+      halfClose();
     }
     read();
   }

@@ -25,8 +25,8 @@ final class SlotWatch extends ReconnectingStream<WatchSlotsRequest, SlotsUpdate>
 
   SlotWatch(
       ConnectionManager connections, WatchSlotsRequest request, Consumer<SlotChange> listener) {
-    super(connections, OwnershipGrpc.getWatchSlotsMethod());
-    this.request = request;
+    super(connections, OwnershipGrpc.getWatchSlotsMethod(), null);
+    this.request = request.toBuilder().setHeartbeatMs(StreamMonitor.HEARTBEAT_MS).build();
     this.listener = listener;
   }
 
@@ -46,6 +46,9 @@ final class SlotWatch extends ReconnectingStream<WatchSlotsRequest, SlotsUpdate>
 
   @Override
   void onResponse(SlotsUpdate update) {
+    if (update.getHeartbeat()) {
+      return;
+    }
     markHealthy();
     if (isFirstUpdate) {
       owned.clear();

@@ -45,10 +45,15 @@ final class ScriptedNode implements AutoCloseable {
     final String token = TOKEN.get();
     private final BlockingQueue<Q> requests = new LinkedBlockingQueue<>();
     private final StreamObserver<R> responses;
+    private final Q keepAlive;
+    private final R heartbeat;
     private final CompletableFuture<Void> halfClosed = new CompletableFuture<>();
 
-    Stream(StreamObserver<R> responses) {
+    /** Responds to each keep-alive with a heartbeat. */
+    Stream(StreamObserver<R> responses, Q keepAlive, R heartbeat) {
       this.responses = responses;
+      this.keepAlive = keepAlive;
+      this.heartbeat = heartbeat;
     }
 
     Q next() {
@@ -70,7 +75,11 @@ final class ScriptedNode implements AutoCloseable {
 
     @Override
     public void onNext(Q request) {
-      requests.add(request);
+      if (request.equals(keepAlive)) {
+        send(heartbeat);
+      } else {
+        requests.add(request);
+      }
     }
 
     @Override
@@ -185,14 +194,18 @@ final class ScriptedNode implements AutoCloseable {
     @Override
     public StreamObserver<PublishStreamRequest> publishStream(
         StreamObserver<PublishStreamResponse> out) {
-      Stream<PublishStreamRequest, PublishStreamResponse> stream = new Stream<>(out);
+      Stream<PublishStreamRequest, PublishStreamResponse> stream =
+          new Stream<>(
+              out, StreamMonitor.PUBLISH_KEEP_ALIVE, PublishStreamResponse.getDefaultInstance());
       publishers.add(stream);
       return stream;
     }
 
     @Override
     public StreamObserver<SubscribeRequest> subscribe(StreamObserver<SubscribeResponse> out) {
-      Stream<SubscribeRequest, SubscribeResponse> stream = new Stream<>(out);
+      SubscribeResponse heartbeat = SubscribeResponse.newBuilder().setHeartbeat(true).build();
+      Stream<SubscribeRequest, SubscribeResponse> stream =
+          new Stream<>(out, StreamMonitor.SUBSCRIBE_KEEP_ALIVE, heartbeat);
       subscribers.add(stream);
       return stream;
     }

@@ -1,0 +1,146 @@
+//! Heartbeats and keep-alive frames of long-lived streams. Behind a proxy, each can reach another node.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::Stream;
+use futures::future::BoxFuture;
+use hyper::body::{Body as HttpBody, Frame};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::{Status, transport};
+use tower::Service;
+
+use crate::liveness::Liveness;
+use crate::token::Channel;
+
+/// The heartbeat interval that every long-lived stream requests.
+pub(crate) const HEARTBEAT_MS: u32 = 1_000;
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// Silence is counted in ticks while the stream is read, so that a paused or busy client does not blame the node.
+const SILENT_TICKS_MAX: u32 = 5;
+/// Exceeds the node's own waits, so that its more specific error arrives first.
+const OPEN_TICKS_MAX: u32 = 13;
+
+fn every(period: Duration) -> Interval {
+    let mut ticks = interval_at(Instant::now() + period, period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+/// Returns `frames` with copies of `keep_alive`, a request without effect, so that no proxy takes the client for idle.
+pub(crate) fn with_keep_alives<T: Clone>(
+    channel: &Channel,
+    mut frames: mpsc::Receiver<T>,
+    keep_alive: T,
+) -> impl Stream<Item = T> + use<T> {
+    let liveness = channel.liveness.clone();
+    let mut ticks = every(KEEP_ALIVE_INTERVAL);
+    futures::stream::poll_fn(move |cx| {
+        if let Poll::Ready(frame) = frames.poll_recv(cx) {
+            return Poll::Ready(frame);
+        }
+        while ticks.poll_tick(cx).is_ready() {
+            // Nodes without heartbeats may not know the frame.
+            if liveness.has_heartbeats() {
+                return Poll::Ready(Some(keep_alive.clone()));
+            }
+        }
+        Poll::Pending
+    })
+}
+
+/// A channel whose responses fail if they go silent. Its requests must enable heartbeats.
+pub(crate) struct MonitoredChannel(pub(crate) Channel);
+
+impl Service<Request<Body>> for MonitoredChannel {
+    type Response = Response<MonitoredBody>;
+    type Error = transport::Error;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let liveness = self.0.liveness.clone();
+        let responding = self.0.call(request);
+        Box::pin(async move { Ok(responding.await?.map(|body| MonitoredBody::new(body, liveness))) })
+    }
+}
+
+/// Any data counts as activity, because a large message can take long on a slow network.
+pub(crate) struct MonitoredBody {
+    body: Body,
+    liveness: Arc<Liveness>,
+    ticks: Interval,
+    ticks_left: u32,
+}
+
+impl MonitoredBody {
+    fn new(body: Body, liveness: Arc<Liveness>) -> MonitoredBody {
+        // An application that has raised its keep-alive interval tolerates longer silence.
+        let tick = (liveness.keep_alive / 2).max(Duration::from_millis(HEARTBEAT_MS.into()));
+        MonitoredBody { body, liveness, ticks: every(tick), ticks_left: OPEN_TICKS_MAX }
+    }
+}
+
+impl HttpBody for MonitoredBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
+            self.ticks_left = SILENT_TICKS_MAX;
+            return Poll::Ready(frame);
+        }
+        while self.ticks_left > 0 {
+            ready!(self.ticks.poll_tick(cx));
+            if self.liveness.has_heartbeats() {
+                self.ticks_left -= 1;
+            }
+        }
+        Poll::Ready(Some(Err(Status::unavailable("the node stopped responding"))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+
+    struct SilentBody;
+
+    impl HttpBody for SilentBody {
+        type Data = Bytes;
+        type Error = Status;
+
+        fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+            Poll::Pending
+        }
+    }
+
+    async fn fails_within(body: &mut MonitoredBody, seconds: u64) -> bool {
+        timeout(Duration::from_secs(seconds), poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx))).await.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silence_counts_only_while_reading_from_a_node_with_heartbeats() {
+        let liveness = Arc::new(Liveness::default());
+        let mut body = MonitoredBody::new(Body::new(SilentBody), liveness.clone());
+        assert!(!fails_within(&mut body, 100).await);
+
+        liveness.expect_heartbeats();
+        sleep(Duration::from_secs(100)).await;
+        assert!(!fails_within(&mut body, 10).await);
+        assert!(fails_within(&mut body, 10).await);
+    }
+}
