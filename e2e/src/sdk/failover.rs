@@ -20,6 +20,8 @@ use crate::report::Report;
 
 /// The documented time from a node going silent until new events are published and consumed again.
 const RECOVERY_MAX: Duration = Duration::from_secs(5);
+/// Behind a proxy, a stream's silence takes longer to detect, and its replacement can reach the same node.
+const PROXIED_RECOVERY_MAX: Duration = Duration::from_secs(25);
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
 const EVENTS_PER_PUBLISH: usize = 8;
 const KEYS: usize = 13;
@@ -72,11 +74,11 @@ impl Fault {
 }
 
 pub(super) async fn check(suite: &Suite, cluster: &mut Cluster, fault: Fault, report: &mut Report) -> Result<()> {
-    let relay = Relay::start(suite.nodes[0].clone()).await?;
+    let relay = Relay::start(suite.servers[0].clone()).await?;
     let options = match fault {
         Fault::LostResponse => json!({ "servers": [relay.address], "seeds_only": true }),
         // With one seed, the clients must have learned the other nodes.
-        _ => json!({ "servers": [suite.nodes[0]] }),
+        _ => json!({ "servers": [suite.servers[0]] }),
     };
     let connect = |driver| suite.connect(driver, fault.name(), options.clone());
     let clients = try_join_all(suite.drivers.iter().map(connect)).await?;
@@ -104,7 +106,9 @@ pub(super) async fn check(suite: &Suite, cluster: &mut Cluster, fault: Fault, re
     let outcomes: Vec<Result<Duration>> = join_all(clients.iter().zip(outcomes).map(verify)).await;
     for (client, took) in clients.iter().zip(&outcomes) {
         if let (Fault::Kill | Fault::Pause, Ok(took)) = (fault, took) {
-            report.within(&format!("{}_recovery_s", client.name.replace('-', "_")), *took, RECOVERY_MAX);
+            let limit =
+                if suite.proxy.is_some() && fault == Fault::Pause { PROXIED_RECOVERY_MAX } else { RECOVERY_MAX };
+            report.within(&format!("{}_recovery_s", client.name.replace('-', "_")), *took, limit);
         }
     }
     suite.record(fault.name(), outcomes.into_iter().map(|outcome| outcome.map(drop)).collect(), report);

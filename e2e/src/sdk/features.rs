@@ -18,7 +18,7 @@ const TIMED_OUT_MAX: Duration = Duration::from_secs(8);
 /// The state follows an outage, during which calls end at their own timeouts.
 pub(super) async fn state_and_timeouts(suite: &Suite, admin: &DriverClient<'_>) -> Result<()> {
     let topic = admin.create_topic(json!({ "partitions": 1, "compacted": true })).await?;
-    let relay = Relay::start(suite.nodes[0].clone()).await?;
+    let relay = Relay::start(suite.servers[0].clone()).await?;
     let client =
         suite.connect(admin.driver, "probed", json!({ "servers": [relay.address], "seeds_only": true })).await?;
     let state = client.call("state", json!({})).await?;
@@ -130,7 +130,7 @@ pub(super) async fn typed_events(suite: &Suite, client: &DriverClient<'_>) -> Re
 /// Events are compressed on the way to the node and in the log.
 pub(super) async fn compression(suite: &Suite, admin: &DriverClient<'_>) -> Result<()> {
     let topic = admin.create_topic(json!({ "partitions": 1 })).await?;
-    let relay = Relay::start(suite.nodes[0].clone()).await?;
+    let relay = Relay::start(suite.servers[0].clone()).await?;
     let options = json!({ "servers": [relay.address], "seeds_only": true, "compression": true });
     let client = suite.connect(admin.driver, "compressing", options).await?;
     let data = "one espresso, ".repeat(300);

@@ -48,7 +48,7 @@ pub(super) async fn missed_deletion(suite: &Suite, client: &DriverClient<'_>) ->
     suite.cli(&["topic", "configure", topic, "--compacted", "--tombstones", "1s", "--compact-within", "1s"])?;
     // The first event keeps the partition's start in place, so the watch's offset stays valid.
     client.publish(topic, &[event("first", "kept"), event("session", "value")]).await?;
-    let relay = Relay::start(suite.nodes[0].clone()).await?;
+    let relay = Relay::start(suite.servers[0].clone()).await?;
     let watcher =
         suite.connect(client.driver, "watcher", json!({ "servers": [relay.address], "seeds_only": true })).await?;
     let key = json!({ "topic": topic, "key": encoded("session") });

@@ -82,7 +82,7 @@ pub(super) async fn exclusion(_: &Suite, client: &DriverClient<'_>) -> Result<()
 pub(super) async fn cut_off(suite: &Suite, client: &DriverClient<'_>) -> Result<()> {
     let ttl = 2 * TTL;
     let topic = client.create_topic(json!({ "partitions": 1, "compacted": true })).await?;
-    let relay = Relay::start(suite.nodes[0].clone()).await?;
+    let relay = Relay::start(suite.servers[0].clone()).await?;
     let distant =
         suite.connect(client.driver, "distant", json!({ "servers": [relay.address], "seeds_only": true })).await?;
     let mut first = distant.start("lock", lock_arguments(topic, ttl));

@@ -9,8 +9,10 @@ mod features;
 mod key_value;
 mod locks;
 mod log;
+mod nginx;
 mod outputs;
 mod producers;
+mod proxies;
 mod recovery;
 mod relay;
 mod services;
@@ -27,6 +29,7 @@ use weft_sdk::{Client, Token};
 
 use self::driver::{Driver, DriverClient, Language};
 use self::failover::Fault;
+use self::nginx::{IDLE_TIMEOUTS, Nginx};
 use crate::harness;
 use crate::report::Report;
 
@@ -58,6 +61,8 @@ enum Part {
     Recovery,
     Features,
     DeadLetters,
+    /// Implies `--nginx`.
+    Proxies,
     LostResponse,
     Kill,
     Pause,
@@ -72,6 +77,9 @@ pub(crate) struct Args {
     /// Runs only these parts.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
+    /// Connects all clients through nginx, which must be in PATH, and adds the part `proxies`.
+    #[arg(long)]
+    nginx: bool,
     #[command(flatten)]
     frame: harness::Args<Break>,
 }
@@ -99,6 +107,10 @@ impl Args {
 struct Suite {
     drivers: Vec<Driver>,
     nodes: Vec<String>,
+    /// The addresses for clients: those of the nodes, or of the proxy.
+    servers: Vec<String>,
+    tls_servers: Vec<String>,
+    proxy: Option<Nginx>,
     token: String,
     token_file: String,
     ca_file: String,
@@ -110,7 +122,9 @@ impl Suite {
     /// Connects a new client of `driver`. `options` override the default ones.
     async fn connect<'a>(&self, driver: &'a Driver, name: &str, mut options: Value) -> Result<DriverClient<'a>> {
         let fields = options.as_object_mut().context("the options are an object")?;
-        fields.entry("servers").or_insert(json!(self.nodes));
+        let servers = if fields.contains_key("tls_ca") { &self.tls_servers } else { &self.servers };
+        fields.entry("servers").or_insert(json!(servers));
+        fields.entry("seeds_only").or_insert(json!(self.proxy.is_some()));
         if !fields.contains_key("token_file") {
             fields.entry("token").or_insert(json!(self.token));
         }
@@ -185,7 +199,16 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
 
     let nodes = cluster.addresses();
     let admin = Client::builder().servers(nodes.iter().rev()).token(Token::read(&token_file)?).connect().await?;
-    let suite = Suite { drivers, nodes, token, token_file, ca_file: path("ca/ca.pem"), admin };
+    let ca_file = path("ca/ca.pem");
+    let proxy = match args.nginx || args.only.contains(&Part::Proxies) {
+        true => Some(Nginx::start(&nodes, &ca_file, &format!("{IDLE_TIMEOUTS} keepalive_requests 20;")).await?),
+        false => None,
+    };
+    let (servers, tls_servers) = match &proxy {
+        Some(proxy) => (vec![proxy.address.clone()], vec![proxy.tls_address.clone()]),
+        None => (nodes.clone(), nodes.clone()),
+    };
+    let suite = Suite { drivers, nodes, servers, tls_servers, proxy, token, token_file, ca_file, admin };
     harness::run_on(cluster, args.frame.keep, report, async |cluster, report| {
         check(args, &suite, cluster, report).await
     })
@@ -243,7 +266,11 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
     }
     if args.runs(Part::Recovery) {
         suite.each("seed", report, recovery::wrong_certificate).await;
-        suite.each("renewed", report, recovery::renewed_certificates).await;
+        // A node closes a connection when its certificate expires. nginx checks it only in the handshake.
+        match suite.proxy {
+            Some(_) => suite.each("renewed", report, proxies::renewed_certificates).await,
+            None => suite.each("renewed", report, recovery::renewed_certificates).await,
+        }
         suite.each("token", report, recovery::late_token).await;
         suite.each("permission", report, recovery::restored_permission).await;
     }
@@ -257,6 +284,12 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
     if args.runs(Part::DeadLetters) {
         suite.each("poisoned", report, dead_letters::poisoned_batch).await;
         suite.each("deleted", report, dead_letters::typed_deletion).await;
+    }
+    if args.runs(Part::Proxies) && suite.proxy.is_some() {
+        suite.each("idle", report, proxies::idle_streams).await;
+        suite.each("members", report, proxies::lost_member_stream).await;
+        suite.each("silent", report, proxies::silent_streams).await;
+        suite.each("retired", report, proxies::retired_connections).await;
     }
     let faults = [
         (Part::LostResponse, Fault::LostResponse),

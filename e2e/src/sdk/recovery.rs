@@ -22,10 +22,10 @@ use super::{Suite, consumers};
 /// How long a problem lasts. A client makes several attempts meanwhile.
 const OUTAGE: Duration = Duration::from_millis(2_500);
 /// Long enough for a slow driver to connect and subscribe.
-const CERTIFICATE_LIFE: Duration = Duration::from_secs(10);
+pub(super) const CERTIFICATE_LIFE: Duration = Duration::from_secs(10);
 
 /// A consumer and an observer that must outlast the problem.
-struct Subscribers<'a> {
+pub(super) struct Subscribers<'a> {
     client: &'a DriverClient<'a>,
     topic: &'a str,
     consumer: Operation,
@@ -33,7 +33,7 @@ struct Subscribers<'a> {
 }
 
 impl<'a> Subscribers<'a> {
-    async fn start(client: &'a DriverClient<'a>, topic: &'a str) -> Result<Subscribers<'a>> {
+    pub(super) async fn start(client: &'a DriverClient<'a>, topic: &'a str) -> Result<Subscribers<'a>> {
         let consumer = consumers::handle(client, topic);
         let observer = client.start("observe", json!({ "topic": topic, "start": "earliest" }));
         let mut subscribers = Subscribers { client, topic, consumer, observer };
@@ -49,7 +49,7 @@ impl<'a> Subscribers<'a> {
     }
 
     /// Checks that publishing works again, and that both subscribers continue. Closes the client.
-    async fn recover(mut self) -> Result<()> {
+    pub(super) async fn recover(mut self) -> Result<()> {
         publish_until(self.client, self.topic, "after", is_receipt).await?;
         self.receive("after").await?;
         self.client.stop(self.consumer).await?;
@@ -84,7 +84,7 @@ async fn topic_with_group(admin: &DriverClient<'_>, suffix: &str) -> Result<Stri
 pub(super) async fn wrong_certificate(suite: &Suite, admin: &DriverClient<'_>) -> Result<()> {
     let topic = topic_with_group(admin, "t").await?;
     let wrong = TcpListener::bind("127.0.0.1:0").await?;
-    let relay = Relay::start(suite.nodes[0].clone()).await?;
+    let relay = Relay::start(suite.tls_servers[0].clone()).await?;
     let servers = [wrong.local_addr()?.to_string(), relay.address.clone()];
     let scenario = async {
         let options = json!({ "servers": servers, "seeds_only": true, "tls_ca": suite.ca_file });
@@ -123,6 +123,27 @@ fn issue(suite: &Suite, name: &str, life: Duration) -> Result<(rcgen::Certificat
     Ok((params.signed_by(&key, &issuer)?, key))
 }
 
+/// The files of a client certificate and its key.
+pub(super) struct CertificateFiles(TempDir);
+
+impl CertificateFiles {
+    pub(super) fn new() -> Result<CertificateFiles> {
+        Ok(CertificateFiles(TempDir::with_prefix("weft-e2e-sdk-")?))
+    }
+
+    pub(super) fn write(&self, suite: &Suite, life: Duration) -> Result<()> {
+        let (certificate, key) = issue(suite, "app", life)?;
+        std::fs::write(self.0.path().join("app.key"), key.serialize_pem())?;
+        std::fs::write(self.0.path().join("app.pem"), certificate.pem()).context("write the certificate")
+    }
+
+    /// Returns the options of a client that uses these files.
+    pub(super) fn options(&self, suite: &Suite) -> Value {
+        let [certificate, key] = ["app.pem", "app.key"].map(|name| self.0.path().join(name));
+        json!({ "tls_ca": suite.ca_file, "tls_cert": certificate, "tls_key": key })
+    }
+}
+
 /// A client certificate is renewed before it expires, and another one only after an outage.
 pub(super) async fn renewed_certificates(suite: &Suite, admin: &DriverClient<'_>) -> Result<()> {
     let timely = async { renew_certificate(suite, admin, "timely").await.context("renewed in time") };
@@ -132,24 +153,17 @@ pub(super) async fn renewed_certificates(suite: &Suite, admin: &DriverClient<'_>
 
 async fn renew_certificate(suite: &Suite, admin: &DriverClient<'_>, timing: &str) -> Result<()> {
     let topic = topic_with_group(admin, timing).await?;
-    let directory = TempDir::with_prefix("weft-e2e-sdk-")?;
-    let [certificate_file, key_file] = ["app.pem", "app.key"].map(|name| directory.path().join(name));
-    let write = |life| {
-        let (certificate, key) = issue(suite, "app", life)?;
-        std::fs::write(&key_file, key.serialize_pem())?;
-        std::fs::write(&certificate_file, certificate.pem()).context("write the certificate")
-    };
-    write(CERTIFICATE_LIFE)?;
+    let files = CertificateFiles::new()?;
+    files.write(suite, CERTIFICATE_LIFE)?;
     let expiry = Instant::now() + CERTIFICATE_LIFE;
-    let options = json!({ "tls_ca": suite.ca_file, "tls_cert": certificate_file, "tls_key": key_file });
-    let client = suite.connect(admin.driver, timing, options).await?;
+    let client = suite.connect(admin.driver, timing, files.options(suite)).await?;
     let subscribers = Subscribers::start(&client, &topic).await?;
 
     if timing == "late" {
         client.wait_for_state("reconnecting").await?;
         sleep(OUTAGE).await;
     }
-    write(Duration::from_secs(3_600))?;
+    files.write(suite, Duration::from_secs(3_600))?;
     while timing == "timely" && Instant::now() < expiry + OUTAGE {
         client.publish(&topic, &[event("a", "meanwhile")]).await?;
         sleep(Duration::from_millis(250)).await;

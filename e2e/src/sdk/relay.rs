@@ -1,4 +1,4 @@
-//! A TCP relay in front of a node, which can discard the node's responses or close all connections.
+//! A TCP relay in front of a node, which can delay or discard the node's responses or close all connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,6 +17,9 @@ struct RelayState {
     is_down: bool,
     /// Connections of an earlier generation are closed.
     generation: u32,
+    /// Connections from before the latest freeze get no responses.
+    freezes: u32,
+    latency: Duration,
 }
 
 pub(super) struct Relay {
@@ -45,8 +48,19 @@ impl Relay {
 
     /// Closes all connections, and from then on accepts new ones only if `is_down` is false.
     pub(super) fn set_down(&self, is_down: bool) {
-        self.state
-            .send_modify(|state| *state = RelayState { discards: false, is_down, generation: state.generation + 1 });
+        self.state.send_modify(|state| {
+            *state = RelayState { discards: false, is_down, generation: state.generation + 1, ..*state }
+        });
+    }
+
+    /// Discards all further responses of the open connections. New connections work.
+    pub(super) fn freeze(&self) {
+        self.state.send_modify(|state| state.freezes += 1);
+    }
+
+    /// Delays all responses.
+    pub(super) fn set_latency(&self, latency: Duration) {
+        self.state.send_modify(|state| state.latency = latency);
     }
 
     /// The bytes that clients have sent.
@@ -74,7 +88,7 @@ async fn relay(
     state: watch::Receiver<RelayState>,
     request_bytes: Arc<AtomicUsize>,
 ) -> std::io::Result<()> {
-    let generation = state.borrow().generation;
+    let RelayState { generation, freezes, .. } = *state.borrow();
     let mut node = TcpStream::connect(node).await?;
     client.set_nodelay(true)?;
     node.set_nodelay(true)?;
@@ -89,7 +103,10 @@ async fn relay(
             if read == 0 || current.generation != generation {
                 return Ok(());
             }
-            if !current.discards {
+            if !current.latency.is_zero() {
+                tokio::time::sleep(current.latency).await;
+            }
+            if !current.discards && current.freezes == freezes {
                 to_client.write_all(&buffer[..read]).await?;
             }
         }

@@ -28,7 +28,7 @@ pub(super) async fn truncation(_: &Suite, client: &DriverClient<'_>) -> Result<(
 /// Subscribers receive every event of new partitions, whether they were connected when those were added or not.
 pub(super) async fn added_partitions(suite: &Suite, client: &DriverClient<'_>) -> Result<()> {
     let topic = client.create_topic(json!({ "partitions": 1 })).await?;
-    let relay = Relay::start(suite.nodes[0].clone()).await?;
+    let relay = Relay::start(suite.servers[0].clone()).await?;
     let reader =
         suite.connect(client.driver, "reader", json!({ "servers": [relay.address], "seeds_only": true })).await?;
     let mut consumer = reader.start("consume", json!({ "topics": [topic], "group": "g", "mode": "iterator" }));
