@@ -15,10 +15,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tonic::transport::{Endpoint, Uri};
+use weft_sdk_transport::{Greeting, GreetingReader, Liveness, WatchedIo};
 
 use crate::error::{Error, ErrorCode, chain, root_cause};
-use crate::greeting::{Greeting, GreetingReader};
-use crate::liveness::{Liveness, WatchedIo};
 use crate::tls::{self, Tls, TlsDialer};
 use crate::token::{Channel, Token};
 
@@ -304,7 +303,7 @@ pub(crate) async fn open(
         let greeted = greeted.clone();
         async move {
             liveness.check()?;
-            let io = Box::new(WatchedIo { io: connecting.await?, liveness });
+            let io = WatchedIo { io: connecting.await?, liveness };
             Ok::<_, io::Error>(TokioIo::new(GreetingReader::new(io, address, greeted)))
         }
     });

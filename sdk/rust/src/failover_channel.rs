@@ -1,16 +1,14 @@
 //! A gRPC channel that follows a client from node to node.
 
-use std::pin::Pin;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
-use hyper::body::{Body as HttpBody, Frame};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode};
 use tower::{BoxError, Service, ServiceExt};
+use weft_sdk_transport::PeekedBody;
 
 use crate::client::Client;
 use crate::connect::is_forbidden;
@@ -88,43 +86,4 @@ async fn send(client: &Client, request: Request<Body>) -> Result<Response<Body>,
         client.fail_over_on(&connection, &Error::Unreachable("a proxy rejects the connection".into()));
     }
     Ok(response)
-}
-
-type NextFrame = Poll<Option<Result<Frame<Bytes>, Status>>>;
-
-/// A request body that can be sent again if it was complete from the start, like that of a unary call.
-struct PeekedBody {
-    /// The results of the first two polls. `Pending` stands for none.
-    peeked: [NextFrame; 2],
-    rest: Body,
-}
-
-impl PeekedBody {
-    fn new(mut rest: Body) -> PeekedBody {
-        let mut cx = Context::from_waker(Waker::noop());
-        let first = Pin::new(&mut rest).poll_frame(&mut cx);
-        let second = match first {
-            Poll::Ready(Some(Ok(_))) => Pin::new(&mut rest).poll_frame(&mut cx),
-            _ => Poll::Pending,
-        };
-        PeekedBody { peeked: [first, second], rest }
-    }
-
-    fn try_clone(&self) -> Option<PeekedBody> {
-        let [Poll::Ready(Some(Ok(frame))), Poll::Ready(None)] = &self.peeked else { return None };
-        let copy = Frame::data(frame.data_ref()?.clone());
-        Some(PeekedBody { peeked: [Poll::Ready(Some(Ok(copy))), Poll::Ready(None)], rest: Body::empty() })
-    }
-}
-
-impl HttpBody for PeekedBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> NextFrame {
-        match self.peeked.iter_mut().find(|frame| frame.is_ready()) {
-            Some(frame) => std::mem::replace(frame, Poll::Pending),
-            None => Pin::new(&mut self.rest).poll_frame(cx),
-        }
-    }
 }

@@ -72,13 +72,11 @@ mod connection_state;
 mod environment;
 mod error;
 mod failover_channel;
-mod greeting;
-mod liveness;
 mod manager;
+mod monitored_channel;
 mod nodes;
 mod request;
 mod serializer;
-mod stream_monitor;
 #[cfg_attr(not(feature = "opentelemetry"), path = "telemetry_disabled.rs")]
 mod telemetry;
 mod tls;

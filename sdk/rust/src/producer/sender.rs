@@ -13,6 +13,7 @@ use weft_proto::v1::publish_stream_request::Frame;
 use weft_proto::v1::{
     PublishAnswer, PublishBatches, PublishOpen, PublishStreamRequest, PublishStreamResponse, publish_answer,
 };
+use weft_sdk_transport::{HEARTBEAT_MS, with_keep_alives};
 
 use super::open_identity;
 use super::session::Session;
@@ -20,7 +21,7 @@ use super::single::publish_on_own_stream;
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, ErrorCode, Retry};
 use crate::manager::Connection;
-use crate::stream_monitor::{HEARTBEAT_MS, MonitoredChannel, with_keep_alives};
+use crate::monitored_channel::MonitoredChannel;
 
 /// The number of frames queued for the connection, ahead of its flow control.
 const FRAMES_AHEAD: usize = 16;
@@ -121,7 +122,7 @@ impl Sender {
         let first = requests.try_send(PublishStreamRequest { frame: Some(Frame::Open(open)) });
         debug_assert!(first.is_ok(), "the channel is new and empty");
         let keep_alive = PublishStreamRequest { frame: Some(Frame::Batches(PublishBatches::default())) };
-        let frames = with_keep_alives(&connection.channel, frames, keep_alive);
+        let frames = with_keep_alives(connection.channel.liveness.clone(), frames, keep_alive);
         let channel = MonitoredChannel(connection.channel.clone());
         let mut events = EventsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let opening = events.publish_stream(frames);

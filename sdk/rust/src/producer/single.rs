@@ -12,12 +12,13 @@ use weft_proto::v1::{
     Ack, Condition, Event, EventBatch, PublishAnswer, PublishBatches, PublishOpen, PublishStreamRequest, Receipt,
     RejectedEvent, Topic, publish_answer,
 };
+use weft_sdk_transport::HEARTBEAT_MS;
 
 use super::open_identity;
 use super::partition_queue::Identity;
 use crate::client::Client;
 use crate::error::{Error, ErrorCode, Retry};
-use crate::stream_monitor::{HEARTBEAT_MS, MonitoredChannel};
+use crate::monitored_channel::MonitoredChannel;
 use crate::telemetry;
 use crate::token::Channel;
 

@@ -12,6 +12,7 @@ use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
 use weft_proto::v1::{SubscribeOpen, SubscribeRequest, SubscribeResponse, SubscribeSettings};
+use weft_sdk_transport::with_keep_alives;
 
 use super::consumer::ConsumerShared;
 use super::leases::Leases;
@@ -19,7 +20,7 @@ use super::{OPEN_TIMEOUT, keep_alive};
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, Retry};
 use crate::manager::Connection;
-use crate::stream_monitor::{MonitoredChannel, with_keep_alives};
+use crate::monitored_channel::MonitoredChannel;
 
 /// The number of frames queued for the connection, ahead of its flow control.
 const FRAMES_AHEAD: usize = 16;
@@ -77,7 +78,7 @@ impl ConsumerStream {
         let (requests, frames) = mpsc::channel(FRAMES_AHEAD);
         let first = requests.try_send(SubscribeRequest { frame: Some(Request::Open(self.open.clone())) });
         debug_assert!(first.is_ok(), "the channel is new and empty");
-        let frames = with_keep_alives(&connection.channel, frames, keep_alive());
+        let frames = with_keep_alives(connection.channel.liveness.clone(), frames, keep_alive());
         let channel = MonitoredChannel(connection.channel.clone());
         let mut events = EventsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let opening = async {

@@ -15,12 +15,13 @@ use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
 use weft_proto::v1::{Event, PackedFrame, StartAt, SubscribeOpen, SubscribeRequest, SubscribeResponse, Topic};
+use weft_sdk_transport::with_keep_alives;
 
 use super::{OPEN_TIMEOUT, SubscriberBuilder, keep_alive};
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, ErrorCode, Retry};
 use crate::manager::Connection;
-use crate::stream_monitor::{MonitoredChannel, with_keep_alives};
+use crate::monitored_channel::MonitoredChannel;
 
 /// The default prefetch limit, in bytes.
 const CREDIT_BYTES: u64 = 4 << 20;
@@ -390,7 +391,7 @@ impl Observer {
         let (requests, frames) = mpsc::channel(16);
         let first = requests.try_send(request(Request::Open(open)));
         debug_assert!(first.is_ok(), "the channel is new and empty");
-        let frames = with_keep_alives(&connection.channel, frames, keep_alive());
+        let frames = with_keep_alives(connection.channel.liveness.clone(), frames, keep_alive());
         let channel = MonitoredChannel(connection.channel.clone());
         let mut events = EventsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let opening = async {

@@ -7,20 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
-use futures::future::BoxFuture;
 use hyper::body::{Body as HttpBody, Frame};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::{Request, Response};
-use tonic::{Status, transport};
-use tower::Service;
 
 use crate::liveness::Liveness;
-use crate::token::Channel;
 
 /// The heartbeat interval that every long-lived stream requests.
-pub(crate) const HEARTBEAT_MS: u32 = 1_000;
+pub const HEARTBEAT_MS: u32 = 1_000;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Silence is counted in ticks while the stream is read, so that a paused or busy client does not blame the node.
 const SILENT_TICKS_MAX: u32 = 5;
@@ -34,12 +30,11 @@ fn every(period: Duration) -> Interval {
 }
 
 /// Returns `frames` with copies of `keep_alive`, a request without effect, so that no proxy takes the client for idle.
-pub(crate) fn with_keep_alives<T: Clone>(
-    channel: &Channel,
+pub fn with_keep_alives<T: Clone>(
+    liveness: Arc<Liveness>,
     mut frames: mpsc::Receiver<T>,
     keep_alive: T,
-) -> impl Stream<Item = T> + use<T> {
-    let liveness = channel.liveness.clone();
+) -> impl Stream<Item = T> {
     let mut ticks = every(KEEP_ALIVE_INTERVAL);
     futures::stream::poll_fn(move |cx| {
         if let Poll::Ready(frame) = frames.poll_recv(cx) {
@@ -55,27 +50,10 @@ pub(crate) fn with_keep_alives<T: Clone>(
     })
 }
 
-/// A channel whose responses fail if they go silent. Its requests must enable heartbeats.
-pub(crate) struct MonitoredChannel(pub(crate) Channel);
-
-impl Service<Request<Body>> for MonitoredChannel {
-    type Response = Response<MonitoredBody>;
-    type Error = transport::Error;
-    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.0.poll_ready(cx)
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let liveness = self.0.liveness.clone();
-        let responding = self.0.call(request);
-        Box::pin(async move { Ok(responding.await?.map(|body| MonitoredBody::new(body, liveness))) })
-    }
-}
-
+/// A response body that fails if it goes silent.
+///
 /// Any data counts as activity, because a large message can take long on a slow network.
-pub(crate) struct MonitoredBody {
+pub struct MonitoredBody {
     body: Body,
     liveness: Arc<Liveness>,
     ticks: Interval,
@@ -83,7 +61,8 @@ pub(crate) struct MonitoredBody {
 }
 
 impl MonitoredBody {
-    fn new(body: Body, liveness: Arc<Liveness>) -> MonitoredBody {
+    /// Wraps a response on the channel that `liveness` belongs to.
+    pub fn new(body: Body, liveness: Arc<Liveness>) -> MonitoredBody {
         // An application that has raised its keep-alive interval tolerates longer silence.
         let tick = (liveness.keep_alive / 2).max(Duration::from_millis(HEARTBEAT_MS.into()));
         MonitoredBody { body, liveness, ticks: every(tick), ticks_left: OPEN_TICKS_MAX }

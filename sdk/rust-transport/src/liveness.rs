@@ -10,11 +10,9 @@ use std::time::Duration;
 use futures::task::AtomicWaker;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::connect::Io;
-
 /// Shared between a channel's socket and its watchdog.
 #[derive(Debug, Default)]
-pub(crate) struct Liveness {
+pub struct Liveness {
     /// The interval between the channel's HTTP/2 pings.
     pub(crate) keep_alive: Duration,
     has_heartbeats: AtomicBool,
@@ -24,33 +22,40 @@ pub(crate) struct Liveness {
 }
 
 impl Liveness {
-    pub(crate) fn new(keep_alive: Duration) -> Liveness {
+    /// Creates the state of a channel that pings at this interval.
+    pub fn new(keep_alive: Duration) -> Liveness {
         Liveness { keep_alive, ..Liveness::default() }
     }
 
-    pub(crate) fn expect_heartbeats(&self) {
+    /// Records that the node supports heartbeats.
+    pub fn expect_heartbeats(&self) {
         self.has_heartbeats.store(true, Ordering::Relaxed);
     }
 
     /// Older nodes send no heartbeats. HTTP/2 pings detect their silence.
-    pub(crate) fn has_heartbeats(&self) -> bool {
+    pub fn has_heartbeats(&self) -> bool {
         self.has_heartbeats.load(Ordering::Relaxed)
     }
 
     /// Returns whether bytes have arrived since the last call.
     ///
     /// Any bytes count, because on a slow network a heartbeat can wait behind a large event.
-    pub(crate) fn take_activity(&self) -> bool {
+    pub fn take_activity(&self) -> bool {
         self.has_received.swap(false, Ordering::Relaxed)
     }
 
     /// Fails the socket, and every later one of this channel.
-    pub(crate) fn abort(&self) {
+    pub fn abort(&self) {
         self.is_aborted.store(true, Ordering::SeqCst);
         self.waker.wake();
     }
 
-    pub(crate) fn check(&self) -> io::Result<()> {
+    /// Checks that the channel may be used.
+    ///
+    /// # Errors
+    ///
+    /// `TimedOut` if it was aborted.
+    pub fn check(&self) -> io::Result<()> {
         match self.is_aborted.load(Ordering::SeqCst) {
             true => Err(io::Error::new(io::ErrorKind::TimedOut, "the node stopped responding")),
             false => Ok(()),
@@ -67,12 +72,14 @@ impl Liveness {
 }
 
 /// A socket that reports to a [`Liveness`].
-pub(crate) struct WatchedIo {
-    pub(crate) io: Box<dyn Io>,
-    pub(crate) liveness: Arc<Liveness>,
+pub struct WatchedIo<S> {
+    /// The socket.
+    pub io: S,
+    /// The state of the socket's channel.
+    pub liveness: Arc<Liveness>,
 }
 
-impl AsyncRead for WatchedIo {
+impl<S: AsyncRead + Unpin> AsyncRead for WatchedIo<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let poll = Pin::new(&mut self.io).poll_read(cx, buffer);
         if poll.is_ready() {
@@ -82,7 +89,7 @@ impl AsyncRead for WatchedIo {
     }
 }
 
-impl AsyncWrite for WatchedIo {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WatchedIo<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let poll = Pin::new(&mut self.io).poll_write(cx, bytes);
         self.liveness.interrupt(cx, poll)

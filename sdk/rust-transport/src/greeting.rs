@@ -10,14 +10,13 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
-use crate::connect::Io;
-
 const FRAME_HEADER_BYTES: usize = 9;
 const GOAWAY: u8 = 7;
 
 /// How a node responded to the latest connection of a channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Greeting {
+pub enum Greeting {
+    /// Nothing has arrived yet.
     Pending,
     /// Anything but a rejection, including the end of the stream.
     Other,
@@ -26,14 +25,15 @@ pub(crate) enum Greeting {
 }
 
 /// A connection that reports its [`Greeting`].
-pub(crate) struct GreetingReader {
-    io: Box<dyn Io>,
+pub struct GreetingReader<S> {
+    io: S,
     /// The node's address and where to report to, until the first read.
     pending: Option<(String, watch::Sender<Greeting>)>,
 }
 
-impl GreetingReader {
-    pub(crate) fn new(io: Box<dyn Io>, address: String, greeting: watch::Sender<Greeting>) -> GreetingReader {
+impl<S> GreetingReader<S> {
+    /// Wraps a new connection to `address`.
+    pub fn new(io: S, address: String, greeting: watch::Sender<Greeting>) -> GreetingReader<S> {
         GreetingReader { io, pending: Some((address, greeting)) }
     }
 }
@@ -54,7 +54,7 @@ fn split_frame(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     Some((header[3], payload, rest))
 }
 
-impl AsyncRead for GreetingReader {
+impl<S: AsyncRead + Unpin> AsyncRead for GreetingReader<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let result = ready!(Pin::new(&mut self.io).poll_read(cx, buffer));
@@ -68,7 +68,7 @@ impl AsyncRead for GreetingReader {
     }
 }
 
-impl Drop for GreetingReader {
+impl<S> Drop for GreetingReader<S> {
     fn drop(&mut self) {
         if let Some((_, greeting)) = self.pending.take() {
             greeting.send_replace(Greeting::Other);
@@ -76,7 +76,7 @@ impl Drop for GreetingReader {
     }
 }
 
-impl AsyncWrite for GreetingReader {
+impl<S: AsyncWrite + Unpin> AsyncWrite for GreetingReader<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }
