@@ -42,7 +42,8 @@ const LOW_LEVEL: &[(&str, &[&str])] = &[
         "node/console",
         &["weft-batch", BASE, "weft-cluster-control", "weft-cluster-events", REGISTRY, ROUTING, COMMON, "weft-proto"],
     ),
-    ("sdk/rust", &["weft-batch", COMMON, "weft-proto"]),
+    ("sdk/rust-transport", &[]),
+    ("sdk/rust", &["weft-batch", COMMON, "weft-proto", "weft-sdk-transport"]),
     ("backup", &["weft-batch", COMMON, "weft-proto", "weft-sdk"]),
 ];
 

@@ -205,7 +205,12 @@ pub(super) const AREAS: &[Area] = &[
     // Clients.
     Area { paths: &["cli", "node/declarative"], checks: &["command-line"], ..NONE },
     Area { paths: &["backup"], checks: &["backup", ROUND_TRIP, "backup-s3"], ..NONE },
-    Area { paths: &["sdk/rust"], scenarios: "groups slot_watch", checks: &["sdk --language rust", FLIGHTS], ..NONE },
+    Area {
+        paths: &["sdk/rust", "sdk/rust-transport"],
+        scenarios: "groups slot_watch",
+        checks: &["sdk --language rust", FLIGHTS],
+        ..NONE
+    },
     Area { paths: &["sdk/python"], checks: &["sdk --language python"], sdks: &["python"], ..NONE },
     Area { paths: &["sdk/typescript"], checks: &["sdk --language typescript"], sdks: &["typescript"], ..NONE },
     Area { paths: &["sdk/go"], checks: &["sdk --language go"], sdks: &["go"], ..NONE },
