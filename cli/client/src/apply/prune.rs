@@ -121,7 +121,7 @@ impl Pruner<'_> {
                 self.keep(&id, "it has connected consumers");
             } else {
                 self.prune_contents(topic, &dead_letters);
-                let command = DeleteTopic { namespace: namespace.to_owned(), name: topic.name.clone() };
+                let command = DeleteTopic { namespace: namespace.to_owned(), name: topic.name.clone(), id: None };
                 self.delete(id, Command::DeleteTopic(command));
             }
         }

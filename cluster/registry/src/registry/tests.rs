@@ -128,7 +128,7 @@ fn create(name: &str, partitions: u32) -> Command {
 }
 
 fn delete(name: &str) -> Command {
-    Command::DeleteTopic(DeleteTopic { namespace: String::new(), name: name.into() })
+    Command::DeleteTopic(DeleteTopic { namespace: String::new(), name: name.into(), id: None })
 }
 
 fn group(topic: u32, name: &str) -> Command {

@@ -147,7 +147,8 @@ impl State {
 
     pub(super) fn delete_topic(&mut self, command: &DeleteTopic) -> CommandResult {
         let namespace = names::namespace_or_default(&command.namespace);
-        let Some(topic) = self.topic(namespace, &command.name).cloned() else {
+        let named = self.topic(namespace, &command.name);
+        let Some(topic) = named.filter(|topic| command.id.is_none_or(|id| id == topic.id)).cloned() else {
             return Err(error(ErrorCode::UnknownTopic, format!("there is no topic {namespace}/{}", command.name)));
         };
         let id = TopicId(topic.id);

@@ -14,6 +14,7 @@ use weft_api::records::topic;
 use weft_api::{checks, error};
 use weft_batch::Batch;
 use weft_broker::forward::Forwarder;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::history;
 use weft_cluster_base::ids::{PartitionId, TopicId};
@@ -214,7 +215,21 @@ impl TopicAdmin {
             self.store.settled()?;
             let v1::DeleteTopicRequest { name, namespace } = request;
             checks::topic(&namespace, &name)?;
-            self.store.change(caller, Command::DeleteTopic(DeleteTopic { namespace, name })).await.map(drop)
+            self.store.change(caller, Command::DeleteTopic(DeleteTopic { namespace, name, id: None })).await.map(drop)
+        })
+    }
+
+    /// Like [`TopicAdmin::delete`], but from feature level 5 on never deletes a newer topic of the same name.
+    pub fn delete_exactly<'a>(
+        &'a self,
+        caller: &'a Caller,
+        topic: &'a TopicRecord,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let id = self.store.view().registry.supports(Feature::BoundTransactions).then_some(topic.id);
+            let delete = DeleteTopic { namespace: topic.namespace.clone(), name: topic.name.clone(), id };
+            self.store.change(caller, Command::DeleteTopic(delete)).await.map(drop)
         })
     }
 

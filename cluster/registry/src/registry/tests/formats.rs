@@ -87,7 +87,7 @@ fn commands() -> Vec<Command> {
             pool: "p".into(),
             ..CreateTopic::default()
         }),
-        Command::DeleteTopic(DeleteTopic { namespace: namespace.clone(), name: "orders".into() }),
+        Command::DeleteTopic(DeleteTopic { namespace: namespace.clone(), name: "orders".into(), id: None }),
         producer("p"),
         Command::CreateGroup(CreateGroup {
             topic: 1,

@@ -58,7 +58,7 @@ fn groups_are_bound_to_handlers_and_unbound() {
     assert_eq!(handled(&log), [("h".into(), "shop.Billing".into())]);
     log.ok(Command::DeleteGroup(DeleteGroup { topic: 1, name: "h".into() }));
     log.ok(bind("g", Some(("shop.Billing", HANDLE))));
-    log.ok(Command::DeleteTopic(DeleteTopic { namespace: "default".into(), name: "orders".into() }));
+    log.ok(Command::DeleteTopic(DeleteTopic { namespace: "default".into(), name: "orders".into(), id: None }));
     assert!(handled(&log).is_empty());
     assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
 }
@@ -130,7 +130,7 @@ fn named_observers_are_remembered() {
     assert_eq!(known(&log).len(), limits::OBSERVERS_PER_TOPIC_MAX);
     assert!(known(&log).iter().all(|(name, _)| name != "alarm"), "it was away longest");
     assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
-    log.ok(Command::DeleteTopic(DeleteTopic { namespace: "default".into(), name: "orders".into() }));
+    log.ok(Command::DeleteTopic(DeleteTopic { namespace: "default".into(), name: "orders".into(), id: None }));
     assert!(known(&log).is_empty());
 }
 

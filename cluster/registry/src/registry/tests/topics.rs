@@ -132,3 +132,18 @@ fn the_format_of_the_partitioner_does_not_change() {
     let create = CreateTopic { partitioner: 2, ..CreateTopic::default() };
     weft_fuzz::golden("registry-partitioner", &[create.encode_to_vec(), record.encode_to_vec()].concat());
 }
+
+#[test]
+fn a_deletion_by_id_spares_a_newer_topic_of_the_same_name() {
+    let by_id = |id| Command::DeleteTopic(DeleteTopic { namespace: String::new(), name: "t".into(), id: Some(id) });
+    weft_fuzz::golden("delete-topic-by-id", &crate::registry::level::command(by_id(1)).encode_to_vec());
+
+    let mut log = Log::new();
+    let nodes = vec![NodeRecord { registry_replica_id: 1, level_max: 5, ..node(1, "n1", "a") }];
+    log.ok(Command::Bootstrap(Bootstrap { cluster_id: 77, shards: 8, replication: 1, nodes, level: 5 }));
+    log.ok(create("t", 1));
+    let first = log.state.topic("default", "t").unwrap().id;
+    log.ok(by_id(first));
+    log.ok(create("t", 1));
+    log.refused_with(by_id(first), ErrorCode::UnknownTopic, "no topic");
+}

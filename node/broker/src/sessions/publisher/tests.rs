@@ -173,7 +173,8 @@ async fn a_watching_stream_gets_settings_and_heartbeats_until_its_topic_is_delet
             }
         };
         assert_eq!(changed, 60_000);
-        node.propose(Command::DeleteTopic(DeleteTopic { namespace: "default".into(), name: "t".into() })).await;
+        node.propose(Command::DeleteTopic(DeleteTopic { namespace: "default".into(), name: "t".into(), id: None }))
+            .await;
     };
     let (ended, ()) = tokio::join!(sessions.publish_stream(Caller::anonymous(), open(topic.0), &responses), client);
     assert_eq!(ended.map_err(|error| error.code()), Err(ErrorCode::UnknownTopic));

@@ -173,7 +173,7 @@ async fn delete(context: &RequestContext, topic: &DeleteTopicState) -> Result<De
             let uuid = registry.topic(&context.namespace, name).map(|record| topic_uuid(&registry, record.id));
             (name.clone(), uuid.unwrap_or_default())
         }
-        (None, true) => (name_of(context, topic.topic_id).await?, topic.topic_id),
+        (None, true) => return delete_by_id(context, topic.topic_id).await,
         _ => return Err(Rejection::new(ErrorCode::INVALID_REQUEST, "specify either a topic's name or its ID")),
     };
     let request = DeleteTopicRequest { namespace: context.namespace.to_string(), name: name.clone() };
@@ -182,16 +182,25 @@ async fn delete(context: &RequestContext, topic: &DeleteTopicState) -> Result<De
 }
 
 /// Consults the registry's leader, because in a stale replica the name could be that of a newer topic.
-async fn name_of(context: &RequestContext, uuid: Uuid) -> Result<String, Rejection> {
+async fn delete_by_id(context: &RequestContext, uuid: Uuid) -> Result<DeleteTopicState, Rejection> {
     let admin = &context.frontend.backends.topics;
     let registry = admin.store().read().await?;
     let topic = topic_id(&registry, uuid).and_then(|id| registry.topic_by_id(id));
     let Some(topic) = topic.filter(|topic| *topic.namespace == *context.namespace) else {
-        return Err(Rejection::new(ErrorCode::UNKNOWN_TOPIC_ID, "there is no topic with this ID"));
+        return Err(unknown_id());
     };
     // The usual denial would reveal the name.
     let visible = admin.check_visible(&context.caller, &topic.namespace, &topic.name);
     visible
         .map_err(|_| Rejection::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, "no role permits access to this topic"))?;
-    Ok(topic.name.clone())
+
+    match admin.delete_exactly(&context.caller, topic).await {
+        Ok(()) => Ok(DeleteTopicState { name: Some(topic.name.clone()), topic_id: uuid }),
+        Err(error) if error.code() == weft_proto::v1::ErrorCode::UnknownTopic => Err(unknown_id()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn unknown_id() -> Rejection {
+    Rejection::new(ErrorCode::UNKNOWN_TOPIC_ID, "there is no topic with this ID")
 }

@@ -57,7 +57,7 @@ async fn an_id_selects_only_a_current_topic_of_the_namespace() {
     let first = describe(&mut client, MetadataRequestTopic::named("t")).await.topic_id;
     assert_eq!(use_id(&mut client, first).await, FOUND);
 
-    let deletion = DeleteTopic { namespace: "default".into(), name: "t".into() };
+    let deletion = DeleteTopic { namespace: "default".into(), name: "t".into(), id: None };
     server.node.propose(Command::DeleteTopic(deletion)).await;
     until(|| server.node.registry.view().borrow().registry.topic("default", "t").is_none()).await;
     create(&server, "default", "t", 1).await;

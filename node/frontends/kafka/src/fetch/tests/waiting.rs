@@ -52,7 +52,7 @@ async fn deleting_the_topic_ends_a_poll() {
     let fixture = FetchFixture::start().await;
     let fetch = fixture.spawn_fetch(long_poll(&[(0, 0)], 1));
     fixture.until_waiting(1).await;
-    let delete = DeleteTopic { namespace: "default".into(), name: "t".into() };
+    let delete = DeleteTopic { namespace: "default".into(), name: "t".into(), id: None };
     fixture.server.node.propose(Command::DeleteTopic(delete)).await;
     assert_fails(&finish(fetch).await[0], ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
 }
