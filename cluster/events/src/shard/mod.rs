@@ -172,7 +172,7 @@ impl State {
             out.acks.push(self.ack(at, ack));
         }
         for command in entry.kafka_groups {
-            out.kafka_groups.push(self.kafka_groups.apply(Epoch(at.term), self.log_time, command));
+            out.kafka_groups.push(self.apply_kafka_group(Epoch(at.term), command));
         }
         for command in &entry.transactions {
             let result = self.apply_transaction(command, out);

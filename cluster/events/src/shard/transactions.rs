@@ -3,18 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_base::ids::{Epoch, PartitionId, TopicId};
 use weft_cluster_kafka::transaction::{
     PendingOffsets, TransactionStore, compare_with_open, opened, producer_id, result_with,
 };
 use weft_proto::internal::v1::transaction_command::Command;
 use weft_proto::internal::v1::{
-    CloseTransaction, OpenTransaction, OpenTransactionState, TransactionCommand, TransactionError,
-    TransactionParticipant, TransactionResult, TransactionsState,
+    CloseTransaction, KafkaGroupCommand, KafkaGroupError, OpenTransaction, OpenTransactionState, TransactionCommand,
+    TransactionError, TransactionParticipant, TransactionResult, TransactionsState,
 };
 
 use super::partition_transactions::OPEN_TRANSACTIONS_MAX;
-use super::{AbortedRanges, Outcome, Partition, State};
+use super::{AbortedRanges, Outcome, Partition, Refusal, State};
 
 /// The transaction state of a shard, apart from what each partition holds.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -86,6 +86,22 @@ impl State {
         if let Some(transactions) = self.partitions.get_mut(&id).and_then(|partition| partition.transactions.as_mut()) {
             transactions.forget(deleted);
         }
+    }
+
+    /// Applies a command to a Kafka group, and a deletion also to its pending offsets.
+    pub(super) fn apply_kafka_group(
+        &mut self,
+        term: Epoch,
+        command: KafkaGroupCommand,
+    ) -> Result<KafkaGroupError, Refusal> {
+        let deletion = command.deletes_pending.then(|| command.clone());
+        let result = self.kafka_groups.apply(term, self.log_time, command)?;
+        if let Some(deletion) = deletion
+            && result == KafkaGroupError::None
+        {
+            self.transactions.pending_offsets.delete(&deletion);
+        }
+        Ok(result)
     }
 
     pub(super) fn apply_transaction(&mut self, command: &TransactionCommand, out: &mut Outcome) -> TransactionResult {

@@ -13,6 +13,7 @@ use weft_proto::internal::v1::{
 
 use super::active::ActiveGroup;
 use super::limits::{MEMBERS_BYTES_MAX, ShardLimits};
+use super::membership::clear_unused_id;
 use super::store::key_bytes;
 use super::{GroupKey, GroupStore, offsets, response_with};
 
@@ -40,6 +41,7 @@ pub struct CoordinatorEffects {
 pub struct Coordinator {
     epoch: Epoch,
     has_raised_limits: bool,
+    deletes_pending: bool,
     /// The groups with members or pending members. Only the store holds the others.
     groups: BTreeMap<GroupKey, TrackedGroup>,
     timers: BTreeSet<(Instant, GroupKey)>,
@@ -63,6 +65,7 @@ impl Coordinator {
         let mut coordinator = Coordinator {
             epoch,
             has_raised_limits: false,
+            deletes_pending: false,
             groups: BTreeMap::new(),
             timers: BTreeSet::new(),
             touched: BTreeSet::new(),
@@ -74,9 +77,10 @@ impl Coordinator {
         coordinator
     }
 
-    /// Sets the cluster's feature level, which selects the limits.
+    /// Sets the cluster's feature level, which selects the limits and the extent of deletions.
     pub fn set_level(&mut self, level: u32) {
         self.has_raised_limits = level >= Feature::ExtendedKafkaGroups.level();
+        self.deletes_pending = level >= Feature::BoundTransactions.level();
     }
 
     /// Returns the command that evicts idle groups, and their number, if the shard is nearly full.
@@ -105,7 +109,9 @@ impl Coordinator {
         let key = GroupKey { namespace: request.namespace, group: request.group };
         let exists = || self.groups.contains_key(&key) || store.membership(&key).is_some();
         let command = match request.request {
-            Some(Request::Commit(commit)) => {
+            Some(Request::Commit(mut commit)) => {
+                let tracked = self.groups.get(&key).map(|tracked| &tracked.group.membership);
+                clear_unused_id(tracked.or_else(|| store.membership(&key)), &mut commit.member);
                 self.check_commit(now, store, &key, &commit).map(|()| Command::Commit(commit))
             }
             Some(Request::Delete(delete)) if exists() => Ok(Command::Delete(delete)),
@@ -168,7 +174,6 @@ impl Coordinator {
             }
             (None, Some(membership)) => membership.check_commit(&sender)?,
             (None, None) if sender.generation >= 0 => return Err(KafkaGroupError::IllegalGeneration),
-            (None, None) if !sender.member_id.is_empty() => return Err(KafkaGroupError::UnknownMemberId),
             (None, None) => {}
         }
         let fits = offsets::is_within_limits(&commit.offsets) && store.has_capacity_for(key, 0, self.limits());
@@ -232,6 +237,7 @@ impl Coordinator {
             namespace,
             group,
             stamp,
+            deletes_pending: self.deletes_pending && matches!(command, Command::Delete(_) | Command::DeleteOffsets(_)),
             command: Some(command),
             has_raised_limits: self.has_raised_limits,
         }

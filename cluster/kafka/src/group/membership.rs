@@ -245,3 +245,14 @@ pub(super) fn member_bytes(member: &KafkaMemberRecord) -> usize {
 fn offer<'a>(member: &'a KafkaMemberRecord, protocol: &str) -> Option<&'a KafkaProtocol> {
     member.protocols.iter().find(|offered| offered.name == protocol)
 }
+
+/// Removes the member ID from a commit without a generation, if the group has no members. With the consumer protocol, clients choose
+/// their IDs, and send them even after `assign()`. The leader does this, so that replicas of every release accept the commit.
+pub(super) fn clear_unused_id(membership: Option<&Membership>, sender: &mut Option<KafkaMemberRef>) {
+    if let Some(sender) = sender
+        && sender.generation < 0
+        && membership.is_none_or(Membership::is_empty)
+    {
+        sender.member_id.clear();
+    }
+}

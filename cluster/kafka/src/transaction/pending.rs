@@ -1,14 +1,15 @@
 //! The offsets that open transactions have committed for a shard's groups.
 //!
-//! They are kept apart from the groups, so the expiry or deletion of a group cannot lose them. Like ordinary commits, they are ordered
+//! They are kept apart from the groups, so the expiry or eviction of a group cannot lose them. Like ordinary commits, they are ordered
 //! by their stamps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
+use weft_proto::internal::v1::kafka_group_command::Command as GroupCommand;
 use weft_proto::internal::v1::{
-    KafkaOffsetRecord, KafkaStamp, OpenTransaction, OpenTransactionState, PendingOffsetsState, StageOffsets,
-    TransactionCommand, TransactionError, TransactionResult,
+    KafkaGroupCommand, KafkaOffsetRecord, KafkaStamp, OpenTransaction, OpenTransactionState, PendingOffsetsState,
+    StageOffsets, TransactionCommand, TransactionError, TransactionResult,
 };
 
 use super::limits::{ITEM_OVERHEAD_BYTES, RECORD_OVERHEAD_BYTES, SHARD_PENDING_BYTES_MAX};
@@ -130,6 +131,28 @@ impl PendingOffsets {
             && !pending.offsets.is_empty()
         {
             groups.commit_pending(now, &command.namespace, group, pending.offsets.into_values().collect());
+        }
+    }
+
+    /// Drops the offsets that a successful deletion of a group, or of some of its offsets, covers. Their transactions stay open.
+    pub fn delete(&mut self, deletion: &KafkaGroupCommand) {
+        let named: Option<BTreeSet<(u32, u32)>> = match &deletion.command {
+            Some(GroupCommand::Delete(_)) => None,
+            Some(GroupCommand::DeleteOffsets(delete)) => {
+                Some(delete.offsets.iter().map(|offset| (offset.topic, offset.partition)).collect())
+            }
+            _ => return,
+        };
+        let stamp = order(deletion.stamp.unwrap_or_default());
+
+        let key = |producer| (deletion.namespace.clone(), deletion.group.clone(), producer);
+        for (key, commit) in self.commits.range_mut(key(0)..=key(u64::MAX)) {
+            self.bytes -= commit_bytes(key, commit);
+            commit.offsets.retain(|id, record| {
+                let is_named = named.as_ref().is_none_or(|named| named.contains(&(id.topic.0, id.index)));
+                !is_named || order(record.stamp.unwrap_or_default()) > stamp
+            });
+            self.bytes += commit_bytes(key, commit);
         }
     }
 

@@ -65,8 +65,12 @@ impl ShardManager {
         let mut response = TransactionResponse::default();
         match request.request.ok_or_else(|| rejections::invalid("the request for Kafka transactions is empty"))? {
             Request::Command(mut command) => {
-                if let Some(Command::Open(open)) = &mut command.command {
-                    open.stamp = Some(self.kafka_stamp(shard)?);
+                match &mut command.command {
+                    Some(Command::Open(open)) => open.stamp = Some(self.kafka_stamp(shard)?),
+                    Some(Command::Stage(stage)) => {
+                        replica.state().shard.kafka_groups().prepare_stage(&command.namespace, stage)
+                    }
+                    _ => {}
                 }
                 response.result = Some(commit(&replica, command).await?);
             }

@@ -2,12 +2,13 @@
 
 use weft_batch::Header;
 use weft_fuzz::golden;
+use weft_proto::internal::v1::kafka_group_command::Command as GroupCommand;
 use weft_proto::internal::v1::transaction_command::Command;
 use weft_proto::internal::v1::{
     AbortTransaction, AddParticipants, CloseTransaction, CompleteTransaction, EndTransaction, ExpireProducers,
-    InitTransactions, KafkaDescribe, KafkaGroupError, KafkaMemberRef, KafkaOffset, KafkaStamp, OpenTransaction,
-    Sequencing, StageOffsets, TransactionCommand, TransactionError, TransactionParticipant, TransactionResult,
-    TransactionalProducer, TrimPartition,
+    InitTransactions, KafkaDeleteGroup, KafkaDeleteOffsets, KafkaDescribe, KafkaGroupCommand, KafkaGroupError,
+    KafkaMemberRef, KafkaOffset, KafkaStamp, OpenTransaction, Sequencing, StageOffsets, TransactionCommand,
+    TransactionError, TransactionParticipant, TransactionResult, TransactionalProducer, TrimPartition,
 };
 use weft_proto::v1::Retention;
 
@@ -190,6 +191,44 @@ fn offsets_take_effect_only_with_the_commit() {
     bench.transact(stage(1, 22, 6, None));
     bench.transact(close(1, 2, true));
     assert_eq!(bench.kafka_offset(), (Some(7), false), "a delayed commit does not replace a later one");
+}
+
+fn deletion(command: GroupCommand, sequence: u64) -> KafkaGroupCommand {
+    KafkaGroupCommand {
+        epoch: 1,
+        namespace: "default".into(),
+        group: KAFKA_GROUP.into(),
+        stamp: stamp(sequence),
+        command: Some(command),
+        has_raised_limits: true,
+        deletes_pending: true,
+    }
+}
+
+#[test]
+fn a_deletion_covers_the_pending_offsets_that_precede_it() {
+    let group = || GroupCommand::Delete(KafkaDeleteGroup {});
+    let offset_of = |topic| {
+        GroupCommand::DeleteOffsets(KafkaDeleteOffsets {
+            offsets: vec![KafkaOffset { topic, ..KafkaOffset::default() }],
+        })
+    };
+    golden("kafka-group-deletion", &deletion(group(), 13).encode_to_vec());
+    for (command, expected) in [
+        (deletion(group(), 13), None),
+        (deletion(offset_of(1), 13), None),
+        (deletion(offset_of(2), 13), Some(5)),
+        (deletion(group(), 11), Some(5)),
+        (KafkaGroupCommand { deletes_pending: false, ..deletion(group(), 13) }, Some(5)),
+    ] {
+        let mut bench = Bench::new();
+        bench.transact(open(1, 1));
+        bench.transact(stage(1, 12, 5, None));
+        let outcome = bench.apply(ShardEntry { kafka_groups: vec![command.clone()], ..ShardEntry::default() });
+        assert_eq!(outcome.kafka_groups, [Ok(KafkaGroupError::None)]);
+        bench.transact(close(1, 1, true));
+        assert_eq!(bench.kafka_offset(), (expected, false), "{command:?}");
+    }
 }
 
 #[test]

@@ -4,9 +4,15 @@ use weft_cluster_base::ids::Millis;
 use weft_proto::internal::v1::{KafkaGroupError, KafkaOffsetRecord, StageOffsets, TransactionCommand};
 
 use super::{GroupKey, GroupStore, OFFSETS_BYTES_MAX, ShardLimits, StoredGroup};
+use crate::group::membership::clear_unused_id;
 use crate::group::offsets::is_within_limits;
 
 impl GroupStore {
+    /// Prepares offsets for their proposal, so that a consumer outside any membership can commit them.
+    pub fn prepare_stage(&self, namespace: &str, stage: &mut StageOffsets) {
+        clear_unused_id(self.membership(&key(namespace, &stage.group)), &mut stage.member);
+    }
+
     /// Whether one of the offsets was committed in a later epoch than that of the stamp.
     pub(crate) fn has_later_epoch(&self, namespace: &str, stage: &StageOffsets) -> bool {
         let group = self.groups.get(&key(namespace, &stage.group));

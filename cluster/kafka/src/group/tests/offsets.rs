@@ -29,7 +29,8 @@ fn only_current_members_commit_unless_the_group_is_empty() {
         (member("", -1), Code::None, Code::UnknownMemberId),
         (member("a", 1), Code::IllegalGeneration, Code::None),
         (member("a", 0), Code::IllegalGeneration, Code::IllegalGeneration),
-        (member("a", -1), Code::UnknownMemberId, Code::IllegalGeneration),
+        (member("assigned", -1), Code::None, Code::UnknownMemberId),
+        (member("a", -1), Code::None, Code::IllegalGeneration),
         (member("stranger", 1), Code::IllegalGeneration, Code::UnknownMemberId),
     ];
     for (sender, without_group, with_member) in cases {
@@ -49,10 +50,11 @@ fn requests_of_one_round_take_effect_in_order() {
         commit(member("a", 1), vec![offset(0, 2)]),
         leave(member("a", 1)),
         standalone(vec![offset(1, 3)]),
+        commit(member("a", -1), vec![offset(2, 4)]),
     ];
     let requests = requests.map(|request| (request, shard.stamp()));
     shard.round(requests.into());
-    assert_eq!(shard.offsets(), [1, 3]);
+    assert_eq!(shard.offsets(), [1, 3, 4]);
     assert_eq!(shard.summary(), (Phase::Empty, 2, String::new()));
 }
 
