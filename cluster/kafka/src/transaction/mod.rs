@@ -27,7 +27,7 @@ use weft_proto::internal::v1::{OpenTransactionState, TransactionCommand, Transac
 
 pub use limits::{PARTICIPANTS_MAX, TRANSACTIONAL_ID_BYTES_MAX};
 pub use pending::PendingOffsets;
-pub use record::{decision, is_active, is_overdue};
+pub use record::{check_producer, decision, is_active, is_overdue};
 pub use store::TransactionStore;
 
 /// Returns the shard that coordinates a transactional ID, or `None` before the cluster is bootstrapped.

@@ -81,7 +81,7 @@ pub(super) fn check_add(
     command: &TransactionCommand,
     participants: &[TransactionParticipant],
 ) -> Result<(Vec<TransactionParticipant>, usize), TransactionError> {
-    check_producer(record, command)?;
+    check_producer(record, command.producer)?;
     check_complete(record)?;
     let is_new = |new: &&TransactionParticipant| {
         record.participants.binary_search_by(|known| order(known).cmp(&order(new))).is_err()
@@ -126,7 +126,7 @@ pub(super) fn end(
             _ => Err(TransactionError::Fenced),
         };
     }
-    check_producer(record, command)?;
+    check_producer(record, command.producer)?;
     if command.number != 0 && command.number != record.number {
         return Err(TransactionError::InvalidState);
     }
@@ -187,11 +187,18 @@ fn is_previous(record: &TransactionRecord, command: &TransactionCommand) -> bool
     command.producer.is_some() && command.producer == record.previous
 }
 
-fn check_producer(record: &TransactionRecord, command: &TransactionCommand) -> Result<(), TransactionError> {
-    if command.producer == record.producer {
+/// Checks that a producer is the current one of a transactional ID.
+///
+/// # Errors
+/// `FENCED` for another epoch, and `UNKNOWN_PRODUCER` for another producer ID.
+pub fn check_producer(
+    record: &TransactionRecord,
+    producer: Option<TransactionalProducer>,
+) -> Result<(), TransactionError> {
+    if producer == record.producer {
         return Ok(());
     }
-    let id = super::producer_id(command);
+    let id = producer.map_or(0, |producer| producer.id);
     let is_known = [record.producer, record.previous].into_iter().flatten().any(|producer| producer.id == id);
     Err(if is_known { TransactionError::Fenced } else { TransactionError::UnknownProducer })
 }

@@ -14,7 +14,7 @@ use weft_host::BoxFuture;
 use weft_proto::internal::v1::{
     ForwardAppend, PartitionRef, PartitionStat, PartitionStats, Sequencing, Skipped, control_request, control_response,
 };
-use weft_proto::v1::{Ack, Condition, Error};
+use weft_proto::v1::{Ack, Condition, Error, ErrorCode, Retry};
 
 use super::Forwarder;
 use super::mailbox::ResultSlot;
@@ -34,6 +34,8 @@ pub(crate) struct AppendOptions {
     pub(crate) skipped: Option<Box<Skipped>>,
     pub(crate) condition: Option<Condition>,
     pub(crate) sequencing: Sequencing,
+    /// The batch must not be sent to another node.
+    pub(crate) is_local: bool,
 }
 
 /// A batch in flight to a node.
@@ -80,6 +82,12 @@ impl Forwarder {
             let response = Box::pin(std::future::ready(Err(error)));
             return Attempt { node: None, owner, response: Some(response) };
         };
+        if options.is_local && node != view.me {
+            // Unlike NOT_OWNER, this code is not retried by the publisher.
+            let error = weft_api::error(ErrorCode::StaleEpoch, "this node no longer leads the partition");
+            let response = Box::pin(std::future::ready(Err(Error { retry: Retry::Same.into(), ..error })));
+            return Attempt { node: None, owner, response: Some(response) };
+        }
         let mut append = ForwardAppend {
             shard: shard.0,
             epoch: 0,

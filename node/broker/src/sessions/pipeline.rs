@@ -51,6 +51,8 @@ pub struct PipelinedBatch {
     pub packed: Bytes,
     /// How the shard checks the sequence number, if the header names a producer.
     pub sequencing: Sequencing,
+    /// Fails the batch, instead of forwarding it, once this node does not lead the partition.
+    pub is_local: bool,
     /// Must cover `packed`.
     pub memory: BatchMemory,
     /// How long to retry once the batch is queued.
@@ -120,7 +122,8 @@ impl BatchPipeline {
     ///
     /// `OVERLOADED` for the storage quota. Nothing is stored then.
     pub async fn publish(&self, topic: &TopicRecord, batch: PipelinedBatch) -> Result<PendingReceipt, Error> {
-        let PipelinedBatch { partition, packed, sequencing, memory: BatchMemory(mut memory), timeout } = batch;
+        let PipelinedBatch { partition, packed, sequencing, is_local, memory: BatchMemory(mut memory), timeout } =
+            batch;
         self.check_storage_quota(topic, &packed)?;
         if self.has_first_misplaced_key(topic, partition, &packed)? {
             // Before the batch is stored, so that no lookup misses its keys.
@@ -137,6 +140,7 @@ impl BatchPipeline {
             span: traces::begin_batch(self.sessions.inner.forward.tracer(), &topic.name, &packed),
             packed,
             sequencing,
+            is_local,
             deadline: Instant::now() + timeout,
             memory: [memory, connection_memory],
             reply,

@@ -16,6 +16,7 @@ use weft_net::budget::MemoryBudget;
 
 use crate::KafkaConfig;
 use crate::metrics::KafkaMetrics;
+use crate::transactions::ConnectionBinding;
 
 /// The components of the node that serve Kafka requests.
 #[derive(Clone)]
@@ -56,6 +57,7 @@ pub(crate) struct RequestContext {
     pub(crate) version: i16,
     /// The `host:port` of the load balancer that the client connected through. If set, it is the only broker.
     pub(crate) load_balancer: Option<Arc<str>>,
+    pub(crate) binding: Arc<ConnectionBinding>,
 }
 
 impl RequestContext {

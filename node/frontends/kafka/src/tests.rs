@@ -120,6 +120,7 @@ impl TestServer {
             client_id: "test".into(),
             version,
             load_balancer: None,
+            binding: Default::default(),
         }
     }
 

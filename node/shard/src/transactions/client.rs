@@ -57,7 +57,11 @@ impl TransactionClient {
             // Without a new epoch per transaction, only the number keeps a delayed copy of this command from ending the next one.
             if matches!(command.command, Some(Command::End(end)) if !end.raises_epoch) {
                 let record = self.read(shard, &command.namespace, &command.id).await;
-                command.number = record.map_or(0, |record| record.number);
+                let latest = record.map_or(0, |record| record.number);
+                if command.number != 0 && command.number != latest {
+                    return Ok(result_with(TransactionError::Stale));
+                }
+                command.number = latest;
             }
             loop {
                 let result = self.send(shard, command.clone()).await;

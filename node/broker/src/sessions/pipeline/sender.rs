@@ -25,6 +25,7 @@ pub(super) struct Submission {
     pub(super) partition: PartitionId,
     pub(super) packed: Bytes,
     pub(super) sequencing: Sequencing,
+    pub(super) is_local: bool,
     pub(super) deadline: Instant,
     pub(super) span: Option<TraceSpan>,
     /// From the budgets of the node and of the connection.
@@ -80,8 +81,8 @@ impl BatchSender {
     }
 
     fn forward(&mut self, submission: Submission) {
-        let Submission { partition, mut packed, sequencing, deadline, span, memory, reply } = submission;
-        let options = AppendOptions { sequencing, ..AppendOptions::default() };
+        let Submission { partition, mut packed, sequencing, is_local, deadline, span, memory, reply } = submission;
+        let options = AppendOptions { sequencing, is_local, ..AppendOptions::default() };
         let mut batch = ForwardedBatch { partition, numbered: None, options, span, memory, reply };
         self.in_flight += 1;
         let header = match Header::read(&packed) {

@@ -20,7 +20,7 @@ use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_kafka::group;
-use weft_cluster_kafka::transaction::TRANSACTIONAL_ID_BYTES_MAX;
+use weft_cluster_kafka::transaction::{TRANSACTIONAL_ID_BYTES_MAX, check_producer, result_with};
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::names;
 use weft_host::BoxFuture;
@@ -59,6 +59,11 @@ impl<'a> TransactionalId<'a> {
         Ok(TransactionalId { namespace, name })
     }
 
+    /// Returns the ID without its namespace.
+    pub fn name(self) -> &'a str {
+        self.name
+    }
+
     fn command(self, producer: Option<TransactionalProducer>, command: Command) -> TransactionCommand {
         TransactionCommand {
             namespace: self.namespace.to_owned(),
@@ -82,6 +87,12 @@ pub struct ProducerSession<'a> {
     pub caller: &'a Caller,
     pub id: TransactionalId<'a>,
     pub producer: TransactionalProducer,
+}
+
+impl ProducerSession<'_> {
+    fn command(self, command: Command) -> TransactionCommand {
+        self.id.command(Some(self.producer), command)
+    }
 }
 
 /// Serves the producers and the administrators of Kafka transactions. Cheap to clone.
@@ -117,7 +128,7 @@ impl KafkaTransactionAdmin {
         current: Option<TransactionalProducer>,
         timeout_ms: u32,
     ) -> Operation<'a, TransactionResult> {
-        self.coordinate(caller, id, current, Command::Init(InitTransactions { timeout_ms }))
+        self.coordinate(caller, id, id.command(current, Command::Init(InitTransactions { timeout_ms })))
     }
 
     /// Adds partitions to the open transaction, or begins one. The caller must be allowed to publish to their topics.
@@ -129,7 +140,7 @@ impl KafkaTransactionAdmin {
         Box::pin(async move {
             let participants = partitions.iter().map(|id| self.participant(*id)).collect::<Result<_, _>>()?;
             let add = Command::Add(AddParticipants { participants });
-            self.coordinate(session.caller, session.id, Some(session.producer), add).await
+            self.coordinate(session.caller, session.id, session.command(add)).await
         })
     }
 
@@ -140,7 +151,7 @@ impl KafkaTransactionAdmin {
                 group::coordinator_shard(&self.store.view(), session.id.namespace, group).ok_or_else(not_ready)?;
             let participant = TransactionParticipant { shard: shard.0, group: group.to_owned(), ..Default::default() };
             let add = Command::Add(AddParticipants { participants: vec![participant] });
-            self.coordinate(session.caller, session.id, Some(session.producer), add).await
+            self.coordinate(session.caller, session.id, session.command(add)).await
         })
     }
 
@@ -160,15 +171,31 @@ impl KafkaTransactionAdmin {
             let member_id = if member.generation < 0 { "" } else { &member.member_id };
             self.groups.check_member(session.caller, "commit offsets of Kafka group", group_id, member_id).await?;
             let stage = StageOffsets { group: group.to_owned(), member: Some(member), offsets, stamp: None };
-            let command = session.id.command(Some(session.producer), Command::Stage(stage));
+            let command = session.command(Command::Stage(stage));
             let principal = self.groups.committing_principal(session.caller);
             self.client.stage_offsets(TransactionCommand { principal, ..command }).await
         })
     }
 
     /// Commits or aborts the open transaction. On success, all its partitions and groups reflect that.
-    pub fn end<'a>(&'a self, session: ProducerSession<'a>, end: EndTransaction) -> Operation<'a, TransactionResult> {
-        self.coordinate(session.caller, session.id, Some(session.producer), Command::End(end))
+    ///
+    /// If `number` is not that of the latest transaction, the result is `STALE`.
+    pub fn end<'a>(
+        &'a self,
+        session: ProducerSession<'a>,
+        end: EndTransaction,
+        number: Option<u64>,
+    ) -> Operation<'a, TransactionResult> {
+        let command = TransactionCommand { number: number.unwrap_or(0), ..session.command(Command::End(end)) };
+        self.coordinate(session.caller, session.id, command)
+    }
+
+    /// Returns a result without an error if the session is the current one of its transactional ID.
+    pub fn check_session<'a>(&'a self, session: ProducerSession<'a>) -> Operation<'a, TransactionResult> {
+        Box::pin(async move {
+            let record = self.client.describe(session.id.namespace, session.id.name).await?.unwrap_or_default();
+            Ok(result_with(check_producer(&record, Some(session.producer)).err().unwrap_or_default()))
+        })
     }
 
     /// Returns the topic names and partitions for which an undecided transaction holds an offset of a group.
@@ -190,15 +217,13 @@ impl KafkaTransactionAdmin {
         &'a self,
         caller: &'a Caller,
         id: TransactionalId<'a>,
-        producer: Option<TransactionalProducer>,
-        command: Command,
+        command: TransactionCommand,
     ) -> Operation<'a, TransactionResult> {
         Box::pin(async move {
             self.check_producer(caller, id.namespace)?;
             let principal =
                 if self.store.view().enforces_access { caller.principal.to_string() } else { String::new() };
-            let result =
-                self.client.coordinate(TransactionCommand { principal, ..id.command(producer, command) }).await?;
+            let result = self.client.coordinate(TransactionCommand { principal, ..command }).await?;
             if result.error() == TransactionError::OtherPrincipal {
                 let message =
                     format!("{id} belongs to another principal; release it with `weft transaction abort --release`");

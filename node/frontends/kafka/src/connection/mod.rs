@@ -30,6 +30,7 @@ use weft_tls::{PrefixedIo, ServerTls, begins_tls};
 
 use crate::context::Frontend;
 use crate::produce::ProduceSession;
+use crate::transactions::ConnectionBinding;
 use close::CloseReason;
 use frames::{FrameReader, READ_BUFFER_BYTES};
 use identity::Identity;
@@ -104,17 +105,22 @@ async fn run(
     let (mut input, mut output) = tokio::io::split(io);
     let queue_bytes = Semaphore::new(QUEUED_BYTES_MAX as usize);
     let (queue, queued) = mpsc::channel(QUEUED_REQUESTS_MAX);
+    let binding = Arc::new(ConnectionBinding::new(&backends.view.borrow()));
     let reader = RequestReader {
         port,
         identity: Identity::new(frontend, remote, certified.as_ref(), admitted),
         sasl: SaslState::Idle,
         producer: ProduceSession::default(),
+        binding: binding.clone(),
         queue,
         queue_bytes: &queue_bytes,
     };
     let reading = async {
         let Err(reason) =
             reader.run(FrameReader::new(&mut input, &backends.memory, config.read_timeout), closing).await;
+        if !matches!(reason, CloseReason::Shutdown) {
+            binding.disconnected.cancel();
+        }
         closing.cancel();
         Ok(reason)
     };

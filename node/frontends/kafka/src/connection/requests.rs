@@ -29,6 +29,7 @@ use crate::context::RequestContext;
 use crate::produce::ProduceSession;
 use crate::sasl::Mechanism;
 use crate::topic_ids::withhold_id_versions;
+use crate::transactions::ConnectionBinding;
 
 /// Maximum number of requests that await their response on one connection. Further requests are not read.
 pub(super) const QUEUED_REQUESTS_MAX: usize = 1_024;
@@ -60,6 +61,7 @@ pub(super) struct RequestReader<'a> {
     pub(super) identity: Identity<'a>,
     pub(super) sasl: SaslState,
     pub(super) producer: ProduceSession,
+    pub(super) binding: Arc<ConnectionBinding>,
     pub(super) queue: mpsc::Sender<QueuedRequest<'a>>,
     /// Has one permit for each byte of `QUEUED_BYTES_MAX`.
     pub(super) queue_bytes: &'a Semaphore,
@@ -140,6 +142,7 @@ impl RequestReader<'_> {
             client_id: Arc::from(header.client_id.unwrap_or_default()),
             version,
             load_balancer,
+            binding: self.binding.clone(),
         };
 
         let response = dispatch(api, correlation_id, &mut body, context, &mut self.producer).await?;

@@ -1,17 +1,18 @@
 //! Adds the partitions of a Produce request to their producer's transaction, for clients that leave this to the broker (KIP-890).
+//! Other clients learn why a partition is not in their transaction.
 
 use std::collections::BTreeSet;
 
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_kafka_wire::ErrorCode;
-use weft_kafka_wire::messages::produce::ProduceRequest;
+use weft_kafka_wire::messages::produce::{ProduceRequest, ProduceResponse};
 use weft_kafka_wire::records::BatchProducer;
 
 use super::errors::{ProduceError, RETRY_LATER};
 use super::session::{check_partition, resolve_topic};
 use crate::context::RequestContext;
 use crate::topic_ids::TopicIdResolver;
-use crate::transactions::{backend, check_outcome, session};
+use crate::transactions::{backend, check_outcome, rejected_write_code, session};
 
 /// The first version of Produce that adds partitions.
 pub(super) const ADDS_PARTITIONS_VERSION: i16 = 12;
@@ -63,15 +64,37 @@ impl EnlistedPartitions {
     }
 }
 
-fn first_producer(request: &ProduceRequest) -> Option<BatchProducer> {
+pub(super) fn first_producer(request: &ProduceRequest) -> Option<BatchProducer> {
     let mut batches = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
     batches.find_map(|data| BatchProducer::peek(data.records.as_deref()?))
 }
 
+/// Asks the coordinator for the error of the batches that found no open transaction.
+pub(super) async fn explain_rejections(
+    context: &RequestContext,
+    transactional_id: &str,
+    producer: BatchProducer,
+    response: &mut ProduceResponse,
+) {
+    let partitions = response.responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
+    let rejected: Vec<_> = partitions.filter(|it| it.error_code == ErrorCode::INVALID_PRODUCER_EPOCH).collect();
+    if rejected.is_empty() {
+        return;
+    }
+    let Ok(session) = session(context, transactional_id, producer.id, producer.epoch) else { return };
+    let code = produce_code(rejected_write_code(context, session, context.version >= 11).await);
+    for partition in rejected {
+        partition.error_code = code;
+    }
+}
+
 fn rejection(code: ErrorCode) -> ProduceError {
-    let code = match code {
+    ProduceError::new(produce_code(code), "the transaction's coordinator has not added the partition")
+}
+
+fn produce_code(coordinator_code: ErrorCode) -> ErrorCode {
+    match coordinator_code {
         ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => RETRY_LATER,
         code => code,
-    };
-    ProduceError::new(code, "the transaction's coordinator has not added the partition")
+    }
 }

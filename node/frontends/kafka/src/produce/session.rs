@@ -6,6 +6,7 @@ use tokio::time::Instant;
 use weft_api::checks;
 use weft_broker::sessions::{BatchPipeline, PendingReceipt, PipelinedBatch};
 use weft_cluster_base::Feature;
+use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_registry::access::Resource;
 use weft_host::BoxFuture;
 use weft_kafka_wire::messages::produce::{
@@ -18,13 +19,13 @@ use weft_proto::internal::v1::{Sequencing, TopicRecord};
 use weft_proto::v1::Permission;
 
 use super::batch::ProducedBatch;
-use super::enlist::{ADDS_PARTITIONS_VERSION, EnlistedPartitions};
+use super::enlist::{ADDS_PARTITIONS_VERSION, EnlistedPartitions, explain_rejections, first_producer};
 use super::errors::ProduceError;
 use super::history::{BatchPosition, PartitionKey, SequenceHistory};
 use crate::admin::uses_append_time;
 use crate::context::RequestContext;
 use crate::topic_ids::TopicIdResolver;
-use crate::transactions::UNAVAILABLE_MESSAGE;
+use crate::transactions::{RequestScope, UNAVAILABLE_MESSAGE};
 
 /// Kafka applies a request's timeout only to the wait for replicas, so a client may send one that no commit can meet.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -115,6 +116,7 @@ impl ProduceSession {
         {
             request_error = Box::pin(state.enlisted.enlist(context, id, &request)).await.err();
         }
+        let writer = transactional_id.and_then(|id| Some((context.clone(), id.to_owned(), first_producer(&request)?)));
 
         let mut resolver = TopicIdResolver::new(context);
         let mut topics = Vec::with_capacity(request.topic_data.len());
@@ -135,7 +137,14 @@ impl ProduceSession {
             }
             topics.push((data.name, data.topic_id, partitions));
         }
-        Box::pin(respond(topics, progress.throttle, progress.memory))
+
+        let response = Box::pin(respond(topics, progress.throttle, progress.memory));
+        let Some((context, id, producer)) = writer else { return response };
+        Box::pin(async move {
+            let mut response = response.await;
+            explain_rejections(&context, &id, producer, &mut response).await;
+            response
+        })
     }
 }
 
@@ -165,6 +174,7 @@ impl SessionState {
             return Err(ProduceError::new(ErrorCode::INVALID_TXN_STATE, message));
         }
 
+        let is_local = progress.scope(topic, partition)? == RequestScope::ThisNode;
         progress.admit(&self.pipeline, topic, batch.quota_bytes()).await?;
         let level = progress.context.view().registry.level();
         let append_time_ms = uses_append_time(topic).then(|| progress.context.frontend.backends.host.wall().0);
@@ -178,12 +188,21 @@ impl SessionState {
             (true, false) => Sequencing::Transactional,
             (true, true) => Sequencing::TransactionalOldest,
         };
-        let batch = PipelinedBatch { partition, packed, sequencing, memory, timeout: progress.timeout };
+        let batch = PipelinedBatch { partition, packed, sequencing, is_local, memory, timeout: progress.timeout };
         Ok(QueuedBatch { receipt: self.pipeline.publish(topic, batch).await?, position, append_time_ms })
     }
 }
 
 impl RequestProgress<'_> {
+    /// Without KIP-890, a batch that a deposed leader forwards could join a later transaction.
+    fn scope(&self, topic: &TopicRecord, index: u32) -> Result<RequestScope, ProduceError> {
+        if !self.is_transactional || self.context.version >= ADDS_PARTITIONS_VERSION {
+            return Ok(RequestScope::AnyNode);
+        }
+        let view = self.context.view();
+        Ok(self.context.binding.scope(&view, view.shard_of(PartitionId { topic: TopicId(topic.id), index }))?)
+    }
+
     async fn admit(&mut self, pipeline: &BatchPipeline, topic: &TopicRecord, bytes: usize) -> Result<(), ProduceError> {
         if Instant::now() >= self.deadline {
             let message = "the request timed out while its earlier batches waited for quota or memory";

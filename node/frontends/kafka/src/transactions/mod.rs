@@ -3,6 +3,7 @@
 //! With KIP-890, a producer does not add partitions and groups itself: Produce 12 and TxnOffsetCommit 5 do. EndTxn 5 raises its epoch.
 
 mod admin;
+mod binding;
 mod errors;
 mod offsets;
 mod producer;
@@ -16,6 +17,7 @@ use weft_proto::internal::v1::TransactionalProducer;
 
 use crate::context::RequestContext;
 pub(crate) use admin::{describe_producers, describe_transactions, list_transactions};
+pub(crate) use binding::{ConnectionBinding, RequestScope};
 pub(crate) use errors::{UNAVAILABLE_MESSAGE, check_outcome};
 pub(crate) use offsets::{add_offsets_to_txn, mark_unstable, pending_offsets, txn_offset_commit};
 pub(crate) use producer::{add_partitions_to_txn, coordinator_shard, end_txn, init_transactions};
@@ -51,6 +53,17 @@ pub(crate) fn session<'a>(
         epoch: u32::try_from(epoch).map_err(|_| ErrorCode::INVALID_PRODUCER_EPOCH)?,
     };
     Ok(ProducerSession { caller: &context.caller, id: validated_id(context, transactional_id)?, producer })
+}
+
+/// Returns the code for a write that a partition or group has rejected for lack of an open transaction. Only the coordinator knows
+/// whether the producer is fenced, which is fatal for clients.
+pub(crate) async fn rejected_write_code(
+    context: &RequestContext,
+    session: ProducerSession<'_>,
+    knows_abortable: bool,
+) -> ErrorCode {
+    let not_open = if knows_abortable { ErrorCode::TRANSACTION_ABORTABLE } else { ErrorCode::INVALID_TXN_STATE };
+    check_outcome(backend(context).check_session(session).await, false).err().unwrap_or(not_open)
 }
 
 fn validated_id<'a>(context: &'a RequestContext, name: &'a str) -> Result<TransactionalId<'a>, ErrorCode> {

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 
 use weft_control::metadata::kafka_groups::KafkaGroupId;
-use weft_control::metadata::kafka_transactions::ProducerSession;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::offset_fetch::{OffsetFetchResponse, OffsetFetchResponsePartition};
 use weft_kafka_wire::messages::transactions::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, PartitionError, TopicErrors, TxnOffsetCommitRequest,
     TxnOffsetCommitResponse,
 };
-use weft_proto::internal::v1::{KafkaMemberRef, KafkaOffset};
+use weft_proto::internal::v1::{KafkaMemberRef, KafkaOffset, TransactionError};
 use weft_proto::v1::ErrorCode as WeftCode;
 
+use super::binding::run_bound;
 use super::errors::{check_outcome, failure_code};
-use super::{backend, session};
+use super::{backend, rejected_write_code, session};
 use crate::context::RequestContext;
 use crate::groups::errors::{coordinator_code, group_code, partition_code};
 
@@ -28,7 +28,10 @@ pub(crate) async fn add_offsets_to_txn(
     let added = async {
         let session = session(context, &request.transactional_id, request.producer_id, request.producer_epoch)?;
         authorized_group(context, &request.group_id)?;
-        add_group(context, session, &request.group_id, context.version >= 2).await
+        let outcome =
+            run_bound(context, session.id.name(), backend(context).add_group(session, &request.group_id)).await;
+        context.binding.remember_transaction(&check_outcome(outcome, context.version >= 2)?);
+        Ok::<(), ErrorCode>(())
     };
     AddOffsetsToTxnResponse { error_code: added.await.err().unwrap_or_default(), ..AddOffsetsToTxnResponse::default() }
 }
@@ -79,14 +82,19 @@ async fn commit(
     }
 
     if context.version >= ADDS_GROUP_VERSION {
-        add_group(context, session, &request.group_id, false).await?;
+        check_outcome(backend(context).add_group(session, &request.group_id).await, false)?;
     }
     let member = KafkaMemberRef {
         member_id: request.member_id.clone(),
         instance_id: request.group_instance_id.clone().unwrap_or_default(),
         generation: request.generation_id,
     };
-    match backend(context).stage_offsets(session, &request.group_id, member, offsets).await {
+    let admin = backend(context);
+    let staging = admin.stage_offsets(session, &request.group_id, member, offsets);
+    match run_bound(context, &request.group_id, staging).await {
+        Ok(result) if result.error() == TransactionError::Fenced => {
+            Err(rejected_write_code(context, session, context.version >= 4).await)
+        }
         Err(error) if error.code() == WeftCode::PermissionDenied => Err(ErrorCode::GROUP_AUTHORIZATION_FAILED),
         outcome => Ok(coordinator_code(check_outcome(outcome, false)?.group_error())),
     }
@@ -97,15 +105,6 @@ fn authorized_group<'a>(context: &'a RequestContext, name: &'a str) -> Result<Ka
     let group = KafkaGroupId::new(&context.namespace, name).map_err(|_| ErrorCode::INVALID_GROUP_ID)?;
     context.frontend.backends.groups.check_namespace(&context.caller, group).map_err(group_code)?;
     Ok(group)
-}
-
-async fn add_group(
-    context: &RequestContext,
-    session: ProducerSession<'_>,
-    group: &str,
-    knows_fenced: bool,
-) -> Result<(), ErrorCode> {
-    check_outcome(backend(context).add_group(session, group).await, knows_fenced).map(drop)
 }
 
 /// Returns the partitions whose offsets an OffsetFetch request with `require_stable` must not return. Call it before reading the

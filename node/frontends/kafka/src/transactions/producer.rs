@@ -9,9 +9,10 @@ use weft_kafka_wire::messages::init_producer_id::{InitProducerIdRequest, InitPro
 use weft_kafka_wire::messages::transactions::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, EndTxnRequest, EndTxnResponse, PartitionError, TopicErrors,
 };
-use weft_proto::internal::v1::{EndTransaction, TopicRecord, TransactionResult};
+use weft_proto::internal::v1::{EndTransaction, TopicRecord, TransactionError, TransactionResult};
 use weft_proto::v1::{Error, ErrorCode as WeftCode, Permission};
 
+use super::binding::run_bound;
 use super::errors::{UNAVAILABLE_MESSAGE, check_outcome, failure_code};
 use super::{backend, session, validated_id, wire_producer};
 use crate::context::RequestContext;
@@ -46,7 +47,8 @@ pub(crate) async fn init_transactions(
         (-1, _) | (_, -1) => return Err(ErrorCode::INVALID_REQUEST),
         (producer_id, epoch) => Some(session(context, id, producer_id, epoch)?.producer),
     };
-    let outcome = backend(context).init(&context.caller, validated_id(context, id)?, current, timeout_ms).await;
+    let validated = validated_id(context, id)?;
+    let outcome = run_bound(context, id, backend(context).init(&context.caller, validated, current, timeout_ms)).await;
     let (producer_id, producer_epoch) = next_producer(check_outcome(outcome, context.version >= 4)?);
     Ok(InitProducerIdResponse { producer_id, producer_epoch, ..InitProducerIdResponse::default() })
 }
@@ -91,7 +93,9 @@ async fn add(
     if partitions.is_empty() {
         return Ok(());
     }
-    check_outcome(backend(context).add_partitions(session, partitions).await, context.version >= 2).map(drop)
+    let outcome = run_bound(context, session.id.name(), backend(context).add_partitions(session, partitions)).await;
+    context.binding.remember_transaction(&check_outcome(outcome, context.version >= 2)?);
+    Ok(())
 }
 
 /// Authorizes the caller before the lookup, so that the error does not reveal whether the topic exists.
@@ -105,7 +109,16 @@ pub(crate) async fn end_txn(context: &RequestContext, request: EndTxnRequest) ->
     let ended = async {
         let session = session(context, &request.transactional_id, request.producer_id, request.producer_epoch)?;
         let end = EndTransaction { commit: request.committed, raises_epoch: context.version >= RAISES_EPOCH_VERSION };
-        let outcome = backend(context).end(session, end).await;
+        if end.raises_epoch {
+            return check_outcome(backend(context).end(session, end, None).await, true);
+        }
+
+        let number = context.binding.transaction_of(session.producer);
+        let outcome = run_bound(context, session.id.name(), backend(context).end(session, end, number)).await;
+        if outcome.as_ref().is_ok_and(|result| result.error() == TransactionError::Stale) {
+            // The producer has used another connection since. If it still waits on this one, it repeats the request.
+            context.binding.forget_transaction();
+        }
         check_outcome(outcome, context.version >= 2)
     };
     match ended.await.map(next_producer) {

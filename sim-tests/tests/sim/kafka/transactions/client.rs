@@ -91,7 +91,7 @@ impl Broker {
     }
 
     /// Repeats a request until it succeeds or fails for good.
-    async fn call<R: Request>(
+    pub(super) async fn call<R: Request>(
         &mut self,
         version: i16,
         request: &R,
@@ -185,6 +185,7 @@ pub(super) struct Producer {
     sequences: BTreeMap<(&'static str, i32), i32>,
     /// The latest requests that succeeded, for a caller that delivers them again.
     pub(super) last_produce: Option<(i16, ProduceRequest)>,
+    pub(super) last_offsets: Option<(i16, TxnOffsetCommitRequest)>,
     pub(super) last_end: Option<(i16, EndTxnRequest)>,
 }
 
@@ -211,6 +212,7 @@ impl Producer {
             epoch: session.producer_epoch,
             sequences: BTreeMap::new(),
             last_produce: None,
+            last_offsets: None,
             last_end: None,
         })
     }
@@ -231,24 +233,29 @@ impl Producer {
             };
             self.broker.call(3, &request, |it| it.topics[0].partitions[0].error_code).await?;
         }
-        let sequence = self.sequences.entry((topic, index)).or_default();
-        let mut batch = BytesMut::new();
-        let mut writer = BatchWriter::new(&mut batch, 0);
-        writer.push(1, Some(key), Some(value), &[]);
-        writer.finish_transactional(BatchProducer { id: self.id, epoch: self.epoch, base_sequence: *sequence });
-        *sequence += 1;
-        let partition_data = vec![PartitionProduceData { index, records: Some(batch.freeze()) }];
-        let request = ProduceRequest {
-            transactional_id: Some(self.transactional_id.clone()),
-            acks: -1,
-            timeout_ms: 1_500,
-            topic_data: vec![TopicProduceData { name: topic.into(), partition_data, ..Default::default() }],
-        };
+        let request = self.next_batch((topic, index), key, value);
+        *self.sequences.entry((topic, index)).or_default() += 1;
         let version = self.version(11, 12);
         let response =
             self.broker.call(version, &request, |it| it.responses[0].partition_responses[0].error_code).await?;
         self.last_produce = Some((version, request));
         Ok(response.responses[0].partition_responses[0].base_offset)
+    }
+
+    /// Returns the request for a record with the next sequence number.
+    pub(super) fn next_batch(&self, (topic, index): (&'static str, i32), key: &[u8], value: &[u8]) -> ProduceRequest {
+        let sequence = self.sequences.get(&(topic, index)).copied().unwrap_or(0);
+        let mut batch = BytesMut::new();
+        let mut writer = BatchWriter::new(&mut batch, 0);
+        writer.push(1, Some(key), Some(value), &[]);
+        writer.finish_transactional(BatchProducer { id: self.id, epoch: self.epoch, base_sequence: sequence });
+        let partition_data = vec![PartitionProduceData { index, records: Some(batch.freeze()) }];
+        ProduceRequest {
+            transactional_id: Some(self.transactional_id.clone()),
+            acks: -1,
+            timeout_ms: 1_500,
+            topic_data: vec![TopicProduceData { name: topic.into(), partition_data, ..Default::default() }],
+        }
     }
 
     /// Commits a group's offset for partition 0 of a topic, as a part of the transaction.
@@ -272,7 +279,9 @@ impl Producer {
             ..Default::default()
         };
         let version = self.version(3, 5);
-        self.broker.call(version, &request, |it| it.topics[0].partitions[0].error_code).await.map(drop)
+        self.broker.call(version, &request, |it| it.topics[0].partitions[0].error_code).await?;
+        self.last_offsets = Some((version, request));
+        Ok(())
     }
 
     pub(super) async fn end(&mut self, committed: bool) -> Result<(), ErrorCode> {
