@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use weft_cluster_base::ids::Epoch;
+use weft_cluster_base::ids::{Epoch, PartitionId};
 
 use super::consumers::Consumers;
+use super::holds::KeyHolds;
 use super::ranges::{AckResult, merged};
 use super::timers::{EventPosition, Timers};
 use super::window::{Phase, Window};
@@ -30,6 +31,7 @@ pub struct Dispatcher {
     ready: VecDeque<(EventPosition, Option<ConsumerId>)>,
     /// Ready events of partitions that have reached `max_in_flight`.
     held_back: BTreeMap<u32, VecDeque<(EventPosition, Option<ConsumerId>)>>,
+    holds: KeyHolds,
 }
 
 impl Dispatcher {
@@ -48,6 +50,7 @@ impl Dispatcher {
             redeliveries: VecDeque::new(),
             ready: VecDeque::new(),
             held_back: BTreeMap::new(),
+            holds: KeyHolds::default(),
         }
     }
 
@@ -174,6 +177,22 @@ impl Dispatcher {
             Ok(())
         };
         acks.map(check).collect()
+    }
+
+    /// Holds the keys of events in flight until their outputs for `destinations` are stored. Call it before their `Input::Ack`.
+    pub fn hold_keys(&mut self, ranges: impl Iterator<Item = OffsetRange>, destinations: &BTreeSet<PartitionId>) {
+        let mut keys = Vec::new();
+        for range in merged(ranges.collect()) {
+            let Some(window) = self.windows.get(&range.partition) else { continue };
+            let hashes = window.clip(range.first, range.last).filter_map(|offset| window.key_hash(offset));
+            keys.extend(hashes.map(|hash| (range.partition, hash)));
+        }
+        self.holds.hold(keys, destinations);
+    }
+
+    /// Returns the held keys, to which the driver reports the progress of their outputs.
+    pub fn holds(&mut self) -> &mut KeyHolds {
+        &mut self.holds
     }
 
     fn window(&mut self, partition: u32) -> &mut Window {
@@ -480,6 +499,9 @@ impl Dispatcher {
         if self.config.paused {
             return;
         }
+        if !self.holds.released.is_empty() {
+            self.ready.extend(self.holds.released.drain(..));
+        }
         self.release_held_back();
         let deadline = now + self.config.ack_deadline;
         while self.consumers.free() > 0 {
@@ -493,6 +515,12 @@ impl Dispatcher {
                 let next = window.finish(place.1, Phase::Acked);
                 self.ready.extend(next.map(|next| ((place.0, next), None)));
                 effects.push(Effect::Expire { partition: place.0, offset: place.1 });
+                continue;
+            }
+            if !self.holds.is_empty()
+                && let Some(key_hash) = window.key_hash(place.1)
+                && self.holds.defer((place.0, key_hash), (place, preferred))
+            {
                 continue;
             }
             if window.in_flight() >= self.config.max_in_flight {
@@ -527,7 +555,7 @@ impl Dispatcher {
         }
         let quarter = self.quarter();
         for (partition, window) in &mut self.windows {
-            if window.wanted || self.held_back.contains_key(partition) {
+            if window.wanted || self.held_back.contains_key(partition) || self.holds.blocks(*partition) {
                 continue;
             }
             window.set_aside_slow_events(quarter, &self.config);

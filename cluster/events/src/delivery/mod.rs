@@ -18,7 +18,7 @@
 //!
 //! **Key order.** The next event of a key may be delivered as soon as the ack of the previous one is *received*. This
 //! is safe because an ack that is lost with its leader was never confirmed, and the new epoch redelivers its event
-//! before the later events of that key (P4, P5).
+//! before the later events of that key (P4, P5). If the ack has outputs, [`KeyHolds`] delays the next event until they are stored (P12).
 //!
 //! **Fencing.** Each delivery carries the epoch and a dispatch number, which a seek increases. An ack from another
 //! epoch or from before a seek changes nothing: it succeeds for offsets whose ack is already committed, and is rejected
@@ -46,6 +46,7 @@
 mod consumers;
 mod dispatcher;
 mod epochs;
+mod holds;
 mod ranges;
 mod timers;
 mod window;
@@ -57,6 +58,7 @@ use weft_cluster_base::ids::Epoch;
 
 pub use dispatcher::Dispatcher;
 pub use epochs::ClientEpochs;
+pub use holds::KeyHolds;
 pub use weft_cluster_registry::group_config::{ASIDE_EVENTS_MAX, Config, LOOKAHEAD_EVENTS_MAX};
 
 use crate::shard::Cursor;

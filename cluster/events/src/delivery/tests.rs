@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_base::testing;
 
 use super::*;
@@ -526,4 +527,48 @@ fn a_shorter_ack_deadline_applies_to_later_deliveries() {
     bench.input(Input::Credit { consumer: A, events: 9 });
     assert_eq!(bench.wait(ACK_DEADLINE / 3), [deliver(A, &[(1, 2)])]);
     assert_eq!(bench.dispatcher.next_deadline(), Some(bench.now + ACK_DEADLINE / 3));
+}
+
+fn destination(index: u32) -> PartitionId {
+    PartitionId { topic: TopicId(9), index }
+}
+
+fn delivered_offsets(effects: Vec<Effect>) -> Vec<u64> {
+    let deliveries = effects.into_iter().flat_map(|effect| match effect {
+        Effect::Deliver { deliveries, .. } => deliveries,
+        _ => Vec::new(),
+    });
+    deliveries.map(|delivery| delivery.offset).collect()
+}
+
+/// Reports the progress of two destinations, and returns the offsets that are then delivered.
+fn store_outputs(bench: &mut Bench, stored_below: [u64; 2]) -> Vec<u64> {
+    bench.dispatcher.holds().release(|destination| stored_below[destination.index as usize]);
+    delivered_offsets(bench.input(Input::Tick))
+}
+
+#[test]
+fn a_key_waits_for_all_its_own_outputs_and_no_others() {
+    let (mut bench, _) = Bench::with(&[1, 2, 3, 1, 3], 10, 0);
+    bench.dispatcher.hold_keys([range(0, 0)].into_iter(), &[destination(0), destination(1)].into());
+    bench.dispatcher.hold_keys([range(1, 1)].into_iter(), &[destination(1)].into());
+    assert_eq!(delivered_offsets(bench.ack(A, 0, 2)), [4]);
+    bench.dispatcher.holds().proposed();
+    assert!(store_outputs(&mut bench, [5, 5]).is_empty(), "the outputs are not even queued");
+
+    bench.dispatcher.holds().committed(7);
+    assert!(delivered_offsets(bench.commit(0, 2)).is_empty());
+    assert_eq!(delivered_offsets(bench.events(5, &[2, 0])), [6], "a later event waits too");
+    assert_eq!(store_outputs(&mut bench, [6, 7]), [5]);
+    assert_eq!(store_outputs(&mut bench, [7, 7]), [3]);
+    assert!(bench.dispatcher.holds().is_empty());
+}
+
+#[test]
+fn all_keys_wait_for_the_outputs_of_an_earlier_dispatcher() {
+    let (mut bench, _) = Bench::with(&[], 10, 0);
+    bench.dispatcher.holds().inherit(0, destination(0), 3);
+    assert_eq!(delivered_offsets(bench.events(0, &[1, 0, 2])), [1]);
+    assert!(store_outputs(&mut bench, [2, 3]).is_empty());
+    assert_eq!(store_outputs(&mut bench, [3, 3]), [0, 2]);
 }

@@ -198,6 +198,11 @@ impl Window {
         self.find(offset).map(|slot| slot.phase)
     }
 
+    /// Returns the hash of the key by which an event is ordered, if there is one.
+    pub(super) fn key_hash(&self, offset: u64) -> Option<u64> {
+        self.find(offset).map(|slot| slot.key_hash).filter(|hash| *hash != 0)
+    }
+
     fn find(&self, offset: u64) -> Option<&Slot> {
         if let Some(slot) = self.redelivered.get(&offset).or_else(|| self.aside.get(&offset)) {
             return Some(slot);

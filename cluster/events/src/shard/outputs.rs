@@ -94,6 +94,24 @@ impl OutputQueues {
         self.sessions.keys().copied()
     }
 
+    /// Returns the ID that the next batch gets.
+    pub fn next_id(&self) -> u64 {
+        self.next_id
+    }
+
+    /// Returns the ID below which no batch for a destination is pending.
+    pub fn stored_below(&self, destination: PartitionId) -> u64 {
+        self.queues.get(&destination).and_then(VecDeque::front).map_or(self.next_id, |batch| batch.id)
+    }
+
+    /// Returns the destinations for which a group's acks in a partition have pending outputs.
+    pub fn destinations_of(&self, source: PartitionId, group: GroupId) -> impl Iterator<Item = PartitionId> {
+        let is_own = move |batch: &QueuedOutputs| {
+            (batch.source_topic, batch.source_partition, batch.group) == (source.topic.0, source.index, group.0)
+        };
+        self.waiting().filter(move |(_, queue)| queue.iter().any(is_own)).map(|(destination, _)| destination)
+    }
+
     /// Returns the number of pending events.
     pub fn events(&self) -> usize {
         self.totals.events

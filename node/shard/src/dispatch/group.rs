@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::future::{BoxFuture, OptionFuture};
 use prometheus_client::metrics::counter::Counter;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::filter::Filter;
@@ -58,6 +58,7 @@ pub(super) async fn run(
     let mut stalled = Vec::new();
     let mut linger_until = None;
     loop {
+        task.release_keys();
         if let Err(error) = task.work().await {
             tracing::error!(shard = %replica.shard, %topic, %group, %error, "cannot read events for a consumer group");
             // Consumers reconnect and start the task again.
@@ -76,6 +77,7 @@ pub(super) async fn run(
             let round = std::mem::take(&mut task.round);
             task.redelivering = round.redelivering();
             task.proposed_output_bytes = round.outputs.bytes();
+            task.core.holds().proposed();
             acks = Some(Box::pin(round.run(replica.clone(), topic, group, epoch)) as BoxFuture<'static, RoundOutcome>)
                 .into();
             acks_run = true;
@@ -122,6 +124,7 @@ pub(super) async fn run(
                 joined = true;
                 task.take_waiting(&mut messages);
             }
+            Some(Ok(())) = OptionFuture::from(task.output_progress.as_mut().map(watch::Receiver::changed)) => {}
             () = task.notify.notified() => task.more = true,
             () = sleep_until(deadline) => task.input(Input::Tick),
         }
@@ -166,6 +169,8 @@ struct DispatchTask {
     redelivering: BTreeMap<u32, u64>,
     /// The size of the outputs in the round in flight.
     proposed_output_bytes: usize,
+    /// Signals that outputs may have been stored. Set only while keys wait for that.
+    output_progress: Option<watch::Receiver<()>>,
     /// For each ack token: the consumer, its result, and the reply channel.
     replies: BTreeMap<u64, (ConsumerId, Bytes, oneshot::Sender<Vec<AckRefusal>>)>,
     tokens: u64,
@@ -201,6 +206,7 @@ impl DispatchTask {
             next_redrive: 0,
             redelivering: BTreeMap::new(),
             proposed_output_bytes: 0,
+            output_progress: None,
             replies: BTreeMap::new(),
             tokens: 0,
             notify: Arc::new(Notify::new()),
@@ -222,6 +228,7 @@ impl DispatchTask {
             if !self.readers.contains_key(&id.index) {
                 self.readers.insert(id.index, self.replica.listen(id, &self.notify));
                 self.open_at_cursor(id);
+                self.inherit_outputs(id);
             }
         }
         self.load_new_redrives();
@@ -390,6 +397,9 @@ impl DispatchTask {
     fn committed(&mut self, mut ended: RoundOutcome) -> bool {
         self.redelivering.clear();
         self.proposed_output_bytes = 0;
+        if self.core.holds().awaits_commit() {
+            self.core.holds().committed(self.replica.state().shard.outputs().next_id());
+        }
         for (partition, part) in std::mem::take(&mut ended.committed) {
             if part.seek.is_some() {
                 self.pending_seeks.push(partition);

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_events::delivery::{ConsumerId, Input, ProposedRange, RefusalReason};
 use weft_cluster_events::rejections::{self, bad_batch};
 use weft_proto::internal::v1::RoutedAck;
@@ -38,6 +39,9 @@ impl DispatchTask {
                     self.record_result(&ack.ranges.iter().map(proposed).collect::<Vec<_>>(), &ack.result);
                 }
                 response.accepted.extend_from_slice(&ack.ranges);
+                let destinations =
+                    ack.outputs.iter().map(|it| PartitionId { topic: TopicId(it.topic), index: it.partition });
+                self.core.hold_keys(ack.ranges.iter().copied().map(range), &destinations.collect());
                 self.round.outputs.add(ack, now);
             }
         }
@@ -53,6 +57,29 @@ impl DispatchTask {
             self.input(Input::Ack { consumer, token: self.tokens, ranges: ranges(response.accepted.clone()) });
         }
         self.round.outputs.respond(response);
+    }
+
+    /// Holds the keys of a newly opened partition while outputs of the group's earlier acks are pending.
+    pub(super) fn inherit_outputs(&mut self, id: PartitionId) {
+        let state = self.replica.state();
+        let outputs = state.shard.outputs();
+        for destination in outputs.destinations_of(id, self.group) {
+            self.core.holds().inherit(id.index, destination, outputs.next_id());
+        }
+    }
+
+    /// Delivers the events whose keys' outputs have been stored.
+    pub(super) fn release_keys(&mut self) {
+        if !self.core.holds().awaits_outputs() {
+            self.output_progress = None;
+            return;
+        }
+        // Subscribe before reading, so that no progress is missed.
+        self.output_progress = Some(self.replica.settled.subscribe());
+        let state = self.replica.state();
+        self.core.holds().release(|destination| state.shard.outputs().stored_below(destination));
+        drop(state);
+        self.input(Input::Tick);
     }
 
     fn check_output_capacity(&self) -> Result<(), Error> {
