@@ -166,6 +166,7 @@ impl StateMachine for Machine {
         // A restore can move the start of a partition, too.
         let trims = !entry.trims.is_empty() || !entry.restores.is_empty();
         let settles = trims || !entry.acks.is_empty() || !entry.drop_groups.is_empty() || !entry.drop_topics.is_empty();
+        let settles = settles || !entry.output_progress.is_empty();
         let concerns_groups = trims || !entry.put_groups.is_empty() || !entry.outbox_sent.is_empty();
         let concerns_groups = concerns_groups || entry.acks.iter().any(|ack| !ack.redrive.is_empty());
         let has_outputs = entry.acks.iter().any(|ack| !ack.outputs.is_empty());

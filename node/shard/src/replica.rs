@@ -64,7 +64,7 @@ pub(super) struct ShardReplica {
     pub(super) outputs: watch::Sender<()>,
     /// Signals that a compacted partition has new events, or that a partition's settings have changed.
     pub(super) keys_changed: Notify,
-    /// Signals that groups may have finished events that publishers are waiting for.
+    /// Signals that groups may have finished events that publishers are waiting for, or that outputs are stored.
     pub(super) settled: watch::Sender<()>,
     /// Signals that a Kafka transaction may have become active.
     pub(super) transactions_changed: Notify,
