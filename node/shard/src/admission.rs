@@ -124,7 +124,9 @@ fn check(
     // Release 1 has no allowance for the timestamp: its replicas would reject a batch that the others store.
     let too_large_for_release_1 =
         batch.record_bytes_max() > topic.event_bytes_max && view.registry.has_release_1_node();
-    if too_large_for_release_1 || !batch.fits(topic.event_bytes_max) {
+    // Outputs were checked against the limit at the time of their ack, and cannot be rejected any more.
+    let fits = batch.fits(topic.event_bytes_max) || (is_output(&batch) && batch.fits(topic.event_bytes_peak));
+    if too_large_for_release_1 || !fits {
         let bytes = batch.record_bytes_max();
         let max = topic.event_bytes_max;
         let message = format!("an event has {bytes} bytes, but topic {} allows {max} (event_bytes_max)", topic.name);
@@ -206,8 +208,7 @@ fn check_delay(
 fn check_ids(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     let is_plain = batch.header().compression == Compression::None;
     // Outputs may have been packed before the topic began to deduplicate, and cannot be rejected any more.
-    let is_output = || batch.header().producer.is_some_and(|producer| is_output_producer(producer.id));
-    if topic.dedup_window_ms == 0 || batch.count() == 1 && is_plain || is_output() {
+    if topic.dedup_window_ms == 0 || batch.count() == 1 && is_plain || is_output(batch) {
         return Ok(());
     }
     match first_with_id(batch)? {
@@ -222,6 +223,10 @@ fn check_ids(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
             )),
         )),
     }
+}
+
+fn is_output(batch: &Batch) -> bool {
+    batch.header().producer.is_some_and(|producer| is_output_producer(producer.id))
 }
 
 /// Returns the index of the first event that has an ID.

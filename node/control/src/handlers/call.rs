@@ -18,7 +18,7 @@ use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
 use weft_proto::v1::{Delivery, ErrorCode, Event, HandleBatchResponse, HandleResponse, Verdict};
 use weft_telemetry::{SpanKind, TraceSpan, Tracer, trace_of};
 
-use super::outputs::{OutputRouter, RoutedResponse};
+use super::outputs::{DeadlineExtender, OutputRejection, OutputRouter, RoutedResponse};
 use super::pauses::WebhookPauses;
 use super::token::DeliveryToken;
 use super::{PushSpec, ReplySender, WebhookClient, thrift};
@@ -175,6 +175,7 @@ pub(super) async fn handle(
     invoke: &HandlerInvoker,
     (reply, route): (&ReplySender, &OutputRouter),
     pauses: Arc<WebhookPauses>,
+    mut extender: DeadlineExtender,
 ) -> Result<Vec<RoutedResponse>, InvokeError> {
     let request = request(spec, events);
     let namespace = spec.namespace.clone();
@@ -184,11 +185,11 @@ pub(super) async fn handle(
     let mut all = Vec::with_capacity(responses.len());
     for (delivery, response) in events.iter().zip(responses) {
         let caller = || Caller::handler(&spec.namespace, &spec.topic_name);
-        let mut routed =
-            RoutedResponse::of(response, route, caller, &spec.namespace).await.unwrap_or_else(|error| RoutedResponse {
-                is_rejected: true,
-                ..RoutedResponse::retry(format!("outputs were rejected: {}", error.message))
-            });
+        let routing = RoutedResponse::of(response, route, caller, &spec.namespace);
+        let mut routed = extender.during(events, routing).await.unwrap_or_else(|error| RoutedResponse {
+            rejection: Some(OutputRejection::of(&error)),
+            ..RoutedResponse::retry(format!("outputs were rejected: {}", error.message))
+        });
         if let Some(result) = routed.response.result.clone().filter(|_| routed.response.verdict() == Verdict::Handled)
             && let Err(reason) = send_reply(spec, delivery, result, reply).await
         {

@@ -51,7 +51,7 @@ pub use webhook::{WebhookClient, roots};
 
 use concurrency::ConcurrencyLimiter;
 use health::{HandlerHealth, worse};
-use outputs::RoutedResponse;
+use outputs::{OutputRejection, RoutedResponse};
 use pauses::WebhookPauses;
 use push::{FinishRequest, PushTask};
 use token::DeliveryToken;
@@ -272,9 +272,28 @@ impl HandlerDispatcher {
             topic.map(|topic| topic.namespace.clone()).unwrap_or_default()
         };
         let route = self.route.get().ok_or_else(|| error(ErrorCode::NotReady, "this node is starting"))?;
-        let RoutedResponse { response, outputs, .. } =
-            RoutedResponse::of(response, route, || caller.clone(), &namespace).await?;
-        let request = FinishEventRequest { response: Some(response), ..request };
+        match RoutedResponse::of(response, route, || caller.clone(), &namespace).await {
+            Ok(RoutedResponse { response, outputs, .. }) => {
+                let request = FinishEventRequest { response: Some(response), ..request };
+                self.finish_at_leader(caller, request, outputs).await
+            }
+            Err(error) if OutputRejection::of(&error) == OutputRejection::Transient => {
+                // Restart the ack deadline, so that a quota does not use up the event's deliveries while the caller retries.
+                let accepted = HandleResponse { verdict: Verdict::Accepted.into(), ..HandleResponse::default() };
+                let request = FinishEventRequest { response: Some(accepted), ..request };
+                self.finish_at_leader(caller, request, Vec::new()).await.and(Err(error))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn finish_at_leader(
+        &self,
+        caller: &Caller,
+        request: FinishEventRequest,
+        outputs: Vec<RoutedOutput>,
+    ) -> Result<(), Error> {
+        let partition = DeliveryToken::parse(&request.token)?.partition;
         let until = Instant::now() + FINISH_TIMEOUT;
         loop {
             let (me, owner) = {

@@ -1,12 +1,18 @@
 //! The outputs in handlers' responses.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::RoutedOutput;
-use weft_proto::v1::{Error, ErrorCode, HandleResponse, Output, Verdict};
+use weft_proto::v1::{Delivery, Error, ErrorCode, HandleResponse, OffsetRange, Output, Verdict};
+
+use super::push::range_of;
 
 /// Validates and authorizes a caller's outputs, and chooses their partitions. The string is their default namespace.
 pub type OutputRouter =
@@ -17,8 +23,51 @@ pub type OutputRouter =
 pub(super) struct RoutedResponse {
     pub(super) response: HandleResponse,
     pub(super) outputs: Vec<RoutedOutput>,
-    /// The handler's outputs were rejected, so the verdict has become RETRY.
-    pub(super) is_rejected: bool,
+    /// Set if the handler's outputs were rejected, so that the verdict has become RETRY.
+    pub(super) rejection: Option<OutputRejection>,
+}
+
+/// Why a handler's outputs were rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OutputRejection {
+    /// A quota or the cluster cannot take them now, which is not a failure of the event.
+    Transient,
+    Invalid,
+}
+
+impl OutputRejection {
+    pub(super) fn of(error: &Error) -> OutputRejection {
+        match error.code() {
+            ErrorCode::Overloaded | ErrorCode::DiskFull | ErrorCode::NotReady | ErrorCode::NoOwner => {
+                OutputRejection::Transient
+            }
+            _ => OutputRejection::Invalid,
+        }
+    }
+}
+
+/// Restarts the ack deadlines of a call's events while their outputs wait for a rate quota.
+pub(super) struct DeadlineExtender {
+    pub(super) extensions: mpsc::Sender<Vec<OffsetRange>>,
+    pub(super) period: Duration,
+    pub(super) extended: Instant,
+}
+
+impl DeadlineExtender {
+    pub(super) async fn during<T>(&mut self, events: &[Delivery], routing: impl Future<Output = T>) -> T {
+        let mut routing = pin!(routing);
+        loop {
+            let due = self.extended + self.period;
+            tokio::select! {
+                biased;
+                routed = &mut routing => return routed,
+                // The block creates no timer unless the routing waits.
+                () = async { sleep_until(due).await } => self.extended = Instant::now(),
+            }
+            // The session owns the receiver and this future.
+            let _ = self.extensions.send(events.iter().map(range_of).collect()).await;
+        }
+    }
 }
 
 impl RoutedResponse {
@@ -51,6 +100,6 @@ impl RoutedResponse {
         }
         let outputs =
             if outputs.is_empty() { Vec::new() } else { route(caller(), namespace.to_owned(), outputs).await? };
-        Ok(RoutedResponse { response, outputs, is_rejected: false })
+        Ok(RoutedResponse { response, outputs, rejection: None })
     }
 }

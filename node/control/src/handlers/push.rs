@@ -38,7 +38,7 @@ use weft_telemetry::GaugeGuard;
 use super::call::{self, InvokeError};
 use super::concurrency::Callee;
 use super::health::HandlerHealth;
-use super::outputs::RoutedResponse;
+use super::outputs::{DeadlineExtender, OutputRejection, RoutedResponse};
 use super::pending::PendingFrames;
 use super::{DispatcherState, PushSpec};
 
@@ -272,6 +272,9 @@ struct PushSession<'a> {
     /// The clients that wait for an ack to be committed, by request ID.
     confirms: BTreeMap<u64, oneshot::Sender<Result<(), Error>>>,
     pending: PendingFrames,
+    /// The events whose ack deadlines a call needs restarted.
+    extensions: mpsc::Receiver<Vec<OffsetRange>>,
+    extension_sender: mpsc::Sender<Vec<OffsetRange>>,
     /// No call starts before this time, after an instance was unreachable or while a webhook is paused.
     backoff_until: Option<Instant>,
     backoffs: u32,
@@ -285,6 +288,7 @@ type FinishedCall = (Vec<HeldEvent>, Result<Vec<RoutedResponse>, InvokeError>);
 impl<'a> PushSession<'a> {
     fn new(push: &'a mut PushTask, limits: CallLimits) -> PushSession<'a> {
         let callee = push.shared.limiter.callee(&push.spec);
+        let (extension_sender, extensions) = mpsc::channel(FRAMES_MAX);
         PushSession {
             push,
             limits,
@@ -298,6 +302,8 @@ impl<'a> PushSession<'a> {
             in_calls: BTreeMap::new(),
             confirms: BTreeMap::new(),
             pending: PendingFrames::default(),
+            extensions,
+            extension_sender,
             backoff_until: None,
             backoffs: 0,
             tick_at: Instant::now(),
@@ -331,6 +337,7 @@ impl<'a> PushSession<'a> {
                     Some(frame) => self.on_shard_frame(frame),
                     None => return,
                 },
+                Some(ranges) = self.extensions.recv(), if !self.left => self.pending.extend(ranges.into_iter()),
                 Some(finish) = self.push.finishes.recv(), if !self.left => self.finish(finish),
                 Ok(()) = self.freed.changed(), if self.is_full && !self.left => {}
                 () = self.push.stop.cancelled(), if !stopping => {}
@@ -433,16 +440,19 @@ impl<'a> PushSession<'a> {
             let events = self.take(now, instance, limits);
             permit.hold(events.iter().map(|held| held.delivery.event.len()).sum());
             self.targets.push(instance);
-            let deadline = now + self.ack_deadline().mul_f64(0.9);
+            let ack_deadline = self.ack_deadline();
+            let deadline = now + ack_deadline.mul_f64(0.9);
+            let period = ack_deadline / TICKS_PER_DEADLINE;
+            let extender = DeadlineExtender { extensions: self.extension_sender.clone(), period, extended: now };
             shared.metrics.calls.inc();
             self.calls.push(Box::pin(async move {
                 let _permit = permit;
                 let _open = GaugeGuard::new(shared.metrics.calls_open.clone());
                 let deliveries: Vec<Delivery> = events.iter().map(|held| held.delivery.clone()).collect();
                 let pauses = shared.pauses.clone();
+                let senders = (&shared.reply, &shared.route);
                 let outcome =
-                    call::handle(&spec, &deliveries, deadline, &shared.invoke, (&shared.reply, &shared.route), pauses)
-                        .await;
+                    call::handle(&spec, &deliveries, deadline, &shared.invoke, senders, pauses, extender).await;
                 (events, outcome)
             }));
         }
@@ -513,7 +523,7 @@ impl<'a> PushSession<'a> {
         match outcome {
             Ok(responses) => {
                 self.backoffs = 0;
-                match responses.iter().find(|routed| routed.is_rejected) {
+                match responses.iter().find(|routed| routed.rejection == Some(OutputRejection::Invalid)) {
                     Some(routed) => {
                         self.push.health.set(&shared, HandlerState::Failing, routed.response.reason.clone())
                     }
@@ -537,7 +547,7 @@ impl<'a> PushSession<'a> {
     }
 
     /// Settles an event according to the handler's response.
-    fn settle(&mut self, held: &HeldEvent, RoutedResponse { response, outputs, .. }: RoutedResponse) {
+    fn settle(&mut self, held: &HeldEvent, RoutedResponse { response, outputs, rejection }: RoutedResponse) {
         let metrics = &self.push.shared.metrics;
         let range = range_of(&held.delivery);
         let position = (range.partition, range.first);
@@ -552,6 +562,7 @@ impl<'a> PushSession<'a> {
                 self.accepted.insert(position, (range, until));
                 return early.into_iter().for_each(|early| self.apply_finish(range, early));
             }
+            _ if rejection == Some(OutputRejection::Transient) => self.postpone(range, response.reason),
             Verdict::Handled => {
                 metrics.handled.inc();
                 // Publishers that wait for the group receive the result, or an error if it is too large.
@@ -656,7 +667,7 @@ impl Drop for PushSession<'_> {
     }
 }
 
-fn range_of(delivery: &Delivery) -> OffsetRange {
+pub(super) fn range_of(delivery: &Delivery) -> OffsetRange {
     let Delivery { partition, epoch, offset, dispatch, .. } = *delivery;
     OffsetRange { partition, epoch, first: offset, last: offset, dispatch }
 }

@@ -1,8 +1,10 @@
 //! Acks with outputs: pipelines under faults, and the rules that outputs must obey.
 
+mod limits;
 mod pipeline;
 mod rules;
 mod stages;
+mod state;
 
 use weft_sdk::{Client, Event, StartAt};
 

@@ -22,7 +22,7 @@ const KEYS: u64 = 24;
 const PARTITIONS: u32 = 3;
 
 #[derive(Clone, Copy)]
-enum Processor {
+pub(super) enum Processor {
     Consumer,
     Handler,
     Webhook,
@@ -33,7 +33,12 @@ fn topic(stage: usize) -> String {
     format!("stage-{stage}")
 }
 
-async fn start(shared: &WorkloadContext, client: &Client, stage: Stage, processor: Processor) -> turmoil::Result {
+pub(super) async fn start(
+    shared: &WorkloadContext,
+    client: &Client,
+    stage: Stage,
+    processor: Processor,
+) -> turmoil::Result {
     let host = turmoil::lookup(CLIENTS);
     let source = stage.source.clone();
     match processor {
@@ -121,7 +126,7 @@ async fn run(shared: WorkloadContext, processors: &[Processor]) -> turmoil::Resu
 }
 
 /// Each node fails in turn. Messages are slow meanwhile, so that the failures find outputs at every step.
-fn failovers(seed: u64) -> Plan {
+pub(super) fn failovers(seed: u64) -> Plan {
     let faults = vec![
         (ms(500), Fault::Delay { up_to: ms(30), lasts: ms(9_000) }),
         (ms(1_500), Fault::Kill { node: 0, away: ms(600) }),

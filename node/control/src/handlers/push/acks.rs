@@ -10,7 +10,7 @@ use weft_proto::v1::{AckAnswer, ErrorCode, HandlerState, NackFrame, OffsetRange}
 use super::PushSession;
 use crate::handlers::pending::PendingFrames;
 
-/// How long no call starts after the shard had no capacity for outputs.
+/// How long no call starts after the shard or a quota had no capacity for outputs.
 const FULL_PAUSE: Duration = Duration::from_millis(500);
 
 /// Queues an ack whose response concerns only this event, and returns its request ID.
@@ -39,14 +39,18 @@ impl PushSession<'_> {
             return;
         }
 
-        // Events whose outputs found no capacity are handled again later, and no failure is counted.
         for refusal in refused {
             let (Some(range), Some(error)) = (refusal.range, refusal.error) else { continue };
             if matches!(error.code(), ErrorCode::Overloaded | ErrorCode::DiskFull) && !self.left {
-                self.pending.nack(NackFrame { ranges: vec![range], release: true, ..NackFrame::default() });
-                self.backoff_until = Some(Instant::now() + FULL_PAUSE);
-                self.push.health.set(&self.push.shared, HandlerState::Waiting, error.message);
+                self.postpone(range, error.message);
             }
         }
+    }
+
+    /// Has an event whose outputs found no capacity handled again later. No failure is counted.
+    pub(super) fn postpone(&mut self, range: OffsetRange, reason: String) {
+        self.pending.nack(NackFrame { ranges: vec![range], release: true, ..NackFrame::default() });
+        self.backoff_until = Some(Instant::now() + FULL_PAUSE);
+        self.push.health.set(&self.push.shared, HandlerState::Waiting, reason);
     }
 }
