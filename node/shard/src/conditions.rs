@@ -18,7 +18,7 @@ use weft_proto::internal::v1::ConditionVerdict;
 use weft_proto::v1::{Ack, Condition, Error, ErrorCode};
 
 use super::key_limit::KeyLimit;
-use super::keys::{LOAD_WAIT_MAX, still_loading};
+use super::keys::{LOAD_WAIT_MAX, held_back, still_loading};
 use super::queue::{Append, Work};
 use super::replica::ShardReplica;
 
@@ -154,7 +154,6 @@ pub(super) async fn evaluate(replica: &Arc<ShardReplica>, works: Vec<Work>) -> V
 async fn decide(replica: &Arc<ShardReplica>, append: &mut Append, log_index: u64) -> Result<Option<Append>, Error> {
     let partition = append.partition;
     let Some(queued) = append.condition.as_deref_mut() else { return Ok(None) };
-    replica.check_decided(partition, &queued.envelope_hashes).await?;
     let approved = ConditionVerdict { log_index, holds: true };
     match &queued.check {
         Check::Expiry { keys, cause } => {
@@ -171,6 +170,7 @@ async fn decide(replica: &Arc<ShardReplica>, append: &mut Append, log_index: u64
         }
         Check::Publish { condition, key, limit } => {
             let position = match replica.latest_position(partition, KeyDigest::of(key)).await {
+                Ok(position) if position.is_undecided => return Err(held_back(partition)),
                 Ok(position) => position,
                 Err(error) if error.code() == ErrorCode::NotReady => return Err(error),
                 Err(error) => {

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use weft_batch::Header;
 use weft_cluster_base::ids::{Millis, Offset, PartitionId};
-use weft_cluster_base::retention::{self, Segment, compaction};
+use weft_cluster_base::retention::{self, RetentionInput, Segment, compaction};
 use weft_cluster_events::rejections;
 use weft_host::instants::interval;
 use weft_proto::internal::v1::{ExpireProducers, TrimPartition};
 use weft_proto::v1::{Error, Retention};
 
 use super::kafka_groups;
-use super::keys::expiry::{RetentionTombstones, delete_keys_below};
+use super::keys::expiry::{RetentionTombstones, delete_keys_below, first_held_lock};
 use super::queue::{Trim, Work};
 use super::replica::ShardReplica;
 
@@ -85,12 +85,15 @@ async fn due_trims(
             tracing::warn!(partition = %id, %error, "cannot read tombstones; retention skips this partition");
             continue;
         }
-        let Some(held) = replica.state().shard.retention_input(id, segments) else { continue };
+        let Some(mut held) = replica.state().shard.retention_input(id, segments) else { continue };
         let mut start = retention::start(&retention, now, &held);
         if start > held.start && retention.compacted() {
             let subject = format!("deletions of old keys in partition {id}");
-            match delete_keys_below(replica, id, start).await {
-                Ok(()) => replica.shared.stalls.recovered(&subject),
+            match delete_old_keys(replica, id, &retention, now, &mut held).await {
+                Ok(deleted_below) => {
+                    replica.shared.stalls.recovered(&subject);
+                    start = deleted_below;
+                }
                 Err(error) => {
                     replica.shared.stalls.failed(&subject, &error.message);
                     start = held.start;
@@ -109,6 +112,21 @@ async fn due_trims(
     }
     *ages = known;
     trims
+}
+
+/// Deletes the keys that a compacted partition is about to lose, and returns its new start. Keeps the segment of a held lock.
+async fn delete_old_keys(
+    replica: &Arc<ShardReplica>,
+    id: PartitionId,
+    limits: &Retention,
+    now: Millis,
+    held: &mut RetentionInput,
+) -> Result<Offset, Error> {
+    let lock = first_held_lock(replica, id, retention::start(limits, now, held)).await?;
+    held.needed = lock.or(held.needed);
+    let start = retention::start(limits, now, held);
+    delete_keys_below(replica, id, start).await?;
+    Ok(start)
 }
 
 /// Fills in the segments' ages, from the oldest up to the first that is too young to delete or compact.

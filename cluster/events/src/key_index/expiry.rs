@@ -13,6 +13,9 @@ use weft_cluster_base::retention::compaction::Keyed;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::Event;
 
+/// The header by which the SDKs mark the value of a lock.
+const LOCK_ID: &str = "weft-lock-id";
+
 /// Why Weft deletes a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpiryCause {
@@ -59,6 +62,31 @@ pub fn stored_keys(batch: &Batch, offsets: &Range<Offset>) -> Result<Vec<StoredK
         Some(StoredKey { key: Bytes::copy_from_slice(event.key()), offset })
     });
     Ok(keys.collect())
+}
+
+/// Returns the values of locks that a stored batch has at `offsets`, and whose time to live has not ended.
+///
+/// # Errors
+///
+/// Fails if the batch cannot be decompressed.
+pub fn unexpired_locks(batch: &Batch, offsets: &Range<Offset>, now: Millis) -> Result<Vec<StoredKey>, BatchError> {
+    let is_unexpired = |envelope: Envelope| expiry_of(batch, &envelope).is_some_and(|at| at > now);
+    let mut locks = Vec::new();
+    if !batch.envelopes().any(is_unexpired) {
+        return Ok(locks);
+    }
+
+    let records = batch.records()?.zip(batch.envelopes());
+    for (((_, record), envelope), offset) in records.zip((batch.header().base_offset..).map(Offset)) {
+        if offsets.contains(&offset)
+            && is_unexpired(envelope)
+            && let Ok(event) = Event::decode(record)
+            && event.headers.contains_key(LOCK_ID)
+        {
+            locks.push(StoredKey { key: event.key, offset });
+        }
+    }
+    Ok(locks)
 }
 
 /// Whether a batch of a partition has a key that the topic's partitioner maps to another one. Kafka producers choose partitions

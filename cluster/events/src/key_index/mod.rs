@@ -7,6 +7,7 @@ mod condition;
 mod expiry;
 #[cfg(test)]
 mod tests;
+mod unstable;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,11 @@ use xxhash_rust::xxh3::xxh3_128;
 pub use condition::{CONDITION_FAILED_MESSAGE, check_conditional, check_keyed_topic, holds};
 pub use expiry::{
     ExpiryCause, StoredKey, earliest_expiry, has_misplaced_key, is_retention_batch, pack_tombstones, stored_keys,
+    unexpired_locks,
 };
+pub use unstable::{UnstableChanges, UnstableWrite, WritingTransaction};
+
+use unstable::UnstableWrites;
 
 /// The memory that one key is accounted with, in bytes: its hash, its offset and its share of a tree node. A key that
 /// expires counts twice.
@@ -43,12 +48,18 @@ pub struct KeyChanges {
     /// The values among them that have a time to live, in log order.
     expiries: Vec<(Offset, Millis)>,
     end: Offset,
+    unstable: UnstableChanges,
 }
 
 impl KeyChanges {
     /// Starts at `from` with no changes. Applied as it is, it skips the offsets below `from`.
     pub fn starting_at(from: Offset) -> KeyChanges {
-        KeyChanges { changes: Vec::new(), expiries: Vec::new(), end: from }
+        KeyChanges { changes: Vec::new(), expiries: Vec::new(), end: from, unstable: UnstableChanges::default() }
+    }
+
+    /// Adds the events that follow [`KeyIndex::unstable_end`].
+    pub fn with_unstable(self, unstable: UnstableChanges) -> KeyChanges {
+        KeyChanges { unstable, ..self }
     }
 
     /// Covers the offsets below `end` without further changes.
@@ -86,12 +97,23 @@ pub struct KeyIndex {
     expiries: BTreeMap<Offset, Millis>,
     by_expiry: BTreeSet<(Millis, Offset)>,
     end: Offset,
+    unstable: UnstableWrites,
 }
 
 impl KeyIndex {
     /// Returns the first offset that the index does not cover.
     pub fn end(&self) -> Offset {
         self.end
+    }
+
+    /// Returns the first offset that [`KeyIndex::unstable_writes`] does not cover. It is at least [`KeyIndex::end`].
+    pub fn unstable_end(&self) -> Offset {
+        self.unstable.end
+    }
+
+    /// Returns the events from [`KeyIndex::end`] on that may turn out to be a key's latest, newest first.
+    pub fn unstable_writes(&self, key: KeyDigest) -> impl Iterator<Item = UnstableWrite> {
+        self.unstable.of(key)
     }
 
     /// Returns the number of keys that have a value.
@@ -101,7 +123,7 @@ impl KeyIndex {
 
     /// Returns the memory in use, in bytes.
     pub fn bytes(&self) -> usize {
-        (self.offsets.len() + self.expiries.len()) * KEY_BYTES
+        (self.offsets.len() + self.expiries.len()) * KEY_BYTES + self.unstable.bytes()
     }
 
     /// Returns the offset of a key's latest event, unless it is a tombstone or below `start`, the first retained offset.
@@ -141,5 +163,6 @@ impl KeyIndex {
             superseded.into_iter().for_each(|superseded| self.forget_expiry(superseded));
         }
         self.end = changes.end;
+        self.unstable.extend(changes.unstable, self.end);
     }
 }

@@ -13,6 +13,7 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::ErrorCode;
 
 use super::{Partition, Refusal};
+use crate::key_index::WritingTransaction;
 
 /// Maximum number of open transactions per partition. Their sessions are never evicted, so it is below the limit of sessions.
 pub(super) const OPEN_TRANSACTIONS_MAX: usize = 5_000;
@@ -31,9 +32,13 @@ pub struct AbortedRanges {
 impl AbortedRanges {
     /// Whether a stored batch is aborted.
     pub fn contains(&self, batch: &Header) -> bool {
-        let Some(Producer { id, .. }) = batch.producer else { return false };
-        let preceding = self.ends.range((id, 0)..=(id, batch.base_offset)).next_back();
-        preceding.is_some_and(|(_, end)| batch.base_offset < *end)
+        batch.producer.is_some_and(|producer| self.covers(producer.id, Offset(batch.base_offset)))
+    }
+
+    /// Whether a producer's event at an offset is aborted.
+    pub fn covers(&self, producer_id: u64, offset: Offset) -> bool {
+        let preceding = self.ends.range((producer_id, 0)..=(producer_id, offset.0)).next_back();
+        preceding.is_some_and(|(_, end)| offset.0 < *end)
     }
 
     /// Returns the number of ranges.
@@ -76,10 +81,10 @@ impl PartitionTransactions {
         &self.aborted
     }
 
-    /// Whether a stored batch belongs to an open transaction.
-    pub fn is_open(&self, batch: &Header) -> bool {
-        let first_offset = batch.producer.and_then(|producer| self.get(producer.id)?.first_offset);
-        first_offset.is_some_and(|first| first <= batch.base_offset)
+    /// Returns the open transaction that a producer's event at an offset belongs to.
+    pub fn open_at(&self, producer_id: u64, offset: Offset) -> Option<WritingTransaction> {
+        let first_offset = Offset(self.get(producer_id)?.first_offset?);
+        (first_offset <= offset).then_some(WritingTransaction { producer_id, first_offset })
     }
 
     pub(super) fn get(&self, producer_id: u64) -> Option<&OpenTransactionState> {

@@ -12,12 +12,12 @@ use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Millis, Offset, PartitionId};
 use weft_cluster_base::retention::Segment;
 use weft_cluster_events::key_index::{
-    ExpiryCause, KeyDigest, KeyIndex, StoredKey, is_retention_batch, pack_tombstones, stored_keys,
+    ExpiryCause, KeyDigest, StoredKey, is_retention_batch, pack_tombstones, stored_keys, unexpired_locks,
 };
 use weft_cluster_events::rejections::bad_batch;
 use weft_proto::v1::{Error, ErrorCode};
 
-use super::{KeyPosition, unreadable};
+use super::{KeyPosition, held_back, unreadable};
 use crate::append_group::AppendGroup;
 use crate::conditions::tombstone_append;
 use crate::queue::Work;
@@ -47,19 +47,25 @@ impl ShardReplica {
         position.latest.filter(|_| position.expires.is_some_and(|at| self.expires_keys() && at <= self.now()))
     }
 
-    /// Returns those of `keys` whose latest event is still the given one.
+    /// Returns those of `keys` whose latest event is still the given one. Fails if an open transaction could change that.
     pub(crate) async fn unchanged_keys(
         self: &Arc<Self>,
         partition: PartitionId,
         keys: &[StoredKey],
     ) -> Result<Vec<StoredKey>, Error> {
-        let bounds = self.bounds(partition)?;
-        let unchanged = |index: &KeyIndex| -> Vec<StoredKey> {
-            let is_latest =
-                |it: &&StoredKey| index.latest(KeyDigest::of(&it.key), bounds.retained.start) == Some(it.offset);
-            keys.iter().filter(is_latest).cloned().collect()
-        };
-        self.with_index(partition, &bounds, unchanged).await
+        let mut bounds = self.bounds(partition)?;
+        let mut unchanged = Vec::new();
+        for stored in keys {
+            let position = self.indexed(partition, KeyDigest::of(&stored.key), &mut bounds).await?;
+            if position.latest != Some(stored.offset) {
+                continue;
+            }
+            if position.is_undecided {
+                return Err(held_back(partition));
+            }
+            unchanged.push(stored.clone());
+        }
+        Ok(unchanged)
     }
 
     /// Packs the tombstones of keys that fit one batch.
@@ -118,6 +124,15 @@ impl ShardReplica {
         partition: PartitionId,
         offsets: Range<Offset>,
     ) -> Result<(Vec<StoredKey>, Offset), Error> {
+        self.read_selected_keys(partition, offsets, stored_keys).await
+    }
+
+    async fn read_selected_keys(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        offsets: Range<Offset>,
+        select: impl Fn(&Batch, &Range<Offset>) -> Result<Vec<StoredKey>, BatchError> + Send + 'static,
+    ) -> Result<(Vec<StoredKey>, Offset), Error> {
         let batches = self.read(partition, offsets.start.0, READ_BYTES_MAX).await;
         let batches = batches.map_err(|error| unreadable(partition, &error))?;
         let decode = move || -> Result<(Vec<StoredKey>, Offset), BatchError> {
@@ -126,7 +141,7 @@ impl ShardReplica {
             for batch in batches {
                 let batch = Batch::parse(batch)?;
                 end = Offset(batch.header().end_offset());
-                keys.extend(stored_keys(&batch, &offsets)?);
+                keys.extend(select(&batch, &offsets)?);
                 if end >= offsets.end {
                     break;
                 }
@@ -139,6 +154,37 @@ impl ShardReplica {
 
 pub(super) fn damaged(partition: PartitionId, error: BatchError) -> Error {
     unreadable(partition, &io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+/// Returns the offset of the first value below `end` that is a held lock. The partition's start must not pass it, because its holder
+/// relies on it until it expires. The next renewal supersedes it.
+pub(crate) async fn first_held_lock(
+    replica: &Arc<ShardReplica>,
+    id: PartitionId,
+    end: Offset,
+) -> Result<Option<Offset>, Error> {
+    if !has_expiring_keys(replica, id) {
+        return Ok(None);
+    }
+
+    let now = replica.now();
+    let mut next = Offset(replica.start(id));
+    while next < end {
+        let select = move |batch: &Batch, offsets: &Range<Offset>| unexpired_locks(batch, offsets, now);
+        let (locks, read_to) = replica.read_selected_keys(id, next..end, select).await?;
+        // Without an answer from the index, each value counts as held until it expires.
+        let held = replica.unchanged_keys(id, &locks).await.unwrap_or(locks);
+        if let Some(first) = held.first() {
+            return Ok(Some(first.offset));
+        }
+        next = read_to;
+    }
+    Ok(None)
+}
+
+fn has_expiring_keys(replica: &ShardReplica, id: PartitionId) -> bool {
+    let is_compacted = replica.state().shard.partition(id).is_some_and(|it| it.retention().compacted());
+    is_compacted && replica.expires_keys()
 }
 
 /// Commits a tombstone for each key of a compacted partition whose value is below `start`. Call it before the partition's start advances
@@ -154,8 +200,7 @@ pub(crate) async fn delete_keys_below(
     id: PartitionId,
     start: Offset,
 ) -> Result<(), Error> {
-    let is_compacted = replica.state().shard.partition(id).is_some_and(|partition| partition.retention().compacted());
-    if !is_compacted || !replica.expires_keys() {
+    if !has_expiring_keys(replica, id) {
         return Ok(());
     }
     let deleted = async {

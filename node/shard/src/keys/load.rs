@@ -16,11 +16,11 @@ use tokio::time::Instant;
 use weft_batch::{Batch, BatchError, Header};
 use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::{Offset, PartitionId};
-use weft_cluster_events::key_index::{KEY_BYTES, KeyChanges, KeyDigest, KeyIndex};
+use weft_cluster_events::key_index::{KEY_BYTES, KeyChanges, KeyIndex};
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::table::{Extension, IndexLoad, IndexSlot, IndexTable, LoadResult, RetainedEvents};
-use super::{KeyPosition, PartitionBounds, unreadable};
+use super::{PartitionBounds, unreadable};
 use crate::replica::ShardReplica;
 use crate::stable::StableRead;
 
@@ -79,20 +79,6 @@ pub(crate) fn still_loading(partition: PartitionId) -> Error {
 }
 
 impl ShardReplica {
-    /// Looks up a key in an index that covers at least `bounds`. Cancel-safe: a load continues in its own task.
-    pub(super) async fn indexed(
-        self: &Arc<Self>,
-        partition: PartitionId,
-        key: KeyDigest,
-        bounds: &PartitionBounds,
-    ) -> Result<KeyPosition, Error> {
-        let position = |index: &KeyIndex| {
-            let latest = index.latest(key, bounds.retained.start);
-            KeyPosition { latest, expires: latest.and_then(|offset| index.expiry(offset)), end: index.end() }
-        };
-        self.with_index(partition, bounds, position).await
-    }
-
     /// Calls `read` with an index that covers at least `bounds`, under the lock of all indexes. Cancel-safe.
     pub(super) async fn with_index<T>(
         self: &Arc<Self>,
@@ -104,10 +90,10 @@ impl ShardReplica {
             let mut result = None;
             let position = self.shared.keys.with(|table| {
                 let (slot, id) = table.touch(partition);
-                if slot.oversized == Some(bounds.retained) {
+                if slot.is_oversized(bounds.retained, bounds.end) {
                     return Some(Err(self.oversized(partition)));
                 }
-                if slot.index.end() >= bounds.end {
+                if slot.index.end() >= bounds.end && slot.index.unstable_end() >= bounds.unstable_end {
                     return Some(Ok(read(&slot.index)));
                 }
                 result = Some(self.load_of(partition, slot, id));
@@ -127,10 +113,11 @@ impl ShardReplica {
         let Ok(bounds) = self.bounds(partition) else { return false };
         self.shared.keys.with(|table| {
             let (slot, id) = table.touch(partition);
-            if slot.oversized == Some(bounds.retained) {
+            if slot.is_oversized(bounds.retained, bounds.end) {
                 return false;
             }
             let lag = bounds.end.0.saturating_sub(slot.index.end().max(bounds.retained.start).0);
+            let lag = lag + bounds.unstable_end.0.saturating_sub(slot.index.unstable_end().max(bounds.end).0);
             if lag > LAG_EVENTS_MAX && slot.loaded.is_none_or(|loaded| loaded.elapsed() > RECENT_LOAD) {
                 self.load_of(partition, slot, id);
                 return true;
@@ -167,21 +154,31 @@ impl ShardReplica {
         let bounds = self.bounds(partition)?;
         let mut is_from_start = false;
         loop {
-            let next = keys.with(|table| table.loading(partition, id).map(|slot| slot.index.end()));
-            let next = next.ok_or_else(|| still_loading(partition))?;
-            if next >= bounds.end {
+            let next = keys
+                .with(|table| table.loading(partition, id).map(|slot| (slot.index.end(), slot.index.unstable_end())));
+            let (next, next_unstable) = next.ok_or_else(|| still_loading(partition))?;
+            let has_stable = next >= bounds.end;
+            if has_stable && next_unstable >= bounds.unstable_end {
                 return Ok(());
             }
             is_from_start |= next == Offset(0);
 
-            let changes = self.read_changes(partition, next.max(bounds.retained.start)).await;
-            let changes = changes.map_err(|error| unreadable(partition, &error))?;
+            let changes = if has_stable {
+                let read = self.read_unstable(partition, next_unstable).await;
+                read.map(|unstable| unstable.map(|it| KeyChanges::starting_at(next).with_unstable(it)))
+            } else {
+                self.read_changes(partition, next.max(bounds.retained.start)).await.map(Some)
+            };
+            // If the stable offset has advanced, the next load continues with its new value.
+            let Some(changes) = changes.map_err(|error| unreadable(partition, &error))? else { return Ok(()) };
             match keys.with(|table| table.extend(partition, id, changes)) {
                 Extension::Applied => {}
                 Extension::Displaced => return Err(still_loading(partition)),
                 // The cleared index may have held keys that retention has deleted since, so a new one can fit.
                 Extension::Oversized if !is_from_start => {}
-                Extension::Oversized => return Err(self.mark_oversized(partition, id, bounds.retained)),
+                Extension::Oversized => {
+                    return Err(self.mark_oversized(partition, id, bounds.retained, has_stable.then_some(bounds.end)));
+                }
             }
         }
     }
@@ -210,10 +207,17 @@ impl ShardReplica {
         changes.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
-    fn mark_oversized(&self, partition: PartitionId, id: u64, retained: RetainedEvents) -> Error {
+    fn mark_oversized(
+        &self,
+        partition: PartitionId,
+        id: u64,
+        retained: RetainedEvents,
+        stable: Option<Offset>,
+    ) -> Error {
         self.shared.keys.with(|table| {
             if let Some(slot) = table.loading(partition, id) {
                 slot.oversized = Some(retained);
+                slot.oversized_beyond = stable;
             }
         });
         self.shared.metrics.key_index_oversized.inc();

@@ -21,6 +21,7 @@ use weft_proto::internal::v1::KeyQuery;
 use weft_proto::v1::{Error, ErrorCode, Event, GetKeyResponse, StoredEvent};
 
 pub(super) use load::{KeyIndexes, LOAD_WAIT_MAX, still_loading};
+pub(super) use undecided::held_back;
 
 use super::ShardManager;
 use super::replica::ShardReplica;
@@ -34,6 +35,8 @@ struct PartitionBounds {
     retained: RetainedEvents,
     /// The end of the events whose Kafka transactions, if any, are decided.
     end: Offset,
+    /// The end of all events.
+    unstable_end: Offset,
     /// Compaction may have removed tombstones below this offset.
     tombstones_below: Offset,
     /// No event is missing from this offset on.
@@ -47,6 +50,8 @@ pub(super) struct KeyPosition {
     /// The log time at which the value expires.
     expires: Option<Millis>,
     end: Offset,
+    /// An open Kafka transaction has written a later event of the key.
+    pub(super) is_undecided: bool,
 }
 
 impl ShardManager {
@@ -54,12 +59,11 @@ impl ShardManager {
     ///
     /// # Errors
     ///
-    /// `NOT_OWNER`, `NOT_READY` while the index loads or a Kafka transaction hides the key, or `TOO_LARGE` if it exceeds `shards.key_index_bytes_max`.
+    /// `NOT_OWNER`, `NOT_READY` while the index loads, or `TOO_LARGE` if it exceeds `shards.key_index_bytes_max`.
     pub async fn get_key(&self, query: KeyQuery) -> Result<GetKeyResponse, Error> {
         let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
         let replica = self.replica_of(partition)?;
         replica.confirm().await?;
-        replica.await_committed(partition, &query.key).await?;
         let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, replica.live_event(partition, query.key)).await;
         let (latest, position) = lookup.map_err(|_| still_loading(partition))??;
         let expires_keys = replica.expires_keys();
@@ -82,7 +86,7 @@ impl ShardReplica {
         partition: PartitionId,
         key: KeyDigest,
     ) -> Result<KeyPosition, Error> {
-        let position = self.indexed(partition, key, &self.bounds(partition)?).await?;
+        let position = self.indexed(partition, key, &mut self.bounds(partition)?).await?;
         // Compaction may have removed a later tombstone before the index read it. It removes the value first.
         let tombstones_below = self.bounds(partition)?.tombstones_below;
         if position.latest.is_none_or(|offset| offset >= tombstones_below) {
@@ -117,7 +121,7 @@ impl ShardReplica {
         key: KeyDigest,
     ) -> Result<(Option<StoredEvent>, KeyPosition), Error> {
         loop {
-            let position = self.indexed(partition, key, &self.bounds(partition)?).await?;
+            let position = self.indexed(partition, key, &mut self.bounds(partition)?).await?;
             let Some(offset) = position.latest else { return Ok((None, position)) };
             let event = self.read_event(partition, offset).await.map_err(|error| unreadable(partition, &error))?;
             if event.is_some() {
@@ -161,6 +165,7 @@ impl ShardReplica {
         Ok(PartitionBounds {
             retained: RetainedEvents { start: partition.start(), compacted_below: compaction.rewritten },
             end: partition.stable_offset(),
+            unstable_end: partition.end(),
             tombstones_below: compaction.tombstones_below,
             whole_from: partition.contiguous_from(),
         })

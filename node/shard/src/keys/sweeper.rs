@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use weft_batch::{Batch, BatchError};
@@ -18,8 +17,9 @@ use weft_proto::internal::v1::{TopicRecord, TrimPartition};
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::expiry::{KEY_BYTES_MAX, READ_BYTES_MAX, TOMBSTONES_MAX, damaged};
-use super::{LOAD_WAIT_MAX, unreadable};
+use super::{LOAD_WAIT_MAX, held_back, unreadable};
 use crate::replica::ShardReplica;
+use crate::stable::StableRead;
 use crate::{ShardManager, retention};
 
 /// The pause between two sweeps, so that keys that expire at about the same time share a batch.
@@ -179,11 +179,11 @@ impl PartitionSweep {
         // The index ends at the stable offset, so it would not know a later value when that is due.
         let end = Offset(replica.stable_end(id));
         let read = replica.read_stable(id, self.scanned.0, READ_BYTES_MAX).await;
-        let batches = read.map_err(|error| unreadable(id, &error))?.batches;
-        if batches.is_empty() {
+        let read = read.map_err(|error| unreadable(id, &error))?;
+        if read.batches.is_empty() {
             return Ok(false);
         }
-        let found = replica.shared.host.run_blocking(move || inspect(&topic, id.index, batches)).await;
+        let found = replica.shared.host.run_blocking(move || inspect(&topic, id.index, &read)).await;
         let found = found.map_err(|error| damaged(id, error))?;
         self.scanned = found.scanned;
         self.due = self.due.into_iter().chain(found.due).min();
@@ -228,20 +228,28 @@ impl PartitionSweep {
         });
         replica.shared.keys.forget_expiries(id, &missing);
         replica.delete_keys(id, keys, ExpiryCause::Ttl).await?;
+        let has_more = !due.is_empty() || next.is_some_and(|next| next <= now);
+        if has_more && bounds.end < bounds.unstable_end {
+            // The same values are selected again until their tombstones are below the stable offset.
+            return Err(held_back(id));
+        }
         if !due.is_empty() {
             return Ok(true);
         }
         self.due = next;
-        Ok(next.is_some_and(|next| next <= now))
+        Ok(has_more)
     }
 }
 
 /// Returns what stored batches reveal.
-fn inspect(topic: &TopicRecord, partition: u32, batches: Vec<Bytes>) -> Result<PartitionSweep, BatchError> {
+fn inspect(topic: &TopicRecord, partition: u32, read: &StableRead) -> Result<PartitionSweep, BatchError> {
     let mut found = PartitionSweep::default();
-    for batch in batches {
-        let batch = Batch::parse(batch)?;
+    for batch in &read.batches {
+        let batch = Batch::parse(batch.clone())?;
         found.scanned = Offset(batch.header().end_offset());
+        if read.is_aborted(batch.header().base_offset) {
+            continue;
+        }
         found.due = found.due.into_iter().chain(earliest_expiry(&batch)).min();
         found.is_misplaced =
             found.is_misplaced || (!topic.has_misplaced_keys && has_misplaced_key(topic, partition, &batch)?);

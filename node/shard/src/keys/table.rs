@@ -38,7 +38,16 @@ pub(super) struct IndexSlot {
     pub(super) loaded: Option<Instant>,
     /// Set if the index alone exceeded the limit.
     pub(super) oversized: Option<RetainedEvents>,
+    /// The stable offset, if only the events beyond it made the index too large.
+    pub(super) oversized_beyond: Option<Offset>,
     last_use: u64,
+}
+
+impl IndexSlot {
+    /// Whether the index is known not to fit.
+    pub(super) fn is_oversized(&self, retained: RetainedEvents, stable: Offset) -> bool {
+        self.oversized == Some(retained) && self.oversized_beyond.is_none_or(|beyond| beyond == stable)
+    }
 }
 
 /// The result of [`IndexTable::extend`].

@@ -1,101 +1,109 @@
-//! Keys that have events beyond the stable offset of Kafka transactions. An index ends at that offset, so it is current only for
-//! other keys.
+//! Finds a key's value among the events beyond the stable offset, so that an open Kafka transaction affects only its own keys.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::sync::Notify;
-use weft_batch::{Batch, Header, key_hash};
+use weft_batch::{Batch, BatchError};
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Offset, PartitionId};
-use weft_cluster_events::shard::PartitionTransactions;
+use weft_cluster_events::key_index::{KeyDigest, KeyIndex, UnstableChanges, UnstableWrite, WritingTransaction};
 use weft_proto::v1::{Error, ErrorCode};
 
-use super::unreadable;
+use super::expiry::READ_BYTES_MAX;
+use super::{KeyPosition, PartitionBounds};
 use crate::replica::ShardReplica;
 
-/// Bytes that are searched for a key. Any key counts as written in the rest.
-const SEARCH_BYTES_MAX: usize = 8 << 20;
-/// Bytes of batches that are read at a time.
-const READ_BYTES_MAX: usize = 256 << 10;
-/// How long a lookup waits for transactions before the forwarder has to retry.
-const WAIT_MAX: Duration = Duration::from_secs(1);
-
 impl ShardReplica {
-    /// Waits until the stable offset has passed every committed event of a key. Those of open transactions do not exist yet for a lookup.
-    ///
-    /// # Errors
-    /// `NOT_READY` if that takes too long.
-    pub(super) async fn await_committed(self: &Arc<Self>, partition: PartitionId, key: &[u8]) -> Result<(), Error> {
-        let Some(end) = self.last_unstable_write(partition, BTreeSet::from([key_hash(key)]), false).await? else {
-            return Ok(());
-        };
-        let notify = Arc::new(Notify::new());
-        let _reader = self.listen(partition, &notify);
-        let passed = async {
-            while self.stable_end(partition) < end {
-                notify.notified().await;
+    /// Looks up the latest committed event of a key, in an index that covers at least `bounds`, which it may advance.
+    /// Cancel-safe: a load continues in its own task.
+    pub(super) async fn indexed(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        key: KeyDigest,
+        bounds: &mut PartitionBounds,
+    ) -> Result<KeyPosition, Error> {
+        loop {
+            let look_up = |index: &KeyIndex| {
+                let latest = index.latest(key, bounds.retained.start);
+                let expires = latest.and_then(|offset| index.expiry(offset));
+                let stable = KeyPosition { latest, expires, end: index.end(), is_undecided: false };
+                (stable, index.unstable_writes(key).collect::<Vec<_>>())
+            };
+            let (stable, writes) = self.with_index(partition, bounds, look_up).await?;
+            if let Some(position) = self.resolve(partition, stable, &writes) {
+                return Ok(position);
             }
-        };
-        tokio::time::timeout(WAIT_MAX, passed).await.map_err(|_| held_back(partition))
-    }
-
-    /// Checks that the index has the latest event of each key with one of these envelope hashes, however open transactions end.
-    ///
-    /// # Errors
-    /// `NOT_READY` if it may not.
-    pub(crate) async fn check_decided(&self, partition: PartitionId, hashes: &[u64]) -> Result<(), Error> {
-        match self.last_unstable_write(partition, hashes.iter().copied().collect(), true).await? {
-            Some(_) => Err(held_back(partition)),
-            None => Ok(()),
+            *bounds = self.bounds(partition)?;
         }
     }
 
-    /// Returns the end of the last batch beyond the stable offset that may write one of the keys. Ignores aborted batches.
-    async fn last_unstable_write(
-        &self,
-        partition: PartitionId,
-        hashes: BTreeSet<u64>,
-        includes_open: bool,
-    ) -> Result<Option<u64>, Error> {
-        let unstable = self.state().shard.partition(partition).map(|it| (it.stable_offset().0, it.end().0));
-        let (mut next, end) = unstable.unwrap_or_default();
-        let mut found = None;
-        let mut bytes = 0;
-        while next < end {
-            let batches = self.segments.read(partition, Offset(next), READ_BYTES_MAX).await;
-            let batches = batches.map_err(|cause| unreadable(partition, &cause))?;
-            if batches.is_empty() || bytes > SEARCH_BYTES_MAX {
-                return Ok(Some(end));
-            }
-            for batch in batches {
-                bytes += batch.len();
-                let damaged = |cause| unreadable(partition, &io::Error::new(io::ErrorKind::InvalidData, cause));
-                let batch = Batch::parse(batch).map_err(damaged)?;
-                next = batch.header().end_offset();
-                if batch.envelopes().any(|envelope| hashes.contains(&envelope.key_hash))
-                    && self.counts(partition, batch.header(), includes_open)
+    /// Applies the newest committed one of a key's unstable writes. Returns `None` if the stable offset has passed a write of a
+    /// transaction, because its abort may then be forgotten.
+    fn resolve(&self, id: PartitionId, mut position: KeyPosition, writes: &[UnstableWrite]) -> Option<KeyPosition> {
+        for write in writes {
+            if let Some(WritingTransaction { producer_id, .. }) = write.transaction {
+                let state = self.state();
+                let partition = state.shard.partition(id).filter(|it| it.stable_offset() <= write.offset)?;
+                let is_open =
+                    partition.transactions().is_some_and(|it| it.open_at(producer_id, write.offset).is_some());
+                position.is_undecided |= is_open;
+                if is_open || partition.transactions().is_some_and(|it| it.aborted().covers(producer_id, write.offset))
                 {
-                    found = Some(next);
+                    continue;
                 }
             }
+            let latest = (!write.is_tombstone).then_some(write.offset);
+            return Some(KeyPosition { latest, expires: write.expires, end: Offset(write.offset.0 + 1), ..position });
         }
-        Ok(found)
+        Some(position)
     }
 
-    fn counts(&self, partition: PartitionId, batch: &Header, includes_open: bool) -> bool {
-        let is_ignored = |transactions: &PartitionTransactions| {
-            transactions.aborted().contains(batch) || (!includes_open && transactions.is_open(batch))
+    /// Reads the next events beyond the stable offset. Returns `None` if that has passed `from`.
+    pub(super) async fn read_unstable(&self, id: PartitionId, from: Offset) -> io::Result<Option<UnstableChanges>> {
+        let damaged = |error: BatchError| io::Error::new(io::ErrorKind::InvalidData, error);
+        let _permit = self.shared.keys.reads.acquire().await;
+        let stored = self.segments.read(id, from, READ_BYTES_MAX).await?;
+        self.check_gaps(id, from.0, &stored)?;
+        let batches: Vec<Batch> = stored.into_iter().map(Batch::parse).collect::<Result<_, _>>().map_err(damaged)?;
+        let end = batches.last().map(|batch| Offset(batch.header().end_offset()));
+
+        let Some(batches) = self.with_transactions(id, from, batches) else { return Ok(None) };
+        let Some(end) = end else {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, format!("the events from {from} on are missing")));
         };
-        !self.state().shard.partition(partition).and_then(|it| it.transactions()).is_some_and(is_ignored)
+        let decode = move || -> Result<UnstableChanges, BatchError> {
+            let mut changes = UnstableChanges::ending_at(end);
+            for (batch, transaction) in batches {
+                changes.add(&batch, transaction)?;
+            }
+            Ok(changes)
+        };
+        self.shared.host.run_blocking(decode).await.map(Some).map_err(damaged)
+    }
+
+    /// Drops the aborted batches, and pairs the others with their open transactions.
+    fn with_transactions(
+        &self,
+        id: PartitionId,
+        from: Offset,
+        batches: Vec<Batch>,
+    ) -> Option<Vec<(Batch, Option<WritingTransaction>)>> {
+        let state = self.state();
+        let transactions = state.shard.partition(id).filter(|it| it.stable_offset() <= from)?.transactions()?;
+        let kept = batches.into_iter().filter(|batch| !transactions.aborted().contains(batch.header()));
+        let paired = kept.map(|batch| {
+            let header = batch.header();
+            let open = header.producer.and_then(|it| transactions.open_at(it.id, Offset(header.base_offset)));
+            (batch, open)
+        });
+        Some(paired.collect())
     }
 }
 
-fn held_back(partition: PartitionId) -> Error {
+/// The error for a key whose value depends on an open transaction. Forwarders retry it.
+pub(crate) fn held_back(partition: PartitionId) -> Error {
     let message = format!(
-        "the key may have changed behind an open Kafka transaction in partition {}; try again, and see `weft transaction list`",
+        "an open Kafka transaction has written the key in partition {}; try again, and see `weft transaction list`",
         partition.index
     );
     error(ErrorCode::NotReady, message)

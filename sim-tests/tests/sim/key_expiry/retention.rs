@@ -115,3 +115,28 @@ fn a_watch_that_has_missed_a_tombstone_fails() {
         Ok(())
     });
 }
+
+#[test]
+fn retention_and_truncation_keep_a_held_lock() {
+    run_scenario(Plan::calm(744), |shared| async move {
+        let client = connect(&shared).await;
+        let retention = Retention { partition_bytes: Some(128 << 10), age_ms: Some(2_000), ..Retention::default() };
+        let store = create(&client, 1, retention).await?;
+        let claim = store.with_ttl(ms(45_000)).lock("job");
+        shared.phase.send_replace(Phase::Storm);
+        let lock = claim.clone().acquire().await?;
+        fill(&store).await;
+        sleep(ms(4_000)).await;
+        assert!(claim.clone().try_acquire().await?.is_none(), "retention has freed the lock");
+
+        let truncated = client.topics().truncate(TOPIC, Some(0), StartAt::Offset(lock.token() + 1)).await;
+        assert_eq!(truncated.err().map(|error| error.code()), Some(ErrorCode::FailedPrecondition));
+        client.topics().truncate(TOPIC, Some(0), StartAt::Now).await?;
+        assert!(claim.clone().try_acquire().await?.is_none(), "truncation has freed the lock");
+
+        sleep(ms(13_000)).await;
+        assert_eq!(stored_keys(&store).await?, BTreeSet::new(), "retention continues after a renewal");
+        assert!(lock.is_held() && claim.try_acquire().await?.is_none());
+        Ok(())
+    });
+}

@@ -3,7 +3,9 @@
 mod checker;
 mod client;
 mod harness;
+mod keys;
 mod readers;
+mod stale;
 mod storage;
 mod storm;
 mod writer;

@@ -59,8 +59,7 @@ fn keys_and_compaction_ignore_open_and_aborted_transactions() {
         store.create("other", "behind").await?;
         let conditional = timeout(ms(1_500), store.compare_and_set("balance", offset + 1, "never")).await;
         assert!(!matches!(conditional, Ok(Ok(_))), "a condition cannot refer to an undecided event");
-        let stale = timeout(ms(1_500), value("other")).await;
-        assert!(!matches!(stale, Ok(Ok(_))), "a committed value behind the transaction must not read as absent");
+        assert_eq!(value("other").await?, Some("behind".into()));
         for _ in 0..3 {
             store.put("filler", vec![0; 40 << 10]).await?;
         }
