@@ -7,7 +7,7 @@ use weft_proto::internal::v1::truncate_partition::Before;
 use weft_proto::internal::v1::{TrimPartition, TruncatePartition};
 use weft_proto::v1::{Error, ErrorCode, TruncatedPartition};
 
-use super::keys::expiry::delete_keys_below;
+use super::keys::expiry::{delete_keys_below, first_held_lock};
 use super::replica::ShardReplica;
 use super::{ShardManager, retention};
 
@@ -29,7 +29,7 @@ impl ShardManager {
     /// # Errors
     ///
     /// `NOT_OWNER`, `OUTCOME_UNKNOWN`, `INVALID_ARGUMENT` for an offset past the end, `FAILED_PRECONDITION` for one past
-    /// the stable offset, or `NOT_READY` while one of the events awaits copying to a dead-letter topic.
+    /// the stable offset or a held lock, or `NOT_READY` while one of the events awaits copying to a dead-letter topic.
     pub async fn truncate(&self, request: TruncatePartition) -> Result<TruncatedPartition, Error> {
         let id = PartitionId { topic: TopicId(request.topic), index: request.partition };
         let replica = self.replica_of(id)?;
@@ -60,6 +60,15 @@ impl ShardManager {
 
         // Deleting a part of an open transaction would let its readers see only the rest.
         let start = start.min(before.stable);
+        let lock = first_held_lock(&replica, id, Offset(start)).await?;
+        if let (Some(lock), Some(Before::Offset(_))) = (lock, request.before) {
+            let message = format!(
+                "partition {} has a held lock at offset {}; truncate up to there, or after the lock is renewed or released",
+                id.index, lock.0
+            );
+            return Err(error(ErrorCode::FailedPrecondition, message));
+        }
+        let start = lock.map_or(start, |lock| lock.0);
         if start > before.start {
             delete_keys_below(&replica, id, Offset(start)).await?;
             let trim = TrimPartition {
