@@ -126,6 +126,11 @@ fn help_or_usage(error: &clap::Error) -> ExitCode {
 }
 
 async fn run(cli: Cli) -> Result<(), Failure> {
+    if let Command::Lock(args) = &cli.command
+        && let Some(role) = lock::ChildRole::of_this_process()
+    {
+        return role.run(args).await;
+    }
     let mut output = Output::new(!cli.json.is_empty());
     let target = Target::new(match cli.command.takes_context() {
         true => context::complete(cli.target.clone(), cli.context.as_deref())?,

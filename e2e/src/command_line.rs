@@ -3,6 +3,7 @@
 mod apply;
 mod connection_limit;
 mod files;
+mod lock;
 mod manual;
 mod options;
 mod text;
@@ -49,6 +50,7 @@ pub(crate) async fn run() -> Report {
             note(&mut report, "a call that is given up", options::call_timeout(&cluster.addresses()[0]).await);
             note(&mut report, "the members of a group", options::members(&cluster.addresses()[0]).await);
             note(&mut report, "the quickstart, twice", options::quickstart(&cluster.addresses()[0]));
+            note(&mut report, "the processes of a lock", lock::nothing_outlives_it(&cluster.addresses()[0]));
             note(&mut report, "the version", version::is_reported(&cluster.addresses()[0]));
             note(&mut report, "a node that gets a SIGHUP", hang_up(&mut cluster).await);
         }

@@ -1,12 +1,12 @@
 //! `weft lock`.
 
-use std::io::{self, IsTerminal};
-use std::os::unix::process::ExitStatusExt;
+mod guard;
+mod processes;
+
+use std::io;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use tokio::process::{Child, Command};
 use weft_cli_base::args;
 use weft_cli_base::encode;
 use weft_cli_base::failure::Failure;
@@ -14,19 +14,22 @@ use weft_cli_base::server::Target;
 use weft_cli_base::signals::ShutdownSignals;
 use weft_sdk::{Client, Lock};
 
-/// Shells report a command that a signal ended with this status plus the signal's number.
-const SIGNALLED: i32 = 128;
+pub use guard::ChildRole;
+use guard::CommandGuard;
 
 pub async fn run(args: args::Lock, target: &Target) -> Result<(), Failure> {
     let client = target.connect().await?;
     let lock = acquire(&client, &args).await?;
-    let outcome = supervise(&args, &lock).await;
+    let outcome = supervise(&args, &lock).await.map_err(|error| cannot_run(&args, &error));
     if let Err(error) = lock.release().await {
         eprintln!("weft: the lock was not released, and expires within {:?}: {error}", args.ttl);
     }
-    let status = outcome?;
+    let Some(status) = outcome? else {
+        let key = encode::show(args.key.as_bytes());
+        return Err(Failure::lost(format!("lock {key} was lost, so the command was killed")));
+    };
     if !status.success() {
-        std::process::exit(status.code().unwrap_or(SIGNALLED + status.signal().unwrap_or(0)));
+        processes::exit_like(status);
     }
     Ok(())
 }
@@ -46,35 +49,27 @@ async fn acquire(client: &Client, args: &args::Lock) -> Result<Lock, Failure> {
     }
 }
 
-/// Runs the command until it exits or the lock is lost.
-async fn supervise(args: &args::Lock, lock: &Lock) -> Result<ExitStatus, Failure> {
-    let Some((program, arguments)) = args.command.split_first() else { return Err(Failure::invalid("no command")) };
-    let cannot_run = |error: io::Error| Failure::failed(format!("cannot run {}: {error}", program.display()));
-    let mut signals = ShutdownSignals::for_interactive().map_err(cannot_run)?;
-    let mut command = Command::new(program);
-    command.args(arguments).env("WEFT_LOCK_TOKEN", lock.token().to_string());
-    // In its own process group, the command can be stopped with its children, but cannot read from a terminal.
-    let has_group = !io::stdin().is_terminal();
-    if has_group {
-        command.process_group(0);
-    }
-    let mut child = command.spawn().map_err(cannot_run)?;
-    loop {
+/// Runs the command until it exits. Returns `None` if it was killed because the lock was lost.
+async fn supervise(args: &args::Lock, lock: &Lock) -> io::Result<Option<ExitStatus>> {
+    let mut signals = ShutdownSignals::for_interactive()?;
+    let mut guard = CommandGuard::spawn(lock.token())?;
+    // A lock counts as lost a tenth of its TTL before it expires. Half of that lets a late renewal reach the guard.
+    let margin = args.ttl / 20;
+    while let Some(deadline) = lock.held_until() {
+        guard.set_deadline(deadline + margin);
         tokio::select! {
             biased;
-            status = child.wait() => return status.map_err(cannot_run),
-            () = lock.lost() => break,
-            () = signals.next() => send(&child, has_group, Signal::TERM),
+            status = guard.wait() => return status.map(|status| (status.success() || lock.is_held()).then_some(status)),
+            () = lock.lost() => {}
+            () = signals.next() => guard.terminate_command(),
+            () = tokio::time::sleep(margin / 2) => {}
         }
     }
-    send(&child, has_group, Signal::KILL);
-    child.wait().await.map_err(cannot_run)?;
-    Err(Failure::lost(format!("lock {} was lost, so the command was killed", encode::show(args.key.as_bytes()))))
+    guard.kill_command().await?;
+    Ok(None)
 }
 
-fn send(child: &Child, to_group: bool, signal: Signal) {
-    if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
-        // This fails only if the command has just exited.
-        let _ = if to_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) };
-    }
+fn cannot_run(args: &args::Lock, error: &io::Error) -> Failure {
+    let program = args.command.first().cloned().unwrap_or_default();
+    Failure::failed(format!("cannot run {}: {error}", program.display()))
 }

@@ -10,7 +10,8 @@ use clap::Args;
   weft lock locks nightly-report -- ./report.sh
   weft lock locks migration --wait 0s -- ./migrate.sh
 
-The command gets the fencing token in WEFT_LOCK_TOKEN, and is killed if the lock is lost. weft exits with \
+The command gets the fencing token in WEFT_LOCK_TOKEN, and is killed if the lock is lost. Its child processes \
+ are killed when it ends. weft exits with \
  the command's status.")]
 pub struct Lock {
     /// Name of a compacted topic.

@@ -112,6 +112,11 @@ impl Lock {
         self.deadline.borrow().is_some_and(|deadline| Instant::now() < deadline)
     }
 
+    /// Returns when the lock will be lost unless it is renewed, or `None` if it is lost.
+    pub fn held_until(&self) -> Option<std::time::Instant> {
+        self.deadline.borrow().filter(|deadline| Instant::now() < *deadline).map(Instant::into_std)
+    }
+
     /// Waits until the lock is lost: it could not be renewed in time, or another client has changed the key. Cancel safe.
     pub async fn lost(&self) {
         // The renewal task sets `None` at the deadline. An error means that it has ended.
