@@ -10,8 +10,8 @@ from kafka_codec import Codec, Input, Message, version_range
 
 TIMEOUT_SECONDS = 60
 RETRY_SECONDS = 0.02
-# A leader or coordinator is not ready, or asks a producer to send its batch again.
-TRANSIENT_ERRORS = {5, 6, 14, 15, 16, 19}
+# A leader or coordinator is not ready, is completing a transaction, or asks a producer to send its batch again.
+TRANSIENT_ERRORS = {5, 6, 14, 15, 16, 19, 51}
 CLIENT_ID = b"differential"
 
 
@@ -23,6 +23,10 @@ def entries_of(value: Any) -> Iterator[Message]:
     if isinstance(value, list):
         for item in value:
             yield from entries_of(item)
+
+
+def error_codes(response: Message) -> list[int]:
+    return [value for entry in entries_of(response) for name, value in entry.items() if name.endswith("ErrorCode")]
 
 
 class PendingResponse:
@@ -75,7 +79,7 @@ class Broker:
         """Returns the first response without a transient error."""
 
         def is_final(response: Message) -> bool:
-            return all(entry.get("ErrorCode") not in TRANSIENT_ERRORS for entry in entries_of(response))
+            return TRANSIENT_ERRORS.isdisjoint(error_codes(response))
 
         return self.poll(api, version, request, is_final)
 

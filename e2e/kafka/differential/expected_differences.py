@@ -56,6 +56,8 @@ EXPECTED = {
         r"ConsumerGroupHeartbeat .*\(confirm\) Assignment: Kafka None, Weft \(absent\)",
         r"ConsumerGroupHeartbeat .*\(confirm\) Assignment\..*: Kafka \(absent\), .*",
     ],
+    "Abort without a transaction": [r"EndTxn v[0-4] \(current, abort, Empty\) ErrorCode: Kafka 48, Weft 0"],
+    "State after fencing": [r"DescribeTransactions .*\(after (Ongoing|Empty)\) State: Kafka Empty, Weft CompleteAbort"],
     "Cluster operations": [r".* ClusterAuthorizedOperations: Kafka 8096, Weft 5408"],
     "Disk sizes": [r"DescribeLogDirs .*\.(Total|Usable)Bytes: Kafka \d+, Weft -1"],
 }

@@ -11,6 +11,7 @@ from kafka_codec import Input, MalformedError, unsigned_varint
 CHECKED_HEADER = ">hiqqqhii"
 GZIP = 1
 LOG_APPEND_TIME = 8
+TRANSACTIONAL = 16
 NO_PRODUCER = (-1, -1, -1)
 
 
