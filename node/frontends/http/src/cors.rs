@@ -17,6 +17,7 @@ use weft_api::Problem;
 use weft_cluster_registry::registry::names::shown;
 use weft_common::address::{host_without_port, is_local};
 
+use super::api::queued::is_call_path;
 use super::events::LAST_EVENT_ID;
 use super::files;
 
@@ -85,7 +86,9 @@ fn rejection<B>(request: &http::Request<B>, allowed: &[String]) -> Option<Proble
         allowed.iter().filter_map(authority).any(|name| name.eq_ignore_ascii_case(host_without_port(&host)))
     };
     let by_origin = origin.as_deref().is_some_and(is_allowed);
-    if is_browser && request.uri().path() != "/" && !is_local(&host) && !by_origin && !is_known() {
+    // A queued call's URL is used on its service's host name. A rebinding page cannot guess the secret in it.
+    let is_open = request.uri().path() == "/" || is_call_path(request.uri().path());
+    if is_browser && !is_open && !is_local(&host) && !by_origin && !is_known() {
         let message = format!(
             "browsers may not reach this node by the untrusted name {}: use the node's address, or add the \
              page's origin to api.cors_origins",
