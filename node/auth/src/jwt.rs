@@ -125,6 +125,21 @@ fn has_audience(claims: &Map<String, Value>, audience: &str) -> bool {
     }
 }
 
+/// Returns the claim `name` of a token together with its issuer, as JSON. The signature is not verified.
+///
+/// Digests of the result are stored, so its form must not change.
+pub fn unverified_claim(token: &str, name: &str) -> Option<String> {
+    let claims = Parts::read(token)?.claims;
+    let value =
+        claims.get(name).filter(|value| value.is_number() || value.as_str().is_some_and(|it| !it.is_empty()))?;
+    Some(format!("[{},{value}]", claims.get("iss").unwrap_or(&Value::Null)))
+}
+
+/// Like [`unverified_claim`], for the first of the claims in which common libraries name the user.
+pub fn claimed_subject(token: &str) -> Option<String> {
+    ["sub", "user_id", "userId", "uid", "username", "email"].into_iter().find_map(|name| unverified_claim(token, name))
+}
+
 /// Returns whether a token with an allowed algorithm needs a key that is not in `keys`. Only its header is parsed.
 pub(super) fn lacks_key(token: &str, keys: &[Key]) -> bool {
     let encoded = token.split_once('.').filter(|_| token.len() <= BYTES_MAX);

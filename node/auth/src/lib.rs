@@ -45,6 +45,7 @@ use weft_proto::v1::{Error, ErrorCode};
 
 pub use audit::{AuditLog, AuditRecord, is_refusal};
 use config::JwtConfig;
+pub use jwt::{claimed_subject, unverified_claim};
 pub use provider::IdentityProvider;
 
 /// An alternative header for the token, for calls to services that use `authorization` themselves.
@@ -196,12 +197,12 @@ impl Authenticator {
     /// The future resolves when the identity provider's keys have been refreshed, or after a few seconds. Without it, such a
     /// token gets `NOT_READY`.
     pub fn key_refresh(&self, token: Option<&str>) -> Option<BoxFuture<'static, ()>> {
-        self.provider.as_ref()?.refresh_for(token?)
+        self.provider.as_ref().filter(|_| self.is_enforced)?.refresh_for(token?)
     }
 
     /// Like [`Authenticator::key_refresh`], for the token that [`Authenticator::authenticate_request`] will use.
     pub fn key_refresh_for_request(&self, headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
-        let provider = self.provider.as_ref()?;
+        let provider = self.provider.as_ref().filter(|_| self.is_enforced)?;
         match headers.get(TOKEN_HEADER) {
             Some(token) => provider.refresh_for(token.to_str().ok()?),
             None => {
@@ -258,6 +259,11 @@ impl Authenticator {
     pub fn caller(&self, token: Option<&str>, certified: Option<&Arc<str>>, from: SocketAddr) -> Result<Caller, Error> {
         let caller = self.identify(token, certified).map(|caller| caller.at(from));
         caller.inspect_err(|failure| self.audit_failed_sign_in(&Caller::anonymous().at(from), failure))
+    }
+
+    /// Returns whether `token` is a valid token of the identity provider, even if access control is off.
+    pub fn verifies(&self, token: &str) -> bool {
+        self.provider.as_ref().is_some_and(|provider| provider.verifies(token))
     }
 
     /// Records a failed authentication in the audit log.
@@ -403,6 +409,9 @@ mod tests {
         };
         let token = |changes| format!("Bearer {}", issuer.token(&claims(changes)));
         let good = token(serde_json::json!({"sub": "erin", "exp": exp}));
+        let open = Authenticator::off().with(access.provider.clone(), AuditLog::default());
+        let expired = token(serde_json::json!({"exp": exp - 1_000}));
+        assert_eq!([&good, &expired].map(|it| open.verifies(it.trim_start_matches("Bearer "))), [true, false]);
         let mut shown = headers(&[(AUTHORIZATION, &good)]);
         assert_eq!((who(&mut shown), shown.len()), (Ok("erin".into()), 0));
         let mut both = headers(&[(AUTHORIZATION, &good), (TOKEN_HEADER, &own)]);

@@ -74,12 +74,11 @@ struct CachedKeySet {
 }
 
 impl IdentityProvider {
-    /// Starts refreshing the keys, every minute and on each `reload`. Returns `None` if no provider is configured or access
-    /// control is off.
+    /// Starts refreshing the keys, every minute and on each `reload`. Returns `None` if no provider is configured.
     ///
     /// # Errors
-    /// Returns a message if the key file is unreadable or has no usable key. An unreachable URL is not an error: tokens are
-    /// rejected until it responds.
+    /// Returns a message if access control is on and the key file is unreadable or has no usable key. An unreachable URL is not
+    /// an error: tokens are rejected until it responds.
     pub async fn start(
         host: &Arc<dyn Host>,
         config: &AccessConfig,
@@ -88,11 +87,11 @@ impl IdentityProvider {
         tasks: &Tasks,
     ) -> Result<Option<Arc<IdentityProvider>>, String> {
         let AccessConfig { mode, jwt: config, .. } = config;
-        if config.jwks.is_empty() || *mode == AccessMode::Off {
+        if config.jwks.is_empty() {
             return Ok(None);
         }
         let provider = Arc::new(IdentityProvider::new(host.clone(), config.clone(), on_expiry));
-        if config.url().is_none() {
+        if config.url().is_none() && *mode == AccessMode::Enforce {
             let keys = provider.load().await?;
             jwks::check_usable(&keys).map_err(|reason| provider.failure(&reason))?;
             provider.set_keys(keys, Instant::now());
@@ -208,6 +207,14 @@ impl IdentityProvider {
     /// Whether `token` claims to be meant for Weft. The signature is not verified.
     pub(super) fn is_claimed_audience(&self, token: &str) -> bool {
         jwt::claims_audience(token, &self.config.audience)
+    }
+
+    /// Returns whether a token that is meant for a service is valid. A rejection is neither logged nor counted.
+    pub(super) fn verifies(&self, token: &str) -> bool {
+        if self.lacks_key(token) && self.is_claimed_issuer(token) {
+            self.missed.notify_one();
+        }
+        self.current().is_some_and(|known| jwt::verify(token, &known.keys, &self.config, self.host.wall()).is_ok())
     }
 
     /// Returns the caller that a token identifies.
