@@ -1,5 +1,6 @@
 //! One attempt of a call at one instance, and its effect on that instance's scores.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -98,15 +99,25 @@ impl<P: Protocol> CallProxy<P> {
         let probed = member.filter(|_| start.choice.is_some_and(|choice| choice.is_probe));
         let mut gate = ResponseGate::new(client, context, response, probed, start.may_retry, start.at);
         let caller = &context.call.caller;
-        // The rarer paths are boxed, so that they do not enlarge the future of a local call.
-        let mut result = match (request.time_left(start.at), member) {
-            (Err(late), _) => Err(late),
-            (Ok(_), Some(member)) if member.home == self.router.me => {
-                self.local(&member.instance, TrustedHeaders::of(caller), request, &mut gate).await
-            }
-            (Ok(_), Some(member)) => Box::pin(self.remote(member, caller, request, &mut gate)).await,
-            (Ok(_), None) => {
-                Box::pin(self.call_owner(context.call, context.upload.began(), request, &mut gate, instance)).await
+        let timer = request.timer.clone();
+        let mut result = {
+            // The rarer paths are boxed, so that they do not enlarge the future of a local call.
+            let sending = pin!(async {
+                match (request.time_left(start.at), member) {
+                    (Err(late), _) => Err(late),
+                    (Ok(_), Some(member)) if member.home == self.router.me => {
+                        self.local(&member.instance, TrustedHeaders::of(caller), request, &mut gate).await
+                    }
+                    (Ok(_), Some(member)) => Box::pin(self.remote(member, caller, request, &mut gate)).await,
+                    (Ok(_), None) => {
+                        Box::pin(self.call_owner(context.call, context.upload.began(), request, &mut gate, instance))
+                            .await
+                    }
+                }
+            });
+            match &timer {
+                Some(timer) => Box::pin(timer.limit(sending)).await,
+                None => sending.await,
             }
         };
         let held = gate.take_held();

@@ -5,15 +5,18 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::{Future, pending};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio::time::Instant;
+use weft_cluster_registry::policy::ResponseStatus;
 use weft_proto::v1::ErrorCode;
 
 use super::failure::CallError;
 use super::protocol::{Head, Protocol};
+use super::run_limits::{RunLimits, RunTimer};
 
 /// Bytes of a request body that are buffered for a retry. A complete request of at most this size goes to another node
 /// as a single frame.
@@ -84,6 +87,14 @@ pub trait CallClient<P: Protocol>: BodySink<P> {
 
     /// Stops the attempt timeout while the call waits for its key, or starts it again from the beginning.
     fn set_waiting(&mut self, _is_waiting: bool) {}
+
+    /// Returns the limits that replace the call's deadline. Such a call is not hedged.
+    fn run_limits(&self) -> Option<RunLimits> {
+        None
+    }
+
+    /// Reports an attempt that may have reached an instance, and that broke or whose error response was held for a retry.
+    fn attempt_failed(&mut self, _status: Option<ResponseStatus>, _requests_pause: bool) {}
 
     /// Returns whether any part of the final response has been sent.
     fn is_answered(&self) -> bool;
@@ -188,6 +199,8 @@ enum End<T> {
 pub struct ReplayableRequest<'a, P: Protocol, S> {
     head: &'a P::Request,
     deadline: Option<Instant>,
+    /// Replaces `deadline` for a call with [`RunLimits`].
+    pub(super) timer: Option<Arc<RunTimer>>,
     source: S,
     buffered: VecDeque<Bytes>,
     buffered_bytes: usize,
@@ -207,6 +220,7 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
         ReplayableRequest {
             head,
             deadline,
+            timer: None,
             source,
             buffered: VecDeque::new(),
             buffered_bytes: 0,
@@ -239,7 +253,15 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
                 ErrorCode::Deadline,
                 "the call's deadline passed before it was sent to an instance",
             )),
-            left => Ok(left),
+            Some(left) => Ok(Some(left)),
+            None => Ok(self.timer.as_ref().map(|timer| timer.timeout)),
+        }
+    }
+
+    /// Starts the timer, if there is one, because the request waits no longer.
+    pub(super) fn start_timer(&self) {
+        if let Some(timer) = &self.timer {
+            timer.start();
         }
     }
 
@@ -299,6 +321,9 @@ impl<'a, P: Protocol, S: BodySource<P>> ReplayableRequest<'a, P, S> {
 
     /// Restarts the body for another attempt.
     pub(super) fn rewind(&mut self) {
+        if let Some(timer) = &self.timer {
+            timer.stop();
+        }
         assert!(!self.overflowed, "cannot replay a body that outgrew its buffer");
         (self.replayed, self.passed_bytes) = (0, 0);
     }

@@ -88,6 +88,17 @@ pub(super) fn open_route(route: SlotRoute) -> Bytes {
     CallOpen { open: Some(call_open::Open::Head(head)) }.encode_to_vec().into()
 }
 
+/// Returns the field that makes the timeout of a [`whole_call`] begin when it is sent to the instance.
+pub(super) fn whole_call_timer() -> Bytes {
+    CallHead { timeout_from_send: true, ..CallHead::default() }.encode_to_vec().into()
+}
+
+/// Like [`whole_call_timer`], for an [`open`] frame.
+pub(super) fn open_timer() -> Bytes {
+    let head = CallHead { timeout_from_send: true, ..CallHead::default() };
+    CallOpen { open: Some(call_open::Open::Head(head)) }.encode_to_vec().into()
+}
+
 fn head(instance: InstanceId, caller: &Caller, request: &impl Head, left: Option<Duration>, id: u64) -> BytesMut {
     let mut out = BytesMut::with_capacity(HEAD_BYTES + headers_bytes(request));
     let Fields { path, authority, headers: pairs, .. } = request.fields();

@@ -22,6 +22,7 @@ use super::body::{BodyPart, BodySink, BodySource, CallClient, ReplayableRequest}
 use super::failure::CallError;
 use super::link_stream::{LinkClient, LinkSource};
 use super::protocol::Head;
+use super::run_limits::RunTimer;
 use super::{CallProxy, CallRouter, Protocol, TrustedHeaders, frames, link_stream, ownership};
 
 /// The largest response that is returned as a single frame.
@@ -35,6 +36,7 @@ const WHOLE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(5);
 struct ForwardedCall<P: Protocol> {
     head: P::Request,
     deadline: Option<Instant>,
+    timer: Option<Arc<RunTimer>>,
     instance: Arc<InstanceRecord>,
     caller: Caller,
     route: Option<SlotRoute>,
@@ -112,7 +114,8 @@ impl<P: Protocol> CallProxy<P> {
         let now = Instant::now();
         let id = InstanceId(head.instance);
         let caller = Caller::from_wire(head.caller.take());
-        let deadline = (head.timeout_us > 0).then(|| now.checked_add(Duration::from_micros(head.timeout_us))).flatten();
+        let timeout = (head.timeout_us > 0).then(|| Duration::from_micros(head.timeout_us));
+        let deadline = timeout.filter(|_| !head.timeout_from_send).and_then(|timeout| now.checked_add(timeout));
         let (known, has_slot_tables) = {
             let registry = &self.router.view.borrow().registry;
             (registry.instance(id).cloned(), registry.has_slot_tables())
@@ -139,6 +142,7 @@ impl<P: Protocol> CallProxy<P> {
         Ok(ForwardedCall {
             head: within.unwrap_or(request),
             deadline,
+            timer: timeout.filter(|_| head.timeout_from_send).map(RunTimer::new),
             instance,
             caller,
             route: head.route,
@@ -159,6 +163,7 @@ impl<P: Protocol> CallProxy<P> {
             return Err(CallError::home_unavailable("the instance's home node is shutting down"));
         }
         let mut request = ReplayableRequest::new(&call.head, call.deadline, body);
+        request.timer.clone_from(&call.timer);
         request.gather()?;
         let exchange = pin!(async {
             match call.route {
@@ -167,11 +172,12 @@ impl<P: Protocol> CallProxy<P> {
                 Some(route) => Box::pin(self.serve_owned(call, route, &mut request, client)).await,
             }
         });
-        match call.deadline {
-            Some(deadline) => {
+        match (call.deadline, &call.timer) {
+            (Some(deadline), _) => {
                 timeout_at(deadline, exchange).await.unwrap_or_else(|_| Err(CallError::deadline_exceeded()))
             }
-            None => exchange.await,
+            (None, Some(timer)) => Box::pin(timer.limit(exchange)).await,
+            (None, None) => exchange.await,
         }
     }
 

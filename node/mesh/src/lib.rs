@@ -54,6 +54,7 @@ mod relay;
 mod remote;
 mod response_gate;
 mod retry;
+mod run_limits;
 mod sampling;
 mod selection;
 mod shutdown;
@@ -110,6 +111,7 @@ pub use metrics::MeshMetrics;
 pub use ownership::{HeldSlots, OwnershipMetrics};
 pub use protocol::{Fields, Head, Protocol};
 pub use pushback::parse_retry_after;
+pub use run_limits::RunLimits;
 pub use thrift::{ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse};
 pub use trusted::{Fence, TrustedHeaders, is_trusted_header};
 #[cfg(any(test, feature = "testing"))]

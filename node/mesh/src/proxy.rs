@@ -22,6 +22,7 @@ use super::protocol::Head;
 use super::relay::while_connected;
 use super::response_gate::HeldResponse;
 use super::retry::{NextStep, next_step, start_attempt};
+use super::run_limits::RunTimer;
 use super::upload::{TrackedBody, UploadProgress};
 use super::{CallProxy, CallRouter, Protocol, ownership};
 
@@ -70,6 +71,7 @@ impl<P: Protocol> CallProxy<P> {
         router.check_quota(call, path, began)?;
         let upload = UploadProgress::new(began);
         let mut request = ReplayableRequest::new(head, call.deadline, TrackedBody { source: body, upload: &upload });
+        request.timer = client.run_limits().map(|limits| RunTimer::new(limits.timeout));
         request.gather()?;
 
         let mut fallback = None;
@@ -135,7 +137,10 @@ impl<P: Protocol> CallProxy<P> {
                 continue;
             }
 
-            let plan = router.retry_plan(&rotation, call, path);
+            let mut plan = router.retry_plan(&rotation, call, path);
+            if let Some(limits) = client.run_limits().filter(|_| plan.idempotent) {
+                plan.attempts_max = plan.attempts_max.min(limits.attempts_max);
+            }
             let head = request.head();
             let context = AttemptContext { router, rotation: &rotation, call, head, upload, plan, turn: record.turn };
             let history = &mut record.history;
@@ -146,7 +151,8 @@ impl<P: Protocol> CallProxy<P> {
                     continue;
                 }
             };
-            let hedge_delay = context.hedge_delay().filter(|_| start.may_retry && start.choice.is_some());
+            let hedge_delay =
+                context.hedge_delay().filter(|_| start.may_retry && start.choice.is_some() && request.timer.is_none());
             let hedge_body = match hedge_delay {
                 Some(_) => Box::pin(whole_body(request)).await?,
                 None => None,
@@ -168,7 +174,16 @@ impl<P: Protocol> CallProxy<P> {
             if let Some(response) = &end.held {
                 history.pushback.record(response, history.last.response.status, &*router.host);
             }
-            let step = next_step(&context, start, &end, history, request.is_replayable(), client.is_answered());
+            if !matches!(&end.result, Err(CallError::Failed(failed)) if failed.not_sent) {
+                client.attempt_failed(
+                    history.last.response.status,
+                    end.held.as_ref().is_some_and(|held| held.requests_pause()),
+                );
+            }
+            let step = match client.run_limits() {
+                Some(limits) if limits.attempts_max == 0 => NextStep::Finish,
+                _ => next_step(&context, start, &end, history, request.is_replayable(), client.is_answered()),
+            };
             match (step, end) {
                 (NextStep::Retry { backoff }, AttemptEnd { result, held }) => {
                     history.may_have_run |= !matches!(&result, Err(CallError::Failed(failed)) if failed.not_sent);

@@ -35,6 +35,10 @@ impl<P: Protocol> HeldResponse<P> {
         }
     }
 
+    pub(super) fn requests_pause(&self) -> bool {
+        self.header("retry-after").is_some() || self.header("grpc-retry-pushback-ms").is_some()
+    }
+
     /// Sends the response to the client, unchanged.
     pub(super) async fn deliver(self, client: &mut impl CallClient<P>) -> Result<(), CallError> {
         client.head(self.head, self.end).await?;

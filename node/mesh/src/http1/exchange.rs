@@ -61,8 +61,12 @@ async fn send_request(
     let whole = request.take_whole();
     let ended = whole.is_some();
     let (mut parts, body) = request_body::body(whole);
+    let timer = request.timer.clone();
     let begin = pin!(async {
         let mut lease = pool.lease().await?;
+        if let Some(timer) = &timer {
+            timer.start();
+        }
         let probe = pool.probe();
         let reply = lease.send_request(head.map(|()| body)).await;
         let (head, body) = reply.map_err(|error| failure(&error))?.into_parts();

@@ -49,6 +49,7 @@ async fn send_over(
     let mut head = request::to_instance(request.head(), request.time_left(Instant::now())?, lease.endpoint());
     trusted.write_http(head.headers_mut());
     lease.check_headers(&head)?;
+    request.start_timer();
     let ended = request.is_empty();
     let (response, stream) = lease.sender().send_request(head, ended).map_err(not_taken)?;
     let unread = lease.unread().clone();

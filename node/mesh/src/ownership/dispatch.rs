@@ -5,6 +5,7 @@
 
 use std::future::ready;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use crate::body::{BodySource, CallClient, ReplayableRequest, send_request_body};
 use crate::failure::CallError;
 use crate::protocol::{Fields, Head};
 use crate::relay::{relay, while_sending};
+use crate::run_limits::RunTimer;
 use crate::{CallProxy, Fence, Protocol, TrustedHeaders};
 
 /// How long a serial call whose client is gone keeps its key. It is then cancelled, and its slot gets a new epoch.
@@ -38,6 +40,7 @@ struct DetachedCall<P: Protocol> {
     caller: Caller,
     head: P::Request,
     deadline: Option<Instant>,
+    timer: Option<Arc<RunTimer>>,
     body: RequestReceiver<P>,
     response: ResponseSender<P>,
     client: mpsc::Sender<ResponsePart<P>>,
@@ -63,8 +66,21 @@ impl<P: Protocol> CallProxy<P> {
         let (response, watcher, mut download) = pipe::response_channel();
         // A gRPC server responds when the deadline passes, even if its handler is still running.
         let deadline = request.deadline().filter(|_| !grant.serial);
-        let call =
-            DetachedCall { ticket, grant, caller: caller.clone(), head, deadline, body, response, client: watcher };
+        let timer = request.timer.clone().filter(|_| !grant.serial);
+        if grant.serial {
+            request.start_timer();
+        }
+        let call = DetachedCall {
+            ticket,
+            grant,
+            caller: caller.clone(),
+            head,
+            deadline,
+            timer,
+            body,
+            response,
+            client: watcher,
+        };
         self.spawn_detached(call);
 
         let mut upload = pin!(send_request_body(request, &mut upload, is_whole));
@@ -83,12 +99,13 @@ impl<P: Protocol> CallProxy<P> {
     }
 
     async fn run_detached(self, call: DetachedCall<P>) {
-        let DetachedCall { mut ticket, grant, caller, head, deadline, body, mut response, client } = call;
+        let DetachedCall { mut ticket, grant, caller, head, deadline, timer, body, mut response, client } = call;
         let CallGrant { epoch, serial, owner } = grant;
         let fence = Fence { slot: ticket.route.slot, epoch, serial };
         let began = response.began();
         let exchange = async {
             let mut request = ReplayableRequest::new(&head, deadline, body);
+            request.timer = timer;
             request.gather()?;
             let trusted = TrustedHeaders { caller: &caller, fence: Some(fence) };
             self.local(&owner, trusted, &mut request, &mut response).await

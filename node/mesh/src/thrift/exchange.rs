@@ -30,9 +30,10 @@ pub(super) async fn proxy_call(
     // Get the connection first: until the arguments are read from their source, the call can be retried elsewhere
     // whatever their size.
     let head = request.head();
-    let deadline = request.deadline();
     let mut lease = while_connected(client, pin!(pool.lease(head))).await??;
-    request.time_left(Instant::now())?;
+    let now = Instant::now();
+    let deadline = request.time_left(now)?.and_then(|left| now.checked_add(left));
+    request.start_timer();
     let arguments = while_connected(client, pin!(gather(pool, request))).await??;
     let seqid = lease.connection.next_seqid();
     let message = message(pool, &lease.connection.format, head, trusted, &arguments, seqid)?;
