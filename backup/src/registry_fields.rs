@@ -33,6 +33,7 @@ const BACKED_UP: &[(&str, &str)] = &[
     ("ZonePreference", "available_percent_min"),
     ("KeyOwnership", "serial slots drain_timeout_ms"),
     ("DurableCalls", "idempotency_window_ms queue_ttl_ms queue_disabled keys_max caller_headers"),
+    ("DurableCalls", "caller_cookie caller_claim not_run_statuses"),
     ("ScheduleRecord", "topic schedule"),
     ("Schedule", "name namespace topic cron every_ms at_ms event catch_up catch_up_max paused"),
     ("Cron", "expression time_zone"),

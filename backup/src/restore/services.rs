@@ -23,7 +23,7 @@ pub(super) async fn set_service(
         return Ok(());
     }
     let services = client.services();
-    let service = &with_explicit_fallback(client, service).await?;
+    let service = &with_original_defaults(client, service).await?;
     let request = request(service, descriptors);
     match create(&services, service, request.clone()).await {
         // Older clusters can store all other settings.
@@ -111,12 +111,20 @@ async fn create(
     Ok(())
 }
 
-/// A split that was stored before `split_fallback` existed has no fallback, but a new cluster would give it one.
-async fn with_explicit_fallback(client: &Client, service: &v1::Service) -> Result<v1::Service, Refusal> {
+/// A split that was stored before `split_fallback` existed has no fallback, but a new cluster would give it one. The same holds
+/// for an idempotency window and its `not_run_statuses`.
+async fn with_original_defaults(client: &Client, service: &v1::Service) -> Result<v1::Service, Refusal> {
     let mut service = service.clone();
     for policy in service.policies.iter_mut().filter(|it| !it.split.is_empty() && it.split_fallback.is_none()) {
         policy.split_fallback =
             (client.cluster().status().await?.feature_level >= Feature::CallIsolation.level()).then_some(false);
+    }
+    for durable in service.policies.iter_mut().filter_map(|policy| policy.durable.as_mut()) {
+        if durable.not_run_statuses.is_empty()
+            && client.cluster().status().await?.feature_level >= Feature::DurableCallRules.level()
+        {
+            durable.not_run_statuses = vec!["none".into()];
+        }
     }
     Ok(service)
 }

@@ -114,6 +114,9 @@ impl Section for DurableCalls {
         fields.field("queue_disabled", &mut self.queue_disabled, &Flag);
         fields.field("keys_max", &mut self.keys_max, &Number);
         fields.field("caller_headers", &mut self.caller_headers, &List(Text));
+        fields.field("caller_cookie", &mut self.caller_cookie, &Text);
+        fields.field("caller_claim", &mut self.caller_claim, &Text);
+        fields.field("not_run_statuses", &mut self.not_run_statuses, &List(Status));
         self.caller_headers.iter_mut().for_each(|header| header.make_ascii_lowercase());
     }
 }

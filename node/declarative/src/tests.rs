@@ -43,6 +43,9 @@ fn values_survive_a_round_trip() {
                 queue_disabled: rng.below(2) == 0,
                 keys_max: rng.below(9) as u32,
                 caller_headers: vec!["x-user".into()],
+                caller_cookie: "SID".into(),
+                caller_claim: "sub".into(),
+                not_run_statuses: vec!["429".into(), "503+retry-after".into()],
             }),
             ..Policy::default()
         };

@@ -50,6 +50,9 @@ pub(super) fn add_changes(request: &mut ConfigureServiceRequest, flags: PolicyFl
         ("durable.idempotency_window_ms", flags.idempotency_window.is_some()),
         ("durable.keys_max", flags.idempotency_keys_max.is_some()),
         ("durable.caller_headers", !flags.caller_headers.is_empty()),
+        ("durable.caller_cookie", flags.caller_cookie.is_some()),
+        ("durable.caller_claim", flags.caller_claim.is_some()),
+        ("durable.not_run_statuses", !flags.not_run_on.is_empty()),
         ("durable.queue_disabled", flags.queue.is_some()),
         ("durable.queue_ttl_ms", flags.queue_ttl.is_some()),
         // The other settings of the section cannot stay without a window.
@@ -114,6 +117,9 @@ fn sections(flags: PolicyFlags) -> Policy {
             queue_ttl_ms: flags.queue_ttl.unwrap_or_default(),
             queue_disabled: flags.queue == Some(Switch::Off),
             keys_max: flags.idempotency_keys_max.unwrap_or_default(),
+            caller_cookie: flags.caller_cookie.unwrap_or_default(),
+            caller_claim: flags.caller_claim.unwrap_or_default(),
+            not_run_statuses: flags.not_run_on.into_iter().filter(|status| !status.is_empty()).collect(),
             caller_headers: flags
                 .caller_headers
                 .iter()

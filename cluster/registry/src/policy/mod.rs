@@ -1,6 +1,7 @@
 //! Resolves which of a service's policies apply to a call.
 
 mod header_match;
+mod not_run;
 mod pattern;
 mod status;
 mod subset;
@@ -8,6 +9,8 @@ mod subset;
 use weft_proto::v1::{CircuitBreaker, DurableCalls, KeyOwnership, OutlierDetection, Policy, RetryPolicy};
 
 pub use header_match::{COOKIE, route_matches};
+pub use not_run::means_not_run;
+pub(crate) use not_run::{default_not_run_statuses, not_run_status_names};
 pub use pattern::{CallTarget, MethodPattern, PatternError};
 pub use status::{Outcome, ResponseStatus, RetryStatuses, UnknownStatus};
 pub(crate) use subset::selects;

@@ -3,6 +3,7 @@
 //! They are created and changed in the same command as the service's policies, so their retention always covers its windows. They
 //! stay when the feature is turned off, so that queued calls still run, and retention then empties them.
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::TopicId;
 pub use weft_common::call_topics::is_call_topic;
 use weft_common::call_topics::{KEYS_PREFIX, QUEUE_PREFIX};
@@ -119,10 +120,16 @@ impl State {
     }
 
     /// Returns the topic's ID.
-    fn provide_topic(&mut self, namespace: &str, name: String, retention: Retention) -> Result<u32, Error> {
+    fn provide_topic(&mut self, namespace: &str, name: String, mut retention: Retention) -> Result<u32, Error> {
         names::check_topic("topic", &name).map_err(|_| {
             failed_precondition("durable: the service's name is too long for its topics: use at most 232 characters")
         })?;
+        if self.supports(Feature::DurableCallRules) {
+            // Stored keys and calls keep the times with which they were accepted. Compaction and acks free the space of newer ones.
+            let stored_ms = self.topic(namespace, &name).and_then(|topic| topic.retention?.age_ms);
+            retention.age_ms = retention.age_ms.max(stored_ms);
+        }
+
         let namespace = namespace.to_owned();
         let retention = Some(retention);
         let outcome = if self.topic(&namespace, &name).is_some() {

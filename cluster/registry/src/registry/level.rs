@@ -61,6 +61,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,
         Command::PutInstance(put) if thrift_transport(put) == Some(ThriftTransport::HeaderHttp) => 3,
+        Command::ConfigureService(service) if has_durable_rules(service) => Feature::DurableCallRules.level(),
         Command::ConfigureService(service) if has_durable_settings(service) => Feature::DurableCalls.level(),
         Command::ConfigureService(service) if has_isolation_settings(service) => Feature::CallIsolation.level(),
         Command::ReleaseSlots(release) if !release.renewed.is_empty() => Feature::CallIsolation.level(),
@@ -146,6 +147,13 @@ fn has_isolation_settings(command: &ConfigureService) -> bool {
 fn has_durable_settings(command: &ConfigureService) -> bool {
     command.policies.iter().chain(&command.policy).any(|policy| policy.durable.is_some())
         || command.policy_fields.iter().any(|field| field.starts_with("durable"))
+}
+
+fn has_durable_rules(command: &ConfigureService) -> bool {
+    const FIELDS: [&str; 3] = ["durable.caller_cookie", "durable.caller_claim", "durable.not_run_statuses"];
+    let mut sections = command.policies.iter().chain(&command.policy).filter_map(|policy| policy.durable.as_ref());
+    sections.any(|it| !it.caller_cookie.is_empty() || !it.caller_claim.is_empty() || !it.not_run_statuses.is_empty())
+        || command.policy_fields.iter().any(|field| FIELDS.contains(&field.as_str()))
 }
 
 fn scheduled_event(create: &CreateSchedule) -> Option<&weft_proto::v1::Event> {

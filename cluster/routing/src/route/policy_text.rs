@@ -112,6 +112,9 @@ fn durable(durable: &DurableCalls) -> String {
         Some(queue),
         (durable.keys_max > 0).then(|| format!("at most {} keys", durable.keys_max)),
         (!durable.caller_headers.is_empty()).then(|| format!("callers by {}", durable.caller_headers.join(" and "))),
+        (!durable.caller_cookie.is_empty()).then(|| format!("callers by cookie {}", durable.caller_cookie)),
+        (!durable.caller_claim.is_empty()).then(|| format!("callers by claim {}", durable.caller_claim)),
+        (!durable.not_run_statuses.is_empty()).then(|| format!("not run on {}", durable.not_run_statuses.join(" or "))),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

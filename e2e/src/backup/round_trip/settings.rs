@@ -39,7 +39,7 @@ const GROUP_FLAGS: &str = "--ack-deadline 5s
 --accept application/json";
 
 /// The prefix of a service's name, and flags of `weft service configure`. `NAME` stands for the name.
-const SERVICE_FLAGS: [(&str, &str); 21] = [
+const SERVICE_FLAGS: [(&str, &str); 22] = [
     ("http:", "--host shop.example"),
     ("http:", "--path /cart"),
     ("http:", "--key NAME=header:x-user"),
@@ -61,6 +61,7 @@ const SERVICE_FLAGS: [(&str, &str); 21] = [
     ("", "--rate-limit 100"),
     ("", "--prefer-zone"),
     ("", "--idempotency-window 1h"),
+    ("", "--idempotency-window 1h --caller-cookie sid --caller-claim sub --not-run-on none"),
 ];
 
 /// Compares `weft export` before a backup and after its restore.

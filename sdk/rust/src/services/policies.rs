@@ -83,7 +83,13 @@ impl Services {
             || request.create
             || !request.grpc_services.is_empty();
         let is_durable = request.policies.iter().chain(&request.policy).any(|policy| policy.durable.is_some());
+        let mut sections = request.policies.iter().chain(&request.policy).filter_map(|policy| policy.durable.as_ref());
+        let has_rules = sections
+            .any(|it| !it.caller_cookie.is_empty() || !it.caller_claim.is_empty() || !it.not_run_statuses.is_empty());
         let (level, settings) = match is_durable {
+            true if has_rules => {
+                (Feature::DurableCallRules.level(), "caller cookies, caller claims and not-run statuses")
+            }
             true => (Feature::DurableCalls.level(), "idempotency keys and queued calls"),
             false => (Feature::CallPolicies.level(), "service policies and `create`"),
         };

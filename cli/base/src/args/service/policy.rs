@@ -103,9 +103,20 @@ pub struct PolicyFlags {
     #[arg(long, value_name = "N", help_heading = DURABLE)]
     pub idempotency_keys_max: Option<u32>,
     /// Headers that identify a caller to the service, so that callers do not share keys. Separate them with commas.
-    /// Default: authorization.
+    /// Default: authorization, and a retry must also keep its cookies.
     #[arg(long = "caller-header", value_name = "NAME", value_delimiter = ',', help_heading = DURABLE)]
     pub caller_headers: Vec<String>,
+    /// Cookie that identifies a caller to the service, so that other cookies may change between retries. Default: none.
+    #[arg(long, value_name = "NAME", help_heading = DURABLE)]
+    pub caller_cookie: Option<String>,
+    /// Claim of the bearer token that identifies a caller to the service, such as sub. Nodes verify the token with
+    /// access.jwt. Default: none.
+    #[arg(long, value_name = "NAME", help_heading = DURABLE)]
+    pub caller_claim: Option<String>,
+    /// Statuses that mean that a call did not run, so that it uses no key, or `none`. Separate them with commas.
+    /// Default for a new window: 401,429,503+retry-after, or their gRPC equivalents.
+    #[arg(long, value_name = "STATUS", value_delimiter = ',', help_heading = DURABLE)]
+    pub not_run_on: Vec<String>,
     /// Whether calls can be queued. If off, `Prefer: respond-async` is left to the instance. Default: on.
     #[arg(long, value_enum, help_heading = DURABLE)]
     pub queue: Option<Switch>,

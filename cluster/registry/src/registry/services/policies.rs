@@ -57,6 +57,9 @@ pub(super) fn updated(
             policy.method.clear();
         }
         policy.split_fallback = split_fallback(record, policy, level);
+        if level >= Feature::DurableCallRules.level() {
+            fill_not_run_statuses(record, policy);
+        }
     }
     policies.retain_mut(drop_defaults);
     policies.sort_by(|first, second| first.method.cmp(&second.method));
@@ -82,6 +85,24 @@ fn split_fallback(record: &ServiceRecord, policy: &Policy, level: u32) -> Option
             && stored.split_fallback.is_none()
     };
     policy.split_fallback.or((!record.policies.iter().any(is_unchanged)).then_some(true))
+}
+
+/// Gives a window the default list. A window from before the setting existed stays without one, because its service may return
+/// these statuses after a call has run.
+fn fill_not_run_statuses(record: &ServiceRecord, policy: &mut Policy) {
+    let Some(durable) = &mut policy.durable else { return };
+    let default = policy::default_not_run_statuses(&record.name);
+    let stored = record.policies.iter().find(|it| is_same_method(&record.grpc_services, &it.method, &policy.method));
+    let predates_list = stored.and_then(|it| it.durable.as_ref()).is_some_and(|it| it.not_run_statuses.is_empty());
+
+    if durable.idempotency_window_ms == 0 {
+        // The default alone must not keep the section from being removed.
+        if durable.not_run_statuses == default {
+            durable.not_run_statuses.clear();
+        }
+    } else if durable.not_run_statuses.is_empty() && !predates_list {
+        durable.not_run_statuses = default;
+    }
 }
 
 /// Returns whether two values of `Policy::method` select the same calls of a service with these gRPC service names.

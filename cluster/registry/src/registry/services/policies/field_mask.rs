@@ -49,5 +49,5 @@ policy_fields! {
     fault { delay_ms delay_percent abort_percent expires_ms }
     zone_preference { available_percent_min }
     ownership { serial slots drain_timeout_ms }
-    durable { idempotency_window_ms queue_ttl_ms queue_disabled keys_max caller_headers }
+    durable { idempotency_window_ms queue_ttl_ms queue_disabled keys_max caller_headers caller_cookie caller_claim not_run_statuses }
 }

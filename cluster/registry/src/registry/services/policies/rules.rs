@@ -10,7 +10,7 @@ use weft_proto::v1::{
     Balance, DurableCalls, Error, FaultInjection, HeaderRoute, Policy, RateLimit, RetryPolicy, SplitTarget, Subset,
 };
 
-use crate::policy::{MethodPattern, RetryStatuses, subset_name};
+use crate::policy::{MethodPattern, RetryStatuses, not_run_status_names, subset_name};
 use crate::registry::apply::invalid;
 use crate::registry::limits::{CALLER_HEADERS_MAX, IDEMPOTENCY_WINDOW_MS_MAX, PRINCIPAL_CHARS_MAX, SLOTS_MAX};
 use crate::registry::names::{self, shown};
@@ -138,11 +138,9 @@ impl PolicyRules<'_> {
         self.within("ownership.slots", ownership.slots, 0..=SLOTS_MAX)
     }
 
-    fn check_retry(&self, retry: &RetryPolicy) -> Result<(), Error> {
-        self.within("retry.attempts_max", retry.attempts_max, 0..=10)?;
-        self.within("retry.backoff_ms", retry.backoff_ms, 0..=60_000)?;
-        if let Err(error) = RetryStatuses::parse(&retry.statuses) {
-            return self.reject("retry.statuses", error);
+    fn check_statuses(&self, field: &str, statuses: &[String]) -> Result<(), Error> {
+        if let Err(error) = RetryStatuses::parse(statuses) {
+            return self.reject(field, error);
         }
         let name = &self.service.name;
         let (fits, example): (fn(&str) -> bool, _) = match name {
@@ -150,11 +148,18 @@ impl PolicyRules<'_> {
             _ if name.starts_with(names::THRIFT) => (|status| status == "INTERNAL_ERROR", "INTERNAL_ERROR"),
             _ => (|status| status != "INTERNAL_ERROR" && !status.starts_with(char::is_numeric), "UNAVAILABLE"),
         };
-        if let Some(status) = retry.statuses.iter().find(|status| !fits(&status.to_ascii_uppercase())) {
+        if let Some(status) = statuses.iter().find(|status| !fits(&status.to_ascii_uppercase())) {
             let problem =
                 format!("{} belongs to another protocol than {name}: use one such as {example}", shown(status));
-            return self.reject("retry.statuses", problem);
+            return self.reject(field, problem);
         }
+        Ok(())
+    }
+
+    fn check_retry(&self, retry: &RetryPolicy) -> Result<(), Error> {
+        self.within("retry.attempts_max", retry.attempts_max, 0..=10)?;
+        self.within("retry.backoff_ms", retry.backoff_ms, 0..=60_000)?;
+        self.check_statuses("retry.statuses", &retry.statuses)?;
         if retry.hedge_after_ms > 0 && retry.attempts_max == 1 {
             return self.reject("retry.hedge_after_ms", "a hedge is a second attempt: set attempts_max to 2 or more");
         }
@@ -199,6 +204,16 @@ impl PolicyRules<'_> {
         self.within("durable.idempotency_window_ms", durable.idempotency_window_ms, times.clone())?;
         if durable.queue_ttl_ms > 0 {
             self.within("durable.queue_ttl_ms", durable.queue_ttl_ms, times)?;
+        }
+        self.check_statuses("durable.not_run_statuses", &not_run_status_names(&durable.not_run_statuses))?;
+
+        for (field, name) in
+            [("durable.caller_cookie", &durable.caller_cookie), ("durable.caller_claim", &durable.caller_claim)]
+        {
+            if !name.bytes().all(|byte| byte.is_ascii_graphic() && !b"=;,".contains(&byte)) {
+                return self
+                    .reject(field, format!("{} is not a name: use one name, without spaces or = ; ,", shown(name)));
+            }
         }
         let count = durable.caller_headers.len();
         if count > CALLER_HEADERS_MAX {

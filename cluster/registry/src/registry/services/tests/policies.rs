@@ -335,6 +335,29 @@ fn the_topics_of_durable_calls_follow_the_longest_window() {
 }
 
 #[test]
+fn only_new_windows_get_the_default_statuses_of_calls_that_did_not_run() {
+    let window = |method: &str, idempotency_window_ms, statuses: &[&str]| {
+        let not_run_statuses = statuses.iter().map(|status| (*status).to_owned()).collect();
+        let durable = weft_proto::v1::DurableCalls { idempotency_window_ms, not_run_statuses, ..Default::default() };
+        Policy { durable: Some(durable), ..on(method) }
+    };
+    let mut log = cart();
+    log.0.level = 4;
+    log.ok(replace(vec![window("", 60_000, &[])]));
+    log.refused(replace(vec![window("", 60_000, &["none"])]), ErrorCode::FeatureLevel, "needs feature level 5");
+
+    log.0.level = 5;
+    log.ok(replace(vec![window("", 9_000, &[]), window("Get", 9_000, &[])]));
+    let default = ["UNAUTHENTICATED", "RESOURCE_EXHAUSTED+retry-after", "UNAVAILABLE+retry-after"];
+    assert_eq!(stored(&log), [window("", 9_000, &[]), window("Get", 9_000, &default)]);
+    log.ok(edit(CART, window("Get", 0, &[]), &["durable.idempotency_window_ms"]));
+    assert_eq!(stored(&log), [window("", 9_000, &[])]);
+    for wrong in [&["503"][..], &["OK"], &["none", "ABORTED"], &["ABORTED+soon"]] {
+        log.refused(replace(vec![window("", 9_000, wrong)]), ErrorCode::InvalidArgument, "durable.not_run_statuses");
+    }
+}
+
+#[test]
 fn fallback_and_drain_timeout_keep_their_bytes() {
     let ownership = Some(KeyOwnership { drain_timeout_ms: 7, ..KeyOwnership::default() });
     let policy = Policy { split_fallback: Some(false), ownership, ..Policy::default() };
