@@ -11,6 +11,8 @@ use weft_proto::v1::{Error, ErrorCode, Retry};
 use weft_telemetry::GaugeGuard;
 
 use crate::DurableCalls;
+use crate::attempt::{AttemptReport, AttemptRules, ResponseMemory};
+use crate::pacing::CallTurn;
 use crate::request::BufferedCall;
 use crate::store::{POLL_BACKOFF, RecordChange, RecordKey, StoredRecord};
 
@@ -18,6 +20,8 @@ use crate::store::{POLL_BACKOFF, RecordChange, RecordKey, StoredRecord};
 const RENEW_EVERY: Duration = Duration::from_millis(CLAIM_LEASE.as_millis() as u64 * 3 / 10);
 /// How long a node keeps trying to store an outcome.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of large responses that a node commits at a time. Each is copied several times on its way to the log.
+pub(crate) const LARGE_WRITES_MAX: usize = 8;
 
 /// A committed `RUNNING` record of this task.
 pub(crate) struct KeyClaim<'a> {
@@ -28,7 +32,7 @@ pub(crate) struct KeyClaim<'a> {
 }
 
 /// Returns the record that follows a claim, or `None` to delete it.
-pub(crate) type Settle<'a> = &'a (dyn Fn(&KeyedCallRecord, &AttemptOutcome) -> Option<KeyedCallRecord> + Sync);
+pub(crate) type Settle<'a> = &'a (dyn Fn(&KeyedCallRecord, &AttemptReport) -> Option<KeyedCallRecord> + Sync);
 
 impl DurableCalls {
     /// Makes the call and stores its outcome, unless the claim has been replaced. Returns the outcome, and the key's record
@@ -37,24 +41,38 @@ impl DurableCalls {
         &self,
         mut claim: KeyClaim<'_>,
         call: &BufferedCall,
+        rules: AttemptRules<'_>,
+        turn: Option<CallTurn<'_>>,
         settle: Settle<'_>,
     ) -> (AttemptOutcome, Result<Option<StoredRecord>, Error>) {
         let _open = GaugeGuard::new(&self.0.metrics.open);
-        let mut memory = self.0.responses.grant();
+        let mut memory = ResponseMemory::new(self.0.responses.grant(), &self.0.large_responses);
+        let mut _write = None;
         // After a slow commit or a pause, other nodes may have given up on this call. It must then not start late.
-        let outcome = if claim.since.elapsed() >= RENEW_EVERY && !self.renew(&mut claim).await {
-            AttemptOutcome::NotSent(error(ErrorCode::NoOwner, "this node could not renew its claim on the call's key"))
+        let report = if claim.since.elapsed() >= RENEW_EVERY && !self.renew(&mut claim).await {
+            AttemptReport::not_sent(error(ErrorCode::NoOwner, "this node could not renew its claim on the call's key"))
         } else {
+            let calling = async {
+                let began = Instant::now();
+                let report = self.attempt(call, rules, &mut memory).await;
+                if let Some(turn) = turn {
+                    turn.finish(matches!(report.outcome, AttemptOutcome::Response(_)).then(|| began.elapsed()));
+                }
+                if memory.is_large() {
+                    _write = self.0.large_writes.acquire().await.ok();
+                }
+                report
+            };
             tokio::select! {
                 biased;
-                outcome = self.attempt(call, &mut memory) => outcome,
+                report = calling => report,
                 never = self.keep_renewing(&mut claim) => match never {},
             }
         };
 
         let id = claim.stored.record.claim;
         let mut decide = |record: Option<&KeyedCallRecord>| match record.filter(|it| durable::is_claimed_by(it, id)) {
-            Some(record) => settle(record, &outcome).map_or(RecordChange::Delete, |it| RecordChange::Put(it.into())),
+            Some(record) => settle(record, &report).map_or(RecordChange::Delete, |it| RecordChange::Put(it.into())),
             None => RecordChange::Keep,
         };
         let until = Instant::now() + RECORD_TIMEOUT;
@@ -72,7 +90,7 @@ impl DurableCalls {
             let RecordKey { namespace, service, .. } = claim.key;
             tracing::warn!(namespace, service, reason = failure.message, "cannot store the outcome of a durable call");
         }
-        (outcome, recorded)
+        (report.outcome, recorded)
     }
 
     async fn keep_renewing(&self, claim: &mut KeyClaim<'_>) -> Infallible {

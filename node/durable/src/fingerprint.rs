@@ -1,6 +1,4 @@
-//! The two digests of a call: one that identifies its key among those of all callers, and one of its request.
-//!
-//! Both are stored, so their inputs must not change between versions.
+//! The digest of a request. It is stored, so its inputs must not change between versions.
 
 use bytes::Bytes;
 use prost::encoding::{WireType, decode_key, decode_varint};
@@ -8,16 +6,10 @@ use sha2::{Digest, Sha256};
 use weft_proto::internal::v1::CallProtocol;
 use weft_thrift_wire::{Limits, Protocol, Tree};
 
-use crate::plan::CallPlan;
 use crate::request::{BufferedCall, GRPC_PREFIX_BYTES};
 
-/// The length of both digests.
+/// The length of all digests.
 pub(crate) const DIGEST_BYTES: usize = 16;
-/// Identifies the caller unless the service names other headers.
-const AUTHORIZATION: &str = "authorization";
-/// Other common credentials. Cookies can change between retries, so they must not select another key, which would run the call
-/// again. A difference is an error instead.
-const CREDENTIALS: [&str; 2] = ["cookie", "x-api-key"];
 /// Deeper protobuf messages are compared byte by byte.
 const DEPTH_MAX: usize = 16;
 /// Thrift arguments with more values are compared byte by byte.
@@ -25,46 +17,32 @@ const THRIFT_VALUES_MAX: usize = 1 << 16;
 
 /// Hashes a sequence of byte strings unambiguously.
 #[derive(Default)]
-struct FieldHasher(Sha256);
+pub(crate) struct FieldHasher(Sha256);
 
 impl FieldHasher {
-    fn add(&mut self, field: impl AsRef<[u8]>) {
+    pub(crate) fn add(&mut self, field: impl AsRef<[u8]>) {
         self.0.update((field.as_ref().len() as u64).to_le_bytes());
         self.0.update(field.as_ref());
     }
 
-    fn add_header(&mut self, call: &BufferedCall, name: &str) {
+    pub(crate) fn add_header(&mut self, call: &BufferedCall, name: &str) {
         self.add((call.header_values(name).count() as u64).to_le_bytes());
         call.header_values(name).for_each(|value| self.add(value));
     }
 
-    fn finish(self) -> Bytes {
+    pub(crate) fn finish(self) -> Bytes {
         Bytes::copy_from_slice(&self.0.finalize()[..DIGEST_BYTES])
     }
 }
 
-/// Returns the key of the call's record.
-pub(crate) fn key_digest(plan: &CallPlan, call: &BufferedCall, key: &str) -> Bytes {
-    let mut hasher = FieldHasher::default();
-    hasher.add(call.caller.principal.as_bytes());
-    if plan.settings.caller_headers.is_empty() {
-        hasher.add_header(call, AUTHORIZATION);
-    }
-    for name in &plan.settings.caller_headers {
-        hasher.add_header(call, name);
-    }
-    hasher.add(key);
-    hasher.finish()
-}
-
-/// Returns a digest that is equal for a request and its retries, through whichever node.
-pub(crate) fn fingerprint(plan: &CallPlan, call: &BufferedCall) -> Bytes {
+/// Returns a digest that is equal for a request and its retries, through whichever node. It also covers `headers`.
+pub(crate) fn fingerprint(call: &BufferedCall, headers: &[&str]) -> Bytes {
     let mut hasher = FieldHasher::default();
     hasher.add(&call.options.method);
     hasher.add(&call.head.path);
     hasher.add(call.options.key.map(u64::to_le_bytes).as_ref().map_or(&[][..], |key| &key[..]));
-    if plan.settings.caller_headers.is_empty() {
-        CREDENTIALS.iter().for_each(|name| hasher.add_header(call, name));
+    for name in headers {
+        hasher.add_header(call, name);
     }
 
     // Many libraries encode a map in a different order each time.
@@ -171,4 +149,4 @@ fn sort_thrift(tree: &mut Tree) {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

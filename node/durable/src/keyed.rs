@@ -10,12 +10,13 @@ use weft_mesh::{BodyPart, BodySource, CallClient, CallError, CallProxy, CallSpec
 use weft_proto::internal::v1::{CallHeader, CallWhole, KeyedCallRecord};
 use weft_proto::v1::{Error, ErrorCode};
 
+use crate::DurableCalls;
+use crate::attempt::{AttemptReport, AttemptRules};
 use crate::claim::KeyClaim;
 use crate::headers::{self, IDEMPOTENCY_KEY, REPLAYED};
 use crate::plan::CallPlan;
 use crate::request::BufferedCall;
-use crate::store::{self, POLL_BACKOFF, RecordChange, RecordKey, STORE_TIMEOUT};
-use crate::{DurableCalls, fingerprint};
+use crate::store::{self, POLL_BACKOFF, RecordChange, STORE_TIMEOUT};
 
 /// How long a retry waits for the earlier call with its key.
 const DUPLICATE_WAIT: Duration = Duration::from_secs(5);
@@ -88,14 +89,12 @@ impl DurableCalls {
         respond: &oneshot::Sender<Result<CallWhole, Error>>,
     ) -> Result<(CallWhole, bool), Error> {
         let host = &self.0.parts.host;
-        let digest = fingerprint::key_digest(plan, call, key);
-        let key = RecordKey { namespace: plan.namespace.clone(), service: plan.service.clone(), digest };
-        let fingerprint = fingerprint::fingerprint(plan, call);
-        let window_ms = plan.settings.idempotency_window_ms;
-        let new = KeyedCallRecord { fingerprint: fingerprint.clone(), window_ms, ..KeyedCallRecord::default() };
+        let lookup = self.look_up(plan, call, key).await?;
+        let key = &lookup.key;
+        let is_idempotent = plan.may_repeat(call);
         let id = host.random_id();
         let wait_until = Instant::now() + DUPLICATE_WAIT;
-        let mut known = None;
+        let mut known = lookup.moved.clone();
         let mut before = None;
         let mut polls = 0;
         let claim = loop {
@@ -104,38 +103,48 @@ impl DurableCalls {
                 let now = host.wall();
                 let is_taken = |record: &KeyedCallRecord| {
                     durable::is_claimed_by(record, id)
-                        || durable::on_duplicate(record, &fingerprint, plan.is_idempotent, now) != DuplicateStep::Repeat
+                        || durable::on_duplicate(record, &lookup.digests, is_idempotent, now) != DuplicateStep::Repeat
                 };
-                if record.is_some_and(is_taken) {
+                if record.map_or(lookup.moved.is_some(), is_taken) {
                     return RecordChange::Keep;
                 }
                 before = record.cloned();
-                RecordChange::Put(durable::claimed(&new, id, now).into())
+                RecordChange::Put(durable::claimed(&lookup.new, id, now).into())
             };
-            let stored = self.update(&key, known, since + STORE_TIMEOUT, &mut decide).await;
-            let stored = stored.map_err(store::unavailable)?.expect("an absent key is claimed");
+            let stored = self.update(key, known, since + STORE_TIMEOUT, &mut decide).await;
+            let stored = stored.map_err(store::unavailable)?.ok_or_else(durable::in_progress)?;
             if durable::is_claimed_by(&stored.record, id) {
-                break KeyClaim { key: &key, stored, since };
+                break KeyClaim { key, stored, since };
             }
-            match durable::on_duplicate(&stored.record, &fingerprint, plan.is_idempotent, host.wall()) {
+            match durable::on_duplicate(&stored.record, &lookup.digests, is_idempotent, host.wall()) {
                 DuplicateStep::Replay(response) => return Ok((response.clone(), true)),
                 DuplicateStep::Reject(failure) => return Err(failure),
                 _ if Instant::now() >= wait_until || respond.is_closed() => return Err(durable::in_progress()),
                 DuplicateStep::Wait | DuplicateStep::Repeat => self.pause(POLL_BACKOFF, &mut polls).await,
             }
-            known = self.read_until(&key, wait_until).await.map_err(store::unavailable)?;
+            known = self.read_until(key, wait_until).await.map_err(store::unavailable)?;
         };
 
+        self.confirm_unique(&lookup, before.is_none().then_some(&claim.stored)).await?;
+
         self.0.parts.grpc.refund(&call.spec());
-        let settle = |claim: &KeyedCallRecord, outcome: &AttemptOutcome| {
-            durable::after_attempt(claim, before.as_ref(), outcome, host.wall())
+        let settle = |claim: &KeyedCallRecord, report: &AttemptReport| {
+            durable::after_attempt(claim, before.as_ref(), &report.outcome, host.wall())
         };
-        let (outcome, recorded) = self.call_under(claim, call, &settle).await;
+        // An idempotent call keeps its deadline and its hedging, because a timeout does not use up its key.
+        let rules = AttemptRules {
+            not_run_statuses: &plan.settings.not_run_statuses,
+            attempts_max: (!is_idempotent).then_some(1),
+        };
+        let (outcome, recorded) = self.call_under(claim, call, rules, None, &settle).await;
         let record = recorded.ok().flatten().map(|stored| stored.record).unwrap_or_default();
         // If an idempotent call was repeated meanwhile, the response that was stored is the one that counts.
-        let stored = record.response.filter(|_| record.fingerprint == fingerprint);
+        let is_own = record.claim == id
+            || (is_idempotent && lookup.digests.check(&record).is_ok() && !lookup.digests.may_replace(&record));
+        let stored = record.response.filter(|_| is_own);
         match (stored, outcome) {
             (Some(response), _) => Ok((response, record.claim != id)),
+            (None, AttemptOutcome::NotRun(response)) => Ok((response, false)),
             (None, AttemptOutcome::NotSent(failure) | AttemptOutcome::Unknown(failure)) => Err(failure),
             (None, AttemptOutcome::Response(_)) => {
                 Err(error(ErrorCode::OutcomeUnknown, "the call has run, but its response could not be stored"))

@@ -7,22 +7,27 @@
 //!
 //! # Tasks
 //!
-//! Each call runs in its own task, so that it ends and is recorded even if its client leaves. Shutdown waits for these tasks. A node
-//! that leads a partition of a queue runs one consumer for that queue while the service has an instance.
+//! Each call runs in its own task, so that it ends and is recorded even if its client leaves. Shutdown waits for these tasks. The node
+//! that leads a queue's first partition runs its only consumer.
 //!
 //! # Invariants
 //!
-//! - A response is returned only after it is committed.
+//! - A response is returned only after it is committed, unless it means that the call did not run.
 //! - A call whose key cannot be read or claimed is rejected, and never made unprotected.
 //! - A queued request is acked only after its call's final record is committed, which keeps the calls of one key in order.
 
 mod attempt;
 mod call_id;
 mod claim;
+mod delivery;
+mod failed;
 mod fingerprint;
 mod headers;
+mod identity;
 mod keyed;
+mod lookup;
 mod metrics;
+mod pacing;
 mod plan;
 mod queue;
 mod report;
@@ -34,9 +39,11 @@ mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
+use weft_auth::{AuditLog, Authenticator};
+use weft_broker::forward::Forwarder;
 use weft_broker::sessions::SessionManager;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::registry::limits::{CALL_REQUESTS_BYTES_MAX, CALL_RESPONSES_BYTES_MAX};
@@ -64,6 +71,12 @@ pub struct DurableParts {
     pub registry: RegistryHandle,
     /// Stores keys and queued requests.
     pub sessions: SessionManager,
+    /// Reports blocked queues.
+    pub forward: Forwarder,
+    /// Verifies the tokens of services that identify callers by a claim.
+    pub access: Authenticator,
+    /// Records redrives.
+    pub audit: AuditLog,
     /// Calls gRPC services.
     pub grpc: CallProxy<Http2Pool>,
     /// Calls HTTP services.
@@ -86,6 +99,8 @@ struct DurableState {
     metrics: DurableMetrics,
     requests: MemoryBudget,
     responses: MemoryBudget,
+    large_responses: Semaphore,
+    large_writes: Semaphore,
     /// Each claim holds a receiver, so that shutdown can wait for it.
     open: watch::Sender<()>,
 }
@@ -99,6 +114,8 @@ impl DurableCalls {
             view: parts.registry.view(),
             requests: budget(CALL_REQUESTS_BYTES_MAX, request::REQUESTS_LIMIT),
             responses: budget(CALL_RESPONSES_BYTES_MAX, attempt::RESPONSES_LIMIT),
+            large_responses: Semaphore::new(attempt::LARGE_RESPONSES_MAX),
+            large_writes: Semaphore::new(claim::LARGE_WRITES_MAX),
             open: watch::Sender::new(()),
             parts,
             metrics,

@@ -13,6 +13,7 @@ use weft_mesh::CallSpec;
 use weft_proto::v1::{self, Error, ErrorCode};
 
 use crate::DurableCalls;
+use crate::request::BufferedCall;
 
 /// The timeout of a call for which neither its client nor its service sets one.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
@@ -28,7 +29,7 @@ pub struct CallPlan {
     /// The service's registered name, which can differ from the name that the client called.
     pub(crate) service: String,
     pub(crate) settings: v1::DurableCalls,
-    pub(crate) is_idempotent: bool,
+    is_idempotent: bool,
     /// The timeout of the method or service.
     pub(crate) service_timeout: Duration,
     /// The time that was left until the client's deadline.
@@ -41,6 +42,11 @@ impl CallPlan {
         !self.settings.queue_disabled
     }
 
+    /// Returns whether the call may run again after an attempt whose outcome is unknown.
+    pub(crate) fn may_repeat(&self, call: &BufferedCall) -> bool {
+        self.is_idempotent && !call.options.once
+    }
+
     pub(crate) fn new(view: &ClusterView, call: &CallSpec<'_>, path: &str) -> Result<Option<CallPlan>, Error> {
         let service = route::service(view, call.namespace, call.service)?;
         let record = service.record();
@@ -50,7 +56,8 @@ impl CallPlan {
             namespace: record.namespace.clone(),
             service: record.name.clone(),
             settings: settings.clone(),
-            is_idempotent: !call.once && (call.idempotent || service.is_idempotent(call.service, call.method)),
+            is_idempotent: policy.retry().is_none_or(|retry| retry.attempts_max != 1)
+                && (call.idempotent || service.is_idempotent(call.service, call.method)),
             service_timeout: match policy.timeout_ms().unwrap_or(record.timeout_ms) {
                 0 => TIMEOUT_DEFAULT,
                 timeout_ms => Duration::from_millis(timeout_ms.into()),

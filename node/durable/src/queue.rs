@@ -16,16 +16,16 @@ use weft_cluster_routing::durable;
 use weft_cluster_routing::route;
 use weft_host::BoxFuture;
 use weft_mesh::{BodySource, CallError, CallSpec, Head, Http1Pool, HttpRequest};
-use weft_proto::internal::v1::{CallHeader, CallProtocol, CallSubmission, KeyedCallRecord, QueuedRequest};
+use weft_proto::internal::v1::{CallHeader, CallProtocol, CallSubmission, KeyedCallRecord, QueuedRequest, StoredCall};
 use weft_proto::v1::{CallState, Error, ErrorCode, Event, PublishRequest};
 
+use crate::DurableCalls;
 use crate::call_id::{CallId, SECRET_BYTES};
 use crate::headers::{self, IDEMPOTENCY_KEY, PREFER};
 use crate::plan::CallPlan;
 use crate::report::CallReport;
-use crate::request::BufferedCall;
-use crate::store::{self, POLL_BACKOFF, RecordChange, RecordKey, STORE_TIMEOUT, StoredRecord};
-use crate::{DurableCalls, fingerprint};
+use crate::request::{BufferedCall, stored_header};
+use crate::store::{self, POLL_BACKOFF, RecordChange, STORE_TIMEOUT, StoredRecord};
 
 /// The longest time that a request waits for a call to end.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -60,15 +60,20 @@ impl DurableCalls {
                 key
             }
         };
-        let digest = fingerprint::key_digest(plan, &call, &key);
-        let key = RecordKey { namespace: plan.namespace.clone(), service: plan.service.clone(), digest };
-        let new = self.queued_record(plan, &call);
-        let mut decide = |record: Option<&KeyedCallRecord>| RecordChange::put(record.is_none().then(|| new.clone()));
+        let lookup = self.look_up(plan, &call, &key).await?;
+        let new = self.queued_record(plan, &call, lookup.new.clone());
+        let secret = new.submission.as_ref().map(|it| it.secret.clone()).unwrap_or_default();
+        let is_own = |record: &KeyedCallRecord| durable::submission_of(record, &secret).is_some();
+        let mut decide = |record: Option<&KeyedCallRecord>| {
+            let is_free = record.map_or(lookup.moved.is_none(), |it| !is_own(it) && lookup.digests.may_replace(it));
+            RecordChange::put(is_free.then(|| new.clone()))
+        };
         let until = Instant::now() + STORE_TIMEOUT;
-        let stored = self.update(&key, None, until, &mut decide).await.map_err(store::unavailable)?;
-        let record = stored.expect("an absent key is stored").record;
-        if record.fingerprint != new.fingerprint {
-            return Err(durable::key_reused());
+        let stored = self.update(&lookup.key, lookup.moved.clone(), until, &mut decide).await;
+        let stored = stored.map_err(store::unavailable)?.ok_or_else(durable::in_progress)?;
+        let record = &stored.record;
+        if !is_own(record) {
+            lookup.digests.check(record)?;
         }
         let Some(submission) = &record.submission else {
             let message =
@@ -76,17 +81,18 @@ impl DurableCalls {
             return Err(error(ErrorCode::IdempotencyKeyReused, message));
         };
 
-        let id = CallId { key, secret: submission.secret.clone() };
+        let id = CallId { key: lookup.key.clone(), secret: submission.secret.clone() };
         if record.state() == CallState::Queued {
-            self.publish_request(plan, &id, call, until).await?;
+            self.confirm_unique(&lookup, is_own(record).then_some(&stored)).await?;
+            self.publish_request(&id, to_queued(plan, call), until).await?;
         }
-        if record.submission == new.submission {
+        if is_own(record) {
             self.0.metrics.count_queued(CallState::Queued);
         }
-        Ok(CallReport::new(&id, record))
+        Ok(CallReport::new(&id, stored.record))
     }
 
-    fn queued_record(&self, plan: &CallPlan, call: &BufferedCall) -> KeyedCallRecord {
+    fn queued_record(&self, plan: &CallPlan, call: &BufferedCall, new: KeyedCallRecord) -> KeyedCallRecord {
         let host = &self.0.parts.host;
         let now_ms = host.wall().0;
         let mut secret = [0; SECRET_BYTES];
@@ -101,41 +107,20 @@ impl DurableCalls {
             expires_ms: now_ms + i64::from(queue_ttl_ms(&plan.settings)),
             attempts: 0,
         };
-        KeyedCallRecord {
-            state: CallState::Queued.into(),
-            fingerprint: fingerprint::fingerprint(plan, call),
-            written_ms: now_ms,
-            window_ms: plan.settings.idempotency_window_ms,
-            submission: Some(submission),
-            ..KeyedCallRecord::default()
-        }
+        KeyedCallRecord { state: CallState::Queued.into(), written_ms: now_ms, submission: Some(submission), ..new }
     }
 
-    async fn publish_request(
-        &self,
-        plan: &CallPlan,
-        id: &CallId,
-        mut call: BufferedCall,
-        until: Instant,
-    ) -> Result<(), Error> {
-        call.head.timeout_us = plan.client_timeout.unwrap_or(plan.service_timeout).as_micros() as u64;
-        call.options.namespace.clone_from(&plan.namespace);
-        call.options.idempotent = plan.is_idempotent;
-        for header in call.head.headers.iter_mut().filter(|header| header.name == PREFER) {
-            header.value = headers::other_preferences(&String::from_utf8_lossy(&header.value)).into();
-        }
-        call.head.headers.retain(|header| header.name != PREFER || !header.value.is_empty());
-        let order = call.header_values(ORDER_KEY).next().map(route::key_hash).or(call.options.key);
-        let request =
-            QueuedRequest { digest: id.key.digest.clone(), secret: id.secret.clone(), call: Some(call.to_stored()) };
+    pub(crate) async fn publish_request(&self, id: &CallId, call: StoredCall, until: Instant) -> Result<(), Error> {
+        let order = stored_header(&call, ORDER_KEY).map(route::key_hash).or(call.key);
+        let request = QueuedRequest { digest: id.key.digest.clone(), secret: id.secret.clone(), call: Some(call) };
         let event = Event {
             key: order.map(|hash| format!("{hash:016x}").into()).unwrap_or_default(),
             data: request.encode_to_vec().into(),
             ..Event::default()
         };
-        let topic = call_queue_topic(&plan.service);
+        let topic = call_queue_topic(&id.key.service);
         let request =
-            PublishRequest { topic, namespace: plan.namespace.clone(), events: vec![event], ..Default::default() };
+            PublishRequest { topic, namespace: id.key.namespace.clone(), events: vec![event], ..Default::default() };
 
         let mut may_be_stored = false;
         let mut tries = 0;
@@ -167,7 +152,7 @@ impl DurableCalls {
             let until = Instant::now() + wait.min(WAIT_MAX);
             let mut polls = 0;
             loop {
-                // No worker runs while the service has no instance, so readers record the expiry.
+                // The worker may not reach the call for a long time, so readers record the expiry.
                 let report = self.change_own(caller, id, durable::expired).await?;
                 let left = until.saturating_duration_since(Instant::now());
                 if durable::is_final(report.call.state()) || left.is_zero() || self.0.parts.draining.is_cancelled() {
@@ -237,4 +222,17 @@ impl DurableCalls {
         }
         Ok(CallReport::new(&id, record))
     }
+}
+
+/// Fixes the settings with which a queued call is made.
+fn to_queued(plan: &CallPlan, mut call: BufferedCall) -> StoredCall {
+    call.head.timeout_us = plan.client_timeout.unwrap_or(plan.service_timeout).as_micros() as u64;
+    call.options.namespace.clone_from(&plan.namespace);
+    call.options.idempotent = plan.may_repeat(&call);
+    for header in call.head.headers.iter_mut().filter(|header| header.name == PREFER) {
+        header.value = headers::other_preferences(&String::from_utf8_lossy(&header.value)).into();
+    }
+    call.head.headers.retain(|header| header.name != PREFER || !header.value.is_empty());
+    call.options.not_run_statuses.clone_from(&plan.settings.not_run_statuses);
+    call.to_stored()
 }

@@ -42,7 +42,7 @@ impl CallReport {
     }
 }
 
-fn public_response(service: &str, response: &CallWhole) -> CallResponse {
+pub(crate) fn public_response(service: &str, response: &CallWhole) -> CallResponse {
     let mut headers = BTreeMap::<String, String>::new();
     for header in response.headers.iter().chain(&response.trailers) {
         let value = String::from_utf8_lossy(&header.value);

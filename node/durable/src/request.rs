@@ -39,6 +39,7 @@ pub(crate) struct BufferedCall {
 
 impl BufferedCall {
     pub(crate) fn new(call: &CallSpec<'_>, head: &impl Head, body: Bytes, memory: MemoryGrant) -> BufferedCall {
+        let once = call.once || head.header("weft-idempotent") == Some(b"false");
         let fields = head.fields();
         let head = CallHead {
             protocol: head.protocol().into(),
@@ -54,7 +55,7 @@ impl BufferedCall {
             method: call.method.to_owned(),
             client: call.client.to_owned(),
             idempotent: call.idempotent,
-            once: call.once,
+            once,
             key: call.key,
             hops: call.hops,
             ..StoredCall::default()
@@ -112,6 +113,12 @@ impl BufferedCall {
         };
         BufferedCall { head, options, caller, _memory: None }
     }
+}
+
+/// Returns the first value of a stored request's header.
+pub(crate) fn stored_header<'a>(call: &'a StoredCall, name: &str) -> Option<&'a [u8]> {
+    let mut headers = call.head.as_ref()?.headers.iter();
+    headers.find(|header| header.name.eq_ignore_ascii_case(name.as_bytes())).map(|header| &header.value[..])
 }
 
 pub(crate) fn copy_headers<'a>(headers: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Vec<CallHeader> {

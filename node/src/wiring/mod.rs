@@ -56,7 +56,7 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
     let listening = ports.addresses.listening(config.node.peer_listen);
     let peers = Peers::start(context, me, &storage, recovered).await?;
     let callers = AuthComponents::start(context, &peers).await?;
-    let planes = DataPlanes::start(context, &storage, &peers, &callers.audit, listening).await?;
+    let planes = DataPlanes::start(context, &storage, &peers, &callers, listening).await?;
     let api = AdminApi::new(context, &peers, &planes, callers, admin_token);
     let (client_listener, thrift, kafka) = listeners::open(context, ports, &peers, &planes, api);
 

@@ -26,6 +26,7 @@ use weft_telemetry::{Telemetry, start_tracer};
 use weft_tls::ClientCertificate;
 
 use super::NodeContext;
+use super::auth::AuthComponents;
 use super::peers::Peers;
 
 /// The components of the two data planes: the broker for events, and the mesh for calls.
@@ -49,11 +50,12 @@ impl DataPlanes {
         context: NodeContext<'_>,
         storage: &Storage,
         peers: &Peers,
-        audit: &AuditLog,
+        callers: &AuthComponents,
         listening: Vec<SocketAddr>,
     ) -> Result<DataPlanes> {
         let NodeContext { config, host, tasks, name, .. } = context;
         let Peers { links, replicas, registry, view, .. } = peers;
+        let AuthComponents { access, audit, .. } = callers;
         let tracer = start_tracer(&config.telemetry, name, host, tasks);
         let telemetry = Telemetry { label_sets_max: config.telemetry.label_sets_max, tracer };
         let shards = ShardManager::start(
@@ -118,6 +120,9 @@ impl DataPlanes {
             tasks: for_clients.clone(),
             registry: registry.clone(),
             sessions: sessions.clone(),
+            forward: forward.clone(),
+            access: access.clone(),
+            audit: audit.clone(),
             grpc: calls.grpc.clone(),
             http: calls.http.clone(),
             thrift: calls.thrift.clone(),

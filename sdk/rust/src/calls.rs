@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use weft_proto::v1::calls_client::CallsClient;
-use weft_proto::v1::{CancelCallRequest, GetCallRequest};
+use weft_proto::v1::{CancelCallRequest, GetCallRequest, ListFailedCallsRequest, RedriveCallRequest};
 
-pub use weft_proto::v1::{CallResponse, CallState, QueuedCall, SubmitCallRequest};
+pub use weft_proto::v1::{CallResponse, CallState, FailedCall, QueuedCall, SubmitCallRequest};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -144,6 +144,47 @@ impl Calls {
         self.client
             .rpc("cancel call", request, |channel, request| async move {
                 CallsClient::new(channel).cancel_call(request).await
+            })
+            .await
+    }
+
+    /// Lists the queued calls of a service that have failed or whose outcome is unknown, oldest first.
+    ///
+    /// The node reads all idempotency keys of the service, so the cost grows with their number.
+    ///
+    /// # Errors
+    ///
+    /// `PermissionDenied` unless the caller administers the cluster.
+    pub async fn list_failed(&self, service: &str) -> Result<Vec<FailedCall>, Error> {
+        let namespace = self.client.namespace().to_owned();
+        let mut request = ListFailedCallsRequest { service: service.to_owned(), namespace, page_token: String::new() };
+        let mut calls = Vec::new();
+        loop {
+            let page = self
+                .client
+                .rpc("list failed calls", request.clone(), |channel, request| async move {
+                    CallsClient::new(channel).list_failed_calls(request).await
+                })
+                .await?;
+            calls.extend(page.calls);
+            if page.next_page_token.is_empty() {
+                calls.sort_by_key(|failed| failed.call.as_ref().map(|call| call.submitted_ms));
+                return Ok(calls);
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
+
+    /// Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice.
+    ///
+    /// # Errors
+    ///
+    /// `FailedPrecondition` if the call is in another state, and `PermissionDenied` unless the caller administers the cluster.
+    pub async fn redrive(&self, id: &str) -> Result<QueuedCall, Error> {
+        let request = RedriveCallRequest { id: id.to_owned(), request_id: RandomState::new().hash_one(0) | (1 << 63) };
+        self.client
+            .rpc("redrive call", request, |channel, request| async move {
+                CallsClient::new(channel).redrive_call(request).await
             })
             .await
     }

@@ -214,6 +214,7 @@ pub fn summary(
         shards_failures_max: shards_tolerate,
         replicas_behind: reports::replicas_behind(view),
         limits_reached: reports::limits_reached(view),
+        blocked_queues: Vec::new(),
     }
 }
 

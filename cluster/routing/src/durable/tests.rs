@@ -1,7 +1,7 @@
 //! Tests of the state changes and the stored form of durable calls.
 
 use prost::Message;
-use weft_proto::internal::v1::{CallHead, CallHeader, QueuedRequest, StoredCall};
+use weft_proto::internal::v1::{CallHead, CallHeader, CallOwner, QueuedRequest, StoredCall};
 
 use super::*;
 
@@ -31,8 +31,16 @@ fn not_sent(code: ErrorCode) -> AttemptOutcome {
     AttemptOutcome::NotSent(error(code, "rejected"))
 }
 
+fn not_run(status: u32) -> AttemptOutcome {
+    AttemptOutcome::NotRun(CallWhole { status, ..Default::default() })
+}
+
+fn digests(ownerless_fingerprint: Bytes) -> RequestDigests {
+    RequestDigests { ownerless_fingerprint, ..RequestDigests::default() }
+}
+
 fn duplicate(record: &KeyedCallRecord, is_idempotent: bool, now_ms: i64) -> String {
-    match on_duplicate(record, &REQUEST, is_idempotent, Millis(now_ms)) {
+    match on_duplicate(record, &digests(REQUEST), is_idempotent, Millis(now_ms)) {
         DuplicateStep::Replay(response) => response.status.to_string(),
         DuplicateStep::Reject(error) => format!("{:?}", error.code()),
         step => format!("{step:?}"),
@@ -53,8 +61,8 @@ fn only_an_idempotent_call_is_repeated_and_never_after_a_response() {
         (claimed_from_queue, LEASE_MS, "Wait", "Wait"),
     ] {
         assert_eq!([false, true].map(|it| duplicate(&record, it, now_ms)), [plain, idempotent], "{record:?}");
-        let other = on_duplicate(&record, &"another request".into(), true, Millis(now_ms));
-        assert_eq!(other, DuplicateStep::Reject(key_reused()));
+        let other = on_duplicate(&record, &digests("another request".into()), true, Millis(now_ms));
+        assert!(matches!(other, DuplicateStep::Reject(error) if error.code() == ErrorCode::IdempotencyKeyReused));
     }
 }
 
@@ -74,23 +82,25 @@ fn a_queued_call_waits_again_only_if_that_is_safe() {
         (not_sent(ErrorCode::Overloaded), CallState::Queued, CallState::Queued),
         (not_sent(ErrorCode::UnknownService), CallState::Queued, CallState::Queued),
         (not_sent(ErrorCode::PermissionDenied), CallState::Failed, CallState::Failed),
+        (not_run(503), CallState::Queued, CallState::Queued),
+        (not_run(401), CallState::Failed, CallState::Failed),
         (unknown(), CallState::OutcomeUnknown, CallState::Queued),
     ] {
-        let states = [false, true].map(|it| after_queued_attempt(&claim, &outcome, it, Millis(0)).state());
+        let states = [false, true].map(|it| after_queued_attempt(&claim, &outcome, 0, it, Millis(0)).state());
         assert_eq!(states, [plain, idempotent], "{outcome:?}");
     }
 }
 
 #[test]
 fn a_call_that_may_have_run_is_never_reported_as_not_run() {
-    let mut record = after_queued_attempt(&queued(), &unknown(), true, Millis(0));
+    let mut record = after_queued_attempt(&queued(), &unknown(), 0, true, Millis(0));
     assert_eq!(cancelled(&record, Millis(0)), None);
     assert_eq!(expired(&record, EXPIRES).map(|it| it.state()), Some(CallState::OutcomeUnknown));
-    let denied = after_queued_attempt(&record, &not_sent(ErrorCode::PermissionDenied), true, Millis(0));
+    let denied = after_queued_attempt(&record, &not_sent(ErrorCode::PermissionDenied), 0, true, Millis(0));
     assert_eq!(denied.state(), CallState::OutcomeUnknown);
     for _ in 1..QUEUED_ATTEMPTS_MAX {
         assert_eq!(record.state(), CallState::Queued);
-        record = after_queued_attempt(&record, &unknown(), true, Millis(0));
+        record = after_queued_attempt(&record, &unknown(), 0, true, Millis(0));
     }
     assert_eq!(record.state(), CallState::OutcomeUnknown);
 }
@@ -120,7 +130,7 @@ fn a_worker_claims_only_a_queued_call_with_its_secret() {
 
 #[test]
 fn a_record_outlasts_its_call_by_the_window() {
-    let done = after_queued_attempt(&queued(), &response(), false, Millis(0));
+    let done = after_queued_attempt(&queued(), &response(), 0, false, Millis(0));
     assert_eq!([running(), queued(), done].map(|record| ttl_s(&record)), [12, 62, 2]);
 }
 
@@ -146,6 +156,7 @@ fn stored_records_keep_their_bytes() {
         response: Some(CallWhole { status: 7, data: "d".into(), ..Default::default() }),
         error: Some(Error { code: 12, ..Default::default() }),
         submission: Some(submission),
+        ..Default::default()
     };
     let golden =
         "080312016619040000000000000020052806320508072201643a02080c42150a01731201701a015322014d2a012f300138024003";
@@ -164,9 +175,46 @@ fn stored_records_keep_their_bytes() {
         hops: 3,
         token: "t".into(),
         groups: vec!["g".into()],
+        not_run_statuses: Vec::new(),
     };
     let request = QueuedRequest { digest: "d".into(), secret: "s".into(), call: Some(call) };
     let golden = "0a01641201731a300a0d22060a016812017628013a016212016e1a015322014d2a016330013801410200000000000000\
                   48035201745a0167";
     assert_eq!(hex(request.encode_to_vec()), golden);
+}
+
+#[test]
+fn rejected_credentials_free_the_key_unless_an_attempt_may_have_run() {
+    let after = |failed_runs| after_queued_attempt(&queued(), &not_run(401), failed_runs, true, Millis(0));
+    assert_eq!([0, 1].map(|runs| duplicate(&after(runs), false, 0)), ["Repeat", "OutcomeUnknown"]);
+}
+
+#[test]
+fn a_redrive_takes_effect_once_and_remembers_that_the_call_may_have_run() {
+    let fail =
+        |record| with_request(after_queued_attempt(&record, &unknown(), 0, false, Millis(0)), StoredCall::default());
+    let again = redriven(&fail(queued()), 9, EXPIRES).expect("the call has failed");
+    assert_eq!(on_delivery(Some(&again), &SECRET, false, false, EXPIRES), DeliveryStep::Claim);
+    assert_eq!(cancelled(&again, EXPIRES), None);
+    assert_eq!(redriven(&again, 10, EXPIRES), None);
+    assert_eq!(redriven(&fail(again), 9, EXPIRES), None);
+}
+
+#[test]
+fn the_fields_of_level_5_keep_their_bytes() {
+    let record = KeyedCallRecord {
+        owner: Some(CallOwner { host: "h".into(), credentials: "c".into(), identity: "i".into() }),
+        request: Some(StoredCall { not_run_statuses: vec!["n".into()], ..Default::default() }),
+        redrive: 1,
+        ..Default::default()
+    };
+    assert_eq!(record.encode_to_vec(), b"\x4a\x09\x0a\x01h\x12\x01c\x1a\x01i\x52\x03\x62\x01n\x59\x01\0\0\0\0\0\0\0");
+    assert_eq!(CallHead { timeout_from_send: true, ..Default::default() }.encode_to_vec(), [0xd8, 0x0a, 1]);
+    let settings = weft_proto::v1::DurableCalls {
+        caller_cookie: "s".into(),
+        caller_claim: "u".into(),
+        not_run_statuses: vec!["n".into()],
+        ..Default::default()
+    };
+    assert_eq!(settings.encode_to_vec(), b"\x32\x01s\x3a\x01u\x42\x01n");
 }

@@ -8,6 +8,7 @@ use weft_cluster_base::ids::{Epoch, NodeId, RaftGroup, ShardId};
 use weft_cluster_control::decisions::{DecisionQuery, EventAddress};
 use weft_cluster_registry::operate::{self, Leader};
 use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::durable::BLOCKED_QUEUE_PREFIX;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DrainNode, PreferLeader, RemoveNode, SetFeatureLevel};
@@ -115,7 +116,13 @@ impl ClusterAdmin {
     pub fn current_status(&self) -> v1::ClusterStatus {
         let view = self.store.view();
         let mut status = operate::summary(&view, &self.backend.missing_links(), &|shard| self.backend.leader_of(shard));
-        status.problems.extend(self.topics.stalls());
+        for stall in self.topics.stalls() {
+            // The cluster's health gates rolling upgrades, which the outage of one service must not stop.
+            match stall.starts_with(BLOCKED_QUEUE_PREFIX) {
+                true => status.blocked_queues.push(stall),
+                false => status.problems.push(stall),
+            }
+        }
         status.healthy = status.problems.is_empty();
         status
     }

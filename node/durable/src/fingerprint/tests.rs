@@ -1,26 +1,10 @@
-//! Tests of which requests and callers count as the same.
+//! Tests of which requests count as the same.
 
-use std::time::Duration;
-
-use weft_cluster_base::caller::Caller;
 use weft_proto::internal::v1::{CallHead, StoredCall};
-use weft_proto::v1::DurableCalls;
 use weft_thrift_wire::Kind;
 
 use super::*;
 use crate::request::copy_headers;
-
-fn plan(caller_headers: &[&str]) -> CallPlan {
-    let caller_headers = caller_headers.iter().map(|name| (*name).to_owned()).collect();
-    CallPlan {
-        namespace: "default".into(),
-        service: "http:bank".into(),
-        settings: DurableCalls { caller_headers, ..DurableCalls::default() },
-        is_idempotent: false,
-        service_timeout: Duration::ZERO,
-        client_timeout: None,
-    }
-}
 
 fn call(protocol: CallProtocol, headers: &[(&str, &str)], body: &[u8]) -> BufferedCall {
     let head = CallHead {
@@ -33,32 +17,8 @@ fn call(protocol: CallProtocol, headers: &[(&str, &str)], body: &[u8]) -> Buffer
     BufferedCall::from_stored(StoredCall { head: Some(head), method: "POST".into(), ..StoredCall::default() })
 }
 
-fn http(headers: &[(&str, &str)]) -> BufferedCall {
+pub(crate) fn http(headers: &[(&str, &str)]) -> BufferedCall {
     call(CallProtocol::Http, headers, b"10")
-}
-
-/// Returns whether two calls have the same key, and whether they have the same fingerprint.
-fn compare(plan: &CallPlan, first: &BufferedCall, second: &BufferedCall) -> (bool, bool) {
-    (
-        key_digest(plan, first, "k") == key_digest(plan, second, "k"),
-        fingerprint(plan, first) == fingerprint(plan, second),
-    )
-}
-
-#[test]
-fn callers_have_their_own_keys_and_a_retry_may_use_another_node() {
-    let default = plan(&[]);
-    let first = http(&[("host", "n1:7400"), ("traceparent", "1")]);
-    assert_eq!(compare(&default, &first, &http(&[("host", "n2:7400"), ("traceparent", "2")])), (true, true));
-    assert_eq!(compare(&default, &first, &http(&[("Authorization", "Bearer bob")])), (false, true));
-    assert_eq!(compare(&default, &first, &http(&[("cookie", "session=bob")])), (true, false));
-    let mut named = http(&[]);
-    named.caller = Caller::node("n1");
-    assert_eq!(compare(&default, &first, &named), (false, true));
-
-    let user = |name, token| http(&[("x-user", name), ("authorization", token), ("cookie", token)]);
-    assert_eq!(compare(&plan(&["x-user"]), &user("alice", "old"), &user("alice", "new")), (true, true));
-    assert_eq!(compare(&plan(&["x-user"]), &user("alice", "old"), &user("bob", "old")), (false, true));
 }
 
 #[test]
@@ -72,7 +32,7 @@ fn the_method_the_query_the_routing_key_and_the_body_are_part_of_the_request() {
     for change in changes {
         let mut other = http(&[]);
         change(&mut other);
-        assert_eq!(compare(&plan(&[]), &http(&[]), &other), (true, false));
+        assert_ne!(fingerprint(&http(&[]), &[]), fingerprint(&other, &[]));
     }
 }
 
@@ -82,7 +42,7 @@ fn the_order_of_protobuf_map_entries_does_not_matter() {
         let grpc = |message: &[u8]| {
             call(CallProtocol::Unspecified, &[], &[&[0, 0, 0, 0, message.len() as u8], message].concat())
         };
-        compare(&plan(&[]), &grpc(first), &grpc(second)).1
+        fingerprint(&grpc(first), &[]) == fingerprint(&grpc(second), &[])
     };
     let a = b"\x1a\x06\x0a\x01a\x12\x01x".as_slice();
     let b = b"\x1a\x06\x0a\x01b\x12\x01y".as_slice();
@@ -97,7 +57,7 @@ fn the_order_of_protobuf_map_entries_does_not_matter() {
 fn the_order_of_thrift_maps_and_sets_does_not_matter() {
     let thrift = |value: Tree| {
         let body = Tree::Struct(vec![(1, value)]).write(Protocol::Binary);
-        fingerprint(&plan(&[]), &call(CallProtocol::Thrift, &[("protocol", "binary")], &body))
+        fingerprint(&call(CallProtocol::Thrift, &[("protocol", "binary")], &body), &[])
     };
     let items = |order: [i32; 2]| order.map(Tree::I32).to_vec();
     let map =
@@ -106,14 +66,6 @@ fn the_order_of_thrift_maps_and_sets_does_not_matter() {
     assert_ne!(thrift(map([1, 2])), thrift(map([1, 3])));
     assert_eq!(thrift(Tree::Set(Kind::I32, items([1, 2]))), thrift(Tree::Set(Kind::I32, items([2, 1]))));
     assert_ne!(thrift(Tree::List(Kind::I32, items([1, 2]))), thrift(Tree::List(Kind::I32, items([2, 1]))));
-}
-
-#[test]
-fn digests_keep_their_values() {
-    let hex = |bytes: Bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let call = http(&[("authorization", "a")]);
-    assert_eq!(hex(key_digest(&plan(&[]), &call, "k")), "45bf23facfe61d4c08ae8f4053d4451f");
-    assert_eq!(hex(fingerprint(&plan(&[]), &call)), "ba8170f745b317a894693d9f842837a6");
 }
 
 #[test]

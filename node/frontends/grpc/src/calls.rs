@@ -41,6 +41,17 @@ impl calls_server::Calls for CallsService {
         respond(self.0.get(&caller(&request), id, Duration::from_millis((*wait_ms).into())).await)
     }
 
+    async fn list_failed_calls(
+        &self,
+        request: Request<v1::ListFailedCallsRequest>,
+    ) -> Result<Response<v1::ListFailedCallsResponse>, tonic::Status> {
+        self.0.list_failed(&caller(&request), request.get_ref()).await.map(Response::new).map_err(status)
+    }
+
+    async fn redrive_call(&self, request: Request<v1::RedriveCallRequest>) -> RpcResult {
+        respond(self.0.redrive(&caller(&request), request.get_ref()).await)
+    }
+
     async fn cancel_call(&self, request: Request<v1::CancelCallRequest>) -> RpcResult {
         respond(self.0.cancel(&caller(&request), &request.get_ref().id).await)
     }
