@@ -17,7 +17,7 @@ use super::parse_time;
   weft call --get ID --wait 1m")]
 pub struct Call {
     /// Fully qualified gRPC service name and method. A service name alone lists its methods.
-    #[arg(value_name = "SERVICE/METHOD", required_unless_present_any = ["get", "cancel"])]
+    #[arg(value_name = "SERVICE/METHOD", required_unless_present_any = ["get", "cancel", "list_failed", "redrive"])]
     pub method: Option<String>,
     /// Request message as JSON. For a client-streaming method, repeat the flag or put several messages in one value.
     /// Use - to read one message per line from stdin. Default: {}.
@@ -55,4 +55,11 @@ pub struct Call {
     /// Cancel a queued call that has not started.
     #[arg(long, value_name = "ID", conflicts_with_all = ["method", "data", "is_async"])]
     pub cancel: Option<String>,
+    /// List a service's queued calls that have failed or whose outcome is unknown, as one JSON object per line.
+    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["method", "data", "is_async", "get", "cancel"])]
+    pub list_failed: Option<String>,
+    /// Queue failed or unknown calls again. A call whose outcome is unknown may then run twice.
+    #[arg(long, value_name = "ID", num_args = 1..)]
+    #[arg(conflicts_with_all = ["method", "data", "is_async", "get", "cancel", "list_failed"])]
+    pub redrive: Vec<String>,
 }

@@ -2,6 +2,7 @@
 
 mod proto_file;
 mod queued;
+pub(crate) mod window;
 
 use std::io::BufRead;
 
@@ -34,6 +35,13 @@ pub async fn run(mut call: Call, target: &Target, output: &mut Output) -> Result
     if let Some(id) = &call.cancel {
         return Box::pin(queued::cancel(id, target, output)).await;
     }
+    if let Some(service) = &call.list_failed {
+        return Box::pin(queued::list_failed(service, target, output)).await;
+    }
+    if !call.redrive.is_empty() {
+        return Box::pin(queued::redrive(&call.redrive, target, output)).await;
+    }
+
     call.headers.extend(call.idempotency_key.iter().map(|key| format!("idempotency-key={key}")));
     let path = call.method.as_deref().unwrap_or_default().trim_start_matches('/');
     let (service, method) = path.split_once('/').map_or((path, None), |(service, method)| (service, Some(method)));
@@ -55,6 +63,9 @@ pub async fn run(mut call: Call, target: &Target, output: &mut Output) -> Result
         }
         Some(method) => {
             let method = find(&service, method)?;
+            if call.idempotency_key.is_some() {
+                Box::pin(window::warn_if_missing(target, service.full_name(), method.name())).await;
+            }
             invoke(&call, requests, &method, channel, metadata, output).await
         }
     }

@@ -1,4 +1,4 @@
-//! `weft call --async`, `--get` and `--cancel`.
+//! `weft call --async`, `--get`, `--cancel`, `--list-failed` and `--redrive`.
 
 use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor};
@@ -65,6 +65,26 @@ pub(super) async fn cancel(id: &str, target: &Target, output: &mut Output) -> Re
     let cancelled = target.connect().await?.calls().cancel(id).await?;
     let sentence = format!("cancelled the call of {}/{}", cancelled.service, cancelled.method);
     output.print_result(&to_json(&cancelled, None), sentence)
+}
+
+pub(super) async fn list_failed(service: &str, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    for failed in target.connect().await?.calls().list_failed(service).await? {
+        let mut object = to_json(&failed.call.unwrap_or_default(), None);
+        object["principal"] = failed.principal.into();
+        object["path"] = failed.path.into();
+        object["idempotency_key"] = failed.idempotency_key.into();
+        output.document(object)?;
+    }
+    Ok(())
+}
+
+pub(super) async fn redrive(ids: &[String], target: &Target, output: &mut Output) -> Result<(), Failure> {
+    let calls = target.connect().await?.calls();
+    for id in ids {
+        let queued = calls.redrive(id).await?;
+        output.print_result(&to_json(&queued, None), format!("queued {id} again"))?;
+    }
+    Ok(())
 }
 
 fn to_json(call: &QueuedCall, method: Option<&MethodDescriptor>) -> Value {

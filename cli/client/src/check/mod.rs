@@ -63,6 +63,7 @@ pub async fn collect_findings(
     let mut of_cluster = check::cluster(status, members, &table);
     of_cluster.extend(access(members, target).await);
     of_cluster.extend(services(target).await);
+    of_cluster.extend(warnings::blocked_queues(&status.blocked_queues));
     of_cluster.extend(transactions(target).await);
     let mut found: Vec<NodeFinding> =
         of_cluster.into_iter().map(|finding| NodeFinding { node: String::new(), finding }).collect();

@@ -17,6 +17,17 @@ pub(super) fn kubernetes(page: &str) -> Option<Finding> {
     })
 }
 
+/// Reports the services whose queued calls are blocked.
+pub(super) fn blocked_queues(queues: &[String]) -> Option<Finding> {
+    (!queues.is_empty()).then(|| Finding {
+        about: "queued calls",
+        verdict: Verdict::Warn,
+        message: queues.join("; "),
+        remedy: "check the instances and limits with `weft service describe`; calls expire after --queue-ttl"
+            .to_owned(),
+    })
+}
+
 /// Reports the owned services that have no instance to assign their slots to.
 pub(super) fn unassigned_slots(services: &[Service]) -> Option<Finding> {
     let lacks_owners = |service: &&Service| service.balance() == Balance::Owned && service.instances_healthy == 0;

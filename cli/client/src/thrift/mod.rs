@@ -63,6 +63,11 @@ async fn make_call(call: &ThriftCall, target: &Target, output: &mut Output) -> R
         Some(text) => parse_arguments(&idl, &method, text, "--data")?,
         None => arguments(&idl, &method, &call.json)?,
     };
+    if call.idempotency_key.is_some() {
+        let service = format!("thrift:{}", call.service);
+        Box::pin(crate::call::window::warn_if_missing(target, &service, &call.method)).await;
+    }
+
     let kind = if method.function.oneway { MessageType::Oneway } else { MessageType::Call };
     let head = MessageHeader { protocol: Protocol::Binary, kind, name: &call.method, seqid: 1 };
     let info = [
