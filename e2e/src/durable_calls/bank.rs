@@ -110,7 +110,7 @@ impl Reply {
 
 /// A host name.
 #[derive(Clone)]
-pub(super) struct Site(String);
+pub(super) struct Site(pub(super) String);
 
 impl Site {
     /// Returns a host that no service owns.

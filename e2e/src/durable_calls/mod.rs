@@ -1,6 +1,7 @@
 //! Idempotency keys (P14) and queued calls (P15) with real processes, in front of a bank that contains no Weft code.
 
 mod bank;
+mod callers;
 mod faults;
 mod http_rules;
 mod restore;
@@ -60,6 +61,7 @@ async fn check(args: &Args, report: &mut Report) -> Result<()> {
         let nodes = cluster.addresses();
         if runs(Part::Http) {
             Box::pin(http_rules::check(&nodes, &Bank::start("rules", &nodes[0])?)).await.context("HTTP")?;
+            Box::pin(callers::check(&nodes, &Bank::start("callers", &nodes[0])?)).await.context("callers")?;
         }
         if runs(Part::Thrift) {
             Box::pin(thrift::check(cluster)).await.context("Thrift")?;

@@ -14,13 +14,16 @@ weft call weft.demo.v1.Greeter/Greet --idempotency-key order-17 --data '{"name":
 curl $ADMIN/metrics | grep 'weft_durable_keyed_calls_total{result="replayed"} 2'
 greet() { curl -i $NODE/v1/call/weft.demo.v1.Greeter/Greet -H 'Idempotency-Key: as-json' --json '{"name": "x"}'; }
 greet | grep greeting
-greet | grep -i 'idempotent-replayed: true'"#,
+greet | grep -i 'idempotent-replayed: true'
+weft service configure weft.demo.v1.Greeter --method Greet --idempotency-window 0s
+weft call weft.demo.v1.Greeter/Greet --idempotency-key order-17 2>&1 | grep 'no idempotency window'"#,
         ..PLAIN
     },
     Page {
         name: "services/queued-calls",
         placeholders: SERVICES,
         after: r#"weft call --get $CALL | grep '"greeting"'
+weft call --redrive $CALL 2>&1 | grep 'has not failed'
 weft call --cancel $CALL 2>&1 | grep 'already ended'
 curl $NODE$at | grep CALL_STATE_COMPLETED
 greeting=$(curl $NODE/v1/call/weft.demo.v1.Greeter/Greet -H 'Prefer: respond-async' --json '{"name": "queue"}' | field id)

@@ -119,6 +119,13 @@ async fn two_users(shared: WorkloadContext) -> turmoil::Result {
     sleep(ms(300)).await;
     assert_eq!(bob.calls().get(&of_bob.id).await?.state(), CallState::Failed, "a call is authorized when it runs");
     assert_eq!(service::runs(&shared, 2), 0);
+    assert_eq!(code(bob.calls().list_failed(SERVICE).await), Some(ErrorCode::PermissionDenied));
+    assert_eq!(code(bob.calls().redrive(&of_bob.id).await), Some(ErrorCode::PermissionDenied));
+    assert_eq!(admin.calls().list_failed(SERVICE).await?[0].principal, "bob");
+    admin.calls().redrive(&of_bob.id).await?;
+    assert_eq!(bob.calls().wait(&of_bob.id, ms(9_000)).await?.state(), CallState::Completed);
+    assert_eq!(admin.calls().list_failed(SERVICE).await?, []);
+    assert_eq!(code(admin.calls().redrive(&of_bob.id).await), Some(ErrorCode::FailedPrecondition));
 
     let first = call(&shared, 3, Some(&alice_token)).await;
     assert!(first.is_ok() && call(&shared, 3, Some(&bob_token)).await.is_ok_and(|run| Ok(run) != first));

@@ -1,6 +1,7 @@
 //! Idempotency keys (P14) and queued calls (P15) under faults. Several clients always have a call in each of its steps, and delays
 //! stretch the steps, so that every crash falls between all of them.
 
+mod deployments;
 mod limits;
 mod service;
 
@@ -52,6 +53,7 @@ fn random_transfer(key: u64, rng: &mut StdRng) -> Transfer {
         work_ms: rng.random_range(0..120),
         aborts: rng.random_bool(0.03),
         idempotent: rng.random_bool(0.25),
+        ready_at_ms: 0,
     }
 }
 

@@ -35,6 +35,8 @@ pub(super) struct Transfer {
     /// The instance resets the call after it has run.
     pub(super) aborts: bool,
     pub(super) idempotent: bool,
+    /// The instance declines the call until `turmoil::elapsed` reaches this.
+    pub(super) ready_at_ms: u64,
 }
 
 impl Transfer {
@@ -47,7 +49,10 @@ impl Transfer {
     }
 
     fn encode(self) -> Vec<u8> {
-        [self.key, self.work_ms, self.aborts.into()].iter().flat_map(|field| field.to_be_bytes()).collect()
+        [self.key, self.work_ms, self.aborts.into(), self.ready_at_ms]
+            .iter()
+            .flat_map(|field| field.to_be_bytes())
+            .collect()
     }
 
     /// Returns the submission with the `weft-key` `order`.
@@ -127,8 +132,13 @@ async fn listen(listener: TcpListener, history: History, next_run: Rc<Cell<u64>>
 /// Runs a call to its end, even if it is cancelled.
 async fn serve(history: History, run: u64, body: RecvStream, mut respond: SendResponse<Bytes>) -> Option<()> {
     let mut request = read(body).await.ok()?.0;
-    let [key, work_ms, aborts] = [(); 3].map(|()| request.try_get_u64().ok());
+    let [key, work_ms, aborts, ready_at_ms] = [(); 4].map(|()| request.try_get_u64().ok());
     let key = key?;
+    if turmoil::elapsed() < ms(ready_at_ms?) {
+        let head = Response::builder().header("content-type", "application/grpc").header("grpc-status", "14");
+        return respond.send_response(head.header("grpc-retry-pushback-ms", "500").body(()).ok()?, true).ok().map(drop);
+    }
+
     history.add("bank", HistoryEvent::DurableBegan { key, run });
     sleep(ms(work_ms?)).await;
     history.add("bank", HistoryEvent::DurableEnded { key, run });
@@ -172,6 +182,7 @@ pub(super) async fn call(
         spawn_local(connection);
         let mut request = Request::post(format!("http://sim/{SERVICE}/{}", transfer.method()))
             .header("content-type", "application/grpc")
+            .header("weft-key", "0")
             .header("idempotency-key", transfer.key);
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {token}"));
