@@ -21,7 +21,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// The state of a queued call. All states but QUEUED and RUNNING are final.
+// The state of a queued call. All states but QUEUED and RUNNING are final, unless an administrator redrives the call.
 type CallState int32
 
 const (
@@ -32,7 +32,8 @@ const (
 	CallState_CALL_STATE_RUNNING CallState = 2
 	// An instance has responded, with success or with an error of its own.
 	CallState_CALL_STATE_COMPLETED CallState = 3
-	// Weft rejected the call when its turn came, for example because the caller had lost its permission. It did not run.
+	// Weft rejected the call when its turn came, for example because the caller had lost its permission, or the instance
+	// rejected its credentials. It did not run.
 	CallState_CALL_STATE_FAILED CallState = 4
 	// The call may or may not have run, and is not made again.
 	CallState_CALL_STATE_OUTCOME_UNKNOWN CallState = 5
@@ -301,6 +302,247 @@ func (x *CancelCallRequest) GetId() string {
 	return ""
 }
 
+type ListFailedCallsRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Service   string                 `protobuf:"bytes,1,opt,name=service,proto3" json:"service,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The `next_page_token` of the previous response, or empty for the first page.
+	PageToken     string `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListFailedCallsRequest) Reset() {
+	*x = ListFailedCallsRequest{}
+	mi := &file_weft_v1_calls_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListFailedCallsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListFailedCallsRequest) ProtoMessage() {}
+
+func (x *ListFailedCallsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_calls_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListFailedCallsRequest.ProtoReflect.Descriptor instead.
+func (*ListFailedCallsRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_calls_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ListFailedCallsRequest) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *ListFailedCallsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ListFailedCallsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+type ListFailedCallsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A page can be empty although more follow.
+	Calls []*FailedCall `protobuf:"bytes,1,rep,name=calls,proto3" json:"calls,omitempty"`
+	// Empty on the last page.
+	NextPageToken string `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListFailedCallsResponse) Reset() {
+	*x = ListFailedCallsResponse{}
+	mi := &file_weft_v1_calls_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListFailedCallsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListFailedCallsResponse) ProtoMessage() {}
+
+func (x *ListFailedCallsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_calls_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListFailedCallsResponse.ProtoReflect.Descriptor instead.
+func (*ListFailedCallsResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_calls_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *ListFailedCallsResponse) GetCalls() []*FailedCall {
+	if x != nil {
+		return x.Calls
+	}
+	return nil
+}
+
+func (x *ListFailedCallsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// A queued call in the state FAILED or OUTCOME_UNKNOWN.
+type FailedCall struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Without its response.
+	Call *QueuedCall `protobuf:"bytes,1,opt,name=call,proto3" json:"call,omitempty"`
+	// The principal that submitted the call.
+	Principal string `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
+	// HTTP services only: the path, without its query.
+	Path string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	// The key that the instance has received. Empty if the request was not kept, so that the call cannot be redriven.
+	IdempotencyKey string `protobuf:"bytes,4,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *FailedCall) Reset() {
+	*x = FailedCall{}
+	mi := &file_weft_v1_calls_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailedCall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailedCall) ProtoMessage() {}
+
+func (x *FailedCall) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_calls_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailedCall.ProtoReflect.Descriptor instead.
+func (*FailedCall) Descriptor() ([]byte, []int) {
+	return file_weft_v1_calls_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *FailedCall) GetCall() *QueuedCall {
+	if x != nil {
+		return x.Call
+	}
+	return nil
+}
+
+func (x *FailedCall) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *FailedCall) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *FailedCall) GetIdempotencyKey() string {
+	if x != nil {
+		return x.IdempotencyKey
+	}
+	return ""
+}
+
+type RedriveCallRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	// Makes this request safe to retry: a call is not queued again for the `request_id` of its last redrive. 0 means none.
+	RequestId     uint64 `protobuf:"varint,2,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RedriveCallRequest) Reset() {
+	*x = RedriveCallRequest{}
+	mi := &file_weft_v1_calls_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RedriveCallRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RedriveCallRequest) ProtoMessage() {}
+
+func (x *RedriveCallRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_calls_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RedriveCallRequest.ProtoReflect.Descriptor instead.
+func (*RedriveCallRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_calls_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RedriveCallRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *RedriveCallRequest) GetRequestId() uint64 {
+	if x != nil {
+		return x.RequestId
+	}
+	return 0
+}
+
 type QueuedCall struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// An opaque ID that is safe to use in a URL. It includes the namespace.
@@ -309,13 +551,13 @@ type QueuedCall struct {
 	Service   string    `protobuf:"bytes,3,opt,name=service,proto3" json:"service,omitempty"`
 	Namespace string    `protobuf:"bytes,4,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Method    string    `protobuf:"bytes,5,opt,name=method,proto3" json:"method,omitempty"`
-	// When the call was first submitted, as Unix time in milliseconds.
+	// When the call was first submitted or last redriven, as Unix time in milliseconds.
 	SubmittedMs int64 `protobuf:"varint,6,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
 	// When the call reached its final state, as Unix time in milliseconds; otherwise 0.
 	EndedMs int64 `protobuf:"varint,7,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
-	// Present with COMPLETED.
+	// Present with COMPLETED, and with FAILED if the instance rejected the credentials.
 	Response *CallResponse `protobuf:"bytes,8,opt,name=response,proto3" json:"response,omitempty"`
-	// Present in all other final states.
+	// Present in all final states but COMPLETED.
 	Error         *Error `protobuf:"bytes,9,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -323,7 +565,7 @@ type QueuedCall struct {
 
 func (x *QueuedCall) Reset() {
 	*x = QueuedCall{}
-	mi := &file_weft_v1_calls_proto_msgTypes[3]
+	mi := &file_weft_v1_calls_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -335,7 +577,7 @@ func (x *QueuedCall) String() string {
 func (*QueuedCall) ProtoMessage() {}
 
 func (x *QueuedCall) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_calls_proto_msgTypes[3]
+	mi := &file_weft_v1_calls_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -348,7 +590,7 @@ func (x *QueuedCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueuedCall.ProtoReflect.Descriptor instead.
 func (*QueuedCall) Descriptor() ([]byte, []int) {
-	return file_weft_v1_calls_proto_rawDescGZIP(), []int{3}
+	return file_weft_v1_calls_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *QueuedCall) GetId() string {
@@ -433,7 +675,7 @@ type CallResponse struct {
 
 func (x *CallResponse) Reset() {
 	*x = CallResponse{}
-	mi := &file_weft_v1_calls_proto_msgTypes[4]
+	mi := &file_weft_v1_calls_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -445,7 +687,7 @@ func (x *CallResponse) String() string {
 func (*CallResponse) ProtoMessage() {}
 
 func (x *CallResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_calls_proto_msgTypes[4]
+	mi := &file_weft_v1_calls_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -458,7 +700,7 @@ func (x *CallResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallResponse.ProtoReflect.Descriptor instead.
 func (*CallResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_calls_proto_rawDescGZIP(), []int{4}
+	return file_weft_v1_calls_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CallResponse) GetStatus() uint32 {
@@ -510,7 +752,25 @@ const file_weft_v1_calls_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x17\n" +
 	"\await_ms\x18\x02 \x01(\rR\x06waitMs\"#\n" +
 	"\x11CancelCallRequest\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\tR\x02id\"\xad\x02\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"o\n" +
+	"\x16ListFailedCallsRequest\x12\x18\n" +
+	"\aservice\x18\x01 \x01(\tR\aservice\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x03 \x01(\tR\tpageToken\"l\n" +
+	"\x17ListFailedCallsResponse\x12)\n" +
+	"\x05calls\x18\x01 \x03(\v2\x13.weft.v1.FailedCallR\x05calls\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x90\x01\n" +
+	"\n" +
+	"FailedCall\x12'\n" +
+	"\x04call\x18\x01 \x01(\v2\x13.weft.v1.QueuedCallR\x04call\x12\x1c\n" +
+	"\tprincipal\x18\x02 \x01(\tR\tprincipal\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\tR\x04path\x12'\n" +
+	"\x0fidempotency_key\x18\x04 \x01(\tR\x0eidempotencyKey\"C\n" +
+	"\x12RedriveCallRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1d\n" +
+	"\n" +
+	"request_id\x18\x02 \x01(\x04R\trequestId\"\xad\x02\n" +
 	"\n" +
 	"QueuedCall\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12(\n" +
@@ -538,13 +798,15 @@ const file_weft_v1_calls_proto_rawDesc = "" +
 	"\x11CALL_STATE_FAILED\x10\x04\x12\x1e\n" +
 	"\x1aCALL_STATE_OUTCOME_UNKNOWN\x10\x05\x12\x18\n" +
 	"\x14CALL_STATE_CANCELLED\x10\x06\x12\x16\n" +
-	"\x12CALL_STATE_EXPIRED\x10\a2\xbe\x01\n" +
+	"\x12CALL_STATE_EXPIRED\x10\a2\xd5\x02\n" +
 	"\x05Calls\x12=\n" +
 	"\n" +
 	"SubmitCall\x12\x1a.weft.v1.SubmitCallRequest\x1a\x13.weft.v1.QueuedCall\x127\n" +
 	"\aGetCall\x12\x17.weft.v1.GetCallRequest\x1a\x13.weft.v1.QueuedCall\x12=\n" +
 	"\n" +
-	"CancelCall\x12\x1a.weft.v1.CancelCallRequest\x1a\x13.weft.v1.QueuedCallB/\n" +
+	"CancelCall\x12\x1a.weft.v1.CancelCallRequest\x1a\x13.weft.v1.QueuedCall\x12T\n" +
+	"\x0fListFailedCalls\x12\x1f.weft.v1.ListFailedCallsRequest\x1a .weft.v1.ListFailedCallsResponse\x12?\n" +
+	"\vRedriveCall\x12\x1b.weft.v1.RedriveCallRequest\x1a\x13.weft.v1.QueuedCallB/\n" +
 	"\aweft.v1B\n" +
 	"CallsProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3"
 
@@ -561,35 +823,45 @@ func file_weft_v1_calls_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_calls_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_weft_v1_calls_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_weft_v1_calls_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_weft_v1_calls_proto_goTypes = []any{
-	(CallState)(0),            // 0: weft.v1.CallState
-	(*SubmitCallRequest)(nil), // 1: weft.v1.SubmitCallRequest
-	(*GetCallRequest)(nil),    // 2: weft.v1.GetCallRequest
-	(*CancelCallRequest)(nil), // 3: weft.v1.CancelCallRequest
-	(*QueuedCall)(nil),        // 4: weft.v1.QueuedCall
-	(*CallResponse)(nil),      // 5: weft.v1.CallResponse
-	nil,                       // 6: weft.v1.SubmitCallRequest.HeadersEntry
-	nil,                       // 7: weft.v1.CallResponse.HeadersEntry
-	(*Error)(nil),             // 8: weft.v1.Error
+	(CallState)(0),                  // 0: weft.v1.CallState
+	(*SubmitCallRequest)(nil),       // 1: weft.v1.SubmitCallRequest
+	(*GetCallRequest)(nil),          // 2: weft.v1.GetCallRequest
+	(*CancelCallRequest)(nil),       // 3: weft.v1.CancelCallRequest
+	(*ListFailedCallsRequest)(nil),  // 4: weft.v1.ListFailedCallsRequest
+	(*ListFailedCallsResponse)(nil), // 5: weft.v1.ListFailedCallsResponse
+	(*FailedCall)(nil),              // 6: weft.v1.FailedCall
+	(*RedriveCallRequest)(nil),      // 7: weft.v1.RedriveCallRequest
+	(*QueuedCall)(nil),              // 8: weft.v1.QueuedCall
+	(*CallResponse)(nil),            // 9: weft.v1.CallResponse
+	nil,                             // 10: weft.v1.SubmitCallRequest.HeadersEntry
+	nil,                             // 11: weft.v1.CallResponse.HeadersEntry
+	(*Error)(nil),                   // 12: weft.v1.Error
 }
 var file_weft_v1_calls_proto_depIdxs = []int32{
-	6, // 0: weft.v1.SubmitCallRequest.headers:type_name -> weft.v1.SubmitCallRequest.HeadersEntry
-	0, // 1: weft.v1.QueuedCall.state:type_name -> weft.v1.CallState
-	5, // 2: weft.v1.QueuedCall.response:type_name -> weft.v1.CallResponse
-	8, // 3: weft.v1.QueuedCall.error:type_name -> weft.v1.Error
-	7, // 4: weft.v1.CallResponse.headers:type_name -> weft.v1.CallResponse.HeadersEntry
-	1, // 5: weft.v1.Calls.SubmitCall:input_type -> weft.v1.SubmitCallRequest
-	2, // 6: weft.v1.Calls.GetCall:input_type -> weft.v1.GetCallRequest
-	3, // 7: weft.v1.Calls.CancelCall:input_type -> weft.v1.CancelCallRequest
-	4, // 8: weft.v1.Calls.SubmitCall:output_type -> weft.v1.QueuedCall
-	4, // 9: weft.v1.Calls.GetCall:output_type -> weft.v1.QueuedCall
-	4, // 10: weft.v1.Calls.CancelCall:output_type -> weft.v1.QueuedCall
-	8, // [8:11] is the sub-list for method output_type
-	5, // [5:8] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	10, // 0: weft.v1.SubmitCallRequest.headers:type_name -> weft.v1.SubmitCallRequest.HeadersEntry
+	6,  // 1: weft.v1.ListFailedCallsResponse.calls:type_name -> weft.v1.FailedCall
+	8,  // 2: weft.v1.FailedCall.call:type_name -> weft.v1.QueuedCall
+	0,  // 3: weft.v1.QueuedCall.state:type_name -> weft.v1.CallState
+	9,  // 4: weft.v1.QueuedCall.response:type_name -> weft.v1.CallResponse
+	12, // 5: weft.v1.QueuedCall.error:type_name -> weft.v1.Error
+	11, // 6: weft.v1.CallResponse.headers:type_name -> weft.v1.CallResponse.HeadersEntry
+	1,  // 7: weft.v1.Calls.SubmitCall:input_type -> weft.v1.SubmitCallRequest
+	2,  // 8: weft.v1.Calls.GetCall:input_type -> weft.v1.GetCallRequest
+	3,  // 9: weft.v1.Calls.CancelCall:input_type -> weft.v1.CancelCallRequest
+	4,  // 10: weft.v1.Calls.ListFailedCalls:input_type -> weft.v1.ListFailedCallsRequest
+	7,  // 11: weft.v1.Calls.RedriveCall:input_type -> weft.v1.RedriveCallRequest
+	8,  // 12: weft.v1.Calls.SubmitCall:output_type -> weft.v1.QueuedCall
+	8,  // 13: weft.v1.Calls.GetCall:output_type -> weft.v1.QueuedCall
+	8,  // 14: weft.v1.Calls.CancelCall:output_type -> weft.v1.QueuedCall
+	5,  // 15: weft.v1.Calls.ListFailedCalls:output_type -> weft.v1.ListFailedCallsResponse
+	8,  // 16: weft.v1.Calls.RedriveCall:output_type -> weft.v1.QueuedCall
+	12, // [12:17] is the sub-list for method output_type
+	7,  // [7:12] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_calls_proto_init() }
@@ -604,7 +876,7 @@ func file_weft_v1_calls_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_calls_proto_rawDesc), len(file_weft_v1_calls_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   7,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

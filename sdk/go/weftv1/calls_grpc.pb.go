@@ -19,9 +19,11 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Calls_SubmitCall_FullMethodName = "/weft.v1.Calls/SubmitCall"
-	Calls_GetCall_FullMethodName    = "/weft.v1.Calls/GetCall"
-	Calls_CancelCall_FullMethodName = "/weft.v1.Calls/CancelCall"
+	Calls_SubmitCall_FullMethodName      = "/weft.v1.Calls/SubmitCall"
+	Calls_GetCall_FullMethodName         = "/weft.v1.Calls/GetCall"
+	Calls_CancelCall_FullMethodName      = "/weft.v1.Calls/CancelCall"
+	Calls_ListFailedCalls_FullMethodName = "/weft.v1.Calls/ListFailedCalls"
+	Calls_RedriveCall_FullMethodName     = "/weft.v1.Calls/RedriveCall"
 )
 
 // CallsClient is the client API for Calls service.
@@ -40,6 +42,11 @@ type CallsClient interface {
 	// Cancels a call that has not started, and returns it. Repeating the request has no effect. Fails with
 	// FAILED_PRECONDITION if the call has started or expired.
 	CancelCall(ctx context.Context, in *CancelCallRequest, opts ...grpc.CallOption) (*QueuedCall, error)
+	// Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators.
+	ListFailedCalls(ctx context.Context, in *ListFailedCallsRequest, opts ...grpc.CallOption) (*ListFailedCallsResponse, error)
+	// Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
+	// cluster administrators. Requires feature level 5.
+	RedriveCall(ctx context.Context, in *RedriveCallRequest, opts ...grpc.CallOption) (*QueuedCall, error)
 }
 
 type callsClient struct {
@@ -80,6 +87,26 @@ func (c *callsClient) CancelCall(ctx context.Context, in *CancelCallRequest, opt
 	return out, nil
 }
 
+func (c *callsClient) ListFailedCalls(ctx context.Context, in *ListFailedCallsRequest, opts ...grpc.CallOption) (*ListFailedCallsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListFailedCallsResponse)
+	err := c.cc.Invoke(ctx, Calls_ListFailedCalls_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *callsClient) RedriveCall(ctx context.Context, in *RedriveCallRequest, opts ...grpc.CallOption) (*QueuedCall, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(QueuedCall)
+	err := c.cc.Invoke(ctx, Calls_RedriveCall_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // CallsServer is the server API for Calls service.
 // All implementations must embed UnimplementedCallsServer
 // for forward compatibility.
@@ -96,6 +123,11 @@ type CallsServer interface {
 	// Cancels a call that has not started, and returns it. Repeating the request has no effect. Fails with
 	// FAILED_PRECONDITION if the call has started or expired.
 	CancelCall(context.Context, *CancelCallRequest) (*QueuedCall, error)
+	// Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators.
+	ListFailedCalls(context.Context, *ListFailedCallsRequest) (*ListFailedCallsResponse, error)
+	// Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
+	// cluster administrators. Requires feature level 5.
+	RedriveCall(context.Context, *RedriveCallRequest) (*QueuedCall, error)
 	mustEmbedUnimplementedCallsServer()
 }
 
@@ -114,6 +146,12 @@ func (UnimplementedCallsServer) GetCall(context.Context, *GetCallRequest) (*Queu
 }
 func (UnimplementedCallsServer) CancelCall(context.Context, *CancelCallRequest) (*QueuedCall, error) {
 	return nil, status.Error(codes.Unimplemented, "method CancelCall not implemented")
+}
+func (UnimplementedCallsServer) ListFailedCalls(context.Context, *ListFailedCallsRequest) (*ListFailedCallsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListFailedCalls not implemented")
+}
+func (UnimplementedCallsServer) RedriveCall(context.Context, *RedriveCallRequest) (*QueuedCall, error) {
+	return nil, status.Error(codes.Unimplemented, "method RedriveCall not implemented")
 }
 func (UnimplementedCallsServer) mustEmbedUnimplementedCallsServer() {}
 func (UnimplementedCallsServer) testEmbeddedByValue()               {}
@@ -190,6 +228,42 @@ func _Calls_CancelCall_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Calls_ListFailedCalls_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListFailedCallsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CallsServer).ListFailedCalls(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Calls_ListFailedCalls_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CallsServer).ListFailedCalls(ctx, req.(*ListFailedCallsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Calls_RedriveCall_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RedriveCallRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CallsServer).RedriveCall(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Calls_RedriveCall_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CallsServer).RedriveCall(ctx, req.(*RedriveCallRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Calls_ServiceDesc is the grpc.ServiceDesc for Calls service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -208,6 +282,14 @@ var Calls_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CancelCall",
 			Handler:    _Calls_CancelCall_Handler,
+		},
+		{
+			MethodName: "ListFailedCalls",
+			Handler:    _Calls_ListFailedCalls_Handler,
+		},
+		{
+			MethodName: "RedriveCall",
+			Handler:    _Calls_RedriveCall_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -410,6 +410,8 @@ type ClusterStatus struct {
 	ReplicasBehind uint32 `protobuf:"varint,30,opt,name=replicas_behind,json=replicasBehind,proto3" json:"replicas_behind,omitempty"`
 	// The capacity limits that nodes have reached in the last 10 minutes. They do not affect `healthy`.
 	LimitsReached []*ReachedLimit `protobuf:"bytes,31,rep,name=limits_reached,json=limitsReached,proto3" json:"limits_reached,omitempty"`
+	// The services whose queued calls are blocked, each as a human-readable sentence. They do not affect `healthy`.
+	BlockedQueues []string `protobuf:"bytes,35,rep,name=blocked_queues,json=blockedQueues,proto3" json:"blocked_queues,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -566,6 +568,13 @@ func (x *ClusterStatus) GetReplicasBehind() uint32 {
 func (x *ClusterStatus) GetLimitsReached() []*ReachedLimit {
 	if x != nil {
 		return x.LimitsReached
+	}
+	return nil
+}
+
+func (x *ClusterStatus) GetBlockedQueues() []string {
+	if x != nil {
+		return x.BlockedQueues
 	}
 	return nil
 }
@@ -1734,7 +1743,7 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x12ListMembersRequest\"@\n" +
 	"\x13ListMembersResponse\x12)\n" +
 	"\amembers\x18\x01 \x03(\v2\x0f.weft.v1.MemberR\amembers\"\x12\n" +
-	"\x10GetStatusRequest\"\xc0\x05\n" +
+	"\x10GetStatusRequest\"\xe7\x05\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x12\x12\n" +
@@ -1755,7 +1764,8 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x15registry_failures_max\x18\x0f \x01(\rR\x13registryFailuresMax\x12.\n" +
 	"\x13shards_failures_max\x18\x10 \x01(\rR\x11shardsFailuresMax\x12'\n" +
 	"\x0freplicas_behind\x18\x1e \x01(\rR\x0ereplicasBehind\x12<\n" +
-	"\x0elimits_reached\x18\x1f \x03(\v2\x15.weft.v1.ReachedLimitR\rlimitsReached\"R\n" +
+	"\x0elimits_reached\x18\x1f \x03(\v2\x15.weft.v1.ReachedLimitR\rlimitsReached\x12%\n" +
+	"\x0eblocked_queues\x18# \x03(\tR\rblockedQueues\"R\n" +
 	"\fReachedLimit\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\tR\x05limit\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x14\n" +

@@ -98,7 +98,7 @@ const (
 	ErrorCode_ERROR_CODE_CONDITION_FAILED ErrorCode = 32
 	// An earlier call with the same idempotency key has not ended yet.
 	ErrorCode_ERROR_CODE_CALL_IN_PROGRESS ErrorCode = 33
-	// The idempotency key was already used for a different request.
+	// The idempotency key was already used for a different request, or with other credentials.
 	ErrorCode_ERROR_CODE_IDEMPOTENCY_KEY_REUSED ErrorCode = 34
 )
 

@@ -955,10 +955,21 @@ type DurableCalls struct {
 	// the default, 2,000,000. The largest value in the service's policies applies to all its methods together.
 	KeysMax uint32 `protobuf:"varint,4,opt,name=keys_max,json=keysMax,proto3" json:"keys_max,omitempty"`
 	// Up to 8 headers that identify a caller to the service, in lower case. Calls share a key only if these headers and
-	// their principals are equal. Defaults to "authorization".
+	// their principals are equal. A request that lacks one gets a stored response only if all its credentials are equal.
+	// If the service names no header, cookie or claim, "authorization" separates the callers, and the same rule applies.
 	CallerHeaders []string `protobuf:"bytes,5,rep,name=caller_headers,json=callerHeaders,proto3" json:"caller_headers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The name of a cookie that identifies a caller, together with any `caller_headers`. Requires feature level 5.
+	CallerCookie string `protobuf:"bytes,6,opt,name=caller_cookie,json=callerCookie,proto3" json:"caller_cookie,omitempty"`
+	// A claim of the bearer token that identifies a caller, such as "sub". A renewed token gets the stored response only
+	// if the node can verify it with `access.jwt`. Requires feature level 5.
+	CallerClaim string `protobuf:"bytes,7,opt,name=caller_claim,json=callerClaim,proto3" json:"caller_claim,omitempty"`
+	// The statuses with which an instance reports that a call did not run, named as in `RetryPolicy.statuses`, or "none".
+	// With the suffix "+retry-after", a status counts only if the response requests a pause. Such a call uses no key. If
+	// empty, a new window gets "401", "429" and "503+retry-after", or their gRPC equivalents. A stored window without
+	// the list has no such statuses. Requires feature level 5.
+	NotRunStatuses []string `protobuf:"bytes,8,rep,name=not_run_statuses,json=notRunStatuses,proto3" json:"not_run_statuses,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *DurableCalls) Reset() {
@@ -1022,6 +1033,27 @@ func (x *DurableCalls) GetKeysMax() uint32 {
 func (x *DurableCalls) GetCallerHeaders() []string {
 	if x != nil {
 		return x.CallerHeaders
+	}
+	return nil
+}
+
+func (x *DurableCalls) GetCallerCookie() string {
+	if x != nil {
+		return x.CallerCookie
+	}
+	return ""
+}
+
+func (x *DurableCalls) GetCallerClaim() string {
+	if x != nil {
+		return x.CallerClaim
+	}
+	return ""
+}
+
+func (x *DurableCalls) GetNotRunStatuses() []string {
+	if x != nil {
+		return x.NotRunStatuses
 	}
 	return nil
 }
@@ -1102,14 +1134,17 @@ const file_weft_v1_policies_proto_rawDesc = "" +
 	"\fKeyOwnership\x12\x16\n" +
 	"\x06serial\x18\x01 \x01(\bR\x06serial\x12\x14\n" +
 	"\x05slots\x18\x02 \x01(\rR\x05slots\x12(\n" +
-	"\x10drain_timeout_ms\x18\x03 \x01(\rR\x0edrainTimeoutMs\"\xcd\x01\n" +
+	"\x10drain_timeout_ms\x18\x03 \x01(\rR\x0edrainTimeoutMs\"\xbf\x02\n" +
 	"\fDurableCalls\x122\n" +
 	"\x15idempotency_window_ms\x18\x01 \x01(\rR\x13idempotencyWindowMs\x12 \n" +
 	"\fqueue_ttl_ms\x18\x02 \x01(\rR\n" +
 	"queueTtlMs\x12%\n" +
 	"\x0equeue_disabled\x18\x03 \x01(\bR\rqueueDisabled\x12\x19\n" +
 	"\bkeys_max\x18\x04 \x01(\rR\akeysMax\x12%\n" +
-	"\x0ecaller_headers\x18\x05 \x03(\tR\rcallerHeadersB2\n" +
+	"\x0ecaller_headers\x18\x05 \x03(\tR\rcallerHeaders\x12#\n" +
+	"\rcaller_cookie\x18\x06 \x01(\tR\fcallerCookie\x12!\n" +
+	"\fcaller_claim\x18\a \x01(\tR\vcallerClaim\x12(\n" +
+	"\x10not_run_statuses\x18\b \x03(\tR\x0enotRunStatusesB2\n" +
 	"\aweft.v1B\rPoliciesProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3"
 
 var (

@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from weft.v1 import errors_pb2 as weft_dot_v1_dot_errors__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13weft/v1/calls.proto\x12\x07weft.v1\x1a\x14weft/v1/errors.proto\"\xf3\x01\n\x11SubmitCallRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0e\n\x06method\x18\x03 \x01(\t\x12\x0c\n\x04path\x18\x04 \x01(\t\x12\x38\n\x07headers\x18\x05 \x03(\x0b\x32\'.weft.v1.SubmitCallRequest.HeadersEntry\x12\x0c\n\x04\x62ody\x18\x06 \x01(\x0c\x12\x17\n\x0fidempotency_key\x18\x07 \x01(\t\x12\x0b\n\x03key\x18\x08 \x01(\t\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"-\n\x0eGetCallRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07wait_ms\x18\x02 \x01(\r\"\x1f\n\x11\x43\x61ncelCallRequest\x12\n\n\x02id\x18\x01 \x01(\t\"\xdf\x01\n\nQueuedCall\x12\n\n\x02id\x18\x01 \x01(\t\x12!\n\x05state\x18\x02 \x01(\x0e\x32\x12.weft.v1.CallState\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x11\n\tnamespace\x18\x04 \x01(\t\x12\x0e\n\x06method\x18\x05 \x01(\t\x12\x14\n\x0csubmitted_ms\x18\x06 \x01(\x03\x12\x10\n\x08\x65nded_ms\x18\x07 \x01(\x03\x12\'\n\x08response\x18\x08 \x01(\x0b\x32\x15.weft.v1.CallResponse\x12\x1d\n\x05\x65rror\x18\t \x01(\x0b\x32\x0e.weft.v1.Error\"\xa2\x01\n\x0c\x43\x61llResponse\x12\x0e\n\x06status\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x33\n\x07headers\x18\x03 \x03(\x0b\x32\".weft.v1.CallResponse.HeadersEntry\x12\x0c\n\x04\x62ody\x18\x04 \x01(\x0c\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01*\xd9\x01\n\tCallState\x12\x1a\n\x16\x43\x41LL_STATE_UNSPECIFIED\x10\x00\x12\x15\n\x11\x43\x41LL_STATE_QUEUED\x10\x01\x12\x16\n\x12\x43\x41LL_STATE_RUNNING\x10\x02\x12\x18\n\x14\x43\x41LL_STATE_COMPLETED\x10\x03\x12\x15\n\x11\x43\x41LL_STATE_FAILED\x10\x04\x12\x1e\n\x1a\x43\x41LL_STATE_OUTCOME_UNKNOWN\x10\x05\x12\x18\n\x14\x43\x41LL_STATE_CANCELLED\x10\x06\x12\x16\n\x12\x43\x41LL_STATE_EXPIRED\x10\x07\x32\xbe\x01\n\x05\x43\x61lls\x12=\n\nSubmitCall\x12\x1a.weft.v1.SubmitCallRequest\x1a\x13.weft.v1.QueuedCall\x12\x37\n\x07GetCall\x12\x17.weft.v1.GetCallRequest\x1a\x13.weft.v1.QueuedCall\x12=\n\nCancelCall\x12\x1a.weft.v1.CancelCallRequest\x1a\x13.weft.v1.QueuedCallB/\n\x07weft.v1B\nCallsProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13weft/v1/calls.proto\x12\x07weft.v1\x1a\x14weft/v1/errors.proto\"\xf3\x01\n\x11SubmitCallRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0e\n\x06method\x18\x03 \x01(\t\x12\x0c\n\x04path\x18\x04 \x01(\t\x12\x38\n\x07headers\x18\x05 \x03(\x0b\x32\'.weft.v1.SubmitCallRequest.HeadersEntry\x12\x0c\n\x04\x62ody\x18\x06 \x01(\x0c\x12\x17\n\x0fidempotency_key\x18\x07 \x01(\t\x12\x0b\n\x03key\x18\x08 \x01(\t\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"-\n\x0eGetCallRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07wait_ms\x18\x02 \x01(\r\"\x1f\n\x11\x43\x61ncelCallRequest\x12\n\n\x02id\x18\x01 \x01(\t\"P\n\x16ListFailedCallsRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x12\n\npage_token\x18\x03 \x01(\t\"V\n\x17ListFailedCallsResponse\x12\"\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x13.weft.v1.FailedCall\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"i\n\nFailedCall\x12!\n\x04\x63\x61ll\x18\x01 \x01(\x0b\x32\x13.weft.v1.QueuedCall\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12\x0c\n\x04path\x18\x03 \x01(\t\x12\x17\n\x0fidempotency_key\x18\x04 \x01(\t\"4\n\x12RedriveCallRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\x04\"\xdf\x01\n\nQueuedCall\x12\n\n\x02id\x18\x01 \x01(\t\x12!\n\x05state\x18\x02 \x01(\x0e\x32\x12.weft.v1.CallState\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x11\n\tnamespace\x18\x04 \x01(\t\x12\x0e\n\x06method\x18\x05 \x01(\t\x12\x14\n\x0csubmitted_ms\x18\x06 \x01(\x03\x12\x10\n\x08\x65nded_ms\x18\x07 \x01(\x03\x12\'\n\x08response\x18\x08 \x01(\x0b\x32\x15.weft.v1.CallResponse\x12\x1d\n\x05\x65rror\x18\t \x01(\x0b\x32\x0e.weft.v1.Error\"\xa2\x01\n\x0c\x43\x61llResponse\x12\x0e\n\x06status\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x33\n\x07headers\x18\x03 \x03(\x0b\x32\".weft.v1.CallResponse.HeadersEntry\x12\x0c\n\x04\x62ody\x18\x04 \x01(\x0c\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01*\xd9\x01\n\tCallState\x12\x1a\n\x16\x43\x41LL_STATE_UNSPECIFIED\x10\x00\x12\x15\n\x11\x43\x41LL_STATE_QUEUED\x10\x01\x12\x16\n\x12\x43\x41LL_STATE_RUNNING\x10\x02\x12\x18\n\x14\x43\x41LL_STATE_COMPLETED\x10\x03\x12\x15\n\x11\x43\x41LL_STATE_FAILED\x10\x04\x12\x1e\n\x1a\x43\x41LL_STATE_OUTCOME_UNKNOWN\x10\x05\x12\x18\n\x14\x43\x41LL_STATE_CANCELLED\x10\x06\x12\x16\n\x12\x43\x41LL_STATE_EXPIRED\x10\x07\x32\xd5\x02\n\x05\x43\x61lls\x12=\n\nSubmitCall\x12\x1a.weft.v1.SubmitCallRequest\x1a\x13.weft.v1.QueuedCall\x12\x37\n\x07GetCall\x12\x17.weft.v1.GetCallRequest\x1a\x13.weft.v1.QueuedCall\x12=\n\nCancelCall\x12\x1a.weft.v1.CancelCallRequest\x1a\x13.weft.v1.QueuedCall\x12T\n\x0fListFailedCalls\x12\x1f.weft.v1.ListFailedCallsRequest\x1a .weft.v1.ListFailedCallsResponse\x12?\n\x0bRedriveCall\x12\x1b.weft.v1.RedriveCallRequest\x1a\x13.weft.v1.QueuedCallB/\n\x07weft.v1B\nCallsProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -27,8 +27,8 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_SUBMITCALLREQUEST_HEADERSENTRY']._serialized_options = b'8\001'
   _globals['_CALLRESPONSE_HEADERSENTRY']._options = None
   _globals['_CALLRESPONSE_HEADERSENTRY']._serialized_options = b'8\001'
-  _globals['_CALLSTATE']._serialized_start=772
-  _globals['_CALLSTATE']._serialized_end=989
+  _globals['_CALLSTATE']._serialized_start=1103
+  _globals['_CALLSTATE']._serialized_end=1320
   _globals['_SUBMITCALLREQUEST']._serialized_start=55
   _globals['_SUBMITCALLREQUEST']._serialized_end=298
   _globals['_SUBMITCALLREQUEST_HEADERSENTRY']._serialized_start=252
@@ -37,12 +37,20 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_GETCALLREQUEST']._serialized_end=345
   _globals['_CANCELCALLREQUEST']._serialized_start=347
   _globals['_CANCELCALLREQUEST']._serialized_end=378
-  _globals['_QUEUEDCALL']._serialized_start=381
-  _globals['_QUEUEDCALL']._serialized_end=604
-  _globals['_CALLRESPONSE']._serialized_start=607
-  _globals['_CALLRESPONSE']._serialized_end=769
+  _globals['_LISTFAILEDCALLSREQUEST']._serialized_start=380
+  _globals['_LISTFAILEDCALLSREQUEST']._serialized_end=460
+  _globals['_LISTFAILEDCALLSRESPONSE']._serialized_start=462
+  _globals['_LISTFAILEDCALLSRESPONSE']._serialized_end=548
+  _globals['_FAILEDCALL']._serialized_start=550
+  _globals['_FAILEDCALL']._serialized_end=655
+  _globals['_REDRIVECALLREQUEST']._serialized_start=657
+  _globals['_REDRIVECALLREQUEST']._serialized_end=709
+  _globals['_QUEUEDCALL']._serialized_start=712
+  _globals['_QUEUEDCALL']._serialized_end=935
+  _globals['_CALLRESPONSE']._serialized_start=938
+  _globals['_CALLRESPONSE']._serialized_end=1100
   _globals['_CALLRESPONSE_HEADERSENTRY']._serialized_start=252
   _globals['_CALLRESPONSE_HEADERSENTRY']._serialized_end=298
-  _globals['_CALLS']._serialized_start=992
-  _globals['_CALLS']._serialized_end=1182
+  _globals['_CALLS']._serialized_start=1323
+  _globals['_CALLS']._serialized_end=1664
 # @@protoc_insertion_point(module_scope)

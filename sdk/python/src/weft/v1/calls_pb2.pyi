@@ -34,7 +34,9 @@ class _CallStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enum
     CALL_STATE_COMPLETED: _CallState.ValueType  # 3
     """An instance has responded, with success or with an error of its own."""
     CALL_STATE_FAILED: _CallState.ValueType  # 4
-    """Weft rejected the call when its turn came, for example because the caller had lost its permission. It did not run."""
+    """Weft rejected the call when its turn came, for example because the caller had lost its permission, or the instance
+    rejected its credentials. It did not run.
+    """
     CALL_STATE_OUTCOME_UNKNOWN: _CallState.ValueType  # 5
     """The call may or may not have run, and is not made again."""
     CALL_STATE_CANCELLED: _CallState.ValueType  # 6
@@ -43,7 +45,7 @@ class _CallStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enum
     """The call waited longer than the queue's time to live, and did not run."""
 
 class CallState(_CallState, metaclass=_CallStateEnumTypeWrapper):
-    """The state of a queued call. All states but QUEUED and RUNNING are final."""
+    """The state of a queued call. All states but QUEUED and RUNNING are final, unless an administrator redrives the call."""
 
 CALL_STATE_UNSPECIFIED: CallState.ValueType  # 0
 CALL_STATE_QUEUED: CallState.ValueType  # 1
@@ -53,7 +55,9 @@ CALL_STATE_RUNNING: CallState.ValueType  # 2
 CALL_STATE_COMPLETED: CallState.ValueType  # 3
 """An instance has responded, with success or with an error of its own."""
 CALL_STATE_FAILED: CallState.ValueType  # 4
-"""Weft rejected the call when its turn came, for example because the caller had lost its permission. It did not run."""
+"""Weft rejected the call when its turn came, for example because the caller had lost its permission, or the instance
+rejected its credentials. It did not run.
+"""
 CALL_STATE_OUTCOME_UNKNOWN: CallState.ValueType  # 5
 """The call may or may not have run, and is not made again."""
 CALL_STATE_CANCELLED: CallState.ValueType  # 6
@@ -166,6 +170,102 @@ class CancelCallRequest(google.protobuf.message.Message):
 global___CancelCallRequest = CancelCallRequest
 
 @typing.final
+class ListFailedCallsRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: builtins.int
+    NAMESPACE_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    service: builtins.str
+    namespace: builtins.str
+    page_token: builtins.str
+    """The `next_page_token` of the previous response, or empty for the first page."""
+    def __init__(
+        self,
+        *,
+        service: builtins.str = ...,
+        namespace: builtins.str = ...,
+        page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "page_token", b"page_token", "service", b"service"]) -> None: ...
+
+global___ListFailedCallsRequest = ListFailedCallsRequest
+
+@typing.final
+class ListFailedCallsResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CALLS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """Empty on the last page."""
+    @property
+    def calls(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___FailedCall]:
+        """A page can be empty although more follow."""
+
+    def __init__(
+        self,
+        *,
+        calls: collections.abc.Iterable[global___FailedCall] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["calls", b"calls", "next_page_token", b"next_page_token"]) -> None: ...
+
+global___ListFailedCallsResponse = ListFailedCallsResponse
+
+@typing.final
+class FailedCall(google.protobuf.message.Message):
+    """A queued call in the state FAILED or OUTCOME_UNKNOWN."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CALL_FIELD_NUMBER: builtins.int
+    PRINCIPAL_FIELD_NUMBER: builtins.int
+    PATH_FIELD_NUMBER: builtins.int
+    IDEMPOTENCY_KEY_FIELD_NUMBER: builtins.int
+    principal: builtins.str
+    """The principal that submitted the call."""
+    path: builtins.str
+    """HTTP services only: the path, without its query."""
+    idempotency_key: builtins.str
+    """The key that the instance has received. Empty if the request was not kept, so that the call cannot be redriven."""
+    @property
+    def call(self) -> global___QueuedCall:
+        """Without its response."""
+
+    def __init__(
+        self,
+        *,
+        call: global___QueuedCall | None = ...,
+        principal: builtins.str = ...,
+        path: builtins.str = ...,
+        idempotency_key: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["call", b"call"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["call", b"call", "idempotency_key", b"idempotency_key", "path", b"path", "principal", b"principal"]) -> None: ...
+
+global___FailedCall = FailedCall
+
+@typing.final
+class RedriveCallRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    REQUEST_ID_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    request_id: builtins.int
+    """Makes this request safe to retry: a call is not queued again for the `request_id` of its last redrive. 0 means none."""
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+        request_id: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id", "request_id", b"request_id"]) -> None: ...
+
+global___RedriveCallRequest = RedriveCallRequest
+
+@typing.final
 class QueuedCall(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
@@ -185,16 +285,16 @@ class QueuedCall(google.protobuf.message.Message):
     namespace: builtins.str
     method: builtins.str
     submitted_ms: builtins.int
-    """When the call was first submitted, as Unix time in milliseconds."""
+    """When the call was first submitted or last redriven, as Unix time in milliseconds."""
     ended_ms: builtins.int
     """When the call reached its final state, as Unix time in milliseconds; otherwise 0."""
     @property
     def response(self) -> global___CallResponse:
-        """Present with COMPLETED."""
+        """Present with COMPLETED, and with FAILED if the instance rejected the credentials."""
 
     @property
     def error(self) -> weft.v1.errors_pb2.Error:
-        """Present in all other final states."""
+        """Present in all final states but COMPLETED."""
 
     def __init__(
         self,

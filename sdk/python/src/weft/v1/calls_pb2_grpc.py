@@ -31,6 +31,16 @@ class CallsStub(object):
                 request_serializer=weft_dot_v1_dot_calls__pb2.CancelCallRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_calls__pb2.QueuedCall.FromString,
                 )
+        self.ListFailedCalls = channel.unary_unary(
+                '/weft.v1.Calls/ListFailedCalls',
+                request_serializer=weft_dot_v1_dot_calls__pb2.ListFailedCallsRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_calls__pb2.ListFailedCallsResponse.FromString,
+                )
+        self.RedriveCall = channel.unary_unary(
+                '/weft.v1.Calls/RedriveCall',
+                request_serializer=weft_dot_v1_dot_calls__pb2.RedriveCallRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_calls__pb2.QueuedCall.FromString,
+                )
 
 
 class CallsServicer(object):
@@ -62,6 +72,21 @@ class CallsServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListFailedCalls(self, request, context):
+        """Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RedriveCall(self, request, context):
+        """Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
+        cluster administrators. Requires feature level 5.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_CallsServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -78,6 +103,16 @@ def add_CallsServicer_to_server(servicer, server):
             'CancelCall': grpc.unary_unary_rpc_method_handler(
                     servicer.CancelCall,
                     request_deserializer=weft_dot_v1_dot_calls__pb2.CancelCallRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_calls__pb2.QueuedCall.SerializeToString,
+            ),
+            'ListFailedCalls': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListFailedCalls,
+                    request_deserializer=weft_dot_v1_dot_calls__pb2.ListFailedCallsRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_calls__pb2.ListFailedCallsResponse.SerializeToString,
+            ),
+            'RedriveCall': grpc.unary_unary_rpc_method_handler(
+                    servicer.RedriveCall,
+                    request_deserializer=weft_dot_v1_dot_calls__pb2.RedriveCallRequest.FromString,
                     response_serializer=weft_dot_v1_dot_calls__pb2.QueuedCall.SerializeToString,
             ),
     }
@@ -139,6 +174,40 @@ class Calls(object):
             metadata=None):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Calls/CancelCall',
             weft_dot_v1_dot_calls__pb2.CancelCallRequest.SerializeToString,
+            weft_dot_v1_dot_calls__pb2.QueuedCall.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListFailedCalls(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Calls/ListFailedCalls',
+            weft_dot_v1_dot_calls__pb2.ListFailedCallsRequest.SerializeToString,
+            weft_dot_v1_dot_calls__pb2.ListFailedCallsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RedriveCall(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Calls/RedriveCall',
+            weft_dot_v1_dot_calls__pb2.RedriveCallRequest.SerializeToString,
             weft_dot_v1_dot_calls__pb2.QueuedCall.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -47,6 +47,20 @@ class CallsStub:
     FAILED_PRECONDITION if the call has started or expired.
     """
 
+    ListFailedCalls: grpc.UnaryUnaryMultiCallable[
+        weft.v1.calls_pb2.ListFailedCallsRequest,
+        weft.v1.calls_pb2.ListFailedCallsResponse,
+    ]
+    """Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators."""
+
+    RedriveCall: grpc.UnaryUnaryMultiCallable[
+        weft.v1.calls_pb2.RedriveCallRequest,
+        weft.v1.calls_pb2.QueuedCall,
+    ]
+    """Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
+    cluster administrators. Requires feature level 5.
+    """
+
 class CallsAsyncStub:
     """Queued calls: Weft stores a unary call, and makes it when an instance of its service is available. Any node can serve
     these requests. They require feature level 4, and a service whose policy has `durable` set.
@@ -74,6 +88,20 @@ class CallsAsyncStub:
     ]
     """Cancels a call that has not started, and returns it. Repeating the request has no effect. Fails with
     FAILED_PRECONDITION if the call has started or expired.
+    """
+
+    ListFailedCalls: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.calls_pb2.ListFailedCallsRequest,
+        weft.v1.calls_pb2.ListFailedCallsResponse,
+    ]
+    """Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators."""
+
+    RedriveCall: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.calls_pb2.RedriveCallRequest,
+        weft.v1.calls_pb2.QueuedCall,
+    ]
+    """Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
+    cluster administrators. Requires feature level 5.
     """
 
 class CallsServicer(metaclass=abc.ABCMeta):
@@ -109,6 +137,24 @@ class CallsServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[weft.v1.calls_pb2.QueuedCall, collections.abc.Awaitable[weft.v1.calls_pb2.QueuedCall]]:
         """Cancels a call that has not started, and returns it. Repeating the request has no effect. Fails with
         FAILED_PRECONDITION if the call has started or expired.
+        """
+
+    @abc.abstractmethod
+    def ListFailedCalls(
+        self,
+        request: weft.v1.calls_pb2.ListFailedCallsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.calls_pb2.ListFailedCallsResponse, collections.abc.Awaitable[weft.v1.calls_pb2.ListFailedCallsResponse]]:
+        """Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators."""
+
+    @abc.abstractmethod
+    def RedriveCall(
+        self,
+        request: weft.v1.calls_pb2.RedriveCallRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.calls_pb2.QueuedCall, collections.abc.Awaitable[weft.v1.calls_pb2.QueuedCall]]:
+        """Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
+        cluster administrators. Requires feature level 5.
         """
 
 def add_CallsServicer_to_server(servicer: CallsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

@@ -176,6 +176,7 @@ class ClusterStatus(google.protobuf.message.Message):
     SHARDS_FAILURES_MAX_FIELD_NUMBER: builtins.int
     REPLICAS_BEHIND_FIELD_NUMBER: builtins.int
     LIMITS_REACHED_FIELD_NUMBER: builtins.int
+    BLOCKED_QUEUES_FIELD_NUMBER: builtins.int
     cluster_id: builtins.int
     node: builtins.str
     """Name of the responding node."""
@@ -214,6 +215,10 @@ class ClusterStatus(google.protobuf.message.Message):
     def limits_reached(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ReachedLimit]:
         """The capacity limits that nodes have reached in the last 10 minutes. They do not affect `healthy`."""
 
+    @property
+    def blocked_queues(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The services whose queued calls are blocked, each as a human-readable sentence. They do not affect `healthy`."""
+
     def __init__(
         self,
         *,
@@ -235,8 +240,9 @@ class ClusterStatus(google.protobuf.message.Message):
         shards_failures_max: builtins.int = ...,
         replicas_behind: builtins.int = ...,
         limits_reached: collections.abc.Iterable[global___ReachedLimit] | None = ...,
+        blocked_queues: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "node", b"node", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "topics", b"topics"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "node", b"node", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "topics", b"topics"]) -> None: ...
 
 global___ClusterStatus = ClusterStatus
 

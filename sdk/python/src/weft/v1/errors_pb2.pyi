@@ -97,7 +97,7 @@ class _ErrorCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enum
     ERROR_CODE_CALL_IN_PROGRESS: _ErrorCode.ValueType  # 33
     """An earlier call with the same idempotency key has not ended yet."""
     ERROR_CODE_IDEMPOTENCY_KEY_REUSED: _ErrorCode.ValueType  # 34
-    """The idempotency key was already used for a different request."""
+    """The idempotency key was already used for a different request, or with other credentials."""
 
 class ErrorCode(_ErrorCode, metaclass=_ErrorCodeEnumTypeWrapper):
     """The reason a request was rejected or failed. All protocols share these codes (see docs/reference/errors.md). Over
@@ -180,7 +180,7 @@ ERROR_CODE_CONDITION_FAILED: ErrorCode.ValueType  # 32
 ERROR_CODE_CALL_IN_PROGRESS: ErrorCode.ValueType  # 33
 """An earlier call with the same idempotency key has not ended yet."""
 ERROR_CODE_IDEMPOTENCY_KEY_REUSED: ErrorCode.ValueType  # 34
-"""The idempotency key was already used for a different request."""
+"""The idempotency key was already used for a different request, or with other credentials."""
 global___ErrorCode = ErrorCode
 
 class _Retry:

@@ -463,6 +463,9 @@ class DurableCalls(google.protobuf.message.Message):
     QUEUE_DISABLED_FIELD_NUMBER: builtins.int
     KEYS_MAX_FIELD_NUMBER: builtins.int
     CALLER_HEADERS_FIELD_NUMBER: builtins.int
+    CALLER_COOKIE_FIELD_NUMBER: builtins.int
+    CALLER_CLAIM_FIELD_NUMBER: builtins.int
+    NOT_RUN_STATUSES_FIELD_NUMBER: builtins.int
     idempotency_window_ms: builtins.int
     """How long a key and its response are kept after the call has ended, in milliseconds: 1,000 to 2,592,000,000 (30
     days). Required.
@@ -477,10 +480,25 @@ class DurableCalls(google.protobuf.message.Message):
     """Maximum number of keys and queued calls that the service keeps; further ones are rejected with OVERLOADED. 0 selects
     the default, 2,000,000. The largest value in the service's policies applies to all its methods together.
     """
+    caller_cookie: builtins.str
+    """The name of a cookie that identifies a caller, together with any `caller_headers`. Requires feature level 5."""
+    caller_claim: builtins.str
+    """A claim of the bearer token that identifies a caller, such as "sub". A renewed token gets the stored response only
+    if the node can verify it with `access.jwt`. Requires feature level 5.
+    """
     @property
     def caller_headers(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Up to 8 headers that identify a caller to the service, in lower case. Calls share a key only if these headers and
-        their principals are equal. Defaults to "authorization".
+        their principals are equal. A request that lacks one gets a stored response only if all its credentials are equal.
+        If the service names no header, cookie or claim, "authorization" separates the callers, and the same rule applies.
+        """
+
+    @property
+    def not_run_statuses(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The statuses with which an instance reports that a call did not run, named as in `RetryPolicy.statuses`, or "none".
+        With the suffix "+retry-after", a status counts only if the response requests a pause. Such a call uses no key. If
+        empty, a new window gets "401", "429" and "503+retry-after", or their gRPC equivalents. A stored window without
+        the list has no such statuses. Requires feature level 5.
         """
 
     def __init__(
@@ -491,7 +509,10 @@ class DurableCalls(google.protobuf.message.Message):
         queue_disabled: builtins.bool = ...,
         keys_max: builtins.int = ...,
         caller_headers: collections.abc.Iterable[builtins.str] | None = ...,
+        caller_cookie: builtins.str = ...,
+        caller_claim: builtins.str = ...,
+        not_run_statuses: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["caller_headers", b"caller_headers", "idempotency_window_ms", b"idempotency_window_ms", "keys_max", b"keys_max", "queue_disabled", b"queue_disabled", "queue_ttl_ms", b"queue_ttl_ms"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["caller_claim", b"caller_claim", "caller_cookie", b"caller_cookie", "caller_headers", b"caller_headers", "idempotency_window_ms", b"idempotency_window_ms", "keys_max", b"keys_max", "not_run_statuses", b"not_run_statuses", "queue_disabled", b"queue_disabled", "queue_ttl_ms", b"queue_ttl_ms"]) -> None: ...
 
 global___DurableCalls = DurableCalls

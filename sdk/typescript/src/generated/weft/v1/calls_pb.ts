@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/calls.proto.
  */
 export const file_weft_v1_calls: GenFile = /*@__PURE__*/
-  fileDesc("ChN3ZWZ0L3YxL2NhbGxzLnByb3RvEgd3ZWZ0LnYxIvMBChFTdWJtaXRDYWxsUmVxdWVzdBIPCgdzZXJ2aWNlGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIOCgZtZXRob2QYAyABKAkSDAoEcGF0aBgEIAEoCRI4CgdoZWFkZXJzGAUgAygLMicud2VmdC52MS5TdWJtaXRDYWxsUmVxdWVzdC5IZWFkZXJzRW50cnkSDAoEYm9keRgGIAEoDBIXCg9pZGVtcG90ZW5jeV9rZXkYByABKAkSCwoDa2V5GAggASgJGi4KDEhlYWRlcnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIi0KDkdldENhbGxSZXF1ZXN0EgoKAmlkGAEgASgJEg8KB3dhaXRfbXMYAiABKA0iHwoRQ2FuY2VsQ2FsbFJlcXVlc3QSCgoCaWQYASABKAki3wEKClF1ZXVlZENhbGwSCgoCaWQYASABKAkSIQoFc3RhdGUYAiABKA4yEi53ZWZ0LnYxLkNhbGxTdGF0ZRIPCgdzZXJ2aWNlGAMgASgJEhEKCW5hbWVzcGFjZRgEIAEoCRIOCgZtZXRob2QYBSABKAkSFAoMc3VibWl0dGVkX21zGAYgASgDEhAKCGVuZGVkX21zGAcgASgDEicKCHJlc3BvbnNlGAggASgLMhUud2VmdC52MS5DYWxsUmVzcG9uc2USHQoFZXJyb3IYCSABKAsyDi53ZWZ0LnYxLkVycm9yIqIBCgxDYWxsUmVzcG9uc2USDgoGc3RhdHVzGAEgASgNEg8KB21lc3NhZ2UYAiABKAkSMwoHaGVhZGVycxgDIAMoCzIiLndlZnQudjEuQ2FsbFJlc3BvbnNlLkhlYWRlcnNFbnRyeRIMCgRib2R5GAQgASgMGi4KDEhlYWRlcnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBKtkBCglDYWxsU3RhdGUSGgoWQ0FMTF9TVEFURV9VTlNQRUNJRklFRBAAEhUKEUNBTExfU1RBVEVfUVVFVUVEEAESFgoSQ0FMTF9TVEFURV9SVU5OSU5HEAISGAoUQ0FMTF9TVEFURV9DT01QTEVURUQQAxIVChFDQUxMX1NUQVRFX0ZBSUxFRBAEEh4KGkNBTExfU1RBVEVfT1VUQ09NRV9VTktOT1dOEAUSGAoUQ0FMTF9TVEFURV9DQU5DRUxMRUQQBhIWChJDQUxMX1NUQVRFX0VYUElSRUQQBzK+AQoFQ2FsbHMSPQoKU3VibWl0Q2FsbBIaLndlZnQudjEuU3VibWl0Q2FsbFJlcXVlc3QaEy53ZWZ0LnYxLlF1ZXVlZENhbGwSNwoHR2V0Q2FsbBIXLndlZnQudjEuR2V0Q2FsbFJlcXVlc3QaEy53ZWZ0LnYxLlF1ZXVlZENhbGwSPQoKQ2FuY2VsQ2FsbBIaLndlZnQudjEuQ2FuY2VsQ2FsbFJlcXVlc3QaEy53ZWZ0LnYxLlF1ZXVlZENhbGxCLwoHd2VmdC52MUIKQ2FsbHNQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM", [file_weft_v1_errors]);
+  fileDesc("ChN3ZWZ0L3YxL2NhbGxzLnByb3RvEgd3ZWZ0LnYxIvMBChFTdWJtaXRDYWxsUmVxdWVzdBIPCgdzZXJ2aWNlGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIOCgZtZXRob2QYAyABKAkSDAoEcGF0aBgEIAEoCRI4CgdoZWFkZXJzGAUgAygLMicud2VmdC52MS5TdWJtaXRDYWxsUmVxdWVzdC5IZWFkZXJzRW50cnkSDAoEYm9keRgGIAEoDBIXCg9pZGVtcG90ZW5jeV9rZXkYByABKAkSCwoDa2V5GAggASgJGi4KDEhlYWRlcnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIi0KDkdldENhbGxSZXF1ZXN0EgoKAmlkGAEgASgJEg8KB3dhaXRfbXMYAiABKA0iHwoRQ2FuY2VsQ2FsbFJlcXVlc3QSCgoCaWQYASABKAkiUAoWTGlzdEZhaWxlZENhbGxzUmVxdWVzdBIPCgdzZXJ2aWNlGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRISCgpwYWdlX3Rva2VuGAMgASgJIlYKF0xpc3RGYWlsZWRDYWxsc1Jlc3BvbnNlEiIKBWNhbGxzGAEgAygLMhMud2VmdC52MS5GYWlsZWRDYWxsEhcKD25leHRfcGFnZV90b2tlbhgCIAEoCSJpCgpGYWlsZWRDYWxsEiEKBGNhbGwYASABKAsyEy53ZWZ0LnYxLlF1ZXVlZENhbGwSEQoJcHJpbmNpcGFsGAIgASgJEgwKBHBhdGgYAyABKAkSFwoPaWRlbXBvdGVuY3lfa2V5GAQgASgJIjQKElJlZHJpdmVDYWxsUmVxdWVzdBIKCgJpZBgBIAEoCRISCgpyZXF1ZXN0X2lkGAIgASgEIt8BCgpRdWV1ZWRDYWxsEgoKAmlkGAEgASgJEiEKBXN0YXRlGAIgASgOMhIud2VmdC52MS5DYWxsU3RhdGUSDwoHc2VydmljZRgDIAEoCRIRCgluYW1lc3BhY2UYBCABKAkSDgoGbWV0aG9kGAUgASgJEhQKDHN1Ym1pdHRlZF9tcxgGIAEoAxIQCghlbmRlZF9tcxgHIAEoAxInCghyZXNwb25zZRgIIAEoCzIVLndlZnQudjEuQ2FsbFJlc3BvbnNlEh0KBWVycm9yGAkgASgLMg4ud2VmdC52MS5FcnJvciKiAQoMQ2FsbFJlc3BvbnNlEg4KBnN0YXR1cxgBIAEoDRIPCgdtZXNzYWdlGAIgASgJEjMKB2hlYWRlcnMYAyADKAsyIi53ZWZ0LnYxLkNhbGxSZXNwb25zZS5IZWFkZXJzRW50cnkSDAoEYm9keRgEIAEoDBouCgxIZWFkZXJzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASrZAQoJQ2FsbFN0YXRlEhoKFkNBTExfU1RBVEVfVU5TUEVDSUZJRUQQABIVChFDQUxMX1NUQVRFX1FVRVVFRBABEhYKEkNBTExfU1RBVEVfUlVOTklORxACEhgKFENBTExfU1RBVEVfQ09NUExFVEVEEAMSFQoRQ0FMTF9TVEFURV9GQUlMRUQQBBIeChpDQUxMX1NUQVRFX09VVENPTUVfVU5LTk9XThAFEhgKFENBTExfU1RBVEVfQ0FOQ0VMTEVEEAYSFgoSQ0FMTF9TVEFURV9FWFBJUkVEEAcy1QIKBUNhbGxzEj0KClN1Ym1pdENhbGwSGi53ZWZ0LnYxLlN1Ym1pdENhbGxSZXF1ZXN0GhMud2VmdC52MS5RdWV1ZWRDYWxsEjcKB0dldENhbGwSFy53ZWZ0LnYxLkdldENhbGxSZXF1ZXN0GhMud2VmdC52MS5RdWV1ZWRDYWxsEj0KCkNhbmNlbENhbGwSGi53ZWZ0LnYxLkNhbmNlbENhbGxSZXF1ZXN0GhMud2VmdC52MS5RdWV1ZWRDYWxsElQKD0xpc3RGYWlsZWRDYWxscxIfLndlZnQudjEuTGlzdEZhaWxlZENhbGxzUmVxdWVzdBogLndlZnQudjEuTGlzdEZhaWxlZENhbGxzUmVzcG9uc2USPwoLUmVkcml2ZUNhbGwSGy53ZWZ0LnYxLlJlZHJpdmVDYWxsUmVxdWVzdBoTLndlZnQudjEuUXVldWVkQ2FsbEIvCgd3ZWZ0LnYxQgpDYWxsc1Byb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw", [file_weft_v1_errors]);
 
 /**
  * @generated from message weft.v1.SubmitCallRequest
@@ -126,6 +126,127 @@ export const CancelCallRequestSchema: GenMessage<CancelCallRequest> = /*@__PURE_
   messageDesc(file_weft_v1_calls, 2);
 
 /**
+ * @generated from message weft.v1.ListFailedCallsRequest
+ */
+export type ListFailedCallsRequest = Message<"weft.v1.ListFailedCallsRequest"> & {
+  /**
+   * @generated from field: string service = 1;
+   */
+  service: string;
+
+  /**
+   * @generated from field: string namespace = 2;
+   */
+  namespace: string;
+
+  /**
+   * The `next_page_token` of the previous response, or empty for the first page.
+   *
+   * @generated from field: string page_token = 3;
+   */
+  pageToken: string;
+};
+
+/**
+ * Describes the message weft.v1.ListFailedCallsRequest.
+ * Use `create(ListFailedCallsRequestSchema)` to create a new message.
+ */
+export const ListFailedCallsRequestSchema: GenMessage<ListFailedCallsRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_calls, 3);
+
+/**
+ * @generated from message weft.v1.ListFailedCallsResponse
+ */
+export type ListFailedCallsResponse = Message<"weft.v1.ListFailedCallsResponse"> & {
+  /**
+   * A page can be empty although more follow.
+   *
+   * @generated from field: repeated weft.v1.FailedCall calls = 1;
+   */
+  calls: FailedCall[];
+
+  /**
+   * Empty on the last page.
+   *
+   * @generated from field: string next_page_token = 2;
+   */
+  nextPageToken: string;
+};
+
+/**
+ * Describes the message weft.v1.ListFailedCallsResponse.
+ * Use `create(ListFailedCallsResponseSchema)` to create a new message.
+ */
+export const ListFailedCallsResponseSchema: GenMessage<ListFailedCallsResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_calls, 4);
+
+/**
+ * A queued call in the state FAILED or OUTCOME_UNKNOWN.
+ *
+ * @generated from message weft.v1.FailedCall
+ */
+export type FailedCall = Message<"weft.v1.FailedCall"> & {
+  /**
+   * Without its response.
+   *
+   * @generated from field: weft.v1.QueuedCall call = 1;
+   */
+  call?: QueuedCall | undefined;
+
+  /**
+   * The principal that submitted the call.
+   *
+   * @generated from field: string principal = 2;
+   */
+  principal: string;
+
+  /**
+   * HTTP services only: the path, without its query.
+   *
+   * @generated from field: string path = 3;
+   */
+  path: string;
+
+  /**
+   * The key that the instance has received. Empty if the request was not kept, so that the call cannot be redriven.
+   *
+   * @generated from field: string idempotency_key = 4;
+   */
+  idempotencyKey: string;
+};
+
+/**
+ * Describes the message weft.v1.FailedCall.
+ * Use `create(FailedCallSchema)` to create a new message.
+ */
+export const FailedCallSchema: GenMessage<FailedCall> = /*@__PURE__*/
+  messageDesc(file_weft_v1_calls, 5);
+
+/**
+ * @generated from message weft.v1.RedriveCallRequest
+ */
+export type RedriveCallRequest = Message<"weft.v1.RedriveCallRequest"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * Makes this request safe to retry: a call is not queued again for the `request_id` of its last redrive. 0 means none.
+   *
+   * @generated from field: uint64 request_id = 2;
+   */
+  requestId: bigint;
+};
+
+/**
+ * Describes the message weft.v1.RedriveCallRequest.
+ * Use `create(RedriveCallRequestSchema)` to create a new message.
+ */
+export const RedriveCallRequestSchema: GenMessage<RedriveCallRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_calls, 6);
+
+/**
  * @generated from message weft.v1.QueuedCall
  */
 export type QueuedCall = Message<"weft.v1.QueuedCall"> & {
@@ -157,7 +278,7 @@ export type QueuedCall = Message<"weft.v1.QueuedCall"> & {
   method: string;
 
   /**
-   * When the call was first submitted, as Unix time in milliseconds.
+   * When the call was first submitted or last redriven, as Unix time in milliseconds.
    *
    * @generated from field: int64 submitted_ms = 6;
    */
@@ -171,14 +292,14 @@ export type QueuedCall = Message<"weft.v1.QueuedCall"> & {
   endedMs: bigint;
 
   /**
-   * Present with COMPLETED.
+   * Present with COMPLETED, and with FAILED if the instance rejected the credentials.
    *
    * @generated from field: weft.v1.CallResponse response = 8;
    */
   response?: CallResponse | undefined;
 
   /**
-   * Present in all other final states.
+   * Present in all final states but COMPLETED.
    *
    * @generated from field: weft.v1.Error error = 9;
    */
@@ -190,7 +311,7 @@ export type QueuedCall = Message<"weft.v1.QueuedCall"> & {
  * Use `create(QueuedCallSchema)` to create a new message.
  */
 export const QueuedCallSchema: GenMessage<QueuedCall> = /*@__PURE__*/
-  messageDesc(file_weft_v1_calls, 3);
+  messageDesc(file_weft_v1_calls, 7);
 
 /**
  * The response of an instance to a queued call.
@@ -234,10 +355,10 @@ export type CallResponse = Message<"weft.v1.CallResponse"> & {
  * Use `create(CallResponseSchema)` to create a new message.
  */
 export const CallResponseSchema: GenMessage<CallResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_calls, 4);
+  messageDesc(file_weft_v1_calls, 8);
 
 /**
- * The state of a queued call. All states but QUEUED and RUNNING are final.
+ * The state of a queued call. All states but QUEUED and RUNNING are final, unless an administrator redrives the call.
  *
  * @generated from enum weft.v1.CallState
  */
@@ -269,7 +390,8 @@ export enum CallState {
   COMPLETED = 3,
 
   /**
-   * Weft rejected the call when its turn came, for example because the caller had lost its permission. It did not run.
+   * Weft rejected the call when its turn came, for example because the caller had lost its permission, or the instance
+   * rejected its credentials. It did not run.
    *
    * @generated from enum value: CALL_STATE_FAILED = 4;
    */
@@ -341,6 +463,27 @@ export const Calls: GenService<{
   cancelCall: {
     methodKind: "unary";
     input: typeof CancelCallRequestSchema;
+    output: typeof QueuedCallSchema;
+  },
+  /**
+   * Lists the queued calls of a service that have failed or whose outcome is unknown. Only for cluster administrators.
+   *
+   * @generated from rpc weft.v1.Calls.ListFailedCalls
+   */
+  listFailedCalls: {
+    methodKind: "unary";
+    input: typeof ListFailedCallsRequestSchema;
+    output: typeof ListFailedCallsResponseSchema;
+  },
+  /**
+   * Queues a failed or unknown call again under its ID. A call whose outcome is unknown may then run twice. Only for
+   * cluster administrators. Requires feature level 5.
+   *
+   * @generated from rpc weft.v1.Calls.RedriveCall
+   */
+  redriveCall: {
+    methodKind: "unary";
+    input: typeof RedriveCallRequestSchema;
     output: typeof QueuedCallSchema;
   },
 }> = /*@__PURE__*/

@@ -329,7 +329,7 @@ export enum ErrorCode {
   CALL_IN_PROGRESS = 33,
 
   /**
-   * The idempotency key was already used for a different request.
+   * The idempotency key was already used for a different request, or with other credentials.
    *
    * @generated from enum value: ERROR_CODE_IDEMPOTENCY_KEY_REUSED = 34;
    */
