@@ -72,6 +72,8 @@ pub const ROUTES: &[Route] = &[
     Route::post("/v1/calls", "Calls/SubmitCall"),
     Route::get("/v1/calls/{id}", "Calls/GetCall"),
     Route::delete("/v1/calls/{id}", "Calls/CancelCall"),
+    Route::get("/v1/services/{service}/calls:failed", "Calls/ListFailedCalls"),
+    Route::post("/v1/calls:redrive", "Calls/RedriveCall"),
     Route::get("/v1/traffic", "Traffic/GetTraffic"),
     Route::get("/v1/services/{service}/traffic", "Traffic/GetTraffic")
         .named("GetServiceTraffic", "Returns the call statistics of a service, its subsets and its instances."),
