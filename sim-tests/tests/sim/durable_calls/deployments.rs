@@ -101,7 +101,7 @@ async fn busy_service(shared: WorkloadContext) -> turmoil::Result {
     let ownership = Some(KeyOwnership { serial: true, ..KeyOwnership::default() });
     let durable = Policy { durable: Some(for_an_hour()), ..Policy::default() };
     let waits = [
-        (0, Balance::LeastRequest, Policy { concurrency, ..durable.clone() }),
+        (0_u64, Balance::LeastRequest, Policy { concurrency, ..durable.clone() }),
         (10, Balance::Owned, Policy { ownership, ..durable }),
     ];
     for (first, balance, policy) in waits {
@@ -115,7 +115,7 @@ async fn busy_service(shared: WorkloadContext) -> turmoil::Result {
         client.services().update(settings).await?;
         sleep(ms(3_000)).await;
 
-        let slow = |key, work_ms| Transfer { work_ms, ..Transfer::new(first + key) };
+        let slow = |key: u64, work_ms| Transfer { work_ms, ..Transfer::new(first + key) };
         let queued = submit(&client, (6..9).map(|key| slow(key, 800).queued(0))).await?;
         let keyed = (0..6).map(|key| service::call(&shared.servers[key as usize % 3], slow(key, 800), None, ms(9_000)));
         // The clients time out, but their calls continue.
