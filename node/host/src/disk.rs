@@ -4,7 +4,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -190,6 +190,10 @@ impl DiskFile for OsFile {
         Ok(self.file.metadata()?.len())
     }
 
+    fn is_unlinked(&self) -> bool {
+        self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
+    }
+
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.file.set_len(bytes)
     }
@@ -258,6 +262,15 @@ mod tests {
             expected[at..at + bytes].copy_from_slice(&memory[from..from + bytes]);
         }
         assert_eq!(file.read_exact_at(expected.len(), 0).expect("read"), expected);
+    }
+
+    #[test]
+    fn a_replaced_file_is_unlinked() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let paths = ["old", "new"].map(|name| dir.path().join(name));
+        let files = paths.each_ref().map(|path| OsDisk.open(path, OpenMode::Create).expect("create"));
+        OsDisk.rename(&paths[1], &paths[0]).expect("rename");
+        assert_eq!(files.map(|file| file.is_unlinked()), [true, false]);
     }
 
     #[test]

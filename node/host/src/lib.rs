@@ -256,6 +256,10 @@ pub trait DiskFile: Send + Sync + 'static {
     fn evict(&self, _bytes: u64) {}
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
+    /// Whether the file is known to have been deleted or replaced since it was opened.
+    fn is_unlinked(&self) -> bool {
+        false
+    }
     /// Truncates the file or extends it with zeros.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
     /// Extends the file with zeros and reserves the space, so that writes below `bytes` cannot fail on a full disk.

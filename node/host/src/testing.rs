@@ -124,6 +124,7 @@ struct State {
     inode_next: u64,
     capacity: Option<u64>,
     broken: Option<String>,
+    denied: Option<String>,
     hang: bool,
     syncs: u64,
     evicted: Vec<u64>,
@@ -266,6 +267,11 @@ impl MemoryDisk {
         self.state.lock().broken = part.map(str::to_owned);
     }
 
+    /// Makes opens of files whose path contains `part` fail with `PermissionDenied`. `None` clears this.
+    pub fn set_denied(&self, part: Option<&str>) {
+        self.state.lock().denied = part.map(str::to_owned);
+    }
+
     /// Blocking work that starts from now on never ends.
     pub fn set_hang(&self, hang: bool) {
         self.state.lock().hang = hang;
@@ -330,6 +336,9 @@ impl Disk for MemoryDisk {
         assert_may_block("open");
         let mut state = self.state.lock();
         state.descriptor(path)?;
+        if state.denied.as_ref().is_some_and(|part| path.to_string_lossy().contains(part.as_str())) {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, format!("open {}: denied", path.display())));
+        }
         let found = state.live.get(path).copied();
         let inode = match (found, how) {
             (Some(None), _) => return Err(io::ErrorKind::IsADirectory.into()),
