@@ -58,6 +58,18 @@ pub fn plan_groups(survivors: &[Survivor]) -> BTreeMap<RaftGroup, GroupRecovery>
     groups.into_iter().filter_map(|(group, left)| Some((group, plan_group(group, &left)?))).collect()
 }
 
+/// Lets each group without a survivor continue from the latest checkpoint of its fenced replicas, instead of starting empty.
+pub fn fall_back_to_checkpoints<'a>(
+    plan: &mut BTreeMap<RaftGroup, GroupRecovery>,
+    checkpoints: impl Iterator<Item = &'a Survivor>,
+) {
+    let mut checkpoints: Vec<&Survivor> = checkpoints.collect();
+    checkpoints.sort_by_key(|checkpoint| (checkpoint.last, checkpoint.replica));
+    for latest in checkpoints.into_iter().rev() {
+        plan.entry(latest.group).or_insert(GroupRecovery::Alone(latest.replica, latest.node));
+    }
+}
+
 fn plan_group(group: RaftGroup, left: &[&Survivor]) -> Option<GroupRecovery> {
     let newest = &left.iter().max_by_key(|survivor| (survivor.last, survivor.replica))?.members;
     let is_left = |replica| left.iter().any(|survivor| survivor.replica == replica);
