@@ -84,6 +84,15 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::Observers { name } => observers(&client.topics().describe(&name).await?.observers, output),
         Command::Dump { name, partition } => dump(&client, &name, partition, output).await,
         Command::Truncate(arguments) => truncate(&client, arguments, output).await,
+        Command::AcceptLoss { name, partition, first, last, yes } => {
+            let events = format!("offsets {first} to {last} in partition {partition} of topic {name}");
+            if !yes && can_prompt(output) {
+                confirm(&format!("permanently skip {events}?"), "nothing was changed").await?;
+            }
+            client.topics().accept_loss(&name, partition, first..=last).await?;
+            let result = json!({"topic": name, "partition": partition, "first_offset": first, "last_offset": last});
+            output.print_result(&result, format!("accepted the loss of {events}"))
+        }
         Command::Delete { name, yes } => {
             if !yes && can_prompt(output) {
                 confirm_delete(&client, &name).await?;

@@ -5,7 +5,7 @@ pub use weft_cluster_base::errors::outcome_unknown;
 use weft_cluster_base::errors::{error, not_owner, over};
 use weft_cluster_base::ids::{NodeId, PartitionId, ShardId};
 use weft_cluster_registry::view::ClusterView;
-use weft_proto::v1::{Error, ErrorCode};
+use weft_proto::v1::{Error, ErrorCode, Retry};
 
 /// Returns the error for a shard that this node does not own, with the owner if it is known. Nothing was proposed.
 pub fn elsewhere(owner: Option<NodeId>) -> Error {
@@ -82,4 +82,14 @@ pub fn delay_with_handled() -> Error {
 /// Returns `CORRUPT`: data on this node's disk failed an integrity check or could not be read.
 pub fn corrupt(message: impl Into<String>) -> Error {
     error(ErrorCode::Corrupt, message)
+}
+
+/// No replica has an intact copy of the requested events, so a retry cannot help.
+pub fn lost(message: String) -> Error {
+    Error { retry: Retry::Never.into(), ..error(ErrorCode::Corrupt, message) }
+}
+
+/// Whether an error is from [`lost`].
+pub fn is_lost(error: &Error) -> bool {
+    error.code() == ErrorCode::Corrupt && error.retry() == Retry::Never
 }

@@ -85,6 +85,11 @@ impl ClusterView {
         self.report_of(node).is_none() && !is_older_release && receives_reports()
     }
 
+    /// Whether a node has reported damaged segments in its replica of a group.
+    pub fn is_damaged(&self, group: RaftGroup, node: NodeId) -> bool {
+        self.report_of(node).is_some_and(|report| report.damaged.binary_search_by_key(&group.0, |it| it.group).is_ok())
+    }
+
     /// Whether a node's replica of a group keeps up with its leader. The replicas of a node that sends no reports are assumed to,
     /// unless gossip shows that some are fenced.
     pub fn is_in_sync(&self, group: RaftGroup, node: NodeId) -> bool {

@@ -210,11 +210,43 @@ mod tests {
             fetched_bytes: 7,
             unreachable: vec![8],
             limits: vec![LimitReport { limit: "topics_max".into(), detail: "full".into() }],
+            damaged: Vec::new(),
         };
         let news = WatchNews { health: vec![health.clone()], ..WatchNews::default() };
         let request =
             ControlRequest { request: Some(Request::Health(HealthNotice { sequence: 5, health: Some(health) })) };
         weft_fuzz::golden("control-health", &[request.encode_to_vec(), news.encode_to_vec()].concat());
+    }
+
+    #[test]
+    fn range_repair_messages_do_not_change() {
+        use weft_proto::internal::v1::truncate_partition::Before;
+        use weft_proto::internal::v1::{
+            DamagedReplica, FetchRequest, FetchedRange, NodeHealth, PartitionState, RangeSource, RepairState,
+            TrimPartition, TruncatePartition,
+        };
+
+        let lost = v1::OffsetGap { start: 5, end: 9 };
+        let source = RangeSource {
+            applied_index: 1,
+            contiguous_from: 2,
+            rewritten_below: 3,
+            tombstones_below: 4,
+            stable_offset: 5,
+            aborted: vec![6],
+        };
+        let state = RepairState::Lost.into();
+        let damaged =
+            DamagedReplica { group: 1, segments: 2, topic: 3, partition: 4, first_offset: 5, last_offset: 8, state };
+        let messages = [
+            FetchRequest { base_offset: 5, bytes: 7, is_range: true, ..FetchRequest::default() }.encode_to_vec(),
+            FetchedRange { batches: vec!["b".into()], missing_below: 9, source: Some(source) }.encode_to_vec(),
+            NodeHealth { damaged: vec![damaged], ..NodeHealth::default() }.encode_to_vec(),
+            TruncatePartition { topic: 3, partition: 4, before: Some(Before::Lost(lost)) }.encode_to_vec(),
+            TrimPartition { lost: Some(lost), ..TrimPartition::default() }.encode_to_vec(),
+            PartitionState { lost: vec![lost], ..PartitionState::default() }.encode_to_vec(),
+        ];
+        weft_fuzz::golden("range-repair", &messages.concat());
     }
 
     #[test]

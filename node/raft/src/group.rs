@@ -534,14 +534,17 @@ impl RaftReplica {
     /// snapshot, so a snapshot marker is built first.
     async fn purge(self) {
         let mut checkpointed = self.inner.checkpointed.subscribe();
+        let mut unreadable = self.inner.log.unreadable();
         let raft = &self.inner.raft;
         loop {
             tokio::select! {
                 biased;
                 () = self.inner.stopped.cancelled() => return,
                 changed = checkpointed.changed() => if changed.is_err() { return },
+                changed = unreadable.changed() => if changed.is_err() { return },
             }
-            let Some(covered) = *checkpointed.borrow_and_update() else { continue };
+            let damaged = *unreadable.borrow_and_update();
+            let Some(covered) = damaged.max(*checkpointed.borrow_and_update()) else { continue };
             let purged = raft.data_metrics().borrow_watched().purged.as_ref().map_or(0, |id| id.index);
             let unneeded = covered.min(self.slowest_match_index(covered, self.tail(covered, LAG_FACTOR_MAX)));
             // If the log moved on during each transfer, the receiver would need one snapshot after another.
@@ -549,7 +552,7 @@ impl RaftReplica {
                 self.inner.log.count_within(covered, self.inner.config.bytes_kept.saturating_mul(LAG_FACTOR_MAX));
             let resumed = self.inner.network.resume_indexes.lowest_from(covered.saturating_sub(affordable));
             let unneeded = resumed.map_or(unneeded, |index| index.min(unneeded));
-            let upto = unneeded.saturating_sub(self.tail(unneeded, 1));
+            let upto = unneeded.saturating_sub(self.tail(unneeded, 1)).max(damaged.unwrap_or(0));
             if upto <= purged {
                 continue;
             }

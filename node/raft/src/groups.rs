@@ -214,6 +214,17 @@ impl RaftGroups {
         Ok(())
     }
 
+    /// Like [`RaftGroups::delete`], but the storage keeps the segments as a source for repairs.
+    ///
+    /// # Errors
+    /// The storage is closed.
+    pub async fn retire(&self, id: RaftGroup) -> io::Result<()> {
+        self.stop_replica(id).await;
+        self.0.storage.retire_group(id).await?;
+        self.0.fenced.remove(id);
+        Ok(())
+    }
+
     /// Stops and fences a running replica whose data failed an integrity check. The data is kept for inspection until
     /// another replica replaces it.
     pub async fn fence(&self, id: RaftGroup, reason: String) {

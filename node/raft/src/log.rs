@@ -110,7 +110,11 @@ impl RaftLogReader<TypeConfig> for Log {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let bytes_max = if self.next_index == Some(start) { self.append_bytes } else { PROBE_BYTES_MAX };
-        let entries = self.log.read(start..end, bytes_max).await?;
+        let entries = match self.log.read(start..end, bytes_max).await {
+            // An error would stop the replica. Without entries, openraft sends an empty append, which `network` fails.
+            Err(_) if *self.log.unreadable().borrow() >= Some(start) => Vec::new(),
+            read => read?,
+        };
         self.next_index = entries.last().map(|entry| entry.at.index + 1);
         entries.iter().map(entry_from_log).collect()
     }

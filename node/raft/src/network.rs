@@ -185,6 +185,11 @@ impl Client {
         {
             return Err(unexpected("the follower lags by more than the log keeps"));
         }
+        if request.entries.is_empty()
+            && self.network.log.is_unreadable_from(request.prev_log_id.map_or(0, |id| id.index + 1))
+        {
+            return Err(unexpected("the follower needs a damaged log entry"));
+        }
         let term = request.vote.leader_id.term;
         let envelope = wire::RaftRequest { acked: self.network.acked.of(self.to, term), ..self.envelope() };
         let parts = convert::append_to_parts(&envelope, &request);

@@ -49,9 +49,9 @@ impl CheckpointContext {
 }
 
 impl Checkpointed for CheckpointContext {
-    fn freeze(&self, _anew: bool) -> Option<FrozenReplica> {
+    fn freeze(&self, force: bool) -> Option<FrozenReplica> {
         let (at, state, membership) = self.with(|inner| {
-            let at = inner.state.applied().filter(|at| Some(*at) != inner.frozen)?;
+            let at = inner.state.applied().filter(|at| force || Some(*at) != inner.frozen)?;
             Some((at, inner.state.clone(), inner.membership.clone()))
         })?;
         let membership = StoredMembership::decode(membership).expect("encoded by weft-raft");

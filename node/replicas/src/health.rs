@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use weft_cluster_base::ids::{Generation, NodeId};
+use weft_cluster_base::ids::{Generation, NodeId, RaftGroup};
 use weft_cluster_control::health::{HealthReporter, NodeSample, REPEAT_INTERVAL, ReplicaSample, recipients};
 use weft_cluster_registry::operate::catch_up_progress;
 use weft_cluster_registry::view::ClusterView;
 use weft_host::instants::interval;
 use weft_link::Verdict;
 use weft_proto::internal::v1::control_request::Request;
-use weft_proto::internal::v1::{HealthNotice, NodeHealth};
+use weft_proto::internal::v1::{DamagedReplica, HealthNotice, NodeHealth, RepairState};
 use weft_raft::RaftReplica;
+use weft_storage::DamagedSegment;
 
 use super::Context;
 use super::scans::ScanPace;
@@ -138,6 +139,30 @@ fn sample(context: &Context, now: Instant) -> NodeSample {
         write_duration: context.storage.write_duration(),
         fetched_bytes: context.storage.metrics().fetched_bytes.get(),
         limits: context.tasks.capacity().recent(now),
+        damaged: context.storage.damaged_groups().into_iter().filter_map(|group| damage_of(context, group)).collect(),
+    }
+}
+
+fn damage_of(context: &Context, group: RaftGroup) -> Option<DamagedReplica> {
+    let damaged = context.storage.segments(group).damaged();
+    let worst = damaged.iter().rev().max_by_key(|segment| repair_state(segment))?;
+    let offsets = worst.failure.as_ref().map_or(&worst.offsets, |failure| &failure.missing.offsets);
+    Some(DamagedReplica {
+        group: group.0,
+        segments: u32::try_from(damaged.len()).unwrap_or(u32::MAX),
+        topic: worst.partition.topic.0,
+        partition: worst.partition.index,
+        first_offset: offsets.start,
+        last_offset: offsets.end.saturating_sub(1),
+        state: repair_state(worst).into(),
+    })
+}
+
+fn repair_state(segment: &DamagedSegment) -> RepairState {
+    match &segment.failure {
+        None => RepairState::Pending,
+        Some(failure) if failure.missing.is_lost() => RepairState::Lost,
+        Some(_) => RepairState::Blocked,
     }
 }
 

@@ -21,7 +21,8 @@
 //!   passed.
 //! - A running replica is deleted as obsolete only after a linearizable read of the registry confirms it, because the
 //!   local copy may be stale.
-//! - A replica with corrupt segments is fenced only when the other replicas form a majority without it.
+//! - A replica with corrupt segments is fenced only if they cannot be repaired by range, and the other replicas form a majority
+//!   without it. The segments of a fenced replica are kept until its successor votes.
 
 mod bootstrap;
 mod config;

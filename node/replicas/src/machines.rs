@@ -37,6 +37,11 @@ impl NodeMachines {
         self.shards.get().map(ShardManager::stalls)
     }
 
+    /// Returns the shards, once they are served.
+    pub(super) fn shards(&self) -> Option<&ShardManager> {
+        self.shards.get()
+    }
+
     /// Enables the creation of shard state machines.
     ///
     /// # Errors

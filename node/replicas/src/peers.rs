@@ -96,9 +96,10 @@ impl ReplicaManager {
         }
     }
 
-    /// Sends a segment file to a peer. `first` is the stream's first frame, a `FetchRequest`.
+    /// Sends a segment file or a range of batches to a peer. `first` is the stream's first frame, a `FetchRequest`.
     pub async fn fetch(&self, from: NodeId, first: Bytes, stream: LinkStream) {
-        if let Err(error) = fetch::serve(&self.context.storage, first, stream).await {
+        let Some(shards) = self.context.machines.shards() else { return };
+        if let Err(error) = fetch::serve(shards, first, stream).await {
             tracing::warn!(%from, %error, "cannot send a segment file to a peer");
         }
     }

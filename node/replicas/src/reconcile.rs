@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
 use weft_cluster_control::reconcile::{
-    Absences, GroupBootstrap, RegistryMembership, Repair, Repairs, Successions, has_quorum_without, is_left_over,
-    plan_shards, plan_voters, replica_on, wanted,
+    Absences, GroupBootstrap, RegistryMembership, Repair, Repairs, Successions, has_quorum_without,
+    is_damaged_elsewhere, is_left_over, is_replacement_complete, plan_shards, plan_voters, replica_on, wanted,
 };
+use weft_cluster_membership::range_repair::RepairFailure;
 use weft_cluster_registry::placement::{Membership, Move, next_move};
 use weft_cluster_registry::registry::{self, State};
 use weft_cluster_registry::view::ClusterView;
@@ -94,11 +95,23 @@ async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Reconcil
     } else {
         memory.absences = Absences::default();
     }
+    release_retired(context, &view);
     delete(context, state).await
 }
 
-/// Fences replicas with corrupt segments after transferring their leadership, but only if the other replicas can
-/// continue and rebuild this one. Until then, reads of the corrupt data fail.
+/// Deletes the files of failed replicas once their successors vote.
+fn release_retired(context: &Context, view: &ClusterView) {
+    for id in context.storage.retired_groups() {
+        let running = context.groups.get(id).map(|group| group.replica().0);
+        let is_intact = context.storage.segments(id).damaged().is_empty();
+        if is_intact && context.registry.check_caught_up().is_ok() && is_replacement_complete(view, id, running) {
+            context.storage.release_retired(id);
+        }
+    }
+}
+
+/// Fences replicas whose damaged segments cannot be repaired by range, after transferring their leadership, but only if the other
+/// replicas can continue and rebuild this one.
 ///
 /// The registry must agree first, and replaces one replica of a group at a time, so that two replicas that rely on each
 /// other are not both fenced.
@@ -106,10 +119,14 @@ async fn fence_corrupt(context: &Arc<Context>, state: &State, view: &ClusterView
     for group in context.groups.all() {
         let id = group.id();
         let now = Instant::now();
-        let Some(reason) = context.storage.damage(id) else { continue };
+        let damaged = context.storage.segments(id).damaged();
+        let unrepairable = damaged.into_iter().find(|it| it.failure.as_ref().is_some_and(RepairFailure::needs_rebuild));
+        let Some(reason) = unrepairable.map(|segment| segment.reason) else { continue };
         let Some(given) = replica_on(state, id, context.me) else { continue };
         let is_settled = state.is_settled(id);
-        let may_go = is_settled && has_quorum_without(context.me, &group.members(), |node| view.usable(node));
+        let may_go = is_settled
+            && !is_damaged_elsewhere(view, id)
+            && has_quorum_without(context.me, &group.members(), |node| view.usable(node));
         let leave =
             || transfer_away(context, group.clone(), now + LEAVE_TIMEOUT, "the data of this replica is corrupt");
         match memory.repairs.next(now.into_std(), id, given, Some(group.replica().0), may_go) {
@@ -161,7 +178,7 @@ async fn rebuild_fenced(
                 context
                     .decisions
                     .record_for_group(id, "rebuilds its replica: the previous one failed an integrity check");
-                context.groups.delete(id).await?;
+                context.groups.retire(id).await?;
                 memory.repairs.renewed(id);
             }
         }
@@ -392,7 +409,11 @@ async fn delete(context: &Arc<Context>, state: &State) -> io::Result<()> {
         }
         tracing::info!(group = %group.id(), replica = %group.replica(), "removing a replica that has moved to another node");
         context.decisions.record_for_group(group.id(), "removes its replica: other nodes have replaced it");
-        context.groups.delete(group.id()).await?;
+        match replica_on(&state, group.id(), context.me) {
+            // Its successor on this node has yet to be built.
+            Some(_) => context.groups.retire(group.id()).await?,
+            None => context.groups.delete(group.id()).await?,
+        }
     }
     Ok(())
 }

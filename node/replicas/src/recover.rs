@@ -11,7 +11,7 @@ use weft_cluster_base::Feature;
 use weft_cluster_base::history::next_floor;
 use weft_cluster_base::ids::{Generation, LogPosition, Millis, NodeId, RaftGroup, ShardId};
 use weft_cluster_membership::quorum::{Members, is_quorum};
-use weft_cluster_membership::recovery::{GroupRecovery, Survivor, next_cluster, plan_groups};
+use weft_cluster_membership::recovery::{GroupRecovery, Survivor, fall_back_to_checkpoints, next_cluster, plan_groups};
 use weft_cluster_registry::registry::{self, State};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
@@ -43,6 +43,9 @@ pub struct Survey {
     /// The feature level in this node's copy of the registry. 0 without a copy, and from earlier releases.
     #[serde(default)]
     pub level: u32,
+    /// The fenced replicas of shards that can continue from their last checkpoint, which is their `last` position.
+    #[serde(default)]
+    pub checkpoints: Vec<Survivor>,
 }
 
 /// Surveys a data directory. Also returns its copy of the registry, if any, with the whole log applied.
@@ -56,9 +59,11 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
     let mut registry = None;
     let mut survivors = Vec::new();
     let mut damaged = Vec::new();
+    let mut checkpoints = Vec::new();
     for found in recovered {
         if let Some(reason) = &found.fenced {
             damaged.push(format!("{}: {reason}", name_of(found.group)));
+            checkpoints.extend(checkpoint_of(found, identity.node));
             continue;
         }
         let Some(log) = storage.log(found.group) else { continue };
@@ -95,7 +100,14 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
     let node = identity.node;
     let generation = identity.generation;
     let level = registry.as_ref().map_or(0, State::level);
-    Ok((Survey { cluster, node, generation, survivors, damaged, names, level }, registry))
+    Ok((Survey { cluster, node, generation, survivors, damaged, names, level, checkpoints }, registry))
+}
+
+fn checkpoint_of(found: &RecoveredGroup, node: NodeId) -> Option<Survivor> {
+    // An outdated registry would delete the topics that it does not know.
+    let (last, state) = found.checkpoint.as_ref().filter(|_| found.group != RaftGroup::REGISTRY)?;
+    let members = offline::members_of(&membership_of(found.group, state).ok()?).ok()?;
+    Some(Survivor { group: found.group, replica: found.replica, node, last: *last, members })
 }
 
 fn registry_of(checkpoint: &Bytes) -> io::Result<State> {
@@ -173,7 +185,8 @@ pub fn plan(surveys: &[Survey], now: Millis) -> Result<Plan, PlanError> {
         return Err(PlanError::DuplicateNode);
     }
     let survivors: Vec<Survivor> = surveys.iter().flat_map(|survey| survey.survivors.clone()).collect();
-    let fates = plan_groups(&survivors);
+    let mut fates = plan_groups(&survivors);
+    fall_back_to_checkpoints(&mut fates, surveys.iter().flat_map(|survey| &survey.checkpoints));
     let Some(GroupRecovery::Alone(replica, node)) = fates.get(&RaftGroup::REGISTRY) else {
         return Err(PlanError::NoRegistry);
     };
@@ -252,6 +265,14 @@ impl Plan {
     /// Fails on a disk error.
     pub async fn apply(&self, storage: &Storage, here: &Survey) -> io::Result<()> {
         storage.move_to_cluster(self.cluster).await?;
+        for &Survivor { group, replica, node, .. } in &here.checkpoints {
+            if self.fates.get(&group) == Some(&GroupRecovery::Alone(replica, node))
+                && let Some(log) = storage.log(group)
+            {
+                storage.reset_to_checkpoint(group).await?;
+                offline::force_single_voter(&log, node, self.commands(group)).await?;
+            }
+        }
         for survivor in &here.survivors {
             let group = survivor.group;
             let Some(log) = storage.log(group) else { continue };
@@ -260,7 +281,7 @@ impl Plan {
                     offline::force_single_voter(&log, here.node, self.commands(group)).await?;
                 }
                 Some(fate) if fate.keeps(survivor.replica) => {}
-                _ => storage.delete_group(group).await?,
+                _ => storage.retire_group(group).await?,
             }
         }
         Ok(())

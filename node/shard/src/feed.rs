@@ -19,6 +19,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{Error, ErrorCode, PackedFrame};
 
+use super::repair::unreadable;
 use super::replica::{Reader, ShardReplica};
 use super::stable::StableRead;
 
@@ -273,9 +274,4 @@ fn add_credit(credit: &mut i64, request: &DeliverRequest) {
     if let Some(deliver_request::Frame::Credit(more)) = request.frame {
         *credit = credit.saturating_add(i64::try_from(more).unwrap_or(i64::MAX));
     }
-}
-
-fn unreadable(partition: PartitionId, error: &std::io::Error) -> Error {
-    tracing::error!(%partition, %error, "cannot read a segment");
-    rejections::corrupt(format!("cannot read partition {partition} on this node: {error}"))
 }

@@ -26,8 +26,8 @@
 //! - Readers see only committed events. A read that must reflect all earlier commits first confirms leadership with a
 //!   quorum (`readpoint`).
 //! - Subscribers read up to the stable offset of Kafka transactions, and skip aborted batches (`stable`).
-//! - A gap in a partition's offsets is valid only where retention, compaction or `purge` deleted events. Any other gap is
-//!   reported as corruption, because a consumer group would count it as processed.
+//! - A gap in a partition's offsets is valid only where retention, compaction or `purge` deleted events, or where an operator
+//!   accepted their loss. Any other gap is reported as corruption, because a consumer group would count it as processed.
 //! - Dispatch state lives in memory for one epoch and is rebuilt from the committed cursors, so delivery is at least
 //!   once. An ack is confirmed only after it is committed.
 
@@ -54,6 +54,7 @@ mod owner;
 mod producer_expiry;
 mod progress;
 mod purge;
+mod repair;
 mod retention;
 mod settings;
 mod stalls;
@@ -215,9 +216,10 @@ impl ShardManager {
             compacting,
             transaction_window: tokio::sync::Semaphore::new(transactions::WINDOW_BYTES_MAX),
         };
-        ShardManager {
-            inner: Arc::new(Inner { shared: Arc::new(shared), replicas: Mutex::default(), stamps: Mutex::default() }),
-        }
+        let inner = Inner { shared: Arc::new(shared), replicas: Mutex::default(), stamps: Mutex::default() };
+        let manager = ShardManager { inner: Arc::new(inner) };
+        manager.inner.shared.tasks.spawn("segment repair", repair::run(manager.clone()));
+        manager
     }
 
     /// Returns the metrics.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use prost::encoding::message;
-use weft_cluster_base::ids::{LogPosition, NodeId, Offset, PartitionId, RaftGroup, ShardId, TopicId};
+use weft_cluster_base::ids::{LogPosition, NodeId, Offset, PartitionId, ShardId, TopicId};
 use weft_cluster_events::shard::{AppendResult, Outcome, State};
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{
@@ -122,7 +122,6 @@ impl ReceivedSnapshot {
         manifest: EncodedManifest,
     ) -> io::Result<ReceivedSnapshot> {
         let shard = replica.shard;
-        let group = RaftGroup::of(replica.shard);
         let read = move || -> io::Result<(SnapshotManifest, State)> {
             let manifest = SnapshotManifest::decode(manifest.bytes).map_err(|error| {
                 invalid(format!("cannot decode the manifest of shard {shard} from {from}: {error}"))
@@ -138,9 +137,8 @@ impl ReceivedSnapshot {
         let wanted: Vec<SegmentInfo> = manifest.segments.iter().map(info).collect();
         let mut staging = replica.segments.stage(wanted).await?;
         for file in staging.missing.clone() {
-            fetch_file(&replica.shared.links, from, group, &file, &mut staging).await?;
+            fetch_file(&replica, from, &file, &mut staging).await?;
         }
-        let staging = staging.check().await?;
         Ok(ReceivedSnapshot { staging, state, bytes: manifest.state })
     }
 }
@@ -171,6 +169,7 @@ impl StateMachine for Machine {
         let concerns_groups = concerns_groups || entry.acks.iter().any(|ack| !ack.redrive.is_empty());
         let has_outputs = entry.acks.iter().any(|ack| !ack.outputs.is_empty());
         let has_settings = !entry.put_partitions.is_empty();
+        let accepts_loss = entry.trims.iter().any(|trim| trim.lost.is_some());
         let mut outcome = Outcome::default();
         let replica = self.replica.clone();
         let mut state = replica.state();
@@ -187,6 +186,9 @@ impl StateMachine for Machine {
         drop(state);
         if has_keys || has_settings {
             replica.keys_changed.notify_one();
+        }
+        if accepts_loss {
+            replica.shared.storage.request_repair();
         }
         if has_outputs {
             replica.announce_outputs();

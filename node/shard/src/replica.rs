@@ -299,7 +299,7 @@ impl ShardReplica {
             return Ok(batches);
         }
         self.shared.metrics.tail_misses.inc();
-        let mut batches = self.segments.read(partition, Offset(from), bytes_max).await?;
+        let mut batches = self.read_stored(partition, Offset(from), bytes_max).await?;
         // The segments may contain batches that are appended but not yet published.
         while batches.last().is_some_and(|batch| !ends_by(batch, end)) {
             batches.pop();

@@ -9,7 +9,7 @@ use weft_proto::v1::{Error, ErrorCode, TruncatedPartition};
 
 use super::keys::expiry::{delete_keys_below, first_held_lock};
 use super::replica::ShardReplica;
-use super::{ShardManager, retention};
+use super::{ShardManager, repair, retention};
 
 /// The offsets of a partition in the applied state.
 struct RetainedRange {
@@ -38,6 +38,10 @@ impl ShardManager {
         let before = retained(&replica, id)?;
         let start = match request.before {
             None => before.end,
+            Some(Before::Lost(lost)) => {
+                repair::accept_loss(&replica, id, lost).await?;
+                before.start
+            }
             Some(Before::Offset(offset)) if offset <= before.next && offset.min(before.end) > before.stable => {
                 let message = format!(
                     "partition {} has an open Kafka transaction from offset {} on; truncate up to there, or after it has ended",

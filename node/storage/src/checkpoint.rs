@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
@@ -18,6 +19,8 @@ use super::{Checkpointed, FrozenReplica, Inner, space};
 
 /// The maximum number of concurrent segment syncs. Each is one blocking job.
 const SYNCS_MAX: usize = 8;
+/// The log of a provisionally fenced replica may hold back this many times `checkpoint_bytes` of the journal.
+const RESERVED_CHECKPOINTS_MAX: u64 = 4;
 /// The delay before a failed checkpoint is retried.
 const FAILED_PAUSE: Duration = Duration::from_millis(500);
 
@@ -102,7 +105,7 @@ async fn take(inner: &Arc<Inner>) -> io::Result<()> {
     inner.journal.barrier().await?;
     if !unused.is_empty() {
         let files = Arc::clone(&inner.files);
-        inner.host.run_blocking(move || unused.iter().for_each(|path| files.remove(path))).await;
+        inner.host.run_blocking(move || files.remove_with_empty_dirs(unused.iter().map(PathBuf::as_path))).await;
     }
     let result = finish(inner, capture_lsn, captures).await;
     if result.is_ok() {
@@ -130,12 +133,9 @@ fn capture(inner: &Inner) -> Vec<Capture> {
     let groups: Vec<_> = inner.groups.lock().values().cloned().collect();
     let registered = inner.registered.lock().clone();
     let capture = |group: Arc<StoredReplica>| {
-        let usable = {
-            let log = group.log.lock();
-            log.fenced.is_none() && !log.deleted
-        };
-        let replica = registered.get(&group.id.0).filter(|_| usable);
-        let force = group.files.is_rewritten();
+        limit_reservation(inner, &group);
+        let replica = registered.get(&group.id.0).filter(|_| group.is_usable());
+        let force = group.files.is_rewritten() || group.is_state_lost.load(Ordering::Relaxed);
         let frozen = replica.and_then(|replica| Some((replica.freeze(force)?, Arc::clone(replica))));
         let frozen = frozen.filter(|(frozen, _)| match group.files.write(&frozen.extents) {
             Ok(()) => true,
@@ -146,6 +146,18 @@ fn capture(inner: &Inner) -> Vec<Capture> {
         Capture { record: record(&group), group, frozen }
     };
     groups.into_iter().map(capture).collect()
+}
+
+/// Stores a provisional fence once its log holds back too much of the journal, which would otherwise grow without limit.
+fn limit_reservation(inner: &Inner, group: &StoredReplica) {
+    let Some(lsn) = group.log.lock().reserved_from_lsn else { return };
+    let later = inner.journal.slots.used().into_iter().filter(|(first_lsn, _)| *first_lsn > lsn);
+    if later.map(|(_, bytes)| bytes).sum::<u64>()
+        > inner.config.checkpoint_bytes.0.saturating_mul(RESERVED_CHECKPOINTS_MAX)
+    {
+        tracing::error!(group = %group.id, "the log of a fenced replica is released; restoring its files no longer lifts the fence");
+        group.log.lock().reserved_from_lsn = None;
+    }
 }
 
 async fn finish(inner: &Arc<Inner>, capture_lsn: u64, captures: Vec<Capture>) -> io::Result<()> {
@@ -333,6 +345,7 @@ fn write(
     for (id, meta) in metas {
         let group = groups.iter().find(|group| group.id.0 == id);
         let Some(group) = group else { continue };
+        group.is_state_lost.store(false, Ordering::Relaxed);
         if let Some(old) = group.log.lock().checkpoint.replace(meta) {
             let path = meta::meta_path(&group.files.dir, old.number);
             inner.checkpoints.lock().meta_garbage.push((path, number - 1));
@@ -355,7 +368,7 @@ fn record(group: &StoredReplica) -> GroupRecord {
         committed: log.committed.map(meta::pack),
         purged: log.purged.map(meta::pack),
         checkpoint: log.checkpoint.clone(),
-        fenced: log.fenced.clone(),
+        fenced: log.fenced.clone().filter(|_| log.reserved_from_lsn.is_none()),
     }
 }
 

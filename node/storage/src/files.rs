@@ -1,14 +1,17 @@
 //! A bounded cache of open segment files.
 
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use parking_lot::{Mutex, RwLock};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::Notify;
 
 use super::StorageConfig;
+use super::envelope::invalid;
 use super::space::Space;
 use weft_host::descriptors::is_out_of_descriptors;
 use weft_host::{Disk, DiskFile, OpenMode};
@@ -21,6 +24,11 @@ pub(super) struct Files {
     /// The maximum number of open files. The least recently used is closed first.
     open_max: usize,
     pub(super) open_count: Gauge,
+    pub(super) damaged_count: Counter,
+    /// Notified when a segment is marked as damaged.
+    pub(super) repair_due: Notify,
+    /// Held exclusively while an empty directory is removed, so that no file is created in it meanwhile.
+    dirs: RwLock<()>,
     cache: Mutex<Cache>,
     /// Files for the next `sweep` to delete.
     discarded: Mutex<Vec<PathBuf>>,
@@ -39,7 +47,18 @@ impl Files {
         let open_count = Gauge::default();
         let cache = Mutex::default();
         let discarded = Mutex::default();
-        Files { disk, segment_bytes, space, open_max, open_count, cache, discarded }
+        Files {
+            disk,
+            segment_bytes,
+            space,
+            open_max,
+            open_count,
+            damaged_count: Counter::default(),
+            repair_due: Notify::new(),
+            dirs: RwLock::default(),
+            cache,
+            discarded,
+        }
     }
 
     /// Opens an existing file for reading and writing, or returns it from the cache.
@@ -52,6 +71,7 @@ impl Files {
 
     /// Creates an empty file, and its directory if necessary.
     pub(super) fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        let _dirs = self.dirs.read();
         if let Some(dir) = path.parent() {
             self.disk.create_dir_all(dir)?;
         }
@@ -86,6 +106,46 @@ impl Files {
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(%error, "cannot remove an unused segment");
+        }
+    }
+
+    /// Removes files, and their directories if that leaves them empty. Only a checkpoint may call this, because it must not run
+    /// while directories are synced.
+    pub(super) fn remove_with_empty_dirs<'a>(&self, paths: impl Iterator<Item = &'a Path>) {
+        let mut dirs = BTreeSet::new();
+        for path in paths {
+            self.remove(path);
+            dirs.extend(path.parent());
+        }
+        for dir in dirs {
+            let _dirs = self.dirs.write();
+            if self.disk.list(dir).is_ok_and(|names| names.is_empty()) {
+                drop(self.disk.remove_dir_all(dir));
+            }
+        }
+    }
+
+    /// Checks that a new process could open the file at `path`, that it has at least `bytes_min` bytes, and that it is the one
+    /// which this process writes to.
+    pub(super) fn check(&self, path: &Path, bytes_min: u64) -> io::Result<()> {
+        let bytes = self.disk.open(path, OpenMode::Write)?.len()?;
+        if bytes < bytes_min {
+            return Err(invalid(format!("{} has {bytes} bytes, but {bytes_min} were written", path.display())));
+        }
+        let cached = self.cache.lock().open.get(path).map(|(file, _)| Arc::clone(file));
+        if cached.is_some_and(|file| file.is_unlinked()) {
+            return Err(invalid(format!("{} was replaced by another file", path.display())));
+        }
+        Ok(())
+    }
+
+    /// Switches to the file that is now at `path`, unless it is missing or shorter. An open file can still be read after its deletion.
+    pub(super) fn reopen(&self, path: &Path) {
+        let Some(cached) = self.cache.lock().get(path) else { return };
+        if let Ok(file) = self.disk.open(path, OpenMode::Write)
+            && file.len().ok() >= cached.len().ok()
+        {
+            self.cache.lock().put(path, &file, self.open_max);
         }
     }
 

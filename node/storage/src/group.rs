@@ -5,9 +5,11 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use weft_cluster_base::ids::{LogPosition, PartitionId, RaftGroup};
 
 use bytes::Bytes;
+use tokio::sync::watch;
 use weft_batch::Header;
 
 use super::envelope::invalid;
@@ -27,9 +29,10 @@ pub(super) struct StoredReplica {
     pub(super) replica: u64,
     pub(super) files: Arc<ShardFiles>,
     pub(super) log: Mutex<Log>,
-    /// Corruption found in the segments. The log is still intact, so the replica can transfer leadership before it is
-    /// fenced.
-    damage: Mutex<Option<String>>,
+    /// Whether the state file is damaged, so that the next checkpoint must write one even if nothing was applied.
+    pub(super) is_state_lost: AtomicBool,
+    /// See `GroupLog::unreadable`.
+    pub(super) unreadable: watch::Sender<Option<u64>>,
 }
 
 /// The log of a group.
@@ -43,6 +46,8 @@ pub(super) struct Log {
     /// The last durable checkpoint.
     pub(super) checkpoint: Option<MetaRef>,
     pub(super) fenced: Option<String>,
+    /// Set while the fence is provisional: the journal keeps its frames from this LSN on, and the manifest omits the fence.
+    pub(super) reserved_from_lsn: Option<u64>,
     pub(super) deleted: bool,
     /// Bytes of cached payloads with their overhead.
     cached: usize,
@@ -75,6 +80,14 @@ impl Entry {
 }
 
 impl Log {
+    /// Returns an empty log that follows a checkpoint.
+    pub(super) fn at_checkpoint(checkpoint: MetaRef, vote: Option<StoredVote>) -> Log {
+        let at = Some(checkpoint.at());
+        let vote = vote.filter(|vote| vote.term >= checkpoint.term);
+        let vote = vote.or(Some(StoredVote { term: checkpoint.term, ..StoredVote::default() }));
+        Log { purged: at, committed: at, vote, checkpoint: Some(checkpoint), ..Log::default() }
+    }
+
     /// The index of the first entry, or of the next entry if the log is empty.
     pub(super) fn first(&self) -> u64 {
         self.purged.map_or(0, |purged| purged.index + 1)
@@ -212,13 +225,25 @@ impl Log {
 
     /// The LSN of the oldest frame that holds an entry of this log.
     pub(super) fn lsn_min(&self) -> Option<u64> {
-        self.entries.iter().filter_map(|entry| entry.position.as_ref()).map(|place| place.lsn).min()
+        self.entries
+            .iter()
+            .filter_map(|entry| entry.position.as_ref())
+            .map(|place| place.lsn)
+            .chain(self.reserved_from_lsn)
+            .min()
     }
 }
 
 impl StoredReplica {
     pub(super) fn new(id: RaftGroup, replica: u64, files: Arc<ShardFiles>, log: Log) -> Arc<StoredReplica> {
-        Arc::new(StoredReplica { id, replica, files, log: Mutex::new(log), damage: Mutex::default() })
+        Arc::new(StoredReplica {
+            id,
+            replica,
+            files,
+            log: Mutex::new(log),
+            is_state_lost: AtomicBool::new(false),
+            unreadable: watch::Sender::default(),
+        })
     }
 
     fn usable(log: &Log) -> io::Result<()> {
@@ -396,6 +421,7 @@ impl StoredReplica {
             };
             inner.metrics.entries_read.inc();
             let slots = &inner.journal.slots;
+            let is_split = large.is_some();
             let read = match large {
                 None => slots.read(&position, bytes, crc),
                 Some(large) => slots
@@ -415,7 +441,11 @@ impl StoredReplica {
                     if same.is_none_or(|now| now.lsn != position.lsn) {
                         continue;
                     }
-                    if error.kind() == io::ErrorKind::InvalidData {
+                    // The bodies of a checkpointed entry belong to segments, which are repaired without a fence.
+                    let is_covered = is_split && log.checkpoint.as_ref().is_some_and(|meta| index <= meta.index);
+                    if is_covered && !super::is_full(&error) {
+                        self.unreadable.send_modify(|last| *last = Some(index).max(*last));
+                    } else if error.kind() == io::ErrorKind::InvalidData {
                         self.fence(&mut log, inner, error.to_string());
                     }
                     return Err(error);
@@ -424,20 +454,10 @@ impl StoredReplica {
         }
     }
 
-    /// Records that a segment failed verification. Corrupt batches are never served, but the others are until the group
-    /// is fenced.
-    pub(super) fn record_damage(&self, inner: &Inner, error: &io::Error) {
-        let mut damage = self.damage.lock();
-        if damage.is_none() {
-            inner.metrics.segments_damaged.inc();
-            tracing::error!(group = %self.id, %error, "a segment is corrupt");
-            *damage = Some(error.to_string());
-        }
-    }
-
-    /// The corruption found in the segments, if any.
-    pub(super) fn damage(&self) -> Option<String> {
-        self.damage.lock().clone()
+    /// Whether the replica is neither fenced nor deleted.
+    pub(super) fn is_usable(&self) -> bool {
+        let log = self.log.lock();
+        log.fenced.is_none() && !log.deleted
     }
 
     /// Marks the group as corrupt. All further reads and writes of its log fail.

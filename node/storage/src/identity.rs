@@ -168,6 +168,11 @@ pub(super) fn erase(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.sync_dir(dir)
 }
 
+/// Whether FORMAT and its copy exist.
+pub(super) fn is_complete(disk: &dyn Disk, dir: &Path) -> bool {
+    [FILE, COPY].iter().all(|name| disk.exists(&dir.join(name)))
+}
+
 /// Writes FORMAT and its copy; durable on return.
 pub(super) fn write(disk: &dyn Disk, dir: &Path, identity: &Identity) -> io::Result<()> {
     let lineage = identity.lineage.encode();

@@ -20,9 +20,10 @@ use super::identity::{self, Identity};
 use super::journal::{self, Item, Journal};
 use super::meta::group_dir;
 use super::open::{self, OpenedDirectory};
+use super::scrub_progress::ScrubProgress;
 use super::segments::ShardFiles;
 use super::space::{self, Space};
-use super::{Checkpointed, Metrics, RecoveredGroup, StorageConfig, level, scrub, starts};
+use super::{Checkpointed, Metrics, RecoveredGroup, StorageConfig, audit, level, scrub, starts};
 use weft_host::{Disk, Host, Tasks};
 
 /// The log cache is trimmed at least once per this many journal bytes.
@@ -45,6 +46,11 @@ pub(super) struct Inner {
     pub(super) required_level: watch::Sender<u32>,
     pub(super) groups: Mutex<BTreeMap<u64, Arc<StoredReplica>>>,
     pub(super) registered: Mutex<BTreeMap<u64, Arc<dyn Checkpointed>>>,
+    /// The directories of replicas that no longer exist, but may be needed for repairs.
+    pub(super) retired: Mutex<BTreeMap<PathBuf, RaftGroup>>,
+    pub(super) scrub: Mutex<ScrubProgress>,
+    /// The contents of the SCRUB file, once this process has written it. Held during a write.
+    pub(super) saved_scrub: tokio::sync::Mutex<Option<ScrubProgress>>,
     pub(super) checkpoints: Mutex<Checkpoints>,
     /// Serializes checkpoints and snapshot installations.
     pub(super) checkpoint_lock: tokio::sync::Mutex<()>,
@@ -86,7 +92,11 @@ impl Inner {
         let OpenedDirectory { identity, slots, groups, recovered, files, .. } = opened;
         opened.problems.iter().for_each(|problem| tracing::error!(problem, "the data directory is corrupt"));
         let journal = Journal::new(slots, config.journal_slot_bytes.0, opened.lsn_next, opened.durable_lsn);
-        let metrics = Metrics { files_open: files.open_count.clone(), ..Metrics::default() };
+        let metrics = Metrics {
+            files_open: files.open_count.clone(),
+            segments_damaged: files.damaged_count.clone(),
+            ..Metrics::default()
+        };
         metrics.groups_fenced.set(recovered.iter().filter(|group| group.fenced.is_some()).count() as i64);
         let (checkpoint_requests, requests) = mpsc::channel(16);
         let checkpoints = Checkpoints {
@@ -109,6 +119,9 @@ impl Inner {
             identity: Mutex::new(identity),
             groups: Mutex::new(groups),
             registered: Mutex::default(),
+            retired: Mutex::new(opened.retired),
+            scrub: Mutex::new(opened.scrub),
+            saved_scrub: tokio::sync::Mutex::default(),
             checkpoints: Mutex::new(checkpoints),
             checkpoint_lock: tokio::sync::Mutex::default(),
             identity_lock: tokio::sync::Mutex::default(),
@@ -130,6 +143,8 @@ impl Inner {
         tasks.spawn("storage feature level", level::run(Arc::clone(&inner)));
         tasks.spawn("storage space", space::watch(Arc::clone(&inner)));
         tasks.spawn("storage scrub", scrub::run(Arc::clone(&inner)));
+        tasks.spawn("storage scrub progress", scrub::report(Arc::clone(&inner)));
+        tasks.spawn("storage audit", audit::run(Arc::clone(&inner)));
         tasks.spawn("storage journal files", space::spares(Arc::clone(&inner)));
         Ok((inner, recovered))
     }
@@ -210,6 +225,7 @@ impl Inner {
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
             }
             let files = ShardFiles::new(Arc::clone(&self.files), group_dir(&self.dir, id, replica));
+            self.retired.lock().remove(&files.dir);
             let group = StoredReplica::new(id, replica, files, Log::default());
             // Insert the group before its record is queued. A manifest may list a group early, but must not omit it
             // once the Create record is below the floor.
@@ -221,10 +237,11 @@ impl Inner {
         Ok(group)
     }
 
-    pub(super) async fn delete_group(self: &Arc<Self>, id: RaftGroup) -> io::Result<()> {
+    /// Removes a group durably. Returns its directory, if it existed.
+    pub(super) async fn remove_group(self: &Arc<Self>, id: RaftGroup) -> io::Result<Option<PathBuf>> {
         self.registered.lock().remove(&id.0);
         // A manifest may omit the group before its Delete record is written, but must never list it afterwards.
-        let Some(group) = self.groups.lock().remove(&id.0) else { return Ok(()) };
+        let Some(group) = self.groups.lock().remove(&id.0) else { return Ok(None) };
         let (done, written) = oneshot::channel();
         {
             let mut log = group.log.lock();
@@ -242,10 +259,24 @@ impl Inner {
             }));
         }
         written.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))?;
+        Ok(Some(group.files.dir.clone()))
+    }
+
+    /// Schedules a replica's directory for deletion.
+    pub(super) fn discard_dir(&self, dir: PathBuf) {
         let mut counts = self.checkpoints.lock();
         let last = counts.number + 1;
-        counts.dir_garbage.push((group.files.dir.clone(), last));
-        Ok(())
+        counts.dir_garbage.push((dir, last));
+    }
+
+    pub(super) fn retired_dirs(&self, group: RaftGroup) -> Vec<PathBuf> {
+        self.retired.lock().iter().filter(|(_, of)| **of == group).map(|(dir, _)| dir.clone()).collect()
+    }
+
+    /// Requests a checkpoint even if nothing has changed, and does not wait for it.
+    pub(super) fn force_checkpoint(&self) {
+        // A full queue already holds requests.
+        drop(self.checkpoint_requests.try_send(oneshot::channel().0));
     }
 
     pub(super) async fn checkpoint(&self) -> io::Result<()> {
@@ -266,6 +297,7 @@ impl Inner {
             if let Err(error) = self.checkpoint().await {
                 tracing::warn!(%error, "the final checkpoint failed; the next start will replay more of the journal");
             }
+            scrub::save(self).await;
             let seal = Record::bare(Kind::Seal, 0, 0, 0, 0);
             drop(self.journal.write(None, vec![seal]).await);
             self.journal.close();

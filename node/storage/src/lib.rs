@@ -23,6 +23,8 @@
 //!    its contents are unknown.
 //! 5. **Install a snapshot.** [`Staging`] writes and syncs the files under new names. One journal record then switches
 //!    to them atomically.
+//! 6. **Repair.** A segment that cannot be read back is marked as a [`DamagedSegment`], and fences nothing. The caller
+//!    fills a [`SegmentReplacement`] from its intact batches and those of other replicas.
 //!
 //! # Invariants
 //!
@@ -34,9 +36,11 @@
 //! - A failed sync of the journal or a checkpoint aborts the process, because the contents of the disk are then
 //!   unknown. A write that fails for lack of space or file descriptors ([`is_full`]) can be retried.
 
+mod audit;
 mod body_files;
 mod checkpoint;
 mod config;
+mod damage;
 mod dump;
 mod envelope;
 mod files;
@@ -44,15 +48,19 @@ mod frame;
 mod group;
 mod identity;
 mod inner;
+mod intact;
 mod journal;
 mod level;
 mod meta;
 mod metrics;
 mod open;
 mod recovery;
+mod replacement;
+mod retired;
 mod rewrite;
 mod scan;
 mod scrub;
+mod scrub_progress;
 mod segment;
 mod segment_index;
 mod segment_layout;
@@ -78,9 +86,12 @@ use weft_cluster_base::ids::{LogPosition, NodeId, Offset, PartitionId, RaftGroup
 use weft_cluster_base::retention;
 
 pub use config::StorageConfig;
+pub use damage::DamagedSegment;
 pub use dump::{DumpReport, dump};
 pub use identity::{Identity, RECOVERING};
+pub use intact::StoredRange;
 pub use metrics::Metrics;
+pub use replacement::SegmentReplacement;
 pub use rewrite::{RetainFilter, Rewrite};
 pub use space::{FULL_PAUSE, describe_shortage, is_full};
 pub use staging::Staging;
@@ -154,7 +165,7 @@ pub struct FrozenReplica {
 /// A replica that takes part in checkpoints.
 pub trait Checkpointed: Send + Sync + 'static {
     /// Captures the replica's current state. Returns `None` if nothing was applied since the last checkpoint, unless
-    /// `force` is set, which means that compaction has replaced segment files.
+    /// `force` is set, which means that segment files were replaced or that the state file is damaged.
     fn freeze(&self, force: bool) -> Option<FrozenReplica>;
     /// Reports that a checkpoint covering `at` is durable, so the log may be purged up to `at`.
     fn checkpointed(&self, at: LogPosition);
@@ -276,7 +287,10 @@ impl Storage {
 
     /// Deletes a group with its log and segments. Does nothing if the group does not exist.
     pub async fn delete_group(&self, group: RaftGroup) -> io::Result<()> {
-        self.inner.delete_group(group).await
+        if let Some(dir) = self.inner.remove_group(group).await? {
+            self.inner.discard_dir(dir);
+        }
+        Ok(())
     }
 
     /// The segments of a shard's replica. If the group does not exist, reads and writes fail with `NotFound`.
@@ -287,12 +301,6 @@ impl Storage {
     /// Includes a replica in all checkpoints until its group is deleted.
     pub fn register(&self, group: RaftGroup, replica: Arc<dyn Checkpointed>) {
         self.inner.registered.lock().insert(group.0, replica);
-    }
-
-    /// The corruption that a reader or the scrub found in a group's segments, kept until the group is deleted. The log
-    /// is still intact, so the replica can transfer leadership before it is fenced.
-    pub fn damage(&self, group: RaftGroup) -> Option<String> {
-        self.inner.group(group)?.damage()
     }
 
     /// Whether this directory has ever lost journal frames whose contents are unknown. A group that is absent may have
@@ -385,6 +393,17 @@ impl GroupLog {
         self.group.log.lock().count_within(last, bytes_max)
     }
 
+    /// Watches the index of the last checkpointed entry whose body was found to be damaged. The log must be purged up to there.
+    pub fn unreadable(&self) -> watch::Receiver<Option<u64>> {
+        self.group.unreadable.subscribe()
+    }
+
+    /// Whether the log still has such an entry at or after `index`.
+    pub fn is_unreadable_from(&self, index: u64) -> bool {
+        let unreadable = *self.group.unreadable.borrow();
+        unreadable.is_some_and(|last| last >= index.max(self.group.log.lock().first()))
+    }
+
     /// The replica id given at creation.
     pub fn replica(&self) -> u64 {
         self.group.replica
@@ -425,7 +444,8 @@ impl GroupLog {
     /// Reads the existing entries of `range` in order, up to `bytes_max` but at least one. The result may be shorter
     /// than the limit allows: cached entries are returned without waiting for later ones on disk.
     ///
-    /// An entry read from disk is verified against its CRC. A mismatch returns `InvalidData` and fences the group.
+    /// An entry read from disk is verified against its CRC. A mismatch returns `InvalidData` and fences the group,
+    /// unless [`GroupLog::unreadable`] reports it.
     pub async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
         if let Some(entries) = self.group.read_cached(&range, bytes_max)? {
             return Ok(entries);
@@ -519,20 +539,14 @@ impl Segments {
     /// Reads batches in order, starting with the one that contains `from`, up to `bytes_max` but at least one. The
     /// result is empty at the end of the partition. Buffered batches are read from memory.
     ///
-    /// A batch whose CRC does not match is never returned: the read fails with `InvalidData` and the corruption is
-    /// recorded for the group.
+    /// A batch whose CRC does not match is never returned: the read fails with `InvalidData` and the segment is
+    /// marked as damaged. So is a segment whose file cannot be read.
     pub async fn read(&self, partition: PartitionId, from: Offset, bytes_max: usize) -> io::Result<Vec<Bytes>> {
         let waiting = self.files()?.read_pending(partition, from, bytes_max)?;
         if !waiting.is_empty() {
             return Ok(waiting);
         }
-        let read = self.run(move |files| files.read(partition, from, bytes_max)).await;
-        if let (Err(error), Some(group)) = (&read, &self.group)
-            && error.kind() == io::ErrorKind::InvalidData
-        {
-            group.record_damage(&self.inner, error);
-        }
-        read
+        self.run(move |files| files.read(partition, from, bytes_max)).await
     }
 
     /// Stored bytes of a partition.
@@ -582,6 +596,27 @@ impl Segments {
         self.run(move |files| files.read_file(&file, at, bytes)).await
     }
 
+    /// Like `read_file`, for a file that is read in order from its start. `crc` covers the parts read so far, and starts at 0.
+    ///
+    /// # Errors
+    /// `InvalidData` instead of the last part if the file does not match `file.crc`. If it is damaged, it is marked for repair.
+    pub async fn read_file_verified(
+        &self,
+        file: &SegmentInfo,
+        at: u64,
+        bytes: usize,
+        crc: &mut u32,
+    ) -> io::Result<Bytes> {
+        let part = self.read_file(file, at, bytes).await?;
+        *crc = crc32c::crc32c_append(*crc, &part);
+        if at + part.len() as u64 == file.bytes && *crc != file.crc {
+            let file = file.clone();
+            self.run(move |files| files.verify_file(&file)).await?;
+            return Err(envelope::invalid("this replica's segment differs from the requested one".to_owned()));
+        }
+        Ok(part)
+    }
+
     /// Starts receiving a snapshot. The result lists the files of `wanted` that are missing or differ on this node.
     ///
     /// # Errors
@@ -594,7 +629,10 @@ impl Segments {
         let staging = Staging::start(&self.inner, group, &wanted);
         let bytes = staging.missing.iter().map(|file| file.bytes).sum();
         if bytes > 0 && !self.inner.space.has_space_for(bytes) {
-            let message = format!("the disk has no space for a snapshot of {bytes} bytes");
+            let mut message = format!("the disk has no space for a snapshot of {bytes} bytes");
+            if let Some(dir) = self.inner.retired_dirs(group.id).first() {
+                message += &format!("; free some space, or delete the previous replica in {}", dir.display());
+            }
             return Err(io::Error::new(io::ErrorKind::StorageFull, message));
         }
         Ok(staging)

@@ -4,11 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use weft_cluster_base::ids::{LogPosition, PartitionId, RaftGroup, TopicId};
+use weft_cluster_base::ids::{LogPosition, PartitionId, RaftGroup, ShardId, TopicId};
 
 use super::StoredVote;
 use super::envelope::{self, Magic};
-use weft_host::Disk;
+use super::segment::SCAN_BYTES;
+use weft_host::{Disk, OpenMode};
 
 const MANIFEST_MAGIC: &Magic = b"WEFTMANI";
 const CURRENT_MAGIC: &Magic = b"WEFTCURR";
@@ -142,6 +143,14 @@ pub(super) fn group_dir(dir: &Path, group: RaftGroup, replica: u64) -> PathBuf {
     dir.join(name).join(format!("r{replica}"))
 }
 
+/// The group whose replicas are in the directory `name`.
+pub(super) fn group_of_dir(name: &Path) -> Option<RaftGroup> {
+    match name.to_str()? {
+        "registry" => Some(RaftGroup::REGISTRY),
+        name => Some(RaftGroup::of(ShardId(name.strip_prefix("shard-")?.parse().ok()?))),
+    }
+}
+
 pub(super) fn meta_path(group_dir: &Path, number: u64) -> PathBuf {
     group_dir.join(format!("meta-{number}.snap"))
 }
@@ -169,11 +178,40 @@ pub(super) fn read_meta(disk: &dyn Disk, group_dir: &Path, which: &MetaRef) -> i
     if crc32c::crc32c(&bytes) != which.crc {
         return Err(envelope::invalid(format!("{} is corrupt: its CRC does not match", path.display())));
     }
-    if envelope::version(META_MAGIC, &bytes) != Some(META_VERSION_WITH_BODIES) {
-        return envelope::unseal(&path, META_MAGIC, VERSION, &bytes);
+    decode_meta(&path, &bytes)
+}
+
+/// Verifies the state file that `which` refers to, without holding it in memory.
+pub(super) fn verify_meta(disk: &dyn Disk, group_dir: &Path, which: &MetaRef) -> io::Result<()> {
+    let path = meta_path(group_dir, which.number);
+    let file = disk.open(&path, OpenMode::Read)?;
+    let bytes = file.len()?;
+    let mut crc = 0;
+    for at in (0..bytes).step_by(SCAN_BYTES) {
+        crc = crc32c::crc32c_append(crc, &file.read_exact_at((bytes - at).min(SCAN_BYTES as u64) as usize, at)?);
+    }
+    if crc != which.crc {
+        return Err(envelope::invalid(format!("{} is corrupt: its CRC does not match", path.display())));
+    }
+    Ok(())
+}
+
+/// Returns the intact state file with the latest position in a replica's directory.
+pub(super) fn read_newest_meta(disk: &dyn Disk, group_dir: &Path) -> Option<Meta> {
+    let numbers = disk.list(group_dir).ok()?.into_iter().filter_map(|name| meta_number(&name));
+    let metas = numbers.filter_map(|number| {
+        let path = meta_path(group_dir, number);
+        Some((number, decode_meta(&path, &envelope::read_file(disk, &path).ok()?).ok()?))
+    });
+    metas.max_by_key(|(number, meta)| (meta.index, *number)).map(|(_, meta)| meta)
+}
+
+fn decode_meta(path: &Path, bytes: &[u8]) -> io::Result<Meta> {
+    if envelope::version(META_MAGIC, bytes) != Some(META_VERSION_WITH_BODIES) {
+        return envelope::unseal(path, META_MAGIC, VERSION, bytes);
     }
     let (mut meta, bodies): (Meta, Vec<Option<BodiesRecord>>) =
-        envelope::unseal(&path, META_MAGIC, META_VERSION_WITH_BODIES, &bytes)?;
+        envelope::unseal(path, META_MAGIC, META_VERSION_WITH_BODIES, bytes)?;
     meta.files.iter_mut().zip(bodies).for_each(|(file, bodies)| file.bodies = bodies);
     Ok(meta)
 }
@@ -190,29 +228,45 @@ pub(super) fn write_manifest(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -
     envelope::replace(disk, &dir.join("CURRENT"), &current)
 }
 
+/// Whether CURRENT and MANIFEST-<number> exist.
+pub(super) fn has_manifest(disk: &dyn Disk, dir: &Path, number: u64) -> bool {
+    disk.exists(&dir.join("CURRENT")) && disk.exists(&manifest_path(dir, number))
+}
+
+fn manifest_number(name: &Path) -> Option<u64> {
+    name.to_str()?.strip_prefix("MANIFEST-")?.parse().ok()
+}
+
 /// Returns the readable manifests up to the one in CURRENT, newest first, and the problems found.
+///
+/// # Errors
+/// Fails if a manifest may be intact but cannot be opened. Without it, recovery would take the journal for incomplete.
 pub(super) fn read_manifests(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<Manifest>, Vec<String>)> {
     let mut problems = Vec::new();
+    let numbers: Vec<u64> = disk.list(dir)?.iter().filter_map(|name| manifest_number(name)).collect();
     let current_path = dir.join("CURRENT");
     let current: Option<u64> = match disk.exists(&current_path) {
         true => envelope::read_file(disk, &current_path)
             .and_then(|bytes| envelope::unseal(&current_path, CURRENT_MAGIC, VERSION, &bytes))
             .map_err(|error| problems.push(error.to_string()))
             .ok(),
+        false if numbers.iter().any(|number| *number > 1) => {
+            problems.push(format!("{} is missing", current_path.display()));
+            None
+        }
         // No checkpoint has completed, so the journal still holds everything that a first manifest would.
         false => return Ok((Vec::new(), problems)),
     };
     let mut manifests: Vec<Manifest> = Vec::new();
-    for name in disk.list(dir)? {
-        let number = name.to_str().and_then(|name| name.strip_prefix("MANIFEST-")).and_then(|n| n.parse().ok());
-        let Some(number) = number.filter(|number: &u64| current.is_none_or(|current| *number <= current)) else {
-            continue;
-        };
+    for number in numbers.into_iter().filter(|number| current.is_none_or(|current| *number <= current)) {
         let path = manifest_path(dir, number);
         match envelope::read_file(disk, &path)
             .and_then(|bytes| envelope::unseal::<Manifest>(&path, MANIFEST_MAGIC, VERSION, &bytes))
         {
             Ok(manifest) => manifests.push(manifest),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied || super::is_full(&error) => {
+                return Err(error);
+            }
             Err(error) => problems.push(error.to_string()),
         }
     }
@@ -226,7 +280,7 @@ pub(super) fn read_manifests(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<Man
 /// Removes manifests other than the two newest; a failure only costs space.
 pub(super) fn remove_manifests(disk: &dyn Disk, dir: &Path, newest: u64) {
     let names = disk.list(dir).unwrap_or_default();
-    let numbers = names.iter().filter_map(|name| name.to_str()?.strip_prefix("MANIFEST-")?.parse::<u64>().ok());
+    let numbers = names.iter().filter_map(|name| manifest_number(name));
     for number in numbers.filter(|number| number + 1 < newest) {
         drop(disk.remove(&manifest_path(dir, number)));
     }

@@ -32,8 +32,12 @@ pub struct Metrics {
     pub files_open: Gauge,
     /// Groups fenced because of corruption.
     pub groups_fenced: Gauge,
-    /// Groups in whose segments a reader or the scrub found corruption.
+    /// Segments that were found to be corrupt, missing or unreadable.
     pub segments_damaged: Counter,
+    /// Damaged segments that were replaced.
+    pub segments_repaired: Counter,
+    /// Seconds since the last complete scrub began.
+    pub unverified_seconds: Gauge,
     /// Bytes of segments that the scrub has checked.
     pub scrubbed_bytes: Counter,
     /// Bytes of segment files received from other nodes.
@@ -63,6 +67,8 @@ impl Default for Metrics {
             files_open: Gauge::default(),
             groups_fenced: Gauge::default(),
             segments_damaged: Counter::default(),
+            segments_repaired: Counter::default(),
+            unverified_seconds: Gauge::default(),
             scrubbed_bytes: Counter::default(),
             fetched_bytes: Counter::default(),
             compacted_bytes: Counter::default(),
@@ -130,8 +136,18 @@ impl Metrics {
         let damaged = self.segments_damaged.clone();
         registry.register(
             "weft_storage_segments_damaged",
-            "Number of replicas in which a corrupt segment was found",
+            "Number of segments that were found to be corrupt, missing or unreadable",
             damaged,
+        );
+        registry.register(
+            "weft_storage_segments_repaired",
+            "Number of damaged segments that were repaired",
+            self.segments_repaired.clone(),
+        );
+        registry.register(
+            "weft_storage_unverified_age_seconds",
+            "Age of the oldest unverified data: seconds since the last complete scrub began",
+            self.unverified_seconds.clone(),
         );
         registry.register(
             "weft_storage_scrubbed_bytes",

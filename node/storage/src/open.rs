@@ -12,8 +12,9 @@ use super::envelope;
 use super::files::Files;
 use super::group::{Log, StoredReplica};
 use super::identity::{self, Identity};
-use super::meta::{group_dir, meta_number};
+use super::meta::{group_dir, group_of_dir, meta_number};
 use super::recovery::{self, GENERATION_SHIFT, LoadedDirectory, LoadedGroup};
+use super::scrub_progress::{ScrubProgress, SegmentKey};
 use super::segment::Segment;
 use super::segments::ShardFiles;
 use super::slots::{Slot, Slots, file_name};
@@ -42,6 +43,8 @@ pub(super) struct OpenedDirectory {
     pub(super) problems: Vec<String>,
     /// See `Storage::has_lost_frames`.
     pub(super) lost: bool,
+    pub(super) retired: BTreeMap<PathBuf, RaftGroup>,
+    pub(super) scrub: ScrubProgress,
 }
 
 /// Recovers a data directory, or initializes a new one. The caller holds its lock.
@@ -68,14 +71,17 @@ pub(super) fn open(
     let mut meta_next = loaded.manifest.meta_next.max(1);
     let mut groups = BTreeMap::new();
     let mut recovered = Vec::new();
+    let mut scrub = ScrubProgress::read(&**disk, dir, host.wall());
+    let known_damage = std::mem::take(&mut scrub.damaged);
     let mut replica_dirs = BTreeSet::new();
-    for (id, found) in std::mem::take(&mut loaded.groups) {
+    for (id, mut found) in std::mem::take(&mut loaded.groups) {
         let group = RaftGroup(id);
         let replica_dir = group_dir(dir, group, found.replica);
         meta_next = meta_next.max(found.checkpoint.as_ref().map_or(0, |meta| meta.number) + 1);
         let shard = ShardFiles::new(Arc::clone(&files), replica_dir.clone());
         if found.fenced.is_none() {
-            repair(&**disk, &shard, &found, &loaded.metas)?;
+            repair(&**disk, &shard, &mut found, &loaded.metas)?;
+            mark_known_damage(group, &shard, &found, &known_damage);
         }
         replica_dirs.insert(replica_dir);
         recovered.push(RecoveredGroup {
@@ -92,9 +98,6 @@ pub(super) fn open(
         groups.insert(id, StoredReplica::new(group, replica, shard, log));
     }
     let lost = record_frame_loss(&**disk, dir, &loaded)?;
-    if loaded.problems.is_empty() {
-        remove_orphaned_dirs(&**disk, dir, &replica_dirs);
-    }
     Ok(OpenedDirectory {
         lsn_next: (identity.generation.0 << GENERATION_SHIFT).max(loaded.scan.lsn_max + 1),
         identity,
@@ -116,6 +119,8 @@ pub(super) fn open(
             .sum(),
         problems: loaded.problems,
         lost,
+        retired: find_retired(&**disk, dir, &replica_dirs),
+        scrub,
     })
 }
 
@@ -144,6 +149,9 @@ fn log_of(found: LoadedGroup, shard: &ShardFiles) -> Log {
     let mut log = Log::default();
     (log.purged, log.vote, log.committed) = (found.purged, found.vote, found.committed);
     log.checkpoint = found.checkpoint;
+    if found.is_fence_provisional {
+        log.reserved_from_lsn = Some(found.entries.values().map(|entry| entry.position.lsn).min().unwrap_or(u64::MAX));
+    }
     // The log of a fenced group may have gaps and must not be used.
     if found.fenced.is_none() {
         for (_, entry) in found.entries {
@@ -159,7 +167,7 @@ fn log_of(found: LoadedGroup, shard: &ShardFiles) -> Log {
 }
 
 /// Registers the body files that the checkpoint or the log refers to, and returns their paths.
-fn open_body_files(disk: &dyn Disk, shard: &ShardFiles, found: &LoadedGroup) -> io::Result<BTreeSet<PathBuf>> {
+fn open_body_files(disk: &dyn Disk, shard: &ShardFiles, found: &mut LoadedGroup) -> io::Result<BTreeSet<PathBuf>> {
     let applied = found.checkpoint.as_ref().map(|checkpoint| checkpoint.index);
     let segments = found.meta.iter().flat_map(|meta| &meta.files);
     let of_segments = segments.filter_map(|segment| Some((segment.partition(), segment.bodies?.file, true)));
@@ -170,7 +178,15 @@ fn open_body_files(disk: &dyn Disk, shard: &ShardFiles, found: &LoadedGroup) -> 
     for (partition, id, is_applied) in of_segments.chain(of_entries) {
         let path = body_path(&shard.dir, partition, id);
         if !paths.contains(&path) {
-            let file = BodyFile::new(&shard.dir, partition, id, disk.open(&path, OpenMode::Read)?.len()?);
+            let bytes = match disk.open(&path, OpenMode::Read).and_then(|file| file.len()) {
+                Ok(bytes) => bytes,
+                Err(error) if space::is_full(&error) || !is_applied => return Err(error),
+                Err(error) => {
+                    found.damaged_bodies.insert(path.clone(), error.to_string());
+                    0
+                }
+            };
+            let file = BodyFile::new(&shard.dir, partition, id, bytes);
             // Such a file belongs to a segment, or did. Another segment would keep its deleted events on disk.
             if is_applied {
                 file.claim();
@@ -184,16 +200,16 @@ fn open_body_files(disk: &dyn Disk, shard: &ShardFiles, found: &LoadedGroup) -> 
 
 /// Truncates segments to their checkpointed lengths and deletes files that neither the checkpoint nor the log refers to.
 /// Raft recreates that data from the log.
-fn repair(disk: &dyn Disk, shard: &Arc<ShardFiles>, found: &LoadedGroup, metas: &[u64]) -> io::Result<()> {
+fn repair(disk: &dyn Disk, shard: &Arc<ShardFiles>, found: &mut LoadedGroup, metas: &[u64]) -> io::Result<()> {
     let mut kept = open_body_files(disk, shard, found)?;
     let mut segments = Vec::new();
     for file in found.meta.iter().flat_map(|meta| &meta.files) {
         let bodies = file.bodies.and_then(|bodies| shard.bodies.get(file.partition(), bodies.file));
         let segment = Segment::open(&shard.dir, file, bodies);
-        let open = disk.open(&segment.path, OpenMode::Write)?;
-        if open.len()? > file.stored_bytes() {
-            open.set_len(file.stored_bytes())?;
-            open.sync_data()?;
+        match segment.check_files(&shard.files) {
+            Ok(()) => truncate(disk, &segment.path, file.stored_bytes())?,
+            Err(error) if space::is_full(&error) => return Err(error),
+            Err(error) => shard.mark_damaged(&segment, error.to_string()),
         }
         segments.push(segment);
     }
@@ -212,29 +228,49 @@ fn repair(disk: &dyn Disk, shard: &Arc<ShardFiles>, found: &LoadedGroup, metas: 
         } else if name.extension().is_some_and(|extension| extension == "tmp") {
             disk.remove(&path)?;
         } else if name.to_str().is_some_and(|name| name.starts_with('t')) {
-            for file in disk.list(&path)? {
-                let file = path.join(file);
-                if !kept.contains(&file) {
-                    disk.remove(&file)?;
-                }
-            }
+            clean_partition_dir(disk, &path, &kept)?;
         }
     }
     Ok(())
 }
 
-/// Deletes the directories of replicas that do not exist. A failure only costs space.
-fn remove_orphaned_dirs(disk: &dyn Disk, dir: &Path, replica_dirs: &BTreeSet<PathBuf>) {
-    for name in disk.list(dir).unwrap_or_default() {
-        let is_ours = name.to_str().is_some_and(|name| name.starts_with("shard-") || name == "registry");
-        if !is_ours {
-            continue;
-        }
-        for replica in disk.list(&dir.join(&name)).unwrap_or_default() {
-            let path = dir.join(&name).join(replica);
-            if !replica_dirs.contains(&path) {
-                drop(disk.remove_dir_all(&path));
-            }
+fn truncate(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<()> {
+    let file = disk.open(path, OpenMode::Write)?;
+    if file.len()? > bytes {
+        file.set_len(bytes)?;
+        file.sync_data()?;
+    }
+    Ok(())
+}
+
+/// Deletes the files that are not in `kept`, and the directory if none remains.
+fn clean_partition_dir(disk: &dyn Disk, dir: &Path, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
+    // The directory of a missing file stays, so that the file can be put back.
+    if !kept.range(dir.to_owned()..).next().is_some_and(|path| path.starts_with(dir)) {
+        return disk.remove_dir_all(dir);
+    }
+    let paths = disk.list(dir)?.into_iter().map(|name| dir.join(name));
+    paths.filter(|path| !kept.contains(path)).try_for_each(|path| disk.remove(&path))
+}
+
+/// Marks the segments that an earlier process found to be damaged, and those whose body file is.
+fn mark_known_damage(group: RaftGroup, shard: &ShardFiles, found: &LoadedGroup, known: &BTreeMap<SegmentKey, String>) {
+    for segment in shard.live() {
+        let of_bodies = segment.layout.body_file().and_then(|file| found.damaged_bodies.get(&file.path));
+        if let Some(reason) = of_bodies.or(known.get(&SegmentKey::of(group, &segment))) {
+            shard.mark_damaged(&segment, reason.clone());
         }
     }
+}
+
+/// Returns the directories of replicas that do not exist, with their groups.
+fn find_retired(disk: &dyn Disk, dir: &Path, replica_dirs: &BTreeSet<PathBuf>) -> BTreeMap<PathBuf, RaftGroup> {
+    let mut retired = BTreeMap::new();
+    for name in disk.list(dir).unwrap_or_default() {
+        let Some(group) = group_of_dir(&name) else { continue };
+        let parent = dir.join(name);
+        let paths = disk.list(&parent).unwrap_or_default().into_iter().map(|replica| parent.join(replica));
+        retired.extend(paths.filter(|path| !replica_dirs.contains(path)).map(|path| (path, group)));
+    }
+    retired
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use weft_cluster_base::ids::{LogPosition, Offset, RaftGroup};
+use weft_cluster_base::ids::{LogPosition, RaftGroup};
 
 use super::StoredVote;
 use super::body_files::body_path;
@@ -40,6 +40,12 @@ pub(super) struct LoadedGroup {
     pub(super) meta: Option<Meta>,
     pub(super) entries: BTreeMap<u64, LoadedEntry>,
     pub(super) fenced: Option<String>,
+    /// Whether only a state file or a body file caused the fence. The log is then complete, and the next start checks again.
+    pub(super) is_fence_provisional: bool,
+    /// A fence in the manifest that one of the replica's own files caused.
+    stored_file_fence: Option<String>,
+    /// The body files in which an applied entry's body is damaged, with the reasons.
+    pub(super) damaged_bodies: BTreeMap<PathBuf, String>,
 }
 
 /// A data directory's recovered state.
@@ -57,7 +63,7 @@ pub(super) struct LoadedDirectory {
     pub(super) problems: Vec<String>,
 }
 
-/// Reads the manifest, the journal and the state files, and checks that the segments exist and are long enough.
+/// Reads the manifest, the journal and the state files.
 pub(super) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<LoadedDirectory> {
     let (manifests, problems) = meta::read_manifests(disk, dir)?;
     let metas = manifests.iter().flat_map(|manifest| &manifest.groups);
@@ -200,13 +206,19 @@ impl LoadedDirectory {
 
 impl LoadedGroup {
     fn of(record: &GroupRecord) -> LoadedGroup {
+        // The manifest has only the reason's text. That of a fence from a file names the replica's directory, or a system error.
+        let replica_dir =
+            format!("{}/", meta::group_dir(Path::new(""), RaftGroup(record.group), record.replica).display());
+        let stored_file_fence =
+            record.fenced.clone().filter(|reason| reason.contains(&replica_dir) || reason.contains("(os error"));
         LoadedGroup {
             replica: record.replica,
             vote: record.vote.map(meta::unpack_vote),
             committed: record.committed.map(meta::unpack),
             purged: record.purged.map(meta::unpack),
             checkpoint: record.checkpoint.clone(),
-            fenced: record.fenced.clone(),
+            fenced: record.fenced.clone().filter(|_| stored_file_fence.is_none()),
+            stored_file_fence,
             ..LoadedGroup::default()
         }
     }
@@ -235,8 +247,7 @@ impl LoadedGroup {
         }
     }
 
-    /// After the replay, checks that the log, the state file and the segments are consistent, and fences the group if
-    /// not.
+    /// After the replay, checks that the log and the state file are complete, and fences the group if not.
     fn validate(&mut self, disk: &dyn Disk, dir: &Path, id: u64) {
         if let Some(purged) = self.purged {
             self.entries = self.entries.split_off(&(purged.index + 1));
@@ -249,37 +260,45 @@ impl LoadedGroup {
         if self.purged.map(|at| at.index) > self.checkpoint.as_ref().map(|meta| meta.index) {
             self.fence("the log is purged past the last state that can be read");
         }
-        let replica_dir = meta::group_dir(dir, RaftGroup(id), self.replica);
-        let verify = |row: &BodyRow| {
-            row.read(&body_path(&replica_dir, row.partition, row.file), |path| disk.open(path, OpenMode::Read))
-                .map(drop)
-        };
-        if let Err(error) = self.entries.values().flat_map(|entry| &entry.bodies).try_for_each(verify) {
-            self.fence(&error.to_string());
+        if let Some(reason) = self.stored_file_fence.take().filter(|_| !self.has_log_tail()) {
+            self.fence(&reason);
         }
-        let Some(checkpoint) = self.checkpoint.clone() else { return };
-        match meta::read_meta(disk, &replica_dir, &checkpoint) {
-            Ok(meta) => self.meta = Some(meta),
+
+        let has_log = self.fenced.is_none();
+        let replica_dir = meta::group_dir(dir, RaftGroup(id), self.replica);
+        match self.checkpoint.as_ref().map(|checkpoint| meta::read_meta(disk, &replica_dir, checkpoint)).transpose() {
+            Ok(meta) => self.meta = meta,
             Err(error) => self.fence(&error.to_string()),
         }
-        let files = self.meta.as_ref().map(|meta| meta.files.clone()).unwrap_or_default();
-        for file in files {
-            let path = super::segment::segment_path(&replica_dir, file.partition(), Offset(file.base), file.version);
-            self.require_length(disk, &path, file.stored_bytes());
-            if let Some(bodies) = file.bodies {
-                self.require_length(disk, &body_path(&replica_dir, file.partition(), bodies.file), bodies.body_bytes);
-            }
-        }
+        self.validate_bodies(disk, &replica_dir);
+        self.is_fence_provisional = has_log && self.fenced.is_some();
     }
 
-    /// Fences the group unless the file exists and has at least `bytes_min` bytes.
-    fn require_length(&mut self, disk: &dyn Disk, path: &Path, bytes_min: u64) {
-        match disk.open(path, OpenMode::Read).and_then(|open| open.len()) {
-            Ok(bytes) if bytes >= bytes_min => {}
-            Ok(bytes) => {
-                self.fence(&format!("{} has {bytes} bytes, but its checkpoint specifies {bytes_min}", path.display()));
+    /// Whether the journal still has the end of the log. Checkpoints release the frames of a fenced group, oldest first, so an empty
+    /// log may have lost acknowledged entries.
+    fn has_log_tail(&self) -> bool {
+        let known = self.committed.map(|at| at.index).max(self.checkpoint.as_ref().map(|meta| meta.index));
+        self.entries.keys().next_back().is_some_and(|last| Some(*last) >= known)
+    }
+
+    /// Verifies the bodies of the log's entries. An entry that the checkpoint covers is purged if its body is damaged.
+    fn validate_bodies(&mut self, disk: &dyn Disk, replica_dir: &Path) {
+        let applied = self.checkpoint.as_ref().map(|meta| meta.index);
+        let mut purge_to = None;
+        for (index, entry) in &self.entries {
+            for row in &entry.bodies {
+                let path = body_path(replica_dir, row.partition, row.file);
+                let Err(error) = row.read(&path, |path| disk.open(path, OpenMode::Read)) else { continue };
+                if Some(*index) > applied {
+                    self.fenced.get_or_insert(error.to_string());
+                    return;
+                }
+                purge_to = Some(LogPosition { term: entry.term, index: *index });
+                self.damaged_bodies.insert(path, error.to_string());
             }
-            Err(error) => self.fence(&error.to_string()),
+        }
+        if let Some(at) = purge_to {
+            self.purge(at);
         }
     }
 }

@@ -67,11 +67,7 @@ impl Segments {
                 return Ok(files.snapshots() == rewrite.snapshots);
             };
             let draft = Draft::new(&self.inner, &files, old, rewrite);
-            let draft = self.write(draft, rewrite.bytes_per_second).await.inspect_err(|error| {
-                if let (io::ErrorKind::InvalidData, Some(group)) = (error.kind(), &self.group) {
-                    group.record_damage(&self.inner, error);
-                }
-            })?;
+            let draft = self.write(draft, rewrite.bytes_per_second).await?;
             if draft.writes && !draft.finish(rewrite.snapshots) {
                 if files.snapshots() != rewrite.snapshots {
                     return Ok(false);

@@ -1,18 +1,22 @@
-//! The scrub periodically verifies all segments at a limited rate, so that corruption is found while other replicas are
-//! intact.
+//! The scrub periodically verifies all segments and state files at a limited rate, so that corruption is found while other replicas
+//! are intact. `scrub_progress` lets it continue after a restart.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
+use weft_cluster_base::Feature;
 
-use super::Inner;
 use super::group::StoredReplica;
-use super::segment::Segment;
+use super::scrub_progress::{ScrubProgress, SegmentKey};
+use super::segment::{Extent, Segment};
+use super::{Inner, audit, meta};
 
 /// The number of bytes verified per step.
 const PIECE_BYTES: usize = 256 << 10;
+/// The time between two updates of the stored progress and of its metric.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Scrubs for as long as the node runs, unless it is switched off.
 pub(super) async fn run(inner: Arc<Inner>) {
@@ -21,39 +25,55 @@ pub(super) async fn run(inner: Arc<Inner>) {
         return;
     }
     loop {
-        let next = Instant::now() + inner.config.scrub_interval;
+        let next = Instant::now() + inner.config.scrub_interval.saturating_sub(begin_pass(&inner));
         pass(&inner, per_second).await;
+        inner.scrub.lock().finish_pass();
         sleep_until(next).await;
     }
 }
 
-/// Verifies every segment that currently exists.
+/// Begins a pass unless one is unfinished. Returns the time since the pass began.
+fn begin_pass(inner: &Inner) -> Duration {
+    let now = inner.host.wall().0;
+    let mut progress = inner.scrub.lock();
+    if progress.verified_through.is_none() {
+        progress.pass_began_ms = now;
+    }
+    Duration::from_millis(u64::try_from(now.saturating_sub(progress.pass_began_ms)).unwrap_or(0))
+}
+
+/// Verifies the segments that the current pass has not reached.
 async fn pass(inner: &Arc<Inner>, per_second: u64) {
-    let groups: Vec<_> = inner.groups.lock().values().cloned().collect();
+    let resumed = inner.scrub.lock().verified_through;
+    let groups: Vec<_> =
+        inner.groups.lock().range(resumed.map_or(0, |key| key.group)..).map(|(_, it)| it.clone()).collect();
     for group in groups {
         // Weak references, because a pass takes hours and must not keep dropped segments on disk.
         let segments: Vec<_> = group.files.live().iter().map(Arc::downgrade).collect();
         for segment in segments {
             let Some(segment) = segment.upgrade() else { continue };
-            if !is_intact(&group) {
-                break;
+            let key = Some(SegmentKey::of(group.id, &segment));
+            if key <= resumed || segment.is_damaged() || !group.is_usable() {
+                continue;
             }
-            if let Err(error) = scrub(inner, &group, &segment, per_second).await {
-                match error.kind() {
-                    io::ErrorKind::InvalidData => group.record_damage(inner, &error),
-                    // The replica may have been deleted together with its directory.
-                    io::ErrorKind::NotFound => {}
-                    _ => tracing::warn!(group = %group.id, %error, "cannot verify a segment"),
-                }
+            // The replica may have been deleted together with its directory.
+            if let Err(error) = scrub(inner, &group, &segment, per_second).await
+                && group.is_usable()
+            {
+                let error = group.files.read_failed(&segment, error);
+                tracing::warn!(group = %group.id, %error, "cannot verify a segment");
             }
+            inner.scrub.lock().verified_through = key;
+        }
+        if group.is_usable() {
+            let shared = Arc::clone(inner);
+            inner.host.run_blocking(move || verify_state(&shared, &group)).await;
         }
     }
 }
 
-/// Whether the group is worth scrubbing. A corrupt replica is replaced entirely, so one finding is enough.
-fn is_intact(group: &StoredReplica) -> bool {
-    let log = group.log.lock();
-    !log.deleted && log.fenced.is_none() && group.damage().is_none()
+fn verify_state(inner: &Inner, group: &StoredReplica) {
+    audit::check_state(inner, group, |which| meta::verify_meta(&*inner.disk, &group.files.dir, which));
 }
 
 async fn scrub(
@@ -62,17 +82,51 @@ async fn scrub(
     segment: &Arc<Segment>,
     per_second: u64,
 ) -> io::Result<()> {
-    let mut at = 0;
-    loop {
-        let verify = {
-            let group = Arc::clone(group);
-            let segment = Arc::clone(segment);
-            move || segment.verify(&group.files, at, PIECE_BYTES)
-        };
-        let Some(next) = inner.host.run_blocking(verify).await? else { return Ok(()) };
-        let bytes = next - at;
+    // Later batches wait for the next pass, so that a busy partition cannot hold up this one.
+    let whole = segment.written();
+    let mut verified = Extent::default();
+    while verified.bytes < whole.bytes {
+        let group = Arc::clone(group);
+        let segment = Arc::clone(segment);
+        let next = inner.host.run_blocking(move || segment.verify(&group.files, verified, whole, PIECE_BYTES)).await?;
+        let bytes = next.bytes - verified.bytes;
         inner.metrics.scrubbed_bytes.inc_by(bytes);
-        at = next;
+        verified = next;
         sleep(Duration::from_secs_f64(bytes as f64 / per_second as f64)).await;
+    }
+    Ok(())
+}
+
+/// Keeps the stored progress and its metric up to date, for as long as the node runs.
+pub(super) async fn report(inner: Arc<Inner>) {
+    loop {
+        let age_ms = inner.host.wall().0.saturating_sub(inner.scrub.lock().verified_since_ms);
+        inner.metrics.unverified_seconds.set(age_ms.max(0) / 1_000);
+        sleep(REPORT_INTERVAL).await;
+        save(&inner).await;
+    }
+}
+
+/// Stores the progress and the known damage if they have changed. A failure only causes repeated work.
+pub(super) async fn save(inner: &Inner) {
+    if inner.identity.lock().level < Feature::RangeRepair.level() {
+        return;
+    }
+    let mut saved = inner.saved_scrub.lock().await;
+    let mut progress: ScrubProgress = inner.scrub.lock().clone();
+    let groups: Vec<_> = inner.groups.lock().values().cloned().collect();
+    for group in groups {
+        let damaged = group.files.damaged().into_iter();
+        progress.damaged.extend(damaged.map(|it| (SegmentKey::of(group.id, &it.segment), it.reason)));
+    }
+    if saved.as_ref() == Some(&progress) {
+        return;
+    }
+
+    let disk = Arc::clone(&inner.disk);
+    let dir = inner.dir.clone();
+    match inner.host.run_blocking(move || progress.write(&*disk, &dir).map(|()| progress)).await {
+        Ok(progress) => *saved = Some(progress),
+        Err(error) => tracing::debug!(%error, "cannot store the progress of the scrub"),
     }
 }

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use weft_cluster_base::ids::{Offset, PartitionId};
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use weft_batch::{HEADER_BYTES, Header};
 
 use super::SegmentInfo;
 use super::body_files::BodyFile;
+use super::damage::Damage;
 use super::envelope::invalid;
 use super::files::Files;
 use super::meta::FileRecord;
@@ -35,6 +36,8 @@ pub(super) struct Segment {
     pub(super) version: u64,
     pub(super) path: PathBuf,
     pub(super) layout: SegmentLayout,
+    /// Set once the segment is known to be damaged.
+    pub(super) damage: OnceLock<Box<Mutex<Damage>>>,
     state: Mutex<SegmentState>,
 }
 
@@ -122,7 +125,7 @@ impl Segment {
         let index = (extent.bytes == 0).then(SegmentIndex::default);
         let state = SegmentState { all: extent, written: extent, index, ..SegmentState::default() };
         let path = segment_path(dir, partition, base, version);
-        Arc::new(Segment { partition, base, version, path, layout, state: Mutex::new(state) })
+        Arc::new(Segment { partition, base, version, path, layout, damage: OnceLock::new(), state: Mutex::new(state) })
     }
 
     pub(super) fn written(&self) -> Extent {
@@ -147,6 +150,23 @@ impl Segment {
     /// The size of the file that holds the segment's first `bytes` bytes.
     pub(super) fn stored_bytes(&self, bytes: u64) -> u64 {
         self.layout.record(bytes).map_or(bytes, |record| record.stored_bytes)
+    }
+
+    pub(super) fn is_damaged(&self) -> bool {
+        self.damage.get().is_some()
+    }
+
+    /// Checks that the files of the written part can be opened by name, and are long enough.
+    pub(super) fn check_files(&self, files: &Files) -> io::Result<()> {
+        let record = self.record(self.written());
+        if record.bytes == 0 {
+            return Ok(());
+        }
+        files.check(&self.path, record.stored_bytes())?;
+        match record.bodies.zip(self.layout.body_file()) {
+            Some((bodies, file)) => files.check(&file.path, bodies.body_bytes),
+            None => Ok(()),
+        }
     }
 
     /// Syncs the written part.
@@ -347,16 +367,20 @@ impl Segment {
     }
 
     /// Appends batches from offset `from` to `out` and subtracts their size from `budget`. Only the first batch in
-    /// `out` may exceed the budget. Returns false once the budget is exhausted.
+    /// `out` may exceed the budget. Returns false once the budget is exhausted. A failure marks the segment as damaged.
     pub(super) fn read(
-        &self,
+        self: &Arc<Self>,
         shard: &ShardFiles,
         from: Offset,
         budget: &mut usize,
         out: &mut Vec<Bytes>,
     ) -> io::Result<bool> {
         let (written, pending) = self.parts();
-        if written.has(from) && !self.read_file(shard, written.bytes, from, budget, out)? {
+        if written.has(from)
+            && !self
+                .read_file(shard, written.bytes, from, budget, out)
+                .map_err(|error| shard.read_failed(self, error))?
+        {
             return Ok(false);
         }
         take_pending(&pending, from, budget, out)
@@ -430,16 +454,20 @@ impl Segment {
         Ok(true)
     }
 
-    /// Verifies about `bytes_max` bytes of batches from position `at`, at least one batch. Returns the position after
-    /// the last verified batch, or `None` at the end.
+    /// Verifies about `bytes_max` bytes of batches after the prefix `verified` of the written extent `whole`, at least one batch.
+    /// Returns the longer prefix.
     ///
     /// # Errors
-    /// `InvalidData` if a batch is corrupt or the file is too short.
-    pub(super) fn verify(&self, shard: &ShardFiles, at: u64, bytes_max: usize) -> io::Result<Option<u64>> {
-        let end = self.written().bytes;
-        if at >= end {
-            return Ok(None);
-        }
+    /// `InvalidData` if a batch is corrupt, the file is too short, or its CRC does not match.
+    pub(super) fn verify(
+        &self,
+        shard: &ShardFiles,
+        verified: Extent,
+        whole: Extent,
+        bytes_max: usize,
+    ) -> io::Result<Extent> {
+        let at = verified.bytes;
+        let end = whole.bytes;
         let read = |bytes: u64| self.read_at(&shard.files, bytes.min(end - at) as usize, at);
         let mut piece = read((bytes_max as u64).max(HEADER_BYTES as u64))?;
         let mut used = 0;
@@ -459,19 +487,29 @@ impl Segment {
             self.check(&header, &piece[used..used + length], here)?;
             used += length;
         }
-        match used {
-            0 => Err(damaged(&self.path, at, "it is truncated")),
-            _ => Ok(Some(at + used as u64)),
+        if used == 0 {
+            return Err(damaged(&self.path, at, "it is truncated"));
         }
+        let next =
+            Extent { bytes: at + used as u64, crc: crc32c::crc32c_append(verified.crc, &piece[..used]), ..whole };
+        if next.bytes == whole.bytes && next.crc != whole.crc {
+            return Err(damaged(&self.path, 0, "it does not have the batches that were written"));
+        }
+        Ok(next)
     }
 
-    fn check(&self, header: &Header, batch: &[u8], at: u64) -> io::Result<()> {
+    /// Whether a batch can be part of this segment.
+    pub(super) fn owns(&self, header: &Header) -> bool {
+        (header.topic, header.partition) == (self.partition.topic.0, self.partition.index)
+            && header.base_offset >= self.base.0
+    }
+
+    pub(super) fn check(&self, header: &Header, batch: &[u8], at: u64) -> io::Result<()> {
         if crc32c::crc32c(&batch[HEADER_BYTES..]) != header.body_crc {
             return Err(damaged(&self.path, at, "the batch's CRC does not match"));
         }
-        let partition = (header.topic, header.partition);
-        if partition != (self.partition.topic.0, self.partition.index) {
-            return Err(damaged(&self.path, at, "the batch belongs to another partition"));
+        if !self.owns(header) {
+            return Err(damaged(&self.path, at, "the batch belongs to another segment"));
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use super::split_entry::Placement;
 use weft_host::DiskFile;
 
 const MAGIC: [u8; 4] = *b"WREF";
-const REFERENCE_BYTES: usize = 20;
+pub(super) const REFERENCE_BYTES: usize = 20;
 
 /// Opens a file for reading.
 pub(super) type OpenFile<'a> = &'a dyn Fn(&Path) -> io::Result<Arc<dyn DiskFile>>;
@@ -45,6 +45,11 @@ pub(super) struct Reference {
 impl Reference {
     pub(super) fn encode(file: u64, position: u64) -> Bytes {
         [&MAGIC[..], &file.to_le_bytes(), &position.to_le_bytes()].concat().into()
+    }
+
+    /// Returns the position in the body file, if `data` starts with a reference.
+    pub(super) fn decode_position(data: &[u8]) -> Option<u64> {
+        (data.starts_with(&MAGIC) && data.len() >= REFERENCE_BYTES).then(|| u64_at(data, 12))
     }
 
     fn body_at(&self) -> u64 {

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use weft_cluster_base::ids::{Offset, PartitionId};
 use weft_cluster_base::retention;
 
@@ -15,7 +15,7 @@ use super::body_files::{BodyFile, BodyFiles};
 use super::envelope::invalid;
 use super::files::Files;
 use super::meta::FileRecord;
-use super::segment::{Extent, Segment};
+use super::segment::{Extent, SCAN_BYTES, Segment};
 use super::space::sync_error;
 use super::split_entry::LargeBody;
 use super::{SegmentInfo, Segments};
@@ -45,6 +45,8 @@ pub(super) struct ShardFiles {
     pub(super) files: Arc<Files>,
     pub(super) dir: PathBuf,
     pub(super) bodies: BodyFiles,
+    /// The segments that are marked as damaged. Lock it before `state`.
+    pub(super) damaged: Mutex<Vec<Weak<Segment>>>,
     state: Mutex<State>,
     /// Only one flush at a time: each segment's bytes are written in order.
     flush: Mutex<()>,
@@ -151,7 +153,8 @@ impl Segments {
             return Ok(());
         }
         let segment = Arc::clone(segment);
-        self.run(move |shard| segment.build_index(&shard.files)).await
+        self.run(move |shard| segment.build_index(&shard.files).map_err(|error| shard.read_failed(&segment, error)))
+            .await
     }
 }
 
@@ -161,6 +164,7 @@ impl ShardFiles {
             files,
             dir,
             bodies: BodyFiles::default(),
+            damaged: Mutex::default(),
             state: Mutex::default(),
             flush: Mutex::default(),
         })
@@ -187,6 +191,7 @@ impl ShardFiles {
     /// Also returns how many more bytes of bodies that segment can take.
     pub(super) fn body_file_for(&self, partition: PartitionId) -> (Option<Arc<BodyFile>>, u64) {
         let last = self.state.lock().partitions.get(&partition).and_then(|segments| segments.last().cloned());
+        let last = last.filter(|segment| !segment.is_damaged());
         // In this order, because a concurrent flush can claim the file.
         let unclaimed = self.bodies.unclaimed(partition);
         let file = last.as_ref().and_then(|segment| segment.layout.body_file()).or(unclaimed);
@@ -221,6 +226,7 @@ impl ShardFiles {
             let mut state = self.state.lock();
             let segments = state.partitions.entry(partition).or_default();
             let last = segments.last().map(|last| (Arc::clone(last), last.all()));
+            let begins = begins || last.as_ref().is_some_and(|(last, _)| last.is_damaged());
             match last {
                 Some((_, all)) if base < all.end || base > all.end && gaps == Gaps::Rejected => {
                     return Err(invalid(format!("{partition}: offset {base} cannot follow {}", all.end)));
@@ -289,6 +295,17 @@ impl ShardFiles {
         let _one = self.flush.lock();
         let lacks = |(segment, extent): &&(Arc<Segment>, Extent)| segment.written().bytes < extent.bytes;
         extents.0.iter().filter(lacks).try_for_each(|(segment, _)| segment.flush(self, FlushScope::All).map(drop))
+    }
+
+    /// Returns the first current segment that has events at or after `from`.
+    pub(super) fn segment_from(&self, partition: PartitionId, from: Offset) -> Option<Arc<Segment>> {
+        let state = self.state.lock();
+        let segments = state.partitions.get(&partition)?;
+        segments.get(segments.partition_point(|segment| segment.all().end <= from)).cloned()
+    }
+
+    pub(super) fn is_live(&self, segment: &Arc<Segment>) -> bool {
+        self.segment_from(segment.partition, segment.base).is_some_and(|live| Arc::ptr_eq(&live, segment))
     }
 
     /// Returns the segments for a read from offset `from`, at most four. The reader calls again for more.
@@ -424,7 +441,7 @@ impl ShardFiles {
     pub(super) fn find(&self, info: &SegmentInfo) -> Option<Arc<Segment>> {
         let state = self.state.lock();
         let live = state.partitions.get(&info.partition).into_iter().flatten();
-        let gone = state.garbage.iter().map(|(segment, _)| segment);
+        let gone = state.garbage.iter().map(|(segment, _)| segment).filter(|segment| !segment.is_damaged());
         let is_of = |segment: &&Arc<Segment>| segment.partition == info.partition && segment.base == info.base;
         let all: Vec<&Arc<Segment>> = gone.chain(live).filter(is_of).collect();
         // Prefer an exact match, then a file that has grown since. A rewritten segment has the same base offset as its
@@ -442,7 +459,19 @@ impl ShardFiles {
             io::Error::new(io::ErrorKind::NotFound, message)
         })?;
         let count = (info.bytes.saturating_sub(at)).min(bytes as u64) as usize;
-        segment.read_at(&self.files, count, at)
+        segment.read_at(&self.files, count, at).map_err(|error| self.read_failed(&segment, error))
+    }
+
+    /// Verifies the segment that `info` describes, and marks it if it is damaged.
+    pub(super) fn verify_file(&self, info: &SegmentInfo) -> io::Result<()> {
+        let Some(segment) = self.find(info) else { return Ok(()) };
+        let whole = segment.written();
+        let mut verified = Extent::default();
+        while verified.bytes < whole.bytes {
+            verified =
+                segment.verify(self, verified, whole, SCAN_BYTES).map_err(|error| self.read_failed(&segment, error))?;
+        }
+        Ok(())
     }
 
     /// The current length of each segment, including buffered batches.
@@ -520,9 +549,7 @@ impl ShardFiles {
             state.garbage = kept;
             gone
         };
-        for (segment, _) in gone {
-            self.files.remove(&segment.path);
-        }
+        self.files.remove_with_empty_dirs(gone.iter().map(|(segment, _)| segment.path.as_path()));
     }
 
     /// True while there are files to remove.

@@ -1,7 +1,7 @@
 //! The journal's files: a ring of preallocated, reusable slots.
 
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
@@ -49,6 +49,8 @@ pub(super) struct Slots {
 #[derive(Default)]
 struct Ring {
     slots: BTreeMap<u32, Slot>,
+    /// The slots whose files were deleted or replaced. They take no frames until they are restored.
+    unlinked: BTreeSet<u32>,
     id_next: u32,
     active: Option<u32>,
     /// Where the next frame goes in the active slot.
@@ -177,7 +179,57 @@ impl Slots {
             free.truncate(too_many.div_ceil(2).min(free.len().saturating_sub(1)));
             free.iter().for_each(|(.., id)| drop(ring.slots.remove(id)));
         }
-        free.iter().try_for_each(|(.., id)| self.disk.remove(&self.dir.join(file_name(*id))))
+        let paths = free.iter().map(|(.., id)| self.dir.join(file_name(*id)));
+        paths.filter(|path| self.disk.exists(path)).try_for_each(|path| self.disk.remove(&path))
+    }
+
+    /// Writes journal files that were deleted or replaced again, from their open descriptors. A file that is being accessed is left
+    /// for the next call.
+    ///
+    /// # Errors
+    /// `InvalidData` if a file with frames was truncated, or a disk error.
+    pub(super) fn restore_unlinked(&self) -> io::Result<()> {
+        let ids: Vec<u32> = self.ring.lock().slots.keys().copied().collect();
+        for id in ids {
+            let path = self.dir.join(file_name(id));
+            let Some(file) = self.ring.lock().slots.get(&id).map(|slot| Arc::clone(&slot.file)) else { continue };
+            let is_unlinked = file.is_unlinked() || !self.disk.exists(&path);
+            let bytes = file.len()?;
+            {
+                let mut ring = self.ring.lock();
+                let Some(slot) = ring.slots.get(&id) else { continue };
+                if bytes < slot.bytes && slot.used.is_some() {
+                    return Err(invalid(format!("{} was truncated to {bytes} bytes", path.display())));
+                }
+                if is_unlinked {
+                    ring.unlinked.insert(id);
+                }
+                // Any reference besides the slot's and this one may belong to a write in progress.
+                if !ring.unlinked.contains(&id) || Arc::strong_count(&file) > 2 {
+                    continue;
+                }
+            }
+
+            tracing::error!(path = %path.display(), "a journal file was deleted or replaced; writing it again");
+            let copy = self.copy_to(&*file, &path)?;
+            let mut ring = self.ring.lock();
+            ring.unlinked.remove(&id);
+            ring.slots.entry(id).and_modify(|slot| slot.file = copy);
+        }
+        Ok(())
+    }
+
+    fn copy_to(&self, file: &dyn DiskFile, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        let draft = path.with_extension("tmp");
+        let copy = self.disk.open_direct(&draft, OpenMode::Replace)?;
+        let bytes = file.len()?;
+        for at in (0..bytes).step_by(ZEROS_BYTES) {
+            copy.write_at(&file.read_exact_at((bytes - at).min(ZEROS_BYTES as u64) as usize, at)?, at)?;
+        }
+        copy.sync_data()?;
+        self.disk.rename(&draft, path)?;
+        self.disk.sync_dir(&self.dir)?;
+        Ok(copy)
     }
 
     /// Returns the first LSN and the size of each used slot, oldest first.
@@ -250,10 +302,13 @@ impl Ring {
 
     fn allocate(&mut self, bytes: u64, lsn: u64, first_prev_crc: u32) -> Option<Target> {
         self.mean_bytes = (self.mean_bytes * (FRAMES_IN_MEAN - 1) + bytes) / FRAMES_IN_MEAN;
-        let active = self.active.and_then(|id| self.slots.get(&id));
+        let active = self.active.filter(|id| !self.unlinked.contains(id)).and_then(|id| self.slots.get(&id));
         let is_full = active.is_none_or(|slot| self.at + bytes > slot.bytes);
         let is_slow = self.has_small_frames() && active.is_some_and(|slot| slot.is_blank);
-        let free = self.slots.iter().filter(|(_, slot)| slot.used.is_none() && slot.bytes >= bytes);
+        let free = self
+            .slots
+            .iter()
+            .filter(|(id, slot)| slot.used.is_none() && slot.bytes >= bytes && !self.unlinked.contains(id));
         // Use the smallest slot that fits, to keep large slots for large frames.
         let next = || free.clone().map(|(id, slot)| (slot.is_blank, slot.bytes, *id)).min();
         if is_full || is_slow && next().is_some_and(|(is_blank, ..)| !is_blank) {

@@ -33,7 +33,8 @@ pub struct Staging {
     number: u64,
     /// The files that have been created.
     begun: BTreeMap<(PartitionId, Offset), PathBuf>,
-    checked: bool,
+    /// The files that were verified since their last write.
+    checked: BTreeSet<(PartitionId, Offset)>,
     committed: bool,
 }
 
@@ -59,7 +60,7 @@ impl Staging {
             kept,
             number: inner.meta_number(),
             begun: BTreeMap::new(),
-            checked: false,
+            checked: BTreeSet::new(),
             committed: false,
         }
     }
@@ -78,6 +79,7 @@ impl Staging {
         let path = segment_path(&self.group.files.dir, file.partition, file.base, self.number);
         // Record the file before creating it, so that it is deleted even if this future is dropped.
         let is_new = self.begun.insert(key, path.clone()).is_none();
+        self.checked.remove(&key);
         self.inner.metrics.fetched_bytes.inc_by(data.len() as u64);
         let files = Arc::clone(&self.group.files.files);
         let write = move || {
@@ -87,18 +89,17 @@ impl Staging {
         self.inner.host.run_blocking(write).await
     }
 
-    /// Verifies, ahead of `commit`, that every missing file was received intact.
+    /// Verifies, ahead of `commit`, that a missing file was received intact.
     ///
     /// # Errors
-    /// `InvalidData` if a file is incomplete or corrupt. The received files are then discarded.
-    pub async fn check(mut self) -> io::Result<Staging> {
-        let host = Arc::clone(&self.inner.host);
-        let checked = host.run_blocking(move || {
-            self.missing.iter().try_for_each(|info| self.check_file(info))?;
-            self.checked = true;
-            Ok(self)
-        });
-        checked.await
+    /// `InvalidData` if the file is incomplete or corrupt. It can then be written again.
+    pub async fn check(&mut self, file: &SegmentInfo) -> io::Result<()> {
+        let path = segment_path(&self.group.files.dir, file.partition, file.base, self.number);
+        let files = Arc::clone(&self.group.files.files);
+        let info = file.clone();
+        self.inner.host.run_blocking(move || check(&*files.open(&path)?, &info)).await?;
+        self.checked.insert((file.partition, file.base));
+        Ok(())
     }
 
     fn received(&self, info: &SegmentInfo) -> io::Result<(&PathBuf, Arc<dyn DiskFile>)> {
@@ -169,7 +170,7 @@ impl Staging {
         let mut segments = self.kept.clone();
         let mut dirs = BTreeSet::new();
         for info in &self.missing {
-            if !self.checked {
+            if !self.checked.contains(&(info.partition, info.base)) {
                 self.check_file(info)?;
             }
             let (path, file) = self.received(info)?;

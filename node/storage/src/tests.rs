@@ -4,9 +4,11 @@
 
 mod cache;
 mod damage;
+mod fences;
 mod formats;
 mod full;
 mod random;
+mod repair;
 mod rewrite;
 mod snapshots;
 mod times;
@@ -140,6 +142,11 @@ fn batch(partition: PartitionId, base: u64, bytes: usize) -> (Bytes, Bytes) {
 fn joined((header, body): (Bytes, Bytes)) -> Bytes {
     assert_eq!(header.len(), HEADER_BYTES);
     [header, body].concat().into()
+}
+
+/// Returns the reason of the first damaged segment.
+fn first_damage(storage: &Storage) -> Option<String> {
+    storage.segments(GROUP).damaged().into_iter().next().map(|segment| segment.reason)
 }
 
 /// A stub replica whose state is set by the test.

@@ -16,6 +16,7 @@ pub const ROUTES: &[Route] = &[
     Route::patch("/v1/topics/{name}", "Topics/ConfigureTopic"),
     Route::delete("/v1/topics/{name}", "Topics/DeleteTopic"),
     Route::post("/v1/topics/{name}:truncate", "Topics/TruncateTopic"),
+    Route::post("/v1/topics/{name}:accept-loss", "Topics/AcceptLoss"),
     Route::get("/v1/topics/{topic}/flow", "Topics/DescribeFlow"),
     Route::get("/v1/schemas", "Schemas/ListSchemas"),
     Route::get("/v1/topics/{topic}/schema", "Schemas/DescribeSchema"),

@@ -1,11 +1,12 @@
 //! Topic administration.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use weft_proto::v1::topics_client::TopicsClient;
 use weft_proto::v1::{
-    ConfigureTopicRequest, CreateTopicRequest, DeleteTopicRequest, DescribeTopicRequest, ListTopicsRequest,
-    Partitioner, Retention, Topic, TopicDescription, TruncateTopicRequest, TruncatedPartition,
+    AcceptLossRequest, ConfigureTopicRequest, CreateTopicRequest, DeleteTopicRequest, DescribeTopicRequest,
+    ListTopicsRequest, Partitioner, Retention, Topic, TopicDescription, TruncateTopicRequest, TruncatedPartition,
 };
 
 use crate::client::{Client, LIST_BYTES_MAX};
@@ -246,6 +247,20 @@ impl Topics {
             }
         };
         Ok(response.partitions)
+    }
+
+    /// Accepts the loss of events that are damaged on every replica, so that readers skip them. The cluster's status names such
+    /// offsets. Requires feature level 5.
+    ///
+    /// # Errors
+    ///
+    /// `FailedPrecondition` if a replica has one of the events or does not respond, or if the partition has no later event.
+    pub async fn accept_loss(&self, name: &str, partition: u32, offsets: RangeInclusive<u64>) -> Result<(), Error> {
+        let namespace = self.client.namespace().to_owned();
+        let (first_offset, last_offset) = offsets.into_inner();
+        let request = AcceptLossRequest { name: name.into(), namespace, partition, first_offset, last_offset };
+        let accept = |channel, request| async move { TopicsClient::new(channel).accept_loss(request).await };
+        self.client.rpc("accept the loss of events", request, accept).await.map(drop)
     }
 
     /// Changes the settings that are present in `change`. Its `namespace` is replaced with the client's.

@@ -96,6 +96,28 @@ A key that is not UTF-8 is printed as key_base64.")]
   weft topic truncate orders --before-time 30d
   weft topic truncate orders --all")]
     Truncate(TruncateTopic),
+    /// Accept the loss of events that are damaged on every replica.
+    ///
+    /// Readers and consumer groups then skip them. `weft cluster status` names the offsets. Fails if a replica has one of the events
+    /// or does not respond. Prompts for confirmation when run on a terminal.
+    #[command(after_help = "Examples:
+  weft topic accept-loss orders --partition 0 --first 1200 --last 1263")]
+    AcceptLoss {
+        /// Topic name.
+        name: String,
+        /// Partition of the lost events.
+        #[arg(long)]
+        partition: u32,
+        /// First lost offset.
+        #[arg(long, value_name = "OFFSET")]
+        first: u64,
+        /// Last lost offset.
+        #[arg(long, value_name = "OFFSET")]
+        last: u64,
+        /// Do not prompt for confirmation.
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Delete a topic and its events.
     ///
     /// Prompts for confirmation when run on a terminal.

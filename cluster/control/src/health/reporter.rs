@@ -8,7 +8,8 @@ use weft_cluster_base::ids::{Generation, NodeId, RaftGroup, ShardId};
 use weft_cluster_membership::catch_up::{CatchUp, ReplicaProgress, SyncState};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{
-    HealthNotice, LagCause, LaggingReplica, LimitReport, NodeHealth, ReplicaRecord, ShardRecord,
+    DamagedReplica, HealthNotice, LagCause, LaggingReplica, LimitReport, NodeHealth, RepairState, ReplicaRecord,
+    ShardRecord,
 };
 
 use super::REPEAT_INTERVAL;
@@ -31,6 +32,8 @@ pub struct NodeSample {
     /// Bytes of segment files that the node has fetched since it started.
     pub fetched_bytes: u64,
     pub limits: Vec<LimitReport>,
+    /// In the order of their groups.
+    pub damaged: Vec<DamagedReplica>,
 }
 
 /// The state of one running replica.
@@ -91,6 +94,7 @@ impl HealthReporter {
             fetched_bytes: sample.fetched_bytes.saturating_sub(self.fetched_before),
             unreachable: unreachable.map(|node| node.0).collect(),
             limits: sample.limits,
+            damaged: sample.damaged,
         };
 
         let sequence = self.notice.as_ref().map_or(0, |(_, notice)| notice.sequence) + 1;
@@ -148,7 +152,9 @@ impl HealthReporter {
             let is_awaited = is_staying_voter(view, row) && !caught_up.contains(&RaftGroup::of(ShardId(row.shard)));
             !is_awaited && !is_restored_here(view, row)
         };
-        if sample.knows_cluster && has_registry && is_placed && view.registry.shards().all(has_shard) {
+        // A repair that has failed may need an operator, who needs a ready node.
+        let is_repairing = sample.damaged.iter().any(|replica| replica.state() == RepairState::Pending);
+        if sample.knows_cluster && !is_repairing && has_registry && is_placed && view.registry.shards().all(has_shard) {
             self.starting = None;
         }
     }
@@ -170,8 +176,8 @@ fn is_restored_here(view: &ClusterView, row: &ShardRecord) -> bool {
     let replaces_lost_disk = is_target
         && voters().all(|node| node != view.me)
         && voters().any(|node| view.registry.node(node).is_none())
-        // A shard without a quorum cannot be repaired by waiting.
-        && voters().filter(|node| view.usable(*node)).count() * 2 > row.replicas.len();
+        // A shard that has lost most of its disks cannot be repaired by waiting. A voter that is only silent can return.
+        && voters().filter(|node| view.registry.node(*node).is_some()).count() * 2 > row.replicas.len();
     replaces_lost_disk || view.rebuilding_node(ShardId(row.shard)) == Some(view.me)
 }
 

@@ -137,6 +137,18 @@ fn a_new_node_waits_only_for_replicas_that_replace_lost_ones() {
 }
 
 #[test]
+fn an_empty_node_keeps_waiting_while_a_peer_is_silent() {
+    let mut registry = registry();
+    registry.shards[0] =
+        ShardRecord { replicas: replicas(&[1, 2, 9]), target: replicas(&[1, 2, 4]), ..Default::default() };
+    let mut node = Node::new(view_of(4, registry));
+    for state in [MemberState::Suspect, MemberState::Down, MemberState::Alive] {
+        node.view.members.get_mut(&NodeId(2)).expect("a member").state = state;
+        assert!(node.observe(&[]).is_starting, "{state:?}");
+    }
+}
+
+#[test]
 fn reports_go_to_core_nodes_that_know_them() {
     let mut registry = registry();
     registry.nodes[2].level_max = 3;

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use weft_cluster_base::ids::{NodeId, RaftGroup};
 use weft_cluster_registry::registry::State;
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{ReplicaRecord, ShardRecord};
 
 pub use absence::Absences;
@@ -57,6 +58,18 @@ pub fn is_left_over(state: &State, group: RaftGroup, node: NodeId, replica: u64)
         Some(given) => given != replica,
         None => is_known && state.is_settled(group),
     }
+}
+
+/// Whether the files of a node's earlier replicas of a group can be deleted, because all of the group's replicas are complete and
+/// none is known to be damaged. `running` is the replica that the node runs now.
+pub fn is_replacement_complete(view: &ClusterView, group: RaftGroup, running: Option<u64>) -> bool {
+    let state = &view.registry;
+    state.is_settled(group) && replica_on(state, group, view.me) == running && !is_damaged_elsewhere(view, group)
+}
+
+/// Whether another node reports damaged segments in its replica of a group.
+pub fn is_damaged_elsewhere(view: &ClusterView, group: RaftGroup) -> bool {
+    view.health.reports.keys().any(|node| *node != view.me && view.is_damaged(group, *node))
 }
 
 #[cfg(test)]

@@ -158,7 +158,8 @@ impl Partition {
     /// Returns the offset from which the log has no gaps.
     pub fn contiguous_from(&self) -> Offset {
         let after_gaps = Offset(self.sparse.gaps.last().map_or(0, |gap| gap.end));
-        self.start.max(self.sparse.compaction.below).max(after_gaps).max(self.purgeable_below())
+        let after_losses = Offset(self.sparse.lost.last().map_or(0, |lost| lost.end));
+        self.start.max(self.sparse.compaction.below).max(after_gaps).max(after_losses).max(self.purgeable_below())
     }
 
     /// Returns the offset below which all groups have finished, or `None` if there is no group.
@@ -223,6 +224,7 @@ impl Partition {
         self.groups.values_mut().for_each(|group| group.trim(start));
         self.start = start;
         self.sparse.gaps.retain(|gap| gap.end > start.0);
+        self.sparse.lost.retain(|lost| lost.end > start.0);
         self.transactions.iter_mut().for_each(|transactions| transactions.trim(start));
         if start == self.end {
             self.filling = SegmentFill::default();

@@ -118,6 +118,7 @@ fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&R
         end_offset: partition.end.0,
         offset_floor: partition.sparse.offset_floor,
         gaps: partition.sparse.gaps.clone(),
+        lost: partition.sparse.lost.clone(),
         event_bytes_max: partition.event_bytes_max,
         dedup_window_ms: partition.dedup_window_ms,
         retention: partition.retention.as_deref().copied(),
@@ -155,7 +156,7 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
     if state.start_offset > state.end_offset || state.end_offset == u64::MAX {
         return Err("offsets");
     }
-    if state.gaps.iter().any(|gap| gap.start >= gap.end || gap.end > state.end_offset) {
+    if state.gaps.iter().chain(&state.lost).any(|gap| gap.start >= gap.end || gap.end > state.end_offset) {
         return Err("a gap");
     }
     let mut producers = Producers::default();
@@ -187,6 +188,7 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
         sparse: Sparse::from(SparseState {
             offset_floor: state.offset_floor,
             gaps: state.gaps,
+            lost: state.lost,
             compaction: Compaction {
                 below: Offset(state.compacted_below),
                 tombstones_below: Offset(state.tombstones_below),

@@ -7,7 +7,7 @@ use weft_proto::v1::OffsetGap;
 
 use super::Compaction;
 
-/// The offsets that compaction has removed, or that a new history skips.
+/// The offsets that compaction has removed, that a new history skips, or that are lost.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct SparseState {
     pub(super) compaction: Compaction,
@@ -15,6 +15,8 @@ pub(super) struct SparseState {
     pub(super) offset_floor: u64,
     /// The gaps among the retained offsets, in order. None is empty.
     pub(super) gaps: Vec<OffsetGap>,
+    /// The retained offsets whose loss an operator has accepted, in order. No two ranges touch.
+    pub(super) lost: Vec<OffsetGap>,
 }
 
 static DENSE: SparseState = SparseState {
@@ -28,6 +30,7 @@ static DENSE: SparseState = SparseState {
     },
     offset_floor: 0,
     gaps: Vec::new(),
+    lost: Vec::new(),
 };
 
 /// A [`SparseState`] that takes one word while it has its default value.

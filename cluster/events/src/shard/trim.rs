@@ -1,10 +1,11 @@
-//! Retention: applies the start offset and the compaction boundary that the leader has proposed.
+//! Applies the start offset, the compaction boundary and the accepted losses that the leader has proposed.
 
 use weft_cluster_base::history;
 use weft_cluster_base::ids::{GroupId, Offset, PartitionId, TopicId};
 use weft_cluster_base::retention::compaction::tombstones_expired;
 use weft_cluster_base::retention::{RetentionInput, Segment};
 use weft_proto::internal::v1::TrimPartition;
+use weft_proto::v1::OffsetGap;
 
 use super::{Compaction, Outcome, State, TrimmedPartition, awaited};
 
@@ -44,6 +45,9 @@ impl State {
     /// decides again.
     pub(super) fn trim(&mut self, trim: &TrimPartition, out: &mut Outcome) {
         let id = PartitionId { topic: TopicId(trim.topic), index: trim.partition };
+        if let Some(lost) = trim.lost {
+            self.accept_loss(id, lost);
+        }
         self.compact(id, Offset(trim.compacted_below));
         if let Some(partition) = self.partitions.get_mut(&id)
             && trim.keys_checked_below > partition.compaction().keys_checked_below.0
@@ -66,6 +70,28 @@ impl State {
         }
         self.update_retention_index(id);
         out.trimmed.push(TrimmedPartition { partition: id, start, events, missed });
+    }
+
+    /// Returns the end of the accepted loss that includes `offset`, if there is one.
+    pub fn accepted_loss_end(&self, id: PartitionId, offset: u64) -> Option<u64> {
+        let mut losses = self.partition(id)?.sparse.lost.iter();
+        losses.find(|lost| (lost.start..lost.end).contains(&offset)).map(|lost| lost.end)
+    }
+
+    /// Records lost offsets, which readers then skip like compacted ones. Readers rely on a partition's last event, so a range that
+    /// includes it is ignored.
+    fn accept_loss(&mut self, id: PartitionId, mut lost: OffsetGap) {
+        let Some(partition) = self.partitions.get_mut(&id) else { return };
+        if lost.end <= lost.start.max(partition.start().0) || lost.end >= partition.end().0 {
+            return;
+        }
+        let known = &mut partition.sparse.lost;
+        let touching =
+            known.partition_point(|it| it.end < lost.start)..known.partition_point(|it| it.start <= lost.end);
+        for other in &known[touching.clone()] {
+            lost = OffsetGap { start: lost.start.min(other.start), end: lost.end.max(other.end) };
+        }
+        known.splice(touching, [lost]);
     }
 
     fn compact(&mut self, id: PartitionId, below: Offset) {

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use weft_cluster_base::ids::NodeId;
-use weft_proto::internal::v1::{LagCause, NodeHealth};
+use weft_cluster_base::ids::{NodeId, TopicId};
+use weft_proto::internal::v1::{DamagedReplica, LagCause, NodeHealth, RepairState};
 use weft_proto::v1::ReachedLimit;
 
 use super::status::{count, counted};
+use crate::registry::names;
 use crate::view::ClusterView;
 
 /// The number of nodes whose problems are described. The status must stay small in a large cluster.
@@ -44,12 +45,40 @@ fn problems_of(view: &ClusterView, node: NodeId) -> Vec<String> {
     if !report.lagging.is_empty() {
         problems.push(format!("{name} is not in sync: {}", catch_up_progress(report)));
     }
+    if let Some(worst) = report.damaged.iter().max_by_key(|replica| replica.state) {
+        let segments = report.damaged.iter().fold(0, |sum: u32, replica| sum.saturating_add(replica.segments));
+        problems.push(format!(
+            "{name} has {} (its log names the files): {}",
+            counted(segments, "damaged segment"),
+            describe_damage(view, worst)
+        ));
+    }
     let unreachable = report.unreachable.iter().copied().map(NodeId).filter(|other| view.usable(*other));
     let unreachable: Vec<String> = unreachable.take(NODES_LISTED_MAX).map(|other| view.name_of(other)).collect();
     if !unreachable.is_empty() {
         problems.push(format!("{name} cannot reach {}", unreachable.join(", ")));
     }
     problems
+}
+
+fn describe_damage(view: &ClusterView, damage: &DamagedReplica) -> String {
+    let DamagedReplica { partition, first_offset: first, last_offset: last, .. } = damage;
+    let topic = view.registry.topic_by_id(TopicId(damage.topic));
+    let events = match topic {
+        Some(topic) => format!("offsets {first} to {last} in partition {partition} of topic {}", topic.name),
+        None => format!("the delayed events with tickets {first} to {last}"),
+    };
+    match (damage.state(), topic) {
+        (RepairState::Pending, _) => format!("{events} are being repaired"),
+        (RepairState::Blocked, _) => format!("{events} cannot be repaired yet"),
+        (RepairState::Lost, None) => format!("{events} have no intact copy; restore the file, or cancel them"),
+        (RepairState::Lost, Some(topic)) => format!(
+            "{events} have no intact copy; restore the file, or run `weft topic accept-loss {} --namespace {} --partition {partition} \
+             --first {first} --last {last}`",
+            topic.name,
+            names::namespace_or_default(&topic.namespace)
+        ),
+    }
 }
 
 /// Describes a node's lagging replicas, such as "2 replicas behind by 950 log entries, 310 MiB fetched". Empty if there are none.

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use weft_cluster_base::ids::{Epoch, Generation, NodeId, ShardId};
 use weft_proto::internal::v1::{
-    LagCause, LaggingReplica, LimitReport, NodeHealth, NodeRecord, RegistryState, ReplicaRecord, ShardRecord,
+    DamagedReplica, LagCause, LaggingReplica, LimitReport, NodeHealth, NodeRecord, RegistryState, ReplicaRecord,
+    ShardRecord,
 };
 use weft_proto::v1::ClusterStatus;
 
@@ -93,8 +94,13 @@ impl Cluster {
 fn only_replicas_that_could_join_a_quorum_count() {
     type Change = fn(&mut Cluster);
     // The failures that the registry and the shards tolerate, the underreplicated shards, and a part of a problem.
-    let cases: [(Change, [u32; 3], &str); 12] = [
+    let cases: [(Change, [u32; 3], &str); 13] = [
         (|_| {}, [1, 1, 0], ""),
+        (
+            |it| it.report(3).damaged.push(DamagedReplica { group: 2, segments: 4, ..DamagedReplica::default() }),
+            [1, 0, 1],
+            "n3 has 4 damaged segments",
+        ),
         (|it| it.lag(3, 2, LagCause::Behind), [1, 0, 1], "n3 is not in sync: 1 replica behind by 950 log entries"),
         (|it| it.lag(3, 0, LagCause::Behind), [0, 1, 0], "voters catching up: n3"),
         (|it| it.lag(2, 1, LagCause::NoLeader), [1, 0, 1], "1 replica waiting for a leader"),

@@ -392,7 +392,9 @@ impl Leg {
             };
             tokio::select! { biased; gone = relay => gone, () = request => None, () = self.lost(node) => None }
         };
-        if let Some(error) = gone.as_ref().filter(|error| error.code() == ErrorCode::OffsetTrimmed) {
+        if let Some(error) =
+            gone.as_ref().filter(|error| error.code() == ErrorCode::OffsetTrimmed || rejections::is_lost(error))
+        {
             // No later leader has these events either, so report the error. The send fails only if the subscriber is
             // gone.
             let _ = self.frames.send((self.index, deliver_response::Frame::Gone(error.clone()))).await;

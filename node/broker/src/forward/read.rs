@@ -18,7 +18,7 @@ impl Forwarder {
     ///
     /// # Errors
     ///
-    /// `NO_OWNER` if no leader responds within `timeout`.
+    /// `NO_OWNER` if no leader responds within `timeout`, or `CORRUPT` if no replica can read the event.
     pub async fn read(
         &self,
         caller: &Caller,
@@ -45,6 +45,7 @@ impl Forwarder {
             Ok(Some((_, Frame::Packed(frame)))) if !frame.packed.is_empty() => {
                 Batch::parse(frame.packed).map(Some).map_err(|error| rejections::corrupt(error.to_string()))
             }
+            Ok(Some((_, Frame::Gone(error)))) if rejections::is_lost(&error) => Err(error),
             Ok(Some(_)) => Ok(None),
             Ok(None) | Err(_) => Err(rejections::no_owner(partition)),
         }

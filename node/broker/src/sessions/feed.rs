@@ -96,6 +96,11 @@ impl ObserverFeed {
         self.held.push_back((shard, frame));
     }
 
+    /// Whether the client has yet to get batches that were received.
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.held.is_empty() || !self.dropped_from.is_empty()
+    }
+
     /// Returns the next batch, with its shard and the credit to grant that shard. The credit is 0 during a pause.
     pub(super) fn pop(&mut self) -> Option<((usize, u64), PackedFrame)> {
         let (shard, frame) = self.held.pop_front()?;

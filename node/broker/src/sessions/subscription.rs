@@ -587,8 +587,16 @@ impl Subscription {
                 }
             }
             deliver_response::Frame::Epoch(frame) => self.begin_epoch(frame),
+            // The intact events come first. The stream is reopened, and reports the loss again.
+            deliver_response::Frame::Gone(error) if rejections::is_lost(&error) && self.has_backlog() => {}
             deliver_response::Frame::Gone(error) => self.missed = Some(error),
         }
+    }
+
+    fn has_backlog(&self) -> bool {
+        !self.outbox.is_empty()
+            || self.feed.as_ref().is_some_and(ObserverFeed::has_backlog)
+            || self.plain.as_ref().is_some_and(|plain| !plain.is_empty())
     }
 
     fn hold(&mut self, shard: usize, frame: DeliveryFrame) {

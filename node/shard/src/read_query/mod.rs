@@ -136,8 +136,7 @@ impl LedPartition {
     }
 
     fn unreadable(&self, cause: &io::Error) -> Error {
-        tracing::error!(partition = %self.id, error = %cause, "cannot read a segment");
-        rejections::corrupt(format!("cannot read partition {} on this node; see its log", self.id))
+        crate::repair::unreadable(self.id, cause)
     }
 }
 

@@ -122,7 +122,7 @@ async fn read(
 ) -> io::Result<()> {
     let near = wanted.range(due.ticket + 1..=due.ticket + NEAR).next().is_some();
     let bytes_max = if near { READ_BYTES_MAX } else { 1 };
-    for batch in replica.segments.read(due.bucket, Offset(due.ticket), bytes_max).await? {
+    for batch in replica.read_stored(due.bucket, Offset(due.ticket), bytes_max).await? {
         let batch = Batch::parse(batch).map_err(damaged)?;
         let header = batch.header();
         for ((index, record), envelope) in batch.records().map_err(damaged)?.zip(batch.envelopes()) {

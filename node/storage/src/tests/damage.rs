@@ -200,7 +200,7 @@ fn corrupt_entry_found_by_reader_fences_group() {
 }
 
 #[test]
-fn corrupt_segment_is_not_served_and_truncated_segment_fences() {
+fn corrupt_segment_is_not_served_and_truncated_segment_is_damaged() {
     let disk = MemoryDisk::default();
     let part = partition(4);
     run_process(&disk, &small(), async |storage, _, _| {
@@ -236,7 +236,11 @@ fn corrupt_segment_is_not_served_and_truncated_segment_fences() {
     assert_eq!((shown.partition, shown.start, shown.end, shown.bytes), (4, 0, 3, whole.len() as u64));
     assert!(serde_json::to_string(&report).unwrap().contains("\"checkpoint\":\"1.1\""));
     disk.corrupt(&path, |bytes| bytes.truncate(bytes.len() - 1));
-    assert!(fenced(&disk)[0].1.as_ref().unwrap().contains("its checkpoint specifies"));
+    run_process(&disk, &small(), async |storage, recovered, _| {
+        assert_eq!(recovered[0].fenced, None);
+        assert!(first_damage(&storage).unwrap().contains("were written"));
+    });
+    assert_eq!(may_block(|| dump(&disk, Path::new(DIR))).unwrap().problems.len(), 1);
 }
 
 #[test]
@@ -265,12 +269,12 @@ fn scrub_finds_corruption_in_unread_segments() {
     let scrubbed = |config: &StorageConfig| {
         run_process(&disk, config, async |storage, _, _| {
             for _ in 0..500 {
-                if storage.damage(GROUP).is_some() || storage.metrics().scrubbed_bytes.get() >= bytes as u64 {
+                if first_damage(&storage).is_some() || storage.metrics().scrubbed_bytes.get() >= bytes as u64 {
                     break;
                 }
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
-            (storage.damage(GROUP), storage.metrics().scrubbed_bytes.get())
+            (first_damage(&storage), storage.metrics().scrubbed_bytes.get())
         })
     };
     assert_eq!(scrubbed(&config), (None, bytes as u64), "intact segments are scrubbed completely");

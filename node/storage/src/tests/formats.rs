@@ -200,12 +200,18 @@ fn fuzz_segments() {
         let extent = segment::Extent { bytes: input.len() as u64, crc: 0, end: Offset(EVENTS) };
         let segment = segment::Segment::new(Path::new(DIR), partition(1), Offset(0), 0, extent);
         shard.files.create(&segment.path)?.write_at(input, 0)?;
-        let mut at = 0;
-        while let Ok(Some(next)) = segment.verify(&shard, at, 500) {
-            assert!(next > at, "verification must advance");
-            at = next;
+        let mut verified = segment::Extent::default();
+        while let Ok(next) = segment.verify(&shard, verified, extent, 500) {
+            assert!(next.bytes > verified.bytes, "verification must advance");
+            verified = next;
         }
+        let mut reader = intact::TolerantReader::open(&segment, &|path| shard.files.open(path))?;
+        let map = reader.map();
         for from in 0..EVENTS {
+            match reader.read(&map, from, 1_000)? {
+                StoredRange::Batches(batches) => assert!(!batches.is_empty()),
+                StoredRange::MissingBelow(end) => assert!(end > from),
+            }
             let mut budget = 1_000;
             let mut out = Vec::new();
             if let Ok(more) = segment.read(&shard, Offset(from), &mut budget, &mut out) {
@@ -224,4 +230,14 @@ fn fuzz_segments() {
             }
         });
     });
+}
+
+#[test]
+fn scrub_progress_does_not_change() {
+    use crate::scrub_progress::{ScrubProgress, SegmentKey};
+
+    let key = SegmentKey { group: 1, topic: 2, index: 3, base: 4, version: 5 };
+    let damaged = BTreeMap::from([(key, "why".to_owned())]);
+    let progress = ScrubProgress { verified_since_ms: 6, pass_began_ms: 7, verified_through: Some(key), damaged };
+    golden("scrub-progress", &envelope::seal(b"WEFTSCRB", 1, &progress).unwrap());
 }

@@ -333,7 +333,7 @@ fn no_flipped_bit_in_a_segment_or_its_bodies_is_served() {
                 shard.resume(&recovered, &entries);
                 let error = shard.read(0, usize::MAX).await.expect_err("the read must fail");
                 assert_eq!(error.kind(), io::ErrorKind::InvalidData, "byte {byte} of {extension}: {error}");
-                assert!(shard.storage.damage(GROUP).is_some());
+                assert!(first_damage(&shard.storage).is_some());
             });
         }
     }

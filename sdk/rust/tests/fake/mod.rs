@@ -186,6 +186,10 @@ impl Topics for FakeService {
         Err(Status::unimplemented("nothing is measured"))
     }
 
+    async fn accept_loss(&self, _: Request<AcceptLossRequest>) -> Result<Response<AcceptLossResponse>, Status> {
+        Err(Status::unimplemented("the log loses nothing"))
+    }
+
     async fn truncate_topic(
         &self,
         _: Request<TruncateTopicRequest>,

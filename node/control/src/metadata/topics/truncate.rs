@@ -1,4 +1,4 @@
-//! Deletes the oldest events of a topic.
+//! Deletes the oldest events of a topic, or those that are lost.
 
 use weft_api::{checks, error};
 use weft_cluster_base::Feature;
@@ -52,10 +52,7 @@ impl TopicAdmin {
         let count = topic.partitions;
         let indexes = match *partition {
             Some(index) if index < count => index..index + 1,
-            Some(index) => {
-                let message = format!("partition {index} does not exist: the topic's partition count is {count}");
-                return Err(error(ErrorCode::UnknownPartition, message));
-            }
+            Some(index) => return Err(unknown_partition(index, count)),
             None if count > 1 && matches!(before, Some(Before::Offset(_))) => {
                 return Err(error(
                     ErrorCode::InvalidArgument,
@@ -67,6 +64,54 @@ impl TopicAdmin {
         let one = |partition| self.owners.truncate(TruncatePartition { topic: topic.id, partition, before });
         futures::future::join_all(indexes.map(one)).await.into_iter().collect()
     }
+
+    /// Accepts the loss of events that no replica can read.
+    ///
+    /// # Errors
+    /// Those of [`TopicAdmin::truncate`], or `FAILED_PRECONDITION` unless the events are known to be lost.
+    pub fn accept_loss<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::AcceptLossRequest,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            checks::topic(&request.namespace, &request.name)?;
+            let resource = Resource::Topic(names::namespace_or_default(&request.namespace), &request.name);
+            self.store.check(caller, Permission::Admin, resource)?;
+            let accepted = self.accept_loss_authorized(&request).await;
+            self.store.audit.record(caller, "accept loss", || resource.to_string(), accepted.as_ref().err());
+            accepted
+        })
+    }
+
+    async fn accept_loss_authorized(&self, request: &v1::AcceptLossRequest) -> Result<(), v1::Error> {
+        let &v1::AcceptLossRequest { ref namespace, ref name, partition, first_offset, last_offset } = request;
+        if first_offset > last_offset {
+            return Err(error(ErrorCode::InvalidArgument, "the first lost offset must not exceed the last"));
+        }
+        let knows_partition = |registry: &State| {
+            registry.supports(Feature::RangeRepair)
+                && registry.topic(namespace, name).is_some_and(|topic| partition < topic.partitions)
+        };
+        let registry = self.store.with(knows_partition).await?;
+        // An older leader would take the request for a truncation of all events.
+        registry.require(Feature::RangeRepair)?;
+        let topic = registry.topic(namespace, name).ok_or_else(|| unknown_topic(namespace, name))?;
+        if partition >= topic.partitions {
+            return Err(unknown_partition(partition, topic.partitions));
+        }
+
+        let before = Some(Before::Lost(v1::OffsetGap { start: first_offset, end: last_offset.saturating_add(1) }));
+        self.owners.truncate(TruncatePartition { topic: topic.id, partition, before }).await.map(drop)
+    }
+}
+
+fn unknown_partition(index: u32, count: u32) -> v1::Error {
+    error(
+        ErrorCode::UnknownPartition,
+        format!("partition {index} does not exist: the topic's partition count is {count}"),
+    )
 }
 
 /// Returns the position before which a request deletes events. `None` is the end.

@@ -50,6 +50,11 @@ impl topics_server::Topics for TopicsService {
         Ok(Response::new(v1::TruncateTopicResponse { partitions }))
     }
 
+    async fn accept_loss(&self, request: Request<v1::AcceptLossRequest>) -> RpcResult<v1::AcceptLossResponse> {
+        self.0.accept_loss(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::AcceptLossResponse {}))
+    }
+
     async fn delete_topic(&self, request: Request<v1::DeleteTopicRequest>) -> RpcResult<v1::DeleteTopicResponse> {
         self.0.delete(&caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::DeleteTopicResponse {}))

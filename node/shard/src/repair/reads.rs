@@ -1,0 +1,81 @@
+//! Serves the readers of a damaged segment from any intact copy, and names the offsets that have none.
+
+use std::{fmt, io};
+
+use bytes::Bytes;
+use weft_cluster_base::ids::{Offset, PartitionId};
+use weft_cluster_events::rejections;
+use weft_cluster_membership::range_repair::{MissingCause, MissingRange};
+use weft_proto::v1::Error;
+
+use super::search::{RangeSearch, Trust};
+use crate::replica::ShardReplica;
+
+/// Events that no replica supplied to a reader.
+#[derive(Debug)]
+struct UnreadableEvents {
+    partition: PartitionId,
+    missing: MissingRange,
+}
+
+impl fmt::Display for UnreadableEvents {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let MissingRange { offsets, cause } = &self.missing;
+        let problem =
+            if *cause == MissingCause::Lost { "no replica has an intact copy" } else { "they are not repaired yet" };
+        write!(
+            formatter,
+            "offsets {} to {} of partition {} are damaged, and {problem}; see `weft cluster status`",
+            offsets.start,
+            offsets.end - 1,
+            self.partition.index
+        )
+    }
+}
+
+impl std::error::Error for UnreadableEvents {}
+
+impl ShardReplica {
+    /// Like `Segments::read`, but takes the batches of a damaged segment from any replica that has them.
+    pub(crate) async fn read_stored(
+        &self,
+        partition: PartitionId,
+        from: Offset,
+        bytes_max: usize,
+    ) -> io::Result<Vec<Bytes>> {
+        match self.segments.read(partition, from, bytes_max).await {
+            // Boxed, so that the futures of ordinary reads stay small.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Box::pin(self.read_any_copy(partition, from.0, bytes_max)).await
+            }
+            read => read,
+        }
+    }
+
+    async fn read_any_copy(&self, partition: PartitionId, mut from: u64, bytes_max: usize) -> io::Result<Vec<Bytes>> {
+        let search = RangeSearch { replica: self, partition, trust: Trust::Compatible, bytes_max };
+        let end = self.segments.list(partition).last().map_or(0, |segment| segment.end.0);
+        while from < end {
+            match search.find(from..end).await {
+                Ok(piece) if piece.batches.is_empty() => from = piece.next,
+                Ok(piece) => return Ok(piece.batches),
+                Err(missing) => {
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, UnreadableEvents { partition, missing }));
+                }
+            }
+        }
+        Ok(Vec::new())
+    }
+}
+
+/// Converts the failure of a read to the error for its client.
+pub(crate) fn unreadable(partition: PartitionId, error: &io::Error) -> Error {
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<UnreadableEvents>()) {
+        Some(events) if events.missing.cause == MissingCause::Lost => rejections::lost(events.to_string()),
+        Some(events) => rejections::corrupt(events.to_string()),
+        None => {
+            tracing::error!(%partition, %error, "cannot read a segment");
+            rejections::corrupt(format!("cannot read partition {partition} on this node; see its log"))
+        }
+    }
+}

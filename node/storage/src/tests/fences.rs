@@ -1,0 +1,92 @@
+//! A fence lasts only while its cause does, unless the log is lost. A fenced replica's segments outlive it.
+
+use super::repair::{files_named, filled_disk, stored};
+use super::*;
+
+/// Runs a process that fills several journal files and takes checkpoints. Returns whether the group was fenced.
+fn run_busy(disk: &MemoryDisk, config: &StorageConfig) -> bool {
+    run_process(disk, config, async |storage, recovered, _| {
+        for replica in 0..4 {
+            let other = storage.create_group(RaftGroup(9), replica).await.unwrap();
+            append(&other, vec![entry(1, 0, &[7; 50_000])]).await.unwrap();
+            storage.delete_group(RaftGroup(9)).await.unwrap();
+            storage.checkpoint().await.unwrap();
+        }
+        recovered[0].fenced.is_some()
+    })
+}
+
+fn assert_whole(disk: &MemoryDisk, last_index: u64) {
+    run_process(disk, &small(), async |storage, recovered, _| {
+        assert_eq!(recovered[0].fenced, None);
+        assert_eq!(storage.log(GROUP).unwrap().state().last, Some(at(1, last_index)));
+        assert_eq!(storage.segments(GROUP).read(partition(4), Offset(0), 1).await.unwrap(), [stored(0)]);
+    });
+}
+
+#[test]
+fn a_file_that_cannot_be_opened_once_loses_nothing() {
+    for (part, fences) in [(".seg", false), (".snap", true)] {
+        let disk = filled_disk();
+        disk.set_denied(Some(part));
+        assert_eq!(run_busy(&disk, &small()), fences, "{part}");
+        disk.set_denied(None);
+        assert_whole(&disk, 2);
+    }
+}
+
+#[test]
+fn an_unreadable_manifest_fails_the_start_and_a_missing_current_file_is_harmless() {
+    let disk = filled_disk();
+    run_busy(&disk, &small());
+    disk.set_denied(Some("MANIFEST"));
+    assert_eq!(open_error(&disk).kind(), io::ErrorKind::PermissionDenied);
+    disk.set_denied(None);
+    may_block(|| disk.remove(&files_named(&disk, "CURRENT")[0])).unwrap();
+    assert_whole(&disk, 2);
+}
+
+#[test]
+fn a_stored_fence_is_lifted_only_if_a_file_caused_it() {
+    let of_file = "open /old/shard-2/r1/t5-p4/00000000000000000000.seg: Permission denied";
+    for (reason, stays) in [(of_file, false), ("the leader's entry 3.4 contradicts the log", true)] {
+        let disk = filled_disk();
+        run_process(&disk, &small(), async |storage, _, _| {
+            storage.fence(GROUP, reason);
+            storage.checkpoint().await.unwrap();
+        });
+        assert_eq!(run_busy(&disk, &small()), stays, "{reason}");
+    }
+}
+
+#[test]
+fn a_fence_stays_once_the_log_is_released_until_a_recovery_resets_it() {
+    let disk = filled_disk();
+    disk.set_denied(Some(".snap"));
+    assert!(run_busy(&disk, &StorageConfig { checkpoint_bytes: ByteSize::kib(16), ..small() }));
+    disk.set_denied(None);
+    run_process(&disk, &small(), async |storage, recovered, _| {
+        assert!(recovered[0].fenced.is_some(), "entry 2 was acknowledged");
+        storage.reset_to_checkpoint(GROUP).await.unwrap();
+    });
+    assert_whole(&disk, 1);
+}
+
+#[test]
+fn a_retired_replica_serves_ranges_until_it_is_released() {
+    let disk = filled_disk();
+    run_process(&disk, &small(), async |storage, _, _| {
+        storage.retire_group(GROUP).await.unwrap();
+        storage.create_group(GROUP, 2).await.unwrap();
+    });
+    run_busy(&disk, &small());
+    run_process(&disk, &small(), async |storage, _, _| {
+        let read = storage.read_retired(GROUP, partition(4), Offset(17), 1).await.unwrap();
+        assert_eq!(read, StoredRange::Batches(vec![stored(17)]));
+        storage.release_retired(GROUP);
+        for _ in 0..3 {
+            storage.checkpoint().await.unwrap();
+        }
+    });
+    assert!(files_named(&disk, ".seg").is_empty());
+}
