@@ -68,7 +68,7 @@ async fn due_trims(
     for (id, retention) in limited {
         let mut segments = replica.segments.list(id);
         if let Err(error) = fill_in_ages(replica, id, &retention, now, &mut segments, (&*ages, &mut known)).await {
-            // If the segment is corrupt, the replica is fenced and rebuilt from another one.
+            // The storage records a damaged segment, and `repair` replaces it.
             tracing::warn!(partition = %id, %error, "cannot read event timestamps; retention skips this partition");
             continue;
         }

@@ -188,7 +188,7 @@ impl ShardReplica {
         let _permit = self.shared.keys.reads.acquire().await;
         let purges = self.purges.load(Ordering::Acquire);
         let stable = self.state().shard.partition(partition).map_or(from, |it| it.stable_offset());
-        let mut batches = self.segments.read(partition, from, READ_BYTES_MAX).await?;
+        let mut batches = self.read_stored(partition, from, READ_BYTES_MAX).await?;
         if batches.is_empty() {
             let state = self.state();
             let current = state.shard.partition(partition);

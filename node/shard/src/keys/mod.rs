@@ -141,7 +141,7 @@ impl ShardReplica {
     /// Reads one event. Returns `None` if retention or compaction has deleted it.
     async fn read_event(&self, partition: PartitionId, offset: Offset) -> io::Result<Option<Event>> {
         let _permit = self.shared.keys.reads.acquire().await;
-        let Some(batch) = self.segments.read(partition, offset, 1).await?.into_iter().next() else { return Ok(None) };
+        let Some(batch) = self.read_stored(partition, offset, 1).await?.into_iter().next() else { return Ok(None) };
         let decode = move || {
             let damaged = |error: BatchError| io::Error::new(io::ErrorKind::InvalidData, error);
             let batch = Batch::parse(batch).map_err(damaged)?;
