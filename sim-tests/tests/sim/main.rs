@@ -39,6 +39,7 @@ mod probing;
 mod proposals;
 mod quotas;
 mod registry_leader;
+mod repair;
 mod requests;
 mod restores;
 mod retention;

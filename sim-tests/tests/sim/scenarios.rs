@@ -41,7 +41,7 @@ pub(crate) fn seeds<T, const N: usize>(all: [T; N]) -> impl Iterator<Item = T> {
 }
 
 /// Prints the nodes' logs with the simulated time, if `WEFT_SIM_LOG` has a filter such as `info`.
-fn log_if_requested() {
+pub(crate) fn log_if_requested() {
     let Ok(filter) = std::env::var("WEFT_SIM_LOG") else { return };
     let time: fn(&mut Writer<'_>) -> std::fmt::Result =
         |writer| write!(writer, "{:?}", turmoil::sim_elapsed().unwrap_or_default());
@@ -281,7 +281,7 @@ fn suddenly_full_disks_on_all_nodes_stall_but_lose_nothing() {
     assert!(later, "publishes are accepted again");
 }
 
-/// The leader detects the corruption on a read, and leaves the shard to the intact replicas.
+/// The leader detects the corruption on a read, and takes the events from the intact replicas.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
 fn corrupt_segments_are_served_by_another_replica() {
@@ -289,7 +289,7 @@ fn corrupt_segments_are_served_by_another_replica() {
     assert!(fault_time(&verdict, "has flipped").is_some(), "the node had segments");
 }
 
-/// The scrub finds the corruption if no read does. The replica is fenced and rebuilt from the others. P2 checks that
+/// The scrub finds the corruption if no read does. The segments are repaired from the other replicas. P2 checks that
 /// all disks, including this one, are equal in the end, and P9 that none is corrupt.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
@@ -307,7 +307,7 @@ fn corrupt_segments_are_detected_and_repaired() {
     assert!(held("n1") > 500 && held("n1") == held("n2"), "{} of {}", held("n1"), held("n2"));
 }
 
-/// The two corrupt replicas form a majority, so neither may rely on the other. They are replaced one at a time.
+/// The two corrupt replicas form a majority, so neither may be given up.
 #[test]
 fn repairs_two_nodes_with_simultaneously_corrupt_segments() {
     for seed in seeds([14, 15, 16]) {
