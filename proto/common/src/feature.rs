@@ -136,8 +136,8 @@ features! {
     RangeRepair = 5,
     /// Services identify callers by a cookie or a claim, and list the statuses of calls that did not run.
     DurableCallRules = 5,
-    /// A transactional request is bound to the coordinator that its connection knew.
-    BoundTransactions = 5,
-    /// A consumer group holds a key's next event until the outputs of the previous one can be read.
-    OrderedOutputs = 5,
+    /// Deleting a Kafka group or its offsets includes the offsets that open transactions hold.
+    PendingOffsetDeletion = 5,
+    /// The deletion of a topic can require its ID.
+    TopicDeletionById = 5,
 }

@@ -80,7 +80,7 @@ impl Coordinator {
     /// Sets the cluster's feature level, which selects the limits and the extent of deletions.
     pub fn set_level(&mut self, level: u32) {
         self.has_raised_limits = level >= Feature::ExtendedKafkaGroups.level();
-        self.deletes_pending = level >= Feature::BoundTransactions.level();
+        self.deletes_pending = level >= Feature::PendingOffsetDeletion.level();
     }
 
     /// Returns the command that evicts idle groups, and their number, if the shard is nearly full.

@@ -42,7 +42,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         {
             Feature::TopicChanges.level()
         }
-        Command::DeleteTopic(delete) if delete.id.is_some() => Feature::BoundTransactions.level(),
+        Command::DeleteTopic(delete) if delete.id.is_some() => Feature::TopicDeletionById.level(),
         Command::CreateTopic(create) if !create.former_ids.is_empty() => Feature::Backups.level(),
         Command::CreateTopic(create) if names::is_extended_topic(&create.name) => Feature::Kafka.level(),
         Command::GrantRole(GrantRole { grant: Some(grant), .. })

@@ -227,7 +227,7 @@ impl TopicAdmin {
     ) -> BoxFuture<'a, Result<(), v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
-            let id = self.store.view().registry.supports(Feature::BoundTransactions).then_some(topic.id);
+            let id = self.store.view().registry.supports(Feature::TopicDeletionById).then_some(topic.id);
             let delete = DeleteTopic { namespace: topic.namespace.clone(), name: topic.name.clone(), id };
             self.store.change(caller, Command::DeleteTopic(delete)).await.map(drop)
         })
