@@ -60,7 +60,7 @@ const (
 	ErrorCode_ERROR_CODE_DISK_FULL ErrorCode = 14
 	// An ack, nack or extend refers to an epoch that has ended.
 	ErrorCode_ERROR_CODE_STALE_EPOCH ErrorCode = 15
-	// Data on this node's disk failed an integrity check; the node's replica of the shard is fenced.
+	// Stored data failed an integrity check; if no replica has an intact copy, the retry is NEVER.
 	ErrorCode_ERROR_CODE_CORRUPT ErrorCode = 16
 	// The node is starting, draining, shutting down, or cut off from the majority of its cluster.
 	ErrorCode_ERROR_CODE_NOT_READY ErrorCode = 17

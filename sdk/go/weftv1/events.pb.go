@@ -1094,6 +1094,120 @@ func (x *TruncatedPartition) GetStartOffset() uint64 {
 	return 0
 }
 
+type AcceptLossRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Partition uint32                 `protobuf:"varint,3,opt,name=partition,proto3" json:"partition,omitempty"`
+	// The first lost offset.
+	FirstOffset uint64 `protobuf:"varint,4,opt,name=first_offset,json=firstOffset,proto3" json:"first_offset,omitempty"`
+	// The last lost offset. The partition must have a later event.
+	LastOffset    uint64 `protobuf:"varint,5,opt,name=last_offset,json=lastOffset,proto3" json:"last_offset,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptLossRequest) Reset() {
+	*x = AcceptLossRequest{}
+	mi := &file_weft_v1_events_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptLossRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptLossRequest) ProtoMessage() {}
+
+func (x *AcceptLossRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptLossRequest.ProtoReflect.Descriptor instead.
+func (*AcceptLossRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *AcceptLossRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AcceptLossRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *AcceptLossRequest) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *AcceptLossRequest) GetFirstOffset() uint64 {
+	if x != nil {
+		return x.FirstOffset
+	}
+	return 0
+}
+
+func (x *AcceptLossRequest) GetLastOffset() uint64 {
+	if x != nil {
+		return x.LastOffset
+	}
+	return 0
+}
+
+type AcceptLossResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AcceptLossResponse) Reset() {
+	*x = AcceptLossResponse{}
+	mi := &file_weft_v1_events_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AcceptLossResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AcceptLossResponse) ProtoMessage() {}
+
+func (x *AcceptLossResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AcceptLossResponse.ProtoReflect.Descriptor instead.
+func (*AcceptLossResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{8}
+}
+
 type DescribeTopicRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1104,7 +1218,7 @@ type DescribeTopicRequest struct {
 
 func (x *DescribeTopicRequest) Reset() {
 	*x = DescribeTopicRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[7]
+	mi := &file_weft_v1_events_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1116,7 +1230,7 @@ func (x *DescribeTopicRequest) String() string {
 func (*DescribeTopicRequest) ProtoMessage() {}
 
 func (x *DescribeTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[7]
+	mi := &file_weft_v1_events_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1129,7 +1243,7 @@ func (x *DescribeTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeTopicRequest.ProtoReflect.Descriptor instead.
 func (*DescribeTopicRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{7}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DescribeTopicRequest) GetName() string {
@@ -1160,7 +1274,7 @@ type TopicDescription struct {
 
 func (x *TopicDescription) Reset() {
 	*x = TopicDescription{}
-	mi := &file_weft_v1_events_proto_msgTypes[8]
+	mi := &file_weft_v1_events_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1172,7 +1286,7 @@ func (x *TopicDescription) String() string {
 func (*TopicDescription) ProtoMessage() {}
 
 func (x *TopicDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[8]
+	mi := &file_weft_v1_events_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1185,7 +1299,7 @@ func (x *TopicDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicDescription.ProtoReflect.Descriptor instead.
 func (*TopicDescription) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{8}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TopicDescription) GetTopic() *Topic {
@@ -1236,7 +1350,7 @@ type Observer struct {
 
 func (x *Observer) Reset() {
 	*x = Observer{}
-	mi := &file_weft_v1_events_proto_msgTypes[9]
+	mi := &file_weft_v1_events_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1248,7 +1362,7 @@ func (x *Observer) String() string {
 func (*Observer) ProtoMessage() {}
 
 func (x *Observer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[9]
+	mi := &file_weft_v1_events_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1261,7 +1375,7 @@ func (x *Observer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observer.ProtoReflect.Descriptor instead.
 func (*Observer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{9}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Observer) GetSubscriber() *GroupMember {
@@ -1338,7 +1452,7 @@ type PartitionDescription struct {
 
 func (x *PartitionDescription) Reset() {
 	*x = PartitionDescription{}
-	mi := &file_weft_v1_events_proto_msgTypes[10]
+	mi := &file_weft_v1_events_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1350,7 +1464,7 @@ func (x *PartitionDescription) String() string {
 func (*PartitionDescription) ProtoMessage() {}
 
 func (x *PartitionDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[10]
+	mi := &file_weft_v1_events_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1363,7 +1477,7 @@ func (x *PartitionDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionDescription.ProtoReflect.Descriptor instead.
 func (*PartitionDescription) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{10}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PartitionDescription) GetPartition() uint32 {
@@ -1462,7 +1576,7 @@ type PendingOutputs struct {
 
 func (x *PendingOutputs) Reset() {
 	*x = PendingOutputs{}
-	mi := &file_weft_v1_events_proto_msgTypes[11]
+	mi := &file_weft_v1_events_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1474,7 +1588,7 @@ func (x *PendingOutputs) String() string {
 func (*PendingOutputs) ProtoMessage() {}
 
 func (x *PendingOutputs) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[11]
+	mi := &file_weft_v1_events_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1487,7 +1601,7 @@ func (x *PendingOutputs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingOutputs.ProtoReflect.Descriptor instead.
 func (*PendingOutputs) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{11}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PendingOutputs) GetEvents() uint64 {
@@ -1524,7 +1638,7 @@ type OffsetGap struct {
 
 func (x *OffsetGap) Reset() {
 	*x = OffsetGap{}
-	mi := &file_weft_v1_events_proto_msgTypes[12]
+	mi := &file_weft_v1_events_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1650,7 @@ func (x *OffsetGap) String() string {
 func (*OffsetGap) ProtoMessage() {}
 
 func (x *OffsetGap) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[12]
+	mi := &file_weft_v1_events_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1663,7 @@ func (x *OffsetGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OffsetGap.ProtoReflect.Descriptor instead.
 func (*OffsetGap) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{12}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *OffsetGap) GetStart() uint64 {
@@ -1590,7 +1704,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_weft_v1_events_proto_msgTypes[13]
+	mi := &file_weft_v1_events_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1602,7 +1716,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[13]
+	mi := &file_weft_v1_events_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1615,7 +1729,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Group) GetId() uint32 {
@@ -1716,7 +1830,7 @@ type GroupSettings struct {
 
 func (x *GroupSettings) Reset() {
 	*x = GroupSettings{}
-	mi := &file_weft_v1_events_proto_msgTypes[14]
+	mi := &file_weft_v1_events_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1728,7 +1842,7 @@ func (x *GroupSettings) String() string {
 func (*GroupSettings) ProtoMessage() {}
 
 func (x *GroupSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[14]
+	mi := &file_weft_v1_events_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1741,7 +1855,7 @@ func (x *GroupSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSettings.ProtoReflect.Descriptor instead.
 func (*GroupSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GroupSettings) GetAckDeadlineMs() uint32 {
@@ -1843,7 +1957,7 @@ type CreateGroupRequest struct {
 
 func (x *CreateGroupRequest) Reset() {
 	*x = CreateGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[15]
+	mi := &file_weft_v1_events_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1855,7 +1969,7 @@ func (x *CreateGroupRequest) String() string {
 func (*CreateGroupRequest) ProtoMessage() {}
 
 func (x *CreateGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[15]
+	mi := &file_weft_v1_events_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1868,7 +1982,7 @@ func (x *CreateGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateGroupRequest.ProtoReflect.Descriptor instead.
 func (*CreateGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CreateGroupRequest) GetTopic() string {
@@ -1918,7 +2032,7 @@ type ConfigureGroupRequest struct {
 
 func (x *ConfigureGroupRequest) Reset() {
 	*x = ConfigureGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[16]
+	mi := &file_weft_v1_events_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1930,7 +2044,7 @@ func (x *ConfigureGroupRequest) String() string {
 func (*ConfigureGroupRequest) ProtoMessage() {}
 
 func (x *ConfigureGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[16]
+	mi := &file_weft_v1_events_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1943,7 +2057,7 @@ func (x *ConfigureGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureGroupRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ConfigureGroupRequest) GetTopic() string {
@@ -1988,7 +2102,7 @@ type SettleEventsRequest struct {
 
 func (x *SettleEventsRequest) Reset() {
 	*x = SettleEventsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[17]
+	mi := &file_weft_v1_events_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2000,7 +2114,7 @@ func (x *SettleEventsRequest) String() string {
 func (*SettleEventsRequest) ProtoMessage() {}
 
 func (x *SettleEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[17]
+	mi := &file_weft_v1_events_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2013,7 +2127,7 @@ func (x *SettleEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleEventsRequest.ProtoReflect.Descriptor instead.
 func (*SettleEventsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SettleEventsRequest) GetTopic() string {
@@ -2061,7 +2175,7 @@ type SettleEventsResponse struct {
 
 func (x *SettleEventsResponse) Reset() {
 	*x = SettleEventsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[18]
+	mi := &file_weft_v1_events_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2073,7 +2187,7 @@ func (x *SettleEventsResponse) String() string {
 func (*SettleEventsResponse) ProtoMessage() {}
 
 func (x *SettleEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[18]
+	mi := &file_weft_v1_events_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2086,7 +2200,7 @@ func (x *SettleEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleEventsResponse.ProtoReflect.Descriptor instead.
 func (*SettleEventsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SettleEventsResponse) GetEvents() uint64 {
@@ -2115,7 +2229,7 @@ type SeekGroupRequest struct {
 
 func (x *SeekGroupRequest) Reset() {
 	*x = SeekGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[19]
+	mi := &file_weft_v1_events_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2127,7 +2241,7 @@ func (x *SeekGroupRequest) String() string {
 func (*SeekGroupRequest) ProtoMessage() {}
 
 func (x *SeekGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[19]
+	mi := &file_weft_v1_events_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2140,7 +2254,7 @@ func (x *SeekGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeekGroupRequest.ProtoReflect.Descriptor instead.
 func (*SeekGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SeekGroupRequest) GetTopic() string {
@@ -2202,7 +2316,7 @@ type SeekGroupResponse struct {
 
 func (x *SeekGroupResponse) Reset() {
 	*x = SeekGroupResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[20]
+	mi := &file_weft_v1_events_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2214,7 +2328,7 @@ func (x *SeekGroupResponse) String() string {
 func (*SeekGroupResponse) ProtoMessage() {}
 
 func (x *SeekGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[20]
+	mi := &file_weft_v1_events_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2227,7 +2341,7 @@ func (x *SeekGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeekGroupResponse.ProtoReflect.Descriptor instead.
 func (*SeekGroupResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SeekGroupResponse) GetPositions() []*GroupPosition {
@@ -2247,7 +2361,7 @@ type GroupPosition struct {
 
 func (x *GroupPosition) Reset() {
 	*x = GroupPosition{}
-	mi := &file_weft_v1_events_proto_msgTypes[21]
+	mi := &file_weft_v1_events_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2259,7 +2373,7 @@ func (x *GroupPosition) String() string {
 func (*GroupPosition) ProtoMessage() {}
 
 func (x *GroupPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[21]
+	mi := &file_weft_v1_events_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2272,7 +2386,7 @@ func (x *GroupPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupPosition.ProtoReflect.Descriptor instead.
 func (*GroupPosition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GroupPosition) GetPartition() uint32 {
@@ -2303,7 +2417,7 @@ type GroupDescription struct {
 
 func (x *GroupDescription) Reset() {
 	*x = GroupDescription{}
-	mi := &file_weft_v1_events_proto_msgTypes[22]
+	mi := &file_weft_v1_events_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2315,7 +2429,7 @@ func (x *GroupDescription) String() string {
 func (*GroupDescription) ProtoMessage() {}
 
 func (x *GroupDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[22]
+	mi := &file_weft_v1_events_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2328,7 +2442,7 @@ func (x *GroupDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupDescription.ProtoReflect.Descriptor instead.
 func (*GroupDescription) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GroupDescription) GetName() string {
@@ -2376,7 +2490,7 @@ type GroupMember struct {
 
 func (x *GroupMember) Reset() {
 	*x = GroupMember{}
-	mi := &file_weft_v1_events_proto_msgTypes[23]
+	mi := &file_weft_v1_events_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2388,7 +2502,7 @@ func (x *GroupMember) String() string {
 func (*GroupMember) ProtoMessage() {}
 
 func (x *GroupMember) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[23]
+	mi := &file_weft_v1_events_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2401,7 +2515,7 @@ func (x *GroupMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupMember.ProtoReflect.Descriptor instead.
 func (*GroupMember) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GroupMember) GetId() uint64 {
@@ -2458,7 +2572,7 @@ type GroupCursor struct {
 
 func (x *GroupCursor) Reset() {
 	*x = GroupCursor{}
-	mi := &file_weft_v1_events_proto_msgTypes[24]
+	mi := &file_weft_v1_events_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2470,7 +2584,7 @@ func (x *GroupCursor) String() string {
 func (*GroupCursor) ProtoMessage() {}
 
 func (x *GroupCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[24]
+	mi := &file_weft_v1_events_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2483,7 +2597,7 @@ func (x *GroupCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupCursor.ProtoReflect.Descriptor instead.
 func (*GroupCursor) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GroupCursor) GetPartition() uint32 {
@@ -2559,7 +2673,7 @@ type AckedRange struct {
 
 func (x *AckedRange) Reset() {
 	*x = AckedRange{}
-	mi := &file_weft_v1_events_proto_msgTypes[25]
+	mi := &file_weft_v1_events_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +2685,7 @@ func (x *AckedRange) String() string {
 func (*AckedRange) ProtoMessage() {}
 
 func (x *AckedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[25]
+	mi := &file_weft_v1_events_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +2698,7 @@ func (x *AckedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckedRange.ProtoReflect.Descriptor instead.
 func (*AckedRange) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AckedRange) GetFirst() uint64 {
@@ -2616,7 +2730,7 @@ type DescribeFlowRequest struct {
 
 func (x *DescribeFlowRequest) Reset() {
 	*x = DescribeFlowRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[26]
+	mi := &file_weft_v1_events_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2628,7 +2742,7 @@ func (x *DescribeFlowRequest) String() string {
 func (*DescribeFlowRequest) ProtoMessage() {}
 
 func (x *DescribeFlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[26]
+	mi := &file_weft_v1_events_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2641,7 +2755,7 @@ func (x *DescribeFlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeFlowRequest.ProtoReflect.Descriptor instead.
 func (*DescribeFlowRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DescribeFlowRequest) GetTopic() string {
@@ -2681,7 +2795,7 @@ type DescribeFlowResponse struct {
 
 func (x *DescribeFlowResponse) Reset() {
 	*x = DescribeFlowResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[27]
+	mi := &file_weft_v1_events_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2693,7 +2807,7 @@ func (x *DescribeFlowResponse) String() string {
 func (*DescribeFlowResponse) ProtoMessage() {}
 
 func (x *DescribeFlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[27]
+	mi := &file_weft_v1_events_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2706,7 +2820,7 @@ func (x *DescribeFlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeFlowResponse.ProtoReflect.Descriptor instead.
 func (*DescribeFlowResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DescribeFlowResponse) GetGroups() []*GroupFlow {
@@ -2755,7 +2869,7 @@ type GroupFlow struct {
 
 func (x *GroupFlow) Reset() {
 	*x = GroupFlow{}
-	mi := &file_weft_v1_events_proto_msgTypes[28]
+	mi := &file_weft_v1_events_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2767,7 +2881,7 @@ func (x *GroupFlow) String() string {
 func (*GroupFlow) ProtoMessage() {}
 
 func (x *GroupFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[28]
+	mi := &file_weft_v1_events_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2780,7 +2894,7 @@ func (x *GroupFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupFlow.ProtoReflect.Descriptor instead.
 func (*GroupFlow) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GroupFlow) GetGroup() string {
@@ -2896,7 +3010,7 @@ type FlowPrediction struct {
 
 func (x *FlowPrediction) Reset() {
 	*x = FlowPrediction{}
-	mi := &file_weft_v1_events_proto_msgTypes[29]
+	mi := &file_weft_v1_events_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2908,7 +3022,7 @@ func (x *FlowPrediction) String() string {
 func (*FlowPrediction) ProtoMessage() {}
 
 func (x *FlowPrediction) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[29]
+	mi := &file_weft_v1_events_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2921,7 +3035,7 @@ func (x *FlowPrediction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlowPrediction.ProtoReflect.Descriptor instead.
 func (*FlowPrediction) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FlowPrediction) GetWaitingProbability() float64 {
@@ -2979,7 +3093,7 @@ type EventsWay struct {
 
 func (x *EventsWay) Reset() {
 	*x = EventsWay{}
-	mi := &file_weft_v1_events_proto_msgTypes[30]
+	mi := &file_weft_v1_events_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2991,7 +3105,7 @@ func (x *EventsWay) String() string {
 func (*EventsWay) ProtoMessage() {}
 
 func (x *EventsWay) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[30]
+	mi := &file_weft_v1_events_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3004,7 +3118,7 @@ func (x *EventsWay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventsWay.ProtoReflect.Descriptor instead.
 func (*EventsWay) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{30}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *EventsWay) GetTransportMs() float64 {
@@ -3064,7 +3178,7 @@ type ListGroupsRequest struct {
 
 func (x *ListGroupsRequest) Reset() {
 	*x = ListGroupsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[31]
+	mi := &file_weft_v1_events_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3076,7 +3190,7 @@ func (x *ListGroupsRequest) String() string {
 func (*ListGroupsRequest) ProtoMessage() {}
 
 func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[31]
+	mi := &file_weft_v1_events_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3089,7 +3203,7 @@ func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{31}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ListGroupsRequest) GetNamespace() string {
@@ -3131,7 +3245,7 @@ type ListGroupsResponse struct {
 
 func (x *ListGroupsResponse) Reset() {
 	*x = ListGroupsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[32]
+	mi := &file_weft_v1_events_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3143,7 +3257,7 @@ func (x *ListGroupsResponse) String() string {
 func (*ListGroupsResponse) ProtoMessage() {}
 
 func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[32]
+	mi := &file_weft_v1_events_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3156,7 +3270,7 @@ func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
 func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{32}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ListGroupsResponse) GetGroups() []*Group {
@@ -3184,7 +3298,7 @@ type DescribeGroupRequest struct {
 
 func (x *DescribeGroupRequest) Reset() {
 	*x = DescribeGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[33]
+	mi := &file_weft_v1_events_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3196,7 +3310,7 @@ func (x *DescribeGroupRequest) String() string {
 func (*DescribeGroupRequest) ProtoMessage() {}
 
 func (x *DescribeGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[33]
+	mi := &file_weft_v1_events_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3209,7 +3323,7 @@ func (x *DescribeGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeGroupRequest.ProtoReflect.Descriptor instead.
 func (*DescribeGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{33}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DescribeGroupRequest) GetTopic() string {
@@ -3244,7 +3358,7 @@ type DeleteGroupRequest struct {
 
 func (x *DeleteGroupRequest) Reset() {
 	*x = DeleteGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[34]
+	mi := &file_weft_v1_events_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3256,7 +3370,7 @@ func (x *DeleteGroupRequest) String() string {
 func (*DeleteGroupRequest) ProtoMessage() {}
 
 func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[34]
+	mi := &file_weft_v1_events_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3269,7 +3383,7 @@ func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{34}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DeleteGroupRequest) GetTopic() string {
@@ -3301,7 +3415,7 @@ type DeleteGroupResponse struct {
 
 func (x *DeleteGroupResponse) Reset() {
 	*x = DeleteGroupResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[35]
+	mi := &file_weft_v1_events_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3313,7 +3427,7 @@ func (x *DeleteGroupResponse) String() string {
 func (*DeleteGroupResponse) ProtoMessage() {}
 
 func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[35]
+	mi := &file_weft_v1_events_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3326,7 +3440,7 @@ func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupResponse.ProtoReflect.Descriptor instead.
 func (*DeleteGroupResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{35}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{37}
 }
 
 type ListTopicsRequest struct {
@@ -3343,7 +3457,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[36]
+	mi := &file_weft_v1_events_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3355,7 +3469,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[36]
+	mi := &file_weft_v1_events_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3368,7 +3482,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{36}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListTopicsRequest) GetNamespace() string {
@@ -3403,7 +3517,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[37]
+	mi := &file_weft_v1_events_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3415,7 +3529,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[37]
+	mi := &file_weft_v1_events_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3428,7 +3542,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{37}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*Topic {
@@ -3455,7 +3569,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[38]
+	mi := &file_weft_v1_events_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3467,7 +3581,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[38]
+	mi := &file_weft_v1_events_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3480,7 +3594,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{38}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DeleteTopicRequest) GetName() string {
@@ -3505,7 +3619,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[39]
+	mi := &file_weft_v1_events_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3517,7 +3631,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[39]
+	mi := &file_weft_v1_events_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3530,7 +3644,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{39}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{41}
 }
 
 // An event, with the attributes defined by CloudEvents. A packed batch holds one encoded `Event` per record.
@@ -3573,7 +3687,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_weft_v1_events_proto_msgTypes[40]
+	mi := &file_weft_v1_events_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3585,7 +3699,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[40]
+	mi := &file_weft_v1_events_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3598,7 +3712,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{40}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Event) GetKey() []byte {
@@ -3710,7 +3824,7 @@ type RawHeader struct {
 
 func (x *RawHeader) Reset() {
 	*x = RawHeader{}
-	mi := &file_weft_v1_events_proto_msgTypes[41]
+	mi := &file_weft_v1_events_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3722,7 +3836,7 @@ func (x *RawHeader) String() string {
 func (*RawHeader) ProtoMessage() {}
 
 func (x *RawHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[41]
+	mi := &file_weft_v1_events_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3735,7 +3849,7 @@ func (x *RawHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RawHeader.ProtoReflect.Descriptor instead.
 func (*RawHeader) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{41}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RawHeader) GetName() string {
@@ -3764,7 +3878,7 @@ type StoredEvent struct {
 
 func (x *StoredEvent) Reset() {
 	*x = StoredEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[42]
+	mi := &file_weft_v1_events_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3776,7 +3890,7 @@ func (x *StoredEvent) String() string {
 func (*StoredEvent) ProtoMessage() {}
 
 func (x *StoredEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[42]
+	mi := &file_weft_v1_events_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3789,7 +3903,7 @@ func (x *StoredEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredEvent.ProtoReflect.Descriptor instead.
 func (*StoredEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{42}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *StoredEvent) GetPartition() uint32 {
@@ -3828,7 +3942,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_weft_v1_events_proto_msgTypes[43]
+	mi := &file_weft_v1_events_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3840,7 +3954,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[43]
+	mi := &file_weft_v1_events_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3853,7 +3967,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{43}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Condition) GetExpected() isCondition_Expected {
@@ -3910,7 +4024,7 @@ type GetKeyRequest struct {
 
 func (x *GetKeyRequest) Reset() {
 	*x = GetKeyRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[44]
+	mi := &file_weft_v1_events_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3922,7 +4036,7 @@ func (x *GetKeyRequest) String() string {
 func (*GetKeyRequest) ProtoMessage() {}
 
 func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[44]
+	mi := &file_weft_v1_events_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3935,7 +4049,7 @@ func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{44}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GetKeyRequest) GetTopic() string {
@@ -3982,7 +4096,7 @@ type GetKeyResponse struct {
 
 func (x *GetKeyResponse) Reset() {
 	*x = GetKeyResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[45]
+	mi := &file_weft_v1_events_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3994,7 +4108,7 @@ func (x *GetKeyResponse) String() string {
 func (*GetKeyResponse) ProtoMessage() {}
 
 func (x *GetKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[45]
+	mi := &file_weft_v1_events_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4007,7 +4121,7 @@ func (x *GetKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{45}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GetKeyResponse) GetLatest() *StoredEvent {
@@ -4078,7 +4192,7 @@ type PublishRequest struct {
 
 func (x *PublishRequest) Reset() {
 	*x = PublishRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[46]
+	mi := &file_weft_v1_events_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4090,7 +4204,7 @@ func (x *PublishRequest) String() string {
 func (*PublishRequest) ProtoMessage() {}
 
 func (x *PublishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[46]
+	mi := &file_weft_v1_events_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4103,7 +4217,7 @@ func (x *PublishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishRequest.ProtoReflect.Descriptor instead.
 func (*PublishRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{46}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PublishRequest) GetTopic() string {
@@ -4165,7 +4279,7 @@ type PublishResponse struct {
 
 func (x *PublishResponse) Reset() {
 	*x = PublishResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[47]
+	mi := &file_weft_v1_events_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4177,7 +4291,7 @@ func (x *PublishResponse) String() string {
 func (*PublishResponse) ProtoMessage() {}
 
 func (x *PublishResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[47]
+	mi := &file_weft_v1_events_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4190,7 +4304,7 @@ func (x *PublishResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResponse.ProtoReflect.Descriptor instead.
 func (*PublishResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{47}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PublishResponse) GetResults() []*PublishResult {
@@ -4213,7 +4327,7 @@ type PublishResult struct {
 
 func (x *PublishResult) Reset() {
 	*x = PublishResult{}
-	mi := &file_weft_v1_events_proto_msgTypes[48]
+	mi := &file_weft_v1_events_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4225,7 +4339,7 @@ func (x *PublishResult) String() string {
 func (*PublishResult) ProtoMessage() {}
 
 func (x *PublishResult) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[48]
+	mi := &file_weft_v1_events_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4238,7 +4352,7 @@ func (x *PublishResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResult.ProtoReflect.Descriptor instead.
 func (*PublishResult) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{48}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PublishResult) GetResult() isPublishResult_Result {
@@ -4311,7 +4425,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_weft_v1_events_proto_msgTypes[49]
+	mi := &file_weft_v1_events_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4323,7 +4437,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[49]
+	mi := &file_weft_v1_events_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4336,7 +4450,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{49}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Receipt) GetPartition() uint32 {
@@ -4427,7 +4541,7 @@ type Handled struct {
 
 func (x *Handled) Reset() {
 	*x = Handled{}
-	mi := &file_weft_v1_events_proto_msgTypes[50]
+	mi := &file_weft_v1_events_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4439,7 +4553,7 @@ func (x *Handled) String() string {
 func (*Handled) ProtoMessage() {}
 
 func (x *Handled) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[50]
+	mi := &file_weft_v1_events_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4452,7 +4566,7 @@ func (x *Handled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Handled.ProtoReflect.Descriptor instead.
 func (*Handled) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{50}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Handled) GetEvent() uint32 {
@@ -4507,7 +4621,7 @@ type RequestEvent struct {
 
 func (x *RequestEvent) Reset() {
 	*x = RequestEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[51]
+	mi := &file_weft_v1_events_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4519,7 +4633,7 @@ func (x *RequestEvent) String() string {
 func (*RequestEvent) ProtoMessage() {}
 
 func (x *RequestEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[51]
+	mi := &file_weft_v1_events_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4532,7 +4646,7 @@ func (x *RequestEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestEvent.ProtoReflect.Descriptor instead.
 func (*RequestEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{51}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RequestEvent) GetTopic() string {
@@ -4587,7 +4701,7 @@ type RequestReplies struct {
 
 func (x *RequestReplies) Reset() {
 	*x = RequestReplies{}
-	mi := &file_weft_v1_events_proto_msgTypes[52]
+	mi := &file_weft_v1_events_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4599,7 +4713,7 @@ func (x *RequestReplies) String() string {
 func (*RequestReplies) ProtoMessage() {}
 
 func (x *RequestReplies) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[52]
+	mi := &file_weft_v1_events_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4612,7 +4726,7 @@ func (x *RequestReplies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestReplies.ProtoReflect.Descriptor instead.
 func (*RequestReplies) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{52}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RequestReplies) GetReplies() []*Event {
@@ -4633,7 +4747,7 @@ type ReplyEvent struct {
 
 func (x *ReplyEvent) Reset() {
 	*x = ReplyEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[53]
+	mi := &file_weft_v1_events_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4645,7 +4759,7 @@ func (x *ReplyEvent) String() string {
 func (*ReplyEvent) ProtoMessage() {}
 
 func (x *ReplyEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[53]
+	mi := &file_weft_v1_events_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4658,7 +4772,7 @@ func (x *ReplyEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyEvent.ProtoReflect.Descriptor instead.
 func (*ReplyEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{53}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReplyEvent) GetReplyTo() string {
@@ -4683,7 +4797,7 @@ type ReplyAnswer struct {
 
 func (x *ReplyAnswer) Reset() {
 	*x = ReplyAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[54]
+	mi := &file_weft_v1_events_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4695,7 +4809,7 @@ func (x *ReplyAnswer) String() string {
 func (*ReplyAnswer) ProtoMessage() {}
 
 func (x *ReplyAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[54]
+	mi := &file_weft_v1_events_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4708,7 +4822,7 @@ func (x *ReplyAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyAnswer.ProtoReflect.Descriptor instead.
 func (*ReplyAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{54}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{56}
 }
 
 type PublishStreamRequest struct {
@@ -4726,7 +4840,7 @@ type PublishStreamRequest struct {
 
 func (x *PublishStreamRequest) Reset() {
 	*x = PublishStreamRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[55]
+	mi := &file_weft_v1_events_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4738,7 +4852,7 @@ func (x *PublishStreamRequest) String() string {
 func (*PublishStreamRequest) ProtoMessage() {}
 
 func (x *PublishStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[55]
+	mi := &file_weft_v1_events_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4751,7 +4865,7 @@ func (x *PublishStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishStreamRequest.ProtoReflect.Descriptor instead.
 func (*PublishStreamRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{55}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PublishStreamRequest) GetFrame() isPublishStreamRequest_Frame {
@@ -4859,7 +4973,7 @@ type PublishOpen struct {
 
 func (x *PublishOpen) Reset() {
 	*x = PublishOpen{}
-	mi := &file_weft_v1_events_proto_msgTypes[56]
+	mi := &file_weft_v1_events_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4871,7 +4985,7 @@ func (x *PublishOpen) String() string {
 func (*PublishOpen) ProtoMessage() {}
 
 func (x *PublishOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[56]
+	mi := &file_weft_v1_events_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4884,7 +4998,7 @@ func (x *PublishOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishOpen.ProtoReflect.Descriptor instead.
 func (*PublishOpen) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{56}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PublishOpen) GetTopic() string {
@@ -4985,7 +5099,7 @@ type PublishBatch struct {
 
 func (x *PublishBatch) Reset() {
 	*x = PublishBatch{}
-	mi := &file_weft_v1_events_proto_msgTypes[57]
+	mi := &file_weft_v1_events_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4997,7 +5111,7 @@ func (x *PublishBatch) String() string {
 func (*PublishBatch) ProtoMessage() {}
 
 func (x *PublishBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[57]
+	mi := &file_weft_v1_events_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5010,7 +5124,7 @@ func (x *PublishBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishBatch.ProtoReflect.Descriptor instead.
 func (*PublishBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{57}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *PublishBatch) GetRequestId() uint64 {
@@ -5045,7 +5159,7 @@ type PublishEvents struct {
 
 func (x *PublishEvents) Reset() {
 	*x = PublishEvents{}
-	mi := &file_weft_v1_events_proto_msgTypes[58]
+	mi := &file_weft_v1_events_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5057,7 +5171,7 @@ func (x *PublishEvents) String() string {
 func (*PublishEvents) ProtoMessage() {}
 
 func (x *PublishEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[58]
+	mi := &file_weft_v1_events_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5070,7 +5184,7 @@ func (x *PublishEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishEvents.ProtoReflect.Descriptor instead.
 func (*PublishEvents) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{58}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PublishEvents) GetFirstRequestId() uint64 {
@@ -5097,7 +5211,7 @@ type PublishBatches struct {
 
 func (x *PublishBatches) Reset() {
 	*x = PublishBatches{}
-	mi := &file_weft_v1_events_proto_msgTypes[59]
+	mi := &file_weft_v1_events_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5109,7 +5223,7 @@ func (x *PublishBatches) String() string {
 func (*PublishBatches) ProtoMessage() {}
 
 func (x *PublishBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[59]
+	mi := &file_weft_v1_events_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5122,7 +5236,7 @@ func (x *PublishBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishBatches.ProtoReflect.Descriptor instead.
 func (*PublishBatches) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{59}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *PublishBatches) GetBatches() []*EventBatch {
@@ -5155,7 +5269,7 @@ type EventBatch struct {
 
 func (x *EventBatch) Reset() {
 	*x = EventBatch{}
-	mi := &file_weft_v1_events_proto_msgTypes[60]
+	mi := &file_weft_v1_events_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5167,7 +5281,7 @@ func (x *EventBatch) String() string {
 func (*EventBatch) ProtoMessage() {}
 
 func (x *EventBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[60]
+	mi := &file_weft_v1_events_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5180,7 +5294,7 @@ func (x *EventBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventBatch.ProtoReflect.Descriptor instead.
 func (*EventBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{60}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *EventBatch) GetRequestId() uint64 {
@@ -5230,7 +5344,7 @@ type PublishStreamResponse struct {
 
 func (x *PublishStreamResponse) Reset() {
 	*x = PublishStreamResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[61]
+	mi := &file_weft_v1_events_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5242,7 +5356,7 @@ func (x *PublishStreamResponse) String() string {
 func (*PublishStreamResponse) ProtoMessage() {}
 
 func (x *PublishStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[61]
+	mi := &file_weft_v1_events_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5255,7 +5369,7 @@ func (x *PublishStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishStreamResponse.ProtoReflect.Descriptor instead.
 func (*PublishStreamResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{61}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PublishStreamResponse) GetAnswers() []*PublishAnswer {
@@ -5281,7 +5395,7 @@ type PublishOpened struct {
 
 func (x *PublishOpened) Reset() {
 	*x = PublishOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[62]
+	mi := &file_weft_v1_events_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5293,7 +5407,7 @@ func (x *PublishOpened) String() string {
 func (*PublishOpened) ProtoMessage() {}
 
 func (x *PublishOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[62]
+	mi := &file_weft_v1_events_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5306,7 +5420,7 @@ func (x *PublishOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishOpened.ProtoReflect.Descriptor instead.
 func (*PublishOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{62}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *PublishOpened) GetTopic() *Topic {
@@ -5333,7 +5447,7 @@ type PublishAnswer struct {
 
 func (x *PublishAnswer) Reset() {
 	*x = PublishAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[63]
+	mi := &file_weft_v1_events_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5345,7 +5459,7 @@ func (x *PublishAnswer) String() string {
 func (*PublishAnswer) ProtoMessage() {}
 
 func (x *PublishAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[63]
+	mi := &file_weft_v1_events_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5358,7 +5472,7 @@ func (x *PublishAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishAnswer.ProtoReflect.Descriptor instead.
 func (*PublishAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{63}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PublishAnswer) GetRequestId() uint64 {
@@ -5427,7 +5541,7 @@ type RejectedEvent struct {
 
 func (x *RejectedEvent) Reset() {
 	*x = RejectedEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[64]
+	mi := &file_weft_v1_events_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5439,7 +5553,7 @@ func (x *RejectedEvent) String() string {
 func (*RejectedEvent) ProtoMessage() {}
 
 func (x *RejectedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[64]
+	mi := &file_weft_v1_events_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5452,7 +5566,7 @@ func (x *RejectedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RejectedEvent.ProtoReflect.Descriptor instead.
 func (*RejectedEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{64}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RejectedEvent) GetIndex() uint32 {
@@ -5480,7 +5594,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[65]
+	mi := &file_weft_v1_events_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5492,7 +5606,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[65]
+	mi := &file_weft_v1_events_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5505,7 +5619,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{65}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *OpenProducerRequest) GetName() string {
@@ -5529,7 +5643,7 @@ type OpenProducerResponse struct {
 
 func (x *OpenProducerResponse) Reset() {
 	*x = OpenProducerResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[66]
+	mi := &file_weft_v1_events_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5541,7 +5655,7 @@ func (x *OpenProducerResponse) String() string {
 func (*OpenProducerResponse) ProtoMessage() {}
 
 func (x *OpenProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[66]
+	mi := &file_weft_v1_events_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5554,7 +5668,7 @@ func (x *OpenProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerResponse.ProtoReflect.Descriptor instead.
 func (*OpenProducerResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{66}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *OpenProducerResponse) GetProducerId() uint64 {
@@ -5595,7 +5709,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[67]
+	mi := &file_weft_v1_events_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5607,7 +5721,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[67]
+	mi := &file_weft_v1_events_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5620,7 +5734,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{67}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SubscribeRequest) GetFrame() isSubscribeRequest_Frame {
@@ -5789,7 +5903,7 @@ type SubscribeOpen struct {
 
 func (x *SubscribeOpen) Reset() {
 	*x = SubscribeOpen{}
-	mi := &file_weft_v1_events_proto_msgTypes[68]
+	mi := &file_weft_v1_events_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5801,7 +5915,7 @@ func (x *SubscribeOpen) String() string {
 func (*SubscribeOpen) ProtoMessage() {}
 
 func (x *SubscribeOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[68]
+	mi := &file_weft_v1_events_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5814,7 +5928,7 @@ func (x *SubscribeOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpen.ProtoReflect.Descriptor instead.
 func (*SubscribeOpen) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{68}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SubscribeOpen) GetTopic() string {
@@ -5982,7 +6096,7 @@ type Watch struct {
 
 func (x *Watch) Reset() {
 	*x = Watch{}
-	mi := &file_weft_v1_events_proto_msgTypes[69]
+	mi := &file_weft_v1_events_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5994,7 +6108,7 @@ func (x *Watch) String() string {
 func (*Watch) ProtoMessage() {}
 
 func (x *Watch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[69]
+	mi := &file_weft_v1_events_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6007,7 +6121,7 @@ func (x *Watch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Watch.ProtoReflect.Descriptor instead.
 func (*Watch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{69}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Watch) GetDeletionsFrom() map[uint32]uint64 {
@@ -6033,7 +6147,7 @@ type OffsetRange struct {
 
 func (x *OffsetRange) Reset() {
 	*x = OffsetRange{}
-	mi := &file_weft_v1_events_proto_msgTypes[70]
+	mi := &file_weft_v1_events_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6045,7 +6159,7 @@ func (x *OffsetRange) String() string {
 func (*OffsetRange) ProtoMessage() {}
 
 func (x *OffsetRange) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[70]
+	mi := &file_weft_v1_events_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6058,7 +6172,7 @@ func (x *OffsetRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OffsetRange.ProtoReflect.Descriptor instead.
 func (*OffsetRange) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{70}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *OffsetRange) GetPartition() uint32 {
@@ -6111,7 +6225,7 @@ type AckFrame struct {
 
 func (x *AckFrame) Reset() {
 	*x = AckFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6123,7 +6237,7 @@ func (x *AckFrame) String() string {
 func (*AckFrame) ProtoMessage() {}
 
 func (x *AckFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6136,7 +6250,7 @@ func (x *AckFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckFrame.ProtoReflect.Descriptor instead.
 func (*AckFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *AckFrame) GetRequestId() uint64 {
@@ -6183,7 +6297,7 @@ type AckPublishFrame struct {
 
 func (x *AckPublishFrame) Reset() {
 	*x = AckPublishFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6195,7 +6309,7 @@ func (x *AckPublishFrame) String() string {
 func (*AckPublishFrame) ProtoMessage() {}
 
 func (x *AckPublishFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6208,7 +6322,7 @@ func (x *AckPublishFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckPublishFrame.ProtoReflect.Descriptor instead.
 func (*AckPublishFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *AckPublishFrame) GetRequestId() uint64 {
@@ -6245,7 +6359,7 @@ type AckPublish struct {
 
 func (x *AckPublish) Reset() {
 	*x = AckPublish{}
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6257,7 +6371,7 @@ func (x *AckPublish) String() string {
 func (*AckPublish) ProtoMessage() {}
 
 func (x *AckPublish) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6270,7 +6384,7 @@ func (x *AckPublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckPublish.ProtoReflect.Descriptor instead.
 func (*AckPublish) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *AckPublish) GetRanges() []*OffsetRange {
@@ -6307,7 +6421,7 @@ type Output struct {
 
 func (x *Output) Reset() {
 	*x = Output{}
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6319,7 +6433,7 @@ func (x *Output) String() string {
 func (*Output) ProtoMessage() {}
 
 func (x *Output) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6332,7 +6446,7 @@ func (x *Output) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Output.ProtoReflect.Descriptor instead.
 func (*Output) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Output) GetTopic() string {
@@ -6374,7 +6488,7 @@ type NackFrame struct {
 
 func (x *NackFrame) Reset() {
 	*x = NackFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6386,7 +6500,7 @@ func (x *NackFrame) String() string {
 func (*NackFrame) ProtoMessage() {}
 
 func (x *NackFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6399,7 +6513,7 @@ func (x *NackFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NackFrame.ProtoReflect.Descriptor instead.
 func (*NackFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *NackFrame) GetRanges() []*OffsetRange {
@@ -6447,7 +6561,7 @@ type ExtendFrame struct {
 
 func (x *ExtendFrame) Reset() {
 	*x = ExtendFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6459,7 +6573,7 @@ func (x *ExtendFrame) String() string {
 func (*ExtendFrame) ProtoMessage() {}
 
 func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6472,7 +6586,7 @@ func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendFrame.ProtoReflect.Descriptor instead.
 func (*ExtendFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ExtendFrame) GetRanges() []*OffsetRange {
@@ -6502,7 +6616,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6514,7 +6628,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6527,7 +6641,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SubscribeResponse) GetFrame() isSubscribeResponse_Frame {
@@ -6690,7 +6804,7 @@ type SubscribeSettings struct {
 
 func (x *SubscribeSettings) Reset() {
 	*x = SubscribeSettings{}
-	mi := &file_weft_v1_events_proto_msgTypes[78]
+	mi := &file_weft_v1_events_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6702,7 +6816,7 @@ func (x *SubscribeSettings) String() string {
 func (*SubscribeSettings) ProtoMessage() {}
 
 func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[78]
+	mi := &file_weft_v1_events_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6715,7 +6829,7 @@ func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeSettings.ProtoReflect.Descriptor instead.
 func (*SubscribeSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *SubscribeSettings) GetTopic() *Topic {
@@ -6742,7 +6856,7 @@ type ObservedFrame struct {
 
 func (x *ObservedFrame) Reset() {
 	*x = ObservedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[79]
+	mi := &file_weft_v1_events_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6754,7 +6868,7 @@ func (x *ObservedFrame) String() string {
 func (*ObservedFrame) ProtoMessage() {}
 
 func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[79]
+	mi := &file_weft_v1_events_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6767,7 +6881,7 @@ func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedFrame.ProtoReflect.Descriptor instead.
 func (*ObservedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{79}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ObservedFrame) GetEvents() []*StoredEvent {
@@ -6797,7 +6911,7 @@ type SubscribeOpened struct {
 
 func (x *SubscribeOpened) Reset() {
 	*x = SubscribeOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[80]
+	mi := &file_weft_v1_events_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6809,7 +6923,7 @@ func (x *SubscribeOpened) String() string {
 func (*SubscribeOpened) ProtoMessage() {}
 
 func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[80]
+	mi := &file_weft_v1_events_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6822,7 +6936,7 @@ func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpened.ProtoReflect.Descriptor instead.
 func (*SubscribeOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{80}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SubscribeOpened) GetTopic() *Topic {
@@ -6877,7 +6991,7 @@ type DeliveryFrame struct {
 
 func (x *DeliveryFrame) Reset() {
 	*x = DeliveryFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[81]
+	mi := &file_weft_v1_events_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6889,7 +7003,7 @@ func (x *DeliveryFrame) String() string {
 func (*DeliveryFrame) ProtoMessage() {}
 
 func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[81]
+	mi := &file_weft_v1_events_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6902,7 +7016,7 @@ func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeliveryFrame.ProtoReflect.Descriptor instead.
 func (*DeliveryFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{81}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DeliveryFrame) GetDeliveries() []*Delivery {
@@ -6934,7 +7048,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_weft_v1_events_proto_msgTypes[82]
+	mi := &file_weft_v1_events_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6946,7 +7060,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[82]
+	mi := &file_weft_v1_events_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6959,7 +7073,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{82}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Delivery) GetPartition() uint32 {
@@ -7027,7 +7141,7 @@ type PackedFrame struct {
 
 func (x *PackedFrame) Reset() {
 	*x = PackedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[83]
+	mi := &file_weft_v1_events_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7039,7 +7153,7 @@ func (x *PackedFrame) String() string {
 func (*PackedFrame) ProtoMessage() {}
 
 func (x *PackedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[83]
+	mi := &file_weft_v1_events_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7052,7 +7166,7 @@ func (x *PackedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackedFrame.ProtoReflect.Descriptor instead.
 func (*PackedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{83}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *PackedFrame) GetPartition() uint32 {
@@ -7094,7 +7208,7 @@ type AckAnswer struct {
 
 func (x *AckAnswer) Reset() {
 	*x = AckAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[84]
+	mi := &file_weft_v1_events_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7106,7 +7220,7 @@ func (x *AckAnswer) String() string {
 func (*AckAnswer) ProtoMessage() {}
 
 func (x *AckAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[84]
+	mi := &file_weft_v1_events_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7119,7 +7233,7 @@ func (x *AckAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckAnswer.ProtoReflect.Descriptor instead.
 func (*AckAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{84}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *AckAnswer) GetRequestId() uint64 {
@@ -7148,7 +7262,7 @@ type AckRefusal struct {
 
 func (x *AckRefusal) Reset() {
 	*x = AckRefusal{}
-	mi := &file_weft_v1_events_proto_msgTypes[85]
+	mi := &file_weft_v1_events_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7160,7 +7274,7 @@ func (x *AckRefusal) String() string {
 func (*AckRefusal) ProtoMessage() {}
 
 func (x *AckRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[85]
+	mi := &file_weft_v1_events_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7173,7 +7287,7 @@ func (x *AckRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckRefusal.ProtoReflect.Descriptor instead.
 func (*AckRefusal) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{85}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *AckRefusal) GetRange() *OffsetRange {
@@ -7200,7 +7314,7 @@ type EpochFrame struct {
 
 func (x *EpochFrame) Reset() {
 	*x = EpochFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[86]
+	mi := &file_weft_v1_events_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7212,7 +7326,7 @@ func (x *EpochFrame) String() string {
 func (*EpochFrame) ProtoMessage() {}
 
 func (x *EpochFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[86]
+	mi := &file_weft_v1_events_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7225,7 +7339,7 @@ func (x *EpochFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpochFrame.ProtoReflect.Descriptor instead.
 func (*EpochFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{86}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *EpochFrame) GetPartition() uint32 {
@@ -7330,7 +7444,15 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"partitions\"U\n" +
 	"\x12TruncatedPartition\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12!\n" +
-	"\fstart_offset\x18\x02 \x01(\x04R\vstartOffset\"H\n" +
+	"\fstart_offset\x18\x02 \x01(\x04R\vstartOffset\"\xa7\x01\n" +
+	"\x11AcceptLossRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x1c\n" +
+	"\tpartition\x18\x03 \x01(\rR\tpartition\x12!\n" +
+	"\ffirst_offset\x18\x04 \x01(\x04R\vfirstOffset\x12\x1f\n" +
+	"\vlast_offset\x18\x05 \x01(\x04R\n" +
+	"lastOffset\"\x14\n" +
+	"\x12AcceptLossResponse\"H\n" +
 	"\x14DescribeTopicRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\"\xdb\x01\n" +
@@ -7881,14 +8003,16 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\fSTART_AT_NOW\x10\x02\x12\x13\n" +
 	"\x0fSTART_AT_OFFSET\x10\x03\x12\x11\n" +
 	"\rSTART_AT_LAST\x10\x04\x12\x11\n" +
-	"\rSTART_AT_TIME\x10\x052\xea\a\n" +
+	"\rSTART_AT_TIME\x10\x052\xb1\b\n" +
 	"\x06Topics\x12:\n" +
 	"\vCreateTopic\x12\x1b.weft.v1.CreateTopicRequest\x1a\x0e.weft.v1.Topic\x12I\n" +
 	"\rDescribeTopic\x12\x1d.weft.v1.DescribeTopicRequest\x1a\x19.weft.v1.TopicDescription\x12E\n" +
 	"\n" +
 	"ListTopics\x12\x1a.weft.v1.ListTopicsRequest\x1a\x1b.weft.v1.ListTopicsResponse\x12@\n" +
 	"\x0eConfigureTopic\x12\x1e.weft.v1.ConfigureTopicRequest\x1a\x0e.weft.v1.Topic\x12N\n" +
-	"\rTruncateTopic\x12\x1d.weft.v1.TruncateTopicRequest\x1a\x1e.weft.v1.TruncateTopicResponse\x12H\n" +
+	"\rTruncateTopic\x12\x1d.weft.v1.TruncateTopicRequest\x1a\x1e.weft.v1.TruncateTopicResponse\x12E\n" +
+	"\n" +
+	"AcceptLoss\x12\x1a.weft.v1.AcceptLossRequest\x1a\x1b.weft.v1.AcceptLossResponse\x12H\n" +
 	"\vDeleteTopic\x12\x1b.weft.v1.DeleteTopicRequest\x1a\x1c.weft.v1.DeleteTopicResponse\x12E\n" +
 	"\n" +
 	"ListGroups\x12\x1a.weft.v1.ListGroupsRequest\x1a\x1b.weft.v1.ListGroupsResponse\x12:\n" +
@@ -7922,7 +8046,7 @@ func file_weft_v1_events_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_events_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
 var file_weft_v1_events_proto_goTypes = []any{
 	(Partitioner)(0),              // 0: weft.v1.Partitioner
 	(GroupOrder)(0),               // 1: weft.v1.GroupOrder
@@ -7938,247 +8062,251 @@ var file_weft_v1_events_proto_goTypes = []any{
 	(*TruncateTopicRequest)(nil),  // 11: weft.v1.TruncateTopicRequest
 	(*TruncateTopicResponse)(nil), // 12: weft.v1.TruncateTopicResponse
 	(*TruncatedPartition)(nil),    // 13: weft.v1.TruncatedPartition
-	(*DescribeTopicRequest)(nil),  // 14: weft.v1.DescribeTopicRequest
-	(*TopicDescription)(nil),      // 15: weft.v1.TopicDescription
-	(*Observer)(nil),              // 16: weft.v1.Observer
-	(*PartitionDescription)(nil),  // 17: weft.v1.PartitionDescription
-	(*PendingOutputs)(nil),        // 18: weft.v1.PendingOutputs
-	(*OffsetGap)(nil),             // 19: weft.v1.OffsetGap
-	(*Group)(nil),                 // 20: weft.v1.Group
-	(*GroupSettings)(nil),         // 21: weft.v1.GroupSettings
-	(*CreateGroupRequest)(nil),    // 22: weft.v1.CreateGroupRequest
-	(*ConfigureGroupRequest)(nil), // 23: weft.v1.ConfigureGroupRequest
-	(*SettleEventsRequest)(nil),   // 24: weft.v1.SettleEventsRequest
-	(*SettleEventsResponse)(nil),  // 25: weft.v1.SettleEventsResponse
-	(*SeekGroupRequest)(nil),      // 26: weft.v1.SeekGroupRequest
-	(*SeekGroupResponse)(nil),     // 27: weft.v1.SeekGroupResponse
-	(*GroupPosition)(nil),         // 28: weft.v1.GroupPosition
-	(*GroupDescription)(nil),      // 29: weft.v1.GroupDescription
-	(*GroupMember)(nil),           // 30: weft.v1.GroupMember
-	(*GroupCursor)(nil),           // 31: weft.v1.GroupCursor
-	(*AckedRange)(nil),            // 32: weft.v1.AckedRange
-	(*DescribeFlowRequest)(nil),   // 33: weft.v1.DescribeFlowRequest
-	(*DescribeFlowResponse)(nil),  // 34: weft.v1.DescribeFlowResponse
-	(*GroupFlow)(nil),             // 35: weft.v1.GroupFlow
-	(*FlowPrediction)(nil),        // 36: weft.v1.FlowPrediction
-	(*EventsWay)(nil),             // 37: weft.v1.EventsWay
-	(*ListGroupsRequest)(nil),     // 38: weft.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),    // 39: weft.v1.ListGroupsResponse
-	(*DescribeGroupRequest)(nil),  // 40: weft.v1.DescribeGroupRequest
-	(*DeleteGroupRequest)(nil),    // 41: weft.v1.DeleteGroupRequest
-	(*DeleteGroupResponse)(nil),   // 42: weft.v1.DeleteGroupResponse
-	(*ListTopicsRequest)(nil),     // 43: weft.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),    // 44: weft.v1.ListTopicsResponse
-	(*DeleteTopicRequest)(nil),    // 45: weft.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),   // 46: weft.v1.DeleteTopicResponse
-	(*Event)(nil),                 // 47: weft.v1.Event
-	(*RawHeader)(nil),             // 48: weft.v1.RawHeader
-	(*StoredEvent)(nil),           // 49: weft.v1.StoredEvent
-	(*Condition)(nil),             // 50: weft.v1.Condition
-	(*GetKeyRequest)(nil),         // 51: weft.v1.GetKeyRequest
-	(*GetKeyResponse)(nil),        // 52: weft.v1.GetKeyResponse
-	(*PublishRequest)(nil),        // 53: weft.v1.PublishRequest
-	(*PublishResponse)(nil),       // 54: weft.v1.PublishResponse
-	(*PublishResult)(nil),         // 55: weft.v1.PublishResult
-	(*Receipt)(nil),               // 56: weft.v1.Receipt
-	(*Handled)(nil),               // 57: weft.v1.Handled
-	(*RequestEvent)(nil),          // 58: weft.v1.RequestEvent
-	(*RequestReplies)(nil),        // 59: weft.v1.RequestReplies
-	(*ReplyEvent)(nil),            // 60: weft.v1.ReplyEvent
-	(*ReplyAnswer)(nil),           // 61: weft.v1.ReplyAnswer
-	(*PublishStreamRequest)(nil),  // 62: weft.v1.PublishStreamRequest
-	(*PublishOpen)(nil),           // 63: weft.v1.PublishOpen
-	(*PublishBatch)(nil),          // 64: weft.v1.PublishBatch
-	(*PublishEvents)(nil),         // 65: weft.v1.PublishEvents
-	(*PublishBatches)(nil),        // 66: weft.v1.PublishBatches
-	(*EventBatch)(nil),            // 67: weft.v1.EventBatch
-	(*PublishStreamResponse)(nil), // 68: weft.v1.PublishStreamResponse
-	(*PublishOpened)(nil),         // 69: weft.v1.PublishOpened
-	(*PublishAnswer)(nil),         // 70: weft.v1.PublishAnswer
-	(*RejectedEvent)(nil),         // 71: weft.v1.RejectedEvent
-	(*OpenProducerRequest)(nil),   // 72: weft.v1.OpenProducerRequest
-	(*OpenProducerResponse)(nil),  // 73: weft.v1.OpenProducerResponse
-	(*SubscribeRequest)(nil),      // 74: weft.v1.SubscribeRequest
-	(*SubscribeOpen)(nil),         // 75: weft.v1.SubscribeOpen
-	(*Watch)(nil),                 // 76: weft.v1.Watch
-	(*OffsetRange)(nil),           // 77: weft.v1.OffsetRange
-	(*AckFrame)(nil),              // 78: weft.v1.AckFrame
-	(*AckPublishFrame)(nil),       // 79: weft.v1.AckPublishFrame
-	(*AckPublish)(nil),            // 80: weft.v1.AckPublish
-	(*Output)(nil),                // 81: weft.v1.Output
-	(*NackFrame)(nil),             // 82: weft.v1.NackFrame
-	(*ExtendFrame)(nil),           // 83: weft.v1.ExtendFrame
-	(*SubscribeResponse)(nil),     // 84: weft.v1.SubscribeResponse
-	(*SubscribeSettings)(nil),     // 85: weft.v1.SubscribeSettings
-	(*ObservedFrame)(nil),         // 86: weft.v1.ObservedFrame
-	(*SubscribeOpened)(nil),       // 87: weft.v1.SubscribeOpened
-	(*DeliveryFrame)(nil),         // 88: weft.v1.DeliveryFrame
-	(*Delivery)(nil),              // 89: weft.v1.Delivery
-	(*PackedFrame)(nil),           // 90: weft.v1.PackedFrame
-	(*AckAnswer)(nil),             // 91: weft.v1.AckAnswer
-	(*AckRefusal)(nil),            // 92: weft.v1.AckRefusal
-	(*EpochFrame)(nil),            // 93: weft.v1.EpochFrame
-	nil,                           // 94: weft.v1.Topic.KafkaSettingsEntry
-	nil,                           // 95: weft.v1.CreateTopicRequest.KafkaSettingsEntry
-	nil,                           // 96: weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
-	nil,                           // 97: weft.v1.Event.HeadersEntry
-	nil,                           // 98: weft.v1.GetKeyResponse.EndOffsetsEntry
-	nil,                           // 99: weft.v1.SubscribeOpen.OffsetsEntry
-	nil,                           // 100: weft.v1.Watch.DeletionsFromEntry
-	nil,                           // 101: weft.v1.SubscribeOpened.OffsetsEntry
-	(*Error)(nil),                 // 102: weft.v1.Error
+	(*AcceptLossRequest)(nil),     // 14: weft.v1.AcceptLossRequest
+	(*AcceptLossResponse)(nil),    // 15: weft.v1.AcceptLossResponse
+	(*DescribeTopicRequest)(nil),  // 16: weft.v1.DescribeTopicRequest
+	(*TopicDescription)(nil),      // 17: weft.v1.TopicDescription
+	(*Observer)(nil),              // 18: weft.v1.Observer
+	(*PartitionDescription)(nil),  // 19: weft.v1.PartitionDescription
+	(*PendingOutputs)(nil),        // 20: weft.v1.PendingOutputs
+	(*OffsetGap)(nil),             // 21: weft.v1.OffsetGap
+	(*Group)(nil),                 // 22: weft.v1.Group
+	(*GroupSettings)(nil),         // 23: weft.v1.GroupSettings
+	(*CreateGroupRequest)(nil),    // 24: weft.v1.CreateGroupRequest
+	(*ConfigureGroupRequest)(nil), // 25: weft.v1.ConfigureGroupRequest
+	(*SettleEventsRequest)(nil),   // 26: weft.v1.SettleEventsRequest
+	(*SettleEventsResponse)(nil),  // 27: weft.v1.SettleEventsResponse
+	(*SeekGroupRequest)(nil),      // 28: weft.v1.SeekGroupRequest
+	(*SeekGroupResponse)(nil),     // 29: weft.v1.SeekGroupResponse
+	(*GroupPosition)(nil),         // 30: weft.v1.GroupPosition
+	(*GroupDescription)(nil),      // 31: weft.v1.GroupDescription
+	(*GroupMember)(nil),           // 32: weft.v1.GroupMember
+	(*GroupCursor)(nil),           // 33: weft.v1.GroupCursor
+	(*AckedRange)(nil),            // 34: weft.v1.AckedRange
+	(*DescribeFlowRequest)(nil),   // 35: weft.v1.DescribeFlowRequest
+	(*DescribeFlowResponse)(nil),  // 36: weft.v1.DescribeFlowResponse
+	(*GroupFlow)(nil),             // 37: weft.v1.GroupFlow
+	(*FlowPrediction)(nil),        // 38: weft.v1.FlowPrediction
+	(*EventsWay)(nil),             // 39: weft.v1.EventsWay
+	(*ListGroupsRequest)(nil),     // 40: weft.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),    // 41: weft.v1.ListGroupsResponse
+	(*DescribeGroupRequest)(nil),  // 42: weft.v1.DescribeGroupRequest
+	(*DeleteGroupRequest)(nil),    // 43: weft.v1.DeleteGroupRequest
+	(*DeleteGroupResponse)(nil),   // 44: weft.v1.DeleteGroupResponse
+	(*ListTopicsRequest)(nil),     // 45: weft.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),    // 46: weft.v1.ListTopicsResponse
+	(*DeleteTopicRequest)(nil),    // 47: weft.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),   // 48: weft.v1.DeleteTopicResponse
+	(*Event)(nil),                 // 49: weft.v1.Event
+	(*RawHeader)(nil),             // 50: weft.v1.RawHeader
+	(*StoredEvent)(nil),           // 51: weft.v1.StoredEvent
+	(*Condition)(nil),             // 52: weft.v1.Condition
+	(*GetKeyRequest)(nil),         // 53: weft.v1.GetKeyRequest
+	(*GetKeyResponse)(nil),        // 54: weft.v1.GetKeyResponse
+	(*PublishRequest)(nil),        // 55: weft.v1.PublishRequest
+	(*PublishResponse)(nil),       // 56: weft.v1.PublishResponse
+	(*PublishResult)(nil),         // 57: weft.v1.PublishResult
+	(*Receipt)(nil),               // 58: weft.v1.Receipt
+	(*Handled)(nil),               // 59: weft.v1.Handled
+	(*RequestEvent)(nil),          // 60: weft.v1.RequestEvent
+	(*RequestReplies)(nil),        // 61: weft.v1.RequestReplies
+	(*ReplyEvent)(nil),            // 62: weft.v1.ReplyEvent
+	(*ReplyAnswer)(nil),           // 63: weft.v1.ReplyAnswer
+	(*PublishStreamRequest)(nil),  // 64: weft.v1.PublishStreamRequest
+	(*PublishOpen)(nil),           // 65: weft.v1.PublishOpen
+	(*PublishBatch)(nil),          // 66: weft.v1.PublishBatch
+	(*PublishEvents)(nil),         // 67: weft.v1.PublishEvents
+	(*PublishBatches)(nil),        // 68: weft.v1.PublishBatches
+	(*EventBatch)(nil),            // 69: weft.v1.EventBatch
+	(*PublishStreamResponse)(nil), // 70: weft.v1.PublishStreamResponse
+	(*PublishOpened)(nil),         // 71: weft.v1.PublishOpened
+	(*PublishAnswer)(nil),         // 72: weft.v1.PublishAnswer
+	(*RejectedEvent)(nil),         // 73: weft.v1.RejectedEvent
+	(*OpenProducerRequest)(nil),   // 74: weft.v1.OpenProducerRequest
+	(*OpenProducerResponse)(nil),  // 75: weft.v1.OpenProducerResponse
+	(*SubscribeRequest)(nil),      // 76: weft.v1.SubscribeRequest
+	(*SubscribeOpen)(nil),         // 77: weft.v1.SubscribeOpen
+	(*Watch)(nil),                 // 78: weft.v1.Watch
+	(*OffsetRange)(nil),           // 79: weft.v1.OffsetRange
+	(*AckFrame)(nil),              // 80: weft.v1.AckFrame
+	(*AckPublishFrame)(nil),       // 81: weft.v1.AckPublishFrame
+	(*AckPublish)(nil),            // 82: weft.v1.AckPublish
+	(*Output)(nil),                // 83: weft.v1.Output
+	(*NackFrame)(nil),             // 84: weft.v1.NackFrame
+	(*ExtendFrame)(nil),           // 85: weft.v1.ExtendFrame
+	(*SubscribeResponse)(nil),     // 86: weft.v1.SubscribeResponse
+	(*SubscribeSettings)(nil),     // 87: weft.v1.SubscribeSettings
+	(*ObservedFrame)(nil),         // 88: weft.v1.ObservedFrame
+	(*SubscribeOpened)(nil),       // 89: weft.v1.SubscribeOpened
+	(*DeliveryFrame)(nil),         // 90: weft.v1.DeliveryFrame
+	(*Delivery)(nil),              // 91: weft.v1.Delivery
+	(*PackedFrame)(nil),           // 92: weft.v1.PackedFrame
+	(*AckAnswer)(nil),             // 93: weft.v1.AckAnswer
+	(*AckRefusal)(nil),            // 94: weft.v1.AckRefusal
+	(*EpochFrame)(nil),            // 95: weft.v1.EpochFrame
+	nil,                           // 96: weft.v1.Topic.KafkaSettingsEntry
+	nil,                           // 97: weft.v1.CreateTopicRequest.KafkaSettingsEntry
+	nil,                           // 98: weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
+	nil,                           // 99: weft.v1.Event.HeadersEntry
+	nil,                           // 100: weft.v1.GetKeyResponse.EndOffsetsEntry
+	nil,                           // 101: weft.v1.SubscribeOpen.OffsetsEntry
+	nil,                           // 102: weft.v1.Watch.DeletionsFromEntry
+	nil,                           // 103: weft.v1.SubscribeOpened.OffsetsEntry
+	(*Error)(nil),                 // 104: weft.v1.Error
 }
 var file_weft_v1_events_proto_depIdxs = []int32{
 	8,   // 0: weft.v1.Topic.retention:type_name -> weft.v1.Retention
 	0,   // 1: weft.v1.Topic.partitioner:type_name -> weft.v1.Partitioner
-	94,  // 2: weft.v1.Topic.kafka_settings:type_name -> weft.v1.Topic.KafkaSettingsEntry
+	96,  // 2: weft.v1.Topic.kafka_settings:type_name -> weft.v1.Topic.KafkaSettingsEntry
 	8,   // 3: weft.v1.CreateTopicRequest.retention:type_name -> weft.v1.Retention
 	0,   // 4: weft.v1.CreateTopicRequest.partitioner:type_name -> weft.v1.Partitioner
-	95,  // 5: weft.v1.CreateTopicRequest.kafka_settings:type_name -> weft.v1.CreateTopicRequest.KafkaSettingsEntry
+	97,  // 5: weft.v1.CreateTopicRequest.kafka_settings:type_name -> weft.v1.CreateTopicRequest.KafkaSettingsEntry
 	8,   // 6: weft.v1.ConfigureTopicRequest.retention:type_name -> weft.v1.Retention
-	96,  // 7: weft.v1.ConfigureTopicRequest.kafka_settings:type_name -> weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
+	98,  // 7: weft.v1.ConfigureTopicRequest.kafka_settings:type_name -> weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
 	6,   // 8: weft.v1.TruncateTopicRequest.before:type_name -> weft.v1.StartAt
 	13,  // 9: weft.v1.TruncateTopicResponse.partitions:type_name -> weft.v1.TruncatedPartition
 	7,   // 10: weft.v1.TopicDescription.topic:type_name -> weft.v1.Topic
-	17,  // 11: weft.v1.TopicDescription.partitions:type_name -> weft.v1.PartitionDescription
-	29,  // 12: weft.v1.TopicDescription.groups:type_name -> weft.v1.GroupDescription
-	16,  // 13: weft.v1.TopicDescription.observers:type_name -> weft.v1.Observer
-	30,  // 14: weft.v1.Observer.subscriber:type_name -> weft.v1.GroupMember
-	18,  // 15: weft.v1.PartitionDescription.pending_outputs:type_name -> weft.v1.PendingOutputs
-	19,  // 16: weft.v1.PartitionDescription.gaps:type_name -> weft.v1.OffsetGap
+	19,  // 11: weft.v1.TopicDescription.partitions:type_name -> weft.v1.PartitionDescription
+	31,  // 12: weft.v1.TopicDescription.groups:type_name -> weft.v1.GroupDescription
+	18,  // 13: weft.v1.TopicDescription.observers:type_name -> weft.v1.Observer
+	32,  // 14: weft.v1.Observer.subscriber:type_name -> weft.v1.GroupMember
+	20,  // 15: weft.v1.PartitionDescription.pending_outputs:type_name -> weft.v1.PendingOutputs
+	21,  // 16: weft.v1.PartitionDescription.gaps:type_name -> weft.v1.OffsetGap
 	6,   // 17: weft.v1.Group.start:type_name -> weft.v1.StartAt
-	21,  // 18: weft.v1.Group.settings:type_name -> weft.v1.GroupSettings
+	23,  // 18: weft.v1.Group.settings:type_name -> weft.v1.GroupSettings
 	1,   // 19: weft.v1.GroupSettings.order:type_name -> weft.v1.GroupOrder
 	6,   // 20: weft.v1.CreateGroupRequest.start:type_name -> weft.v1.StartAt
-	21,  // 21: weft.v1.CreateGroupRequest.settings:type_name -> weft.v1.GroupSettings
-	21,  // 22: weft.v1.ConfigureGroupRequest.settings:type_name -> weft.v1.GroupSettings
-	77,  // 23: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
+	23,  // 21: weft.v1.CreateGroupRequest.settings:type_name -> weft.v1.GroupSettings
+	23,  // 22: weft.v1.ConfigureGroupRequest.settings:type_name -> weft.v1.GroupSettings
+	79,  // 23: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
 	2,   // 24: weft.v1.SettleEventsRequest.settlement:type_name -> weft.v1.Settlement
 	6,   // 25: weft.v1.SeekGroupRequest.to:type_name -> weft.v1.StartAt
-	28,  // 26: weft.v1.SeekGroupResponse.positions:type_name -> weft.v1.GroupPosition
-	31,  // 27: weft.v1.GroupDescription.cursors:type_name -> weft.v1.GroupCursor
-	20,  // 28: weft.v1.GroupDescription.group:type_name -> weft.v1.Group
-	30,  // 29: weft.v1.GroupDescription.members:type_name -> weft.v1.GroupMember
-	32,  // 30: weft.v1.GroupCursor.acked:type_name -> weft.v1.AckedRange
-	35,  // 31: weft.v1.DescribeFlowResponse.groups:type_name -> weft.v1.GroupFlow
-	36,  // 32: weft.v1.GroupFlow.predicted:type_name -> weft.v1.FlowPrediction
-	37,  // 33: weft.v1.GroupFlow.way:type_name -> weft.v1.EventsWay
-	20,  // 34: weft.v1.ListGroupsResponse.groups:type_name -> weft.v1.Group
+	30,  // 26: weft.v1.SeekGroupResponse.positions:type_name -> weft.v1.GroupPosition
+	33,  // 27: weft.v1.GroupDescription.cursors:type_name -> weft.v1.GroupCursor
+	22,  // 28: weft.v1.GroupDescription.group:type_name -> weft.v1.Group
+	32,  // 29: weft.v1.GroupDescription.members:type_name -> weft.v1.GroupMember
+	34,  // 30: weft.v1.GroupCursor.acked:type_name -> weft.v1.AckedRange
+	37,  // 31: weft.v1.DescribeFlowResponse.groups:type_name -> weft.v1.GroupFlow
+	38,  // 32: weft.v1.GroupFlow.predicted:type_name -> weft.v1.FlowPrediction
+	39,  // 33: weft.v1.GroupFlow.way:type_name -> weft.v1.EventsWay
+	22,  // 34: weft.v1.ListGroupsResponse.groups:type_name -> weft.v1.Group
 	7,   // 35: weft.v1.ListTopicsResponse.topics:type_name -> weft.v1.Topic
-	97,  // 36: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
-	48,  // 37: weft.v1.Event.raw_headers:type_name -> weft.v1.RawHeader
-	47,  // 38: weft.v1.StoredEvent.event:type_name -> weft.v1.Event
-	49,  // 39: weft.v1.GetKeyResponse.latest:type_name -> weft.v1.StoredEvent
-	98,  // 40: weft.v1.GetKeyResponse.end_offsets:type_name -> weft.v1.GetKeyResponse.EndOffsetsEntry
+	99,  // 36: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
+	50,  // 37: weft.v1.Event.raw_headers:type_name -> weft.v1.RawHeader
+	49,  // 38: weft.v1.StoredEvent.event:type_name -> weft.v1.Event
+	51,  // 39: weft.v1.GetKeyResponse.latest:type_name -> weft.v1.StoredEvent
+	100, // 40: weft.v1.GetKeyResponse.end_offsets:type_name -> weft.v1.GetKeyResponse.EndOffsetsEntry
 	3,   // 41: weft.v1.PublishRequest.ack:type_name -> weft.v1.Ack
-	47,  // 42: weft.v1.PublishRequest.events:type_name -> weft.v1.Event
-	50,  // 43: weft.v1.PublishRequest.condition:type_name -> weft.v1.Condition
-	55,  // 44: weft.v1.PublishResponse.results:type_name -> weft.v1.PublishResult
-	56,  // 45: weft.v1.PublishResult.receipt:type_name -> weft.v1.Receipt
-	102, // 46: weft.v1.PublishResult.error:type_name -> weft.v1.Error
+	49,  // 42: weft.v1.PublishRequest.events:type_name -> weft.v1.Event
+	52,  // 43: weft.v1.PublishRequest.condition:type_name -> weft.v1.Condition
+	57,  // 44: weft.v1.PublishResponse.results:type_name -> weft.v1.PublishResult
+	58,  // 45: weft.v1.PublishResult.receipt:type_name -> weft.v1.Receipt
+	104, // 46: weft.v1.PublishResult.error:type_name -> weft.v1.Error
 	3,   // 47: weft.v1.Receipt.ack:type_name -> weft.v1.Ack
-	57,  // 48: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
+	59,  // 48: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
 	4,   // 49: weft.v1.Handled.outcome:type_name -> weft.v1.HandledAs
-	47,  // 50: weft.v1.RequestEvent.event:type_name -> weft.v1.Event
+	49,  // 50: weft.v1.RequestEvent.event:type_name -> weft.v1.Event
 	3,   // 51: weft.v1.RequestEvent.ack:type_name -> weft.v1.Ack
-	47,  // 52: weft.v1.RequestReplies.replies:type_name -> weft.v1.Event
-	47,  // 53: weft.v1.ReplyEvent.event:type_name -> weft.v1.Event
-	63,  // 54: weft.v1.PublishStreamRequest.open:type_name -> weft.v1.PublishOpen
-	64,  // 55: weft.v1.PublishStreamRequest.batch:type_name -> weft.v1.PublishBatch
-	65,  // 56: weft.v1.PublishStreamRequest.events:type_name -> weft.v1.PublishEvents
-	66,  // 57: weft.v1.PublishStreamRequest.batches:type_name -> weft.v1.PublishBatches
+	49,  // 52: weft.v1.RequestReplies.replies:type_name -> weft.v1.Event
+	49,  // 53: weft.v1.ReplyEvent.event:type_name -> weft.v1.Event
+	65,  // 54: weft.v1.PublishStreamRequest.open:type_name -> weft.v1.PublishOpen
+	66,  // 55: weft.v1.PublishStreamRequest.batch:type_name -> weft.v1.PublishBatch
+	67,  // 56: weft.v1.PublishStreamRequest.events:type_name -> weft.v1.PublishEvents
+	68,  // 57: weft.v1.PublishStreamRequest.batches:type_name -> weft.v1.PublishBatches
 	3,   // 58: weft.v1.PublishOpen.ack:type_name -> weft.v1.Ack
-	47,  // 59: weft.v1.PublishEvents.events:type_name -> weft.v1.Event
-	67,  // 60: weft.v1.PublishBatches.batches:type_name -> weft.v1.EventBatch
-	47,  // 61: weft.v1.EventBatch.events:type_name -> weft.v1.Event
-	50,  // 62: weft.v1.EventBatch.condition:type_name -> weft.v1.Condition
-	70,  // 63: weft.v1.PublishStreamResponse.answers:type_name -> weft.v1.PublishAnswer
-	69,  // 64: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
+	49,  // 59: weft.v1.PublishEvents.events:type_name -> weft.v1.Event
+	69,  // 60: weft.v1.PublishBatches.batches:type_name -> weft.v1.EventBatch
+	49,  // 61: weft.v1.EventBatch.events:type_name -> weft.v1.Event
+	52,  // 62: weft.v1.EventBatch.condition:type_name -> weft.v1.Condition
+	72,  // 63: weft.v1.PublishStreamResponse.answers:type_name -> weft.v1.PublishAnswer
+	71,  // 64: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
 	7,   // 65: weft.v1.PublishOpened.topic:type_name -> weft.v1.Topic
-	56,  // 66: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
-	102, // 67: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
-	71,  // 68: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
-	102, // 69: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
+	58,  // 66: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
+	104, // 67: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
+	73,  // 68: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
+	104, // 69: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
 	5,   // 70: weft.v1.OpenProducerResponse.compressions:type_name -> weft.v1.Compression
-	75,  // 71: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
-	78,  // 72: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
-	82,  // 73: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
-	83,  // 74: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
-	79,  // 75: weft.v1.SubscribeRequest.ack_publish:type_name -> weft.v1.AckPublishFrame
+	77,  // 71: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
+	80,  // 72: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
+	84,  // 73: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
+	85,  // 74: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
+	81,  // 75: weft.v1.SubscribeRequest.ack_publish:type_name -> weft.v1.AckPublishFrame
 	6,   // 76: weft.v1.SubscribeOpen.start:type_name -> weft.v1.StartAt
-	99,  // 77: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
+	101, // 77: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
 	5,   // 78: weft.v1.SubscribeOpen.compressions:type_name -> weft.v1.Compression
-	76,  // 79: weft.v1.SubscribeOpen.watch:type_name -> weft.v1.Watch
-	100, // 80: weft.v1.Watch.deletions_from:type_name -> weft.v1.Watch.DeletionsFromEntry
-	77,  // 81: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
-	80,  // 82: weft.v1.AckPublishFrame.acks:type_name -> weft.v1.AckPublish
-	77,  // 83: weft.v1.AckPublish.ranges:type_name -> weft.v1.OffsetRange
-	81,  // 84: weft.v1.AckPublish.outputs:type_name -> weft.v1.Output
-	47,  // 85: weft.v1.Output.event:type_name -> weft.v1.Event
-	77,  // 86: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
-	77,  // 87: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
-	87,  // 88: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
-	88,  // 89: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
-	90,  // 90: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
-	91,  // 91: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
-	93,  // 92: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
-	86,  // 93: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
-	85,  // 94: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
+	78,  // 79: weft.v1.SubscribeOpen.watch:type_name -> weft.v1.Watch
+	102, // 80: weft.v1.Watch.deletions_from:type_name -> weft.v1.Watch.DeletionsFromEntry
+	79,  // 81: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
+	82,  // 82: weft.v1.AckPublishFrame.acks:type_name -> weft.v1.AckPublish
+	79,  // 83: weft.v1.AckPublish.ranges:type_name -> weft.v1.OffsetRange
+	83,  // 84: weft.v1.AckPublish.outputs:type_name -> weft.v1.Output
+	49,  // 85: weft.v1.Output.event:type_name -> weft.v1.Event
+	79,  // 86: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
+	79,  // 87: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
+	89,  // 88: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
+	90,  // 89: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
+	92,  // 90: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
+	93,  // 91: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
+	95,  // 92: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
+	88,  // 93: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
+	87,  // 94: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
 	7,   // 95: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
-	20,  // 96: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
-	49,  // 97: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
+	22,  // 96: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
+	51,  // 97: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
 	7,   // 98: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
-	101, // 99: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
-	20,  // 100: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
-	76,  // 101: weft.v1.SubscribeOpened.watch:type_name -> weft.v1.Watch
-	89,  // 102: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
-	92,  // 103: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
-	77,  // 104: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
-	102, // 105: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
+	103, // 99: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
+	22,  // 100: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
+	78,  // 101: weft.v1.SubscribeOpened.watch:type_name -> weft.v1.Watch
+	91,  // 102: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
+	94,  // 103: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
+	79,  // 104: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
+	104, // 105: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
 	9,   // 106: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
-	14,  // 107: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
-	43,  // 108: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
+	16,  // 107: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
+	45,  // 108: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
 	10,  // 109: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
 	11,  // 110: weft.v1.Topics.TruncateTopic:input_type -> weft.v1.TruncateTopicRequest
-	45,  // 111: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
-	38,  // 112: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
-	22,  // 113: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
-	40,  // 114: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
-	41,  // 115: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
-	23,  // 116: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
-	24,  // 117: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
-	26,  // 118: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
-	33,  // 119: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
-	53,  // 120: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
-	62,  // 121: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
-	72,  // 122: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
-	74,  // 123: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
-	58,  // 124: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
-	60,  // 125: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
-	51,  // 126: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
-	7,   // 127: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
-	15,  // 128: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
-	44,  // 129: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
-	7,   // 130: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
-	12,  // 131: weft.v1.Topics.TruncateTopic:output_type -> weft.v1.TruncateTopicResponse
-	46,  // 132: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
-	39,  // 133: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
-	20,  // 134: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
-	29,  // 135: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
-	42,  // 136: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
-	20,  // 137: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
-	25,  // 138: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
-	27,  // 139: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
-	34,  // 140: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
-	54,  // 141: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
-	68,  // 142: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
-	73,  // 143: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
-	84,  // 144: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
-	59,  // 145: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
-	61,  // 146: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
-	52,  // 147: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
-	127, // [127:148] is the sub-list for method output_type
-	106, // [106:127] is the sub-list for method input_type
+	14,  // 111: weft.v1.Topics.AcceptLoss:input_type -> weft.v1.AcceptLossRequest
+	47,  // 112: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
+	40,  // 113: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
+	24,  // 114: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
+	42,  // 115: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
+	43,  // 116: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
+	25,  // 117: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
+	26,  // 118: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
+	28,  // 119: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
+	35,  // 120: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
+	55,  // 121: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
+	64,  // 122: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
+	74,  // 123: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
+	76,  // 124: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
+	60,  // 125: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
+	62,  // 126: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
+	53,  // 127: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
+	7,   // 128: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
+	17,  // 129: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
+	46,  // 130: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
+	7,   // 131: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
+	12,  // 132: weft.v1.Topics.TruncateTopic:output_type -> weft.v1.TruncateTopicResponse
+	15,  // 133: weft.v1.Topics.AcceptLoss:output_type -> weft.v1.AcceptLossResponse
+	48,  // 134: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
+	41,  // 135: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
+	22,  // 136: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
+	31,  // 137: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
+	44,  // 138: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
+	22,  // 139: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
+	27,  // 140: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
+	29,  // 141: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
+	36,  // 142: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
+	56,  // 143: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
+	70,  // 144: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
+	75,  // 145: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
+	86,  // 146: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
+	61,  // 147: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
+	63,  // 148: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
+	54,  // 149: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
+	128, // [128:150] is the sub-list for method output_type
+	106, // [106:128] is the sub-list for method input_type
 	106, // [106:106] is the sub-list for extension type_name
 	106, // [106:106] is the sub-list for extension extendee
 	0,   // [0:106] is the sub-list for field type_name
@@ -8193,31 +8321,31 @@ func file_weft_v1_events_proto_init() {
 	file_weft_v1_events_proto_msgTypes[1].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[3].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[4].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[10].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[14].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[19].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[28].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[41].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[43].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[12].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[16].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[21].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[30].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[43].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[45].OneofWrappers = []any{
 		(*Condition_Offset)(nil),
 		(*Condition_Absent)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[48].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[50].OneofWrappers = []any{
 		(*PublishResult_Receipt)(nil),
 		(*PublishResult_Error)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[49].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[55].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[51].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[57].OneofWrappers = []any{
 		(*PublishStreamRequest_Open)(nil),
 		(*PublishStreamRequest_Batch)(nil),
 		(*PublishStreamRequest_Events)(nil),
 		(*PublishStreamRequest_Batches)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[63].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[65].OneofWrappers = []any{
 		(*PublishAnswer_Receipt)(nil),
 		(*PublishAnswer_Error)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[67].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[69].OneofWrappers = []any{
 		(*SubscribeRequest_Open)(nil),
 		(*SubscribeRequest_Credit)(nil),
 		(*SubscribeRequest_Ack)(nil),
@@ -8225,8 +8353,8 @@ func file_weft_v1_events_proto_init() {
 		(*SubscribeRequest_Extend)(nil),
 		(*SubscribeRequest_AckPublish)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[68].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[77].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[70].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[79].OneofWrappers = []any{
 		(*SubscribeResponse_Opened)(nil),
 		(*SubscribeResponse_Deliveries)(nil),
 		(*SubscribeResponse_Packed)(nil),
@@ -8243,7 +8371,7 @@ func file_weft_v1_events_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_events_proto_rawDesc), len(file_weft_v1_events_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   95,
+			NumMessages:   97,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

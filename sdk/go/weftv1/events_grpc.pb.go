@@ -24,6 +24,7 @@ const (
 	Topics_ListTopics_FullMethodName     = "/weft.v1.Topics/ListTopics"
 	Topics_ConfigureTopic_FullMethodName = "/weft.v1.Topics/ConfigureTopic"
 	Topics_TruncateTopic_FullMethodName  = "/weft.v1.Topics/TruncateTopic"
+	Topics_AcceptLoss_FullMethodName     = "/weft.v1.Topics/AcceptLoss"
 	Topics_DeleteTopic_FullMethodName    = "/weft.v1.Topics/DeleteTopic"
 	Topics_ListGroups_FullMethodName     = "/weft.v1.Topics/ListGroups"
 	Topics_CreateGroup_FullMethodName    = "/weft.v1.Topics/CreateGroup"
@@ -54,6 +55,10 @@ type TopicsClient interface {
 	// Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
 	// administer the topic, and feature level 4.
 	TruncateTopic(ctx context.Context, in *TruncateTopicRequest, opts ...grpc.CallOption) (*TruncateTopicResponse, error)
+	// Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
+	// FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
+	// and feature level 5.
+	AcceptLoss(ctx context.Context, in *AcceptLossRequest, opts ...grpc.CallOption) (*AcceptLossResponse, error)
 	// Deletes a topic and its events.
 	DeleteTopic(ctx context.Context, in *DeleteTopicRequest, opts ...grpc.CallOption) (*DeleteTopicResponse, error)
 	// Lists the consumer groups of a topic or of a namespace, sorted by topic and name.
@@ -129,6 +134,16 @@ func (c *topicsClient) TruncateTopic(ctx context.Context, in *TruncateTopicReque
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TruncateTopicResponse)
 	err := c.cc.Invoke(ctx, Topics_TruncateTopic_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *topicsClient) AcceptLoss(ctx context.Context, in *AcceptLossRequest, opts ...grpc.CallOption) (*AcceptLossResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AcceptLossResponse)
+	err := c.cc.Invoke(ctx, Topics_AcceptLoss_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -244,6 +259,10 @@ type TopicsServer interface {
 	// Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
 	// administer the topic, and feature level 4.
 	TruncateTopic(context.Context, *TruncateTopicRequest) (*TruncateTopicResponse, error)
+	// Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
+	// FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
+	// and feature level 5.
+	AcceptLoss(context.Context, *AcceptLossRequest) (*AcceptLossResponse, error)
 	// Deletes a topic and its events.
 	DeleteTopic(context.Context, *DeleteTopicRequest) (*DeleteTopicResponse, error)
 	// Lists the consumer groups of a topic or of a namespace, sorted by topic and name.
@@ -289,6 +308,9 @@ func (UnimplementedTopicsServer) ConfigureTopic(context.Context, *ConfigureTopic
 }
 func (UnimplementedTopicsServer) TruncateTopic(context.Context, *TruncateTopicRequest) (*TruncateTopicResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TruncateTopic not implemented")
+}
+func (UnimplementedTopicsServer) AcceptLoss(context.Context, *AcceptLossRequest) (*AcceptLossResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AcceptLoss not implemented")
 }
 func (UnimplementedTopicsServer) DeleteTopic(context.Context, *DeleteTopicRequest) (*DeleteTopicResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteTopic not implemented")
@@ -424,6 +446,24 @@ func _Topics_TruncateTopic_Handler(srv interface{}, ctx context.Context, dec fun
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(TopicsServer).TruncateTopic(ctx, req.(*TruncateTopicRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Topics_AcceptLoss_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AcceptLossRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).AcceptLoss(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_AcceptLoss_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).AcceptLoss(ctx, req.(*AcceptLossRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -616,6 +656,10 @@ var Topics_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "TruncateTopic",
 			Handler:    _Topics_TruncateTopic_Handler,
+		},
+		{
+			MethodName: "AcceptLoss",
+			Handler:    _Topics_AcceptLoss_Handler,
 		},
 		{
 			MethodName: "DeleteTopic",

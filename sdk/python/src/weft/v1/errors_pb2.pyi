@@ -57,7 +57,7 @@ class _ErrorCodeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enum
     ERROR_CODE_STALE_EPOCH: _ErrorCode.ValueType  # 15
     """An ack, nack or extend refers to an epoch that has ended."""
     ERROR_CODE_CORRUPT: _ErrorCode.ValueType  # 16
-    """Data on this node's disk failed an integrity check; the node's replica of the shard is fenced."""
+    """Stored data failed an integrity check; if no replica has an intact copy, the retry is NEVER."""
     ERROR_CODE_NOT_READY: _ErrorCode.ValueType  # 17
     """The node is starting, draining, shutting down, or cut off from the majority of its cluster."""
     ERROR_CODE_FEATURE_LEVEL: _ErrorCode.ValueType  # 18
@@ -140,7 +140,7 @@ is freed.
 ERROR_CODE_STALE_EPOCH: ErrorCode.ValueType  # 15
 """An ack, nack or extend refers to an epoch that has ended."""
 ERROR_CODE_CORRUPT: ErrorCode.ValueType  # 16
-"""Data on this node's disk failed an integrity check; the node's replica of the shard is fenced."""
+"""Stored data failed an integrity check; if no replica has an intact copy, the retry is NEVER."""
 ERROR_CODE_NOT_READY: ErrorCode.ValueType  # 17
 """The node is starting, draining, shutting down, or cut off from the majority of its cluster."""
 ERROR_CODE_FEATURE_LEVEL: ErrorCode.ValueType  # 18

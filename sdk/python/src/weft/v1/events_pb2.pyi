@@ -604,6 +604,45 @@ class TruncatedPartition(google.protobuf.message.Message):
 global___TruncatedPartition = TruncatedPartition
 
 @typing.final
+class AcceptLossRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    NAMESPACE_FIELD_NUMBER: builtins.int
+    PARTITION_FIELD_NUMBER: builtins.int
+    FIRST_OFFSET_FIELD_NUMBER: builtins.int
+    LAST_OFFSET_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    namespace: builtins.str
+    partition: builtins.int
+    first_offset: builtins.int
+    """The first lost offset."""
+    last_offset: builtins.int
+    """The last lost offset. The partition must have a later event."""
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        namespace: builtins.str = ...,
+        partition: builtins.int = ...,
+        first_offset: builtins.int = ...,
+        last_offset: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["first_offset", b"first_offset", "last_offset", b"last_offset", "name", b"name", "namespace", b"namespace", "partition", b"partition"]) -> None: ...
+
+global___AcceptLossRequest = AcceptLossRequest
+
+@typing.final
+class AcceptLossResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___AcceptLossResponse = AcceptLossResponse
+
+@typing.final
 class DescribeTopicRequest(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 

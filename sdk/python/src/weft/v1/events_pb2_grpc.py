@@ -41,6 +41,11 @@ class TopicsStub(object):
                 request_serializer=weft_dot_v1_dot_events__pb2.TruncateTopicRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_events__pb2.TruncateTopicResponse.FromString,
                 )
+        self.AcceptLoss = channel.unary_unary(
+                '/weft.v1.Topics/AcceptLoss',
+                request_serializer=weft_dot_v1_dot_events__pb2.AcceptLossRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_events__pb2.AcceptLossResponse.FromString,
+                )
         self.DeleteTopic = channel.unary_unary(
                 '/weft.v1.Topics/DeleteTopic',
                 request_serializer=weft_dot_v1_dot_events__pb2.DeleteTopicRequest.SerializeToString,
@@ -125,6 +130,15 @@ class TopicsServicer(object):
         """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
         Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
         administer the topic, and feature level 4.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AcceptLoss(self, request, context):
+        """Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
+        FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
+        and feature level 5.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -223,6 +237,11 @@ def add_TopicsServicer_to_server(servicer, server):
                     servicer.TruncateTopic,
                     request_deserializer=weft_dot_v1_dot_events__pb2.TruncateTopicRequest.FromString,
                     response_serializer=weft_dot_v1_dot_events__pb2.TruncateTopicResponse.SerializeToString,
+            ),
+            'AcceptLoss': grpc.unary_unary_rpc_method_handler(
+                    servicer.AcceptLoss,
+                    request_deserializer=weft_dot_v1_dot_events__pb2.AcceptLossRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_events__pb2.AcceptLossResponse.SerializeToString,
             ),
             'DeleteTopic': grpc.unary_unary_rpc_method_handler(
                     servicer.DeleteTopic,
@@ -363,6 +382,23 @@ class Topics(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Topics/TruncateTopic',
             weft_dot_v1_dot_events__pb2.TruncateTopicRequest.SerializeToString,
             weft_dot_v1_dot_events__pb2.TruncateTopicResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def AcceptLoss(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Topics/AcceptLoss',
+            weft_dot_v1_dot_events__pb2.AcceptLossRequest.SerializeToString,
+            weft_dot_v1_dot_events__pb2.AcceptLossResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

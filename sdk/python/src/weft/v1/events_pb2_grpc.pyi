@@ -56,6 +56,15 @@ class TopicsStub:
     administer the topic, and feature level 4.
     """
 
+    AcceptLoss: grpc.UnaryUnaryMultiCallable[
+        weft.v1.events_pb2.AcceptLossRequest,
+        weft.v1.events_pb2.AcceptLossResponse,
+    ]
+    """Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
+    FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
+    and feature level 5.
+    """
+
     DeleteTopic: grpc.UnaryUnaryMultiCallable[
         weft.v1.events_pb2.DeleteTopicRequest,
         weft.v1.events_pb2.DeleteTopicResponse,
@@ -152,6 +161,15 @@ class TopicsAsyncStub:
     """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
     Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
     administer the topic, and feature level 4.
+    """
+
+    AcceptLoss: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.events_pb2.AcceptLossRequest,
+        weft.v1.events_pb2.AcceptLossResponse,
+    ]
+    """Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
+    FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
+    and feature level 5.
     """
 
     DeleteTopic: grpc.aio.UnaryUnaryMultiCallable[
@@ -260,6 +278,17 @@ class TopicsServicer(metaclass=abc.ABCMeta):
         """Deletes the oldest events of a topic, up to an exact offset, a time or the end. Groups that are behind skip ahead.
         Returns when the change is committed; after an error, some partitions may be truncated. Requires permission to
         administer the topic, and feature level 4.
+        """
+
+    @abc.abstractmethod
+    def AcceptLoss(
+        self,
+        request: weft.v1.events_pb2.AcceptLossRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.events_pb2.AcceptLossResponse, collections.abc.Awaitable[weft.v1.events_pb2.AcceptLossResponse]]:
+        """Accepts the loss of events that are damaged on every replica, so that readers skip them. Fails with
+        FAILED_PRECONDITION if a replica has one of them or does not respond. Requires permission to administer the topic,
+        and feature level 5.
         """
 
     @abc.abstractmethod

@@ -201,7 +201,7 @@ export enum ErrorCode {
   STALE_EPOCH = 15,
 
   /**
-   * Data on this node's disk failed an integrity check; the node's replica of the shard is fenced.
+   * Stored data failed an integrity check; if no replica has an intact copy, the retry is NEVER.
    *
    * @generated from enum value: ERROR_CODE_CORRUPT = 16;
    */
