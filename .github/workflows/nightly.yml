@@ -38,7 +38,7 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           cache: proof-${{ matrix.name }}
-      - if: matrix.name == 'artifacts' || matrix.name == 'system'
+      - if: matrix.name != 'simulation'
         name: Install system tools
         run: |
           apt-get update

@@ -67,7 +67,7 @@ pub(super) const SAMPLE: Area = Area {
     // The omitted modules take two thirds of the time.
     scenarios: "access added_partitions bystanders call_stats catch_up combinations commands compaction dead_letters drain edges event_batches \
                 failing_instances feeds filters host http instances isolation kafka key_expiry key_value loops observers old_disks outputs overload \
-                owned_serial prefetch probing proposals quotas registry_leader requests restores retention schemas services shared_producers \
+                owned_serial prefetch probing proposals quotas registry_leader repair requests restores retention schemas services shared_producers \
                 slot_watch slow sockets splits stale_reads survivors timers transfers transport truncation upgrades",
     seeds: true,
     checks: &["command-line", "kafka --only clients", "thrift", "http", "web", "grpc", "sdk --only interop,kill"],
@@ -80,7 +80,7 @@ pub(super) const AREAS: &[Area] = &[
     // Replication and storage.
     Area {
         paths: &["node/storage"],
-        scenarios: "catch_up compaction old_disks retention proposals scenarios",
+        scenarios: "catch_up compaction old_disks repair retention proposals scenarios",
         seeds: true,
         checks: &["faults --only damaged-folder --only old-folder --only foreign-folder", "full", "retention", FLIGHTS],
         ..NONE
@@ -123,6 +123,7 @@ pub(super) const AREAS: &[Area] = &[
         checks: &["behaviour", "work"],
         ..NONE
     },
+    Area { paths: &["node/shard/src/repair"], scenarios: "repair", seeds: true, ..NONE },
     Area { paths: &["node/files"], scenarios: "uploads", checks: &["command-line", "http"], ..NONE },
     Area { paths: &["proto/batch"], scenarios: "event_batches combinations", checks: &["behaviour", "work"], ..NONE },
     Area { paths: &["proto/formats"], scenarios: "http", checks: &["http", "stories"], ..NONE },

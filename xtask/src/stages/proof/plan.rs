@@ -136,6 +136,8 @@ impl ProofPlan<'_> {
 
     fn add_sdks(&mut self) {
         self.stages.extend(sdks::SDKS.map(|sdk| self.on_distribution(sdks::proof(sdk, BUILD_BINARIES))));
+        let proxied = self.variant("sdk behind nginx", "sdk --nginx");
+        self.stages.push(Stage { load: Exclusive, ..proxied }.timeout_minutes(LONG_MINUTES));
         let opentelemetry = xtask("opentelemetry feature", Heavy, &["step", "opentelemetry"]).after(BUILD_BINARIES);
         self.stages.push(opentelemetry.inputs(Inputs::new(&["weft-sdk"], &[])));
     }
