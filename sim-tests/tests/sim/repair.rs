@@ -17,7 +17,7 @@ use weft_sim::workload::WorkloadContext;
 
 use super::dead_letters::{connect, eventually};
 use super::host::seeded;
-use super::scenarios::{log_if_requested, ms, plan, seeds, settings};
+use super::scenarios::{log_if_requested, ms, plan, seeds, settings, transfer_leadership};
 
 const TOPIC: &str = "kept";
 const EVENTS: u64 = 120;
@@ -190,6 +190,11 @@ async fn rebuild_from_damaged_replicas(bench: Bench) -> turmoil::Result {
     bench.faults.borrow_mut().push(Fault::Replace { node: 2, away: ms(500) });
     sleep(ms(600)).await;
     eventually("the replica is rebuilt", async || (bench.copies(2).len() as u64 >= EVENTS).then_some(())).await;
+    // Without a scrub, a replica finds its damage only when it is read.
+    for node in ["n1", "n2"] {
+        transfer_leadership(&bench.client, TOPIC, node).await;
+        assert_eq!(bench.read(0).await.0, Vec::from_iter(0..EVENTS));
+    }
     bench.expect_repaired(0..EVENTS).await;
     Ok(())
 }
