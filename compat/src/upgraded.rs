@@ -58,5 +58,5 @@ async fn bootstrap(config: Config) -> Result<()> {
     }
     drop(client);
     stop.cancel();
-    Ok(node.await??)
+    node.await?
 }

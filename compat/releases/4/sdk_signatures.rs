@@ -88,7 +88,9 @@ impl Serializer<Bytes> for Raw {
     }
 }
 
-fn serializers(delivery: Delivery) -> Result<Either<Handled, Handled>, HandlerError> {
+fn serializers(
+    delivery: Delivery,
+) -> Result<Either<Handled, futures::future::Ready<Result<(), HandlerError>>>, HandlerError> {
     let _: Event = Json.event("", &1u32)?;
     let _: u32 = Json.decode(&delivery.event)?;
     let _: Topic = Protobuf.decode(&delivery.event)?;
