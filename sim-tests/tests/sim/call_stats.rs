@@ -106,7 +106,8 @@ async fn operator(shared: WorkloadContext) -> turmoil::Result {
         sleep(ms(100)).await;
     }
     grant(&admin, "tapper", &[Permission::Tap], "olga").await?;
-    let token = Token::new(&admin.access().create_token("olga", Vec::new(), None).await?.text)?;
+    let secret = admin.access().create_token("olga", Vec::new(), None).await?.text;
+    let token = Token::new(&secret)?;
     for (index, host) in INSTANCES.into_iter().enumerate() {
         let request = RegisterInstanceRequest {
             service: SERVICE.into(),
@@ -155,11 +156,14 @@ async fn operator(shared: WorkloadContext) -> turmoil::Result {
         assert_eq!(shared.gauge(node, "weft_calls_taps").await?, 0, "node {node} still collects calls");
     }
 
+    admin.access().grant("tapper", "olga").await?;
     assert!(Instant::now() < pause_at, "the calls must end before the third node is paused");
     sleep_until(pause_at + ms(100)).await;
     // The simulator's SDK clients time out after 2 seconds, which is as long as a node waits for the paused one.
     let mut traffic = TrafficClient::new(channel(&shared.servers[0]).await?);
-    let partial = timeout(ms(2_500), traffic.get_traffic(last_minute())).await??.into_inner();
+    let mut request = tonic::Request::new(last_minute());
+    request.metadata_mut().insert("authorization", format!("Bearer {secret}").parse()?);
+    let partial = timeout(ms(2_500), traffic.get_traffic(request)).await??.into_inner();
     let missing: Vec<&str> = partial.missing_nodes.iter().map(|node| node.name.as_str()).collect();
     // The edge node is missing too if it follows the paused node.
     let lost = match missing[..] {

@@ -298,9 +298,13 @@ mod tests {
             Arc::new(|_, _| Box::pin(std::future::ready(Err(weft_api::error(ErrorCode::Overloaded, "over quota")))));
         let route: OutputRouter = Arc::new(|_, _, _| Box::pin(std::future::ready(Ok(Vec::new()))));
         let events = [Delivery { event, ..Delivery::default() }];
-        let responses = handle(&spec(HANDLE), &events, Instant::now(), &invoke, (&refuse, &route), Arc::default())
-            .await
-            .expect("the handler responded");
+        let extensions = tokio::sync::mpsc::channel(1).0;
+        let extender =
+            DeadlineExtender { extensions, period: std::time::Duration::from_secs(10), extended: Instant::now() };
+        let responses =
+            handle(&spec(HANDLE), &events, Instant::now(), &invoke, (&refuse, &route), Arc::default(), extender)
+                .await
+                .expect("the handler responded");
         assert_eq!(
             (responses[0].response.verdict(), &*responses[0].response.reason),
             (Verdict::Retry, "cannot deliver the reply: over quota")

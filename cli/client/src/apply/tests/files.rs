@@ -64,7 +64,10 @@ fn the_namespace_flag_excludes_other_namespaces_only_when_pruning() {
         let error = objects(&text, flag).unwrap_err();
         assert!(error.starts_with(line) && error.contains("bank conflicts with --namespace shop"), "{error}");
     }
-    assert_eq!(objects(BANK, NamespaceRules { is_strict: false, ..flag }).unwrap(), "topic b in bank");
+    assert_eq!(
+        objects(BANK, NamespaceRules { is_strict: false, ..flag }).unwrap(),
+        "topic b in bank, the files name the namespace bank, which overrides --namespace shop"
+    );
     let context = NamespaceRules { is_explicit: false, ..flag };
     assert_eq!(objects(BANK, context).unwrap(), "topic b in bank");
 }

@@ -111,7 +111,7 @@ impl World {
         let is_member = before.members.iter().any(|member| member.member_id == sender.member_id);
         let is_current =
             is_member && sender.generation == before.generation && before.state() != Phase::CompletingRebalance;
-        let is_standalone = before.members.is_empty() && sender.member_id.is_empty() && sender.generation < 0;
+        let is_standalone = before.members.is_empty() && sender.generation < 0;
         assert_eq!(response.error() == Code::None, is_current || is_standalone);
         if response.error() == Code::None {
             self.committed = self.committed.max(Some(offsets[0].offset));
