@@ -74,7 +74,13 @@ pub(super) fn check_all(appends: Vec<Append>) -> Result<Vec<CheckedAppend>, Appl
             sequencing,
         })
     };
-    appends.into_iter().enumerate().map(read).collect()
+
+    // Collecting into a `Result` would hide the length from the allocation.
+    let mut checked = Vec::with_capacity(appends.len());
+    for append in appends.into_iter().enumerate() {
+        checked.push(read(append)?);
+    }
+    Ok(checked)
 }
 
 pub(super) fn read(packed: Bytes) -> Result<Batch, BatchError> {

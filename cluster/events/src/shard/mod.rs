@@ -153,8 +153,8 @@ impl State {
         if entry.recovered_offset_floor > 0 {
             self.begin_recovered_history(entry.recovered_offset_floor);
         }
-        for put in entry.put_partitions {
-            self.put_partition(&put, out);
+        for put in &entry.put_partitions {
+            self.put_partition(put, out);
         }
         for put in &entry.put_groups {
             self.put_group(put);
@@ -184,7 +184,7 @@ impl State {
         if let Some(expiry) = entry.expire_producers {
             out.expired_producers += self.expire_producers(expiry);
         }
-        for reported in entry.handled_told {
+        for reported in &entry.handled_told {
             let id = PartitionId { topic: TopicId(reported.topic), index: reported.partition };
             self.awaited.mark_reported(id, reported.offsets.unwrap_or_default());
         }
