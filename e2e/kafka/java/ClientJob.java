@@ -137,7 +137,7 @@ final class ClientJob {
             // The committed record appears when the transaction before it has timed out.
             consumer.assign(List.of(new TopicPartition(topic, 0)));
             consumer.seekToBeginning(consumer.assignment());
-            consumer.poll(Duration.ofMinutes(1));
+            awaitRecord(consumer);
             for (var producer : List.of(zombie, expired)) {
                 try {
                     producer.commitTransaction();
@@ -147,6 +147,16 @@ final class ClientJob {
                 }
             }
         }
+    }
+
+    /** Polls until a record arrives. A poll returns early and empty after skipping an aborted record. */
+    private static void awaitRecord(KafkaConsumer<byte[], byte[]> consumer) {
+        for (int attempt = 0; attempt < 60; attempt++) {
+            if (!consumer.poll(Duration.ofSeconds(1)).isEmpty()) {
+                return;
+            }
+        }
+        throw new IllegalStateException("no committed record has arrived");
     }
 
     /** Begins a transaction, and waits until its record is stored. */
