@@ -93,7 +93,7 @@ pub trait CallClient<P: Protocol>: BodySink<P> {
         None
     }
 
-    /// Reports an attempt that may have reached an instance, and that broke or whose error response was held for a retry.
+    /// Reports an attempt that may have reached an instance, and that was interrupted or returned an error to be retried.
     fn attempt_failed(&mut self, _status: Option<ResponseStatus>, _requests_pause: bool) {}
 
     /// Returns whether any part of the final response has been sent.
