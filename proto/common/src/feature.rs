@@ -140,4 +140,16 @@ features! {
     PendingOffsetDeletion = 5,
     /// The deletion of a topic can require its ID.
     TopicDeletionById = 5,
+    /// Sealed segments have index files.
+    StoredIndexes = 5,
+    /// A replica fetches only the data that it lacks, from any replica.
+    IncrementalTransfers = 5,
+    /// Operators can limit and cancel moves, move a replica, and change the replication factor.
+    MoveControl = 5,
+    /// Shards record consistent cuts, and a backup includes credentials.
+    ConsistentCuts = 5,
+    /// Users authenticate with SCRAM.
+    ScramUsers = 5,
+    /// A Kafka group can have members of both protocols.
+    MixedKafkaGroups = 5,
 }
