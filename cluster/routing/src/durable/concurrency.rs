@@ -103,7 +103,14 @@ impl AdaptiveConcurrency {
     pub fn finish(&mut self, now: Instant, ticket: CallTicket, latency: Option<Duration>) {
         self.in_flight.remove(&ticket.number);
         self.last_change = now;
-        let Some(latency) = latency.filter(|_| ticket.number >= self.first_number) else { return };
+        let Some(latency) = latency else { return };
+        if self.is_slow_start && self.baseline.is_some_and(|baseline| !has_waited(latency, baseline)) {
+            // Waiting for a whole round under each limit would take twice as long.
+            self.limit = self.limit.max((2 * ticket.concurrency).min(UNANSWERED_MAX));
+        }
+        if ticket.number < self.first_number {
+            return;
+        }
 
         let round = &mut self.round;
         round.responses += 1;
@@ -127,7 +134,7 @@ impl AdaptiveConcurrency {
         self.baseline = Some(baseline);
         let decrease_was_useless = self.decreased_at.take().is_some_and(|before| mean > before.mul_f64(0.9));
 
-        if mean > baseline.mul_f64(TOLERANCE) + JITTER {
+        if has_waited(mean, baseline) {
             if !decrease_was_useless && 4 * round.proven <= 3 * round.peak {
                 self.decreased_at = Some(mean);
                 self.is_slow_start = false;
@@ -148,6 +155,10 @@ impl AdaptiveConcurrency {
         };
         (self.limit + increase).max(round.proven)
     }
+}
+
+fn has_waited(latency: Duration, baseline: Duration) -> bool {
+    latency > baseline.mul_f64(TOLERANCE) + JITTER
 }
 
 #[cfg(test)]
@@ -195,6 +206,24 @@ mod tests {
         for ((workers, range), row) in expected.iter().zip(&means) {
             assert!(row.iter().all(|mean| range.contains(mean)), "{workers} workers: {means:.1?}");
         }
+    }
+
+    #[test]
+    fn a_burst_doubles_its_concurrency_with_each_latency() {
+        const LATENCY: Duration = Duration::from_secs(2);
+        let mut now = testing::origin();
+        let mut limiter = AdaptiveConcurrency::new(now);
+        let mut running = vec![limiter.start(now).expect("the first call starts")];
+        let mut counts = Vec::new();
+        for _ in 0..5 {
+            now += LATENCY;
+            for ticket in std::mem::take(&mut running) {
+                limiter.finish(now, ticket, Some(LATENCY));
+                running.extend(std::iter::from_fn(|| limiter.start(now).ok()));
+            }
+            counts.push(running.len());
+        }
+        assert_eq!(counts, [2, 4, 8, 16, 32]);
     }
 
     #[test]
