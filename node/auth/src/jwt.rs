@@ -135,6 +135,13 @@ pub fn unverified_claim(token: &str, name: &str) -> Option<String> {
     Some(format!("[{},{value}]", claims.get("iss").unwrap_or(&Value::Null)))
 }
 
+/// Returns a token's audiences in sorted order. The signature is not verified.
+pub fn claimed_audiences(token: &str) -> Vec<String> {
+    let mut audiences = Parts::read(token).map(|parts| groups(&parts.claims, "aud")).unwrap_or_default();
+    audiences.sort();
+    audiences
+}
+
 /// Like [`unverified_claim`], for the first of the claims in which common libraries name the user.
 pub fn claimed_subject(token: &str) -> Option<String> {
     ["sub", "user_id", "userId", "uid", "username", "email"].into_iter().find_map(|name| unverified_claim(token, name))

@@ -45,7 +45,7 @@ use weft_proto::v1::{Error, ErrorCode};
 
 pub use audit::{AuditLog, AuditRecord, is_refusal};
 use config::JwtConfig;
-pub use jwt::{claimed_subject, unverified_claim};
+pub use jwt::{claimed_audiences, claimed_subject, unverified_claim};
 pub use provider::IdentityProvider;
 
 /// An alternative header for the token, for calls to services that use `authorization` themselves.
@@ -261,7 +261,7 @@ impl Authenticator {
         caller.inspect_err(|failure| self.audit_failed_sign_in(&Caller::anonymous().at(from), failure))
     }
 
-    /// Returns whether `token` is a valid token of the identity provider, even if access control is off.
+    /// Returns whether `token` is a valid token of the identity provider for any audience, even if access control is off.
     pub fn verifies(&self, token: &str) -> bool {
         self.provider.as_ref().is_some_and(|provider| provider.verifies(token))
     }
@@ -411,7 +411,9 @@ mod tests {
         let good = token(serde_json::json!({"sub": "erin", "exp": exp}));
         let open = Authenticator::off().with(access.provider.clone(), AuditLog::default());
         let expired = token(serde_json::json!({"exp": exp - 1_000}));
-        assert_eq!([&good, &expired].map(|it| open.verifies(it.trim_start_matches("Bearer "))), [true, false]);
+        let for_service = token(serde_json::json!({"aud": "bank", "exp": exp}));
+        let verified = [&good, &for_service, &expired].map(|it| open.verifies(it.trim_start_matches("Bearer ")));
+        assert_eq!(verified, [true, true, false]);
         let mut shown = headers(&[(AUTHORIZATION, &good)]);
         assert_eq!((who(&mut shown), shown.len()), (Ok("erin".into()), 0));
         let mut both = headers(&[(AUTHORIZATION, &good), (TOKEN_HEADER, &own)]);

@@ -209,12 +209,14 @@ impl IdentityProvider {
         jwt::claims_audience(token, &self.config.audience)
     }
 
-    /// Returns whether a token that is meant for a service is valid. A rejection is neither logged nor counted.
+    /// Returns whether a token that is meant for a service is valid for its own audience. A rejection is neither logged nor counted.
     pub(super) fn verifies(&self, token: &str) -> bool {
         if self.lacks_key(token) && self.is_claimed_issuer(token) {
             self.missed.notify_one();
         }
-        self.current().is_some_and(|known| jwt::verify(token, &known.keys, &self.config, self.host.wall()).is_ok())
+        let audience = jwt::claimed_audiences(token).pop().unwrap_or_default();
+        let config = JwtConfig { audience, ..self.config.clone() };
+        self.current().is_some_and(|known| jwt::verify(token, &known.keys, &config, self.host.wall()).is_ok())
     }
 
     /// Returns the caller that a token identifies.

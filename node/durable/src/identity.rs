@@ -4,7 +4,7 @@
 //! that it proves unlocks the record's response. The digests are stored, so their inputs must not change between versions.
 
 use bytes::Bytes;
-use weft_auth::{claimed_subject, unverified_claim};
+use weft_auth::{claimed_audiences, claimed_subject, unverified_claim};
 use weft_cluster_base::caller::ANONYMOUS;
 use weft_cluster_registry::registry::State;
 use weft_cluster_routing::durable::RequestDigests;
@@ -173,8 +173,12 @@ impl<'a> CallerIdentity<'a> {
             hasher.add(only(self.cookie_values()).filter(|value| !value.is_empty())?);
         }
         if !settings.caller_claim.is_empty() {
-            let (_, claim) = self.token_and_claim().filter(|(token, _)| verifies(token))?;
+            let (token, claim) = self.token_and_claim().filter(|(token, _)| verifies(token))?;
             hasher.add(claim);
+            // Another application that holds a token of the same user must not get the response.
+            for audience in claimed_audiences(token) {
+                hasher.add(audience);
+            }
         }
         Some(hasher.finish())
     }

@@ -58,6 +58,8 @@ fn a_changed_header_never_exposes_a_response_and_a_renewed_token_never_runs_agai
     let by_claim = &DurableCalls { caller_claim: "sub".into(), ..DurableCalls::default() };
     let tokens = [token("ann", "good"), token("ann", "alsogood"), token("ann", "fake"), token("bob", "good")];
     let [ann, renewed, forged, bob] = tokens.each_ref().map(String::as_str);
+    // The subject is not escaped, so it can add a claim.
+    let for_other_service = &*token(r#"ann","aud":"chat"#, "good");
     for (settings, key, name, old, new, expected) in [
         (default, "k", "traceparent", "1", "2", Replayed),
         (default, "k", "host", "n1:7400", "n2:7400", Replayed),
@@ -83,6 +85,7 @@ fn a_changed_header_never_exposes_a_response_and_a_renewed_token_never_runs_agai
         (by_claim, "k", AUTHORIZATION, ann, renewed, Replayed),
         (by_claim, "k", AUTHORIZATION, ann, forged, Rejected),
         (by_claim, "k", AUTHORIZATION, forged, ann, Rejected),
+        (by_claim, "k", AUTHORIZATION, ann, for_other_service, Rejected),
         (by_claim, "k", AUTHORIZATION, ann, bob, Runs),
     ] {
         assert_eq!(second(settings, key, &[(name, old)], &[(name, new)]), expected, "{name}: {old}, then {new}");
