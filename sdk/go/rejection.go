@@ -14,8 +14,7 @@ const rejectionFrameBytesMax = 16 << 10
 
 // rejectionDetector wraps transport credentials to find out why a node rejects a new connection.
 //
-// The node sends SETTINGS and GOAWAY in one write. grpc-go treats that as a successful connection followed by a
-// shutdown, so it would discard the reason and reconnect without backoff.
+// The node sends two frames in one write, and the second is a GOAWAY. grpc-go would discard its reason.
 type rejectionDetector struct {
 	credentials.TransportCredentials
 	latest *atomic.Pointer[Error]
@@ -65,7 +64,11 @@ func parseRejection(received []byte) *Error {
 	case err != nil || !isGoAway:
 		return nil
 	case goAway.ErrCode == http2.ErrCodeInadequateSecurity:
-		return newError(ErrUnreachable, RetryNever, "the node requires TLS; set WEFT_TLS_CA or write https://")
+		return tlsRequiredError()
 	}
 	return newError(ErrUnreachable, RetrySame, "the node rejected the connection: %q", goAway.DebugData())
+}
+
+func tlsRequiredError() *Error {
+	return newError(ErrUnreachable, RetryNever, "the node requires TLS; set WEFT_TLS_CA or write https://")
 }

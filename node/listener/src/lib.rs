@@ -292,7 +292,13 @@ impl ClientListener {
         self.inner.metrics.refused(RejectReason::Plain);
         tracing::debug!(remote = %client.peer.remote, "rejected a plaintext client on a TLS port");
         match client.protocol {
-            Protocol::Http2 => reject::send_goaway(client.io, Reason::INADEQUATE_SECURITY, MESSAGE).await,
+            Protocol::Http2 => match ConnectionBudget::new(&self.inner.budget, &self.inner.config) {
+                Some(_memory) => {
+                    let header_bytes_max = budget::bytes(self.inner.config.header_bytes_max);
+                    Box::pin(reject::reset_requests(client.io, Reason::INADEQUATE_SECURITY, header_bytes_max)).await;
+                }
+                None => reject::send_goaway(client.io, Reason::INADEQUATE_SECURITY, MESSAGE).await,
+            },
             _ => reject::send_http1_error(client.io, StatusCode::BAD_REQUEST, MESSAGE).await,
         }
     }

@@ -165,6 +165,7 @@ async fn rejects_connections_over_limit_with_goaway() {
     server.wait_until(|server| server.listener.connections() == 20).await;
     for at in 0..3_000 {
         let output = server.flood(hello(&[])).await;
+        assert_ne!(output[3], SETTINGS, "gRPC libraries would reconnect without backoff");
         let (code, why) = goaways(&output).pop().expect("a GOAWAY");
         assert!(code == ENHANCE_YOUR_CALM && why.contains("api.connections_max"), "{why}");
         if at % 100 == 0 {

@@ -49,10 +49,12 @@ async fn rejects_plaintext_client_in_its_own_protocol() {
     let response = exchange(&strict, b"GET / HTTP/1.1\r\nhost: n\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 400") && response.contains("use https://"), "{response}");
     let (mut client, connection) = client::handshake(strict.connect().await).await.expect("it is not waited for");
-    let sent = client.send_request(request(CHECK), true);
-    let error = connection.await.expect_err("it is refused");
+    let (response, sent) = client.send_request(request(CHECK), true).expect("a stream");
+    let (response, closed) = tokio::join!(response, connection);
+    let error = response.expect_err("the call fails");
+    assert!(error.is_reset(), "gRPC libraries would retry without backoff: {error}");
     assert_eq!(error.reason(), Some(Reason::INADEQUATE_SECURITY));
-    assert!(error.to_string().contains("use https://") || error.is_go_away(), "{error}");
+    assert_eq!(closed.expect_err("the connection is closed").reason(), Some(Reason::INADEQUATE_SECURITY));
     assert_eq!(strict.metrics().refused_count(RejectReason::Plain), 2);
     drop((client, sent));
     strict.assert_released().await;
