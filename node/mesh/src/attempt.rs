@@ -93,11 +93,11 @@ impl<P: Protocol> CallProxy<P> {
         let member = start.choice.map(|choice| &context.rotation.members[choice.index]);
         *state = AttemptState { instance: member.map(Member::id), response: ResponseProgress::default() };
         let mut recorder = AttemptRecorder { context, start, state, is_recorded: false };
-        let _in_flight = member.map(|member| member.stats.enter());
+        let load = member.map(|member| member.stats.enter());
 
         let AttemptState { instance, response } = &mut *recorder.state;
         let probed = member.filter(|_| start.choice.is_some_and(|choice| choice.is_probe));
-        let mut gate = ResponseGate::new(client, context, response, probed, start.may_retry, start.at);
+        let mut gate = ResponseGate::new(client, context, response, probed, start, load);
         let caller = &context.call.caller;
         let timer = request.timer.clone();
         let mut result = {

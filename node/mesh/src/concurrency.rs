@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -11,6 +12,9 @@ use weft_telemetry::GaugeGuard;
 
 use super::PoolContext;
 use super::failure::CallError;
+
+/// A body of unknown length that is still open after this long is a stream.
+pub(super) const STREAM_AFTER: Duration = Duration::from_secs(1);
 
 /// Limits the calls in flight to one instance. Further calls wait.
 pub(super) struct ConcurrencyLimit {
@@ -66,6 +70,13 @@ impl ConcurrencyLimit {
             }
         }
     }
+}
+
+/// Returns a permit that a stream holds instead of its instance's. A quarter of the node's connections stay free for other calls.
+pub(super) fn stream_permit(shared: &PoolContext) -> Option<OwnedSemaphorePermit> {
+    let permit = shared.connection_permits.clone().try_acquire_owned().ok()?;
+    (shared.connection_permits.available_permits() >= shared.config.connections_total_max as usize / 4)
+        .then_some(permit)
 }
 
 /// Counts a call as waiting until it is dropped.

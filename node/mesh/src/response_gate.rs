@@ -5,10 +5,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use weft_proto::internal::v1::CallProtocol;
 
-use super::attempt::AttemptContext;
+use super::attempt::{AttemptContext, AttemptStart};
 use super::balancer::Member;
 use super::body::{BodyPart, BodySink, CallClient, REPLAY_BYTES_MAX};
+use super::concurrency::STREAM_AFTER;
 use super::failure::CallError;
+use super::instance_stats::InFlight;
 use super::protocol::{Head, Protocol};
 use super::verdict::ResponseProgress;
 
@@ -61,6 +63,8 @@ pub(super) struct ResponseGate<'a, P: Protocol, C> {
     held: Option<HeldResponse<P>>,
     /// The attempt timeout until the response begins, then the end of `HOLD_TIMEOUT`.
     timer: Option<Instant>,
+    /// Counts the attempt as load until its response begins. An open stream is mostly idle.
+    load: Option<InFlight<'a>>,
 }
 
 impl<'a, P: Protocol, C: CallClient<P>> ResponseGate<'a, P, C> {
@@ -69,11 +73,11 @@ impl<'a, P: Protocol, C: CallClient<P>> ResponseGate<'a, P, C> {
         context: &'a AttemptContext<'a, P>,
         progress: &'a mut ResponseProgress,
         probed: Option<&'a Member>,
-        may_retry: bool,
-        began: Instant,
+        start: AttemptStart,
+        load: Option<InFlight<'a>>,
     ) -> Self {
-        let timer = context.attempt_timeout().map(|timeout| began + timeout);
-        ResponseGate { client, context, progress, probed, may_retry, held: None, timer }
+        let timer = context.attempt_timeout().map(|timeout| start.at + timeout);
+        ResponseGate { client, context, progress, probed, may_retry: start.may_retry, held: None, timer, load }
     }
 
     /// Returns the response if the client has not received it.
@@ -150,6 +154,16 @@ impl<P: Protocol, C: CallClient<P>> BodySink<P> for ResponseGate<'_, P, C> {
             }
             self.timer = Some(now + left);
         }
+        // A gRPC server sends no headers on a bidirectional stream before its first message.
+        let AttemptContext { upload, head, .. } = self.context;
+        if self.load.is_some() && !upload.is_complete() && head.protocol() == CallProtocol::Unspecified {
+            tokio::select! {
+                biased;
+                due = self.client.due() => return due,
+                () = Box::pin(sleep_until(upload.began() + STREAM_AFTER)) => {}
+            }
+            self.load.take_if(|_| !upload.is_complete());
+        }
         self.client.due().await
     }
 
@@ -164,6 +178,7 @@ impl<P: Protocol, C: CallClient<P>> BodySink<P> for ResponseGate<'_, P, C> {
 impl<P: Protocol, C: CallClient<P>> CallClient<P> for ResponseGate<'_, P, C> {
     async fn head(&mut self, head: P::Response, end: bool) -> Result<(), CallError> {
         let now = Instant::now();
+        self.load = None;
         let status = head.response_status();
         let upload_idle = self.context.upload.idle_at(now);
         *self.progress = ResponseProgress { began: Some(now), upload_idle, status, timed_out: false };

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
+use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, TRANSFER_ENCODING};
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use http_body::Body;
 use tokio::time::{Instant, timeout};
@@ -18,6 +18,7 @@ use super::connection::ResponseBody;
 use super::pool::Http1Pool;
 use super::{HttpRequest, TIMEOUT, interim, request_body, upgrade};
 use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest, send_request_body};
+use crate::concurrency::{STREAM_AFTER, stream_permit};
 use crate::failure::CallError;
 use crate::relay::{relay, while_connected};
 use crate::trusted::TrustedHeaders;
@@ -54,7 +55,7 @@ async fn send_request(
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
 ) -> Result<(), CallError> {
-    let _permit = while_connected(client, pin!(pool.concurrency.acquire(&pool.shared, &pool.endpoint))).await??;
+    let permit = while_connected(client, pin!(pool.concurrency.acquire(&pool.shared, &pool.endpoint))).await??;
     let mut head = to_instance(request.head(), trusted, request.time_left(Instant::now())?, pool);
     set_framing(&mut head, request.is_empty());
     let interim = interim::subscribe(&mut head);
@@ -88,7 +89,25 @@ async fn send_request(
     });
     let mut upload = pin!(send_request_body(request, &mut parts, ended));
     let response = interim::forward_until(upload.as_mut(), begin, &interim, client).await?;
-    relay(upload, pin!(ready(Ok(response))), client).await
+    let stream_after = stream_after(&response.0).filter(|_| !response.2);
+    let response = pin!(ready(Ok(response)));
+    let mut relaying = pin!(relay(upload, response, client));
+    let Some(stream_after) = stream_after else { return relaying.await };
+    if let Ok(result) = Box::pin(timeout(stream_after, relaying.as_mut())).await {
+        return result;
+    }
+    let _permit = stream_permit(&pool.shared).unwrap_or(permit);
+    relaying.await
+}
+
+/// Returns the time after which an unfinished response counts as a stream, if it can be one.
+fn stream_after(response: &Response<()>) -> Option<Duration> {
+    if response.headers().contains_key(CONTENT_LENGTH) {
+        return None;
+    }
+    let has_events =
+        response.headers().get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"));
+    Some(if has_events { Duration::ZERO } else { STREAM_AFTER })
 }
 
 /// A response body that is being relayed to the client.

@@ -23,6 +23,7 @@ use crate::frames::{request_of, whole_call};
 use crate::testing::{MemoryNet, MeshTestNode, SERVICE, authority, pair, record, view};
 use crate::{BufferedResponse, CallError, CallSpec, CallsConfig};
 
+mod bystanders;
 mod compatibility;
 mod ownership;
 mod retries;

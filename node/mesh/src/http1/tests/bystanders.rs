@@ -1,0 +1,86 @@
+//! Open streams and broken paths do not affect other requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Method;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use weft_cluster_base::caller::Caller;
+use weft_proto::v1::Balance;
+
+use super::request;
+use crate::testing::{MemoryNet, MeshTestNode, SERVICE, authority, record, view};
+use crate::{CallProxy, CallSpec, CallsConfig, Http1Pool};
+
+fn response(request: &[u8], port: u16) -> String {
+    const ENDLESS: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n";
+    match String::from_utf8_lossy(request).split(' ').nth(1).expect("a path") {
+        "/events" => format!("{ENDLESS}content-type: text/event-stream\r\n\r\n"),
+        "/watch" => format!("{ENDLESS}\r\n"),
+        "/" => format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{port}"),
+        _ => "HTTP/1.1 500 -\r\ncontent-length: 0\r\n\r\n".to_owned(),
+    }
+}
+
+/// Starts a node with four instances of a keyed service, and pauses the clock.
+async fn start(config: CallsConfig) -> MeshTestNode<Http1Pool> {
+    let net = MemoryNet::new();
+    let node = MeshTestNode::start(&authority(), net.clone(), 1, config).await;
+    let records = [1, 2, 3, 4].map(|port: u16| {
+        let mut connections = net.take(port);
+        tokio::spawn(async move {
+            while let Some(mut io) = connections.recv().await {
+                tokio::spawn(async move {
+                    let mut request = [0; 1024];
+                    while io.read(&mut request).await.is_ok_and(|bytes| bytes > 0) {
+                        io.write_all(response(&request, port).as_bytes()).await.expect("the node reads");
+                    }
+                });
+            }
+        });
+        record(port.into(), node.id(), port)
+    });
+    node.view.send_replace(Arc::new(view(node.id(), &records, &[])));
+    node.configure(|service| service.set_balance(Balance::Keyed));
+    tokio::time::pause();
+    node
+}
+
+async fn get(calls: CallProxy<Http1Pool>, path: &'static str, key: u64) -> Option<Bytes> {
+    let call = CallSpec {
+        caller: Caller::anonymous(),
+        client: "",
+        namespace: "",
+        service: SERVICE,
+        method: "GET",
+        deadline: None,
+        idempotent: false,
+        once: false,
+        key: Some(key),
+        hops: 0,
+    };
+    Some(calls.exchange(&call, &request(Method::GET, path), Bytes::new()).await.ok()?.data)
+}
+
+/// Returns the instance that serves each of 20 keys.
+async fn instances(node: &MeshTestNode<Http1Pool>) -> Vec<Bytes> {
+    let mut instances = Vec::new();
+    for key in 0..20 {
+        instances.push(get(node.calls.clone(), "/", key).await.expect("a page"));
+    }
+    instances
+}
+
+#[tokio::test]
+async fn idle_streams_neither_block_requests_nor_move_keys() {
+    let node = start(CallsConfig { http_connections_max: 4, ..CallsConfig::default() }).await;
+    let before = instances(&node).await;
+    let mut streams = Vec::new();
+    for path in ["/events", "/watch"].repeat(10) {
+        streams.push(tokio::spawn(get(node.calls.clone(), path, 0)));
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    assert_eq!(instances(&node).await, before);
+    assert!(streams.iter().all(|stream| !stream.is_finished()));
+}
