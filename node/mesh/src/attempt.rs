@@ -17,7 +17,7 @@ use super::selection::{Choice, Selection};
 use super::trusted::TrustedHeaders;
 use super::upload::UploadProgress;
 use super::verdict::{ResponseProgress, Verdict, is_at_deadline};
-use super::{CallProxy, CallRouter, Protocol};
+use super::{CallProxy, CallRouter, Head, Protocol};
 
 /// Many clients keep their timeout to themselves and just disconnect. A call that is cancelled after this long without a
 /// response is therefore judged like one that missed its deadline.
@@ -183,19 +183,21 @@ impl<P: Protocol> AttemptRecorder<'_, P> {
     }
 
     fn score(&self, member: &Member, verdict: Verdict, waited: Duration, now_us: u64) {
-        let AttemptContext { rotation, call, .. } = *self.context;
+        let AttemptContext { rotation, call, head, .. } = *self.context;
+        let ejections = &rotation.state.ejections;
+        let route = if rotation.members.len() > 1 { route::route_hash(call.method, head.path()) } else { 0 };
         let waited_us = waited.as_micros() as u64;
         let responded = self.state.response.began.is_some();
         let is_overdue = || route::is_overdue(waited_us, rotation.peers_latency_us(member));
         let outcome = match verdict {
             Verdict::Success => Outcome::Success,
+            Verdict::Failure if responded && ejections.blames_route(member, route, now_us) => Outcome::Neutral,
             Verdict::Failure | Verdict::Throttled => Outcome::Failure,
             Verdict::MissedDeadline if is_overdue() => Outcome::Failure,
             Verdict::Cancelled if !responded && self.is_abandoned(waited) && is_overdue() => Outcome::Failure,
             Verdict::MissedDeadline | Verdict::Cancelled | Verdict::Rejected => Outcome::Neutral,
         };
 
-        let ejections = &rotation.state.ejections;
         if self.start.choice.is_some_and(|choice| choice.is_probe) {
             let is_excused = outcome == Outcome::Failure && ejections.fails_alone(call);
             ejections.finish_probe(rotation, member, if is_excused { Outcome::Neutral } else { outcome }, now_us);
@@ -205,7 +207,7 @@ impl<P: Protocol> AttemptRecorder<'_, P> {
         }
         match outcome {
             Outcome::Success => {
-                ejections.record_success(member, call);
+                ejections.record_success(member, call, route);
                 member.stats.record_success(self.state.response.status.is_some_and(ResponseStatus::is_error));
             }
             Outcome::Failure => member.stats.record_failure(),

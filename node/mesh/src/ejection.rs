@@ -10,7 +10,9 @@ use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy::Outcome;
 use weft_cluster_registry::registry::Service;
 use weft_cluster_registry::view::ClusterView;
-use weft_cluster_routing::route::{self, EjectionChange, InstanceFailure, OutlierDetector, OutlierSettings};
+use weft_cluster_routing::route::{
+    self, BrokenRoutes, EjectionChange, InstanceFailure, OutlierDetector, OutlierSettings,
+};
 
 use super::balancer::{BalancerPool, Member};
 use super::call::CallSpec;
@@ -22,6 +24,8 @@ pub(super) struct Ejections {
     detector: Mutex<OutlierDetector>,
     ejected: AtomicUsize,
     has_suspect: AtomicBool,
+    routes: Mutex<BrokenRoutes>,
+    has_broken_route: AtomicBool,
 }
 
 fn settings(view: &ClusterView, service: &Service) -> OutlierSettings {
@@ -39,7 +43,20 @@ impl Ejections {
         self.has_suspect.load(Ordering::Relaxed) && self.detector.lock().fails_alone(call.origin())
     }
 
-    pub(super) fn record_success(&self, member: &Member, call: &CallSpec<'_>) {
+    /// Records an error response, and returns whether its route is at fault instead of the instance.
+    pub(super) fn blames_route(&self, member: &Member, route: u64, now_us: u64) -> bool {
+        let is_repeated = self.routes.lock().record_failure(member.id(), route, now_us);
+        self.has_broken_route.store(true, Ordering::Relaxed);
+        is_repeated && ![0, route].contains(&member.stats.working_route.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn record_success(&self, member: &Member, call: &CallSpec<'_>, route: u64) {
+        member.stats.working_route.store(route, Ordering::Relaxed);
+        if self.has_broken_route.load(Ordering::Relaxed)
+            && let Some(mut routes) = self.routes.try_lock()
+        {
+            routes.record_success(member.id(), route);
+        }
         if self.has_suspect.load(Ordering::Relaxed)
             && let Some(mut detector) = self.detector.try_lock()
         {
@@ -106,6 +123,7 @@ impl Ejections {
         if !detector.is_evaluation_due(now_us) {
             return;
         }
+        self.has_broken_route.store(self.routes.lock().expire(now_us), Ordering::Relaxed);
         let instances = route::callable(view, service).map(|instance| InstanceId(instance.id));
         let pool: Vec<_> = instances.map(|id| (id, stats.get(&id).map_or(0, |stats| stats.take_successes()))).collect();
         for change in detector.evaluate(&settings(view, service), &pool, now_us) {

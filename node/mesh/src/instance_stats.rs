@@ -17,6 +17,8 @@ pub(super) struct InstanceStats {
     failure_rate: AtomicU32,
     /// Successful calls that outlier detection has not taken yet.
     successes: AtomicU64,
+    /// The `route::route_hash` of the latest successful call, or 0.
+    pub(super) working_route: AtomicU64,
     /// The end of `calls.instance_backoff` after a failed connection attempt.
     unreachable_until_us: AtomicU64,
     /// When the next probe is due, or 0 if the instance is not ejected.
@@ -34,6 +36,7 @@ impl InstanceStats {
             latency_at_us: AtomicU64::new(0),
             failure_rate: AtomicU32::new(0),
             successes: AtomicU64::new(0),
+            working_route: AtomicU64::new(0),
             unreachable_until_us: AtomicU64::new(0),
             probe_at_us: AtomicU64::new(0),
             readmitted_us: AtomicU64::new(0),

@@ -5,6 +5,7 @@
 mod balance;
 mod blame;
 mod breaker;
+mod broken_routes;
 mod budget;
 mod http;
 mod kafka;
@@ -29,6 +30,7 @@ use weft_proto::v1::{Error, ErrorCode};
 pub use balance::{Candidate, choose, key_hash};
 pub use blame::{CallOrigin, CallTraits, CircuitScope};
 pub use breaker::{Circuit, CircuitChange, CircuitOutcome, CircuitPass};
+pub use broken_routes::{BrokenRoutes, route_hash};
 pub use budget::Budget;
 pub use http::http_service;
 pub use kafka::{KafkaBroker, KafkaBrokers, KafkaReplicas};

@@ -84,3 +84,15 @@ async fn idle_streams_neither_block_requests_nor_move_keys() {
     assert_eq!(instances(&node).await, before);
     assert!(streams.iter().all(|stream| !stream.is_finished()));
 }
+
+#[tokio::test]
+async fn a_broken_path_moves_no_keys() {
+    let node = start(CallsConfig::default()).await;
+    let before = instances(&node).await;
+    for users in [1, 40] {
+        for (index, path) in (0..).zip(["/report/1", "/report/2", "/report/3", "/report/4", "/report/5"].repeat(8)) {
+            get(node.calls.clone(), path, 100 + index % users).await;
+        }
+        assert_eq!(instances(&node).await, before, "{users} users");
+    }
+}
