@@ -135,13 +135,7 @@ fn instance_survives_home_failure_and_flapping_until_lease_expires() {
         let kill = Fault::Kill { node: 0, away: Duration::from_secs(3_000) };
         let plan = Plan { faults: vec![(Duration::ZERO, kill)], ..Plan::calm(11) };
         let mut cluster = Cluster::new(&plan, History::default()).expect("a cluster");
-        cluster.sim.host(CART, || async {
-            let listener = turmoil::net::TcpListener::bind(("0.0.0.0", PORT)).await?;
-            let mut open = Vec::new();
-            loop {
-                open.push(listener.accept().await?);
-            }
-        });
+        cluster.sim.host(CART, accept_connections);
         let nodes = cluster.client_addresses();
         let step = Arc::new(AtomicU32::new(0));
         let client_step = step.clone();
@@ -166,6 +160,42 @@ fn instance_survives_home_failure_and_flapping_until_lease_expires() {
         }
         assert_eq!(done, START_CART, "all was done");
     });
+}
+
+#[test]
+fn instance_returns_to_its_zone_after_its_home_restarts() {
+    seeded(12, || {
+        let plan = Plan { faults: vec![(Duration::ZERO, Fault::Stop { node: 0 })], ..Plan::calm(12) };
+        let mut cluster = Cluster::new(&plan, History::default()).expect("a cluster");
+        cluster.sim.host(CART, accept_connections);
+        let nodes = cluster.client_addresses();
+        let (registered, mut is_registered) = tokio::sync::oneshot::channel();
+        cluster.sim.client(CLIENTS, async move {
+            while register(&nodes[0], 0).await.is_err() {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            registered.send(()).expect("the harness waits");
+            until(&nodes[1], "it has moved", |seen| seen.as_ref().is_some_and(|it| it.home != "n1")).await?;
+            until(&nodes[1], "it is back", |seen| seen.as_ref().is_some_and(|it| it.healthy && it.home == "n1"))
+                .await?;
+            Ok(())
+        });
+        let mut has_begun = false;
+        while !cluster.tick(has_begun).expect("the client passes") {
+            if is_registered.try_recv().is_ok() {
+                cluster.begin();
+                has_begun = true;
+            }
+        }
+    });
+}
+
+async fn accept_connections() -> TestResult<()> {
+    let listener = turmoil::net::TcpListener::bind(("0.0.0.0", PORT)).await?;
+    let mut open = Vec::new();
+    loop {
+        open.push(listener.accept().await?);
+    }
 }
 
 /// Workers register one address through different nodes. Like the SDKs of release 3, they name no holder.

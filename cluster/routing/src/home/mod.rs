@@ -22,7 +22,7 @@ use holders::Holders;
 pub use holders::{HOLDERS_MAX, Holder};
 use leases::Leases;
 pub use listeners::node_listener_at;
-pub use rehoming::{Homes, home_anywhere, home_of, rehome};
+pub use rehoming::{Homes, displaced, home_anywhere, home_of, rehome};
 
 /// Maximum number of health changes in one registry command.
 pub const HEALTH_CHANGES_MAX: usize = 1_000;

@@ -1,6 +1,7 @@
-//! Chooses new home nodes for instances whose home is gone.
+//! Chooses new home nodes for instances whose home is gone, or in another zone.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_cluster_base::hashing::rendezvous_score;
@@ -81,6 +82,21 @@ pub fn rehome<'a>(
     instances.filter_map(|instance| Some(Rehomed { id: instance.id, home: successor(instance)? })).collect()
 }
 
+/// Returns the instances that this node should take over, because they are in its zone and their home is not.
+pub fn displaced(view: &ClusterView) -> Vec<Arc<InstanceRecord>> {
+    let Some(me) = view.registry.node(view.me).filter(|me| !me.zone.is_empty()) else { return Vec::new() };
+    let fits = |node: &&NodeRecord| node.zone == me.zone && !node.draining && view.usable(NodeId(node.id));
+    let near: Vec<&NodeRecord> = view.registry.nodes().filter(fits).collect();
+    let is_chosen = |instance: &InstanceRecord| {
+        let best = near.iter().max_by_key(|node| (!node.edge, rendezvous_score(instance.id, node.id)));
+        best.is_some_and(|node| node.id == me.id)
+    };
+    let is_displaced = |instance: &InstanceRecord| {
+        instance.zone == me.zone && view.registry.node(NodeId(instance.home)).is_some_and(|home| home.zone != me.zone)
+    };
+    view.registry.instances().filter(|instance| is_displaced(instance) && is_chosen(instance)).cloned().collect()
+}
+
 /// Returns the home of an instance that registers at this node: this node, unless it is draining and another is usable.
 pub fn home_of(view: &ClusterView, instance: &InstanceRecord) -> NodeId {
     if view.registry.drains(view.me) { elsewhere(view, view.me, instance) } else { view.me }
@@ -99,8 +115,6 @@ fn elsewhere(view: &ClusterView, not_at: NodeId, instance: &InstanceRecord) -> N
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use weft_cluster_base::ids::Generation;
     use weft_cluster_base::testing;
     use weft_cluster_registry::registry::State;

@@ -5,6 +5,7 @@ mod config;
 mod configured;
 mod leases;
 mod metrics;
+mod reclaim;
 mod thrift;
 mod watch;
 
@@ -30,7 +31,7 @@ use weft_link::Links;
 use weft_net::endpoint::Dialer;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
-use weft_proto::internal::v1::{InstanceRecord, PutInstance, RehomeInstances, RemoveInstance};
+use weft_proto::internal::v1::{InstanceRecord, PutInstance, RehomeInstances, Rehomed, RemoveInstance};
 use weft_proto::v1::{self, ErrorCode};
 use weft_registry::RegistryHandle;
 
@@ -117,6 +118,7 @@ impl InstanceManager {
         };
         let instances = InstanceManager { inner: Arc::new(inner) };
         tasks.spawn_vital("instances", InstanceMonitor::new(instances.clone()).run(inbox));
+        tasks.spawn("reclaim instances", reclaim::run(instances.clone()));
         instances
     }
 
@@ -285,6 +287,12 @@ impl InstanceManager {
         let state = inner.registry.state();
         let affected = instances.iter().filter_map(|id| state.instance(*id)).filter(|instance| instance.home == from.0);
         let rehomed = home::rehome(&view, from, affected.map(AsRef::as_ref));
+        self.move_homes(from, rehomed).await
+    }
+
+    /// Commits new homes for instances of `from`. Returns false, after a pause, if there are none or that fails.
+    async fn move_homes(&self, from: NodeId, rehomed: Vec<Rehomed>) -> bool {
+        let inner = &self.inner;
         let count = rehomed.len();
         if count > 0 {
             let command = Command::RehomeInstances(RehomeInstances { from: from.0, rehomed });
