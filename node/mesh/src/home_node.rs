@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::registry::Service;
+use weft_cluster_routing::ownership::CALL_CHAIN;
 use weft_host::{BoxFuture, Stage};
 use weft_link::{FrameParts, Lane, LinkStream};
 use weft_proto::internal::v1::{CallHead, CallProtocol, InstanceRecord, SlotRoute, call_answer};
@@ -188,7 +189,8 @@ impl<P: Protocol> CallProxy<P> {
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl PeerClient<P>,
     ) -> Result<(), CallError> {
-        let admitted = ownership::wait(request, client, self.router.admit_to_slot(route)).await?;
+        let chain = request.head().header(CALL_CHAIN);
+        let admitted = ownership::wait(request, client, self.router.admit_to_slot(route, chain)).await?;
         client.admitted().await?;
         self.dispatch(admitted, &call.caller, request, client).await
     }

@@ -108,7 +108,7 @@ pub use http1::{Http1Pool, HttpRequest, HttpRoute, RequestKey, TIMEOUT as HTTP_T
 pub use http2::pool::Http2Pool;
 pub use http2::unary::UnaryError;
 pub use metrics::MeshMetrics;
-pub use ownership::{HeldSlots, OwnershipMetrics};
+pub use ownership::{HeldSlots, MethodKindQuery, OwnershipMetrics};
 pub use protocol::{Fields, Head, Protocol};
 pub use pushback::parse_retry_after;
 pub use run_limits::RunLimits;
@@ -183,6 +183,7 @@ pub struct CallRouter {
     stats: CallStats,
     continuations: Continuations,
     slots: Arc<HeldSlots>,
+    method_kinds: ownership::MethodKinds,
     decisions: DecisionLog,
     /// Samples failed calls for the decision log.
     failures: IntervalSampler,
@@ -258,6 +259,7 @@ impl CallRouter {
         Arc::new(CallRouter {
             me: links.me().id,
             slots: HeldSlots::new(links.me().id, links.me().start),
+            method_kinds: ownership::MethodKinds::default(),
             enforces_access,
             audit,
             limits,

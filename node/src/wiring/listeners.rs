@@ -37,7 +37,7 @@ use crate::admin::AdminListener;
 use crate::console::ConsoleBackend;
 
 /// Time limit for an instance to respond to a reflection request.
-const REFLECTION_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REFLECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts the client, Thrift, Kafka and admin listeners. Shutdown waits for the first three.
 pub(super) fn open(
@@ -51,6 +51,10 @@ pub(super) fn open(
     let Ports { addresses, tls } = ports;
     let routes = own_services(context, peers, planes, &api);
     let state = http_state(context, peers, planes, &api, routes.clone());
+    let queries = planes.calls.grpc.method_kind_queries();
+    tasks
+        .for_clients()
+        .spawn("method kinds", super::method_kinds::serve(queries, state.clone(), Caller::node(context.name)));
     let console = config.admin.console.then(|| open_console(context, peers, planes, &api, &state));
 
     let kafka = super::kafka::start(context, addresses.kafka, tls.kafka, state.memory.clone(), peers, planes, &api);

@@ -5,6 +5,7 @@ mod auth;
 mod kafka;
 mod listeners;
 mod local;
+mod method_kinds;
 mod peers;
 mod planes;
 

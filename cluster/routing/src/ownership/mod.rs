@@ -14,6 +14,7 @@
 //! monotonic clock, and a new leader simply starts the wait again.
 
 mod assignment;
+mod call_chain;
 mod drain;
 mod gate;
 mod held_slot;
@@ -25,6 +26,7 @@ mod tests;
 
 use std::time::Duration;
 
+pub use call_chain::{CALL_CHAIN, enclosing_call, extend_chain};
 pub use drain::handoff_time_max;
 pub use gate::{Admission, CallEnd, CallGrant, CallId, GateEffect, SlotGate};
 pub use planner::{PlannedChange, SlotPlanner};

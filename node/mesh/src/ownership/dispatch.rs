@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use weft_cluster_base::caller::Caller;
-use weft_cluster_routing::ownership::{CallEnd, CallGrant};
+use weft_cluster_routing::ownership::{CALL_CHAIN, CallEnd, CallGrant, extend_chain};
 use weft_host::Stage;
 use weft_proto::internal::v1::CallHeader;
 use weft_proto::v1::ErrorCode;
@@ -59,7 +59,8 @@ impl<P: Protocol> CallProxy<P> {
         client: &mut impl CallClient<P>,
     ) -> Result<(), CallError> {
         request.time_left(Instant::now())?;
-        let head = copy_of(request.head())?;
+        let chain = grant.serial.then(|| extend_chain(request.head().header(CALL_CHAIN), ticket.route, ticket.id));
+        let head = copy_of(request.head(), chain)?;
         let whole = request.take_whole();
         let is_whole = whole.is_some();
         let (mut upload, body) = pipe::request_channel(whole);
@@ -114,7 +115,9 @@ impl<P: Protocol> CallProxy<P> {
             client.closed().await;
             if serial {
                 // A response that has begun and does not end is a stream, which only a cancellation ends.
-                if timeout(ABANDONED_TIMEOUT, began.notified()).await.is_ok() {
+                let began = pin!(began.notified());
+                let is_stream = pin!(self.router.method_kinds.until_known_stream(&owner.namespace, &head));
+                if timeout(ABANDONED_TIMEOUT, futures::future::select(began, is_stream)).await.is_ok() {
                     sleep(ABANDONED_RESPONSE_TIMEOUT).await;
                 }
             }
@@ -148,11 +151,15 @@ impl<P: Protocol> CallProxy<P> {
 }
 
 /// Copies request headers through their link encoding, so that the instance gets the same as from another node.
-fn copy_of<H: Head>(head: &H) -> Result<H, CallError> {
+fn copy_of<H: Head>(head: &H, chain: Option<String>) -> Result<H, CallError> {
     let Fields { path, authority, status, headers } = head.fields();
     let header =
         |(name, value)| CallHeader { name: Bytes::copy_from_slice(name), value: Bytes::copy_from_slice(value) };
-    let headers = headers.map(header).collect();
+    let mut headers: Vec<_> = headers.map(header).collect();
+    if let Some(chain) = chain {
+        headers.retain(|header| !header.name.eq_ignore_ascii_case(CALL_CHAIN.as_bytes()));
+        headers.push(CallHeader { name: CALL_CHAIN.into(), value: chain.into() });
+    }
     let fields = Fields { path: path.to_owned(), authority: authority.to_owned(), status, headers };
     H::read(fields).map_err(|reason| CallError::refused(ErrorCode::InvalidArgument, reason))
 }

@@ -4,6 +4,7 @@
 //! a task of its own, which outlives a client that cancels (`dispatch`).
 
 mod dispatch;
+mod method_kinds;
 mod metrics;
 mod pipe;
 mod routing;
@@ -11,6 +12,8 @@ mod slots;
 
 use weft_proto::v1::ErrorCode;
 
+pub use method_kinds::MethodKindQuery;
+pub(crate) use method_kinds::MethodKinds;
 pub use metrics::OwnershipMetrics;
 pub(crate) use routing::wait;
 pub use slots::HeldSlots;

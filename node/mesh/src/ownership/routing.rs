@@ -11,6 +11,7 @@ use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::DRAIN_TIMEOUT_DEFAULT;
 use weft_cluster_registry::registry::names::shown;
 use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::ownership::CALL_CHAIN;
 use weft_cluster_routing::route::{self, KeyOwner, NoKeyOwner};
 use weft_proto::internal::v1::CallArrival;
 use weft_proto::v1::ErrorCode;
@@ -113,7 +114,8 @@ impl<P: Protocol> CallProxy<P> {
             let target = RemoteTarget { instance: &owner.instance, home: owner.home, route: Some(owner.route) };
             return self.forward(target, caller, request, client).await;
         }
-        let admitted = wait(request, client, self.router.admit_to_slot(owner.route)).await?;
+        let chain = request.head().header(CALL_CHAIN);
+        let admitted = wait(request, client, self.router.admit_to_slot(owner.route, chain)).await?;
         client.set_waiting(false);
         self.dispatch(admitted, caller, request, client).await
     }

@@ -11,9 +11,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_routing::ownership::{Admission, CallEnd, CallGrant, CallId, GateEffect, KEY_QUEUE_MAX, SlotGate};
+use weft_cluster_routing::ownership::{
+    Admission, CallEnd, CallGrant, CallId, GateEffect, KEY_QUEUE_MAX, SlotGate, enclosing_call,
+};
 use weft_host::capacity;
 use weft_proto::internal::v1::{InstanceRecord, SlotRoute};
+use weft_proto::v1::ErrorCode;
 use weft_telemetry::GaugeGuard;
 
 use super::{OwnershipMetrics, redirect};
@@ -22,6 +25,8 @@ use crate::failure::CallError;
 
 /// How long a call waits at the home node for the registry or the lease, before the client's node routes it again.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a nested call waits for the call that made it, which may not be waiting for the response.
+const NESTED_WAIT: Duration = Duration::from_millis(250);
 
 /// The slots that this node holds as a home node.
 pub struct HeldSlots {
@@ -47,7 +52,7 @@ enum CallPhase {
 /// A call's place in its slot. Dropping it lets the key's next call start, or the slot be released.
 pub(crate) struct SlotTicket {
     slots: Arc<HeldSlots>,
-    id: CallId,
+    pub(super) id: CallId,
     phase: watch::Receiver<CallPhase>,
     pub(super) route: SlotRoute,
     /// How many calls were waiting for the key when this one arrived.
@@ -124,6 +129,13 @@ impl HeldSlots {
         Ok(SlotTicket { slots: self.clone(), id, phase, route, queued_ahead, end: CallEnd::Finished })
     }
 
+    /// Waits briefly for the end of a call that has called its own key.
+    async fn await_enclosing(&self, id: CallId) -> Result<(), CallError> {
+        let Some(mut phase) = self.state.lock().calls.get(&id).map(watch::Sender::subscribe) else { return Ok(()) };
+        let message = "deadlock: the call is nested in a serial call with the same key; call the code directly, or queue the call";
+        timeout(NESTED_WAIT, phase.changed()).await.map(drop).map_err(|_| CallError::refused(ErrorCode::Loop, message))
+    }
+
     /// Enters a call as soon as this node knows the route's epoch and has a lease.
     async fn enter_when_ready(self: &Arc<Self>, route: SlotRoute) -> Result<SlotTicket, Admission> {
         let mut changes = self.changes();
@@ -140,11 +152,15 @@ impl HeldSlots {
 }
 
 impl CallRouter {
-    /// Waits until a call may be sent to its slot's owner.
+    /// Waits until a call may be sent to its slot's owner. `chain` is its `CALL_CHAIN` header.
     ///
     /// # Errors
-    /// A redirect, or `OVERLOADED` if too many calls wait. The call has not been sent.
-    pub(crate) async fn admit_to_slot(&self, route: SlotRoute) -> Result<(SlotTicket, CallGrant), CallError> {
+    /// A redirect, `LOOP` for a deadlock, or `OVERLOADED` if too many calls wait. The call has not been sent.
+    pub(crate) async fn admit_to_slot(
+        &self,
+        route: SlotRoute,
+        chain: Option<&[u8]>,
+    ) -> Result<(SlotTicket, CallGrant), CallError> {
         let entered = match self.slots.enter(route) {
             Err(Admission::Behind | Admission::NoLease) => {
                 let _waiting = self.enter_wait_queue().ok_or_else(|| self.too_many_waiting())?;
@@ -158,6 +174,9 @@ impl CallRouter {
             // A queue may not outgrow the capacity that is left, so that a few hot keys cannot take all of it.
             let _waiting = self.enter_wait_queue_leaving(ticket.queued_ahead).ok_or_else(|| self.too_many_waiting())?;
             let _queued = GaugeGuard::new(&self.slots.metrics.queued);
+            if let Some(enclosing) = enclosing_call(chain, route) {
+                self.slots.await_enclosing(enclosing).await?;
+            }
             // The sender lives as long as the ticket.
             let _ = ticket.phase.wait_for(|phase| *phase != CallPhase::Queued).await;
         }

@@ -100,10 +100,18 @@ fn call_spec(key: Option<u64>) -> CallSpec<'static> {
 }
 
 fn call(node: &Node, key: Option<u64>, body: impl Into<Bytes>) -> JoinHandle<Result<(), CallError>> {
+    call_with(node, key, body.into(), ("weft-epoch", b"999"))
+}
+
+fn call_with(
+    node: &Node,
+    key: Option<u64>,
+    body: Bytes,
+    (name, value): (&str, &[u8]),
+) -> JoinHandle<Result<(), CallError>> {
     let calls = node.calls.clone();
-    let body = body.into();
+    let head = Request::post("/cart").header(CONTENT_LENGTH, body.len()).header(name, value);
     tokio::spawn(async move {
-        let head = Request::post("/cart").header(CONTENT_LENGTH, body.len()).header("weft-epoch", "999");
         calls.exchange(&call_spec(key), &HttpRequest(head.body(()).expect("a valid head")), body).await.map(drop)
     })
 }
@@ -149,6 +157,47 @@ async fn cancelled_call_keeps_its_key_until_the_instance_responds() {
         first.finish();
         requests.recv().await.expect("the second call arrives").finish();
         assert_eq!(next.await.expect("no panic"), Ok(()));
+    }
+}
+
+#[tokio::test]
+async fn call_that_is_nested_in_its_own_key_fails() {
+    let (net, entry, home) = pair::<Http1Pool>(2).await;
+    let mut requests = instance(&net);
+    assign(&entry, 5);
+    assign(&home, 5);
+    let nested = |node, key, outer: &RunningRequest| {
+        call_with(node, Some(key), Bytes::new(), ("weft-call-chain", outer.headers["weft-call-chain"].as_bytes()))
+    };
+    let first = call(&home, Some(7), "");
+    let outer = requests.recv().await.expect("the first call arrives");
+    let _second = nested(&entry, 8, &outer);
+    let inner = requests.recv().await.expect("another key can be called");
+    for (node, key, enclosing) in [(&home, 7, &outer), (&entry, 7, &inner), (&entry, 8, &inner)] {
+        assert_eq!(error_code(nested(node, key, enclosing)).await, ErrorCode::Loop);
+    }
+
+    outer.finish();
+    assert_eq!(first.await.expect("no panic"), Ok(()));
+    let later = nested(&entry, 7, &inner);
+    requests.recv().await.expect("the key is free").finish();
+    assert_eq!(later.await.expect("no panic"), Ok(()));
+}
+
+#[tokio::test]
+async fn stream_that_is_cancelled_before_its_headers_releases_its_key() {
+    let net = MemoryNet::new();
+    let home = Node::start(&authority(), net.clone(), 2, CallsConfig::default()).await;
+    home.view.send_replace(Arc::new(view(home.id(), &[record(1, home.id(), 80)], &[])));
+    let mut requests = instance(&net);
+    assign(&home, 5);
+    tokio::time::pause();
+    for (key, accept, is_cancelled) in [(7, "*/*", false), (8, "text/event-stream", true)] {
+        let client = call_with(&home, Some(key), Bytes::new(), ("accept", accept.as_bytes()));
+        let running = requests.recv().await.expect("the call arrives");
+        client.abort();
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert_eq!(running.finish.send(()).is_err(), is_cancelled, "{accept}");
     }
 }
 
