@@ -19,7 +19,7 @@ const BACKED_UP: &[(&str, &str)] = &[
     ("ServiceRecord", "namespace name grpc_services balance idempotent_methods call_keys descriptors timeout_ms"),
     ("ServiceRecord", "oneway_methods policies retained"),
     ("Policy", "method outlier_detection retry timeout_ms concurrency circuit_breaker rate_limits split header_routes"),
-    ("Policy", "split_fallback mirror fault zone_preference ownership durable"),
+    ("Policy", "split_fallback mirror fault zone_preference ownership durable aliases public external"),
     ("OutlierDetection", "disabled consecutive_failures ejection_ms ejection_ms_max ejected_percent_max"),
     ("RetryPolicy", "attempts_max statuses attempt_timeout_ms backoff_ms hedge_after_ms"),
     ("ConcurrencyLimit", "concurrent_max pending_max"),

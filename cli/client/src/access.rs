@@ -163,6 +163,7 @@ fn to_sdk_permission(permission: Permission) -> weft_sdk::Permission {
         Permission::Call => weft_sdk::Permission::Call,
         Permission::Register => weft_sdk::Permission::Register,
         Permission::Admin => weft_sdk::Permission::Admin,
+        Permission::Serve => weft_sdk::Permission::Serve,
         Permission::Tap => weft_sdk::Permission::Tap,
     }
 }

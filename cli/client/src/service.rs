@@ -15,7 +15,7 @@ use weft_cli_base::args::Service as Command;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, format_time, plural};
 use weft_cli_base::server::Target;
-use weft_cluster_registry::registry::names::{HTTP, THRIFT};
+use weft_cluster_registry::registry::names::{HTTP, TCP, THRIFT};
 use weft_sdk::health_check::Kind;
 use weft_sdk::{Balance, Client, HealthCheck, Instance, Service, ServiceDescription};
 
@@ -184,6 +184,7 @@ fn print_settings(service: &Service, description: &ServiceDescription, output: &
     let protocol = match service.name.starts_with(THRIFT) {
         true => format!("Thrift {}", Vec::from_iter(protocol).join(" and ")),
         false if service.name.starts_with(HTTP) => format!("HTTP, routes: {}", service.grpc_services.join(", ")),
+        false if service.name.starts_with(TCP) => "TCP".to_owned(),
         false => format!("gRPC {}", service.grpc_services.join(", ")),
     };
     output.line(format_args!("{}: {}, {protocol}", service.name, balance_name(service)))?;

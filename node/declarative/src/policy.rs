@@ -25,6 +25,9 @@ impl Section for Policy {
         fields.field("zone_preference", &mut self.zone_preference, &Switch);
         fields.field("ownership", &mut self.ownership, &Optional(Table));
         fields.field("durable", &mut self.durable, &Optional(Table));
+        fields.field("aliases", &mut self.aliases, &List(Text));
+        fields.field("public", &mut self.public, &Flag);
+        fields.field("external", &mut self.external, &Flag);
     }
 }
 

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy::{Outcome, ResponseStatus};
 use weft_cluster_routing::route::{self, RetryPlan};
@@ -98,7 +99,8 @@ impl<P: Protocol> CallProxy<P> {
         let AttemptState { instance, response } = &mut *recorder.state;
         let probed = member.filter(|_| start.choice.is_some_and(|choice| choice.is_probe));
         let mut gate = ResponseGate::new(client, context, response, probed, start, load);
-        let caller = &context.call.caller;
+        let anonymous = context.rotation.service.is_external().then(|| Box::new(Caller::anonymous()));
+        let caller = anonymous.as_deref().unwrap_or(&context.call.caller);
         let timer = request.timer.clone();
         let mut result = {
             // The rarer paths are boxed, so that they do not enlarge the future of a local call.

@@ -88,6 +88,7 @@ use weft_link::Links;
 use weft_net::budget::MemoryBudget;
 use weft_net::endpoint::Dialer;
 use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::{Error, ErrorCode};
 use weft_telemetry::decisions::DecisionLog;
 use weft_telemetry::{GaugeGuard, Telemetry, Tracer};
 
@@ -103,8 +104,8 @@ pub use failure::CallError;
 pub use http1::bodies::{HttpBodySource, HttpResponseSink, PendingResponse, start_response};
 #[cfg(any(test, feature = "testing"))]
 pub use http1::testing as http1_testing;
-pub use http1::trusted::remove_trusted_headers;
-pub use http1::{Http1Pool, HttpRequest, HttpRoute, RequestKey, TIMEOUT as HTTP_TIMEOUT, strip_hop_by_hop};
+pub use http1::trusted::{remove_origin_headers, remove_trusted_headers};
+pub use http1::{Http1Pool, HttpRequest, TIMEOUT as HTTP_TIMEOUT, strip_hop_by_hop};
 pub use http2::pool::Http2Pool;
 pub use http2::unary::UnaryError;
 pub use metrics::MeshMetrics;
@@ -319,6 +320,27 @@ impl<P: Protocol> CallProxy<P> {
         calls
     }
 
+    /// Returns the current view. Holding it blocks the next one.
+    pub fn view(&self) -> watch::Ref<'_, Arc<ClusterView>> {
+        self.router.view.borrow()
+    }
+
+    /// Repeats a lookup after catching up with the registry, in case a service was just registered through another node.
+    ///
+    /// # Errors
+    /// `NOT_READY` if nothing matches and the registry's leader does not respond. `OVERLOADED` if too many calls are waiting.
+    pub async fn find_newest<T>(&self, find: impl Fn(&ClusterView) -> Option<T>) -> Result<Option<T>, Error> {
+        let is_newest = self.router.catch_up(None).await?;
+        match find(&self.view()) {
+            None if !is_newest => {
+                let message =
+                    "this node knows no service that matches the request, and the registry's leader is not responding";
+                Err(weft_api::error(ErrorCode::NotReady, message))
+            }
+            found => Ok(found),
+        }
+    }
+
     /// Returns the call statistics, which all protocols share.
     pub fn stats(&self) -> &CallStats {
         &self.router.stats
@@ -327,6 +349,11 @@ impl<P: Protocol> CallProxy<P> {
     /// Returns the slots of owned services that this node holds, in all protocols.
     pub fn held_slots(&self) -> &Arc<HeldSlots> {
         &self.router.slots
+    }
+
+    /// Returns an unpredictable number.
+    pub fn random_id(&self) -> u64 {
+        self.router.host.random_id()
     }
 
     /// Returns the metrics.

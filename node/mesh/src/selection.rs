@@ -1,6 +1,7 @@
 //! Selects the instance for an attempt, among those that traffic policies allow.
 
 use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::registry::HttpKey;
 use weft_cluster_routing::route::{self, Availability};
 use weft_common::rng;
 use weft_proto::v1::{Balance, Error};
@@ -70,6 +71,8 @@ impl<'a, H: Head> Selection<'a, H> {
             }
         }
 
+        // A session's state is at its instance, so it must not overflow to another.
+        let is_session = key.is_some() && rotation.service.http_keys().any(|key| matches!(key, HttpKey::Cookie(_)));
         let mut chosen = None;
         for requirement in
             [Requirement::Warm, Requirement::Available, Requirement::AvailableOrTried, Requirement::Untried]
@@ -79,7 +82,8 @@ impl<'a, H: Head> Selection<'a, H> {
             };
             let candidate_at = |position: usize| {
                 let member = &rotation.members[pool.index(position)];
-                member.stats.candidate(is_open(member), member.instance.weight, member.hash, now_us)
+                let candidate = member.stats.candidate(is_open(member), member.instance.weight, member.hash, now_us);
+                if is_session { route::Candidate { in_flight: 0, ..candidate } } else { candidate }
             };
             chosen =
                 route::choose(balance, key, pool.len(), candidate_at, self.turn + 1, roll).map(|it| pool.index(it));

@@ -197,10 +197,9 @@ fn client_listener(
         let serving = proxy.clone().handle(request, respond, caller);
         Box::pin(serving)
     });
-    let http_proxy = planes.calls.http.clone();
-    let http_matcher: weft_listener::HttpRouteMatcher =
-        Arc::new(move |uri, headers| http_proxy.find(uri, headers).is_some());
     let router = weft_frontend_http::router(state, &config.api.cors_origins);
+    let matcher = router.clone();
+    let http_matcher: weft_listener::HttpRouteMatcher = Arc::new(move |uri, headers| matcher.matches(uri, headers));
     let http: weft_listener::HttpHandler = Arc::new(move |request, forwarding| router.handle(request, forwarding));
     let serves = weft_listener::ClientRoutes { routes, calls, http, http_matcher, access: api.access.clone() };
     let frontend = weft_listener::ClientListener::new(serves, memory, config.api.clone(), tls, tasks.for_clients());

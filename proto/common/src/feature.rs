@@ -152,4 +152,6 @@ features! {
     ScramUsers = 5,
     /// A Kafka group can have members of both protocols.
     MixedKafkaGroups = 5,
+    /// Agents, TCP services, aliases, public routes, wildcard hosts, cookie keys and the `serve` permission.
+    Workloads = 5,
 }

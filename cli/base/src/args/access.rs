@@ -179,13 +179,15 @@ pub enum Permission {
     Subscribe,
     /// Call services.
     Call,
-    /// Register service instances.
+    /// Register service instances, and configure services.
     Register,
     /// Create, configure and delete topics. If the role covers all namespaces, topics and services, it allows
     /// everything.
     Admin,
     /// Stream summaries of calls with `weft tap`.
     Tap,
+    /// Register service instances, without changing routes or settings.
+    Serve,
 }
 
 #[derive(Debug, Subcommand)]

@@ -158,7 +158,8 @@ pub struct ConfigureService {
     #[arg(long, value_name = "METHOD", value_delimiter = ',')]
     pub oneway: Vec<String>,
     /// Location of the routing key for `--balance keyed` or `owned`. Thrift: thrift:SERVICE/METHOD=ID, where ID is the
-    /// argument's field ID, or a path such as 2.1 for a nested field. HTTP: http:SERVICE=header:NAME, or
+    /// argument's field ID, or a path such as 2.1 for a nested field. HTTP: http:SERVICE=header:NAME,
+    /// http:SERVICE=cookie:NAME, or
     /// http:SERVICE=path:2 for the second path segment. Repeatable; replaces the list. '' clears it. Default for a new
     /// service: the `weft-key` header.
     #[arg(long = "key", value_name = "METHOD=LOCATION")]

@@ -16,6 +16,7 @@ const PERMISSIONS: Choice = Choice(&[
     ("register", Permission::Register as i32),
     ("admin", Permission::Admin as i32),
     ("tap", Permission::Tap as i32),
+    ("serve", Permission::Serve as i32),
 ]);
 
 /// The entry of the built-in role has only grants.

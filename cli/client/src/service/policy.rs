@@ -44,6 +44,9 @@ pub(super) fn add_changes(request: &mut ConfigureServiceRequest, flags: PolicyFl
         ("circuit_breaker.open_ms", flags.breaker_open.is_some()),
         ("rate_limits", !flags.rate_limits.is_empty()),
         ("zone_preference", flags.prefer_zone || flags.zone_available_percent.is_some()),
+        ("aliases", !flags.aliases.is_empty()),
+        ("public", flags.public.is_some()),
+        ("external", flags.external.is_some()),
         ("ownership.serial", flags.serial.is_some()),
         ("ownership.slots", flags.slots.is_some()),
         ("ownership.drain_timeout_ms", flags.drain_timeout.is_some()),
@@ -104,6 +107,14 @@ fn sections(flags: PolicyFlags) -> Policy {
             open_ms: flags.breaker_open.unwrap_or_default(),
         }),
         rate_limits: flags.rate_limits,
+        aliases: flags
+            .aliases
+            .iter()
+            .filter(|alias| !alias.is_empty())
+            .map(|alias| alias.trim().to_lowercase())
+            .collect(),
+        public: flags.public == Some(Switch::On),
+        external: flags.external == Some(Switch::On),
         zone_preference: Some(ZonePreference {
             available_percent_min: flags.zone_available_percent.unwrap_or_default(),
         }),

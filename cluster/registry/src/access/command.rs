@@ -6,6 +6,7 @@ use weft_proto::internal::v1::{DrainNode, RemoveNode};
 use weft_proto::v1::{GroupSettings, Permission};
 
 use super::Resource;
+use super::services::{to_configure, to_register};
 use crate::registry::State;
 
 /// Returns the permission and the resource that a command requires, or `None` if the command refers to something that
@@ -28,8 +29,8 @@ pub fn required_permission<'a>(registry: &'a State, command: &'a Command) -> Opt
         Command::PauseSchedule(it) => (Permission::Publish, schedule(&it.namespace, &it.name)?),
         Command::DeleteSchedule(it) => (Permission::Publish, schedule(&it.namespace, &it.name)?),
         Command::OpenProducer(_) => (Permission::Publish, Resource::Anything),
-        Command::PutInstance(it) => (Permission::Register, Resource::Service(&it.namespace, &it.service)),
-        Command::ConfigureService(it) => (Permission::Register, Resource::Service(&it.namespace, &it.service)),
+        Command::PutInstance(it) => to_register(registry, it),
+        Command::ConfigureService(it) => to_configure(registry, it),
         Command::Bootstrap(_)
         | Command::Recover(_)
         | Command::RegisterNode(_)

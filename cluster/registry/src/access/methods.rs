@@ -26,7 +26,9 @@ pub fn check_call(
     let on = Resource::Service(namespace, service);
     let permits = |role: &Role| allows(role, Permission::Call, on) && covers(role, target);
     let who = &caller.principal;
-    if roles(&view.registry, who, groups(view, caller)?).any(permits) {
+    if roles(&view.registry, who, groups(view, caller)?).any(permits)
+        || view.registry.service(namespace, service).is_some_and(|service| service.is_public(target))
+    {
         return Ok(());
     }
 

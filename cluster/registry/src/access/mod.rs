@@ -6,6 +6,7 @@
 mod command;
 mod metadata;
 mod methods;
+mod services;
 mod token;
 
 use std::fmt;
@@ -21,6 +22,7 @@ use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 pub use command::{audit_action, audit_object, dead_letter_resources, required_permission};
 pub use metadata::{MetadataScope, check_metadata, check_topic_metadata, metadata_scope};
 pub use methods::{check_call, may_call_all};
+pub use services::to_register;
 pub use token::{Token, is_token, without_secrets};
 
 use crate::registry::names::{namespace_or_default, shown};
@@ -175,7 +177,8 @@ fn allows(role: &Role, wants: Permission, on: Resource<'_>) -> bool {
     let fits = |patterns: &[String], name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name));
     let in_namespace = |namespace: &str| fits(&role.namespaces, namespace_or_default(namespace));
     let is_for_all = role.topics.is_empty() && role.services.is_empty();
-    role.allows.contains(&wants.into())
+    (role.allows.contains(&wants.into())
+        || (wants == Permission::Serve && role.allows.contains(&Permission::Register.into())))
         && match on {
             // These hold the requests and responses of all callers.
             Resource::Topic(_, name) if holds_calls(name) => administers(role),
@@ -200,7 +203,7 @@ fn verb(wants: Permission) -> &'static str {
         Permission::Publish => "publish to",
         Permission::Subscribe => "subscribe to",
         Permission::Call => "call",
-        Permission::Register => "register instances of",
+        Permission::Register | Permission::Serve => "register instances of",
         Permission::Tap => "tap",
         Permission::Admin | Permission::Unspecified => "administer",
     }

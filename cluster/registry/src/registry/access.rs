@@ -224,7 +224,9 @@ impl State {
 
 /// Returns the lowest feature level at which all nodes understand a role. An older node would ignore `methods`, and permit more.
 pub(super) fn level_of_role(role: &Role) -> u32 {
-    if role.methods.is_empty() && !role.allows.contains(&Permission::Tap.into()) {
+    if role.allows.contains(&Permission::Serve.into()) {
+        Feature::Workloads.level()
+    } else if role.methods.is_empty() && !role.allows.contains(&Permission::Tap.into()) {
         2
     } else {
         Feature::MethodRoles.level()
@@ -234,7 +236,9 @@ pub(super) fn level_of_role(role: &Role) -> u32 {
 /// Validates a role in a cluster at feature level `level`. Below `Feature::MethodRoles` the result must be that of older releases.
 fn check_role(role: &Role, level: u32) -> Result<(), Error> {
     names::check("role", &role.name).map_err(invalid)?;
-    let (last_permission, choices) = if level >= Feature::MethodRoles.level() {
+    let (last_permission, choices) = if level >= Feature::Workloads.level() {
+        (Permission::Serve, "4 (register), 5 (admin), 6 (tap) or 7 (serve)")
+    } else if level >= Feature::MethodRoles.level() {
         (Permission::Tap, "4 (register), 5 (admin) or 6 (tap)")
     } else {
         (Permission::Admin, "4 (register) or 5 (admin)")

@@ -82,9 +82,10 @@ pub fn check_handler(handler: &HandlerRecord) -> Result<(), HandlerError> {
         true => HandlerError(format!("{wrong}; a webhook begins with http:// or https://")),
         false => HandlerError(wrong.to_string()),
     })?;
-    if handler.service.starts_with(names::HTTP) {
+    let others = [(names::HTTP, "an HTTP"), (names::TCP, "a TCP")];
+    if let Some((_, kind)) = others.iter().find(|(prefix, _)| handler.service.starts_with(prefix)) {
         return Err(HandlerError(format!(
-            "{:?} is an HTTP service: a handler must be a gRPC service, a Thrift service or a webhook",
+            "{:?} is {kind} service: a handler must be a gRPC service, a Thrift service or a webhook",
             handler.service
         )));
     }

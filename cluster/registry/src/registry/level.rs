@@ -60,6 +60,11 @@ pub(super) fn level_of(command: &Command) -> u32 {
         // An older node would create the topic without its deduplication window or retention.
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,
+        Command::PutInstance(_) | Command::ConfigureService(_) | Command::DeclareService(_)
+            if has_workload_settings(command) =>
+        {
+            Feature::Workloads.level()
+        }
         Command::PutInstance(put) if thrift_transport(put) == Some(ThriftTransport::HeaderHttp) => 3,
         Command::ConfigureService(service) if has_durable_rules(service) => Feature::DurableCallRules.level(),
         Command::ConfigureService(service) if has_durable_settings(service) => Feature::DurableCalls.level(),
@@ -154,6 +159,27 @@ fn has_durable_rules(command: &ConfigureService) -> bool {
     let mut sections = command.policies.iter().chain(&command.policy).filter_map(|policy| policy.durable.as_ref());
     sections.any(|it| !it.caller_cookie.is_empty() || !it.caller_claim.is_empty() || !it.not_run_statuses.is_empty())
         || command.policy_fields.iter().any(|field| FIELDS.contains(&field.as_str()))
+}
+
+fn has_workload_settings(command: &Command) -> bool {
+    let is_new = |service: &str, routes: &[String]| {
+        service.starts_with(names::TCP) || routes.iter().any(|route| route.starts_with("http://*."))
+    };
+    match command {
+        Command::PutInstance(put) => is_new(&put.service, &put.grpc_services),
+        Command::DeclareService(declare) => declare.declaration.iter().any(|it| is_new(&declare.service, &it.routes)),
+        Command::ConfigureService(change) => {
+            is_new(&change.service, &change.routes)
+                || change.call_keys.iter().any(|key| key.contains("=cookie:"))
+                || change
+                    .policies
+                    .iter()
+                    .chain(&change.policy)
+                    .any(|it| it.public || it.external || !it.aliases.is_empty())
+                || change.policy_fields.iter().any(|field| ["aliases", "public", "external"].contains(&&**field))
+        }
+        _ => false,
+    }
 }
 
 fn scheduled_event(create: &CreateSchedule) -> Option<&weft_proto::v1::Event> {

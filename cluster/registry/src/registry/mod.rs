@@ -131,6 +131,7 @@ pub struct State {
     partitions_total: u64,
     // By namespace, then by gRPC service name: the service's name.
     grpc_services: OrdMap<String, OrdMap<String, String>>,
+    destinations: services::DestinationIndex,
     // Groups that have a handler.
     handled: OrdSet<GroupId>,
     services_total: usize,

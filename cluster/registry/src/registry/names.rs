@@ -15,6 +15,9 @@ pub const THRIFT: &str = "thrift:";
 /// The prefix of HTTP service names.
 pub const HTTP: &str = "http:";
 
+/// The prefix of TCP service names.
+pub const TCP: &str = "tcp:";
+
 /// The host of a route that matches every host.
 pub const ANY_HOST: &str = "*";
 
@@ -106,14 +109,14 @@ pub fn is_extended_topic(name: &str) -> bool {
 }
 
 /// Validates a service name or a gRPC service name: 1 to 255 characters of a-z A-Z 0-9 . _ -, starting with a letter or
-/// digit, after an optional "thrift:" or "http:" prefix. The packages of Weft and of gRPC's own services are reserved.
+/// digit, after an optional "thrift:", "http:" or "tcp:" prefix. The packages of Weft and of gRPC's own services are reserved.
 ///
 /// # Errors
 /// A sentence that names the problem and the rule.
 pub fn check_service(kind: &str, name: &str) -> Result<(), CheckError> {
     const RULE: &str = "use 1 to 255 characters of a-z A-Z 0-9 . _ - and begin with a letter or digit";
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    let plain = [THRIFT, HTTP].iter().find_map(|prefix| name.strip_prefix(*prefix)).unwrap_or(name);
+    let plain = [THRIFT, HTTP, TCP].iter().find_map(|prefix| name.strip_prefix(*prefix)).unwrap_or(name);
     let begins = plain.starts_with(|c: char| c.is_ascii_alphanumeric());
     if !begins || name.len() > SERVICE_CHARS_MAX || !plain.chars().all(allowed) {
         return Err(CheckError(format!("the {kind} name {} is not allowed: {RULE}", shown(name))));
@@ -156,8 +159,10 @@ pub fn check_http_route(route: &str) -> Result<String, CheckError> {
     let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let is_host =
         |host: &str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'));
-    if host != ANY_HOST && (host.is_empty() || !is_host(host)) {
-        return reject("the host must be a name or an IPv4 address without a port, or * for any host");
+    // A wildcard must not match the addresses that clients use to reach the nodes.
+    let domain = host.strip_prefix("*.").filter(|domain| domain.ends_with(char::is_alphabetic)).unwrap_or(host);
+    if host != ANY_HOST && (host.is_empty() || !is_host(domain)) {
+        return reject("the host must be a name or an IPv4 address without a port, *.DOMAIN, or * for any host");
     }
     if !path.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'?' | b'#')) || path.contains("//") {
         return reject("the path must not contain spaces, ?, # or empty segments");

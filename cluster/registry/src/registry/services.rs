@@ -3,6 +3,7 @@
 mod check;
 mod configure;
 mod declaration;
+mod destinations;
 mod policies;
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use weft_proto::v1::{Balance, Error, ErrorCode};
 
 pub use check::{HttpKey, check_put};
 pub use configure::{check_service_settings, configure_command};
+pub(super) use destinations::DestinationIndex;
 pub use policies::{POLICIES_BYTES_MAX, SUBSETS_MAX, check_subsets, is_same_method};
 
 use super::apply::{CommandResult, DONE, failed_precondition, full};
@@ -280,6 +282,7 @@ impl State {
         }
         let services = self.services.entry(record.namespace.clone()).or_default();
         let name = record.name.clone();
+        self.destinations.update(services.get(&name).map(Service::record), &record);
         let record = Arc::new(record);
         match services.get_mut(&name) {
             Some(service) => service.record = record,

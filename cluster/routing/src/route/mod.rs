@@ -32,7 +32,7 @@ pub use blame::{CallOrigin, CallTraits, CircuitScope};
 pub use breaker::{Circuit, CircuitChange, CircuitOutcome, CircuitPass};
 pub use broken_routes::{BrokenRoutes, route_hash};
 pub use budget::Budget;
-pub use http::http_service;
+pub use http::{DESTINATION, PUBLIC_ROUTES, http_service, public_service};
 pub use kafka::{KafkaBroker, KafkaBrokers, KafkaReplicas};
 pub use latency::{FailureRate, Latency, is_overdue};
 pub use outlier::{
@@ -58,6 +58,14 @@ pub fn service<'a>(view: &'a ClusterView, namespace: &str, grpc_service: &str) -
         let message = format!("no {kind} {service} is registered in namespace {namespace}");
         error(ErrorCode::UnknownService, message)
     })
+}
+
+/// Returns `UNKNOWN_SERVICE` for an address that is not an alias of a `kind` of service.
+pub fn unknown_alias(kind: &str, namespace: &str, address: &str) -> Error {
+    let namespace = names::shown(names::namespace_or_default(namespace));
+    let address = names::shown(address);
+    let remedy = "add it with `weft service configure --alias`";
+    error(ErrorCode::UnknownService, format!("no {kind} for namespace {namespace} has the alias {address}: {remedy}"))
 }
 
 /// Returns the instances that can take new calls, in address order: those that are healthy and whose home node is

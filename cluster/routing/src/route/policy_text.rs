@@ -44,6 +44,9 @@ pub fn describe_policy(policy: &Policy, now_ms: i64) -> Vec<(&'static str, Strin
         ("zone preference", zone),
         ("ownership", ownership),
         ("durable calls", policy.durable.as_ref().map(durable)),
+        ("aliases", list(policy.aliases.clone())),
+        ("public", policy.public.then(|| "on".to_owned())),
+        ("external", policy.external.then(|| "on".to_owned())),
     ];
     sections.into_iter().filter_map(|(label, text)| Some((label, text?))).collect()
 }

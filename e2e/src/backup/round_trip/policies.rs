@@ -35,6 +35,11 @@ pub(super) async fn create(client: &Client, dice: &mut Dice) -> Result<()> {
     services.set_policy("thrift:Counter", Policy { ownership, ..Policy::default() }, &["ownership"]).await?;
     let routes = vec!["http://planned.example".into()];
     services.update(ConfigureServiceRequest { routes, set_routes: true, ..create("http:planned") }).await?;
+    if level >= 5 {
+        services.set_policy("http:planned", Policy { public: true, ..Policy::default() }, &["public"]).await?;
+        let policies = vec![Policy { aliases: vec!["db:5432".into()], external: dice.flip(), ..Policy::default() }];
+        services.update(ConfigureServiceRequest { policies, set_policies: true, ..create("tcp:db") }).await?;
+    }
     Ok(())
 }
 

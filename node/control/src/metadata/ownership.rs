@@ -98,7 +98,7 @@ struct SlotWatch {
 impl SlotWatch {
     fn authorize(&self) -> Result<(), v1::Error> {
         let InstanceRecord { namespace, service, .. } = &*self.instance;
-        self.store.check(&self.caller, Permission::Register, Resource::Service(namespace, service))
+        self.store.check(&self.caller, Permission::Serve, Resource::Service(namespace, service))
     }
 
     async fn next(&mut self) -> Result<Option<v1::SlotsUpdate>, v1::Error> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use weft_api::{checks, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{InstanceId, NodeId};
-use weft_cluster_registry::access::Resource;
+use weft_cluster_registry::access::{Resource, to_register};
 use weft_cluster_registry::registry::{Service, configure_command, names};
 use weft_cluster_registry::view::ClusterView;
 pub use weft_cluster_routing::home::Holder;
@@ -83,7 +83,8 @@ impl ServiceAdmin {
         Box::pin(async move {
             self.store.settled()?;
             let put = checks::register_instance(request)?;
-            self.store.check(caller, Permission::Register, Resource::Service(&put.namespace, &put.service))?;
+            let (permission, resource) = to_register(&self.store.view().registry, &put);
+            self.store.check(caller, permission, resource)?;
             let record = self.instances.register(caller, put).await?;
             if let Some(holder) = holder.filter(|_| record.ttl_ms > 0) {
                 // The instance is registered either way, and the client's first renewal records the holder too.
@@ -133,7 +134,7 @@ impl ServiceAdmin {
                 let registry = self.store.read().await?;
                 let known = registry.service(&namespace, &service);
                 let known = known.ok_or_else(|| unknown_service(&namespace, &service))?;
-                self.store.check(caller, Permission::Register, Resource::Service(&namespace, &known.record().name))?;
+                self.store.check(caller, Permission::Serve, Resource::Service(&namespace, &known.record().name))?;
                 let missing =
                     || error(ErrorCode::NotFound, format!("service {service:?} has no instance at {address}"));
                 known.instance_at(&address).ok_or_else(missing)?
@@ -232,7 +233,7 @@ impl ServiceAdmin {
         let registry = self.store.with(|registry| registry.instance(id).is_some()).await?;
         let missing = || error(ErrorCode::NotFound, format!("no instance has the ID {id}"));
         let InstanceRecord { namespace, service, .. } = &**registry.instance(id).ok_or_else(missing)?;
-        self.store.check(caller, Permission::Register, Resource::Service(namespace, service))
+        self.store.check(caller, Permission::Serve, Resource::Service(namespace, service))
     }
 
     /// Returns this node's view with the latest registry state available.

@@ -27,6 +27,15 @@ pub fn remove_trusted_headers(headers: &mut HeaderMap) {
     }
 }
 
+/// Removes the headers that reveal where a request comes from, for an external service.
+pub fn remove_origin_headers(headers: &mut HeaderMap) {
+    for name in
+        ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip", "via", "weft-caller", "weft-namespace"]
+    {
+        headers.remove(name);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use weft_cluster_base::caller::{Caller, Credential};

@@ -9,6 +9,7 @@ const RETRIES: &str = "Retries of idempotent calls";
 const EJECTION: &str = "Outlier ejection";
 const OVERLOAD: &str = "Overload protection";
 const PLACEMENT: &str = "Zones and key ownership";
+const REACH: &str = "Agents and browsers";
 const DURABLE: &str = "Idempotency keys and queued calls";
 
 #[derive(Debug, Default, Args)]
@@ -76,6 +77,17 @@ pub struct PolicyFlags {
     /// Repeatable; replaces the list. Default: no limit.
     #[arg(long = "rate-limit", value_name = "[CALLER=]N", value_parser = parse_rate_limit, help_heading = OVERLOAD)]
     pub rate_limits: Vec<RateLimit>,
+
+    /// Address that applications dial to reach the service, such as reviews:9080. Repeatable; replaces the list. ''
+    /// clears it.
+    #[arg(long = "alias", value_name = "HOST:PORT", value_delimiter = ',', help_heading = REACH)]
+    pub aliases: Vec<String>,
+    /// Let anyone call an HTTP service or its --method, also through the public listener. Default: off.
+    #[arg(long, help_heading = REACH)]
+    pub public: Option<Switch>,
+    /// Keep callers' principals and addresses from a third party's service. Default: off.
+    #[arg(long, help_heading = REACH)]
+    pub external: Option<Switch>,
 
     /// Prefer instances in the zone of the client's node.
     #[arg(long, help_heading = PLACEMENT)]

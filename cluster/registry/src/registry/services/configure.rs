@@ -8,7 +8,7 @@ use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{ConfigureService, ServiceRecord};
 use weft_proto::v1::{self, Balance, ConfigureServiceRequest, Error, ErrorCode, Policy};
 
-use super::{check, policies};
+use super::{check, destinations, policies};
 use crate::registry::apply::{CommandResult, full, invalid};
 use crate::registry::limits::{DESCRIPTORS_BYTES_MAX, DESCRIPTORS_TOTAL_BYTES_MAX, GRPC_SERVICES_MAX, SERVICES_MAX};
 use crate::registry::{Service, State, names};
@@ -91,6 +91,7 @@ impl State {
         self.check_total_sizes(&previous, &record)?;
         self.check_subset_instances(known, &record, command)?;
         self.check_slots_total(&record)?;
+        self.check_alias_holders(&record)?;
         let has_new_names = known.is_none() || command.set_routes || !command.grpc_services.is_empty();
         if has_new_names {
             self.check_holders(namespace, &record.name, &record.grpc_services)?;
@@ -191,6 +192,7 @@ fn configured(
     }
     record.retained = command.create;
     record.policies = policies::updated(&record, command, now, level)?;
+    destinations::check(&record)?;
     Ok(record)
 }
 

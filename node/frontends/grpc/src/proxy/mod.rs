@@ -2,6 +2,7 @@
 //!
 //! Bodies, metadata and trailers pass unchanged. `grpc-timeout` is reduced by the time already spent.
 
+mod alias;
 mod client;
 mod in_process;
 mod reflection;
@@ -71,8 +72,12 @@ impl GrpcProxy {
         source: impl BodySource<Http2Pool>,
         client: &mut impl CallClient<Http2Pool>,
     ) -> Result<(), CallError> {
+        let aliased = alias::resolve(&self.calls.view().registry, &mut head)?;
         let outcome = match request::parse_call(&mut head, caller, Instant::now()) {
             Ok((mut call, head)) => {
+                if let Some(service) = &aliased {
+                    alias::redirect(&mut call, service);
+                }
                 let target =
                     weft_cluster_registry::policy::CallTarget { service: call.service, method: call.method, path: "" };
                 call.deadline = call.deadline.or_else(|| self.calls.default_deadline(call.namespace, &target));

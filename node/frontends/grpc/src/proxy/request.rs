@@ -12,7 +12,7 @@ use weft_net::http2::{hops, timeout};
 use weft_proto::v1::{Error, ErrorCode};
 
 /// The namespace in which the service is looked up.
-const NAMESPACE: HeaderName = HeaderName::from_static("weft-namespace");
+pub(super) const NAMESPACE: HeaderName = HeaderName::from_static("weft-namespace");
 /// The client's self-reported name.
 const CALLER: HeaderName = HeaderName::from_static("weft-caller");
 /// If `true`, the call may be retried even if it may have run.
@@ -71,7 +71,7 @@ pub(super) fn parse_call(
     Ok((CallSpec { caller, client, namespace, service, method, deadline, idempotent, once: false, key, hops }, head))
 }
 
-fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<&'a str, Error> {
+pub(super) fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<&'a str, Error> {
     let Some(value) = headers.get(name) else { return Ok("") };
     value.to_str().map_err(|_| invalid(format!("{name} is not plain text")))
 }

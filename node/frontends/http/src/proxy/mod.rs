@@ -2,6 +2,8 @@
 
 mod durable;
 mod head;
+mod key;
+mod route;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -14,6 +16,8 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use futures::future::Either;
+use http::header::{RETRY_AFTER, SET_COOKIE};
+use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
@@ -22,17 +26,20 @@ use tower::ServiceExt;
 use weft_api::{Problem, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::registry::names;
+use weft_cluster_routing::route::{PUBLIC_ROUTES, unknown_alias};
 use weft_durable::{DurableCalls, may_be_durable};
 use weft_host::{BoxFuture, Tasks};
-use weft_mesh::{CallError, CallProxy, CallSpec, HTTP_TIMEOUT, Http1Pool, HttpBodySource, HttpResponseSink, HttpRoute};
+use weft_mesh::{CallError, CallProxy, CallSpec, HTTP_TIMEOUT, Http1Pool, HttpBodySource, HttpResponseSink};
 use weft_net::forwarding::ForwardingCache;
 use weft_net::http1::InterimResponses;
 use weft_net::http2::hops;
 use weft_proto::v1::{Error, ErrorCode};
 
+use super::body::read_error as broken_body;
+use route::{DESTINATION, HttpRoute, NAMESPACE};
+
 /// The client's self-reported name.
 const CALLER: HeaderName = HeaderName::from_static("weft-caller");
-use super::body::read_error as broken_body;
 
 /// If `true`, the request may be retried even if it may have run, whatever its method.
 const IDEMPOTENT: HeaderName = HeaderName::from_static("weft-idempotent");
@@ -54,11 +61,21 @@ impl Proxy {
 
     /// Finds the service that a request is for. Returns `None` if it is for the node itself.
     async fn find(&self, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Option<HttpRoute>, Error> {
-        match self.calls.find(uri, headers) {
+        let found = route::find(&self.calls.view(), method, uri, headers);
+        let newest = || Box::pin(self.calls.find_newest(|view| route::find(view, method, uri, headers)));
+        match (found, text(headers, &DESTINATION)) {
             // CONNECT tunnels are not supported.
-            _ if method == Method::CONNECT || super::api::queued::is_call_path(uri.path()) => Ok(None),
-            None if !names::is_own_path(uri.path()) => Box::pin(self.calls.find_newest(uri, headers)).await,
-            found => Ok(found),
+            _ if method == Method::CONNECT => Ok(None),
+            // Visitors must not cause requests to the registry's leader.
+            (found, PUBLIC_ROUTES) => Ok(found),
+            _ if super::api::queued::is_call_path(uri.path()) => Ok(None),
+            (Some(found), _) => Ok(Some(found)),
+            (None, "") if names::is_own_path(uri.path()) => Ok(None),
+            (None, "") => newest().await,
+            (None, destination) => {
+                let unknown = || unknown_alias("HTTP service", text(headers, &NAMESPACE), destination);
+                newest().await?.ok_or_else(unknown).map(Some)
+            }
         }
     }
 
@@ -71,6 +88,10 @@ impl Proxy {
         let (mut head, mut body) = request.into_parts();
         head::check_host(head.version, &head.headers)?;
         let key = found.key.clone().map_err(|ambiguous| *ambiguous)?.map(|key| key.apply(&mut head.headers));
+        let affinity = (key.is_none() && found.has_affinity_cookie)
+            .then(|| key::new_affinity(self.calls.random_id(), head.extensions.get() == Some(&Scheme::HTTPS)));
+        let key = key.or(affinity.as_ref().map(|(key, _)| *key));
+        head.headers.remove(DESTINATION);
         let options = ProxyOptions::read(&head.headers, &head.method)?;
         let caller = head.extensions.remove::<Caller>().unwrap_or_else(Caller::anonymous);
         let pending_upgrade = upgrade::intercept(&mut head).map(|(client, upgraded_body)| {
@@ -79,7 +100,10 @@ impl Proxy {
         });
         let interim = head.extensions.remove::<InterimResponses>();
         self.calls.restrict_to_feature_level(&mut head.extensions);
-        let head = head::to_service(head, caller.remote, forwarding, options.hops + 1, pending_upgrade.is_some());
+        let mut head = head::to_service(head, caller.remote, forwarding, options.hops + 1, pending_upgrade.is_some());
+        if found.is_external {
+            weft_mesh::remove_origin_headers(head.0.headers_mut());
+        }
         let broken = Arc::<Mutex<Option<Problem>>>::default();
         let recorded = broken.clone();
         let body = body.map_err(move |error| *recorded.lock() = Some(broken_body(&error)));
@@ -128,6 +152,9 @@ impl Proxy {
         let mut response = response.map_err(|failure| broken.lock().take().unwrap_or_else(|| to_problem(failure)))?;
         let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         weft_mesh::strip_hop_by_hop(response.headers_mut(), switches);
+        if let Some((_, cookie)) = affinity {
+            response.headers_mut().append(SET_COOKIE, cookie);
+        }
         Ok(match pending_upgrade {
             Some(client) => client.respond(response, &self.tasks),
             None => response.map(Body::new),
@@ -147,18 +174,32 @@ impl HttpRouter {
         let router = self.0.clone();
         Box::pin(async move {
             let (proxy, routes) = &*router;
-            match proxy.find(request.method(), request.uri(), request.headers()).await {
-                Ok(Some(found)) => {
-                    proxy.forward(found, request, &forwarding).await.unwrap_or_else(IntoResponse::into_response)
-                }
+            let is_public = text(request.headers(), &DESTINATION) == PUBLIC_ROUTES;
+            let result = match proxy.find(request.method(), request.uri(), request.headers()).await {
+                Ok(Some(found)) => proxy.forward(found, request, &forwarding).await,
+                Ok(None) if is_public => Err(Problem::from_http_status(StatusCode::NOT_FOUND, "no public route")),
                 Ok(None) => {
                     let Ok(response) = routes.clone().oneshot(request).await;
-                    response
+                    Ok(response)
                 }
-                Err(error) => Problem::from(error).into_response(),
-            }
+                Err(error) => Err(Problem::from(error)),
+            };
+            result.unwrap_or_else(if is_public { without_details } else { Problem::into_response })
         })
     }
+
+    /// Returns whether a request is for a user's service.
+    pub fn matches(&self, uri: &Uri, headers: &HeaderMap) -> bool {
+        let (proxy, _) = &*self.0;
+        route::find(&proxy.calls.view(), &Method::GET, uri, headers).is_some()
+    }
+}
+
+/// Returns only the status of a problem, whose message can name nodes, instances and namespaces.
+fn without_details(problem: Problem) -> Response {
+    let status = problem.status();
+    let retry_after = problem.into_response().headers_mut().remove(RETRY_AFTER);
+    (status, retry_after.map(|value| [(RETRY_AFTER, value)]), format!("{status}\n")).into_response()
 }
 
 /// Converts a call that failed without a response from the instance into problem details.

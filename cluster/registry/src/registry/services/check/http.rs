@@ -15,16 +15,19 @@ pub enum HttpKey<'a> {
     Header(&'a str),
     /// In this path segment, counted from 1.
     Segment(usize),
+    /// In the cookie of this name.
+    Cookie(&'a str),
 }
 
 impl<'a> HttpKey<'a> {
-    /// Reads "header:NAME" or "path:NUMBER".
+    /// Reads "header:NAME", "cookie:NAME" or "path:NUMBER".
     pub(in crate::registry::services) fn of(text: &'a str) -> Option<HttpKey<'a>> {
         match text.split_once(':')? {
             ("header", name) => {
                 let is_name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
                 (!name.is_empty() && name.len() <= 128 && name.bytes().all(is_name)).then_some(HttpKey::Header(name))
             }
+            ("cookie", name) => names::check_topic("cookie", name).is_ok().then_some(HttpKey::Cookie(name)),
             ("path", number) => number.parse().ok().filter(|number| (1..=32).contains(number)).map(HttpKey::Segment),
             _ => None,
         }
@@ -93,7 +96,7 @@ pub(super) fn check_method(entry: &str, method: &str) -> Result<(), Error> {
     Err(invalid(format!("{entry:?} matches no request, because HTTP methods are upper case: use {right:?}")))
 }
 
-/// Every entry is "http:NAME=header:HEADER" or "http:NAME=path:NUMBER".
+/// Every entry is the service's name, `=` and an [`HttpKey`].
 pub(super) fn call_keys(service: &str, call_keys: &[String]) -> Result<(), Error> {
     let is_good = |entry: &String| {
         entry.split_once('=').is_some_and(|(name, place)| name == service && HttpKey::of(place).is_some())
@@ -101,8 +104,8 @@ pub(super) fn call_keys(service: &str, call_keys: &[String]) -> Result<(), Error
     match call_keys.iter().find(|entry| !is_good(entry)) {
         None => Ok(()),
         Some(entry) => Err(invalid(format!(
-            "{entry:?} names no part of a request to {service:?}: use {service}=header:NAME, or {service}=path:2 for \
-             the second path segment"
+            "{entry:?} names no part of a request to {service:?}: use {service}=header:NAME, {service}=cookie:NAME, or \
+             {service}=path:2 for the second path segment"
         ))),
     }
 }

@@ -18,7 +18,11 @@ pub(super) fn check(service: &str, grpc_services: &[String], instance: &Instance
         _ => None,
     };
     if !service.starts_with(THRIFT) {
-        if let Some(name) = grpc_services.iter().find(|name| !names::is_grpc(name)) {
+        if service.starts_with(names::TCP) {
+            if grpc_services != [service] {
+                return Err(invalid("a TCP service has no gRPC service names: omit grpc_services"));
+            }
+        } else if let Some(name) = grpc_services.iter().find(|name| !names::is_grpc(name)) {
             return Err(invalid(format!("{name:?} is not a gRPC service name: register the instance as {name:?}")));
         }
         return match instance.thrift.is_some() || method.is_some() {

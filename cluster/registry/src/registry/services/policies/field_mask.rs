@@ -50,4 +50,7 @@ policy_fields! {
     zone_preference { available_percent_min }
     ownership { serial slots drain_timeout_ms }
     durable { idempotency_window_ms queue_ttl_ms queue_disabled keys_max caller_headers caller_cookie caller_claim not_run_statuses }
+    aliases {}
+    public {}
+    external {}
 }

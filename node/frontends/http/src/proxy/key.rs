@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use http::header::CONNECTION;
+use http::header::{CONNECTION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
 use weft_cluster_base::Feature;
@@ -14,18 +14,21 @@ use weft_proto::v1::Error;
 /// The header with the request's key.
 const KEY: HeaderName = HeaderName::from_static("weft-key");
 
+/// The cookie that Weft generates if it is a service's key.
+pub(super) const AFFINITY_COOKIE: &str = "weft-affinity";
+
 /// The key of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RequestKey {
+pub(super) struct RequestKey {
     /// The `route::key_hash` of the key.
-    pub hash: u64,
+    hash: u64,
     /// Whether `weft-key` names another key.
     is_contradicted: bool,
 }
 
 impl RequestKey {
     /// Removes a `weft-key` header that the request is not routed by, and returns the key's hash.
-    pub fn apply(self, headers: &mut HeaderMap) -> u64 {
+    pub(super) fn apply(self, headers: &mut HeaderMap) -> u64 {
         if self.is_contradicted {
             headers.remove(KEY);
         }
@@ -45,6 +48,7 @@ pub(super) fn read(
     }
     let at = |source| match source {
         HttpKey::Header(name) => headers.get(name).map(|value| Cow::from(value.as_bytes())),
+        HttpKey::Cookie(name) => cookies(headers, name).next().map(Cow::from),
         HttpKey::Segment(number) => {
             let segment = uri.path().split('/').nth(number)?;
             Some(if view.registry.supports(Feature::CallIsolation) {
@@ -67,6 +71,10 @@ fn read_strictly<'a>(
     for source in sources {
         let key = match source {
             HttpKey::Header(name) => sole_header(headers, name)?.map(Cow::from),
+            HttpKey::Cookie(name) if cookies(headers, name).count() > 1 => {
+                return Err(ambiguous_key(&format!("the cookie {name} is repeated"), "send it once"));
+            }
+            HttpKey::Cookie(name) => cookies(headers, name).next().map(Cow::from),
             HttpKey::Segment(number) => segment(path, number)?,
         };
         if let Some(key) = key.filter(|key| !key.is_empty()) {
@@ -76,6 +84,19 @@ fn read_strictly<'a>(
     }
     let key = sole_header(headers, KEY.as_str())?;
     Ok(key.map(|key| RequestKey { hash: route::key_hash(key), is_contradicted: false }))
+}
+
+fn cookies<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [u8]> {
+    let pairs = headers.get_all(COOKIE).iter().flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
+    pairs.filter_map(move |pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
+}
+
+/// Returns a key for a new visitor, and the `Set-Cookie` value that keeps it.
+pub(super) fn new_affinity(random: u64, is_encrypted: bool) -> (u64, HeaderValue) {
+    let value = format!("{random:016x}");
+    let secure = if is_encrypted { "; Secure" } else { "" };
+    let cookie = HeaderValue::try_from(format!("{AFFINITY_COOKIE}={value}; Path=/; HttpOnly; SameSite=Lax{secure}"));
+    (route::key_hash(value.as_bytes()), cookie.expect("it is ASCII"))
 }
 
 /// Servers take the first of several values, or the last, or join them. CGI and WSGI also read `x_user` as `x-user`.

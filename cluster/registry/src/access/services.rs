@@ -1,0 +1,41 @@
+//! The permissions for changing a service. Whatever can attract the calls of other services needs a stronger one.
+
+use weft_proto::internal::v1::{ConfigureService, PutInstance};
+use weft_proto::v1::Permission;
+
+use super::Resource;
+use crate::registry::{Service, State};
+
+/// Public routes are shared by all namespaces.
+const TO_EXPOSE: (Permission, Resource<'static>) = (Permission::Admin, Resource::Cluster);
+
+fn is_exposed(service: &Service) -> bool {
+    service.record().policies.iter().any(|policy| policy.public)
+}
+
+/// Returns what a checked registration requires.
+pub fn to_register<'a>(registry: &State, put: &'a PutInstance) -> (Permission, Resource<'a>) {
+    let known = registry.service(&put.namespace, &put.service);
+    let has = |name: &String| *name == put.service || known.is_some_and(|it| it.record().grpc_services.contains(name));
+    let service = Resource::Service(&put.namespace, &put.service);
+    if put.grpc_services.iter().all(has) {
+        (Permission::Serve, service)
+    } else if known.is_some_and(is_exposed) {
+        TO_EXPOSE
+    } else {
+        (Permission::Register, service)
+    }
+}
+
+pub(super) fn to_configure<'a>(registry: &State, change: &'a ConfigureService) -> (Permission, Resource<'a>) {
+    let policies = || change.policies.iter().chain(&change.policy);
+    let known = registry.service(&change.namespace, &change.service);
+    let service = Resource::Service(&change.namespace, &change.service);
+    if policies().any(|policy| policy.public) || (change.set_routes && known.is_some_and(is_exposed)) {
+        TO_EXPOSE
+    } else if policies().any(|policy| !policy.aliases.is_empty()) {
+        (Permission::Admin, service)
+    } else {
+        (Permission::Register, service)
+    }
+}

@@ -1,0 +1,110 @@
+//! Tests of aliases and public routes.
+
+use weft_cluster_base::Feature;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{ConfigureService, PutInstance};
+use weft_proto::v1::Permission;
+
+use super::*;
+use crate::access::{Resource, required_permission};
+use crate::registry::command;
+
+fn with_policy(namespace: &str, service: &str, policy: Policy) -> ConfigureService {
+    ConfigureService {
+        namespace: namespace.into(),
+        service: service.into(),
+        policies: vec![policy],
+        set_policies: true,
+        create: true,
+        ..ConfigureService::default()
+    }
+}
+
+fn with_aliases(namespace: &str, service: &str, aliases: &str) -> ConfigureService {
+    let aliases = aliases.split_whitespace().map(str::to_owned).collect();
+    with_policy(namespace, service, Policy { aliases, ..Policy::default() })
+}
+
+fn public(service: &str, method: &str) -> ConfigureService {
+    with_policy("default", service, Policy { method: method.into(), public: true, ..Policy::default() })
+}
+
+#[test]
+fn an_alias_resolves_only_in_the_namespaces_that_its_caller_can_mean() {
+    let mut state = State::default();
+    for (namespace, aliases) in [
+        ("prod", "db:1 db.prod.svc:1 only:1 pay.example:80"),
+        ("staging", "db:1 db.prod.svc:2"),
+        ("default", "short:1 pay.example:80 [fd00::7]:80"),
+    ] {
+        state.configure_service(&with_aliases(namespace, "tcp:db", aliases)).expect("valid aliases");
+    }
+    for (caller, address, expected) in [
+        ("prod", "db:1", Some("prod")),
+        ("staging", "DB.:1", Some("staging")),
+        ("staging", "db:2", None),
+        ("staging", "only:1", None),
+        ("staging", "short:1", None),
+        ("staging", "db.prod.svc:1", Some("prod")),
+        ("prod", "db.prod.svc:2", None),
+        ("prod", "pay.example", Some("prod")),
+        ("staging", "pay.example", Some("default")),
+        ("staging", "[fd00::7]", Some("default")),
+        ("", "short:1", Some("default")),
+    ] {
+        let found = state.service_at(caller, address).map(|service| &*service.record().namespace);
+        assert_eq!(found, expected, "{address} from {caller}");
+    }
+
+    let rival = with_aliases("prod", "tcp:new", "db:1");
+    assert!(state.configure_service(&rival).is_err_and(|error| error.message.contains("tcp:db")));
+    state.configure_service(&with_aliases("prod", "tcp:db", "")).expect("the aliases are removed");
+    state.configure_service(&rival).expect("the alias is free");
+    assert!(state.service_at("prod", "only:1").is_none() && state.service_at("staging", "db:1").is_some());
+}
+
+#[test]
+fn rejects_settings_that_could_not_work() {
+    let aliases = ["db", "DB:1", "db.:1", "db:01", "db:0", "*.x:1", "http://db:1", "[FD00::7]:1"];
+    let others = [
+        with_aliases("", "thrift:Cart", "cart:1"),
+        public("shop.Cart", ""),
+        ConfigureService { balance: Balance::Owned.into(), ..with_aliases("", "tcp:db", "") },
+    ];
+    for command in aliases.map(|alias| with_aliases("", "tcp:db", alias)).into_iter().chain(others) {
+        assert!(State::default().configure_service(&command).is_err(), "{command:?}");
+    }
+}
+
+#[test]
+fn a_path_cannot_leave_a_public_prefix() {
+    for method in ["", "GET /site"] {
+        let mut state = State::default();
+        state.configure_service(&public("http:site", method)).expect("a public route");
+        let site = state.service("", "http:site").expect("it exists");
+        let is_public = |path| site.is_public(&CallTarget { service: "http:site", method: "GET", path });
+        assert_eq!(["/site/a", "/site/../admin", "/site/%2e%2e/admin"].map(is_public), [true, false, false]);
+    }
+}
+
+#[test]
+fn redirecting_or_exposing_calls_needs_more_than_serving_them() {
+    let mut state = State::default();
+    state.configure_service(&public("http:site", "")).expect("a public route");
+    let put = |service: &str, name: &str| {
+        let grpc_services = vec![name.into()];
+        let namespace = "default".into();
+        Command::PutInstance(PutInstance { namespace, service: service.into(), grpc_services, instance: None })
+    };
+    let own = Resource::Service("default", "http:a");
+    for (request, expected, is_new) in [
+        (put("http:a", "http:a"), (Permission::Serve, own), false),
+        (put("http:a", "http://*.shop.example"), (Permission::Register, own), true),
+        (put("http:site", "http://bank.example"), (Permission::Admin, Resource::Cluster), false),
+        (Command::ConfigureService(with_aliases("default", "http:a", "a:1")), (Permission::Admin, own), true),
+        (Command::ConfigureService(public("http:a", "")), (Permission::Admin, Resource::Cluster), true),
+    ] {
+        assert_eq!(required_permission(&state, &request), Some(expected));
+        assert_eq!(command(request).level == Feature::Workloads.level(), is_new);
+    }
+}

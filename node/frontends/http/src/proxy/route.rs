@@ -1,0 +1,46 @@
+//! Finds the service of an HTTP request.
+
+use http::header::HOST;
+use http::{HeaderMap, HeaderName, Method, Uri};
+use weft_cluster_registry::registry::{HttpKey, names};
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route::{self, PUBLIC_ROUTES};
+use weft_proto::v1::Error;
+
+use super::key::{self, AFFINITY_COOKIE, RequestKey};
+use super::text;
+
+/// The header with the namespace in which the service is looked up.
+pub(super) const NAMESPACE: HeaderName = HeaderName::from_static("weft-namespace");
+pub(super) const DESTINATION: HeaderName = HeaderName::from_static(route::DESTINATION);
+
+/// The service that matches an HTTP request.
+pub(super) struct HttpRoute {
+    pub(super) namespace: String,
+    /// The service's name, such as `http:shop`.
+    pub(super) service: String,
+    /// The request's key, or why it is ambiguous.
+    pub(super) key: Result<Option<RequestKey>, Box<Error>>,
+    pub(super) has_affinity_cookie: bool,
+    pub(super) is_external: bool,
+}
+
+/// Returns the service that has the request's destination or host as an alias, or else a route for it.
+pub(super) fn find(view: &ClusterView, method: &Method, uri: &Uri, headers: &HeaderMap) -> Option<HttpRoute> {
+    let registry = &view.registry;
+    let namespace = text(headers, &NAMESPACE);
+    let host = uri.authority().map_or_else(|| text(headers, &HOST), |authority| authority.as_str());
+    let at = |address| registry.service_at(namespace, address).filter(|it| it.record().name.starts_with(names::HTTP));
+    let service = match text(headers, &DESTINATION) {
+        "" => at(host).or_else(|| route::http_service(registry, namespace, host, uri.path()))?,
+        PUBLIC_ROUTES => route::public_service(registry, method.as_str(), host, uri.path())?,
+        destination => at(destination)?,
+    };
+    Some(HttpRoute {
+        namespace: service.record().namespace.clone(),
+        service: service.record().name.clone(),
+        key: key::read(view, service, uri, headers),
+        has_affinity_cookie: service.http_keys().any(|key| key == HttpKey::Cookie(AFFINITY_COOKIE)),
+        is_external: service.is_external(),
+    })
+}
