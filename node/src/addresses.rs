@@ -12,6 +12,7 @@ use crate::config::{Config, NodeConfig};
 /// A node's bound listeners, and the addresses that it advertises.
 pub(crate) struct Addresses {
     pub(crate) client: Box<dyn Listener>,
+    pub(crate) public: Option<Box<dyn Listener>>,
     pub(crate) admin: Box<dyn Listener>,
     /// The Thrift listeners, each with its default service for calls that do not name one.
     pub(crate) thrift: Vec<(Box<dyn Listener>, String)>,
@@ -33,6 +34,12 @@ impl Addresses {
             .listen(node.admin_listen)
             .await
             .with_context(|| format!("listen on the admin port {}", node.admin_listen))?;
+        let public = match config.api.public_listen.parse() {
+            Ok(address) => {
+                Some(host.listen(address).await.with_context(|| format!("listen for browsers on {address}"))?)
+            }
+            Err(_) => None,
+        };
         let mut thrift = Vec::new();
         for (address, service) in config.thrift.listening().map_err(anyhow::Error::msg)? {
             let listener = host.listen(address).await;
@@ -45,14 +52,20 @@ impl Addresses {
             false => node.advertise.clone(),
         };
         let kafka = kafka_sockets(config, host, peer_address).await?;
-        Ok(Addresses { client, admin, thrift, kafka, client_address, peer_address })
+        Ok(Addresses { client, public, admin, thrift, kafka, client_address, peer_address })
     }
 
     /// Returns all addresses that this node listens on, including `peer`, the bound address of the peer port.
     pub(crate) fn listening(&self, peer: SocketAddr) -> Vec<SocketAddr> {
         let thrift = self.thrift.iter().map(|(listener, _)| listener.local_addr());
         let kafka = self.kafka.listeners.iter().map(|(listener, _)| listener.local_addr());
-        [self.client.local_addr(), self.admin.local_addr(), peer].into_iter().chain(thrift).chain(kafka).collect()
+        let public = self.public.iter().map(|listener| listener.local_addr());
+        [self.client.local_addr(), self.admin.local_addr(), peer]
+            .into_iter()
+            .chain(thrift)
+            .chain(kafka)
+            .chain(public)
+            .collect()
     }
 }
 

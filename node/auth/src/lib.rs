@@ -23,6 +23,7 @@ mod jwks;
 mod jwt;
 mod key_source;
 mod provider;
+mod session;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

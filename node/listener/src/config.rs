@@ -13,6 +13,10 @@ use weft_tls::ServerTlsConfig;
 pub struct ApiConfig {
     /// TLS on the client port.
     pub tls: ServerTlsConfig,
+    /// Address of the listener for browsers, which serves only public routes. If empty, there is none.
+    pub public_listen: String,
+    /// TLS on the public listener.
+    pub public_tls: ServerTlsConfig,
     /// Maximum number of connections, including WebSockets over HTTP/2. Further connections get an error and are closed.
     pub connections_max: u32,
     /// Maximum number of connections that have not sent their first bytes or completed the TLS handshake. A new one displaces the
@@ -75,6 +79,8 @@ impl Default for ApiConfig {
     fn default() -> Self {
         ApiConfig {
             tls: ServerTlsConfig::default(),
+            public_listen: String::new(),
+            public_tls: ServerTlsConfig::default(),
             connections_max: 10_000,
             handshakes_max: 1_000,
             streams_max: 1_000,
@@ -120,6 +126,13 @@ impl ApiConfig {
     /// Returns the first invalid key and its valid values.
     pub fn check(&self) -> Result<(), InvalidSetting> {
         self.tls.check("api.tls")?;
+        self.public_tls.check("api.public_tls")?;
+        if !self.public_listen.is_empty() && self.public_listen.parse::<std::net::SocketAddr>().is_err() {
+            return Err(InvalidSetting::new(
+                "api.public_listen",
+                "is not an address: use IP:PORT, such as 0.0.0.0:8443",
+            ));
+        }
         self.check_sizes()?;
         let is_origin = |origin: &str| {
             let authority = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));

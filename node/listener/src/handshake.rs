@@ -12,6 +12,7 @@ use weft_host::{Connection, Io};
 use weft_net::forwarding::ForwardingCache;
 use weft_tls::ServerTls;
 
+use super::origin::Origin;
 use super::sniff::{FirstBytes, Protocol, sniff};
 
 /// A client connection whose protocol has been detected.
@@ -36,12 +37,21 @@ pub(super) struct Peer {
     /// With HTTP/2, cancelling this closes the connection gracefully.
     pub(super) closing: Option<Arc<CancellationToken>>,
     pub(super) forwarding: ForwardingCache,
+    pub(super) origin: Origin,
 }
 
 impl Peer {
     fn new(remote: SocketAddr, is_encrypted: bool, certified: Option<Arc<str>>) -> Peer {
         let via = ConnectionHandle::default();
-        Peer { remote, is_encrypted, certified, via, closing: None, forwarding: ForwardingCache::default() }
+        Peer {
+            remote,
+            is_encrypted,
+            certified,
+            via,
+            closing: None,
+            forwarding: ForwardingCache::default(),
+            origin: Origin::ClientPort,
+        }
     }
 
     /// Returns the URI scheme of this connection's requests.

@@ -75,6 +75,7 @@ where
         Ok(moved) => moved,
         Err(problem) => return problem.into_response(),
     };
+    peer.origin.rewrite(request.headers_mut());
     if let Some(refresh) = listener.access.key_refresh_for_request(request.headers()) {
         refresh.await;
     }

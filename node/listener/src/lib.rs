@@ -36,6 +36,7 @@ mod http1_normalize;
 mod http_requests;
 mod message_limits;
 mod metrics;
+mod origin;
 mod query_token;
 mod reject;
 mod request;
@@ -43,6 +44,7 @@ mod sniff;
 mod split;
 mod stream_windows;
 mod throttle;
+mod tunnel;
 mod websocket;
 
 use std::sync::Arc;
@@ -67,10 +69,12 @@ use weft_tls::ServerTls;
 
 pub use config::ApiConfig;
 pub use metrics::ListenerMetrics;
+pub use tunnel::{TcpCall, TunnelBackend};
 
 use budget::ConnectionBudget;
 use handshake::{DetectedConnection, HandshakeError, detect_protocol};
 use metrics::RejectReason;
+use origin::Origin;
 use sniff::Protocol;
 use throttle::RejectionThrottle;
 
@@ -97,12 +101,16 @@ pub struct ClientRoutes {
     pub http_matcher: HttpRouteMatcher,
     /// Authenticates callers.
     pub access: Authenticator,
+    /// Serves agents. Without it, their connections are closed.
+    pub tunnels: Option<Arc<dyn TunnelBackend>>,
 }
 
 /// The interval at which shutdown checks whether all connections have closed.
 const FINISHED_POLL: Duration = Duration::from_millis(10);
 /// How long shutdown waits for clients to disconnect once no request is in flight.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+const PLAINTEXT_MESSAGE: &str = "this port requires TLS (api.tls): use https://";
 
 /// The buffer memory of a TLS connection: one record in each direction (RFC 8446 §5.1).
 const TLS_BUFFER_BYTES: u64 = 32 << 10;
@@ -136,6 +144,7 @@ struct ListenerState {
     /// Whether the one-time warning about a TLS client on a plaintext port has been logged.
     tls_warning_logged: AtomicBool,
     access: Authenticator,
+    tunnels: Option<Arc<dyn TunnelBackend>>,
 }
 
 impl ClientListener {
@@ -163,6 +172,7 @@ impl ClientListener {
             tls,
             tls_warning_logged: AtomicBool::new(false),
             access: routes.access,
+            tunnels: routes.tunnels,
             config,
         };
         ClientListener { inner: Arc::new(inner) }
@@ -189,14 +199,31 @@ impl ClientListener {
     /// Starts a task that accepts connections. After `stop`, clients are sent a GOAWAY, and each connection closes
     /// once its calls have finished.
     pub fn serve(&self, mut socket: Box<dyn Listener>, stop: CancellationToken) {
-        let listener = self.clone();
         let mut limits = self.inner.config.connection_settings().apply(&mut *socket);
         limits.connections_max += REJECTIONS_MAX;
         let acceptor = Acceptor::new("api", socket, limits, self.inner.accept_metrics.clone(), stop);
+        self.accept(acceptor, self.inner.tls.clone(), Origin::ClientPort);
+    }
+
+    /// Like [`serve`](Self::serve), for a port that reaches only public routes. Visitors get at most half of the connections.
+    pub fn serve_public(&self, mut socket: Box<dyn Listener>, tls: Option<Arc<ServerTls>>, stop: CancellationToken) {
+        let mut limits = self.inner.config.connection_settings().apply(&mut *socket);
+        limits.connections_max = limits.connections_max.div_ceil(2);
+        self.accept(
+            Acceptor::new("api", socket, limits, self.inner.accept_metrics.clone(), stop),
+            tls,
+            Origin::PublicPort,
+        );
+    }
+
+    fn accept(&self, acceptor: Acceptor, tls: Option<Arc<ServerTls>>, origin: Origin) {
+        let listener = self.clone();
         let tasks = &self.inner.tasks;
         let serving = acceptor.serve(tasks.clone(), "api connection", move |connection, permit, stop| {
             let listener = listener.clone();
-            async move { listener.handle_connection(connection, &permit, stop).await }
+            let tls = tls.clone();
+            let origin = origin.clone();
+            async move { listener.handle_connection(connection, &permit, tls.as_deref(), origin, stop).await }
         });
         tasks.spawn("api accept", serving);
     }
@@ -224,20 +251,26 @@ impl ClientListener {
         requests()
     }
 
-    async fn handle_connection(&self, connection: Connection, permit: &ConnectionPermit, stop: CancellationToken) {
+    async fn handle_connection(
+        &self,
+        connection: Connection,
+        permit: &ConnectionPermit,
+        tls: Option<&ServerTls>,
+        origin: Origin,
+        stop: CancellationToken,
+    ) {
         let listener = &self.inner;
         let remote = connection.remote;
         // The handshake proceeds even if this reservation fails. The memory limit is enforced afterwards, in
         // `serve_client`.
         let records = listener.budget.take(TLS_BUFFER_BYTES);
-        let handshake =
-            permit.handshake(listener.config.handshake_timeout, detect_protocol(connection, listener.tls.as_deref()));
+        let handshake = permit.handshake(listener.config.handshake_timeout, detect_protocol(connection, tls));
         let outcome = tokio::select! {
             biased;
             outcome = handshake => outcome,
             () = stop.cancelled() => return,
         };
-        let client = match outcome {
+        let mut client = match outcome {
             Some(Ok(client)) => client,
             Some(Err(HandshakeError::Gone(error))) => {
                 return tracing::debug!(%remote, %error, "a connection closed before its handshake");
@@ -248,13 +281,17 @@ impl ClientListener {
             }
             None => return listener.metrics.refused(RejectReason::Handshake),
         };
+        client.peer.origin = origin;
         let _records = client.peer.is_encrypted.then_some(records);
-        let lacks_tls = !client.peer.is_encrypted && listener.tls.as_ref().is_some_and(|tls| !tls.allows_plaintext());
+        let lacks_tls = !client.peer.is_encrypted && tls.is_some_and(|tls| !tls.allows_plaintext());
         match client.protocol {
             Protocol::Http2 | Protocol::Http1 if lacks_tls => self.reject_plaintext(client).await,
             Protocol::Http2 | Protocol::Http1 => self.serve_client(client, stop).await,
             Protocol::Tls => self.reject_tls(client).await,
-            Protocol::Unknown => {
+            Protocol::Tunnel if client.peer.origin.reaches_own_api() => {
+                Box::pin(self.serve_tunnel(client, lacks_tls, stop)).await
+            }
+            Protocol::Tunnel | Protocol::Unknown => {
                 let mut io = client.io;
                 let first = client.first;
                 tracing::debug!(%remote, ?first, "a client uses neither HTTP/2 nor HTTP/1.1");
@@ -288,7 +325,6 @@ impl ClientListener {
     }
 
     async fn reject_plaintext(&self, client: DetectedConnection) {
-        const MESSAGE: &str = "this port requires TLS (api.tls): use https://";
         self.inner.metrics.refused(RejectReason::Plain);
         tracing::debug!(remote = %client.peer.remote, "rejected a plaintext client on a TLS port");
         match client.protocol {
@@ -297,9 +333,9 @@ impl ClientListener {
                     let header_bytes_max = budget::bytes(self.inner.config.header_bytes_max);
                     Box::pin(reject::reset_requests(client.io, Reason::INADEQUATE_SECURITY, header_bytes_max)).await;
                 }
-                None => reject::send_goaway(client.io, Reason::INADEQUATE_SECURITY, MESSAGE).await,
+                None => reject::send_goaway(client.io, Reason::INADEQUATE_SECURITY, PLAINTEXT_MESSAGE).await,
             },
-            _ => reject::send_http1_error(client.io, StatusCode::BAD_REQUEST, MESSAGE).await,
+            _ => reject::send_http1_error(client.io, StatusCode::BAD_REQUEST, PLAINTEXT_MESSAGE).await,
         }
     }
 

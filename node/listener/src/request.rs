@@ -16,6 +16,7 @@ use weft_proto::v1::{Error, ErrorCode};
 use weft_telemetry::{GaugeGuard, TRACESTATE};
 
 use super::handshake::Peer;
+use super::origin::Origin;
 use super::stream_windows::{StreamWindows, TrackedWindow};
 use super::{ListenerState, budget, builtin, grpc_checks, http_requests, websocket};
 
@@ -36,7 +37,10 @@ pub(super) fn dispatch(
         websocket::dispatch(listener, request, respond, peer.clone(), window);
         return true;
     }
-    if !grpc_checks::is_for_grpc(&request, |request| (listener.http_matcher)(request.uri(), request.headers())) {
+    peer.origin.rewrite(request.headers_mut());
+    if matches!(peer.origin, Origin::PublicPort)
+        || !grpc_checks::is_for_grpc(&request, |request| (listener.http_matcher)(request.uri(), request.headers()))
+    {
         http_requests::dispatch(listener, request, respond, peer.clone(), window);
         return true;
     }
@@ -85,7 +89,7 @@ fn serve(
     open: RequestGuard,
     bundle: Option<&Bundle>,
 ) {
-    let is_own = builtin::is_builtin_path(request.uri().path());
+    let is_own = peer.origin.reaches_own_api() && builtin::is_builtin_path(request.uri().path());
     let caller = caller(listener, request.headers_mut(), peer);
     // `check_known` applies only to Weft's own API, and passes all other paths.
     let caller = caller.and_then(|caller| {
@@ -169,7 +173,11 @@ fn reject(error: Error, respond: &mut SendResponse<Bytes>) {
 /// # Errors
 /// Fails if the request has invalid credentials.
 pub(super) fn caller(listener: &ListenerState, headers: &mut HeaderMap, peer: &Peer) -> Result<Caller, Error> {
-    let caller = listener.access.authenticate_request(headers, peer.certified.as_ref(), peer.remote)?;
+    let caller = match &peer.origin {
+        Origin::ClientPort => listener.access.authenticate_request(headers, peer.certified.as_ref(), peer.remote)?,
+        Origin::PublicPort => Caller::anonymous().at(peer.remote),
+        Origin::Agent(workload) => workload.caller.clone(),
+    };
     let caller = Caller { via: peer.via.clone(), ..caller };
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let Some(parent) = text(HeaderName::from_static("traceparent")) else { return Ok(caller) };

@@ -32,6 +32,8 @@ pub(super) enum Protocol {
     Http1,
     /// A TLS handshake.
     Tls,
+    /// An agent's tunnel.
+    Tunnel,
     Unknown,
 }
 
@@ -64,6 +66,7 @@ fn protocol(bytes: &[u8]) -> Option<Protocol> {
     // A handshake record of TLS 1.0 or later (RFC 8446 §5.1).
     match bytes {
         [0x16] => return None,
+        [first, ..] if *first == weft_tunnel::PREFACE[0] => return Some(Protocol::Tunnel),
         [0x16, 3, ..] => return Some(Protocol::Tls),
         _ => {}
     }

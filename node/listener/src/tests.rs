@@ -111,8 +111,14 @@ impl TestServer {
             Box::pin(async move { response.await.expect("a router never fails") })
         });
         let budget = MemoryBudget::new(config.memory_max.as_u64(), prometheus_client::metrics::gauge::Gauge::default());
-        let routes =
-            ClientRoutes { routes: Routes::new(health), calls, http, http_matcher: Arc::new(|_, _| false), access };
+        let routes = ClientRoutes {
+            routes: Routes::new(health),
+            calls,
+            http,
+            http_matcher: Arc::new(|_, _| false),
+            access,
+            tunnels: None,
+        };
         let listener = ClientListener::new(routes, budget, config, tls, tasks.clone());
         let (connect, streams) = mpsc::channel(1);
         let stop = CancellationToken::new();

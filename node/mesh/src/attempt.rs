@@ -107,7 +107,7 @@ impl<P: Protocol> CallProxy<P> {
             let sending = pin!(async {
                 match (request.time_left(start.at), member) {
                     (Err(late), _) => Err(late),
-                    (Ok(_), Some(member)) if member.home == self.router.me => {
+                    (Ok(_), Some(member)) if member.is_direct => {
                         self.local(&member.instance, TrustedHeaders::of(caller), request, &mut gate).await
                     }
                     (Ok(_), Some(member)) => Box::pin(self.remote(member, caller, request, &mut gate)).await,

@@ -12,6 +12,7 @@ use super::{AccessMode, Config};
 /// The TLS state of each listener. `None` means that the listener has no TLS.
 pub(crate) struct ListenersTls {
     pub(crate) api: Option<Arc<ServerTls>>,
+    pub(crate) public: Option<Arc<ServerTls>>,
     pub(crate) admin: Option<Arc<ServerTls>>,
     pub(crate) thrift: Option<Arc<ServerTls>>,
     pub(crate) kafka: KafkaTls,
@@ -25,6 +26,7 @@ impl ListenersTls {
     pub(crate) fn open(host: &Arc<dyn Host>, config: &Config) -> Result<ListenersTls, PkiError> {
         Ok(ListenersTls {
             api: ServerTls::open_if_enabled(host.clone(), &config.api.tls, &[HTTP2, HTTP1])?,
+            public: ServerTls::open_if_enabled(host.clone(), &config.api.public_tls, &[HTTP2, HTTP1])?,
             admin: ServerTls::open_if_enabled(host.clone(), &config.admin.tls, &[HTTP1])?,
             thrift: ServerTls::open_if_enabled(host.clone(), &config.thrift.tls, &[HTTP1])?,
             kafka: KafkaTls {
@@ -40,6 +42,7 @@ impl Config {
     fn tls_tables(&self) -> impl Iterator<Item = (&'static str, &ServerTlsConfig)> {
         let tables = [
             ("api.tls", &self.api.tls),
+            ("api.public_tls", &self.api.public_tls),
             ("admin.tls", &self.admin.tls),
             ("thrift.tls", &self.thrift.tls),
             ("kafka.tls", &self.kafka.tls),

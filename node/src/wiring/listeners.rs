@@ -26,13 +26,14 @@ use weft_frontend_grpc::{HealthService, ReflectionService};
 use weft_frontend_kafka::KafkaListener;
 use weft_mesh::{CallProxy, Http2Pool};
 use weft_net::budget::MemoryBudget;
-use weft_tls::ServerTls;
+use weft_tls::{CertificateMetrics, ServerTls};
 
 use super::NodeContext;
 use super::api::AdminApi;
 use super::local::Ports;
 use super::peers::Peers;
 use super::planes::DataPlanes;
+use super::tunnels::MeshTunnels;
 use crate::admin::AdminListener;
 use crate::console::ConsoleBackend;
 
@@ -62,6 +63,14 @@ pub(super) fn open(
     let admin_token_registered = api.admin_token_registered.clone();
     let frontend = client_listener(context, planes, &api, routes, state, tls.api);
     frontend.serve(addresses.client, stopping.listeners.clone());
+    if let Some(socket) = addresses.public {
+        if let Some(tls) = tls.public.clone() {
+            let certificate = CertificateMetrics::default();
+            metrics.register(|registry| certificate.register(registry, "public"));
+            tasks.spawn("public certificate", tls.watch(reload.clone(), certificate));
+        }
+        frontend.serve_public(socket, tls.public, stopping.listeners.clone());
+    }
     let thrift = thrift_listener(context, planes, api, json, tls.thrift);
     for (listener, service) in addresses.thrift {
         thrift.serve(listener, service, stopping.listeners.clone());
@@ -201,7 +210,16 @@ fn client_listener(
     let matcher = router.clone();
     let http_matcher: weft_listener::HttpRouteMatcher = Arc::new(move |uri, headers| matcher.matches(uri, headers));
     let http: weft_listener::HttpHandler = Arc::new(move |request, forwarding| router.handle(request, forwarding));
-    let serves = weft_listener::ClientRoutes { routes, calls, http, http_matcher, access: api.access.clone() };
+    let tunnels =
+        MeshTunnels { calls: planes.calls.http.clone(), host: context.host.clone(), ca_file: config.tls.ca.clone() };
+    let serves = weft_listener::ClientRoutes {
+        routes,
+        calls,
+        http,
+        http_matcher,
+        access: api.access.clone(),
+        tunnels: Some(Arc::new(tunnels)),
+    };
     let frontend = weft_listener::ClientListener::new(serves, memory, config.api.clone(), tls, tasks.for_clients());
     frontend.watch_certificate(reload.clone());
     metrics.register(|registry| frontend.register(registry));

@@ -8,6 +8,7 @@ mod local;
 mod method_kinds;
 mod peers;
 mod planes;
+mod tunnels;
 
 use std::sync::Arc;
 

@@ -222,7 +222,14 @@ async fn open_dialer(context: NodeContext<'_>) -> Result<Dialer> {
         metrics.register(|registry| certificate.register(registry));
         tasks.spawn("calls certificate", certificate.clone().watch(host.clone(), reload.clone()));
     }
-    Ok(dialer?.with_certificate(certificate))
+
+    let disk = host.disk();
+    let files = config.tls.clone();
+    let node_certificate = host.run_blocking(move || ClientCertificate::load(&*disk, &files.cert, &files.key)).await?;
+    if let Some(certificate) = &node_certificate {
+        tasks.spawn("certificate for agents", certificate.clone().watch(host.clone(), reload.clone()));
+    }
+    Ok(dialer?.with_certificate(certificate).with_node_certificate(node_certificate))
 }
 
 /// Starts the instance manager, registers the instances in the configuration, and starts Kubernetes service discovery

@@ -314,6 +314,14 @@ pub(crate) fn read_pem(disk: &dyn Disk, path: &Path, hint: &str) -> Result<Strin
     weft_common::text::decode(&bytes).map_err(|_| file_error(path, "is not text; PEM is expected".into()))
 }
 
+/// Returns the certificates in a PEM file.
+///
+/// # Errors
+/// Fails if the file cannot be read, or has none.
+pub fn read_certificates(disk: &dyn Disk, file: &Path) -> Result<Vec<CertificateDer<'static>>, PkiError> {
+    certificates(&read_pem(disk, file, "")?).map_err(|reason| file_error(file, reason))
+}
+
 pub(crate) fn file_error(file: &Path, reason: String) -> PkiError {
     PkiError::File { file: file.into(), reason }
 }

@@ -33,8 +33,8 @@ pub use authority::{Authority, IssuedCertificate, KeyAlgorithm};
 pub use client_certificate::ClientCertificate;
 pub use config::{ServerTlsConfig, TlsConfig};
 pub use credentials::{
-    Certificate, Credentials, RootsError, check, credentials, load, load_server, name_of, roots, roots_in,
-    server_file_errors, system_roots, unreadable_files, verify,
+    Certificate, Credentials, RootsError, check, credentials, load, load_server, name_of, read_certificates, roots,
+    roots_in, server_file_errors, system_roots, unreadable_files, verify,
 };
 pub use metrics::CertificateMetrics;
 pub use prefixed_io::PrefixedIo;

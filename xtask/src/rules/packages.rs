@@ -26,6 +26,7 @@ const LOW_LEVEL: &[(&str, &[&str])] = &[
     ("proto/thrift-wire", &[]),
     ("proto/thrift", &["weft-proto", "weft-thrift-wire"]),
     ("proto/transcode", &[]),
+    ("proto/tunnel", &["weft-proto"]),
     ("cluster/base", &["weft-batch", COMMON, "weft-proto"]),
     ("cluster/membership", &[BASE, COMMON, "weft-proto"]),
     ("cluster/registry", &["weft-batch", BASE, COMMON, "weft-proto"]),

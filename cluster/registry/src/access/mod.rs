@@ -89,6 +89,14 @@ pub fn identity(view: &ClusterView, caller: &Caller) -> Vec<String> {
     [&[caller.principal.to_string()][..], groups(view, caller).unwrap_or_default()].concat()
 }
 
+/// Checks that a caller's token is still valid.
+///
+/// # Errors
+/// `UNAUTHENTICATED` if it has expired or was revoked.
+pub fn check_credential(view: &ClusterView, caller: &Caller) -> Result<(), Error> {
+    groups(view, caller).map(drop)
+}
+
 /// Implements [`check`] if access is enforced.
 fn decide(view: &ClusterView, caller: &Caller, wants: Permission, on: Resource<'_>) -> Result<(), Error> {
     if caller.credential == Credential::Node {

@@ -75,7 +75,9 @@ fn app_protocol(record: &InstanceRecord) -> AppProtocol {
     match kind(record) {
         Some(Kind::HttpPath(_)) => AppProtocol::Http1,
         Some(Kind::ThriftMethod(_)) => AppProtocol::Other,
-        Some(Kind::Tcp(_)) | None if record.thrift.is_some() => AppProtocol::Other,
+        Some(Kind::Tcp(_)) | None if record.thrift.is_some() || record.service.starts_with(names::TCP) => {
+            AppProtocol::Other
+        }
         Some(Kind::Tcp(_)) | None if record.service.starts_with(HTTP) => AppProtocol::Http1,
         Some(Kind::GrpcService(_) | Kind::Tcp(_)) | None => AppProtocol::Http2,
     }
@@ -112,7 +114,7 @@ async fn attempt(
 async fn grpc(io: Box<dyn Io>, record: &InstanceRecord, service: &str) -> Result<(), String> {
     let uri = |scheme: &str| format!("{scheme}://{}", record.address);
     let mut endpoint = Channel::from_shared(uri("http")).map_err(|error| error.to_string())?;
-    if record.tls {
+    if record.tls && !InstanceEndpoint::of(record).is_agent() {
         // The connection already has TLS. This only sets the scheme of the requests.
         endpoint = endpoint.origin(uri("https").parse().map_err(|error: InvalidUri| error.to_string())?);
     }

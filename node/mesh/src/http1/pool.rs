@@ -3,6 +3,7 @@
 use parking_lot::Mutex;
 use std::sync::Arc;
 use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::registry::names;
 
 use http::{HeaderMap, Response};
 use tokio::time::{Instant, timeout};
@@ -24,6 +25,8 @@ use crate::{PoolContext, Protocol};
 pub struct Http1Pool {
     id: InstanceId,
     pub(super) endpoint: InstanceEndpoint,
+    /// Whether the instance belongs to a TCP service.
+    pub(super) is_tcp: bool,
     pub(super) shared: Arc<PoolContext>,
     pub(super) concurrency: ConcurrencyLimit,
     /// The idle connections, most recently used last.
@@ -38,7 +41,14 @@ impl Protocol for Http1Pool {
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Http1Pool> {
         let concurrency = ConcurrencyLimit::new("calls.http_connections_max", shared.config.http_connections_max);
         let endpoint = InstanceEndpoint::of(instance);
-        Arc::new(Http1Pool { id: InstanceId(instance.id), endpoint, shared, concurrency, idle: Mutex::default() })
+        Arc::new(Http1Pool {
+            id: InstanceId(instance.id),
+            endpoint,
+            is_tcp: instance.service.starts_with(names::TCP),
+            shared,
+            concurrency,
+            idle: Mutex::default(),
+        })
     }
 
     fn matches_record(&self, instance: &InstanceRecord) -> bool {
@@ -96,19 +106,23 @@ impl Http1Pool {
     }
 
     async fn open(&self) -> Result<Connection, String> {
+        let config = &self.shared.config;
+        let wire = self.dial(AppProtocol::Http1).await?;
+        let head_bytes_max = usize::try_from(config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
+        let connection = Connection::new(wire, head_bytes_max, ConnectionAge::new(&self.endpoint, config)).await;
+        connection.map_err(|error| error.to_string())
+    }
+
+    pub(super) async fn dial(&self, protocol: AppProtocol) -> Result<OpenConnection<GaugeGuard>, String> {
         let metrics = &self.shared.metrics;
         let config = &self.shared.config;
         let within = config.connect_timeout;
-        let opened = timeout(within, self.shared.dialer.open(&self.endpoint, AppProtocol::Http1)).await;
+        let opened = timeout(within, self.shared.dialer.open(&self.endpoint, protocol)).await;
         let opened = opened.map(|dialed| dialed.map_err(String::from));
         match opened.unwrap_or_else(|_| Err(format!("no connection within {within:?}"))) {
             Ok(opened) => {
                 metrics.connects.inc();
-                let wire = OpenConnection::new(opened.io, GaugeGuard::new(metrics.connections_open.clone()));
-                let head_bytes_max = usize::try_from(config.header_bytes_max.as_u64()).unwrap_or(usize::MAX);
-                Connection::new(wire, head_bytes_max, ConnectionAge::new(&self.endpoint, config))
-                    .await
-                    .map_err(|error| error.to_string())
+                Ok(OpenConnection::new(opened.io, GaugeGuard::new(metrics.connections_open.clone())))
             }
             Err(reason) => {
                 metrics.connect_failures.inc();

@@ -22,7 +22,7 @@ pub(super) fn to_instance(head: &Request<()>, left: Option<Duration>, endpoint: 
 /// Returns the client's URI with the scheme that the instance uses, and with the instance's address if it has no
 /// authority.
 fn uri_for(uri: &Uri, endpoint: &InstanceEndpoint) -> Uri {
-    let scheme = if endpoint.tls { Scheme::HTTPS } else { Scheme::HTTP };
+    let scheme = if endpoint.tls && !endpoint.is_agent() { Scheme::HTTPS } else { Scheme::HTTP };
     if uri.scheme() == Some(&scheme) {
         return uri.clone();
     }

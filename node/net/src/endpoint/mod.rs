@@ -52,6 +52,7 @@ pub struct Dialer {
     host: Arc<dyn Host>,
     roots: Arc<RootCertStore>,
     certificate: Option<Arc<ClientCertificate>>,
+    node_certificate: Option<Arc<ClientCertificate>>,
     thrift_formats: thrift::DetectedFormats,
 }
 
@@ -95,6 +96,11 @@ impl InstanceEndpoint {
         self.address.parse::<SocketAddr>().is_err()
     }
 
+    /// Returns whether an agent terminates TLS, so that the server itself sees plaintext.
+    pub fn is_agent(&self) -> bool {
+        self.tls_name.ends_with(weft_tunnel::AGENT_DOMAIN)
+    }
+
     fn server_name(&self) -> Result<ServerName<'static>, String> {
         let host = names::host_and_port(&self.address).map_or(&*self.address, |(host, _)| host);
         let name = if self.tls_name.is_empty() { host } else { &self.tls_name };
@@ -125,12 +131,23 @@ impl Dialer {
 
     /// Creates a dialer that trusts `roots`.
     pub fn with_roots(host: Arc<dyn Host>, roots: RootCertStore) -> Dialer {
-        Dialer { host, roots: Arc::new(roots), certificate: None, thrift_formats: thrift::DetectedFormats::default() }
+        Dialer {
+            host,
+            roots: Arc::new(roots),
+            certificate: None,
+            node_certificate: None,
+            thrift_formats: thrift::DetectedFormats::default(),
+        }
     }
 
     /// Sets the certificate to present to TLS servers that request one. By default none is presented.
     pub fn with_certificate(self, certificate: Option<Arc<ClientCertificate>>) -> Dialer {
         Dialer { certificate, ..self }
+    }
+
+    /// Sets the certificate to present to agents, which accept only nodes.
+    pub fn with_node_certificate(self, node_certificate: Option<Arc<ClientCertificate>>) -> Dialer {
+        Dialer { node_certificate, ..self }
     }
 
     /// Returns the formats of Thrift instances that calls through this dialer or its clones have detected.
@@ -179,7 +196,8 @@ impl Dialer {
         };
         let roots = self.trusted_roots(endpoint).map_err(DialError)?;
         let mut config = weft_tls::client(&self.host, roots, alpn).map_err(|error| DialError(error.to_string()))?;
-        if let Some(certificate) = &self.certificate {
+        let certificate = if endpoint.is_agent() { &self.node_certificate } else { &self.certificate };
+        if let Some(certificate) = certificate {
             config.client_auth_cert_resolver = certificate.clone();
         }
         let name = endpoint.server_name().map_err(DialError)?;

@@ -1,0 +1,95 @@
+//! The protocol between an agent and a node, which carries one connection of a workload.
+//!
+//! The agent sends [`PREFACE`] and a [`TunnelRequest`], and the node sends a [`TunnelResponse`]. After that the node's bytes are
+//! plain. The agent's stay in frames, so that it can renew its token on the same connection, whichever node a load balancer chose.
+//! A frame has one byte for its kind, and a big-endian length of three bytes.
+
+mod node_end;
+mod relay;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+
+use prost::Message;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+pub use node_end::{TunnelControl, TunnelIo};
+pub use relay::{relay, relay_to_node};
+pub use weft_proto::internal::v1::{TunnelRequest, TunnelResponse};
+
+/// The first bytes of a tunnel, ending with its version. Neither HTTP nor TLS starts with the first.
+pub const PREFACE: [u8; 4] = *b"\xf7WT\x01";
+/// The destination of clients that use Weft's own API.
+pub const OWN_API: &str = "weft";
+/// The end of the names in agents' certificates. A node presents its cluster certificate to an instance with such a name.
+pub const AGENT_DOMAIN: &str = ".agent.weft.invalid";
+
+const MESSAGE: u8 = 0;
+const DATA: u8 = 1;
+const HEADER_BYTES: usize = 4;
+const REQUEST_BYTES_MAX: usize = 20 << 10;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+/// Sends the preface and `request`, and returns the node's response.
+///
+/// # Errors
+/// The connection failed, or the peer does not use this protocol.
+pub async fn open(
+    io: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    request: &TunnelRequest,
+) -> io::Result<TunnelResponse> {
+    send(io, &[&PREFACE[..], &message_frame(request)].concat()).await?;
+    read_message(io, RESPONSE_BYTES_MAX).await
+}
+
+/// Reads an agent's preface and request.
+///
+/// # Errors
+/// As for [`open`].
+pub async fn read_request(io: &mut (impl AsyncRead + Unpin)) -> io::Result<TunnelRequest> {
+    if io.read_u32().await?.to_be_bytes() != PREFACE {
+        return Err(malformed());
+    }
+    read_message(io, REQUEST_BYTES_MAX).await
+}
+
+/// Sends the response to an agent's request.
+///
+/// # Errors
+/// The connection failed.
+pub async fn respond(io: &mut (impl AsyncWrite + Unpin), response: &TunnelResponse) -> io::Result<()> {
+    send(io, &message_frame(response)).await
+}
+
+async fn send(io: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    io.write_all(bytes).await?;
+    io.flush().await
+}
+
+async fn read_message<M: Message + Default>(io: &mut (impl AsyncRead + Unpin), bytes_max: usize) -> io::Result<M> {
+    let (kind, length) = parse_header(io.read_u32().await?.to_be_bytes());
+    if kind != MESSAGE || length > bytes_max {
+        return Err(malformed());
+    }
+    let mut bytes = vec![0; length];
+    io.read_exact(&mut bytes).await?;
+    Ok(M::decode(&*bytes)?)
+}
+
+fn message_frame(message: &impl Message) -> Vec<u8> {
+    [&header(MESSAGE, message.encoded_len())[..], &message.encode_to_vec()].concat()
+}
+
+fn header(kind: u8, length: usize) -> [u8; HEADER_BYTES] {
+    let [.., high, middle, low] = length.to_be_bytes();
+    [kind, high, middle, low]
+}
+
+fn parse_header([kind, high, middle, low]: [u8; HEADER_BYTES]) -> (u8, usize) {
+    (kind, u32::from_be_bytes([0, high, middle, low]) as usize)
+}
+
+fn malformed() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "the peer sent an unknown or oversized tunnel frame")
+}
