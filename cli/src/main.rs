@@ -28,7 +28,7 @@ use weft_cli_client::{
 use weft_cli_events::{
     backup, event, file, flow, get, group, handler, lock, publish, request, schedule, subscribe, topic, transaction,
 };
-use weft_cli_node::{bundle, ca, config, dev, pre_stop, recover, shard, start};
+use weft_cli_node::{agent, bundle, ca, config, dev, pre_stop, recover, shard, start};
 use weft_host::threads;
 
 fn main() -> ExitCode {
@@ -43,7 +43,8 @@ fn main() -> ExitCode {
             "This unoptimised build is not for production or benchmarks; for those, use `cargo build --release`."
         );
     }
-    let runtime = match if is_node { threads::lane() } else { threads::of_client() } {
+    let has_one_thread = is_node || matches!(cli.command, Command::Agent(_));
+    let runtime = match if has_one_thread { threads::lane() } else { threads::of_client() } {
         Ok(runtime) => runtime,
         Err(error) => return Failure::from(error).report(!cli.json.is_empty()),
     };
@@ -168,6 +169,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Call(call) => call::run(call, &target, &mut output).await?,
         Command::Thrift(command) => thrift::run(command, &target, &mut output).await?,
         Command::Cluster(command) => cluster::run(command, &target, &mut output).await?,
+        Command::Agent(args) => agent::run(*args, &target, &mut output).await?,
         Command::Tap(tap) => tap::run(tap, &target, &mut output).await?,
         Command::Top(top) => top::run(top, &target, &mut output).await?,
         Command::SupportBundle(args) => bundle::run(*args, &target, &mut output).await?,

@@ -1,6 +1,7 @@
 //! The definitions of all commands and flags. Doc comments here are the `--help` text.
 
 mod access;
+mod agent;
 mod apply;
 mod backup;
 mod ca;
@@ -38,6 +39,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 
 pub use access::{Grant, Permission, Role, Token, TokenFlags};
+pub use agent::{Agent, AgentPort};
 pub use apply::{Apply, Export, RESOURCE_KINDS};
 pub use backup::Backup;
 pub use ca::{Ca, CaDirectories, Rotate};
@@ -215,6 +217,11 @@ pub enum Command {
     ///
     /// On a terminal the display is full-screen: Tab selects the next table, the arrow keys scroll, and q quits.
     Top(Top),
+    /// Give an unmodified application an identity and TLS.
+    ///
+    /// Runs beside the application until SIGTERM. It carries the application's connections to a node, with the identity
+    /// of --token-file, and accepts incoming connections only from nodes.
+    Agent(Box<Agent>),
     /// Print a summary of each call to a service, from all nodes.
     ///
     /// Shows no bodies, headers or query strings. Requires the `tap` permission.

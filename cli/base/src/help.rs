@@ -26,7 +26,7 @@ pub const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
             "file",
         ],
     ),
-    ("Services", &["service", "call", "thrift"]),
+    ("Services", &["service", "call", "thrift", "agent"]),
     ("Operations", &["cluster", "apply", "export", "backup", "recover", "pre-stop"]),
     ("Monitoring and troubleshooting", &["health", "check", "top", "tap", "flow", "why", "shard", "support-bundle"]),
     ("Security", &["token", "role", "grant", "namespace", "ca"]),

@@ -9,6 +9,7 @@
 #[macro_use]
 extern crate weft_cli_base;
 
+pub mod agent;
 pub mod bundle;
 pub mod ca;
 pub mod config;

@@ -90,7 +90,7 @@ impl Token {
     }
 
     /// Returns the token with the content that its file had at most `age_max` ago.
-    pub(crate) fn refreshed(&self, age_max: Duration) -> Token {
+    pub fn refreshed(&self, age_max: Duration) -> Token {
         let Some(file) = &self.file else { return self.clone() };
         let (value, read_at) = &mut *file.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if read_at.elapsed() >= age_max {

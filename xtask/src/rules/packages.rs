@@ -45,6 +45,7 @@ const LOW_LEVEL: &[(&str, &[&str])] = &[
     ),
     ("sdk/rust-transport", &[]),
     ("sdk/rust", &["weft-batch", COMMON, "weft-proto", "weft-sdk-transport"]),
+    ("agent", &[COMMON, "weft-host", "weft-sdk", "weft-tls", "weft-tunnel"]),
     ("backup", &["weft-batch", COMMON, "weft-proto", "weft-sdk"]),
 ];
 

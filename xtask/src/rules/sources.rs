@@ -15,7 +15,7 @@ pub(super) const FILE_LINES_MAX: usize = 700;
 pub(super) const CRATE_LINES_MAX: usize = 12_000;
 
 /// The directories of the crates in the `weft` binary.
-const PRODUCT: [&str; 6] = ["backup", "cli", "cluster", "node", "proto", "sdk"];
+const PRODUCT: [&str; 7] = ["agent", "backup", "cli", "cluster", "node", "proto", "sdk"];
 
 /// Checks every source file, and returns how many there are.
 pub(super) fn check(crates: &[String], violations: &mut Vec<String>) -> Result<usize> {

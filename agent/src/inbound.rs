@@ -1,0 +1,106 @@
+//! Accepts TLS connections from nodes, and relays them to the workload.
+//!
+//! The certificate comes from a CA that exists only while the agent starts. Nodes trust it for this instance alone, so neither another
+//! agent nor the next owner of this address can pose as the workload.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::CertificateDer;
+use rustls::{RootCertStore, ServerConfig};
+use tokio::sync::watch;
+use tokio_rustls::LazyConfigAcceptor;
+use weft_host::{Connection, ConnectionPermit, Host, Io};
+use weft_tls::{Authority, ClientAuth, Credentials, IssuedCertificate, PkiError};
+use weft_tunnel::AGENT_DOMAIN;
+
+use crate::ServedPort;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) struct InboundRelay {
+    host: Arc<dyn Host>,
+    pub(crate) ca_pem: String,
+    certificate: IssuedCertificate,
+    /// The workload's addresses, by the TLS name with which a node selects one.
+    ports: BTreeMap<String, SocketAddr>,
+    /// `None` until the cluster's CAs are known.
+    config: watch::Sender<Option<Arc<ServerConfig>>>,
+}
+
+/// Returns the TLS name of the port at `index`.
+pub(crate) fn tls_name(index: usize) -> String {
+    format!("port{index}{AGENT_DOMAIN}")
+}
+
+impl InboundRelay {
+    pub(crate) fn new(host: Arc<dyn Host>, ports: &[ServedPort]) -> Result<InboundRelay, PkiError> {
+        let ports: BTreeMap<_, _> =
+            ports.iter().enumerate().map(|(index, port)| (tls_name(index), port.address)).collect();
+        let authority = Authority::create(&*host, "agent")?;
+        let certificate = authority.issue(&*host, "agent", &Vec::from_iter(ports.keys().cloned()), &[])?;
+        Ok(InboundRelay {
+            host,
+            ca_pem: authority.issued().cert_pem,
+            certificate,
+            ports,
+            config: watch::Sender::new(None),
+        })
+    }
+
+    /// Accepts the certificates of each new value of `node_cas`.
+    pub(crate) async fn trust(self: Arc<Self>, mut node_cas: watch::Receiver<Vec<CertificateDer<'static>>>) {
+        node_cas.mark_changed();
+        while node_cas.changed().await.is_ok() {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(node_cas.borrow().iter().cloned());
+            if roots.is_empty() {
+                continue;
+            }
+            match self.server_config(roots) {
+                Ok(config) => drop(self.config.send_replace(Some(Arc::new(config)))),
+                Err(error) => tracing::warn!(%error, "cannot use the cluster's CAs"),
+            }
+        }
+    }
+
+    fn server_config(&self, roots: RootCertStore) -> Result<ServerConfig, PkiError> {
+        let credentials =
+            Credentials { roots: Arc::new(roots), ..weft_tls::credentials(&self.ca_pem, &self.certificate)? };
+        let config = weft_tls::server(&self.host, &credentials, ClientAuth::RequiredWithTls13, &[]);
+        let mut config = config.map_err(|error| PkiError::Invalid(error.to_string()))?;
+        // Nodes do not resume sessions with instances.
+        config.send_tls13_tickets = 0;
+        Ok(config)
+    }
+
+    /// Waits until nodes can be recognised.
+    pub(crate) async fn ready(&self) -> Arc<ServerConfig> {
+        let config = self.config.subscribe().wait_for(Option::is_some).await.ok().and_then(|config| config.clone());
+        config.expect("the sender outlives the wait")
+    }
+
+    pub(crate) async fn relay(self: Arc<Self>, connection: Connection, permit: ConnectionPermit) {
+        let ended = match permit.handshake(HANDSHAKE_TIMEOUT, Box::pin(self.accept(connection.io))).await {
+            Some(Ok((node, workload))) => weft_tunnel::relay(node, workload).await,
+            Some(Err(error)) => Err(error),
+            None => Err(io::ErrorKind::TimedOut.into()),
+        };
+        if let Err(error) = ended {
+            tracing::debug!(remote = %connection.remote, %error, "an inbound connection failed");
+        }
+    }
+
+    /// Connects to the workload before it completes TLS. If the workload is down, health checks then fail, and a node knows that its
+    /// call was not sent.
+    async fn accept(&self, io: Box<dyn Io>) -> io::Result<(Box<dyn Io>, Box<dyn Io>)> {
+        let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), io).await?;
+        let address = start.client_hello().server_name().and_then(|name| self.ports.get(name)).copied();
+        let workload = self.host.connect(address.ok_or_else(|| io::Error::other("unknown TLS server name"))?).await?;
+        let node = start.into_stream(self.ready().await).await?;
+        Ok((Box::new(node), workload.io))
+    }
+}

@@ -1,0 +1,92 @@
+//! The flags of `weft agent`.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use clap::{ArgGroup, Args};
+use weft_common::address::host_and_port;
+use weft_sdk::health_check::Kind;
+
+use super::service::{check_kind, parse_pair};
+use super::time::parse_time;
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("work").args(["upstreams", "ports", "capture"]).required(true).multiple(true))]
+pub struct Agent {
+    /// Loopback port that leads to a service's alias, such as 6379=redis:6379 or 127.0.1.2:9080=reviews:9080. The
+    /// destination `weft` is Weft's own API. Repeatable.
+    #[arg(long = "upstream", value_name = "[IP:]PORT=ALIAS", value_parser = parse_upstream)]
+    pub upstreams: Vec<(SocketAddr, String)>,
+    /// Service that the application offers on a loopback port, such as tcp:redis=6379 or http:reviews=9080,http:/health.
+    /// CHECK is as in `weft service register`, and tcp by default. Repeatable.
+    #[arg(long = "serve", value_name = "SERVICE=[IP:]PORT[,CHECK]", value_parser = parse_port)]
+    pub ports: Vec<AgentPort>,
+    /// Address on which nodes connect to the ports of --serve.
+    #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:7410")]
+    pub listen: SocketAddr,
+    /// Address at which nodes reach --listen. Default: the local address on the route to --server.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub advertise: Option<String>,
+    /// Availability zone of the application. The agent prefers the nodes there. Default: none.
+    #[arg(long)]
+    pub zone: Option<String>,
+    /// Metadata entry of the instances, such as version=v2, which selects them for subsets. Repeatable.
+    #[arg(long = "metadata", value_name = "NAME=VALUE", value_parser = parse_pair)]
+    pub metadata: Vec<(String, String)>,
+    /// Loopback port that accepts the connections which the rules of --print-rules redirect. Linux only.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub capture: Option<u16>,
+    /// Print nftables rules for an agent with these flags that runs as this user, and exit.
+    #[arg(long, value_name = "UID")]
+    pub print_rules: Option<u32>,
+    /// With --print-rules, keep accepting direct connections to the ports of --serve.
+    #[arg(long)]
+    pub permissive: bool,
+    /// Time for which open connections can delay the exit after SIGTERM.
+    #[arg(long, value_name = "TIME", default_value = "25s", value_parser = parse_time)]
+    pub drain_timeout: Duration,
+}
+
+/// A value of `--serve`.
+#[derive(Clone, Debug)]
+pub struct AgentPort {
+    pub service: String,
+    pub address: SocketAddr,
+    pub check: Kind,
+}
+
+fn parse_upstream(text: &str) -> Result<(SocketAddr, String), String> {
+    let parts = text.split_once('=').filter(|(_, alias)| *alias == "weft" || host_and_port(alias).is_some());
+    let (local, alias) = parts.ok_or("use [IP:]PORT=HOST:PORT, such as 6379=redis:6379")?;
+    Ok((parse_loopback(local)?, alias.to_owned()))
+}
+
+fn parse_port(text: &str) -> Result<AgentPort, String> {
+    let (service, rest) = text.split_once('=').ok_or("use SERVICE=PORT, such as http:reviews=9080")?;
+    let (local, check) = rest.split_once(',').unwrap_or((rest, "tcp"));
+    Ok(AgentPort { service: service.to_owned(), address: parse_loopback(local)?, check: check_kind(check)? })
+}
+
+/// On any other address, plaintext would cross the network, and other machines could use the application's identity.
+fn parse_loopback(text: &str) -> Result<SocketAddr, String> {
+    let address = text.parse().ok().or_else(|| Some(SocketAddr::from((Ipv4Addr::LOCALHOST, text.parse().ok()?))));
+    let address = address.filter(|address| address.ip().is_loopback() && address.port() != 0);
+    address.ok_or_else(|| format!("{text:?} is not a loopback port: use PORT, 127.X.Y.Z:PORT or [::1]:PORT"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_addresses_stay_on_loopback() {
+        let valid = ["6379=redis:6379", "[::1]:1=weft", "http:a=127.0.1.2:80,http:/health"];
+        assert!(valid.iter().all(|text| parse_upstream(text).is_ok() != parse_port(text).is_ok()));
+        assert!(["0.0.0.0:1=a:1", "0=a:1", "1=a", "a:1"].iter().all(|text| parse_upstream(text).is_err()));
+        weft_fuzz::run(&valid.map(Vec::from), |input| {
+            let text = String::from_utf8_lossy(input);
+            let found = [parse_upstream(&text).map(|it| it.0), parse_port(&text).map(|it| it.address)];
+            assert!(found.iter().flatten().all(|address| address.ip().is_loopback()));
+        });
+    }
+}

@@ -1,0 +1,152 @@
+//! `weft agent`: binds the agent's ports, and runs it until a shutdown signal.
+
+mod capture;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use weft_agent::{Agent, AgentError, Destination, Offer, ServedPort};
+use weft_cli_base::args::{self, AgentPort};
+use weft_cli_base::failure::Failure;
+use weft_cli_base::output::Output;
+use weft_cli_base::server::Target;
+use weft_cli_base::signals::ShutdownSignals;
+use weft_cluster_registry::registry::names;
+use weft_host::disk::OsDisk;
+use weft_host::production::Production;
+use weft_host::{Host, Listener};
+use weft_node::config::LogConfig;
+use weft_sdk::{HealthCheck, Token};
+
+/// The interval between reads of the token file.
+const TOKEN_INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    check_ports(&args)?;
+    if let Some(user) = args.print_rules {
+        return capture::rules(&args, user).iter().try_for_each(|rule| output.line(format_args!("{rule}")));
+    }
+    let stop = stop_on_signal()?;
+    let mut log = LogConfig::default();
+    log.level = std::env::var("WEFT_LOG__LEVEL").unwrap_or(log.level);
+    weft_node::start_log(&log).map_err(Failure::invalid)?;
+    weft_host::descriptors::raise_limit();
+    let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
+
+    let has_scheme = |scheme| target.servers.iter().any(|server| server.starts_with(scheme));
+    let tls = Some(target.tls()?).filter(|tls| has_scheme("https://") || (tls.is_set() && !has_scheme("http://")));
+    let servers =
+        target.servers.iter().map(|server| server.split_once("://").map_or(&**server, |(_, address)| address));
+    let servers: Vec<String> = servers.map(str::to_owned).collect();
+
+    let mut upstreams = Vec::new();
+    for (address, alias) in &args.upstreams {
+        upstreams.push((listen(&*host, *address).await?, Destination::Fixed(alias.clone())));
+    }
+    if let Some(port) = args.capture {
+        upstreams.extend(capture::listen(port).await?.into_iter().map(|listener| (listener, Destination::Original)));
+    }
+    let mut inbound = None;
+    if !args.ports.is_empty() {
+        let listener = listen(&*host, args.listen).await?;
+        let address = match args.advertise {
+            Some(address) => address,
+            None => reachable_address(&*host, listener.local_addr(), &servers).await?.to_string(),
+        };
+        let ports = args.ports.into_iter().map(served_port).collect();
+        inbound = Some((
+            listener,
+            Offer { client: target.lazy_client(REQUEST_TIMEOUT)?, address, metadata: args.metadata, ports },
+        ));
+    }
+
+    let agent = Agent {
+        servers,
+        tls,
+        token: follow_token(target.token()?),
+        namespace: target.namespace.clone(),
+        zone: args.zone.unwrap_or_default(),
+        upstreams,
+        inbound,
+        drain_timeout: args.drain_timeout,
+    };
+    tracing::info!(namespace = agent.namespace, tls = agent.tls.is_some(), "the agent is listening");
+    agent.run(host, stop).await.map_err(|error| match error {
+        AgentError::Client(error) => error.into(),
+        AgentError::Certificate(error) => Failure::failed(error.to_string()),
+    })
+}
+
+fn check_ports(args: &args::Agent) -> Result<(), Failure> {
+    let mut services = BTreeSet::new();
+    for AgentPort { service, address, .. } in &args.ports {
+        names::check_service("service", service).map_err(Failure::invalid)?;
+        if !services.insert(service) {
+            return Err(Failure::invalid(format!("--serve names {service} twice: use one service for each port")));
+        }
+        if args.upstreams.iter().any(|(upstream, _)| upstream == address) {
+            return Err(Failure::invalid(format!("--serve and --upstream both use {address}: move the upstream")));
+        }
+    }
+    Ok(())
+}
+
+fn served_port(AgentPort { service, address, check }: AgentPort) -> ServedPort {
+    ServedPort { service, address, check: HealthCheck { kind: Some(check), ..HealthCheck::default() } }
+}
+
+async fn listen(host: &dyn Host, address: SocketAddr) -> Result<Box<dyn Listener>, Failure> {
+    host.listen(address).await.map_err(|error| Failure::failed(format!("cannot listen on {address}: {error}")))
+}
+
+/// Replaces a wildcard address with the local one on the route to a server.
+async fn reachable_address(host: &dyn Host, bound: SocketAddr, servers: &[String]) -> Result<SocketAddr, Failure> {
+    if !bound.ip().is_unspecified() {
+        return Ok(bound);
+    }
+    for server in servers {
+        let found = host.resolve(server).await.unwrap_or_default();
+        if let Some(ip) =
+            found.iter().filter(|it| it.is_ipv4() || bound.is_ipv6()).find_map(|it| host.source_ip(*it).ok())
+        {
+            return Ok(SocketAddr::new(ip, bound.port()));
+        }
+    }
+    Err(Failure::invalid(format!("there is no route from {bound} to --server: correct it, or set --advertise")))
+}
+
+fn follow_token(token: Option<Token>) -> watch::Receiver<String> {
+    let (texts, text) = watch::channel(token.as_ref().map(Token::text).unwrap_or_default().to_owned());
+    if let Some(token) = token {
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(TOKEN_INTERVAL).await;
+                let current = token.refreshed(Duration::ZERO);
+                if *texts.borrow() != current.text() {
+                    tracing::info!("the token has changed");
+                    texts.send_replace(current.text().to_owned());
+                }
+            }
+        });
+    }
+    text
+}
+
+fn stop_on_signal() -> Result<CancellationToken, Failure> {
+    let mut signals = ShutdownSignals::for_node()?;
+    let stop = CancellationToken::new();
+    let stopping = stop.clone();
+    tokio::spawn(async move {
+        signals.next().await;
+        tracing::info!("draining; send the signal again to exit immediately");
+        stopping.cancel();
+        signals.next().await;
+        std::process::exit(1);
+    });
+    Ok(stop)
+}
