@@ -1,7 +1,7 @@
 //! The `weft` binary: parses the command line, and dispatches to the commands in the `weft-cli-*` crates.
 //!
 //! Results go to stdout, and everything else to stderr. On failure, including a usage error, the exit status is 1 and stderr has one
-//! line with the reason. With `--json`, that line is an object `{"code", "message", "retry"}`.
+//! line per reason. With `--json`, it has one object `{"code", "message", "retry"}`.
 
 // These macros shadow the standard ones, and escape control characters.
 #[allow(unused_imports, reason = "any later print in this crate must be escaped too")]

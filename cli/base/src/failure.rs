@@ -23,13 +23,15 @@ pub struct Failure {
     pub message: String,
     /// `NEVER`, `SAME` or `IF_IDEMPOTENT`.
     pub retry: String,
+    /// If not empty, text output has these lines instead of `message`.
+    pub lines: Box<[String]>,
     /// Set if the reader of stdout has closed the pipe. The command then exits successfully and prints nothing.
     quiet: bool,
 }
 
 impl Failure {
     fn new(code: &str, retry: &str, message: impl Into<String>) -> Failure {
-        Failure { code: code.into(), message: message.into(), retry: retry.into(), quiet: false }
+        Failure { code: code.into(), message: message.into(), retry: retry.into(), lines: Box::default(), quiet: false }
     }
 
     /// The command's arguments or input are invalid.
@@ -185,7 +187,10 @@ impl Failure {
         if json {
             report_error(self.json());
         } else {
-            report_error(format_args!("weft: {}", self.message.split_whitespace().collect::<Vec<_>>().join(" ")));
+            let lines = if self.lines.is_empty() { std::slice::from_ref(&self.message) } else { &self.lines };
+            for line in lines {
+                report_error(format_args!("weft: {}", line.split_whitespace().collect::<Vec<_>>().join(" ")));
+            }
         }
         ExitCode::FAILURE
     }

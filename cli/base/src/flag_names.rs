@@ -74,6 +74,7 @@ impl TypedFlags {
     /// Returns the typed flag that shares the most words with a field. One of the two names must contain the other.
     fn flag_of(&self, field: &str) -> Option<&str> {
         let is_field = field.contains('_')
+            && field.starts_with(char::is_alphabetic)
             && field.bytes().all(|byte| byte.is_ascii_lowercase() || b"_.".contains(&byte))
             && !self.values.iter().any(|value| value.contains(field));
         if !is_field {
@@ -141,6 +142,7 @@ mod tests {
                 "--every fires every 5s; use 10s (a.b_min)",
             ),
             ("schedule create my_topic --topic t --every 1h --data x", "my_topic exists", "my_topic exists"),
+            ("service register a/b --address a:1", "use a-z . _ -", "use a-z . _ -"),
             ("topic create t", "event_bytes_max is 0", "event_bytes_max is 0"),
         ] {
             let command = Cli::command();

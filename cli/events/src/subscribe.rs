@@ -1,12 +1,13 @@
 //! `weft subscribe`.
 
+use std::io::IsTerminal;
 use std::pin::pin;
 
 use serde_json::{Map, Value};
 use weft_cli_base::args::Subscribe;
 use weft_cli_base::encode;
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::{IDLE_FLUSH_DELAY, Output};
+use weft_cli_base::output::{IDLE_FLUSH_DELAY, Output, wants_json};
 use weft_cli_base::server::Target;
 use weft_cli_base::template::Template;
 use weft_sdk::{Consumer, ErrorCode, Event, Observer, StartAt};
@@ -66,13 +67,26 @@ pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> 
     if count == 0 {
         return Ok(());
     }
+    let is_interactive = std::io::stderr().is_terminal() && !wants_json() && !subscribe.until_end;
+    let announce_wait = || {
+        if is_interactive {
+            eprintln!("weft: waiting for events on {}; press Ctrl-C to stop", subscribe.topic);
+        }
+    };
     match &subscribe.group {
         None => {
             let observer = owners.wait(subscriber.observe()).await??;
+            announce_wait();
             observe(observer, &mut owners, count, &form, output).await
         }
         Some(group) => {
+            let is_new = is_interactive
+                && client.groups().list(Some(&subscribe.topic)).await.is_ok_and(|all| all.iter().all(|it| it.name != *group));
             let consumer = owners.wait(subscriber.credit(CREDIT.min(count)).group(group)).await??;
+            if is_new {
+                eprintln!("weft: created the consumer group {group}, which keeps its position after this command exits");
+            }
+            announce_wait();
             consume(consumer, &mut owners, count, (&form, subscribe.publish_to.as_deref()), output).await
         }
     }

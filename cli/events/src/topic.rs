@@ -284,7 +284,7 @@ fn describe(description: &TopicDescription, output: &mut Output) -> Result<(), F
     let partitions = plural(topic.partitions, "partition");
     let retention_text = retention::text(&topic);
     let partitioner = if topic.partitioner() == Partitioner::Murmur2 { " (murmur2)" } else { "" };
-    output.line(format_args!("{name}: {partitions}{partitioner}, pool {}; {retention_text}\n", topic.pool))?;
+    output.line(format_args!("{name}: {partitions}{partitioner}; {retention_text}\n"))?;
     let known = |number: Option<u64>| number.map_or_else(|| "?".to_owned(), |number| number.to_string());
     let rows = description.partitions.iter().map(|partition| {
         let owner = if partition.owner.is_empty() { "none" } else { &partition.owner };

@@ -141,14 +141,16 @@ fn certified(config: &Config, host: &dyn Host) -> Result<(String, i64), Vec<Stri
     Ok((name, until.0))
 }
 
-/// Combines all errors into one failure, on one line.
+/// Combines all errors into one failure, which prints a line for each.
 fn combine_errors(errors: &[impl std::fmt::Display]) -> Failure {
     match errors {
         [only] => Failure::invalid(only.to_string()),
         _ => {
             let numbered = errors.iter().enumerate().map(|(index, error)| format!("({}) {error}", index + 1));
             let numbered: Vec<String> = numbered.collect();
-            Failure::invalid(format!("{} errors: {}", errors.len(), numbered.join("; ")))
+            let mut failure = Failure::invalid(format!("{} errors: {}", errors.len(), numbered.join("; ")));
+            failure.lines = errors.iter().map(ToString::to_string).collect();
+            failure
         }
     }
 }

@@ -22,7 +22,13 @@ const EXIT_GRACE: Duration = Duration::from_secs(60);
 pub async fn run(start: Start) -> Result<(), Failure> {
     let mut shutdown = ShutdownSignals::for_node()?;
     let hangups = signals::hangups()?;
-    let CheckedConfig { mut config, shares, .. } = config::examine(&start)?;
+    let CheckedConfig { mut config, shares, .. } = config::examine(&start).map_err(|mut failure| {
+        if start.source.config.is_none() && flags(&start).is_empty() {
+            let errors = if failure.lines.is_empty() { std::slice::from_ref(&failure.message) } else { &failure.lines };
+            failure.lines = [errors, &["to try Weft on this machine, run `weft dev`".to_owned()]].concat().into();
+        }
+        failure
+    })?;
     let levels = weft_node::start_log(&config.log).map_err(Failure::invalid)?;
     let supervisor = Supervisor::default();
     let reload_certificates = Arc::new(Notify::new());
