@@ -16,6 +16,7 @@
 //! fixed times.
 
 mod access;
+mod agents;
 mod backup;
 mod behaviour;
 mod bytes_codec;
@@ -91,6 +92,8 @@ enum Check {
     Web(web::Args),
     /// Failing instances, a canary, rate limits, routing and key ownership, with gRPC, HTTP and Thrift servers.
     Mesh(mesh::Args),
+    /// An unmodified application with Redis and PostgreSQL, secured by agents in network namespaces. Needs root.
+    Agents(agents::Args),
     /// Idempotency keys and queued calls: their rules, a backup, and a bank whose totals stay exact through faults.
     DurableCalls(durable_calls::Args),
     /// The SDKs of all languages through the same faults, rejected events and slow handlers.
@@ -165,6 +168,7 @@ async fn main() -> ExitCode {
         Check::Behaviour(args) => behaviour::run(args).await.print(),
         Check::Web(args) => web::run(args).await.print(),
         Check::Mesh(args) => mesh::run(args).await.print(),
+        Check::Agents(args) => agents::run(&args).print(),
         Check::DurableCalls(args) => durable_calls::run(args).await.print(),
         Check::Sdk(args) => sdk::run(args).await.print(),
         Check::SdkDriver => match sdk_driver::run().await {

@@ -177,6 +177,16 @@ impl Python {
         serde_json::from_slice(&output.stdout).context("read its variables")
     }
 
+    /// Like [`Python::program`], under a command such as `unshare`.
+    pub(crate) fn program_under(&self, wrapper: &[&str], program: &str, arguments: &[&str]) -> Result<Client> {
+        let inner = self.command(program)?;
+        let mut command = Command::new(wrapper[0]);
+        command.args(&wrapper[1..]).arg(inner.get_program()).args(inner.get_args()).args(arguments);
+        Ok(Client {
+            process: command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start the client")?,
+        })
+    }
+
     /// Starts a Python client program.
     pub(crate) fn program(&self, program: &str, arguments: &[&str]) -> Result<Client> {
         let mut command = self.command(program)?;

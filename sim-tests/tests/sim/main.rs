@@ -2,6 +2,7 @@
 
 mod access;
 mod added_partitions;
+mod agents;
 mod bystanders;
 mod call_stats;
 mod calls;

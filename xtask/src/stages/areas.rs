@@ -204,6 +204,7 @@ pub(super) const AREAS: &[Area] = &[
     // Code that everything uses.
     Area { paths: &["cluster/base", "proto", "proto/common", "stand-ins"], ..SAMPLE },
     // Clients.
+    Area { paths: &["agent", "proto/tunnel", "cli/node/src/agent"], scenarios: "agents", checks: &["agents"], ..NONE },
     Area { paths: &["cli", "node/declarative"], checks: &["command-line"], ..NONE },
     Area { paths: &["backup"], checks: &["backup", ROUND_TRIP, "backup-s3"], ..NONE },
     Area {

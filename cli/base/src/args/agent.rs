@@ -4,11 +4,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use weft_api::checks::check_kind;
 use weft_common::address::host_and_port;
 use weft_sdk::health_check::Kind;
 
-use super::service::{check_kind, parse_pair};
-use super::time::parse_time;
+use super::parse_time;
+use super::service::parse_pair;
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("work").args(["upstreams", "ports", "capture"]).required(true).multiple(true))]
@@ -64,7 +65,11 @@ fn parse_upstream(text: &str) -> Result<(SocketAddr, String), String> {
 fn parse_port(text: &str) -> Result<AgentPort, String> {
     let (service, rest) = text.split_once('=').ok_or("use SERVICE=PORT, such as http:reviews=9080")?;
     let (local, check) = rest.split_once(',').unwrap_or((rest, "tcp"));
-    Ok(AgentPort { service: service.to_owned(), address: parse_loopback(local)?, check: check_kind(check)? })
+    Ok(AgentPort {
+        service: service.to_owned(),
+        address: parse_loopback(local)?,
+        check: check_kind(check).map_err(|error| error.to_string())?,
+    })
 }
 
 /// On any other address, plaintext would cross the network, and other machines could use the application's identity.

@@ -33,7 +33,7 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
     }
     let stop = stop_on_signal()?;
     let mut log = LogConfig::default();
-    log.level = std::env::var("WEFT_LOG__LEVEL").unwrap_or(log.level);
+    log.filter = std::env::var("WEFT_LOG__FILTER").unwrap_or(log.filter);
     weft_node::start_log(&log).map_err(Failure::invalid)?;
     weft_host::descriptors::raise_limit();
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));

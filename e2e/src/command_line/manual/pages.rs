@@ -42,6 +42,11 @@ parked=$(grep -oE '[0-9]+/[0-9]+' parked | sed 1q)"#,
         placeholders: &[("3/17", "$parked")],
         ..PLAIN
     },
+    Page {
+        name: "services/agent",
+        skipped: &[("agent --token-file", "needs fixed ports; covered by `e2e agents`"), ("sudo nft", ROOT)],
+        ..PLAIN
+    },
     Page { name: "events/retention", placeholders: &[("1000", "0")], ..PLAIN },
     Page { name: "events/partitions", before: ORDERS, ..PLAIN },
     Page {

@@ -1,0 +1,65 @@
+"""An application that knows nothing of Weft: HTTP on port 8080, gRPC on 8081, WebSocket on 8082 and plain TCP on 8083."""
+
+import hashlib
+import json
+import socket
+import socketserver
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import grpc
+from websockets.sync.server import serve
+
+NAME = sys.argv[1]
+
+
+class Page(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_POST(self):
+        text = self.rfile.read(int(self.headers.get("content-length", 0))).decode()
+        time.sleep(0.3 if self.path == "/slow" else 0)
+        body = json.dumps({"instance": NAME, "text": text, **dict(self.headers)}).encode()
+        self.wfile.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%s" % (len(body), body))
+
+
+class Digest(socketserver.StreamRequestHandler):
+    """Speaks first. Returns the digest of the client's data, or after `later` closes its own side and keeps the digest."""
+
+    latest = b""
+
+    def handle(self):
+        self.wfile.write(b"latest " + Digest.latest + b"\n")
+        if self.rfile.readline() == b"later\n":
+            self.request.shutdown(socket.SHUT_WR)
+            Digest.latest = hashlib.sha256(self.rfile.read()).hexdigest().encode()
+        else:
+            time.sleep(1)
+            self.wfile.write(hashlib.sha256(self.rfile.read()).hexdigest().encode())
+
+
+class AnyMethod(grpc.GenericRpcHandler):
+    def service(self, handler_call_details):
+        return grpc.unary_unary_rpc_method_handler(lambda request, _: NAME.encode() + b" " + request)
+
+
+def echo(connection):
+    for message in connection:
+        connection.send(message)
+
+
+def main():
+    socketserver.TCPServer.allow_reuse_address = True
+    rpc = grpc.server(ThreadPoolExecutor(4), [AnyMethod()])
+    rpc.add_insecure_port("0.0.0.0:8081")
+    rpc.start()
+    for server in ThreadingHTTPServer(("", 8080), Page), socketserver.ThreadingTCPServer(("", 8083), Digest):
+        threading.Thread(target=server.serve_forever).start()
+    serve(echo, "0.0.0.0", 8082).serve_forever()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,114 @@
+"""Hosts in network namespaces, with a secured cluster and agents. The calling process is the host `front`.
+
+It must be the first process of new network, mount and PID namespaces, so that nothing has a route out or outlives it.
+"""
+
+import json
+import os
+import shlex
+import subprocess
+import time
+from pathlib import Path
+
+HOSTS = {"n0": 10, "n1": 11, "n2": 12, "app0": 20, "app1": 21, "db": 30, "front": 40, "outside": 50}
+NODES = ["n0", "n1", "n2"]
+AGENT_USER = 65533
+
+
+def ip(host):
+    return f"192.0.2.{HOSTS[host]}"
+
+
+def as_user(user):
+    return f"setpriv --reuid {user} --regid {user} --clear-groups"
+
+
+def command_at(host, command):
+    return shlex.split(command if host == "front" else f"ip netns exec {host} {command}")
+
+
+def run(host, command, stdin=None):
+    done = subprocess.run(command_at(host, command), input=stdin, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, f"{command}: {done.stderr}"
+    return done.stdout
+
+
+def start(host, name, command):
+    with Path(f"{host}-{name}.log").open("a") as log:
+        return subprocess.Popen(command_at(host, command), stdout=log, stderr=log)
+
+
+def stop(process):
+    process.terminate()
+    assert process.wait(120) == 0, f"{process.args} failed"
+
+
+def until(condition):
+    deadline = time.monotonic() + 90
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out in line {condition.__code__.co_firstlineno}"
+        time.sleep(0.2)
+
+
+def admin(arguments):
+    return run("outside", f"./weft --token-file admin.token {arguments}")
+
+
+def healthy(service):
+    return sum(it["instances_healthy"] for it in map(json.loads, admin("service list --json").splitlines()) if it["name"] == service)
+
+
+def create_network():
+    assert os.getpid() == 1, "this program changes the network, so it needs its own namespaces"
+    run("front", "mount -t tmpfs tmpfs /run")
+    run("front", "ip netns add switch")
+    run("switch", "ip link add hub up type bridge")
+    for host in HOSTS:
+        if host != "front":
+            run("front", f"ip netns add {host}")
+        run(host, f"ip link add eth0 type veth peer name to-{host} netns switch")
+        run("switch", f"ip link set to-{host} master hub up")
+        run(host, "ip -batch -", f"link set lo up\naddress add {ip(host)}/24 dev eth0\nlink set eth0 up\n")
+
+
+def create_credentials():
+    run("front", "./weft ca init --dir cluster")
+    run("front", "./weft ca init --for-clients --dir ports")
+    for node in NODES:
+        for directory in "cluster", "ports":
+            run("front", f"./weft ca issue {node} --ip {ip(node)} --dir {directory}")
+    Path("ca.pem").write_text(Path("ports/ca.pem").read_text())
+    Path("admin.token").write_text(run("front", "./weft token generate"))
+    servers = ",".join(f"https://{ip(node)}:7400" for node in NODES)
+    os.environ.update(WEFT_SERVER=servers, WEFT_TLS_CA="ca.pem", WEFT_NAMESPACE="shop")
+
+
+def start_node(node):
+    settings = ["access.mode=enforce", "access.admin_token_file=admin.token", f"api.public_listen={ip(node)}:8443"]
+    settings += ["raft.shards=2", "storage.journal_slot_bytes=4MiB", "storage.ballast_bytes=0", "node.stop_timeout=60s"]
+    for table in "api.tls", "api.public_tls":
+        settings += [f"{table}.cert=ports/{node}.pem", f"{table}.key=ports/{node}.key"]
+    flags = [f"--set {setting}" for setting in settings] + [f"--seed {ip(seed)}:7401" for seed in NODES]
+    flags += [f"--listen {ip(node)}:7400 --peer-listen {ip(node)}:7401 --admin-listen 127.0.0.1:7403 --bootstrap-expect 3"]
+    flags += [f"--ca-cert cluster/ca.pem --cert cluster/{node}.pem --key cluster/{node}.key"]
+    return start(node, "node", f"env -i ./weft start --name {node} --zone {node} --dir {node} " + " ".join(flags))
+
+
+def await_node(node):
+    run(node, "./weft health --wait 90s --admin-listen 127.0.0.1:7403")
+
+
+def issue_token(principal):
+    """Replaces the principal's token file, and returns the token's ID."""
+    token = admin(f"token create {principal} --role {principal}")
+    Path("new.token").write_text(token)
+    Path("new.token").rename(f"{principal}.token")
+    return token.split("_")[1]
+
+
+def install_rules(host, flags):
+    run(host, "nft -f -", run(host, f"./weft agent {flags} --print-rules {AGENT_USER}"))
+
+
+def start_agent(host, principal, flags):
+    return start(host, principal, f"{as_user(AGENT_USER)} ./weft --token-file {principal}.token agent {flags}")

@@ -1,0 +1,134 @@
+//! A TCP service behind agents, while their node fails and their token expires.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use weft_agent::{Agent, Destination, Offer, ServedPort};
+use weft_host::{Connection, Host, Listener};
+use weft_sdk::{Client, ConfigureServiceRequest, Permission, Policy, Role};
+use weft_sim::cluster::CLIENTS;
+use weft_sim::host::{NodeControl, SimHost};
+use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::{Phase, WorkloadContext};
+
+use super::scenarios::{ms, plan, run_scenario, seeds};
+
+const SERVICE: &str = "tcp:echo";
+const ALIAS: &str = "echo:7";
+const SERVER_PORT: u16 = 9000;
+const INBOUND_PORT: u16 = 9001;
+const UPSTREAM_PORT: u16 = 9002;
+
+fn address(port: u16) -> SocketAddr {
+    SocketAddr::new(turmoil::lookup(CLIENTS), port)
+}
+
+async fn echo(mut listener: Box<dyn Listener>) {
+    while let Ok(connection) = listener.accept().await {
+        let (mut from, mut to) = tokio::io::split(connection.io);
+        tokio::spawn(async move { tokio::io::copy(&mut from, &mut to).await });
+    }
+}
+
+async fn echoes(connection: &mut Connection) -> bool {
+    connection.io.write_u8(7).await.is_ok()
+        && timeout(ms(30_000), connection.io.read_u8())
+            .await
+            .expect("it responds or closes")
+            .is_ok_and(|byte| byte == 7)
+}
+
+async fn token(admin: &Client, principal: &str, ttl_ms: u64) -> anyhow::Result<String> {
+    admin.access().grant("caller", principal).await?;
+    Ok(admin.access().create_token(principal, Vec::new(), Some(ms(ttl_ms))).await?.text)
+}
+
+/// Starts the server, and an agent in the zone of the first node, which is the only one that it is given.
+async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host>, watch::Sender<String>)> {
+    let admin = shared.connect_with_retry(1).await;
+    let role = Role { name: "caller".into(), allows: vec![Permission::Call.into()], ..Role::default() };
+    while admin.access().set_role(role.clone()).await.is_err() {
+        sleep(ms(100)).await;
+    }
+    let policies = vec![Policy { aliases: vec![ALIAS.into()], ..Policy::default() }];
+    let service = ConfigureServiceRequest {
+        service: SERVICE.into(),
+        policies,
+        set_policies: true,
+        create: true,
+        ..Default::default()
+    };
+    admin.services().update(service).await?;
+
+    let host: Arc<dyn Host> = SimHost::new(NodeControl::new(CLIENTS, 1));
+    let listen = |port| host.listen(SocketAddr::from(([0; 4], port)));
+    tokio::spawn(echo(listen(SERVER_PORT).await?));
+    let (tokens, token) = watch::channel(token(&admin, "shop", 600_000).await?);
+    let ports = vec![ServedPort { service: SERVICE.into(), address: address(SERVER_PORT), check: Default::default() }];
+    let offer =
+        Offer { client: admin.clone(), address: address(INBOUND_PORT).to_string(), metadata: Vec::new(), ports };
+    let agent = Agent {
+        servers: vec![shared.servers[0].clone()],
+        tls: None,
+        token,
+        namespace: String::new(),
+        zone: "z0".into(),
+        upstreams: vec![(listen(UPSTREAM_PORT).await?, Destination::Fixed(ALIAS.into()))],
+        inbound: Some((listen(INBOUND_PORT).await?, offer)),
+        drain_timeout: ms(1_000),
+    };
+    tokio::spawn(agent.run(host.clone(), CancellationToken::new()));
+    while !echoes(&mut host.connect(address(UPSTREAM_PORT)).await?).await {
+        sleep(ms(200)).await;
+    }
+    shared.phase.send_replace(Phase::Storm);
+    Ok((admin, host, tokens))
+}
+
+#[test]
+fn new_connections_work_while_the_preferred_node_is_down() {
+    let faults = [
+        Fault::Kill { node: 0, away: ms(4_000) },
+        Fault::Pause { node: 0, lasts: ms(15_000) },
+        Fault::Stop { node: 0 },
+    ];
+    for (seed, fault) in (751..).zip(seeds(faults)) {
+        run_scenario(
+            Plan { enforces_access: true, ..plan(seed, ms(30_000), vec![(ms(0), fault)]) },
+            |shared| async move {
+                let (_admin, host, _tokens) = start(&shared).await?;
+                for attempt in 0..20 {
+                    sleep(ms(400)).await;
+                    assert!(echoes(&mut host.connect(address(UPSTREAM_PORT)).await?).await, "attempt {attempt}");
+                }
+                Ok(())
+            },
+        );
+    }
+}
+
+#[test]
+fn only_a_token_of_the_same_principal_extends_a_connection() {
+    run_scenario(Plan { enforces_access: true, ..plan(755, ms(30_000), Vec::new()) }, |shared| async move {
+        let (admin, host, tokens) = start(&shared).await?;
+        for (successor, survives) in [("shop", true), ("other", false)] {
+            tokens.send_replace(token(&admin, "shop", 3_000).await?);
+            let mut connection = host.connect(address(UPSTREAM_PORT)).await?;
+            assert!(echoes(&mut connection).await);
+            tokens.send_replace(token(&admin, successor, 600_000).await?);
+            sleep(ms(5_000)).await;
+            assert_eq!(echoes(&mut connection).await, survives, "{successor}");
+        }
+
+        let mut connection = host.connect(address(UPSTREAM_PORT)).await?;
+        assert!(echoes(&mut connection).await);
+        admin.access().revoke("caller", "other").await?;
+        sleep(ms(1_000)).await;
+        assert!(!echoes(&mut connection).await, "the connection outlived its role");
+        Ok(())
+    });
+}
