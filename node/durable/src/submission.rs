@@ -90,7 +90,8 @@ impl DurableCalls {
 
         // The routes decide which paths of an instance are exposed, so a queued call must match one too.
         let view = self.view();
-        let routes = &route::service(&view, call.namespace, call.service)?.record().grpc_services;
+        let service = route::service(&view, call.namespace, call.service)?;
+        let routes = &service.record().grpc_services;
         let route_hosts = routes.iter().filter_map(|route| route.strip_prefix("http://")?.split('/').next());
         let given = headers.get(HOST).and_then(|host| host.to_str().ok()).map(str::to_owned);
         let hosts: Vec<String> = given.map_or_else(|| route_hosts.map(str::to_owned).collect(), |host| vec![host]);
@@ -104,13 +105,15 @@ impl DurableCalls {
             headers.insert(HOST, header_value("host", host)?);
         }
         headers.insert("weft-namespace", header_value("namespace", names::namespace_or_default(call.namespace))?);
-        if let Some(found) = self.0.parts.http.find(&uri, &headers) {
-            call.key = found.key.map_err(|ambiguous| *ambiguous)?.map(|key| key.apply(&mut headers));
-        }
+        let key = route::http_key::read(&view, service, &uri, &headers).map_err(|ambiguous| *ambiguous)?;
+        call.key = key.map(|key| key.apply(&mut headers));
 
         headers.remove(FORWARDED);
         if let Some(remote) = call.caller.remote {
             headers.append(FORWARDED_FOR, header_value("address", &remote.ip().to_canonical().to_string())?);
+        }
+        if service.is_external() {
+            weft_mesh::remove_origin_headers(&mut headers);
         }
         if !request.body.is_empty() {
             headers.insert(CONTENT_LENGTH, request.body.len().into());

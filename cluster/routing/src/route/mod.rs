@@ -8,6 +8,7 @@ mod breaker;
 mod broken_routes;
 mod budget;
 mod http;
+pub mod http_key;
 mod kafka;
 mod latency;
 mod outlier;

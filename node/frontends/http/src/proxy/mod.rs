@@ -2,7 +2,6 @@
 
 mod durable;
 mod head;
-mod key;
 mod route;
 #[cfg(test)]
 mod tests;
@@ -26,7 +25,7 @@ use tower::ServiceExt;
 use weft_api::{Problem, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::registry::names;
-use weft_cluster_routing::route::{PUBLIC_ROUTES, unknown_alias};
+use weft_cluster_routing::route::{PUBLIC_ROUTES, http_key, unknown_alias};
 use weft_durable::{DurableCalls, may_be_durable};
 use weft_host::{BoxFuture, Tasks};
 use weft_mesh::{CallError, CallProxy, CallSpec, HTTP_TIMEOUT, Http1Pool, HttpBodySource, HttpResponseSink};
@@ -89,7 +88,7 @@ impl Proxy {
         head::check_host(head.version, &head.headers)?;
         let key = found.key.clone().map_err(|ambiguous| *ambiguous)?.map(|key| key.apply(&mut head.headers));
         let affinity = (key.is_none() && found.has_affinity_cookie)
-            .then(|| key::new_affinity(self.calls.random_id(), head.extensions.get() == Some(&Scheme::HTTPS)));
+            .then(|| http_key::new_affinity(self.calls.random_id(), head.extensions.get() == Some(&Scheme::HTTPS)));
         let key = key.or(affinity.as_ref().map(|(key, _)| *key));
         head.headers.remove(DESTINATION);
         let options = ProxyOptions::read(&head.headers, &head.method)?;

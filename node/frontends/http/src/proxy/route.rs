@@ -4,10 +4,10 @@ use http::header::HOST;
 use http::{HeaderMap, HeaderName, Method, Uri};
 use weft_cluster_registry::registry::{HttpKey, names};
 use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route::http_key::{self, AFFINITY_COOKIE, RequestKey};
 use weft_cluster_routing::route::{self, PUBLIC_ROUTES};
 use weft_proto::v1::Error;
 
-use super::key::{self, AFFINITY_COOKIE, RequestKey};
 use super::text;
 
 /// The header with the namespace in which the service is looked up.
@@ -39,7 +39,7 @@ pub(super) fn find(view: &ClusterView, method: &Method, uri: &Uri, headers: &Hea
     Some(HttpRoute {
         namespace: service.record().namespace.clone(),
         service: service.record().name.clone(),
-        key: key::read(view, service, uri, headers),
+        key: http_key::read(view, service, uri, headers),
         has_affinity_cookie: service.http_keys().any(|key| key == HttpKey::Cookie(AFFINITY_COOKIE)),
         is_external: service.is_external(),
     })

@@ -8,18 +8,19 @@ use percent_encoding::percent_decode_str;
 use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::{HttpKey, Service};
 use weft_cluster_registry::view::ClusterView;
-use weft_cluster_routing::route::{self, ambiguous_key};
 use weft_proto::v1::Error;
+
+use crate::route::{self, ambiguous_key};
 
 /// The header with the request's key.
 const KEY: HeaderName = HeaderName::from_static("weft-key");
 
 /// The cookie that Weft generates if it is a service's key.
-pub(super) const AFFINITY_COOKIE: &str = "weft-affinity";
+pub const AFFINITY_COOKIE: &str = "weft-affinity";
 
 /// The key of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RequestKey {
+pub struct RequestKey {
     /// The `route::key_hash` of the key.
     hash: u64,
     /// Whether `weft-key` names another key.
@@ -28,7 +29,7 @@ pub(super) struct RequestKey {
 
 impl RequestKey {
     /// Removes a `weft-key` header that the request is not routed by, and returns the key's hash.
-    pub(super) fn apply(self, headers: &mut HeaderMap) -> u64 {
+    pub fn apply(self, headers: &mut HeaderMap) -> u64 {
         if self.is_contradicted {
             headers.remove(KEY);
         }
@@ -37,7 +38,7 @@ impl RequestKey {
 }
 
 /// Returns the key of a request to `service`, if it has one.
-pub(super) fn read(
+pub fn read(
     view: &ClusterView,
     service: &Service,
     uri: &Uri,
@@ -92,7 +93,7 @@ fn cookies<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [
 }
 
 /// Returns a key for a new visitor, and the `Set-Cookie` value that keeps it.
-pub(super) fn new_affinity(random: u64, is_encrypted: bool) -> (u64, HeaderValue) {
+pub fn new_affinity(random: u64, is_encrypted: bool) -> (u64, HeaderValue) {
     let value = format!("{random:016x}");
     let secure = if is_encrypted { "; Secure" } else { "" };
     let cookie = HeaderValue::try_from(format!("{AFFINITY_COOKIE}={value}; Path=/; HttpOnly; SameSite=Lax{secure}"));
