@@ -55,7 +55,7 @@ def admin(arguments):
 
 
 def healthy(service):
-    return sum(it["instances_healthy"] for it in map(json.loads, admin("service list --json").splitlines()) if it["name"] == service)
+    return sum(it["instances_healthy"] for it in json.loads(admin("service list --json")) if it["name"] == service)
 
 
 def create_network():
