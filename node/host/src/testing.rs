@@ -127,6 +127,7 @@ struct State {
     denied: Option<String>,
     hang: bool,
     syncs: u64,
+    read_bytes: u64,
     evicted: Vec<u64>,
     no_descriptors: bool,
     /// The number of open handles per inode.
@@ -287,6 +288,11 @@ impl MemoryDisk {
         let state = self.state.lock();
         let named = |inode: &u64| state.inodes[inode].path.extension().is_some_and(|found| found == extension);
         state.open.iter().filter(|(inode, _)| named(inode)).map(|(_, count)| count).sum()
+    }
+
+    /// The total number of bytes read.
+    pub fn read_bytes(&self) -> u64 {
+        self.state.lock().read_bytes
     }
 
     /// The total number of file syncs.
@@ -508,11 +514,12 @@ impl MemoryFile {
 impl DiskFile for MemoryFile {
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
         assert_may_block("read_at");
-        let state = self.disk.state.lock();
+        let mut state = self.disk.state.lock();
         let live = &state.inodes.get(&self.inode).expect("inodes stay").live;
         let from = live.len().min(at as usize);
         let count = buffer.len().min(live.len() - from);
         buffer[..count].copy_from_slice(&live[from..from + count]);
+        state.read_bytes += count as u64;
         Ok(count)
     }
     fn write_at(&self, data: &[u8], at: u64) -> io::Result<()> {
