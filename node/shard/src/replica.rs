@@ -336,6 +336,11 @@ impl ShardReplica {
     pub(super) async fn seek(self: &Arc<Self>, partition: PartitionId, start: u64, since: Millis) -> io::Result<u64> {
         let mut low = start;
         let mut high = self.end(partition);
+        if let Ok(found) = self.segments.seek_log_time(partition, Offset(start), since).await {
+            return Ok(found.0.min(high).max(start));
+        }
+
+        // Other replicas can supply the batches of a damaged segment.
         while low < high {
             let middle = low + (high - low) / 2;
             let Some(batch) = self.read(partition, middle, 1).await?.into_iter().next() else { break };
@@ -390,6 +395,6 @@ impl Drop for Reader {
     }
 }
 
-fn ends_by(batch: &[u8], end: u64) -> bool {
+pub(super) fn ends_by(batch: &[u8], end: u64) -> bool {
     weft_batch::Header::read(batch).is_ok_and(|header| header.end_offset() <= end)
 }

@@ -12,7 +12,7 @@ use weft_host::{Disk, OpenMode};
 /// The first 8 bytes of a file, which identify its type.
 pub(super) type Magic = [u8; 8];
 
-const HEADER_BYTES: usize = 24;
+pub(super) const HEADER_BYTES: usize = 24;
 /// A larger file is considered corrupt and is not read into memory.
 const FILE_BYTES_MAX: u64 = 4 << 30;
 

@@ -12,6 +12,8 @@ use tokio::sync::Notify;
 
 use super::StorageConfig;
 use super::envelope::invalid;
+use super::index_sections::derived_paths;
+use super::indexer::Indexing;
 use super::space::Space;
 use weft_host::descriptors::is_out_of_descriptors;
 use weft_host::{Disk, DiskFile, OpenMode};
@@ -27,6 +29,7 @@ pub(super) struct Files {
     pub(super) damaged_count: Counter,
     /// Notified when a segment is marked as damaged.
     pub(super) repair_due: Notify,
+    pub(super) indexing: Indexing,
     /// Held exclusively while an empty directory is removed, so that no file is created in it meanwhile.
     dirs: RwLock<()>,
     cache: Mutex<Cache>,
@@ -55,6 +58,7 @@ impl Files {
             open_count,
             damaged_count: Counter::default(),
             repair_due: Notify::new(),
+            indexing: Indexing::default(),
             dirs: RwLock::default(),
             cache,
             discarded,
@@ -99,8 +103,9 @@ impl Files {
         cache.open.len() < before
     }
 
-    /// Removes a file; a failure only costs space.
+    /// Removes a file, with its indexes if it is a segment; a failure only costs space.
     pub(super) fn remove(&self, path: &Path) {
+        derived_paths(path).for_each(|derived| drop(self.disk.remove(&derived)));
         self.cache.lock().open.remove(path);
         if let Err(error) = self.disk.remove(path)
             && error.kind() != io::ErrorKind::NotFound

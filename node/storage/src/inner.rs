@@ -23,7 +23,7 @@ use super::open::{self, OpenedDirectory};
 use super::scrub_progress::ScrubProgress;
 use super::segments::ShardFiles;
 use super::space::{self, Space};
-use super::{Checkpointed, Metrics, RecoveredGroup, StorageConfig, audit, level, scrub, starts};
+use super::{Checkpointed, Metrics, RecoveredGroup, StorageConfig, audit, indexer, level, scrub, starts};
 use weft_host::{Disk, Host, Tasks};
 
 /// The log cache is trimmed at least once per this many journal bytes.
@@ -144,6 +144,7 @@ impl Inner {
         tasks.spawn("storage space", space::watch(Arc::clone(&inner)));
         tasks.spawn("storage scrub", scrub::run(Arc::clone(&inner)));
         tasks.spawn("storage scrub progress", scrub::report(Arc::clone(&inner)));
+        tasks.spawn("storage indexer", indexer::run(Arc::clone(&inner)));
         tasks.spawn("storage audit", audit::run(Arc::clone(&inner)));
         tasks.spawn("storage journal files", space::spares(Arc::clone(&inner)));
         Ok((inner, recovered))
@@ -286,7 +287,7 @@ impl Inner {
         taken.await.unwrap_or_else(|_| Err(closed()))
     }
 
-    pub(super) async fn close(&self) {
+    pub(super) async fn close(self: &Arc<Self>) {
         if self.stopping.is_cancelled() {
             tracing::warn!(
                 "storage was closed after its tasks stopped; the next start will replay more of the journal"
@@ -298,6 +299,7 @@ impl Inner {
                 tracing::warn!(%error, "the final checkpoint failed; the next start will replay more of the journal");
             }
             scrub::save(self).await;
+            indexer::round(self).await;
             let seal = Record::bare(Kind::Seal, 0, 0, 0, 0);
             drop(self.journal.write(None, vec![seal]).await);
             self.journal.close();

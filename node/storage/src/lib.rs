@@ -2,7 +2,7 @@
 //! checkpoints that allow journal files to be reused. This crate does not interpret Raft messages or replica state.
 //!
 //! [`Storage`] owns the data directory. It hands out a [`GroupLog`] per Raft group and [`Segments`] per shard. One task
-//! writes the journal and one takes checkpoints. Others monitor free space, preallocate journal files and scrub
+//! writes the journal and one takes checkpoints. Others monitor free space, preallocate journal files, and index and scrub
 //! segments. All disk calls run in `Host::run_blocking`.
 //!
 //! # Protocol
@@ -39,6 +39,7 @@
 mod audit;
 mod body_files;
 mod checkpoint;
+mod compaction;
 mod config;
 mod damage;
 mod dump;
@@ -46,10 +47,17 @@ mod envelope;
 mod files;
 mod frame;
 mod group;
+mod header_scan;
 mod identity;
+mod index_file;
+mod index_sections;
+mod indexer;
 mod inner;
 mod intact;
 mod journal;
+mod key_batch;
+mod key_file;
+mod key_runs;
 mod level;
 mod meta;
 mod metrics;
@@ -72,6 +80,7 @@ mod staging;
 mod starts;
 #[cfg(test)]
 mod tests;
+mod time_search;
 mod write_once;
 
 use std::collections::BTreeMap;
@@ -85,6 +94,7 @@ use tokio::sync::watch;
 use weft_cluster_base::ids::{LogPosition, NodeId, Offset, PartitionId, RaftGroup, Start};
 use weft_cluster_base::retention;
 
+pub use compaction::CompactionPass;
 pub use config::StorageConfig;
 pub use damage::DamagedSegment;
 pub use dump::{DumpReport, dump};

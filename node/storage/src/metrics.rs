@@ -44,6 +44,10 @@ pub struct Metrics {
     pub fetched_bytes: Counter,
     /// Bytes by which compaction has made segments smaller.
     pub compacted_bytes: Counter,
+    /// Memory of the segment indexes that are loaded.
+    pub index_memory_bytes: Gauge,
+    /// Segments whose index file or key file is missing or behind.
+    pub unindexed_segments: Gauge,
     /// Log entries written again so that they do not pin the journal.
     pub entries_moved: Counter,
     /// Log entries read back from the journal.
@@ -72,6 +76,8 @@ impl Default for Metrics {
             scrubbed_bytes: Counter::default(),
             fetched_bytes: Counter::default(),
             compacted_bytes: Counter::default(),
+            index_memory_bytes: Gauge::default(),
+            unindexed_segments: Gauge::default(),
             entries_moved: Counter::default(),
             entries_read: Counter::default(),
         }
@@ -158,6 +164,16 @@ impl Metrics {
             "weft_storage_compacted_bytes",
             "Bytes of segments reclaimed by log compaction",
             self.compacted_bytes.clone(),
+        );
+        registry.register(
+            "weft_storage_index_memory_bytes",
+            "Bytes of segment indexes in memory",
+            self.index_memory_bytes.clone(),
+        );
+        registry.register(
+            "weft_storage_unindexed_segments",
+            "Number of segments whose index files remain to be built",
+            self.unindexed_segments.clone(),
         );
         registry.register(
             "weft_storage_entries_moved",

@@ -12,6 +12,7 @@ use super::envelope;
 use super::files::Files;
 use super::group::{Log, StoredReplica};
 use super::identity::{self, Identity};
+use super::index_sections::derived_paths;
 use super::meta::{group_dir, group_of_dir, meta_number};
 use super::recovery::{self, GENERATION_SHIFT, LoadedDirectory, LoadedGroup};
 use super::scrub_progress::{ScrubProgress, SegmentKey};
@@ -243,14 +244,16 @@ fn truncate(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Deletes the files that are not in `kept`, and the directory if none remains.
+/// Deletes the files that are neither in `kept` nor their indexes, and the directory if none remains.
 fn clean_partition_dir(disk: &dyn Disk, dir: &Path, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
     // The directory of a missing file stays, so that the file can be put back.
     if !kept.range(dir.to_owned()..).next().is_some_and(|path| path.starts_with(dir)) {
         return disk.remove_dir_all(dir);
     }
-    let paths = disk.list(dir)?.into_iter().map(|name| dir.join(name));
-    paths.filter(|path| !kept.contains(path)).try_for_each(|path| disk.remove(&path))
+    let (used, others): (Vec<_>, Vec<_>) =
+        disk.list(dir)?.into_iter().map(|name| dir.join(name)).partition(|path| kept.contains(path));
+    let indexes: BTreeSet<_> = used.iter().flat_map(|path| derived_paths(path)).collect();
+    others.iter().filter(|path| !indexes.contains(*path)).try_for_each(|path| disk.remove(path))
 }
 
 /// Marks the segments that an earlier process found to be damaged, and those whose body file is.

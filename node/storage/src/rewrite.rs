@@ -23,7 +23,7 @@ use super::{Inner, Segments};
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Returns the events of a batch to keep, as ranges of indexes within the batch.
-pub type RetainFilter = Arc<dyn Fn(&Batch) -> Result<Vec<Range<u32>>, BatchError> + Send + Sync>;
+pub type RetainFilter = Arc<dyn Fn(&Batch) -> io::Result<Vec<Range<u32>>> + Send + Sync>;
 
 /// The parameters of a rewrite.
 #[derive(Clone)]
@@ -128,7 +128,10 @@ impl Draft {
 
     /// Reads one piece and writes its retained events. Returns the number of bytes read, or `None` at the end.
     fn step(&mut self) -> io::Result<Option<u64>> {
-        let Some(segment) = self.old.get(self.old_index) else { return Ok(None) };
+        let Some(segment) = self.old.get(self.old_index) else {
+            self.new.finish_index(&self.files.files);
+            return Ok(None);
+        };
         let mut budget = PIECE_BYTES;
         let mut batches = Vec::new();
         segment.read(&self.files, self.next, &mut budget, &mut batches)?;
@@ -139,7 +142,7 @@ impl Draft {
         for batch in batches {
             let damaged = |error: BatchError| invalid(format!("{}: {error}", segment.path.display()));
             let batch = Batch::parse(batch).map_err(damaged)?;
-            let runs = (self.retain)(&batch).map_err(damaged)?;
+            let runs = (self.retain)(&batch)?;
             if !self.writes && runs.first() != Some(&(0..batch.count())) {
                 // This is the first event to remove. Restart from the beginning, this time writing.
                 (self.writes, self.old_index, self.next) = (true, 0, self.old[0].base);

@@ -1,6 +1,6 @@
 //! One segment: a file of batches of one partition, and its write buffer.
 
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use weft_cluster_base::ids::{Offset, PartitionId};
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use weft_batch::{HEADER_BYTES, Header};
 
 use super::SegmentInfo;
@@ -15,6 +16,9 @@ use super::body_files::BodyFile;
 use super::damage::Damage;
 use super::envelope::invalid;
 use super::files::Files;
+use super::header_scan::HeaderScan;
+use super::index_file::IndexFile;
+use super::key_file::KeyFile;
 use super::meta::FileRecord;
 use super::segment_index::{INDEX_EVERY_BYTES, SegmentIndex};
 use super::segment_layout::{Reference, SegmentLayout};
@@ -38,6 +42,11 @@ pub(super) struct Segment {
     pub(super) layout: SegmentLayout,
     /// Set once the segment is known to be damaged.
     pub(super) damage: OnceLock<Box<Mutex<Damage>>>,
+    /// The data that the file had when this value was created.
+    pub(super) opened: Extent,
+    /// Held while that file is read or written. Lock `key_file`, `index_file` and `state` in this order.
+    pub(super) key_file: Mutex<KeyFile>,
+    pub(super) index_file: Mutex<IndexFile>,
     state: Mutex<SegmentState>,
 }
 
@@ -52,7 +61,14 @@ struct BufferedBatch {
     extent: Extent,
 }
 
-#[derive(Clone, Copy, Default)]
+impl BufferedBatch {
+    fn stamped(&self) -> Header {
+        Header::read(&self.header).expect("it was parsed before it was appended")
+    }
+}
+
+/// A prefix of a segment. Index files store it by the position of its fields.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Extent {
     pub(super) bytes: u64,
     pub(super) crc: u32,
@@ -81,8 +97,9 @@ struct SegmentState {
     evicted: u64,
     /// Whether compaction replaced this segment. New readers do not use it.
     replaced: bool,
-    /// `None` until the first read of a segment that was opened with data.
-    index: Option<SegmentIndex>,
+    /// The part that a restart keeps.
+    durable: Extent,
+    index: SegmentIndex,
 }
 
 pub(super) fn partition_dir(dir: &Path, partition: PartitionId) -> PathBuf {
@@ -122,10 +139,21 @@ impl Segment {
         extent: Extent,
         layout: SegmentLayout,
     ) -> Arc<Segment> {
-        let index = (extent.bytes == 0).then(SegmentIndex::default);
-        let state = SegmentState { all: extent, written: extent, index, ..SegmentState::default() };
-        let path = segment_path(dir, partition, base, version);
-        Arc::new(Segment { partition, base, version, path, layout, damage: OnceLock::new(), state: Mutex::new(state) })
+        let index = SegmentIndex::after(extent);
+        let state = SegmentState { all: extent, written: extent, durable: extent, index, ..SegmentState::default() };
+        let is_new = extent.bytes == 0;
+        Arc::new(Segment {
+            partition,
+            base,
+            version,
+            path: segment_path(dir, partition, base, version),
+            layout,
+            damage: OnceLock::new(),
+            opened: extent,
+            key_file: Mutex::new(if is_new { KeyFile::absent() } else { KeyFile::default() }),
+            index_file: Mutex::new(IndexFile { covered: is_new.then(Extent::default) }),
+            state: Mutex::new(state),
+        })
     }
 
     pub(super) fn written(&self) -> Extent {
@@ -144,7 +172,7 @@ impl Segment {
 
     /// Reads `bytes` bytes of the written part from position `at`.
     pub(super) fn read_at(&self, files: &Files, bytes: usize, at: u64) -> io::Result<Bytes> {
-        self.layout.read(&self.path, &|path| files.open(path), bytes, at)
+        self.layout.read_indexed(&self.path, files, bytes, at)
     }
 
     /// The size of the file that holds the segment's first `bytes` bytes.
@@ -243,9 +271,7 @@ impl Segment {
         let mut state = self.state.lock();
         assert!(state.all.end <= base, "offsets in a segment must increase");
         let at = state.all.bytes;
-        if let Some(index) = &mut state.index {
-            index.push(stamped, at);
-        }
+        state.index.push(stamped, at);
         let crc = crc32c::crc32c_append(state.all.crc, &header);
         state.all.crc = match body.len() {
             0..COMBINE_BYTES_MIN => crc32c::crc32c_append(crc, &body),
@@ -306,64 +332,58 @@ impl Segment {
         assert_eq!(state.written.bytes, from.bytes, "one flush at a time");
         state.pending.drain(..parts.len());
         (state.written, state.dirty) = (to, true);
+
+        // Only transfers, repairs and rewrites create files with a version. They do not delay publishes.
+        let is_copy = self.version > 0 && state.durable.bytes == 0 && stored_at == at;
+        drop(state);
+        if is_copy {
+            self.record_keys(&shard.files, from.bytes, &parts);
+        }
         Ok(is_complete)
     }
 
-    /// Returns a position at or before the batch that contains `from`.
-    fn position_of(&self, files: &Files, from: Offset) -> io::Result<u64> {
-        let mut partial = SegmentIndex::default();
-        match self.load_index(files, &mut partial) {
-            // The batches before the corruption remain readable. A reader that reaches it gets the error.
-            Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
-            _ => Ok(self.state.lock().index.as_ref().unwrap_or(&partial).position_of(from)),
+    pub(super) fn durable(&self) -> Extent {
+        self.state.lock().durable
+    }
+
+    /// Records that a checkpoint or an installed snapshot refers to `extent`.
+    pub(super) fn set_durable(&self, extent: Extent) {
+        self.state.lock().durable = extent;
+    }
+
+    /// Locks the segment's state, and returns the part of the index that is in memory.
+    pub(super) fn index(&self) -> MappedMutexGuard<'_, SegmentIndex> {
+        MutexGuard::map(self.state.lock(), |state| &mut state.index)
+    }
+
+    /// Forgets the index of the written part.
+    pub(super) fn reset_index(&self) {
+        let state = &mut *self.state.lock();
+        state.index = SegmentIndex::after(state.written);
+        for batch in &state.pending {
+            let header = batch.stamped();
+            state.index.push(&header, batch.extent.bytes - u64::from(header.len));
         }
     }
 
-    /// Builds the index in `built` and installs it, unless the segment has one. After an error, `built` covers the batches before it.
-    fn load_index(&self, files: &Files, built: &mut SegmentIndex) -> io::Result<()> {
-        let mut position = 0;
-        loop {
-            let mut state = self.state.lock();
-            if state.index.is_some() {
-                return Ok(());
-            }
-            let written = state.written.bytes;
-            if position == written {
-                for BufferedBatch { header, .. } in &state.pending {
-                    let header = Header::read(header).map_err(|error| damaged(&self.path, position, error))?;
-                    built.push(&header, position);
-                    position += u64::from(header.len);
-                }
-                state.index = Some(std::mem::take(built));
-                return Ok(());
-            }
-            drop(state);
+    /// Returns the written extent and the headers of the batches after it.
+    pub(super) fn buffered_headers(&self) -> (Extent, Vec<Header>) {
+        let (written, pending) = self.parts();
+        (written, pending.iter().map(BufferedBatch::stamped).collect())
+    }
 
-            // The file can grow during the scan. The next round covers the rest.
-            let read = |bytes, at| self.read_at(files, bytes, at);
-            scan(read, &self.path, position..written, |header, at| built.push(header, at))?;
-            position = written;
+    /// Runs a read of the file. If it also fails without the index file, the segment is marked as damaged.
+    pub(super) fn read_or_mark<T>(
+        self: &Arc<Self>,
+        shard: &ShardFiles,
+        mut read: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut result = read();
+        let is_corrupt = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData);
+        if is_corrupt && !self.is_damaged() && self.distrust_index(&shard.files) {
+            result = read();
         }
-    }
-
-    /// Whether `seek_time` can be used without `build_index`.
-    pub(super) fn has_index(&self) -> bool {
-        self.state.lock().index.is_some()
-    }
-
-    /// Reads the file's batch headers into the index, unless the segment has one.
-    pub(super) fn build_index(&self, files: &Files) -> io::Result<()> {
-        self.load_index(files, &mut SegmentIndex::default())
-    }
-
-    /// See `SegmentIndex::seek_time`. Without an index, any event may match.
-    pub(super) fn seek_time(&self, from: Offset, time_ms: i64) -> Option<Offset> {
-        self.state.lock().index.as_ref().map_or(Some(from), |index| index.seek_time(from, time_ms))
-    }
-
-    /// See `SegmentIndex::time_ms_max`. Without an index, an event may have any time.
-    pub(super) fn time_ms_max(&self, from: Offset) -> Option<i64> {
-        self.state.lock().index.as_ref().map_or(Some(i64::MAX), |index| index.time_ms_max(from))
+        result.map_err(|error| shard.read_failed(self, error))
     }
 
     /// Appends batches from offset `from` to `out` and subtracts their size from `budget`. Only the first batch in
@@ -376,11 +396,14 @@ impl Segment {
         out: &mut Vec<Bytes>,
     ) -> io::Result<bool> {
         let (written, pending) = self.parts();
-        if written.has(from)
-            && !self
-                .read_file(shard, written.bytes, from, budget, out)
-                .map_err(|error| shard.read_failed(self, error))?
-        {
+        let budget_before = *budget;
+        let count_before = out.len();
+        let read_file = || {
+            *budget = budget_before;
+            out.truncate(count_before);
+            self.read_file(shard, written.bytes, from, budget, out)
+        };
+        if written.has(from) && !self.read_or_mark(shard, read_file)? {
             return Ok(false);
         }
         take_pending(&pending, from, budget, out)
@@ -409,7 +432,8 @@ impl Segment {
         budget: &mut usize,
         out: &mut Vec<Bytes>,
     ) -> io::Result<bool> {
-        let mut at = self.position_of(&shard.files, from)?;
+        let mut block = self.block_of(&shard.files, from)?;
+        let mut at = block.map_or(0, |block| block.position);
         let mut want = (*budget).saturating_add(INDEX_EVERY_BYTES as usize);
         while at < end {
             let piece = self.read_at(&shard.files, (end - at).min(want.max(HEADER_BYTES) as u64) as usize, at)?;
@@ -423,6 +447,9 @@ impl Segment {
                 let length = header.len as usize;
                 if here + length as u64 > end {
                     return Err(damaged(&self.path, here, "a batch extends past the end"));
+                }
+                if block.take().is_some_and(|block| block.base_offset != header.base_offset) {
+                    return Err(damaged(&self.path, here, "the batch is not the one that was indexed"));
                 }
                 let wanted = header.base_offset + u64::from(header.count) > from.0;
                 if wanted && length > *budget && !out.is_empty() {
@@ -455,7 +482,7 @@ impl Segment {
     }
 
     /// Verifies about `bytes_max` bytes of batches after the prefix `verified` of the written extent `whole`, at least one batch.
-    /// Returns the longer prefix.
+    /// Returns the longer prefix. The first step also checks the index file and the key file.
     ///
     /// # Errors
     /// `InvalidData` if a batch is corrupt, the file is too short, or its CRC does not match.
@@ -468,6 +495,12 @@ impl Segment {
     ) -> io::Result<Extent> {
         let at = verified.bytes;
         let end = whole.bytes;
+        if at == 0 {
+            self.layout.verify(&self.path, &shard.files)?;
+            self.verify_index_file(&shard.files)?;
+            self.verify_key_file(&shard.files)?;
+        }
+
         let read = |bytes: u64| self.read_at(&shard.files, bytes.min(end - at) as usize, at);
         let mut piece = read((bytes_max as u64).max(HEADER_BYTES as u64))?;
         let mut used = 0;
@@ -547,20 +580,9 @@ pub(super) fn scan(
     range: Range<u64>,
     mut each: impl FnMut(&Header, u64),
 ) -> io::Result<()> {
-    let Range { start: mut at, end: bytes } = range;
-    let mut piece = Bytes::new();
-    let mut start = at;
-    while at < bytes {
-        if at < start || at + HEADER_BYTES as u64 > start + piece.len() as u64 {
-            start = at;
-            piece = read((bytes - at).min(SCAN_BYTES as u64) as usize, at)?;
-        }
-        let header = Header::read(&piece[(at - start) as usize..]).map_err(|error| damaged(path, at, error))?;
-        if at + u64::from(header.len) > bytes {
-            return Err(damaged(path, at, "a batch extends past the end"));
-        }
+    for found in HeaderScan::new(read, path, range) {
+        let (header, at) = found?;
         each(&header, at);
-        at += u64::from(header.len);
     }
     Ok(())
 }

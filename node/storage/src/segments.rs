@@ -117,45 +117,6 @@ impl Segments {
             self.group.as_ref().filter(|_| may_be_large).and_then(|group| group.large_body(partition, &stamped));
         files.store(partition, &stamped, (header, body), large, begins, gaps)
     }
-
-    /// Skips events from `from` on whose own time is before `time_ms`, as far as the sparse index allows. Returns the offset from which
-    /// to read, or `None` if all events are earlier.
-    ///
-    /// The first call after a restart reads the segments that it passes. If it is dropped, the next call does not read them again.
-    pub async fn seek_time(&self, partition: PartitionId, from: Offset, time_ms: i64) -> io::Result<Option<Offset>> {
-        for segment in self.segments_from(partition, from)? {
-            self.ensure_index(&segment).await?;
-            if let Some(offset) = segment.seek_time(from, time_ms) {
-                return Ok(Some(offset));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Returns an upper bound of the times of the events from `from` on, or `None` if there are none. Reads segments as
-    /// [`Self::seek_time`] does.
-    pub async fn time_ms_max(&self, partition: PartitionId, from: Offset) -> io::Result<Option<i64>> {
-        let mut latest = None;
-        for segment in self.segments_from(partition, from)? {
-            self.ensure_index(&segment).await?;
-            latest = latest.max(segment.time_ms_max(from));
-        }
-        Ok(latest)
-    }
-
-    fn segments_from(&self, partition: PartitionId, from: Offset) -> io::Result<Vec<Arc<Segment>>> {
-        let segments = self.files()?.state.lock().partitions.get(&partition).cloned().unwrap_or_default();
-        Ok(segments.into_iter().filter(|segment| from < segment.all().end).collect())
-    }
-
-    async fn ensure_index(&self, segment: &Arc<Segment>) -> io::Result<()> {
-        if segment.has_index() {
-            return Ok(());
-        }
-        let segment = Arc::clone(segment);
-        self.run(move |shard| segment.build_index(&shard.files).map_err(|error| shard.read_failed(&segment, error)))
-            .await
-    }
 }
 
 impl ShardFiles {
@@ -302,6 +263,13 @@ impl ShardFiles {
         let state = self.state.lock();
         let segments = state.partitions.get(&partition)?;
         segments.get(segments.partition_point(|segment| segment.all().end <= from)).cloned()
+    }
+
+    /// Returns all current segments that have events at or after `from`.
+    pub(super) fn segments_from(&self, partition: PartitionId, from: Offset) -> Vec<Arc<Segment>> {
+        let state = self.state.lock();
+        let segments = state.partitions.get(&partition).map(Vec::as_slice).unwrap_or_default();
+        segments[segments.partition_point(|segment| segment.all().end <= from)..].to_vec()
     }
 
     pub(super) fn is_live(&self, segment: &Arc<Segment>) -> bool {
@@ -524,6 +492,7 @@ impl ShardFiles {
     /// Records that the checkpoint in progress refers only to `extents`, which starts the countdown for deleting other
     /// dropped segments.
     pub(super) fn mark_referenced(&self, extents: &Extents) {
+        extents.0.iter().for_each(|(segment, extent)| segment.set_durable(*extent));
         let referenced: BTreeSet<*const Segment> = extents.0.iter().map(|(segment, _)| Arc::as_ptr(segment)).collect();
         let mut state = self.state.lock();
         let next = state.checkpoints + 1;
@@ -550,6 +519,7 @@ impl ShardFiles {
             gone
         };
         self.files.remove_with_empty_dirs(gone.iter().map(|(segment, _)| segment.path.as_path()));
+        self.files.indexing.request_round();
     }
 
     /// True while there are files to remove.
@@ -576,6 +546,7 @@ impl ShardFiles {
             }
         }
         for segment in segments {
+            segment.set_durable(segment.written());
             state.partitions.entry(segment.partition).or_default().push(segment);
         }
         state.partitions.values_mut().for_each(|series| series.sort_by_key(|segment| segment.base));

@@ -3,10 +3,13 @@
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "tests")]
 
 mod cache;
+mod compaction;
 mod damage;
 mod fences;
 mod formats;
 mod full;
+mod indexes;
+mod key_files;
 mod random;
 mod repair;
 mod rewrite;

@@ -118,7 +118,8 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
         }
         return sync(to);
     }
-    let is_segment = from.extension().is_some_and(|extension| extension == "seg" || extension == "bodies");
+    let is_segment =
+        from.extension().is_some_and(|extension| ["seg", "bodies", "idx", "keys"].iter().any(|it| extension == *it));
     if is_segment && fs::hard_link(from, to).is_ok() {
         return Ok(());
     }

@@ -27,8 +27,8 @@ pub const FILE_PROGRESS_TYPE: &str = "dev.weft.file.progress";
 /// stored below feature level 4.
 pub const FILE_PART_TYPES: [&str; 2] = [FILE_CHUNK_TYPE, FILE_PROGRESS_TYPE];
 
-/// Maximum number of keys in one step, which take about 20 MiB.
-const KEYS_MAX: usize = 500_000;
+/// Maximum number of keys that compaction holds in memory, which take about 20 MiB.
+pub const KEYS_MAX: usize = 500_000;
 
 /// How long compaction is postponed at most while the new data is smaller than the compacted data, in milliseconds.
 const WAIT_MS_MAX: u64 = 24 * 3_600_000;
@@ -125,6 +125,12 @@ impl Keyed {
         self.data.is_empty() && self.kind == TOMBSTONE.as_bytes()
     }
 
+    /// Returns a record that has the same key, and is a tombstone if this one is.
+    pub fn encode_without_value(self) -> Vec<u8> {
+        let kind = if self.is_tombstone() { self.kind } else { Bytes::new() };
+        Keyed { key: self.key, data: Bytes::new(), kind, empty_key: self.empty_key }.encode_to_vec()
+    }
+
     /// All events of a file have one key, and the file needs each of them.
     fn is_part_of_file(&self) -> bool {
         FILE_PART_TYPES.iter().any(|kind| self.kind == kind.as_bytes())
@@ -147,23 +153,33 @@ impl NewestOffsets {
         NewestOffsets { offsets: BTreeMap::new(), end: Offset(0), tombstones_below }
     }
 
-    /// Adds the range's next batch. Returns false once the key limit is reached and the range must end.
+    /// Adds the range's next batch.
     ///
     /// # Errors
     /// Its records cannot be decompressed.
-    pub fn add(&mut self, batch: &Batch) -> Result<bool, BatchError> {
+    pub fn add(&mut self, batch: &Batch) -> Result<(), BatchError> {
         for ((_, record), offset) in batch.records()?.zip(batch.header().base_offset..) {
             if let Some(event) = Keyed::read(record) {
                 self.offsets.insert(event.hash(), offset);
             }
         }
         self.end = Offset(batch.header().end_offset());
-        Ok(self.offsets.len() < KEYS_MAX)
+        Ok(())
     }
 
-    /// Extends the range past a batch whose events supersede nothing, because its transaction was aborted.
-    pub fn skip(&mut self, batch: &Batch) {
-        self.end = Offset(batch.header().end_offset());
+    /// Extends the range to `end` without adding keys, for example past the batch of an aborted transaction.
+    pub fn skip_to(&mut self, end: Offset) {
+        self.end = end;
+    }
+
+    /// Returns the hash and the newest offset of each key, sorted by hash.
+    pub fn entries(&self) -> impl ExactSizeIterator<Item = (u128, u64)> {
+        self.offsets.iter().map(|(hash, offset)| (*hash, *offset))
+    }
+
+    /// Adds keys in the form of [`NewestOffsets::entries`].
+    pub fn extend(&mut self, entries: impl Iterator<Item = (u128, u64)>) {
+        self.offsets.extend(entries);
     }
 
     /// The offset after the last event of the range.

@@ -248,7 +248,10 @@ impl RetentionTombstones {
         self.scanned = self.scanned.max(kept_from);
         let end = replica.end(id);
         while self.scanned < end {
-            let batches = replica.read(id, self.scanned, READ_BYTES_MAX).await?;
+            let batches = match replica.read_key_file(id, self.scanned, end).await? {
+                Some(batches) => batches,
+                None => replica.read(id, self.scanned, READ_BYTES_MAX).await?,
+            };
             let Some(last) = batches.last() else { break };
             self.scanned = Header::read(last).map_err(io::Error::other)?.end_offset();
             let tombstones =

@@ -1,6 +1,7 @@
 //! Builds key indexes on first use, and brings them up to date before each later use.
 //!
-//! An index is read from the committed events in the segments, so publishes, timers, restores and retention do not maintain it.
+//! An index is read from the committed events in the segments, or from their key files, so
+//! publishes, timers, restores and retention do not maintain it.
 
 use std::io;
 use std::ops::Range;
@@ -188,7 +189,10 @@ impl ShardReplica {
         let _permit = self.shared.keys.reads.acquire().await;
         let purges = self.purges.load(Ordering::Acquire);
         let stable = self.state().shard.partition(partition).map_or(from, |it| it.stable_offset());
-        let mut batches = self.read_stored(partition, from, READ_BYTES_MAX).await?;
+        let mut batches = match self.segments.read_keys(partition, from, READ_BYTES_MAX).await {
+            Some(batches) => batches,
+            None => self.read_stored(partition, from, READ_BYTES_MAX).await?,
+        };
         if batches.is_empty() {
             let state = self.state();
             let current = state.shard.partition(partition);

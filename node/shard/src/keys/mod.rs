@@ -2,6 +2,7 @@
 
 pub(super) mod expiry;
 mod load;
+mod stored;
 pub(super) mod sweeper;
 mod table;
 mod undecided;
@@ -21,6 +22,7 @@ use weft_proto::internal::v1::KeyQuery;
 use weft_proto::v1::{Error, ErrorCode, Event, GetKeyResponse, StoredEvent};
 
 pub(super) use load::{KeyIndexes, LOAD_WAIT_MAX, still_loading};
+pub(super) use stored::store_key_files;
 pub(super) use undecided::held_back;
 
 use super::ShardManager;

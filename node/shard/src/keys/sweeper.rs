@@ -1,6 +1,6 @@
 //! The sweeper: one task per shard deletes expired keys while this node leads it.
 //!
-//! It reads each event of a compacted partition once, to learn the earliest expiry and whether a key is misplaced. It needs the
+//! It reads each key of a compacted partition once, to learn the earliest expiry and whether a key is misplaced. It needs the
 //! partition's key index only when a value is due. Lookups and conditions do not depend on it: they delete an expired key themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use weft_cluster_events::key_index::{ExpiryCause, KeyIndex, StoredKey, earliest_
 use weft_proto::internal::v1::{TopicRecord, TrimPartition};
 use weft_proto::v1::{Error, ErrorCode};
 
-use super::expiry::{KEY_BYTES_MAX, READ_BYTES_MAX, TOMBSTONES_MAX, damaged};
+use super::expiry::{KEY_BYTES_MAX, TOMBSTONES_MAX, damaged};
 use super::{LOAD_WAIT_MAX, held_back, unreadable};
 use crate::replica::ShardReplica;
 use crate::stable::StableRead;
@@ -178,7 +178,7 @@ impl PartitionSweep {
         let Some(topic) = view.registry.topic_by_id(id.topic).cloned() else { return Ok(false) };
         // The index ends at the stable offset, so it would not know a later value when that is due.
         let end = Offset(replica.stable_end(id));
-        let read = replica.read_stable(id, self.scanned.0, READ_BYTES_MAX).await;
+        let read = replica.read_stable_keys(id, self.scanned.0).await;
         let read = read.map_err(|error| unreadable(id, &error))?;
         if read.batches.is_empty() {
             return Ok(false);

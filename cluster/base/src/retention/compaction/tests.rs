@@ -40,7 +40,7 @@ fn log(batches: &[Vec<KeyValue>]) -> Vec<Batch> {
 fn compact(log: &mut Vec<Batch>, done: u64, below: u64, tombstones_below: u64) -> u64 {
     let mut newest = NewestOffsets::new(Offset(tombstones_below));
     let new = |batch: &&Batch| done <= batch.header().base_offset && batch.header().end_offset() <= below;
-    log.iter().filter(new).for_each(|batch| assert!(newest.add(batch).unwrap()));
+    log.iter().filter(new).for_each(|batch| newest.add(batch).unwrap());
     if newest.end().0 == 0 {
         return done;
     }
