@@ -21,6 +21,9 @@ use super::{Checkpointed, FrozenReplica, Inner, space};
 const SYNCS_MAX: usize = 8;
 /// The log of a provisionally fenced replica may hold back this many times `checkpoint_bytes` of the journal.
 const RESERVED_CHECKPOINTS_MAX: u64 = 4;
+/// A journal is quiet if it has grown by less than this part of a file since the last checkpoint. It then frees all old files if that
+/// takes writing at most this part of their size.
+const QUIET_DIVISOR: u64 = 32;
 /// The delay before a failed checkpoint is retried.
 const FAILED_PAUSE: Duration = Duration::from_millis(500);
 
@@ -107,7 +110,7 @@ async fn take(inner: &Arc<Inner>) -> io::Result<()> {
         let files = Arc::clone(&inner.files);
         inner.host.run_blocking(move || files.remove_with_empty_dirs(unused.iter().map(PathBuf::as_path))).await;
     }
-    let result = finish(inner, capture_lsn, captures).await;
+    let result = finish(inner, capture_lsn, covered, captures).await;
     if result.is_ok() {
         inner.checkpoints.lock().catch_up_bytes = 0;
     } else {
@@ -160,8 +163,12 @@ fn limit_reservation(inner: &Inner, group: &StoredReplica) {
     }
 }
 
-async fn finish(inner: &Arc<Inner>, capture_lsn: u64, captures: Vec<Capture>) -> io::Result<()> {
-    move_old_entries(inner).await?;
+async fn finish(inner: &Arc<Inner>, capture_lsn: u64, covered_bytes: u64, captures: Vec<Capture>) -> io::Result<()> {
+    move_old_entries(inner, inner.config.checkpoint_bytes.0.saturating_mul(2), 2).await?;
+    if covered_bytes < inner.config.journal_slot_bytes.0 / QUIET_DIVISOR && !inner.space.full() {
+        // A restart reads every file from the oldest entry on, and idle groups keep their last entries.
+        move_old_entries(inner, 0, QUIET_DIVISOR).await?;
+    }
     release_body_files(inner).await;
     let floor = floor(inner, capture_lsn);
     assert!(floor.0 <= capture_lsn, "records queued since the capture must be replayed");
@@ -213,11 +220,10 @@ fn floor(inner: &Inner, capture_lsn: u64) -> (u64, u32) {
 }
 
 /// Rewrites old entries of stalled groups at the head of the journal, so that they do not pin old files. Runs only if
-/// the files in use exceed twice `checkpoint_bytes`, and if it writes at most half as much as it frees.
-async fn move_old_entries(inner: &Arc<Inner>) -> io::Result<()> {
+/// the files in use exceed `limit` bytes, and if it frees at least `gain_min` times as much as it writes.
+async fn move_old_entries(inner: &Arc<Inner>, limit: u64, gain_min: u64) -> io::Result<()> {
     let used = inner.journal.slots.used();
     let mut left: u64 = used.iter().map(|(_, bytes)| bytes).sum();
-    let limit = inner.config.checkpoint_bytes.0.saturating_mul(2);
     let mut freed = 0;
     let mut cutoff = 0;
     for pair in used.windows(2) {
@@ -236,7 +242,7 @@ async fn move_old_entries(inner: &Arc<Inner>) -> io::Result<()> {
         let host = Arc::clone(&inner.host);
         host.run_blocking(move || {
             let cost: u64 = groups.iter().map(|group| group.old_bytes(cutoff)).sum();
-            if cost == 0 || cost > freed / 2 {
+            if cost == 0 || cost > freed / gain_min {
                 return false;
             }
             for group in groups {

@@ -24,7 +24,7 @@ use super::split_entry::{self, BodyRow};
 pub(super) const ALIGN_BYTES: usize = weft_host::BLOCK_BYTES;
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
-const STAMP_BYTES: usize = 8;
+pub(super) const STAMP_BYTES: usize = 8;
 const STRIPE_BYTES: usize = SECTOR_BYTES - STAMP_BYTES;
 const HEADER_BYTES: usize = 48;
 /// Bytes of one record's directory entry.
@@ -246,6 +246,11 @@ pub(super) enum DecodeOutcome {
     },
     /// No frame starts at this position.
     Nothing,
+}
+
+/// Returns the LSN in the stamp at the start of a sector, which is 0 if the sector was never written.
+pub(super) fn stamped_lsn(sector: &[u8]) -> u64 {
+    u64_at(sector, 0) & !FIRST
 }
 
 /// Reads the frame at `start` of a journal file's bytes.
