@@ -4,9 +4,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use super::frame::{self, ALIGN_BYTES, DecodeOutcome, Frame};
+use super::frame::{self, ALIGN_BYTES, DecodeOutcome, Frame, STAMP_BYTES};
 use super::slots::{SlotUsage, slot_of};
-use weft_host::{Disk, OpenMode};
+use weft_host::{Disk, DiskFile, OpenMode};
+
+/// The distance between the stamps that are sampled to find the end of a file's frames.
+const SAMPLE_EVERY_BYTES: u64 = 128 << 10;
+/// A file is read this far beyond its last current sample, so that frames after lost sectors are found.
+const MARGIN_BYTES: u64 = 2 << 20;
 
 /// A complete or corrupt frame found by the scan.
 pub(super) enum ScannedFrame {
@@ -53,6 +58,26 @@ impl Scan {
     }
 }
 
+/// Returns a file's contents, with zeros for the unused part at its end, and the position of that part.
+fn read_used_part(file: &dyn DiskFile, bytes: u64, floor: u64) -> io::Result<(Vec<u8>, u64)> {
+    let mut sample = bytes.saturating_sub(STAMP_BYTES as u64) / SAMPLE_EVERY_BYTES * SAMPLE_EVERY_BYTES;
+    while sample > 0 && frame::stamped_lsn(&file.read_exact_at(STAMP_BYTES, sample)?) < floor.max(1) {
+        sample -= SAMPLE_EVERY_BYTES;
+    }
+
+    let end = bytes.min(sample + MARGIN_BYTES);
+    // The length stays, because a torn frame that exceeded it would count as corrupt.
+    let mut content = vec![0; bytes as usize];
+    let mut filled = 0;
+    while filled < end {
+        match file.read_at(&mut content[filled as usize..end as usize], filled)? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => filled += count as u64,
+        }
+    }
+    Ok((content, end))
+}
+
 /// Reads all journal files; frames before `floor` are left over from an earlier use of their file.
 pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64, floor_prev_crc: u32) -> io::Result<Scan> {
     let mut scan = Scan::default();
@@ -64,7 +89,7 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64, floor_prev_crc: u32)
         let Some(slot) = slot_of(&name) else { continue };
         let file = disk.open(&dir.join(&name), OpenMode::Read)?;
         let bytes = file.len()?;
-        let content = file.read_exact_at(bytes as usize, 0)?;
+        let (content, end) = read_used_part(&*file, bytes, floor)?;
         let mut used: Option<SlotUsage> = None;
         let mut note = |lsn: u64, prev_crc: u32| {
             let used = used.get_or_insert(SlotUsage { first_lsn: lsn, first_prev_crc: prev_crc, last_lsn: lsn });
@@ -73,7 +98,7 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64, floor_prev_crc: u32)
         let mut at = 0;
         // LSNs increase within one use of a file, so a lower LSN is left over from an earlier use.
         let mut last = floor.saturating_sub(1);
-        while at < bytes {
+        while at < end {
             let mut next = at + ALIGN_BYTES as u64;
             match frame::decode(&content, at) {
                 DecodeOutcome::Complete(frame) if frame.lsn > last => {

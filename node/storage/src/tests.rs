@@ -12,6 +12,7 @@ mod indexes;
 mod key_files;
 mod random;
 mod repair;
+mod restart;
 mod rewrite;
 mod snapshots;
 mod times;
