@@ -23,6 +23,7 @@ mod handlers;
 mod health;
 mod host;
 mod http;
+mod indexes;
 mod instances;
 mod isolation;
 mod kafka;

@@ -80,7 +80,7 @@ pub(super) const AREAS: &[Area] = &[
     // Replication and storage.
     Area {
         paths: &["node/storage"],
-        scenarios: "catch_up compaction old_disks repair retention proposals scenarios",
+        scenarios: "catch_up compaction indexes old_disks repair retention proposals scenarios",
         seeds: true,
         checks: &["faults --only damaged-folder --only old-folder --only foreign-folder", "full", "retention", FLIGHTS],
         ..NONE

@@ -1,5 +1,7 @@
 //! Large batches, whose bodies are written once to body files.
 
+mod indexes;
+
 use bytes::{Buf, BufMut};
 use weft_common::rng::SeededRng;
 use weft_fuzz::golden;
