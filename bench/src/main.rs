@@ -30,6 +30,7 @@ mod peers;
 mod process;
 mod rounds;
 mod spine;
+mod storage;
 mod table;
 mod targets;
 mod time;
@@ -69,6 +70,8 @@ enum Bench {
     Growth(growth::Args),
     /// Measure the speed of creating, verifying and restoring a backup.
     Backup(backup::Args),
+    /// Count the bytes that restarts, first lookups, transfers and compaction read or send, and the peak memory.
+    Storage(storage::Args),
     /// Compare Weft with NATS, Kafka, nginx, HAProxy and Envoy, if installed.
     Peers(peers::Args),
     /// Run Kafka's performance tools against Weft and Kafka: produce, fetch and failover.
@@ -99,6 +102,7 @@ async fn main() -> Result<ExitCode> {
         Bench::Access(args) => access::run(args).await,
         Bench::Growth(args) => growth::run(args).await,
         Bench::Backup(args) => backup::run(args).await,
+        Bench::Storage(args) => storage::run(args).await,
         Bench::Peers(args) => peers::run(args).await,
         Bench::Kafka(args) => kafka::run(args).await,
         Bench::Sdk(args) => peers::sdks::run(args).await,

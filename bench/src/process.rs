@@ -57,6 +57,11 @@ pub(crate) fn written_bytes(pids: &[u32]) -> Result<u64> {
     pids.iter().map(|pid| count(Path::new(&format!("/proc/{pid}/io")), &["write_bytes:"])).sum()
 }
 
+/// Returns the total bytes that `pids` have read from files, whether or not the page cache had them.
+pub(crate) fn read_bytes(pids: &[u32]) -> Result<u64> {
+    pids.iter().map(|pid| count(Path::new(&format!("/proc/{pid}/io")), &["rchar:"])).sum()
+}
+
 /// Returns whether all threads of `pids` sleep: none runs, or waits for a CPU or a disk.
 pub(crate) fn is_idle(pids: &[u32]) -> Result<bool> {
     for pid in pids {
