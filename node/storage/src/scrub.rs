@@ -1,6 +1,8 @@
 //! The scrub periodically verifies all segments and state files at a limited rate, so that corruption is found while other replicas
 //! are intact. `scrub_progress` lets it continue after a restart.
 
+pub(super) mod journal;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +22,10 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Scrubs for as long as the node runs, unless it is switched off.
 pub(super) async fn run(inner: Arc<Inner>) {
+    futures::future::join(journal::run(Arc::clone(&inner)), scrub_replicas(inner)).await;
+}
+
+async fn scrub_replicas(inner: Arc<Inner>) {
     let per_second = inner.config.scrub_bytes_per_second.as_u64();
     if per_second == 0 {
         return;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
+use tokio::sync::Notify;
 
 use super::envelope::invalid;
 use super::frame::{self, ALIGN_BYTES, JournalPosition};
@@ -44,6 +45,7 @@ pub(super) struct Slots {
     dir: PathBuf,
     slot_bytes: u64,
     ring: Mutex<Ring>,
+    pub(super) damage_found: Notify,
 }
 
 #[derive(Default)]
@@ -51,6 +53,8 @@ struct Ring {
     slots: BTreeMap<u32, Slot>,
     /// The slots whose files were deleted or replaced. They take no frames until they are restored.
     unlinked: BTreeSet<u32>,
+    /// The slots with a corrupt frame. They take no frames, and are deleted once they are free.
+    damaged: BTreeSet<u32>,
     id_next: u32,
     active: Option<u32>,
     /// Where the next frame goes in the active slot.
@@ -80,7 +84,8 @@ impl Slots {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf, slot_bytes: u64, slots: BTreeMap<u32, Slot>) -> Slots {
         let id_next = slots.keys().next_back().map_or(0, |last| last + 1);
         let slot_bytes = slot_bytes.max(ALIGN_BYTES as u64).next_multiple_of(ALIGN_BYTES as u64);
-        Slots { disk, dir, slot_bytes, ring: Mutex::new(Ring { slots, id_next, ..Ring::default() }) }
+        let ring = Mutex::new(Ring { slots, id_next, ..Ring::default() });
+        Slots { disk, dir, slot_bytes, ring, damage_found: Notify::new() }
     }
 
     /// Finds space for a frame of `bytes` bytes: in the active slot, in a free slot that is large enough, or in a new
@@ -241,6 +246,43 @@ impl Slots {
         used
     }
 
+    /// Returns the ID, frames and size of each used slot that is not known to be damaged.
+    pub(super) fn intact(&self) -> Vec<(u32, SlotUsage, u64)> {
+        let ring = self.ring.lock();
+        let intact = ring.slots.iter().filter(|(id, _)| !ring.damaged.contains(id));
+        intact.filter_map(|(id, slot)| Some((*id, slot.used?, slot.bytes))).collect()
+    }
+
+    /// Returns a slot's file, unless the slot was recycled since it got frame `lsn`.
+    pub(super) fn file_with(&self, id: u32, lsn: u64) -> Option<Arc<dyn DiskFile>> {
+        let ring = self.ring.lock();
+        let slot = ring.slots.get(&id).filter(|slot| slot.used.is_some_and(|used| used.first_lsn <= lsn))?;
+        Some(Arc::clone(&slot.file))
+    }
+
+    /// Records that frame `lsn` cannot be read back from a slot, unless the slot was recycled meanwhile.
+    pub(super) fn mark_damaged(&self, id: u32, lsn: u64) {
+        if self.file_with(id, lsn).is_some() && self.ring.lock().damaged.insert(id) {
+            tracing::error!(path = %self.dir.join(file_name(id)).display(), lsn, "a journal file is corrupt; replacing it");
+            self.damage_found.notify_one();
+        }
+    }
+
+    /// Deletes the damaged slots that are free. Returns the last frame of the others, if there are any.
+    pub(super) fn remove_damaged(&self) -> Option<u64> {
+        let (free, last_lsn) = {
+            let mut ring = self.ring.lock();
+            let Ring { slots, damaged, .. } = &mut *ring;
+            let free: Vec<u32> =
+                damaged.extract_if(.., |id| slots.get(id).is_none_or(|it| it.used.is_none())).collect();
+            slots.retain(|id, _| !free.contains(id));
+            (free, damaged.iter().filter_map(|id| Some(slots.get(id)?.used?.last_lsn)).max())
+        };
+        // A file that stays is below the floor, where recovery ignores it.
+        free.iter().for_each(|id| drop(self.disk.remove(&self.dir.join(file_name(*id)))));
+        last_lsn
+    }
+
     /// Reads a payload back and checks it.
     ///
     /// # Errors
@@ -260,12 +302,14 @@ impl Slots {
             ))
         };
         let (start, count) = frame::span(position.at, bytes);
-        let sectors = file.ok_or_else(damaged)?.read_exact_at(count, position.frame + start)?;
-        let payload = frame::unstripe(&sectors, position.lsn, position.at, bytes).ok_or_else(damaged)?;
-        if crc32c::crc32c(&payload) != crc {
-            return Err(damaged());
+        let read = file.ok_or_else(damaged)?.read_exact_at(count, position.frame + start).and_then(|sectors| {
+            let payload = frame::unstripe(&sectors, position.lsn, position.at, bytes);
+            payload.filter(|payload| crc32c::crc32c(payload) == crc).ok_or_else(damaged)
+        });
+        if read.is_err() {
+            self.mark_damaged(position.slot, position.lsn);
         }
-        Ok(payload)
+        read
     }
 }
 
@@ -296,19 +340,23 @@ fn aligned_zeros() -> &'static [u8] {
 }
 
 impl Ring {
+    fn takes_frames(&self, id: u32) -> bool {
+        !self.unlinked.contains(&id) && !self.damaged.contains(&id)
+    }
+
     fn has_small_frames(&self) -> bool {
         self.mean_bytes <= SMALL_FRAME_BYTES
     }
 
     fn allocate(&mut self, bytes: u64, lsn: u64, first_prev_crc: u32) -> Option<Target> {
         self.mean_bytes = (self.mean_bytes * (FRAMES_IN_MEAN - 1) + bytes) / FRAMES_IN_MEAN;
-        let active = self.active.filter(|id| !self.unlinked.contains(id)).and_then(|id| self.slots.get(&id));
+        let active = self.active.filter(|id| self.takes_frames(*id)).and_then(|id| self.slots.get(&id));
         let is_full = active.is_none_or(|slot| self.at + bytes > slot.bytes);
         let is_slow = self.has_small_frames() && active.is_some_and(|slot| slot.is_blank);
         let free = self
             .slots
             .iter()
-            .filter(|(id, slot)| slot.used.is_none() && slot.bytes >= bytes && !self.unlinked.contains(id));
+            .filter(|(id, slot)| slot.used.is_none() && slot.bytes >= bytes && self.takes_frames(**id));
         // Use the smallest slot that fits, to keep large slots for large frames.
         let next = || free.clone().map(|(id, slot)| (slot.is_blank, slot.bytes, *id)).min();
         if is_full || is_slow && next().is_some_and(|(is_blank, ..)| !is_blank) {

@@ -90,3 +90,39 @@ fn a_retired_replica_serves_ranges_until_it_is_released() {
     });
     assert!(files_named(&disk, ".seg").is_empty());
 }
+
+#[test]
+fn a_journal_file_that_is_corrupted_under_a_running_process_is_replaced() {
+    let config = StorageConfig { log_cache_bytes: ByteSize::mib(4), ..small() };
+    let entries = vec![entry(1, 0, b"small"), entry(1, 1, &vec![7; 300_000])];
+    // A stamp, a header, the directory, and a frame that is larger than one read.
+    for byte in [3, 20, 70, 290_000] {
+        let disk = MemoryDisk::default();
+        run_process(&disk, &config, async |storage, _, _| {
+            append(&storage.create_group(GROUP, 1).await.unwrap(), entries.clone()).await.unwrap();
+            scrub::journal::verify(&storage.inner, u64::MAX).await;
+            assert_eq!(storage.inner.journal.slots.intact().len(), 2);
+
+            let path = files_named(&disk, ".wal").into_iter().max_by_key(|it| disk.bytes(it).unwrap().len()).unwrap();
+            disk.flip_bit(&path, byte, 1);
+            scrub::journal::verify(&storage.inner, u64::MAX).await;
+            assert_eq!(
+                storage
+                    .inner
+                    .journal
+                    .slots
+                    .intact()
+                    .iter()
+                    .find(|it| path.ends_with(slots::file_name(it.0)))
+                    .map(|it| it.0),
+                None
+            );
+            super::full::until(|| disk.bytes(&path).is_none()).await;
+        });
+        disk.crash(Crash::LoseAll);
+        run_process(&disk, &config, async |storage, recovered, _| {
+            assert_eq!(recovered[0].fenced, None);
+            assert!(storage.log(GROUP).unwrap().read(0..2, 1 << 20).await.unwrap() == entries);
+        });
+    }
+}
