@@ -403,7 +403,7 @@ impl GroupLog {
         self.group.log.lock().count_within(last, bytes_max)
     }
 
-    /// Watches the index of the last checkpointed entry whose body was found to be damaged. The log must be purged up to there.
+    /// Watches the index of the last checkpointed entry that was found to be damaged. The log must be purged up to there.
     pub fn unreadable(&self) -> watch::Receiver<Option<u64>> {
         self.group.unreadable.subscribe()
     }
@@ -625,26 +625,5 @@ impl Segments {
             return Err(envelope::invalid("this replica's segment differs from the requested one".to_owned()));
         }
         Ok(part)
-    }
-
-    /// Starts receiving a snapshot. The result lists the files of `wanted` that are missing or differ on this node.
-    ///
-    /// # Errors
-    /// `StorageFull` if the missing files would take free space below the watermark.
-    pub async fn stage(&self, wanted: Vec<SegmentInfo>) -> io::Result<Staging> {
-        // Files are compared by their written bytes, so buffered batches would count as missing.
-        self.flush().await?;
-        let missing = || io::Error::new(io::ErrorKind::NotFound, "the group does not exist on this node");
-        let group = self.group.as_ref().ok_or_else(missing)?;
-        let staging = Staging::start(&self.inner, group, &wanted);
-        let bytes = staging.missing.iter().map(|file| file.bytes).sum();
-        if bytes > 0 && !self.inner.space.has_space_for(bytes) {
-            let mut message = format!("the disk has no space for a snapshot of {bytes} bytes");
-            if let Some(dir) = self.inner.retired_dirs(group.id).first() {
-                message += &format!("; free some space, or delete the previous replica in {}", dir.display());
-            }
-            return Err(io::Error::new(io::ErrorKind::StorageFull, message));
-        }
-        Ok(staging)
     }
 }

@@ -21,6 +21,7 @@ use super::segments::ShardFiles;
 use super::slots::{Slot, Slots, file_name};
 use super::space::{self, Space};
 use super::split_entry::{EntryBodies, LargeBody};
+use super::staging::ReceivedFiles;
 use super::{RecoveredGroup, StorageConfig};
 use weft_host::{Disk, Host, OpenMode};
 
@@ -80,8 +81,11 @@ pub(super) fn open(
         let replica_dir = group_dir(dir, group, found.replica);
         meta_next = meta_next.max(found.checkpoint.as_ref().map_or(0, |meta| meta.number) + 1);
         let shard = ShardFiles::new(Arc::clone(&files), replica_dir.clone());
+        let mut received = ReceivedFiles::default();
         if found.fenced.is_none() {
-            repair(&**disk, &shard, &mut found, &loaded.metas)?;
+            received = ReceivedFiles::load(&shard, found.meta.as_ref().map_or(&[], |meta| &meta.files));
+            meta_next = received.segments().map(|segment| segment.version + 1).fold(meta_next, u64::max);
+            repair(&**disk, &shard, &mut found, &loaded.metas, &received)?;
             mark_known_damage(group, &shard, &found, &known_damage);
         }
         replica_dirs.insert(replica_dir);
@@ -97,6 +101,7 @@ pub(super) fn open(
         let replica = found.replica;
         let log = log_of(found, &shard);
         groups.insert(id, StoredReplica::new(group, replica, shard, log));
+        received.keep_for(&groups[&id]);
     }
     let lost = record_frame_loss(&**disk, dir, &loaded)?;
     Ok(OpenedDirectory {
@@ -201,7 +206,13 @@ fn open_body_files(disk: &dyn Disk, shard: &ShardFiles, found: &mut LoadedGroup)
 
 /// Truncates segments to their checkpointed lengths and deletes files that neither the checkpoint nor the log refers to.
 /// Raft recreates that data from the log.
-fn repair(disk: &dyn Disk, shard: &Arc<ShardFiles>, found: &mut LoadedGroup, metas: &[u64]) -> io::Result<()> {
+fn repair(
+    disk: &dyn Disk,
+    shard: &Arc<ShardFiles>,
+    found: &mut LoadedGroup,
+    metas: &[u64],
+    received: &ReceivedFiles,
+) -> io::Result<()> {
     let mut kept = open_body_files(disk, shard, found)?;
     let mut segments = Vec::new();
     for file in found.meta.iter().flat_map(|meta| &meta.files) {
@@ -214,7 +225,7 @@ fn repair(disk: &dyn Disk, shard: &Arc<ShardFiles>, found: &mut LoadedGroup, met
         }
         segments.push(segment);
     }
-    kept.extend(segments.iter().map(|segment| segment.path.clone()));
+    kept.extend(segments.iter().chain(received.segments()).map(|segment| segment.path.clone()));
     shard.switch(segments);
     if !disk.exists(&shard.dir) {
         return Ok(());
