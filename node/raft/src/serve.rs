@@ -229,7 +229,14 @@ async fn install(
     let meta = convert::meta_from_wire(meta)?;
     check_leader_consistency(groups, group, group.applied(), vote.leader_id.term, meta.last_log_id.iter())
         .map_err(io::Error::other)?;
+
+    let applied = group.applied();
     let snapshot = group.inner.machine.stage(from, &meta, EncodedManifest { bytes: request.manifest }).await?;
+    // The received files continue a shard's segments from where they ended before the transfer.
+    if group.id() != RaftGroup::REGISTRY && group.inner.log.state().committed > applied {
+        return Err(io::Error::other("the replica was still applying its log during the transfer"));
+    }
+
     let snapshot = openraft::Snapshot { meta, snapshot };
     let response = group.inner.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
     if response.vote == vote {

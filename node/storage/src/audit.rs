@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::group::StoredReplica;
 use super::segment::Segment;
+use super::staging::ReceivedFiles;
 use super::{Inner, identity, is_full, meta};
 
 /// The time between two rounds.
@@ -74,6 +75,7 @@ impl AuditQueue {
                 Some(Some(segment)) => check_segment(&group, &segment),
                 Some(None) => {}
                 None => {
+                    ReceivedFiles::expire(&group);
                     self.segments = group.files.live().iter().map(Arc::downgrade).collect();
                     check_state(inner, &group, |it| {
                         inner.files.check(&meta::meta_path(&group.files.dir, it.number), 1)

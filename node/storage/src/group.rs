@@ -18,6 +18,7 @@ use super::journal::Item;
 use super::meta::MetaRef;
 use super::segments::ShardFiles;
 use super::split_entry::{EntryBodies, LargeBody};
+use super::staging::ReceivedFiles;
 use super::{Inner, LogEntry, LogState, StoredVote, WriteCallback, write_once};
 
 /// The memory overhead of a cached entry, in addition to its payload.
@@ -33,6 +34,7 @@ pub(super) struct StoredReplica {
     pub(super) is_state_lost: AtomicBool,
     /// See `GroupLog::unreadable`.
     pub(super) unreadable: watch::Sender<Option<u64>>,
+    pub(super) received: Mutex<ReceivedFiles>,
 }
 
 /// The log of a group.
@@ -243,6 +245,7 @@ impl StoredReplica {
             log: Mutex::new(log),
             is_state_lost: AtomicBool::new(false),
             unreadable: watch::Sender::default(),
+            received: Mutex::default(),
         })
     }
 
@@ -421,7 +424,6 @@ impl StoredReplica {
             };
             inner.metrics.entries_read.inc();
             let slots = &inner.journal.slots;
-            let is_split = large.is_some();
             let read = match large {
                 None => slots.read(&position, bytes, crc),
                 Some(large) => slots
@@ -441,8 +443,8 @@ impl StoredReplica {
                     if same.is_none_or(|now| now.lsn != position.lsn) {
                         continue;
                     }
-                    // The bodies of a checkpointed entry belong to segments, which are repaired without a fence.
-                    let is_covered = is_split && log.checkpoint.as_ref().is_some_and(|meta| index <= meta.index);
+                    // This replica no longer needs a checkpointed entry, and a follower can take a snapshot instead.
+                    let is_covered = log.checkpoint.as_ref().is_some_and(|meta| index <= meta.index);
                     if is_covered && !super::is_full(&error) {
                         self.unreadable.send_modify(|last| *last = Some(index).max(*last));
                     } else if error.kind() == io::ErrorKind::InvalidData {

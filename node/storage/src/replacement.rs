@@ -84,12 +84,11 @@ impl SegmentReplacement {
 
     /// Replaces the damaged segment, and requests a checkpoint. Returns false if the segment was changed or dropped meanwhile.
     ///
-    /// No batch may be appended to the replica during this call.
-    pub fn install(mut self) -> bool {
+    /// No batch may be appended to the replica during this call. `allows_gap` is whether the partition's next batch may follow a gap.
+    pub fn install(mut self, allows_gap: bool) -> bool {
         let end = self.replaced.end;
-        // The next batch must follow the partition's last segment without a gap.
         let keeps_end = self.new.written().end == end || self.files.segment_from(self.old.partition, end).is_some();
-        if !keeps_end || self.old.all().end != end {
+        if !(keeps_end || allows_gap) || self.old.all().end != end {
             return false;
         }
         self.is_installed = self.files.replace(std::slice::from_ref(&self.old), &self.new, self.snapshots);

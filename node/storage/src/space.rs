@@ -71,6 +71,8 @@ pub(super) struct Space {
     free: AtomicU64,
     /// The bytes of log entries appended since the last check. They will soon be written to segments.
     taken: AtomicU64,
+    /// The bytes that snapshot transfers have yet to write.
+    reserved: AtomicU64,
     full: watch::Sender<bool>,
     /// Notified when a write hits a full disk, to trigger a check.
     pub(super) due: Notify,
@@ -83,6 +85,7 @@ impl Space {
             reserve: config.ballast_bytes.0 / 2,
             free: AtomicU64::new(u64::MAX),
             taken: AtomicU64::new(0),
+            reserved: AtomicU64::new(0),
             full: watch::Sender::new(false),
             due: Notify::new(),
         }
@@ -146,6 +149,43 @@ impl Space {
         }
         metrics.full.set(i64::from(full));
         self.full.send_replace(full);
+    }
+}
+
+/// Disk space that one transfer will use, and that no other can reserve. Dropping it releases the unused part.
+pub(super) struct SpaceReservation {
+    space: Arc<Space>,
+    bytes: u64,
+}
+
+impl SpaceReservation {
+    pub(super) fn new(space: &Arc<Space>) -> SpaceReservation {
+        SpaceReservation { space: Arc::clone(space), bytes: 0 }
+    }
+
+    /// Changes the size. Returns false if all reservations together would then take free space below the watermark.
+    pub(super) fn resize(&mut self, bytes: u64) -> bool {
+        let available = self.space.left().saturating_sub(self.space.min);
+        let change = |all: u64| (all - self.bytes).checked_add(bytes).filter(|all| bytes == 0 || *all <= available);
+        let fits = self.space.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok();
+        if fits {
+            self.bytes = bytes;
+        }
+        fits
+    }
+
+    /// Accounts for bytes that are about to be written.
+    pub(super) fn consume(&mut self, bytes: u64) {
+        let released = bytes.min(self.bytes);
+        self.space.take(bytes);
+        self.space.reserved.fetch_sub(released, Ordering::Relaxed);
+        self.bytes -= released;
+    }
+}
+
+impl Drop for SpaceReservation {
+    fn drop(&mut self) {
+        self.space.reserved.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 

@@ -1,239 +1,257 @@
-//! Receives a snapshot into files with new names, and switches to them with one journal record.
+//! Receives the bytes of a snapshot that a replica lacks, one file at a time. See docs/adr/021-state-transfer.md.
+//!
+//! `plan` finds those bytes, `incoming` stores them, and `install` switches the replica to the result.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod incoming;
+mod install;
+mod plan;
+
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use weft_cluster_base::ids::{LogPosition, Offset, PartitionId};
+use weft_batch::HEADER_BYTES;
+use weft_cluster_base::Feature;
+use weft_cluster_base::ids::{Offset, PartitionId, TopicId};
+use weft_proto::internal::v1::SegmentFile;
+
+pub(super) use incoming::ReceivedFiles;
+use incoming::{FileKey, IncomingFile};
+use install::PendingJoin;
+use plan::{Digest, KeptSegment, MissingFile, TransferPlan};
 
 use super::envelope::invalid;
 use super::group::StoredReplica;
-use super::meta::{self, Meta, MetaRef, Switch};
-use super::segment::{Extent, Segment, scan, segment_path};
-use super::space::sync_error;
-use super::{Inner, SegmentInfo, is_full};
-use weft_host::DiskFile;
+use super::segment::Extent;
+use super::space::SpaceReservation;
+use super::{Inner, SegmentInfo, Segments};
 
-/// A snapshot that is ready to install: its segments, the Install record's payload, and the guard that blocks
-/// checkpoints.
-type PreparedSnapshot<'a> = (Staging, (Vec<Arc<Segment>>, Switch), tokio::sync::MutexGuard<'a, ()>);
-
-/// Received files are read back in pieces of this size.
-const CHECK_BYTES: usize = 1 << 20;
-
-/// A snapshot that is being received. If it is dropped before `commit`, its files are scheduled for deletion.
+/// A snapshot that is being received. If it is dropped before `commit`, the replica's next transfer continues with its files.
 pub struct Staging {
-    /// The files that must be received in full, by partition and base offset.
-    pub missing: Vec<SegmentInfo>,
     inner: Arc<Inner>,
     group: Arc<StoredReplica>,
-    kept: Vec<Arc<Segment>>,
-    number: u64,
-    /// The files that have been created.
-    begun: BTreeMap<(PartitionId, Offset), PathBuf>,
-    /// The files that were verified since their last write.
-    checked: BTreeSet<(PartitionId, Offset)>,
-    committed: bool,
+    kept: Vec<KeptSegment>,
+    /// The first of them is the current file.
+    missing: VecDeque<MissingFile>,
+    received: ReceivedFiles,
+    /// The received files that are proven to belong to this snapshot.
+    complete: BTreeSet<FileKey>,
+    joins: Vec<PendingJoin>,
+    /// The current file and its size, while it is written by `write_salvaged`.
+    salvaged: Option<(IncomingFile, u64)>,
+    reservation: SpaceReservation,
+}
+
+impl Segments {
+    /// Starts receiving a snapshot with the files `wanted`, and reserves disk space for the bytes that this replica lacks.
+    ///
+    /// # Errors
+    /// `StorageFull` if those bytes, with all other reservations, would take free space below the watermark.
+    pub async fn stage(&self, mut wanted: Vec<SegmentInfo>) -> io::Result<Staging> {
+        // Files are compared by their written bytes, so buffered batches would count as missing.
+        self.flush().await?;
+        let group = Arc::clone(self.group.as_ref().expect("the flush has found the group"));
+        let local = group.files.live().into_iter().map(|segment| KeptSegment { extent: segment.written(), segment });
+        let local: Vec<KeptSegment> = local.collect();
+        wanted.sort_by_key(|file| (file.partition, file.base));
+        let TransferPlan { kept, missing } = TransferPlan::new(&local, &wanted);
+
+        let mut received = std::mem::take(&mut *group.received.lock());
+        let useful: BTreeSet<FileKey> =
+            wanted.iter().map(|file| (file.partition, file.base)).chain(missing.iter().map(key_of)).collect();
+        received.files.retain(|key, file| useful.contains(key) && !file.segment.is_damaged());
+        let mut staging = Staging {
+            inner: Arc::clone(&self.inner),
+            group,
+            kept,
+            missing: missing.into(),
+            received,
+            complete: BTreeSet::new(),
+            joins: Vec::new(),
+            salvaged: None,
+            reservation: SpaceReservation::new(&self.inner.space),
+        };
+        staging.reserve()?;
+        Ok(staging)
+    }
+}
+
+/// Identifies the file that holds the fetched part of `file`.
+fn key_of(file: &MissingFile) -> FileKey {
+    (file.info.partition, file.prefix.segments.last().map_or(file.info.base, |last| last.extent.end))
 }
 
 impl Staging {
-    pub(super) fn start(inner: &Arc<Inner>, group: &Arc<StoredReplica>, wanted: &[SegmentInfo]) -> Staging {
-        let mut missing = Vec::new();
-        let mut kept = Vec::new();
-        for info in wanted {
-            let same = |segment: &Arc<Segment>| {
-                let written = segment.written();
-                (written.bytes, written.crc) == (info.bytes, info.crc)
-            };
-            match group.files.find(info).filter(same) {
-                Some(segment) => kept.push(segment),
-                None => missing.push(info.clone()),
-            }
-        }
-        missing.sort_by_key(|info| (info.partition, info.base));
-        Staging {
-            missing,
-            inner: Arc::clone(inner),
-            group: Arc::clone(group),
-            kept,
-            number: inner.meta_number(),
-            begun: BTreeMap::new(),
-            checked: BTreeSet::new(),
-            committed: false,
-        }
+    /// Returns the current file, to which the other methods apply, or `None` if the snapshot is complete.
+    pub fn next_file(&self) -> Option<SegmentInfo> {
+        self.missing.front().map(|file| file.info.clone())
     }
 
-    /// Writes a part of a missing file.
-    ///
-    /// # Errors
-    /// `InvalidInput` if the file is not in `missing` or the data extends past its end, or a disk error.
-    pub async fn write(&mut self, file: &SegmentInfo, at: u64, data: Bytes) -> io::Result<()> {
-        let key = (file.partition, file.base);
-        let found = self.missing.binary_search_by_key(&key, |info| (info.partition, info.base));
-        if !found.is_ok_and(|index| self.missing[index] == *file) || at.saturating_add(data.len() as u64) > file.bytes {
-            let message = format!("{} bytes at {at} are not part of a missing file", data.len());
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+    /// Returns the position in the current file at which `write` continues. Drops an incomplete batch.
+    pub fn resume(&mut self) -> u64 {
+        let Some(current) = self.missing.front() else { return 0 };
+        if let Some(file) = self.received.files.get_mut(&key_of(current)) {
+            file.drop_partial();
         }
-        let path = segment_path(&self.group.files.dir, file.partition, file.base, self.number);
-        // Record the file before creating it, so that it is deleted even if this future is dropped.
-        let is_new = self.begun.insert(key, path.clone()).is_none();
-        self.checked.remove(&key);
-        self.inner.metrics.fetched_bytes.inc_by(data.len() as u64);
-        let files = Arc::clone(&self.group.files.files);
-        let write = move || {
-            let file = if is_new { files.create(&path) } else { files.open(&path) };
-            file?.write_at(&data, at)
-        };
-        self.inner.host.run_blocking(write).await
+        current.prefix.digest.bytes + self.fetched(current).bytes
     }
 
-    /// Verifies, ahead of `commit`, that a missing file was received intact.
+    /// Verifies and writes the next bytes of the current file.
     ///
     /// # Errors
-    /// `InvalidData` if the file is incomplete or corrupt. It can then be written again.
-    pub async fn check(&mut self, file: &SegmentInfo) -> io::Result<()> {
-        let path = segment_path(&self.group.files.dir, file.partition, file.base, self.number);
-        let files = Arc::clone(&self.group.files.files);
-        let info = file.clone();
-        self.inner.host.run_blocking(move || check(&*files.open(&path)?, &info)).await?;
-        self.checked.insert((file.partition, file.base));
+    /// `InvalidData` at a batch that is corrupt or does not fit; the earlier ones are kept. `StorageFull` below the watermark.
+    pub async fn write(&mut self, data: Bytes) -> io::Result<()> {
+        if !self.inner.space.has_space_for(data.len() as u64) {
+            return Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "the disk has filled up during a snapshot transfer",
+            ));
+        }
+        let current = self.current()?;
+        let bytes_max = current.info.bytes - current.prefix.digest.bytes;
+        self.reservation.consume(data.len() as u64);
+        self.with_file(move |file| file.write(&data, bytes_max)).await
+    }
+
+    /// Makes the current file durable, and continues with the next.
+    ///
+    /// # Errors
+    /// `InvalidData` if it does not have the size and CRC that the snapshot specifies, or a disk error.
+    pub async fn finish_file(&mut self) -> io::Result<()> {
+        let current = self.current()?;
+        if current.prefix.digest.then(self.fetched(current)) != Digest::of_file(&current.info) {
+            return Err(invalid("the received data does not match the announced size and CRC".to_owned()));
+        }
+        let writes_marker = self.inner.identity.lock().level >= Feature::IncrementalTransfers.level();
+        self.with_file(move |file| file.persist(writes_marker)).await?;
+        self.advance();
         Ok(())
     }
 
-    fn received(&self, info: &SegmentInfo) -> io::Result<(&PathBuf, Arc<dyn DiskFile>)> {
-        let missing = || invalid(format!("{} at offset {} was not received", info.partition, info.base));
-        let path = self.begun.get(&(info.partition, info.base)).ok_or_else(missing)?;
-        Ok((path, self.group.files.files.open(path)?))
+    /// Discards the bytes that were received for the current file.
+    pub fn restart_file(&mut self) {
+        if let Some(current) = self.missing.front() {
+            self.received.files.remove(&key_of(current));
+        }
     }
 
-    fn check_file(&self, info: &SegmentInfo) -> io::Result<()> {
-        let (path, file) = self.received(info)?;
-        check(&*file, info).map_err(|error| invalid(format!("{}: {error}", path.display())))
-    }
-
-    /// Verifies and syncs the files, then switches the replica to them, `state` and `at` with one journal record. After
-    /// a crash the replica has either the old or the new state, never a mixture. The log is purged up to `at`.
+    /// Gives up the local segments that the current file was assumed to continue, so that their offsets are fetched too. This can
+    /// change the current file. Returns false if there are no such segments.
     ///
     /// # Errors
-    /// `InvalidData` if a file is incomplete or does not match its CRC. The replica is then unchanged.
-    pub async fn commit(self, at: LogPosition, state: Bytes) -> io::Result<()> {
-        let inner = Arc::clone(&self.inner);
-        let (mut this, (segments, switch), _exclusive) = self.prepare_with_retries(&inner, at, state).await?;
-        let payload = postcard::to_allocvec(&switch).map_err(io::Error::other)?;
-        let (done, durable) = tokio::sync::oneshot::channel();
-        // From here on the files stay, and the switch happens even if this future is dropped.
-        this.committed = true;
-        let switched = {
-            let group = Arc::clone(&this.group);
-            let inner = Arc::clone(&inner);
-            move |result: io::Result<()>| {
-                if result.is_ok() {
-                    switch_to(&group, &inner, segments, switch.meta);
-                }
-                drop(done.send(result));
-            }
+    /// See [`Segments::stage`].
+    pub fn replace_prefix(&mut self) -> io::Result<bool> {
+        let Some(current) = self.missing.front_mut().filter(|it| !it.prefix.segments.is_empty()) else {
+            return Ok(false);
         };
-        this.group.install(&inner, at, payload.into(), Box::new(switched));
-        durable.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))
+        let covered = std::mem::take(&mut current.prefix).covered;
+        covered.iter().rev().for_each(|file| self.missing.push_front(MissingFile::whole(file)));
+        self.reserve().map(|()| true)
     }
 
-    /// Runs `prepare`, retrying for as long as the disk is full. The returned guard blocks checkpoints.
-    async fn prepare_with_retries(
-        mut self,
-        inner: &Inner,
-        at: LogPosition,
-        state: Bytes,
-    ) -> io::Result<PreparedSnapshot<'_>> {
-        loop {
-            let exclusive = inner.checkpoint_lock.lock().await;
-            let state = state.clone();
-            let (this, prepared) = inner
-                .host
-                .run_blocking(move || {
-                    let prepared = self.prepare(at, state);
-                    (self, prepared)
-                })
-                .await;
-            match prepared {
-                Err(error) if is_full(&error) => drop(exclusive),
-                prepared => return Ok((this, prepared?, exclusive)),
-            }
-            inner.wait_for_space().await?;
-            self = this;
+    /// Writes the next intact batches of a file that no replica has whole. `None` stands for lost ones.
+    ///
+    /// # Errors
+    /// A disk error.
+    pub async fn write_salvaged(&mut self, batches: Option<Vec<Bytes>>) -> io::Result<()> {
+        let key = key_of(self.current()?);
+        let (file, at) = self.salvaged.take().unwrap_or_else(|| (self.create_file(key), 0));
+        // Readers take an invalid header for damage. Without one, they would take the missing offsets for compacted.
+        let batches = batches.unwrap_or_else(|| vec![Bytes::from_static(&[0; HEADER_BYTES])]);
+        let end = at + batches.iter().map(|batch| batch.len() as u64).sum::<u64>();
+        let file = self.inner.host.run_blocking(move || file.write_unchecked(&batches, at).map(|()| file)).await?;
+        self.salvaged = Some((file, end));
+        Ok(())
+    }
+
+    /// Takes the output of `write_salvaged` as a damaged segment whose offsets end at `end`, and continues with the next file.
+    ///
+    /// # Errors
+    /// A disk error.
+    pub async fn finish_salvaged(&mut self, end: Offset) -> io::Result<()> {
+        let (mut file, bytes) = self.salvaged.take().ok_or(io::ErrorKind::InvalidInput)?;
+        let current = self.current()?;
+        let key = key_of(current);
+        let extent = Extent { bytes: bytes.max(current.info.bytes), crc: current.info.crc, end };
+        let file = self.inner.host.run_blocking(move || file.declare_damaged(extent).map(|()| file)).await?;
+        self.received.files.insert(key, file);
+        self.advance();
+        Ok(())
+    }
+
+    fn current(&self) -> io::Result<&MissingFile> {
+        self.missing.front().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "no file is missing"))
+    }
+
+    fn advance(&mut self) {
+        let Some(file) = self.missing.pop_front() else { return };
+        let key = key_of(&file);
+        self.complete.insert(key);
+        if let Some(last) = file.prefix.segments.last().filter(|last| last.segment.base == file.info.base) {
+            self.joins.push(PendingJoin { target: Arc::clone(&last.segment), rest: key });
         }
+        self.kept.extend(file.prefix.segments);
     }
 
-    fn prepare(&self, at: LogPosition, state: Bytes) -> io::Result<(Vec<Arc<Segment>>, Switch)> {
-        let files = &self.group.files;
-        let mut segments = self.kept.clone();
-        let mut dirs = BTreeSet::new();
-        for info in &self.missing {
-            if !self.checked.contains(&(info.partition, info.base)) {
-                self.check_file(info)?;
-            }
-            let (path, file) = self.received(info)?;
-            let mut end = info.base;
-            let read = |bytes, at| file.read_exact_at(bytes, at);
-            scan(read, path, 0..info.bytes, |header, _| end = Offset(header.base_offset + u64::from(header.count)))?;
-            file.sync_data().map_err(sync_error(path))?;
-            dirs.extend(path.ancestors().skip(1).take(4));
-            let extent = Extent { bytes: info.bytes, crc: info.crc, end };
-            segments.push(Segment::new(&files.dir, info.partition, info.base, self.number, extent));
+    fn fetched(&self, file: &MissingFile) -> Digest {
+        self.received.files.get(&key_of(file)).map(|it| Digest::of_extent(it.segment.written())).unwrap_or_default()
+    }
+
+    fn create_file(&self, key: FileKey) -> IncomingFile {
+        IncomingFile::new(&self.group.files, key, self.inner.meta_number())
+    }
+
+    /// Does blocking work on the current file. The work owns the file, so that no later transfer can use it concurrently. A disk
+    /// error discards it.
+    async fn with_file(
+        &mut self,
+        work: impl FnOnce(&mut IncomingFile) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let key = key_of(self.current()?);
+        let mut file = self.received.files.remove(&key).unwrap_or_else(|| self.create_file(key));
+        let (result, file) = self.inner.host.run_blocking(move || (work(&mut file), file)).await;
+        if result.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::InvalidData) {
+            self.received.files.insert(key, file);
         }
-        // In reverse, each directory is synced before its parent.
-        dirs.into_iter().rev().try_for_each(|dir| files.files.disk.sync_dir(dir))?;
-        files.sync()?;
-        files.files.disk.create_dir_all(&files.dir)?;
-        let meta = Meta {
-            group: self.group.id.0,
-            replica: self.group.replica,
-            term: at.term,
-            index: at.index,
-            files: segments.iter().map(|segment| segment.record(segment.written())).collect(),
-            state: state.into(),
-        };
-        let meta = meta::write_meta(&*files.files.disk, &files.dir, self.number, &meta)?;
-        for dir in files.dir.ancestors().skip(1).take(2) {
-            files.files.disk.sync_dir(dir)?;
+        result
+    }
+
+    fn reserve(&mut self) -> io::Result<()> {
+        let lacking =
+            self.missing.iter().map(|it| it.info.bytes.saturating_sub(it.prefix.digest.bytes + self.fetched(it).bytes));
+        let bytes = lacking.fold(0, u64::saturating_add);
+        if self.reservation.resize(bytes) {
+            return Ok(());
         }
-        Ok((segments, Switch { meta }))
-    }
-}
 
-/// Switches the replica's segments and checkpoint to the snapshot, once the Install record is durable.
-fn switch_to(group: &StoredReplica, inner: &Inner, segments: Vec<Arc<Segment>>, meta: MetaRef) {
-    group.files.switch(segments);
-    if let Some(old) = group.log.lock().checkpoint.replace(meta) {
-        let path = meta::meta_path(&group.files.dir, old.number);
-        let mut counts = inner.checkpoints.lock();
-        let number = counts.number;
-        counts.meta_garbage.push((path, number));
+        // A transfer that cannot finish must not keep the space that publishes and other transfers need.
+        self.received.files.clear();
+        let mut message = format!("the disk has no space for a snapshot of {bytes} bytes");
+        if let Some(dir) = self.inner.retired_dirs(self.group.id).first() {
+            message += &format!("; free some space, or delete the previous replica in {}", dir.display());
+        }
+        Err(io::Error::new(io::ErrorKind::StorageFull, message))
     }
-}
-
-fn check(file: &dyn DiskFile, info: &SegmentInfo) -> io::Result<()> {
-    if file.len()? != info.bytes {
-        return Err(invalid(format!("{} of {} bytes were received", file.len()?, info.bytes)));
-    }
-    let mut at = 0;
-    let mut crc = 0;
-    while at < info.bytes {
-        let piece = file.read_exact_at((info.bytes - at).min(CHECK_BYTES as u64) as usize, at)?;
-        crc = crc32c::crc32c_append(crc, &piece);
-        at += piece.len() as u64;
-    }
-    if crc != info.crc {
-        return Err(invalid("the received data does not match the announced CRC".to_owned()));
-    }
-    Ok(())
 }
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        if !self.committed {
-            std::mem::take(&mut self.begun).into_values().for_each(|path| self.group.files.files.discard(path));
+        if !self.received.files.is_empty() {
+            std::mem::take(&mut self.received).keep_for(&self.group);
         }
+    }
+}
+
+impl From<&SegmentFile> for SegmentInfo {
+    fn from(file: &SegmentFile) -> SegmentInfo {
+        let partition = PartitionId { topic: TopicId(file.topic), index: file.partition };
+        SegmentInfo { partition, base: Offset(file.base_offset), bytes: file.bytes, crc: file.crc }
+    }
+}
+
+impl From<&SegmentInfo> for SegmentFile {
+    fn from(&SegmentInfo { partition, base, bytes, crc }: &SegmentInfo) -> SegmentFile {
+        SegmentFile { topic: partition.topic.0, partition: partition.index, base_offset: base.0, bytes, crc }
     }
 }

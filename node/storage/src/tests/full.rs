@@ -11,7 +11,7 @@ fn journal_files(disk: &MemoryDisk) -> usize {
 }
 
 /// Waits until something holds; the test hangs if it never does.
-async fn until(mut holds: impl FnMut() -> bool) {
+pub(super) async fn until(mut holds: impl FnMut() -> bool) {
     while !holds() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -210,6 +210,24 @@ fn ballast_is_released_on_full_disk_and_recreated() {
 }
 
 #[test]
+fn concurrent_snapshots_cannot_reserve_the_same_space() {
+    let disk = MemoryDisk::default();
+    run_process(&disk, &small(), async |storage, _, _| {
+        storage.create_group(GROUP, 1).await.unwrap();
+        storage.create_group(RaftGroup(4), 1).await.unwrap();
+        settled(&storage, &disk).await;
+        disk.set_capacity(Some(used(&disk) + (30 << 10)));
+        space::check(&storage.inner).await;
+
+        let wanted = vec![SegmentInfo { partition: partition(0), base: Offset(0), bytes: 20 << 10, crc: 1 }];
+        let first = storage.segments(GROUP).stage(wanted.clone()).await.unwrap();
+        assert!(is_full(&storage.segments(RaftGroup(4)).stage(wanted.clone()).await.err().unwrap()));
+        drop(first);
+        assert!(storage.segments(RaftGroup(4)).stage(wanted).await.is_ok());
+    });
+}
+
+#[test]
 fn rejects_snapshot_that_does_not_fit() {
     let disk = MemoryDisk::default();
     let config = StorageConfig { free_bytes_min: ByteSize::kib(64), ..small() };
@@ -298,7 +316,8 @@ fn segment_files_that_are_open_are_bounded() {
         let mut staging = storage.segments(RaftGroup(4)).stage(wanted.clone()).await.unwrap();
         for info in &wanted {
             let bytes = segments.read_file(info, 0, 1 << 20).await.unwrap();
-            staging.write(info, 0, bytes).await.unwrap();
+            staging.write(bytes).await.unwrap();
+            staging.finish_file().await.unwrap();
         }
         assert_eq!(disk.open_files("seg"), OPEN_MAX);
         staging.commit(at(1, 1), Bytes::new()).await.unwrap();

@@ -98,7 +98,7 @@ fn a_replacement_is_verified_and_survives_a_crash() {
             assert!(!replacement.is_identical());
             replacement.append(vec![stored(offset)]).await.unwrap();
         }
-        assert!(replacement.is_identical() && replacement.install());
+        assert!(replacement.is_identical() && replacement.install(false));
         assert!(storage.damaged_groups().is_empty());
         checkpoint(&storage).await;
     });

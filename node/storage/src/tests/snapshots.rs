@@ -1,11 +1,17 @@
 //! Snapshots: pinned files on one side, staged files on the other.
 
+mod incremental;
+
 use super::*;
 
 /// A disk with a replica that has `events` events in two partitions.
 fn source(events: u64) -> MemoryDisk {
+    source_with(events, &small())
+}
+
+fn source_with(events: u64, config: &StorageConfig) -> MemoryDisk {
     let disk = MemoryDisk::default();
-    run_process(&disk, &small(), async |storage, _, _| {
+    run_process(&disk, config, async |storage, _, _| {
         storage.create_group(GROUP, 1).await.unwrap();
         let replica = Arc::new(Replica::default());
         storage.register(GROUP, replica.clone());
@@ -48,12 +54,23 @@ async fn content(segments: &Segments, infos: &[SegmentInfo]) -> Vec<(SegmentInfo
     content
 }
 
-/// Writes all missing files.
-async fn receive(staging: &mut Staging, content: &[(SegmentInfo, Bytes)]) {
-    for info in staging.missing.clone() {
-        let bytes = content.iter().find(|(of, _)| *of == info).unwrap().1.clone();
-        staging.write(&info, 0, bytes).await.unwrap();
+/// Returns the bytes of the current file that have not been received.
+fn rest(staging: &mut Staging, content: &[(SegmentInfo, Bytes)]) -> Option<Bytes> {
+    let info = staging.next_file()?;
+    Some(content.iter().find(|(of, _)| *of == info).unwrap().1.slice(staging.resume() as usize..))
+}
+
+/// Writes all missing bytes, in parts that split headers and bodies, and returns their number.
+async fn receive(staging: &mut Staging, content: &[(SegmentInfo, Bytes)]) -> usize {
+    let mut bytes = 0;
+    while let Some(rest) = rest(staging, content) {
+        for part in rest.chunks(437) {
+            staging.write(rest.slice_ref(part)).await.unwrap();
+        }
+        staging.finish_file().await.unwrap();
+        bytes += rest.len();
     }
+    bytes
 }
 
 #[test]
@@ -111,19 +128,15 @@ fn a_snapshot_is_installed_whole_or_not_at_all() {
         append(&log, vec![entry(1, 0, b"a"), entry(1, 1, b"b"), entry(1, 2, b"stale")]).await.unwrap();
         let segments = storage.segments(GROUP);
         let mut staging = segments.stage(files.clone()).await.unwrap();
-        assert!(!staging.missing.is_empty() && staging.missing.len() < files.len());
-        let missing = staging.missing.clone();
-        staging.write(&missing[0], 0, Bytes::from_static(b"junk")).await.unwrap();
-        assert!(staging.write(&missing[0], missing[0].bytes, Bytes::from_static(b"too far")).await.is_err());
+        staging.write(Bytes::from_static(b"junk")).await.unwrap();
+        assert!(staging.finish_file().await.is_err());
+        let too_long = [rest(&mut staging, &content).unwrap(), joined(batch(partition(0), 99, 700))].concat();
+        assert!(staging.write(too_long.into()).await.is_err());
         assert_eq!(staging.commit(at(2, 9), Bytes::new()).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
         check(&segments, 12).await;
 
         let mut staging = segments.stage(files.clone()).await.unwrap();
-        for info in staging.missing.clone() {
-            let bytes = &content.iter().find(|(of, _)| *of == info).unwrap().1;
-            staging.write(&info, 5, bytes.slice(5..)).await.unwrap();
-            staging.write(&info, 0, bytes.slice(..5)).await.unwrap();
-        }
+        receive(&mut staging, &content).await;
         staging.commit(at(2, 9), Bytes::from_static(b"installed")).await.unwrap();
         check(&segments, 30).await;
         let state = log.state();
@@ -157,7 +170,7 @@ fn a_crash_around_the_switch_leaves_the_old_or_the_new() {
     let files: Vec<_> = content.iter().map(|(info, _)| info.clone()).collect();
     let mut old = 0;
     let mut new = 0;
-    for yields in 0..24 {
+    for yields in 0..40 {
         let to = source(5);
         run_process(&to, &small(), async |storage, _, _| {
             let mut staging = storage.segments(GROUP).stage(files.clone()).await.unwrap();

@@ -360,7 +360,7 @@ fn snapshots_transfer_plain_segments() {
         assert!(bytes_in(&disk, "seg") < 2 * LARGE, "the entry that was applied again is not copied either");
 
         let staging = shard.segments.stage(files).await.unwrap();
-        assert_eq!(staging.missing, []);
+        assert_eq!(staging.next_file(), None);
         staging.commit(at(1, 3), vec![0; 16].into()).await.unwrap();
     });
     disk.crash(Crash::LoseAll);
