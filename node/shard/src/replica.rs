@@ -343,7 +343,10 @@ impl ShardReplica {
         // Other replicas can supply the batches of a damaged segment.
         while low < high {
             let middle = low + (high - low) / 2;
-            let Some(batch) = self.read(partition, middle, 1).await?.into_iter().next() else { break };
+            let Some(batch) = self.read(partition, middle, 1).await?.into_iter().next() else {
+                high = middle;
+                continue;
+            };
             let header = Header::read(&batch).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             if header.log_time_ms < since.0 {
                 low = header.end_offset();

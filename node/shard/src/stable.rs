@@ -16,8 +16,8 @@ pub(super) struct StableRead {
     pub(super) batches: Vec<Bytes>,
     /// The base offsets of the aborted ones, in order. Readers must skip them.
     aborted: Vec<u64>,
-    /// The stable offset at the time of the read, if transactions use the partition. If there are no batches, all up to this offset
-    /// were deleted.
+    /// The stable offset at the time of the read, if transactions use the partition or its last events are lost. If there are no
+    /// batches, all up to this offset were deleted.
     pub(super) stable_offset: Option<u64>,
 }
 
@@ -50,7 +50,9 @@ impl ShardReplica {
         bytes_max: usize,
     ) -> io::Result<StableRead> {
         if let (end, false) = self.readable_end(partition) {
-            return self.read_below(partition, from, end, bytes_max).await.map(StableRead::unfiltered);
+            let batches = self.read_below(partition, from, end, bytes_max).await?;
+            let is_lost = batches.is_empty() && from < end && self.state().shard.ends_with_loss(partition, from, end);
+            return Ok(StableRead { stable_offset: is_lost.then_some(end), ..StableRead::unfiltered(batches) });
         }
         loop {
             let purges = self.purges.load(Ordering::Acquire);
