@@ -5,6 +5,8 @@
 
 use std::ops::Range;
 
+use weft_cluster_base::ids::NodeId;
+
 /// A replica is rebuilt after this many consecutive attempts have found only incompatible copies.
 const INCOMPATIBLE_ATTEMPTS_MAX: u32 = 4;
 
@@ -86,9 +88,33 @@ impl RepairFailure {
     }
 }
 
+/// Returns the nodes from which `me` requests a snapshot's file, in order: those in its own zone first, and among equals the leader,
+/// which is certain to have the file. `zone_of` is empty for a node without a zone.
+pub fn transfer_sources<'a>(
+    me: NodeId,
+    leader: NodeId,
+    replicas: impl Iterator<Item = NodeId>,
+    zone_of: impl Fn(NodeId) -> &'a str,
+) -> Vec<NodeId> {
+    let mut nodes: Vec<NodeId> =
+        std::iter::once(leader).chain(replicas.filter(|it| ![me, leader].contains(it))).collect();
+    nodes.sort_by_key(|node| zone_of(me).is_empty() || zone_of(*node) != zone_of(me));
+    nodes
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_transfer_prefers_its_own_zone_and_then_the_leader() {
+        for (zones, order) in
+            [(["a", "b", "c", "a"], [3, 2, 1]), (["a", "a", "a", "b"], [2, 1, 3]), (["", "", "c", ""], [2, 1, 3])]
+        {
+            let sources = transfer_sources(NodeId(0), NodeId(2), (0..4).map(NodeId), |node| zones[node.0 as usize]);
+            assert_eq!(sources, order.map(NodeId), "{zones:?}");
+        }
+    }
 
     const END: u64 = 6;
 

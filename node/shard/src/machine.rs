@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use prost::encoding::message;
-use weft_cluster_base::ids::{LogPosition, NodeId, Offset, PartitionId, ShardId, TopicId};
+use weft_cluster_base::ids::{LogPosition, NodeId, Offset, PartitionId, ShardId};
 use weft_cluster_events::shard::{AppendResult, Outcome, State};
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{
@@ -17,7 +17,7 @@ use weft_proto::v1::AckedRange;
 use weft_raft::{EncodedManifest, PinnedSnapshot, StateMachine};
 use weft_storage::{Checkpointed, FrozenReplica, SegmentInfo, Staging};
 
-use super::fetch::fetch_file;
+use super::fetch::{IncomingSnapshot, fetch_snapshot};
 use super::replica::{ReplicaState, ShardReplica};
 
 /// Restores a replica's state from its last checkpoint, or creates an empty state.
@@ -66,7 +66,8 @@ impl Machine {
             if let AppendResult::Delayed { stored, .. } = append {
                 let header = stored.header.clone();
                 let body = stored.body.clone();
-                self.replica.segments.append(stored.partition, stored.base_offset, header, body)?;
+                // A repair omits the lost events whose tickets have ended.
+                self.replica.segments.append_sparse(stored.partition, stored.base_offset, (header, body), false)?;
             }
         }
         let stored = outcome.appends.iter().filter_map(|append| match append {
@@ -134,11 +135,8 @@ impl ReceivedSnapshot {
         if state.applied() != Some(at) {
             return Err(invalid(format!("the snapshot of shard {shard} from {from} does not match position {at}")));
         }
-        let wanted: Vec<SegmentInfo> = manifest.segments.iter().map(info).collect();
-        let mut staging = replica.segments.stage(wanted).await?;
-        for file in staging.missing.clone() {
-            fetch_file(&replica, from, &file, &mut staging).await?;
-        }
+        let files: Vec<SegmentInfo> = manifest.segments.iter().map(SegmentInfo::from).collect();
+        let staging = fetch_snapshot(&replica, IncomingSnapshot { leader: from, state: &state, files: &files }).await?;
         Ok(ReceivedSnapshot { staging, state, bytes: manifest.state })
     }
 }
@@ -239,7 +237,7 @@ impl StateMachine for Machine {
         Box::pin(async move {
             let at = applied.ok_or_else(|| invalid("an empty state has no snapshot".to_owned()))?;
             let (files, pin) = segments.manifest(extents).await?;
-            let segments = files.iter().map(file).collect();
+            let segments = files.iter().map(SegmentFile::from).collect();
             let bytes = host.run_blocking(move || encode_manifest(&state, segments)).await;
             Ok((at, EncodedManifest { bytes }, pin))
         })
@@ -269,13 +267,12 @@ impl StateMachine for Machine {
         Box::pin(async move {
             tracing::info!(shard = %self.replica.shard, %at, "installing a snapshot");
             let ReceivedSnapshot { staging, state: received, bytes } = staged;
-            // A checkpoint now would pair the old state with the new files.
+            // A checkpoint now would pair the old state with the new files. That remains so after a failure.
             self.replica.state().installing = true;
-            let committed = staging.commit(at, bytes).await;
+            staging.commit(at, bytes).await?;
             {
                 let mut state = self.replica.state();
                 state.installing = false;
-                committed?;
                 state.shard = received;
                 self.replica.purges.fetch_add(1, std::sync::atomic::Ordering::Release);
                 state.frozen = Some(at);
@@ -296,25 +293,6 @@ fn encode_manifest(state: &ShardState, segments: Vec<SegmentFile>) -> Bytes {
     message::encode(STATE_FIELD, state, &mut bytes);
     files.encode(&mut bytes).expect("a Vec grows");
     bytes.into()
-}
-
-fn info(file: &SegmentFile) -> SegmentInfo {
-    SegmentInfo {
-        partition: PartitionId { topic: TopicId(file.topic), index: file.partition },
-        base: Offset(file.base_offset),
-        bytes: file.bytes,
-        crc: file.crc,
-    }
-}
-
-fn file(info: &SegmentInfo) -> SegmentFile {
-    SegmentFile {
-        topic: info.partition.topic.0,
-        partition: info.partition.index,
-        base_offset: info.base.0,
-        bytes: info.bytes,
-        crc: info.crc,
-    }
 }
 
 /// Exposes a replica to the storage's checkpoints.

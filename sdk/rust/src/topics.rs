@@ -250,11 +250,11 @@ impl Topics {
     }
 
     /// Accepts the loss of events that are damaged on every replica, so that readers skip them. The cluster's status names such
-    /// offsets. Requires feature level 5.
+    /// offsets. Given the tickets of lost delayed events, it cancels those. Requires feature level 5.
     ///
     /// # Errors
     ///
-    /// `FailedPrecondition` if a replica has one of the events or does not respond, or if the partition has no later event.
+    /// `FailedPrecondition` if a replica has one of the events or does not respond.
     pub async fn accept_loss(&self, name: &str, partition: u32, offsets: RangeInclusive<u64>) -> Result<(), Error> {
         let namespace = self.client.namespace().to_owned();
         let (first_offset, last_offset) = offsets.into_inner();

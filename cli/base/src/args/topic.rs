@@ -108,10 +108,10 @@ A key that is not UTF-8 is printed as key_base64.")]
         /// Partition of the lost events.
         #[arg(long)]
         partition: u32,
-        /// First lost offset.
+        /// First lost offset, or ticket of a delayed event.
         #[arg(long, value_name = "OFFSET")]
         first: u64,
-        /// Last lost offset.
+        /// Last lost offset, or ticket of a delayed event.
         #[arg(long, value_name = "OFFSET")]
         last: u64,
         /// Do not prompt for confirmation.

@@ -112,6 +112,26 @@ impl DelayedEvents {
         waiting.map(|(ticket, waiting)| self.due(waiting.due, *ticket))
     }
 
+    /// Returns the event with this ticket, if it is waiting.
+    pub fn waiting(&self, ticket: u64) -> Option<DueEvent> {
+        self.waiting.get(&ticket).map(|waiting| self.due(waiting.due, ticket))
+    }
+
+    /// Returns the first of `offsets` whose event is still needed, or their end. A bucket needs only its waiting events.
+    pub fn first_needed(&self, id: PartitionId, offsets: Range<u64>) -> u64 {
+        if !is_bucket(id) {
+            return offsets.start;
+        }
+        self.waiting.range(offsets.start..).next().map_or(offsets.end, |(ticket, _)| offsets.end.min(*ticket))
+    }
+
+    /// Returns the ticket below which all events of a bucket are, or 0 if there is no such bucket.
+    pub(super) fn bucket_end(&self, id: PartitionId) -> u64 {
+        let mut buckets = self.buckets.iter();
+        let exists = is_bucket(id) && buckets.any(|(_, bucket)| bucket.index == id.index);
+        if exists { buckets.next().map_or(self.next_ticket, |(first, _)| *first) } else { 0 }
+    }
+
     fn due(&self, at: Millis, ticket: u64) -> DueEvent {
         let partition = self.waiting[&ticket].partition;
         let (_, bucket) = self.buckets.range(..=ticket).next_back().expect("every waiting event is in a bucket");

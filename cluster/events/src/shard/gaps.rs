@@ -1,7 +1,7 @@
 //! The gaps between a partition's histories. See [`weft_cluster_base::history`].
 //!
 //! A new history only records its floor. The partition skips to it with the next event, so the offset before a partition's end
-//! always has an event, and a restore can store its events below the floor.
+//! has an event unless it is lost, and a restore can store its events below the floor.
 
 use weft_cluster_base::history::{self, GAP_OFFSETS_MIN};
 use weft_cluster_base::ids::{Offset, PartitionId};
@@ -62,9 +62,14 @@ impl Partition {
         (self.sparse.offset_floor > 0).then(|| OffsetGap { start: self.end.0, end: self.next_offset().0 })
     }
 
-    /// Moves the end to the next event's offset. Returns whether that left a gap.
+    /// Whether the loss of the last event was accepted.
+    pub(super) fn ends_with_loss(&self) -> bool {
+        self.sparse.lost.last().is_some_and(|lost| lost.end == self.end.0)
+    }
+
+    /// Moves the end to the next event's offset. Returns whether offsets without events precede it.
     pub(super) fn skip_to_floor(&mut self) -> bool {
-        let Some(gap) = self.next_gap() else { return false };
+        let Some(gap) = self.next_gap() else { return self.ends_with_loss() };
         self.sparse.offset_floor = 0;
         self.end = Offset(gap.end);
         self.add_gap(gap);

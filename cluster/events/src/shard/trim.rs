@@ -7,7 +7,8 @@ use weft_cluster_base::retention::{RetentionInput, Segment};
 use weft_proto::internal::v1::TrimPartition;
 use weft_proto::v1::OffsetGap;
 
-use super::{Compaction, Outcome, State, TrimmedPartition, awaited};
+use super::delayed::is_bucket;
+use super::{Compaction, Outcome, Partition, State, TrimmedPartition, awaited};
 
 impl State {
     /// Returns the input for deciding which segments of a partition to delete, or `None` if the partition is unknown.
@@ -72,17 +73,33 @@ impl State {
         out.trimmed.push(TrimmedPartition { partition: id, start, events, missed });
     }
 
-    /// Returns the end of the accepted loss that includes `offset`, if there is one.
-    pub fn accepted_loss_end(&self, id: PartitionId, offset: u64) -> Option<u64> {
-        let mut losses = self.partition(id)?.sparse.lost.iter();
-        losses.find(|lost| (lost.start..lost.end).contains(&offset)).map(|lost| lost.end)
+    /// If the event at `offset` was trimmed or its loss was accepted, returns the next offset that may have one.
+    pub fn deleted_end(&self, id: PartitionId, offset: u64) -> Option<u64> {
+        let partition = self.partition(id)?;
+        let lost = partition.sparse.lost.iter().find(|lost| (lost.start..lost.end).contains(&offset));
+        Some(partition.start().0).filter(|start| offset < *start).or(lost.map(|lost| lost.end))
     }
 
-    /// Records lost offsets, which readers then skip like compacted ones. Readers rely on a partition's last event, so a range that
-    /// includes it is ignored.
+    /// Whether the retained offsets `from..end` end with an accepted loss. A read that finds no batch in them can continue at `end`.
+    pub fn ends_with_loss(&self, id: PartitionId, from: u64, end: u64) -> bool {
+        self.partition(id).is_some_and(|it| (it.start().0..end).contains(&from))
+            && self.deleted_end(id, end - 1).is_some()
+    }
+
+    /// Whether the segments of a partition or delay log may end before the offset of its next batch.
+    pub fn may_end_early(&self, id: PartitionId) -> bool {
+        is_bucket(id) || self.partition(id).is_some_and(Partition::ends_with_loss)
+    }
+
+    /// Returns the offset below which all events of a partition or delay log are.
+    pub fn stored_end(&self, id: PartitionId) -> Offset {
+        self.partition(id).map_or_else(|| Offset(self.delayed.bucket_end(id)), Partition::end)
+    }
+
+    /// Records lost offsets, which readers then skip like compacted ones.
     fn accept_loss(&mut self, id: PartitionId, mut lost: OffsetGap) {
         let Some(partition) = self.partitions.get_mut(&id) else { return };
-        if lost.end <= lost.start.max(partition.start().0) || lost.end >= partition.end().0 {
+        if lost.end <= lost.start.max(partition.start().0) || lost.end > partition.end().0 {
             return;
         }
         let known = &mut partition.sparse.lost;

@@ -73,7 +73,14 @@ impl Events {
         let mut base = from;
         let mut next = from;
         let mut all = Vec::new();
-        for (batch, is_aborted) in self.read(id, from).await?.0 {
+        let (batches, stable) = self.read(id, from).await?;
+        if let Some(end) =
+            stable.filter(|end| batches.is_empty() && self.replica.state().shard.ends_with_loss(id, from, *end))
+        {
+            // Only an event can end a gap, so the last lost one counts as skipped.
+            all.push(EventSummary { gap_before: end - 1 - from, key_hash: 0, bytes: 0, expires: None, skipped: true });
+        }
+        for (batch, is_aborted) in batches {
             let stored = Millis(batch.header().log_time_ms);
             let outline = |envelope: Envelope| EventSummary {
                 gap_before: 0,
@@ -117,10 +124,10 @@ impl Events {
             return Ok(Some(event));
         }
         let id = PartitionId { topic: self.topic, index: partition };
-        let (batches, is_transactional) = self.read(id, offset).await?;
+        let (batches, stable) = self.read(id, offset).await?;
         let is_gone = batches
             .first()
-            .map_or(is_transactional, |(next, is_aborted)| *is_aborted || offset < next.header().base_offset);
+            .map_or(stable.is_some(), |(next, is_aborted)| *is_aborted || offset < next.header().base_offset);
         for (batch, _) in batches.iter().filter(|(_, is_aborted)| !is_aborted) {
             self.insert(partition, batch)?;
         }
@@ -132,8 +139,8 @@ impl Events {
     }
 
     /// Reads the next batches and decompresses them, because their events are delivered individually. Returns each
-    /// with whether it is aborted, and whether transactions use the partition.
-    async fn read(&self, id: PartitionId, from: u64) -> io::Result<(Vec<(Batch, bool)>, bool)> {
+    /// with whether it is aborted, and `StableRead::stable_offset`.
+    async fn read(&self, id: PartitionId, from: u64) -> io::Result<(Vec<(Batch, bool)>, Option<u64>)> {
         let mut read = self.replica.read_stable(id, from, READ_BYTES_MAX).await?;
         let mut batches = Vec::new();
         let mut bytes = 0;
@@ -147,7 +154,7 @@ impl Events {
             let is_aborted = read.is_aborted(batch.header().base_offset);
             batches.push((if is_aborted { batch } else { batch.plain().map_err(damaged)? }, is_aborted));
         }
-        Ok((batches, read.stable_offset.is_some()))
+        Ok((batches, read.stable_offset))
     }
 
     fn cached(&self, partition: u32, offset: u64) -> Option<CachedEvent> {

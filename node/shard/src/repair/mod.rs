@@ -14,8 +14,8 @@ use std::time::Duration;
 use weft_cluster_membership::range_repair::{MissingCause, MissingRange, RepairFailure};
 use weft_storage::{DamagedSegment, SegmentReplacement};
 
-pub(super) use loss::accept_loss;
-pub(super) use reads::unreadable;
+pub(super) use loss::{accept_loss, salvage};
+pub(super) use reads::{missing_range, unreadable};
 use search::{RangeSearch, Trust};
 pub(super) use source::serve;
 
@@ -70,6 +70,7 @@ async fn repair_replica(replica: &ShardReplica) {
         if segment.failure.as_ref().is_none_or(|previous| previous.missing != missing) {
             tracing::warn!(%partition, offsets = ?missing.offsets, cause = ?missing.cause, reason, "cannot repair a segment; retrying");
         }
+        loss::report_delayed(replica, *partition, &missing);
         segment.record_failure(RepairFailure::after(segment.failure.as_ref(), missing));
     }
 }
@@ -78,7 +79,7 @@ async fn repair(replica: &ShardReplica, segment: &DamagedSegment) -> Result<(), 
     if let Some(failure) = &segment.failure {
         replica.segments.reopen(segment).await.map_err(RepairError::Disk)?;
         // Nothing is written while the range that the last attempt lacked is still missing.
-        let search = RangeSearch { replica, partition: segment.partition, trust: Trust::Compatible, bytes_max: 1 };
+        let search = RangeSearch::compatible(replica, segment.partition, 1);
         if let Err(missing) = search.find(failure.missing.offsets.start..segment.offsets.end).await
             && (RangeSearch { trust: Trust::Any, ..search }).find(missing.offsets.clone()).await.is_err()
         {
@@ -107,7 +108,7 @@ async fn assemble(
     segment: &DamagedSegment,
     trust: Trust,
 ) -> Result<SegmentReplacement, RepairError> {
-    let search = RangeSearch { replica, partition: segment.partition, trust, bytes_max: PIECE_BYTES };
+    let search = RangeSearch { trust, ..RangeSearch::compatible(replica, segment.partition, PIECE_BYTES) };
     let mut replacement = replica.segments.replacement(segment).map_err(RepairError::Disk)?;
     let mut left = segment.offsets.clone();
     while !left.is_empty() {
@@ -128,7 +129,7 @@ async fn assemble(
 fn install(replica: &ShardReplica, segment: &DamagedSegment, replacement: SegmentReplacement) {
     // The lock keeps entries from being applied.
     let state = replica.state();
-    if !state.installing && replacement.install() {
+    if !state.installing && replacement.install(state.shard.may_end_early(segment.partition)) {
         tracing::info!(partition = %segment.partition, offsets = ?segment.offsets, "repaired a segment");
     }
 }

@@ -8,7 +8,7 @@ use weft_cluster_events::rejections;
 use weft_cluster_membership::range_repair::{MissingCause, MissingRange};
 use weft_proto::v1::Error;
 
-use super::search::{RangeSearch, Trust};
+use super::search::RangeSearch;
 use crate::replica::ShardReplica;
 
 /// Events that no replica supplied to a reader.
@@ -53,7 +53,7 @@ impl ShardReplica {
     }
 
     async fn read_any_copy(&self, partition: PartitionId, mut from: u64, bytes_max: usize) -> io::Result<Vec<Bytes>> {
-        let search = RangeSearch { replica: self, partition, trust: Trust::Compatible, bytes_max };
+        let search = RangeSearch::compatible(self, partition, bytes_max);
         let end = self.segments.list(partition).last().map_or(0, |segment| segment.end.0);
         while from < end {
             match search.find(from..end).await {
@@ -68,11 +68,16 @@ impl ShardReplica {
     }
 }
 
+/// Returns the offsets that no replica supplied, if a read failed for that reason.
+pub(crate) fn missing_range(error: &io::Error) -> Option<&MissingRange> {
+    error.get_ref()?.downcast_ref::<UnreadableEvents>().map(|events| &events.missing)
+}
+
 /// Converts the failure of a read to the error for its client.
 pub(crate) fn unreadable(partition: PartitionId, error: &io::Error) -> Error {
-    match error.get_ref().and_then(|inner| inner.downcast_ref::<UnreadableEvents>()) {
-        Some(events) if events.missing.cause == MissingCause::Lost => rejections::lost(events.to_string()),
-        Some(events) => rejections::corrupt(events.to_string()),
+    match missing_range(error) {
+        Some(missing) if missing.cause == MissingCause::Lost => rejections::lost(error.to_string()),
+        Some(_) => rejections::corrupt(error.to_string()),
         None => {
             tracing::error!(%partition, %error, "cannot read a segment");
             rejections::corrupt(format!("cannot read partition {partition} on this node; see its log"))

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,6 +30,8 @@ pub(super) struct Prefetcher {
     prefetched: BTreeMap<u64, DelayedEvent>,
     /// The tickets that are being committed. The shard's state still lists them as waiting.
     taken: BTreeSet<u64>,
+    /// Tickets that no replica has. They are skipped, so that they do not hold up the others.
+    pub(super) lost: Vec<Range<u64>>,
 }
 
 /// An event as stored in its delay log.
@@ -39,6 +42,10 @@ struct DelayedEvent {
 }
 
 impl Prefetcher {
+    pub(super) fn is_lost(&self, due: &DueEvent) -> bool {
+        self.lost.iter().any(|lost| lost.contains(&due.ticket))
+    }
+
     /// Prefetches events for as long as it is polled. Cancel-safe.
     pub(super) async fn prefetch(&mut self, replica: &ShardReplica) -> Infallible {
         loop {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use weft_cluster_base::ids::Millis;
 use weft_cluster_events::rejections;
 use weft_cluster_events::shard::{DueEvent, Ticket};
 use weft_cluster_registry::registry;
@@ -20,6 +21,7 @@ use events::Prefetcher;
 use plans::Plans;
 
 use super::queue::{TimerWork, Work};
+use super::repair::missing_range;
 use super::replica::ShardReplica;
 
 /// The maximum number of delayed events per turn.
@@ -85,14 +87,18 @@ async fn turn(
         let state = replica.state();
         let now = replica.log_time(state.shard.log_time());
         let delayed = state.shard.delayed();
-        let due: Vec<DueEvent> = delayed.by_due().take_while(|due| due.at <= now).take(EVENTS_PER_TURN).collect();
-        let next_event = delayed.by_due().nth(due.len()).map(|next| next.at);
+        let readable = || delayed.by_due().filter(|due| !ahead.is_lost(due));
+        let due: Vec<DueEvent> = readable().take_while(|due| due.at <= now).take(EVENTS_PER_TURN).collect();
+        let next_event = readable().nth(due.len()).map(|next| next.at);
         let schedules: Vec<_> = state.shard.schedules().iter().map(|(id, progress)| (id, *progress)).collect();
         (now, due, next_event, schedules)
     };
     let (ticks, next_tick) = plans.ticks(registry, &schedules, now);
     if due.is_empty() && ticks.is_empty() {
-        let next = [next_event, next_tick].into_iter().flatten().min()?;
+        // An operator can restore the lost events at any time.
+        let retry =
+            std::mem::take(&mut ahead.lost).first().map(|_| Millis(now.0 + UNREADABLE_AFTER.as_millis() as i64));
+        let next = [next_event, next_tick, retry].into_iter().flatten().min()?;
         return Some(Duration::from_millis(u64::try_from(next.0 - now.0).unwrap_or(0).max(1)));
     }
     let subject = || format!("delayed events and schedules of shard {}", replica.shard);
@@ -100,6 +106,10 @@ async fn turn(
         Ok(fires) => fires,
         // The event was cancelled meanwhile, and its delay log was deleted.
         Err(_) if due.iter().any(|due| !is_waiting(replica, due)) => return Some(Duration::ZERO),
+        Err(ref error) if let Some(missing) = missing_range(error).filter(|missing| missing.is_lost()) => {
+            ahead.lost.push(missing.offsets.clone());
+            return Some(RETRY_AFTER);
+        }
         Err(error) => {
             replica.shared.stalls.failed(&subject(), &format!("cannot read them: {error}"));
             // Schedule ticks are still published.
