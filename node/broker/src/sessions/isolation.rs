@@ -43,6 +43,11 @@ impl Isolation {
         self.unsettled.values().copied().max().filter(|deadline| now < *deadline)
     }
 
+    /// Whether ending the subscription would use up an attempt of an event that the client is processing.
+    pub(super) fn has_unsettled(&self, now: Instant) -> bool {
+        self.unsettled.values().any(|deadline| now < *deadline)
+    }
+
     /// Records that a delivery goes to the client. Returns the reports to send to the shards.
     pub(super) fn sent(&mut self, delivery: &Delivery, range: OffsetRange, now: Instant) -> [Option<SoleDelivery>; 2] {
         if self.max_deliveries == 0 {

@@ -38,6 +38,8 @@ const FRAME_BYTES_MAX: usize = 256 << 10;
 const ACK_BYTES_MAX: usize = 1 << 20;
 /// The memory overhead charged per ack or ack response, in addition to its ranges and rejections.
 const ACK_OVERHEAD_BYTES: usize = 256;
+/// Lost events end a consumer only after this time without deliveries, so that it first gets those of the other shards.
+const LOSS_GRACE: Duration = Duration::from_secs(2);
 
 /// The state of one subscription.
 pub(super) struct Subscription {
@@ -93,6 +95,8 @@ pub(super) struct Subscription {
     pub(super) name_guard: Option<ObserverNameGuard>,
     /// The error that ends an observer whose next events were deleted before it read them.
     pub(super) missed: Option<Error>,
+    /// When a shard first reported lost events since the last delivery.
+    loss_since: Option<Instant>,
     /// Set for a subscriber of the whole topic.
     pub(super) whole_topic: Option<WholeTopic>,
 }
@@ -166,6 +170,7 @@ impl Subscription {
             compressions: Vec::new(),
             name_guard: None,
             missed: None,
+            loss_since: None,
             whole_topic: None,
         }
     }
@@ -587,9 +592,17 @@ impl Subscription {
                 }
             }
             deliver_response::Frame::Epoch(frame) => self.begin_epoch(frame),
-            // The intact events come first. The stream is reopened, and reports the loss again.
-            deliver_response::Frame::Gone(error) if rejections::is_lost(&error) && self.has_backlog() => {}
+            deliver_response::Frame::Gone(error) if rejections::is_lost(&error) => self.on_loss(error),
             deliver_response::Frame::Gone(error) => self.missed = Some(error),
+        }
+    }
+
+    /// Ends the subscription, unless intact events come first. The shard's stream is then reopened, and reports the loss again.
+    fn on_loss(&mut self, error: Error) {
+        let now = Instant::now();
+        let is_recent = self.group.is_some() && now < *self.loss_since.get_or_insert(now) + LOSS_GRACE;
+        if !is_recent && !self.has_backlog() && self.held.is_empty() && !self.isolation.has_unsettled(now) {
+            self.missed = Some(error);
         }
     }
 
@@ -604,6 +617,7 @@ impl Subscription {
             return;
         }
         let count = frame.deliveries.len() as u64;
+        self.loss_since = None;
         self.split.used(shard, count);
         self.attach_unknown_partitions(shard, &frame.deliveries);
         let epochs = &self.epochs;

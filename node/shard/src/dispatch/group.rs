@@ -1,6 +1,7 @@
 //! The dispatch task of one group on one shard for one epoch. It feeds the dispatcher and executes its effects.
 
 mod ack_publish;
+mod damage;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -64,7 +65,7 @@ pub(super) async fn run(
             // Consumers reconnect and start the task again.
             let subject = format!("deliveries of shard {}", replica.shard);
             replica.shared.stalls.failed(&subject, &format!("cannot read events: {error}"));
-            return;
+            return task.report_loss(&error);
         }
         task.park();
         task.flow.sample(&replica, topic, &task.core);
@@ -92,7 +93,8 @@ pub(super) async fn run(
                 return;
             }
         }
-        let deadline = task.core.next_deadline().map(Instant::from_std).into_iter().chain(linger_until).min();
+        let deadline = task.core.next_deadline().map(Instant::from_std).into_iter().chain(linger_until);
+        let deadline = deadline.chain(task.blocked.values().copied()).min();
         tokio::select! {
             biased;
             changed = leadership.changed() => {
@@ -126,7 +128,10 @@ pub(super) async fn run(
             }
             Some(Ok(())) = OptionFuture::from(task.output_progress.as_mut().map(watch::Receiver::changed)) => {}
             () = task.notify.notified() => task.more = true,
-            () = sleep_until(deadline) => task.input(Input::Tick),
+            () = sleep_until(deadline) => {
+                task.unblock();
+                task.input(Input::Tick);
+            }
         }
     }
 }
@@ -147,12 +152,14 @@ struct DispatchTask {
     number: u32,
     core: Dispatcher,
     effects: Vec<Effect>,
-    consumers: BTreeMap<ConsumerId, mpsc::UnboundedSender<DeliveryFrame>>,
+    consumers: BTreeMap<ConsumerId, mpsc::UnboundedSender<Result<DeliveryFrame, v1::Error>>>,
     events: Events,
     /// Partitions with a committed seek, which must be reopened.
     pending_seeks: Vec<u32>,
     /// For each partition, the offset from which the dispatcher needs more events.
     wants: BTreeMap<u32, u64>,
+    /// The partitions whose next events are damaged, with the time of the next attempt to read them.
+    blocked: BTreeMap<u32, Instant>,
     /// Whether new events may be available for `wants`.
     more: bool,
     round: Round,
@@ -197,6 +204,7 @@ impl DispatchTask {
             events: Events::new(replica.clone(), topic),
             pending_seeks: Vec::new(),
             wants: BTreeMap::new(),
+            blocked: BTreeMap::new(),
             more: false,
             round: Round::default(),
             config,
@@ -536,10 +544,18 @@ impl DispatchTask {
     async fn feed(&mut self) -> io::Result<()> {
         let wants: Vec<_> = self.wants.iter().map(|(partition, from)| (*partition, *from)).collect();
         for (partition, from) in wants {
-            if from >= self.replica.end(PartitionId { topic: self.topic, index: partition }) {
+            if from >= self.replica.end(PartitionId { topic: self.topic, index: partition })
+                || self.blocked.contains_key(&partition)
+            {
                 continue;
             }
-            let (base, events) = self.events.outlines(partition, from, self.filter.as_ref()).await?;
+            let (base, events) = match self.events.outlines(partition, from, self.filter.as_ref()).await {
+                Ok(outlines) => outlines,
+                Err(error) => {
+                    self.block(partition, error)?;
+                    continue;
+                }
+            };
             // The dispatcher emits `WantMore` again when it needs more.
             if !events.is_empty() {
                 self.wants.remove(&partition);
@@ -593,7 +609,7 @@ impl DispatchTask {
             copies.extend_from_slice(&delivery.event);
             delivery.event = copies.split().freeze();
         }
-        if self.consumers.get(&consumer).is_some_and(|frames| frames.send(frame).is_err()) {
+        if self.consumers.get(&consumer).is_some_and(|frames| frames.send(Ok(frame)).is_err()) {
             self.consumers.remove(&consumer);
             self.input(Input::Leave { consumer, lost: true });
         }

@@ -97,7 +97,7 @@ enum Message {
         credit: u64,
         byte_credit: i64,
         isolates_suspects: bool,
-        frames: mpsc::UnboundedSender<DeliveryFrame>,
+        frames: mpsc::UnboundedSender<Result<DeliveryFrame, Error>>,
     },
     Sole {
         consumer: ConsumerId,
@@ -240,7 +240,7 @@ pub(super) async fn serve(
             }
             frame = frames.recv(), if !membership.left => match frame {
                 Some(frame) => {
-                    if !send(responses, deliver_response::Frame::Deliveries(frame)).await {
+                    if !send(responses, deliver_response::Frame::Deliveries(frame?)).await {
                         return Ok(());
                     }
                 }

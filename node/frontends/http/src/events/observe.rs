@@ -16,7 +16,7 @@ use weft_api::Problem;
 use weft_broker::sessions::polled::{ObservedEvent, PolledObserver, QualifiedName, RESPONSE_BYTES_MAX, decode_event};
 use weft_formats::cloudevents::{self, DeliveredEvent, JSON_BATCH};
 use weft_net::budget::MemoryGrant;
-use weft_proto::v1::{Event, StartAt, SubscribeOpen};
+use weft_proto::v1::{ErrorCode, Event, StartAt, SubscribeOpen};
 
 use super::EventsState;
 use super::accept::DataFormat;
@@ -86,10 +86,19 @@ async fn page(node: EventsState, context: &RequestContext, kind: &'static str) -
     let is_over =
         |observer: &PolledObserver| observer.is_finished() || Instant::now() >= deadline || node.stop.is_cancelled();
     while events.len() < limit && bytes < RESPONSE_BYTES_MAX && !is_over(&observer) {
-        let more = observer.read(limit - events.len(), RESPONSE_BYTES_MAX - bytes, deadline, &node.stop).await?;
+        let more = match observer.read(limit - events.len(), RESPONSE_BYTES_MAX - bytes, deadline, &node.stop).await {
+            // The intact events come first. The next page reports the loss.
+            Err(error) if error.code() == ErrorCode::Corrupt && !events.is_empty() => break,
+            read => read?,
+        };
         bytes += more.iter().map(|observed| observed.record.len()).sum::<usize>();
         reserve(&mut grant, bytes)?;
         events.extend(more);
+    }
+    // A client takes an empty page for the end of the topic.
+    if events.is_empty() && !observer.is_finished() && Instant::now() >= deadline && *observer.offsets() == cursor {
+        let message = "the next events exist, but cannot be read now; retry, and see `weft cluster status`";
+        return Err(weft_api::error(ErrorCode::NotReady, message).into());
     }
     if events.is_empty() && !wait.is_zero() {
         let offsets = observer.offsets().clone();
