@@ -33,6 +33,8 @@ struct State {
     names: BTreeMap<PathBuf, Entry>,
     /// Directory changes that no `sync_dir` covers yet, oldest first. Each inner list is atomic.
     unsynced: Vec<Vec<Change>>,
+    /// The files that can be neither opened nor read.
+    hidden: BTreeSet<u64>,
     locks: BTreeMap<PathBuf, u64>,
     next: u64,
     /// Incremented when the process that uses the disk dies, which invalidates its handles.
@@ -144,6 +146,10 @@ impl Inode {
 impl State {
     fn usable(&self, boot: u64) -> io::Result<()> {
         if self.boot == boot { Ok(()) } else { Err(io::Error::other("the process that opened this is gone")) }
+    }
+
+    fn accessible(&self, inode: u64) -> io::Result<u64> {
+        if self.hidden.contains(&inode) { Err(io::Error::from_raw_os_error(libc::EACCES)) } else { Ok(inode) }
     }
 
     fn writable(&self, boot: u64) -> io::Result<()> {
@@ -327,6 +333,17 @@ impl SimDisk {
         Ok(())
     }
 
+    /// Makes opening and reading a file fail until `reveal`.
+    pub(crate) fn hide(&self, path: &Path) {
+        let mut state = self.state();
+        let inode = state.file(path).ok();
+        state.hidden.extend(inode);
+    }
+
+    pub(crate) fn reveal(&self) {
+        self.state().hidden.clear();
+    }
+
     /// Durably removes a directory and its contents. No process may be using it.
     pub fn clear(&self, dir: &Path) {
         let mut state = self.state();
@@ -380,7 +397,7 @@ impl Disk for Mount {
     fn open(&self, path: &Path, how: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.disk.call("open");
         state.usable(self.boot)?;
-        let there = state.file(path);
+        let there = state.file(path).and_then(|inode| state.accessible(inode));
         let inode = match (how, there) {
             (OpenMode::Read | OpenMode::Write, there) => there?,
             (OpenMode::Create, Ok(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
@@ -513,6 +530,7 @@ impl SimFile {
 impl DiskFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
         let state = self.disk.call("read_at");
+        state.accessible(self.inode)?;
         state.usable(self.boot)?;
         let data = &state.inodes.get(&self.inode).ok_or(io::ErrorKind::NotFound)?.data;
         let start = (at as usize).min(data.len());

@@ -41,13 +41,13 @@ pub(crate) fn read(plan: &Plan, cluster: &Cluster<'_>, history: &History) -> Res
     let latest = plan.has_reliable_median_clock().then(|| (now + CLOCK_TOLERANCE).as_millis() as i64);
     for (number, control) in cluster.controls.iter().enumerate() {
         if plan.heals || !plan.corrupts(number) {
-            read_node(&control.name, &control.disk, latest, history)?;
+            read_node(plan, &control.name, &control.disk, latest, history)?;
         }
     }
     Ok(())
 }
 
-fn read_node(node: &str, disk: &SimDisk, latest: Option<i64>, history: &History) -> Result<()> {
+fn read_node(plan: &Plan, node: &str, disk: &SimDisk, latest: Option<i64>, history: &History) -> Result<()> {
     let mut partitions: BTreeMap<(u32, u32), Vec<(Segment, std::path::PathBuf)>> = BTreeMap::new();
     for (path, _) in disk.files() {
         // Other topics hold dead letters.
@@ -62,10 +62,12 @@ fn read_node(node: &str, disk: &SimDisk, latest: Option<i64>, history: &History)
         files.sort_by_key(|(segment, _)| (segment.base, std::cmp::Reverse(segment.version)));
         let mut next = 0;
         for (_, path) in files {
-            for batch in segment_contents(disk, &path)
-                .and_then(batches)
-                .with_context(|| format!("{node}: {}", path.display()))?
-            {
+            let found = segment_contents(disk, &path).and_then(batches);
+            // `guarantees::repair` reports the events that the node then lacks.
+            if found.is_err() && plan.damages_files {
+                continue;
+            }
+            for batch in found.with_context(|| format!("{node}: {}", path.display()))? {
                 let time = batch.header().log_time_ms;
                 ensure!(latest.is_none_or(|latest| time <= latest), "{node}: log time {time} is in the future");
                 if batch.header().base_offset >= next {

@@ -50,6 +50,8 @@ pub struct Plan {
     pub one_home: bool,
     /// Segments are scrubbed every 2 s, and a corrupted disk must be repaired by the end.
     pub heals: bool,
+    /// Stored files are damaged, removed and hidden on all nodes during the storm. Requires `heals` and three nodes.
+    pub damages_files: bool,
     /// The number of idempotent producers.
     pub producers: u64,
     /// Records the nodes' queue gauges in the history.
@@ -235,6 +237,7 @@ impl Plan {
             group: ConsumerBehaviour::default(),
             one_home: false,
             heals: false,
+            damages_files: false,
             producers: 2,
             gauges: false,
             feature_level: FEATURE_LEVEL,
@@ -267,6 +270,8 @@ impl Plan {
         // The deduplication window is a time span, so a clock jump of a year would empty it.
         plan.work = seed % 8 == 2 && !plan.faults.iter().any(|(_, fault)| matches!(fault, Fault::Clock { .. }));
         plan.counter_callers = if seed % 5 == 2 { 3 } else { 0 };
+        plan.damages_files = seed.is_multiple_of(6) && nodes == 3 && !(0..nodes).any(|node| plan.corrupts(node));
+        plan.heals = plan.damages_files;
         plan.thrift = seed.is_multiple_of(4);
         if seed.is_multiple_of(2) {
             plan.draw_instance_faults(&mut StdRng::seed_from_u64(seed ^ 0xCA11));
@@ -296,6 +301,7 @@ impl Plan {
             group: ConsumerBehaviour::default(),
             one_home: false,
             heals: false,
+            damages_files: false,
             producers: 2,
             gauges: false,
             feature_level: FEATURE_LEVEL,

@@ -7,6 +7,7 @@ use anyhow::{Result, bail};
 use serde::Serialize;
 
 use crate::cluster::{CLIENTS, Cluster};
+use crate::file_faults::FileFaults;
 use crate::history::{Entry, History, HistoryEvent};
 use crate::plan::Plan;
 use crate::workload::{self, Phase, WorkloadContext};
@@ -113,7 +114,7 @@ fn run_phases(plan: &Plan, cluster: &mut Cluster<'_>, history: &History) -> Resu
 
     run_until_phase(cluster, &shared, Phase::Storm, BOOTSTRAP_MAX, false)?;
     cluster.begin();
-    run_for(cluster, plan.storm, true)?;
+    run_storm(plan, cluster, history)?;
     cluster.heal();
     shared.phase.send_replace(Phase::Drain);
     cluster.sim.client("drain", {
@@ -127,6 +128,20 @@ fn run_phases(plan: &Plan, cluster: &mut Cluster<'_>, history: &History) -> Resu
     // Let committed entries reach the lagging replicas and their segments.
     run_for(cluster, if plan.heals { HEAL } else { REST }, true)?;
     crate::ondisk::read(plan, cluster, history)
+}
+
+fn run_storm(plan: &Plan, cluster: &mut Cluster<'_>, history: &History) -> Result<()> {
+    if !plan.damages_files {
+        return run_for(cluster, plan.storm, true);
+    }
+    let mut faults = FileFaults::new(plan, cluster, history);
+    let end = cluster.sim.elapsed() + plan.storm;
+    while cluster.sim.elapsed() < end {
+        cluster.tick(true)?;
+        faults.tick(cluster.sim.elapsed());
+    }
+    faults.reveal();
+    Ok(())
 }
 
 fn run_until_phase(

@@ -15,6 +15,7 @@ pub mod p6_one_owner;
 pub mod p7_registry;
 pub mod p8_call_outcomes;
 pub mod p9_no_silent_corruption;
+pub mod repair;
 pub mod tolerance;
 
 use crate::history::Entry;
@@ -23,6 +24,7 @@ use crate::history::Entry;
 pub fn check(entries: &[Entry]) -> Vec<String> {
     type Checker = fn(&[Entry]) -> Vec<String>;
     let checkers: &[(&str, Checker)] = &[
+        ("repair", repair::check),
         ("P1", p1_durable::check),
         ("P2", p2_identical::check),
         ("P3", p3_once_in::check),

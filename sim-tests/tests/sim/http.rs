@@ -39,7 +39,7 @@ pub(crate) async fn request_events(
     if !body.is_empty() {
         out.send_data(body, true)?;
     }
-    Ok(timeout(ms(10_000), answer).await??)
+    Ok(timeout(ms(11_000), answer).await??)
 }
 
 /// Publishes until some node has a receipt.

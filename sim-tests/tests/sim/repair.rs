@@ -1,5 +1,9 @@
 //! A committed event stays readable, and is repaired, while any replica has an intact copy of it.
 
+mod losses;
+mod transfers;
+mod workload;
+
 use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -25,6 +29,7 @@ const EVENTS: u64 = 120;
 /// A cluster with one partition of several segments, and access to its disks.
 struct Bench {
     client: Client,
+    shared: WorkloadContext,
     nodes: Vec<Arc<NodeControl>>,
     faults: Rc<RefCell<Vec<Fault>>>,
     rng: StdRng,
@@ -39,6 +44,7 @@ fn scrubbed(seed: u64) -> Plan {
     Plan {
         shards: 1,
         heals: true,
+        gauges: true,
         settings: settings(&[("raft.entries_kept", "8")]),
         ..plan(seed, ms(200_000), Vec::new())
     }
@@ -57,14 +63,10 @@ fn run<F: Future<Output = turmoil::Result> + 'static>(plan: Plan, scenario: fn(B
         cluster.sim.client(CLIENTS, async move {
             let client = connect(&shared).await;
             client.topics().create(TOPIC, 1).await?;
-            let producer = client.producer(TOPIC).open().await?;
-            for offset in 0..EVENTS {
-                // Odd events share a key, so compaction removes them.
-                let key = if offset.is_multiple_of(2) { offset.to_string() } else { "odd".to_owned() };
-                producer.send(weft_sdk::event(key, payload(offset))).await?.await?;
-            }
+            let bench = Bench { client, shared, nodes, faults, rng };
+            bench.publish(0..EVENTS).await;
             sleep(ms(7_000)).await;
-            scenario(Bench { client, nodes, faults, rng }).await
+            scenario(bench).await
         });
         while !cluster.tick(true).expect("the client passes") {
             requested.take().into_iter().for_each(|fault| cluster.inject(fault));
@@ -73,6 +75,20 @@ fn run<F: Future<Output = turmoil::Result> + 'static>(plan: Plan, scenario: fn(B
 }
 
 impl Bench {
+    async fn publish(&self, offsets: std::ops::Range<u64>) {
+        let producer = self.client.producer(TOPIC).open().await.expect("the topic exists");
+        for offset in offsets {
+            // Odd events share a key, so compaction removes them.
+            let key = if offset.is_multiple_of(2) { offset.to_string() } else { "odd".to_owned() };
+            let receipt = producer.send(weft_sdk::event(key, payload(offset))).await.expect("it is valid");
+            receipt.await.expect("it is stored");
+        }
+    }
+
+    fn inject(&self, fault: Fault) {
+        self.faults.borrow_mut().push(fault);
+    }
+
     fn files(&self, node: usize, extensions: &[&str]) -> Vec<(PathBuf, Vec<u8>)> {
         let disk = &self.nodes[node].disk;
         let paths = disk.files().into_iter().map(|(path, _)| path);
@@ -169,7 +185,7 @@ async fn damage_all_replicas(mut bench: Bench) -> turmoil::Result {
             }
         }
         if round == 2 {
-            bench.faults.borrow_mut().push(Fault::Replace { node: victim, away: ms(500) });
+            bench.inject(Fault::Replace { node: victim, away: ms(500) });
         }
         bench.expect_repaired(0..EVENTS).await;
         sleep(ms(12_000)).await;
@@ -187,7 +203,7 @@ fn random_damage_on_all_replicas_is_repaired() {
 async fn rebuild_from_damaged_replicas(bench: Bench) -> turmoil::Result {
     bench.corrupt(0, 4);
     bench.corrupt(1, 5);
-    bench.faults.borrow_mut().push(Fault::Replace { node: 2, away: ms(500) });
+    bench.inject(Fault::Replace { node: 2, away: ms(500) });
     sleep(ms(600)).await;
     eventually("the replica is rebuilt", async || (bench.copies(2).len() as u64 >= EVENTS).then_some(())).await;
     // Without a scrub, a replica finds its damage only when it is read.
@@ -246,7 +262,7 @@ fn a_fenced_replica_supplies_the_only_copy_and_is_deleted_afterwards() {
 #[test]
 fn a_segment_is_repaired_from_replicas_that_have_compacted_it() {
     run(Plan { settings: Vec::new(), ..scrubbed(7341) }, |bench| async move {
-        bench.faults.borrow_mut().push(Fault::Kill { node: 2, away: ms(10_000) });
+        bench.inject(Fault::Kill { node: 2, away: ms(10_000) });
         sleep(ms(100)).await;
         bench.corrupt(2, 4);
         bench.corrupt(2, 5);
@@ -288,7 +304,7 @@ fn a_lost_range_is_named_and_its_acceptance_keeps_the_rest() {
         for offsets in [39..=41, 40..=42, 44..=44, 40..=u64::MAX] {
             assert_eq!(accept(offsets).await, Err(ErrorCode::FailedPrecondition));
         }
-        bench.faults.borrow_mut().push(Fault::Kill { node: 2, away: ms(6_000) });
+        bench.inject(Fault::Kill { node: 2, away: ms(6_000) });
         sleep(ms(2_000)).await;
         assert_eq!(accept(40..=41).await, Err(ErrorCode::FailedPrecondition), "a node that is down may have a copy");
         eventually("the loss is accepted", async || accept(41..=41).await.ok()).await;
