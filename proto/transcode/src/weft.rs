@@ -103,6 +103,8 @@ pub const ROUTES: &[Route] = &[
     Route::delete("/v1/cluster/members/{node}", "Cluster/RemoveNode"),
     Route::get("/v1/cluster/shards", "Cluster/ListShards"),
     Route::post("/v1/cluster/shards/{shard}:transfer", "Cluster/TransferShard"),
+    Route::post("/v1/cluster/shards/{shard}:move", "Cluster/MoveReplica"),
+    Route::patch("/v1/cluster/placement", "Cluster/ConfigurePlacement"),
     Route::get("/v1/cluster/decisions", "Cluster/ListDecisions"),
 ];
 

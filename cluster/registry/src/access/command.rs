@@ -42,6 +42,8 @@ pub fn required_permission<'a>(registry: &'a State, command: &'a Command) -> Opt
         | Command::ReleaseSlots(_)
         | Command::DrainNode(_)
         | Command::PlanShards(_)
+        | Command::PlanBalance(_)
+        | Command::ChangePlacement(_)
         | Command::ShardMoved(_)
         | Command::ReplaceReplica(_)
         | Command::PlanSeats(_)
@@ -112,6 +114,8 @@ pub fn audit_action(command: &Command) -> &'static str {
         Command::DrainNode(_) => "drain node",
         Command::PlanShards(_) => "move shards",
         Command::PreferLeader(_) => "move leader",
+        Command::PlanBalance(_) => "rebalance",
+        Command::ChangePlacement(_) => "change placement",
         Command::SetFeatureLevel(_) => "finalize upgrade",
         Command::SetRole(_) => "set role",
         Command::DeleteRole(_) => "delete role",

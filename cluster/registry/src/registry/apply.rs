@@ -139,6 +139,8 @@ impl State {
             Command::BindHandler(command) => self.bind_handler(command),
             Command::ObserversSeen(command) => self.observers_seen(command),
             Command::PlanShards(command) => self.plan_shards(command),
+            Command::PlanBalance(command) => self.plan_balance(command),
+            Command::ChangePlacement(command) => self.change_placement(command),
             Command::ShardMoved(command) => self.shard_moved(command),
             Command::ReplaceReplica(command) => self.replace_replica(command),
             Command::PlanSeats(command) => self.plan_seats(command),

@@ -117,6 +117,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::AnnounceKafkaBroker(_) => Feature::Kafka.level(),
         Command::MarkTopic(_) => Feature::TopicRules.level(),
         Command::DeclareService(_) => Feature::DeclaredServices.level(),
+        Command::PlanBalance(_) | Command::ChangePlacement(_) => Feature::MoveControl.level(),
         Command::MoveSlots(_) | Command::ReleaseSlots(_) => 3,
         Command::DrainNode(_)
         | Command::EdgesLost(_)

@@ -31,6 +31,7 @@ pub mod limits;
 pub mod names;
 mod nodes;
 mod observers;
+mod placement;
 mod quotas;
 mod recent_outcomes;
 mod recover;
@@ -71,6 +72,7 @@ pub use services::{
     configure_command, is_same_method,
 };
 pub(crate) use shards::rebuilding_node;
+pub use shards::{involved_replicas, wanted_replicas};
 pub use slots::{DRAIN_TIMEOUT_DEFAULT, SlotSettings, current_epoch};
 pub use webhook::{Webhook, WebhookError};
 
@@ -90,6 +92,7 @@ pub struct State {
     next_group_id: u32,
     next_producer_id: u64,
     shards_version: u64,
+    placement: weft_proto::internal::v1::PlacementRecord,
     log_time: Millis,
     applied: Option<LogPosition>,
     nodes: OrdMap<NodeId, Arc<NodeRecord>>,
