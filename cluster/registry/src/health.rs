@@ -11,7 +11,7 @@ use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{NodeId, RaftGroup};
 use weft_proto::internal::v1::NodeHealth;
-use weft_proto::v1::{Error, ErrorCode};
+use weft_proto::v1::{Error, ErrorCode, MoveProgress};
 
 use crate::view::ClusterView;
 
@@ -26,7 +26,8 @@ pub type HealthReports = BTreeMap<NodeId, Arc<NodeHealth>>;
 pub struct ClusterHealth {
     /// Includes this node's own report.
     pub reports: Arc<HealthReports>,
-    /// This node has had no majority for [`ISOLATED_AFTER`]. It is not ready, and sends event clients to other nodes.
+    /// This node has had no majority for [`ISOLATED_AFTER`], or its registry is stale. It is not ready, and sends event clients to
+    /// other nodes.
     pub is_isolated: bool,
 }
 
@@ -54,6 +55,16 @@ impl ClusterView {
     /// `NOT_READY` if it is isolated.
     pub fn check_not_isolated(&self) -> Result<(), Error> {
         if self.health.is_isolated { Err(isolation_error()) } else { Ok(()) }
+    }
+
+    /// Whether this node has long lacked registry entries that its peers have applied.
+    pub fn is_registry_stale(&self) -> bool {
+        self.health.reports.get(&self.me).is_some_and(|report| report.is_registry_stale)
+    }
+
+    /// Returns the progress that the registry's leader reports, or `None` if no replica has to move.
+    pub fn move_progress(&self) -> Option<MoveProgress> {
+        self.report_of(self.registry_leader?)?.moves
     }
 
     /// Whether this node has yet to catch up after its start or its isolation.

@@ -5,7 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::v1::{ClusterStatus, Member, MemberState, ReachedLimit, Shard};
 
 use crate::placement::VOTERS_MIN;
+use crate::registry::limits::{REPLICAS_PER_NODE_MAX, SHARDS_MAX};
 
+/// With fewer shards per node, whole shards are too coarse to balance the load.
+const SHARDS_PER_NODE_MIN: usize = 4;
+/// The zone of a node without `node.zone`.
+const DEFAULT_ZONE: &str = "default";
 /// The clock offset that causes a warning, in seconds. NTP keeps clocks within milliseconds.
 const CLOCK_WARN_S: f64 = 0.5;
 /// Beyond this offset a leader's clock is ignored: the default of `link.clock_tolerance`.
@@ -72,8 +77,38 @@ pub fn cluster(status: &ClusterStatus, members: &[Member], table: &[Shard]) -> V
         zones(members, table),
         versions(status, members),
     ];
+    findings.extend(shard_count(status, members));
+    findings.extend(missing_zones(members));
     findings.extend(status.limits_reached.iter().map(limit));
     findings
+}
+
+/// Warns if the cluster has too few or too many shards for its nodes.
+fn shard_count(status: &ClusterStatus, members: &[Member]) -> Option<Finding> {
+    if let Some(Member { name, replicas, .. }) = members.iter().find(|member| member.replicas > REPLICAS_PER_NODE_MAX) {
+        let message = format!("{name} holds {replicas} shard replicas, more than the limit of {REPLICAS_PER_NODE_MAX}");
+        return Some(finding("shard count", Verdict::Warn, message, "add nodes to its zone"));
+    }
+
+    let nodes = members.iter().filter(|member| !member.edge && !member.draining).count();
+    let shards = status.shards_total as usize;
+    let replication = status.placement.map_or(VOTERS_MIN, |settings| settings.replication() as usize);
+    (nodes > replication && shards < nodes * SHARDS_PER_NODE_MIN).then(|| {
+        let enough = (2 * nodes * SHARDS_PER_NODE_MIN).next_power_of_two().min(SHARDS_MAX as usize);
+        let remedy =
+            format!("use fewer, larger nodes, or restore a backup into a new cluster with raft.shards = {enough}");
+        finding("shard count", Verdict::Warn, format!("{shards} shards are too few to balance {nodes} nodes"), remedy)
+    })
+}
+
+/// Warns if only some nodes have a zone, because the others then count as a zone of their own.
+fn missing_zones(members: &[Member]) -> Option<Finding> {
+    let core = || members.iter().filter(|member| !member.edge);
+    let names: Vec<&str> = core().filter(|member| member.zone == DEFAULT_ZONE).map(|member| &*member.name).collect();
+    (!names.is_empty() && names.len() < core().count()).then(|| {
+        let message = format!("node.zone is not set on {}, but it is on the other nodes", names.join(", "));
+        finding("zone labels", Verdict::Warn, message, "set node.zone on every node, and restart those that change")
+    })
 }
 
 fn limit(ReachedLimit { limit, detail, nodes }: &ReachedLimit) -> Finding {
@@ -344,6 +379,22 @@ mod tests {
             feature_level_max: 2,
             ..Member::default()
         }
+    }
+
+    #[test]
+    fn warns_of_unsuitable_shard_counts_and_missing_zones() {
+        for (nodes, shards_total, replicas, warns) in
+            [(3, 4, 4, false), (16, 64, 12, false), (30, 64, 7, true), (3, 4_096, 4_096, true)]
+        {
+            let members = vec![Member { replicas, ..member("n", "a") }; nodes];
+            assert_eq!(
+                shard_count(&ClusterStatus { shards_total, ..ClusterStatus::default() }, &members).is_some(),
+                warns,
+                "{nodes} nodes"
+            );
+        }
+        assert!(missing_zones(&[member("n1", DEFAULT_ZONE), member("n2", "a")]).is_some());
+        assert!(missing_zones(&[member("n1", DEFAULT_ZONE)]).is_none());
     }
 
     fn good() -> (ClusterStatus, Vec<Member>) {

@@ -1,15 +1,15 @@
-//! Preconditions and plans for draining and removing nodes, moving leaders, and upgrading.
+//! Preconditions for draining and removing nodes, moving leaders, and upgrading.
 
 use std::collections::BTreeMap;
 
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{NodeId, ShardId};
-use weft_proto::internal::v1::{NodeRecord, PlanShards, ShardRecord};
+use weft_proto::internal::v1::ShardRecord;
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::status::{count, counted};
-use crate::placement::{Candidate, spread_leaders};
-use crate::registry::{State, holds_replicas};
+use crate::placement::can_survive_zone_loss;
+use crate::registry::{State, holds_replicas, involved_replicas};
 use crate::view::ClusterView;
 
 /// Looks up a node by name.
@@ -82,19 +82,6 @@ pub fn may_remove(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
     Ok(node)
 }
 
-/// Returns a plan that spreads the leaders evenly over the usable nodes, or `None` if they already are.
-pub fn spread(view: &ClusterView) -> Option<PlanShards> {
-    let candidate = |node: &NodeRecord| Candidate {
-        id: NodeId(node.id),
-        zone: node.zone.clone(),
-        weight: node.weight.max(1),
-        available: holds_replicas(node) && view.usable(NodeId(node.id)),
-    };
-    let nodes: Vec<Candidate> = view.registry.nodes().map(candidate).collect();
-    let shards = spread_leaders(view.registry.shards(), &nodes);
-    (!shards.is_empty()).then(|| PlanShards { base_version: view.registry.shards_version(), shards })
-}
-
 /// Returns the feature level to which the cluster can be raised, or `None` if it is at the highest.
 ///
 /// # Errors
@@ -120,7 +107,7 @@ pub fn next_level(state: &State) -> Result<Option<u32>, Error> {
 
 /// Describes the replicas, instances and vote that a node still holds.
 fn held(view: &ClusterView, node: NodeId) -> Vec<String> {
-    let holds = |row: &&ShardRecord| row.replicas.iter().chain(&row.target).any(|replica| replica.node == node.0);
+    let holds = |row: &&ShardRecord| involved_replicas(row).any(|replica| replica.node == node.0);
     let replicas = view.registry.shards().filter(holds).count();
     let instances = homes(view).get(&node).copied().unwrap_or(0);
     let votes = view.registry.node(node).is_some_and(|node| node.registry_votes || node.registry_replica_id != 0);
@@ -184,6 +171,13 @@ pub fn losses(view: &ClusterView) -> Vec<String> {
         _ => "the cluster tolerates fewer node failures",
     };
     let fewer = left < wanted;
+    let core = || view.registry.nodes().filter(|node| !node.edge);
+    if !fewer
+        && can_survive_zone_loss(wanted, core().map(|node| &node.zone))
+        && !can_survive_zone_loss(wanted, core().filter(|node| !node.draining).map(|node| &node.zone))
+    {
+        return vec!["the remaining nodes are in too few zones to tolerate the loss of one".into()];
+    }
     fewer
         .then(|| {
             format!(

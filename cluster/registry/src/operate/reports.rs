@@ -39,6 +39,9 @@ fn problems_of(view: &ClusterView, node: NodeId) -> Vec<String> {
         problems.push(format!("{name} has not reported the progress of its replicas yet"));
     }
     let Some(report) = view.report_of(node) else { return problems };
+    if report.is_registry_stale {
+        problems.push(format!("{name} receives no updates of the registry, so it rejects event clients"));
+    }
     if report.is_disk_stalled {
         problems.push(format!("the disk of {name} is not completing writes"));
     }

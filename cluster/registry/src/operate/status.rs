@@ -7,9 +7,9 @@ use weft_proto::internal::v1::ShardRecord;
 use weft_proto::v1;
 
 use super::tolerance::Redundancy;
-use super::{homes, reports};
+use super::{homes, moves, reports};
 use crate::placement::VOTERS_MIN;
-use crate::registry::holds_replicas;
+use crate::registry::{holds_replicas, involved_replicas};
 use crate::view::{ClusterView, MemberState};
 
 /// Live members without the counts, which change with every failover.
@@ -25,8 +25,13 @@ pub fn members(view: &ClusterView) -> Vec<v1::Member> {
     let mut owned: BTreeMap<NodeId, u32> = BTreeMap::new();
     view.owners.values().for_each(|owner| *owned.entry(owner.node).or_default() += 1);
     let mut replicas: BTreeMap<u64, u32> = BTreeMap::new();
-    let held = view.registry.shards().flat_map(|row| &row.replicas);
-    held.for_each(|replica| *replicas.entry(replica.node).or_default() += 1);
+    for row in view.registry.shards() {
+        // A drain is not complete while a replica that was moving to the node may vote.
+        let draining = involved_replicas(row).filter(|replica| view.registry.drains(NodeId(replica.node)));
+        for node in row.replicas.iter().chain(draining).map(|replica| replica.node).collect::<BTreeSet<_>>() {
+            *replicas.entry(node).or_default() += 1;
+        }
+    }
 
     let registered = view.registry.nodes().map(|node| NodeId(node.id));
     let ids: BTreeSet<NodeId> = registered.chain(view.members.keys().copied()).collect();
@@ -188,6 +193,7 @@ pub fn summary(
         problem(true, &|| format!("{me} has no link with {node}, although other nodes do: {reason}"));
     }
     problems.extend(reports::problems(view));
+    problems.extend(moves::problems(view.move_progress().unwrap_or_default()));
     // A node that is down explains other problems. Once its replicas have moved, it does not make the cluster unhealthy.
     if !problems.is_empty() {
         let absent = members.iter().filter(|member| !member.edge && !view.present(NodeId(member.id)));
@@ -215,6 +221,8 @@ pub fn summary(
         replicas_behind: reports::replicas_behind(view),
         limits_reached: reports::limits_reached(view),
         blocked_queues: Vec::new(),
+        moves: view.move_progress(),
+        placement: Some(view.registry.placement_settings()),
     }
 }
 
@@ -269,7 +277,15 @@ pub fn shard(view: &ClusterView, shard: ShardId) -> v1::Shard {
         replicas: view.replicas_of(shard).map(|node| view.name_of(node)).collect(),
         moving: view.registry.shard(shard).map(|row| moving(view, row)).unwrap_or_default(),
         preferred: view.registry.shard(shard).map(|row| view.name_of(NodeId(row.preferred))).unwrap_or_default(),
+        pinned: view.registry.shard(shard).map(|row| pinned(view, row)).unwrap_or_default(),
+        ..v1::Shard::default()
     }
+}
+
+fn pinned(view: &ClusterView, row: &ShardRecord) -> Vec<String> {
+    let nodes: BTreeSet<u64> =
+        row.pins.iter().map(|pin| pin.node).chain(row.is_leader_pinned.then_some(row.preferred)).collect();
+    nodes.into_iter().map(|node| view.name_of(NodeId(node))).collect()
 }
 
 /// Returns the nodes that gain or lose a replica in the current move.
@@ -282,5 +298,8 @@ fn moving(view: &ClusterView, row: &ShardRecord) -> Vec<String> {
     };
     let now = nodes(&row.replicas);
     let then = nodes(&row.target);
-    now.symmetric_difference(&then).map(|node| view.name_of(NodeId(*node))).collect()
+    now.symmetric_difference(&then)
+        .chain(nodes(&row.abandoned).difference(&now))
+        .map(|node| view.name_of(NodeId(*node)))
+        .collect()
 }

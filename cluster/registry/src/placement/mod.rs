@@ -1,4 +1,5 @@
-//! The placement planner: which nodes hold each shard's replicas, and which of them should lead.
+//! Placement by count: which nodes hold each shard's replicas, and which of them should lead. `weft_cluster_control::planner` uses
+//! it for a new cluster, and for balancing below feature level 5.
 //!
 //! 1. Each node gets a quota of replicas, per zone and in proportion to its weight.
 //! 2. Existing replicas stay, and vacancies are filled by rendezvous hashing (HRW).
@@ -13,6 +14,7 @@ mod moves;
 mod quota;
 mod replicas;
 mod voters;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use moves::{Membership, Move, next_move};
 pub use voters::{VOTERS_MIN, VoterCandidate, next_voters};
+pub use zones::{can_survive_zone_loss, survives_zone_loss};
 
 /// A node as the planner sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,7 +129,7 @@ fn present<'a>(table: impl IntoIterator<Item = &'a ShardRecord>, shards: usize) 
 }
 
 /// The rendezvous score of a node for a shard. The highest wins, and adding or removing a node affects no other choice.
-fn rendezvous_score(shard: usize, node: u64) -> u64 {
+pub fn rendezvous_score(shard: usize, node: u64) -> u64 {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&(shard as u64).to_le_bytes());
     bytes[8..].copy_from_slice(&node.to_le_bytes());

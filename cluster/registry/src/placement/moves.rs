@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_cluster_base::ids::NodeId;
 
+use super::survives_zone_loss;
+
 /// A group's membership as its leader sees it. It must be committed and not joint, so that the next change can begin.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Membership {
@@ -13,10 +15,27 @@ pub struct Membership {
     pub replicas: BTreeMap<u64, NodeId>,
     /// The replicas that vote.
     pub voters: BTreeSet<u64>,
-    /// The replicas in the leader's zone.
-    pub in_leader_zone: BTreeSet<u64>,
+    /// The zones of the nodes.
+    pub zones: BTreeMap<NodeId, String>,
+    /// Whether a group that survives the loss of any zone must continue to.
+    pub guards_zones: bool,
     /// Whether the shard table already records the move as complete.
     pub is_reported: bool,
+}
+
+impl Membership {
+    fn zone_of(&self, replica: u64) -> Option<&String> {
+        self.zones.get(self.replicas.get(&replica)?)
+    }
+
+    /// Whether the group survives the loss of any zone now, and would not with `voters`.
+    fn loses_zone_tolerance(&self, voters: &BTreeSet<u64>, caught_up: impl Fn(u64) -> bool) -> bool {
+        let survives = |voters: &BTreeSet<u64>| {
+            let live = voters.iter().filter(|replica| **replica == self.leader.0 || caught_up(**replica));
+            survives_zone_loss(voters.len(), live.filter_map(|replica| self.zone_of(*replica)))
+        };
+        self.guards_zones && survives(&self.voters) && !survives(voters)
+    }
 }
 
 /// A leader's next step towards the membership in the table.
@@ -53,6 +72,10 @@ pub fn next_move(now: &Membership, wanted: &BTreeMap<u64, NodeId>, caught_up: im
         if !target.difference(&now.voters).all(|replica| caught_up(*replica)) {
             return None;
         }
+        // The plan may be outdated, for example because a lost zone has returned. The planner then replaces it.
+        if now.loses_zone_tolerance(&target, &caught_up) {
+            return None;
+        }
         // The next leader removes this replica. A leader that removed itself would leave the group waiting for an
         // election timeout.
         if !target.contains(&mine) && target.intersection(&now.voters).any(|replica| caught_up(*replica)) {
@@ -76,7 +99,9 @@ fn with_leader(now: &Membership, mut target: BTreeSet<u64>) -> BTreeSet<u64> {
     let is_leaving = target.insert(now.leader.0);
     if is_leaving
         && new.len() > 1
-        && let Some(neighbour) = new.iter().find(|replica| now.in_leader_zone.contains(replica))
+        && let Some(neighbour) = new
+            .iter()
+            .find(|replica| now.zone_of(**replica).is_some_and(|zone| Some(zone) == now.zone_of(now.leader.0)))
     {
         target.remove(neighbour);
     }
@@ -100,7 +125,8 @@ mod tests {
             leader,
             voters: replicas.keys().copied().collect(),
             replicas,
-            in_leader_zone: BTreeSet::new(),
+            zones: BTreeMap::new(),
+            guards_zones: false,
             is_reported: false,
         }
     }
@@ -148,8 +174,8 @@ mod tests {
         for (moved, leader) in (1..8).flat_map(|moved| [0, 1, 2].map(|leader| (moved, leader))) {
             let wanted = on(&[0, 1, 2].map(|zone| zone + 3 * (moved >> zone & 1)).map(|node| (node, node)));
             let mut now = group(leader, &[(0, 0), (1, 1), (2, 2)]);
+            now.zones = (0..6).map(|node| (NodeId(node), (node % 3).to_string())).collect();
             for _ in 0..12 {
-                now.in_leader_zone = [now.leader.0 % 3, now.leader.0 % 3 + 3].into();
                 let Some(step) = next_move(&now, &wanted, |_| true) else { break };
                 assert!(take(step, &mut now, &wanted));
                 let zones: BTreeSet<u64> = now.voters.iter().map(|replica| replica % 3).collect();

@@ -16,7 +16,13 @@ impl Table {
         let planned = plan(self.0.values(), nodes, shards, replication);
         for row in &planned {
             let replicas = row.nodes.iter().map(|node| ReplicaRecord { replica_id: 0, node: *node }).collect();
-            let record = ShardRecord { shard: row.shard, replicas, target: Vec::new(), preferred: row.preferred };
+            let record = ShardRecord {
+                shard: row.shard,
+                replicas,
+                target: Vec::new(),
+                preferred: row.preferred,
+                ..Default::default()
+            };
             self.0.insert(row.shard, record);
         }
         planned

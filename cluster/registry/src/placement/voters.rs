@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_cluster_base::ids::NodeId;
 
+use super::can_survive_zone_loss;
+
 /// The number of registry voters to aim for, however few nodes there are.
 pub const VOTERS_MIN: usize = 3;
 
@@ -39,6 +41,10 @@ pub fn next_voters(nodes: &[VoterCandidate], voters_max: usize) -> Option<BTreeS
     let present = nodes.iter().filter(|node| node.stays()).count();
     let wanted = if present.is_multiple_of(2) { present.saturating_sub(1) } else { present };
     let wanted = wanted.clamp(VOTERS_MIN, voters_max.max(VOTERS_MIN));
+    // Five voters with three in one zone would not survive its loss, while three would.
+    let zones = || nodes.iter().filter(|node| node.stays()).map(|node| &node.zone);
+    let mut counts = (VOTERS_MIN..=wanted).rev().step_by(2);
+    let wanted = counts.find(|count| can_survive_zone_loss(*count, zones())).unwrap_or(wanted);
     let seated: BTreeSet<NodeId> = nodes.iter().filter(|node| node.is_member).map(|node| node.id).collect();
     let mut in_zone: BTreeMap<&str, usize> = BTreeMap::new();
     nodes
@@ -91,7 +97,7 @@ mod tests {
 
     #[test]
     fn voters_follow_the_nodes_one_at_a_time() {
-        let cases: [(&str, usize, Option<&[u64]>); 23] = [
+        let cases: [(&str, usize, Option<&[u64]>); 24] = [
             ("a1+", 5, None),
             // Two voters are no better than one.
             ("a1+ b2", 5, None),
@@ -109,6 +115,7 @@ mod tests {
             ("a1+ b2+ c3- a4 c5", 5, Some(&[1, 2, 5])),
             ("a1+ b2+ c3+ a4+ b5-", 5, Some(&[1, 2, 3, 4])),
             ("a1+ b2+ c3+ a4+ b5x", 5, Some(&[1, 2, 3])),
+            ("a1+ b2+ c3+ a4 a5", 5, None),
             // Three in one zone, and a node in another.
             ("a1+ a2+ a3+ b4", 5, Some(&[1, 2, 4])),
             // A draining voter is replaced or just removed, but the last voter stays.

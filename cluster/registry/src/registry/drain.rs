@@ -1,5 +1,6 @@
 //! Draining and replacement of nodes.
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::NodeId;
 use weft_proto::internal::v1::{DrainNode, NodeRecord};
@@ -17,6 +18,9 @@ impl State {
         let node = self.node(id).cloned();
         let node = node.ok_or_else(|| error(ErrorCode::NotFound, format!("there is no node with ID {id}")))?;
         if command.undo {
+            if node.draining && self.supports(Feature::MoveControl) {
+                self.cancel_moves_from(id);
+            }
             self.put_node(NodeRecord { draining: false, successor: String::new(), ..node });
             return DONE;
         }

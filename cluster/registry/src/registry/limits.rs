@@ -143,6 +143,8 @@ pub const NODES_MAX: usize = 1_000;
 pub const SUPERSEDED_MAX: usize = 1_000;
 /// Shards of a cluster.
 pub const SHARDS_MAX: u32 = 4_096;
+/// The number of shard replicas up to which a node is known to stay healthy.
+pub const REPLICAS_PER_NODE_MAX: u32 = 1_024;
 /// Replicas of one shard.
 pub const REPLICATION_MAX: u32 = 7;
 /// Voters in the registry's Raft group.

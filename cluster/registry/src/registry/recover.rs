@@ -43,7 +43,7 @@ impl State {
             let replicas = left.get(&row.shard).map(|found| found.replicas.clone()).unwrap_or_default();
             let leads = replicas.iter().any(|replica| replica.node == row.preferred);
             let preferred = if leads { row.preferred } else { replicas.first().map_or(0, |replica| replica.node) };
-            let record = ShardRecord { shard: row.shard, replicas, target: Vec::new(), preferred };
+            let record = ShardRecord { shard: row.shard, replicas, preferred, ..ShardRecord::default() };
             self.shards.insert(ShardId(row.shard), Arc::new(record));
         }
         self.next_replica_id = self.next_replica_id.max(newest + 1) + u64::from(IDS_SKIPPED);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
 use weft_proto::internal::v1::{
@@ -19,6 +20,16 @@ pub(crate) fn rebuilding_node(row: &ShardRecord) -> Option<NodeId> {
     let has_successor =
         |old: &&ReplicaRecord| row.target.iter().any(|new| new.node == old.node && new.replica_id != old.replica_id);
     row.replicas.iter().find(has_successor).map(|failed| NodeId(failed.node))
+}
+
+/// Returns the replicas that a shard should have: its target if a move is in progress, and otherwise its current replicas.
+pub fn wanted_replicas(row: &ShardRecord) -> &[ReplicaRecord] {
+    if row.target.is_empty() { &row.replicas } else { &row.target }
+}
+
+/// Returns all replicas of a shard that may be voters, possibly twice. A node's newest replica comes first.
+pub fn involved_replicas(row: &ShardRecord) -> impl Iterator<Item = &ReplicaRecord> {
+    row.target.iter().chain(&row.abandoned).chain(&row.replicas)
 }
 
 impl State {
@@ -82,10 +93,10 @@ impl State {
             replicas.into_iter().map(|(id, replica)| (rank(id), replica)).collect()
         };
         let record = ShardRecord {
-            shard: row.shard,
             replicas: ordered.into_values().collect(),
             target,
-            preferred: row.preferred,
+            abandoned: if reached { Vec::new() } else { row.abandoned.clone() },
+            ..row.clone()
         };
         if record != *row {
             self.shards.insert(id, Arc::new(record));
@@ -127,7 +138,7 @@ impl State {
         DONE
     }
 
-    /// Records an operator's choice of a shard's leader. Plans keep it as long as no replica moves.
+    /// Records an operator's choice of a shard's leader.
     pub(super) fn prefer_leader(&mut self, command: &PreferLeader) -> CommandResult {
         let id = ShardId(command.shard);
         let Some(row) = self.shard(id) else {
@@ -139,8 +150,9 @@ impl State {
             let name = self.node(node).map_or_else(|| node.to_string(), |node| node.name.clone());
             return Err(failed_precondition(format!("{name} holds no replica of shard {id} that stays")));
         }
-        if row.preferred != command.node {
-            let record = ShardRecord { preferred: command.node, ..row.clone() };
+        let is_leader_pinned = self.supports(Feature::MoveControl);
+        let record = ShardRecord { preferred: command.node, is_leader_pinned, ..row.clone() };
+        if record != *row {
             self.shards.insert(id, Arc::new(record));
             self.shards_version += 1;
         }
@@ -172,12 +184,17 @@ impl State {
         Ok(())
     }
 
-    fn planned_row(&mut self, row: &PlannedShard) -> ShardRecord {
+    pub(super) fn planned_row(&mut self, row: &PlannedShard) -> ShardRecord {
         let old = self.shard(ShardId(row.shard)).cloned().unwrap_or_default();
         // A node that has or is getting a replica keeps that ID, so its data is reused. If a failed replica is being
         // rebuilt, the new ID wins.
-        let held: BTreeMap<u64, u64> =
-            old.replicas.iter().chain(&old.target).map(|replica| (replica.node, replica.replica_id)).collect();
+        let held: BTreeMap<u64, u64> = old
+            .replicas
+            .iter()
+            .chain(&old.abandoned)
+            .chain(&old.target)
+            .map(|replica| (replica.node, replica.replica_id))
+            .collect();
         let wanted: Vec<ReplicaRecord> = row
             .nodes
             .iter()
@@ -186,15 +203,26 @@ impl State {
                 ReplicaRecord { replica_id, node: *node }
             })
             .collect();
-        let shard = row.shard;
-        let preferred = row.preferred;
-        if old.replicas.is_empty() {
-            ShardRecord { shard, replicas: wanted, target: Vec::new(), preferred }
-        } else if ids(&old.replicas) == ids(&wanted) {
-            ShardRecord { shard, replicas: old.replicas, target: Vec::new(), preferred }
-        } else {
-            ShardRecord { shard, replicas: old.replicas, target: wanted, preferred }
+
+        let mut record = ShardRecord { shard: row.shard, preferred: row.preferred, ..old.clone() };
+        record.is_leader_pinned &= old.preferred == row.preferred;
+        let was_wanted = |node: u64| wanted_replicas(&old).iter().any(|replica| replica.node == node);
+        record.pins.retain(|pin| row.nodes.contains(&pin.node) || !was_wanted(pin.node));
+
+        // The group may have completed the move that this plan replaces. Only its leader can confirm the voters.
+        let is_interrupted = !old.target.is_empty() && self.supports(Feature::MoveControl);
+        if is_interrupted {
+            record.abandoned.extend(&old.target);
+            record.abandoned.retain(|replica| !wanted.contains(replica) && !old.replicas.contains(replica));
         }
+        if old.replicas.is_empty() {
+            record.replicas = wanted;
+        } else if ids(&old.replicas) == ids(&wanted) && !is_interrupted {
+            record.target.clear();
+        } else {
+            record.target = wanted;
+        }
+        record
     }
 }
 

@@ -320,6 +320,7 @@ fn states_do_not_change() {
             replicas: vec![replica(5, 9)],
             target: vec![replica(6, 8)],
             preferred: 9,
+            ..Default::default()
         }],
         applied: Some(LogId { term: 7, index: 42 }),
         superseded: vec![3],
