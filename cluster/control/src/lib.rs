@@ -11,4 +11,5 @@
 pub mod decisions;
 pub mod edge;
 pub mod health;
+pub mod planner;
 pub mod reconcile;

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::health::HealthReports;
 use weft_cluster_registry::view::ClusterView;
-use weft_proto::internal::v1::{HealthNotice, NodeHealth};
+use weft_proto::internal::v1::{HealthNotice, NodeHealth, NodeLoad};
 
-use super::REPEAT_INTERVAL;
+use super::{ClusterLoad, REPEAT_INTERVAL};
 
 /// How long a report counts unless it is repeated.
 const EXPIRY: Duration = REPEAT_INTERVAL.saturating_mul(4);
@@ -27,6 +27,8 @@ struct ReceivedReport {
     at: Instant,
     sequence: u64,
     health: Arc<NodeHealth>,
+    load: Option<Arc<NodeLoad>>,
+    registry_index: u64,
 }
 
 impl HealthInbox {
@@ -38,7 +40,14 @@ impl HealthInbox {
             return false;
         }
         let has_changed = known.is_none_or(|known| *known.health != health);
-        self.received.insert(from, ReceivedReport { at: now, sequence: notice.sequence, health: Arc::new(health) });
+        let report = ReceivedReport {
+            at: now,
+            sequence: notice.sequence,
+            health: Arc::new(health),
+            load: notice.load.map(Arc::new),
+            registry_index: notice.registry_index,
+        };
+        self.received.insert(from, report);
         has_changed
     }
 
@@ -52,6 +61,21 @@ impl HealthInbox {
             *node == view.me || (now < report.at + EXPIRY && (view.usable(*node) || !were_usable.contains(node)))
         });
         self.received.len() < before
+    }
+
+    /// Returns the current loads.
+    pub fn loads(&self) -> ClusterLoad {
+        ClusterLoad(self.received.iter().filter_map(|(node, report)| Some((*node, report.load.clone()?))).collect())
+    }
+
+    /// Whether there is a current report of `node`.
+    pub fn has_report(&self, node: NodeId) -> bool {
+        self.received.contains_key(&node)
+    }
+
+    /// Returns the highest registry index that a node with a registry quorum has reported.
+    pub fn registry_index_max(&self) -> u64 {
+        self.received.values().map(|report| report.registry_index).max().unwrap_or(0)
     }
 
     /// Returns the current reports.

@@ -4,7 +4,9 @@
 //! over when leadership moves. A report lists only what is wrong, so it is small and rarely changes.
 
 mod inbox;
+mod load;
 mod reporter;
+mod staleness;
 #[cfg(test)]
 mod tests;
 
@@ -15,7 +17,9 @@ use weft_cluster_registry::health::HealthReports;
 use weft_proto::internal::v1::NodeHealth;
 
 pub use inbox::HealthInbox;
+pub use load::{ClusterLoad, LoadMeter, ReplicaUsage};
 pub use reporter::{HealthReporter, NodeSample, ReplicaSample, recipients};
+use staleness::RegistryStaleness;
 
 /// How often a node repeats its report, and updates the counts in it.
 pub const REPEAT_INTERVAL: Duration = Duration::from_secs(2);

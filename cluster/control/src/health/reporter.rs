@@ -8,11 +8,12 @@ use weft_cluster_base::ids::{Generation, NodeId, RaftGroup, ShardId};
 use weft_cluster_membership::catch_up::{CatchUp, ReplicaProgress, SyncState};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{
-    DamagedReplica, HealthNotice, LagCause, LaggingReplica, LimitReport, NodeHealth, RepairState, ReplicaRecord,
-    ShardRecord,
+    DamagedReplica, HealthNotice, LagCause, LaggingReplica, LimitReport, NodeHealth, NodeLoad, RepairState,
+    ReplicaRecord, ShardRecord,
 };
+use weft_proto::v1::MoveProgress;
 
-use super::REPEAT_INTERVAL;
+use super::{REPEAT_INTERVAL, RegistryStaleness};
 use crate::reconcile::replica_on;
 
 /// A longer time between two samples means that the process was paused.
@@ -34,6 +35,11 @@ pub struct NodeSample {
     pub limits: Vec<LimitReport>,
     /// In the order of their groups.
     pub damaged: Vec<DamagedReplica>,
+    pub load: Option<NodeLoad>,
+    /// The planner's progress, on the registry's leader.
+    pub moves: Option<MoveProgress>,
+    /// The highest registry index that a peer has reported.
+    pub peers_registry_index: u64,
 }
 
 /// The state of one running replica.
@@ -58,6 +64,7 @@ pub struct HealthReporter {
     /// The fetched bytes when no replica was lagging.
     fetched_before: u64,
     sampled_at: Option<Instant>,
+    staleness: RegistryStaleness,
     /// The last notice, and when it was built.
     notice: Option<(Instant, HealthNotice)>,
 }
@@ -72,6 +79,7 @@ impl HealthReporter {
             met: BTreeSet::new(),
             fetched_before: 0,
             sampled_at: None,
+            staleness: RegistryStaleness::default(),
             notice: None,
         }
     }
@@ -85,6 +93,9 @@ impl HealthReporter {
             self.fetched_before = sample.fetched_bytes;
         }
         let unreachable = view.cut_off.iter().filter(|node| !view.registry.is_outside_gossip(**node));
+        let applied = view.registry.applied().map_or(0, |at| at.index);
+        let is_registry_stale =
+            sample.knows_cluster && self.staleness.observe(now, applied, sample.peers_registry_index);
         let health = NodeHealth {
             node: view.me.0,
             generation: self.generation.0,
@@ -95,13 +106,17 @@ impl HealthReporter {
             unreachable: unreachable.map(|node| node.0).collect(),
             limits: sample.limits,
             damaged: sample.damaged,
+            moves: sample.moves,
+            is_registry_stale,
         };
 
         let sequence = self.notice.as_ref().map_or(0, |(_, notice)| notice.sequence) + 1;
         self.notice.take_if(|(at, notice)| {
             now >= *at + REPEAT_INTERVAL || notice.health.as_ref().map(without_counts) != Some(without_counts(&health))
         });
-        &self.notice.get_or_insert((now, HealthNotice { sequence, health: Some(health) })).1
+        let registry_index = if reaches_registry_quorum(view) { applied } else { 0 };
+        let notice = HealthNotice { sequence, health: Some(health), load: sample.load, registry_index };
+        &self.notice.get_or_insert((now, notice)).1
     }
 
     /// Returns the replicas that the registry assigns to this node and that are not in sync, in the order of their groups.
@@ -160,6 +175,11 @@ impl HealthReporter {
     }
 }
 
+fn reaches_registry_quorum(view: &ClusterView) -> bool {
+    let usable = view.registry.registry_voters().filter(|node| view.usable(*node));
+    usable.count() * 2 > view.registry.registry_voters().count()
+}
+
 /// Whether this node is a voter of the shard and remains one. A node that only adds capacity need not wait for its new replicas.
 fn is_staying_voter(view: &ClusterView, row: &ShardRecord) -> bool {
     let is_here = |replica: &ReplicaRecord| replica.node == view.me.0;
@@ -171,8 +191,13 @@ fn is_staying_voter(view: &ClusterView, row: &ShardRecord) -> bool {
 fn is_restored_here(view: &ClusterView, row: &ShardRecord) -> bool {
     let voters = || row.replicas.iter().map(|replica| NodeId(replica.node));
     let holds_replicas = view.registry.node(view.me).is_some_and(weft_cluster_registry::registry::holds_replicas);
-    let is_target =
-        if row.target.is_empty() { holds_replicas } else { row.target.iter().any(|it| it.node == view.me.0) };
+    // A repair that no node can take needs an operator, who needs ready nodes.
+    let is_blocked = view.move_progress().is_some_and(|moves| moves.blocked > 0 && moves.waiting == 0);
+    let is_target = if row.target.is_empty() {
+        holds_replicas && !is_blocked
+    } else {
+        row.target.iter().any(|it| it.node == view.me.0)
+    };
     let replaces_lost_disk = is_target
         && voters().all(|node| node != view.me)
         && voters().any(|node| view.registry.node(node).is_none())
@@ -183,7 +208,12 @@ fn is_restored_here(view: &ClusterView, row: &ShardRecord) -> bool {
 
 fn without_counts(health: &NodeHealth) -> NodeHealth {
     let lagging = health.lagging.iter().map(|replica| LaggingReplica { entries: 0, ..*replica }).collect();
-    NodeHealth { lagging, fetched_bytes: 0, ..health.clone() }
+    let moves = health.moves.map(|it| MoveProgress {
+        waiting: it.waiting.min(1),
+        blocked: it.blocked.min(1),
+        ..MoveProgress::default()
+    });
+    NodeHealth { lagging, moves, fetched_bytes: 0, ..health.clone() }
 }
 
 /// Returns the nodes that this node sends its report to, each with its current start. `linked` are the peers whose link is up, which

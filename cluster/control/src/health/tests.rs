@@ -167,6 +167,7 @@ fn the_inbox_drops_overtaken_expired_and_interrupted_reports() {
     let notice = |generation, sequence, is_starting| HealthNotice {
         sequence,
         health: Some(NodeHealth { node: 2, generation, is_starting, ..NodeHealth::default() }),
+        ..Default::default()
     };
     let now = origin();
     let mut view = view_of(1, registry());

@@ -1,7 +1,7 @@
 //! Reconciles a node's replicas with the shard table: which it should have, which must be rebuilt, and who should lead
 //! them.
 //!
-//! It also contains the registry leader's planning. [`weft_cluster_registry::placement`] computes where replicas
+//! It also plans the registry's voters. [`crate::planner`] computes where the shards' replicas
 //! belong; this module decides a node's next action.
 
 mod absence;
@@ -12,14 +12,16 @@ mod succession;
 
 use std::collections::BTreeMap;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{NodeId, RaftGroup};
-use weft_cluster_registry::registry::State;
+use weft_cluster_registry::placement::can_survive_zone_loss;
+use weft_cluster_registry::registry::{State, holds_replicas, involved_replicas};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{ReplicaRecord, ShardRecord};
 
 pub use absence::Absences;
 pub use bootstrap::GroupBootstrap;
-pub use planning::{RegistryMembership, plan_shards, plan_voters};
+pub use planning::{RegistryMembership, plan_voters};
 pub use repair::{Repair, Repairs, has_quorum_without};
 pub use succession::{Successions, Voter, next_transfer_target, successor};
 
@@ -39,12 +41,25 @@ pub fn wanted(state: &State, group: RaftGroup) -> Option<BTreeMap<u64, NodeId>> 
 /// failed replica.
 pub fn replica_on(state: &State, group: RaftGroup, node: NodeId) -> Option<u64> {
     let of = |row: &ShardRecord| {
-        row.target.iter().chain(&row.replicas).find(|replica| replica.node == node.0).map(|replica| replica.replica_id)
+        involved_replicas(row).find(|replica| replica.node == node.0).map(|replica| replica.replica_id)
     };
     match group.shard() {
         None => state.registry_members().find(|(seated, _)| *seated == node).map(|(_, replica)| replica),
         Some(shard) => state.shard(shard).and_then(of),
     }
+}
+
+/// Whether a group's leader must refuse a change after which the group would not survive the loss of a zone. That needs enough
+/// zones, and a planner that can cancel the change.
+pub fn guards_zones(state: &State, group: RaftGroup) -> bool {
+    let zones = || state.nodes().filter(|node| holds_replicas(node)).map(|node| &node.zone);
+    let can_cancel = group != RaftGroup::REGISTRY && state.supports(Feature::MoveControl);
+    can_cancel && can_survive_zone_loss(zones().count().min(state.replication() as usize), zones())
+}
+
+/// Returns the zones of the nodes of `replicas`.
+pub fn zones_of(state: &State, replicas: &BTreeMap<u64, NodeId>) -> BTreeMap<NodeId, String> {
+    replicas.values().filter_map(|node| Some((*node, state.node(*node)?.zone.clone()))).collect()
 }
 
 /// Whether a replica on `node` should be deleted.
@@ -73,4 +88,4 @@ pub fn is_damaged_elsewhere(view: &ClusterView, group: RaftGroup) -> bool {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -1,56 +1,15 @@
-//! The registry leader's changes to the shard table and to the registry's own voters.
+//! The registry leader's changes to the registry's own voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_cluster_base::ids::{NodeId, ShardId};
-use weft_cluster_registry::placement::{Candidate, VoterCandidate, next_voters, plan};
+use weft_cluster_base::ids::NodeId;
+use weft_cluster_registry::placement::{
+    VOTERS_MIN, VoterCandidate, can_survive_zone_loss, next_voters, survives_zone_loss,
+};
 use weft_cluster_registry::registry::{State, holds_replicas};
-use weft_proto::internal::v1::{NodeRecord, PlanSeats, PlanShards, PlannedShard, ShardRecord};
+use weft_proto::internal::v1::{NodeRecord, PlanSeats};
 
 use super::Absences;
-
-/// Returns the next change of the shard table, or `None` if none is due. A change is needed for the first plan, and
-/// when nodes join, drain or are permanently `gone`.
-pub fn plan_shards(state: &State, absences: &Absences, gone: &BTreeSet<NodeId>) -> Option<PlanShards> {
-    let nodes = state.nodes().filter(|node| !gone.contains(&NodeId(node.id)));
-    let candidates: Vec<Candidate> = nodes
-        .map(|node| Candidate {
-            id: NodeId(node.id),
-            zone: node.zone.clone(),
-            weight: node.weight.max(1),
-            available: holds_replicas(node),
-        })
-        .collect();
-    // The first plan waits for all initial nodes, because every group needs a quorum from the start.
-    let is_formed = state.shards().next().is_some();
-    if !is_formed && candidates.iter().any(|candidate| absences.is_down(candidate.id)) {
-        return None;
-    }
-    let mut shards = plan(state.shards(), &candidates, state.shards_total(), state.replication());
-    // A move that can still complete must do so before the shard's next one.
-    let ids: BTreeSet<u64> = candidates.iter().map(|candidate| candidate.id.0).collect();
-    let can_complete = |row: &ShardRecord| !row.target.is_empty() && row.target.iter().all(|it| ids.contains(&it.node));
-    shards.retain(|planned| !state.shard(ShardId(planned.shard)).is_some_and(can_complete));
-    shards.retain_mut(|planned| keep_unreplaced(state, gone, planned));
-    (!shards.is_empty()).then(|| PlanShards { base_version: state.shards_version(), shards })
-}
-
-/// Keeps the replicas of `gone` nodes that nothing replaces. Removing one would gain nothing, and its node could not restore a
-/// quorum when it returns. Returns whether the row still has to be planned.
-fn keep_unreplaced(state: &State, gone: &BTreeSet<NodeId>, planned: &mut PlannedShard) -> bool {
-    let Some(row) = state.shard(ShardId(planned.shard)) else { return true };
-    let may_return =
-        |node: &u64| gone.contains(&NodeId(*node)) && state.node(NodeId(*node)).is_some_and(holds_replicas);
-    let vacancies = (state.replication() as usize).saturating_sub(planned.nodes.len());
-    let kept: Vec<u64> = row.replicas.iter().map(|replica| replica.node).filter(may_return).take(vacancies).collect();
-    if kept.is_empty() {
-        return true;
-    }
-
-    planned.nodes.extend(kept);
-    let wanted = if row.target.is_empty() { &row.replicas } else { &row.target };
-    wanted.len() != planned.nodes.len() || wanted.iter().any(|replica| !planned.nodes.contains(&replica.node))
-}
 
 /// The registry's Raft membership as its leader sees it, as replica IDs and their nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,10 +29,10 @@ pub fn plan_voters(
     voters_max: usize,
 ) -> Option<PlanSeats> {
     let assigned: BTreeMap<u64, NodeId> = state.registry_members().map(|(node, replica)| (replica, node)).collect();
+    let is_made = group.voters == assigned && group.replicas == assigned;
     // A member that is lost before it becomes a voter would otherwise block all later changes.
-    let is_made = assigned.iter().all(|(replica, node)| group.voters.get(replica) == Some(node) || gone.contains(node))
-        && group.replicas.keys().all(|replica| assigned.contains_key(replica));
-    if !is_made || state.has_release_1_node() {
+    let is_stuck = assigned.iter().any(|(replica, node)| !group.voters.contains_key(replica) && gone.contains(node));
+    if !(is_made || is_stuck) || state.has_release_1_node() {
         return None;
     }
     let candidate = |node: &NodeRecord| {
@@ -84,7 +43,42 @@ pub fn plan_voters(
         VoterCandidate { id, zone: node.zone.clone(), is_member, gone, draining: !holds_replicas(node) }
     };
     let nodes: Vec<VoterCandidate> = state.nodes().map(candidate).collect();
-    let next = next_voters(&nodes, voters_max)?;
+    let next = next_safe_voters(nodes, absences, voters_max)?;
     let present = assigned.into_values().map(|node| node.0).collect();
     Some(PlanSeats { present, nodes: next.iter().map(|node| node.0).collect() })
+}
+
+/// Combines steps until the voters survive the loss of a zone, if they do now and the nodes allow it. For example, four voters in
+/// three zones do not, so three become five in one change.
+fn next_safe_voters(
+    mut nodes: Vec<VoterCandidate>,
+    absences: &Absences,
+    voters_max: usize,
+) -> Option<BTreeSet<NodeId>> {
+    let survives = |nodes: &[VoterCandidate], counts_absent: bool| {
+        let members = || nodes.iter().filter(|node| node.is_member);
+        let live = members().filter(|node| counts_absent || !absences.is_down(node.id));
+        survives_zone_loss(members().count(), live.map(|node| &node.zone))
+    };
+    let is_possible =
+        can_survive_zone_loss(VOTERS_MIN, nodes.iter().filter(|node| !node.draining).map(|node| &node.zone));
+    let must_survive = is_possible && survives(&nodes, false);
+    // A voter that is only restarting must not excuse a worse spread.
+    let must_stay_spread =
+        is_possible && survives(&nodes, true) && !nodes.iter().any(|node| node.is_member && node.gone);
+    // A draining voter waits for a successor that is down.
+    let eligible = nodes.iter().filter(|node| !node.draining).count();
+    let voters_min = nodes.iter().filter(|node| node.is_member).count().min(eligible).min(VOTERS_MIN);
+
+    for _ in 0..2 * nodes.len() {
+        let next = next_voters(&nodes, voters_max).filter(|next| next.len() >= voters_min)?;
+        for node in &mut nodes {
+            node.is_member = next.contains(&node.id);
+        }
+        let is_halfway = is_possible && next.len().is_multiple_of(2) && next_voters(&nodes, voters_max).is_some();
+        if !is_halfway && (!must_survive || survives(&nodes, false)) && (!must_stay_spread || survives(&nodes, true)) {
+            return Some(next);
+        }
+    }
+    None
 }

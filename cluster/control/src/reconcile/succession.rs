@@ -51,6 +51,7 @@ pub fn next_transfer_target(
 #[derive(Debug, Default)]
 pub struct Successions {
     again: BTreeMap<RaftGroup, Instant>,
+    preferred: BTreeMap<RaftGroup, NodeId>,
     this_round: usize,
 }
 
@@ -64,6 +65,13 @@ impl Successions {
     /// Whether a group's leadership may be transferred in this round.
     pub fn may(&self, group: RaftGroup) -> bool {
         self.this_round < PER_ROUND && !self.again.contains_key(&group)
+    }
+
+    /// Ends a group's delay if its preferred leader has changed, because the last attempt had another target.
+    pub fn observe_preferred(&mut self, group: RaftGroup, preferred: NodeId) {
+        if self.preferred.insert(group, preferred).is_some_and(|before| before != preferred) {
+            self.again.remove(&group);
+        }
     }
 
     /// Records a transfer attempt.

@@ -1,5 +1,6 @@
 //! Table tests of a node's reconciliation decisions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -7,9 +8,11 @@ use weft_cluster_base::ids::{Generation, ShardId};
 use weft_cluster_base::testing::origin;
 use weft_cluster_membership::quorum::Members;
 use weft_cluster_registry::view::{ClusterView, Member, MemberState};
-use weft_proto::internal::v1::{NodeRecord, RegistryState};
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{NodeRecord, PlanShards, RegistryState};
 
 use super::*;
+use crate::planner::{PlannerInput, ShardPlanner};
 
 const SHARD: RaftGroup = RaftGroup(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -34,6 +37,7 @@ fn state(nodes: u64, rows: &[(&[(u64, u64)], &[(u64, u64)])]) -> State {
         replicas: replicas(now),
         target: replicas(target),
         preferred: now[0].1,
+        ..Default::default()
     });
     let state = RegistryState {
         cluster_id: 1,
@@ -46,7 +50,7 @@ fn state(nodes: u64, rows: &[(&[(u64, u64)], &[(u64, u64)])]) -> State {
     State::from_proto(state).expect("a good state")
 }
 
-fn view(state: &State, down: &[u64]) -> ClusterView {
+pub(crate) fn view(state: &State, down: &[u64]) -> ClusterView {
     let member = |id: u64| Member {
         id: NodeId(id),
         name: format!("n{id}"),
@@ -77,6 +81,13 @@ fn absences(state: &State, down: &[u64], since: Instant) -> Absences {
     let mut absences = Absences::default();
     absences.observe(since, state, &view(state, down));
     absences
+}
+
+fn plan_shards(state: &State, absences: &Absences, gone: &BTreeSet<NodeId>) -> Option<PlanShards> {
+    match ShardPlanner::default().plan(origin(), PlannerInput { state, load: &Default::default(), absences, gone })? {
+        Command::PlanShards(plan) => Some(plan),
+        other => panic!("{other:?} needs a higher feature level"),
+    }
 }
 
 #[test]
@@ -233,6 +244,12 @@ fn few_groups_are_handed_over_in_a_round_and_none_again_soon() {
     assert_eq!(round(&mut successions, start), [0, 1, 2, 3]);
     assert_eq!(round(&mut successions, start + SECOND), [4, 5]);
     assert_eq!(round(&mut successions, start + 30 * SECOND), [0, 1, 2, 3]);
+
+    for (preferred, may) in [(2, false), (2, false), (3, true)] {
+        successions.begin(start + 30 * SECOND);
+        successions.observe_preferred(SHARD, NodeId(preferred));
+        assert_eq!(successions.may(SHARD), may, "only a new preferred leader ends the delay");
+    }
 }
 
 #[test]
@@ -248,7 +265,7 @@ fn planning_waits_for_initial_nodes_and_for_moves_in_progress() {
     let gone = |node| [NodeId(node)].into();
     assert_eq!(plan_shards(&formed, &absences(&formed, &[3], start), &Default::default()), None, "3 may come back");
     let replaced = plan_shards(&formed, &absences(&formed, &[3], start), &gone(3)).expect("a plan");
-    assert_eq!(replaced.shards[0].nodes.iter().copied().collect::<std::collections::BTreeSet<_>>(), [1, 2, 4].into());
+    assert_eq!(replaced.shards[0].nodes.iter().copied().collect::<BTreeSet<_>>(), [1, 2, 4].into());
     let moving = state(4, &[(in_place, &[(11, 1), (12, 2), (24, 4)])]);
     assert_eq!(plan_shards(&moving, &Absences::default(), &gone(3)), None, "it is on its way");
     assert!(plan_shards(&moving, &Absences::default(), &gone(4)).is_some(), "it cannot come to its end");
