@@ -50,6 +50,7 @@ mod compaction;
 mod conditions;
 mod key_limit;
 mod keys;
+mod load;
 mod owner;
 mod producer_expiry;
 mod progress;
@@ -100,6 +101,7 @@ use weft_telemetry::{GaugeGuard, SpanKind, Telemetry, Tracer};
 
 pub use config::ShardConfig;
 pub use dispatch::delivery_cost;
+pub use load::ReplicaBytes;
 pub use metrics::ShardMetrics;
 pub use outputs::ShardOutputs;
 pub use read_query::{READ_BYTES_MAX, READ_PARTITIONS_MAX};
@@ -131,6 +133,7 @@ struct ShardContext {
     /// Compacted topics with a misplaced key that the registry does not know of.
     misplaced_keys: watch::Sender<BTreeSet<TopicId>>,
     stalls: StallTracker,
+    move_limiter: load::MoveLimiter,
     /// Held while a partition is compacted, so that only one compaction runs at a time.
     compacting: tokio::sync::Mutex<()>,
     /// Limits the requests of Kafka transactions that are in flight to other nodes.
@@ -213,6 +216,7 @@ impl ShardManager {
             outboxes,
             misplaced_keys: watch::Sender::default(),
             stalls,
+            move_limiter: load::MoveLimiter::default(),
             compacting,
             transaction_window: tokio::sync::Semaphore::new(transactions::WINDOW_BYTES_MAX),
         };

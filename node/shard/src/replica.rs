@@ -54,6 +54,7 @@ pub(super) struct ShardReplica {
     pub(super) queue: Arc<Queue>,
     pub(super) dispatchers: Dispatchers,
     pub(super) observers: Observers,
+    pub(super) load: super::load::LoadCounters,
     pub(super) read_points: ReadPoints,
     pub(super) kafka_coordinator: CoordinatorSlot,
     /// Signals a change that dispatch tasks must see: group settings, start offsets, outbox capacity or redrives.
@@ -92,6 +93,7 @@ impl ShardReplica {
             segments,
             dispatchers: Dispatchers::default(),
             observers: Observers::default(),
+            load: Default::default(),
             read_points: ReadPoints::default(),
             kafka_coordinator: CoordinatorSlot::default(),
             groups_changed: watch::Sender::new(()),

@@ -360,6 +360,13 @@ impl Storage {
         self.inner.admit_catch_up(bytes)
     }
 
+    /// The free bytes above `storage.free_bytes_min`, as of the last check.
+    pub fn spare_bytes(&self) -> u64 {
+        u64::try_from(self.inner.metrics.free_bytes.get())
+            .unwrap_or(0)
+            .saturating_sub(self.inner.config.free_bytes_min.0)
+    }
+
     pub fn metrics(&self) -> &Metrics {
         &self.inner.metrics
     }
@@ -557,6 +564,11 @@ impl Segments {
             return Ok(waiting);
         }
         self.run(move |files| files.read(partition, from, bytes_max)).await
+    }
+
+    /// Stored bytes of all partitions.
+    pub fn total_bytes(&self) -> u64 {
+        self.files().map_or(0, |files| files.total_bytes())
     }
 
     /// Stored bytes of a partition.

@@ -324,6 +324,10 @@ impl ShardFiles {
         Ok(out)
     }
 
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.state.lock().partitions.values().flatten().map(|segment| segment.all().bytes).sum()
+    }
+
     pub(super) fn bytes(&self, partition: PartitionId) -> u64 {
         let state = self.state.lock();
         state.partitions.get(&partition).into_iter().flatten().map(|segment| segment.all().bytes).sum()
