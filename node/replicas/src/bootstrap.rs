@@ -51,10 +51,11 @@ pub(super) async fn run(context: Arc<Context>) {
         reason = context.links.wait_until_outdated() => Exit::OldCopy(reason),
         refused = become_member(&context) => match old_copy::is_reported_by(&refused) {
             true => Exit::OldCopy("the registry records a later start".into()),
+            false if refused.code() == ErrorCode::FeatureLevel => Exit::TooOld(exit_message(&refused)),
             false => Exit::Other(exit_message(&refused)),
         },
         never = participate_when_accepted(&context) => match never {},
-        reason = detect_unsupported_level(&context) => Exit::Other(reason),
+        reason = detect_unsupported_level(&context) => Exit::TooOld(reason),
         reason = detect_wrong_cluster(&context) => Exit::Other(reason),
         reason = context.links.wait_until_duplicate() => Exit::Other(format!(
             "another running node has the name or the data directory of `{}` ({reason}); stop one of the two, or give this one its own \
@@ -64,13 +65,27 @@ pub(super) async fn run(context: Arc<Context>) {
     };
     context.tasks.fail(match exit {
         Exit::OldCopy(reason) => old_copy::reject(&context, reason).await,
+        // An earlier start may have stored the cluster ID without receiving the rejection.
+        Exit::TooOld(error) => {
+            abandon_join(&context).await;
+            error
+        }
         Exit::Other(error) => error,
     });
+}
+
+/// Makes the data directory count as empty again, unless it has a replica.
+async fn abandon_join(context: &Context) {
+    if let Err(error) = context.storage.abandon_join().await {
+        tracing::warn!(%error, "cannot remove the cluster ID from the data directory");
+    }
 }
 
 /// Why the node cannot be a member.
 enum Exit {
     OldCopy(String),
+    /// This version does not support the cluster's feature level.
+    TooOld(String),
     Other(String),
 }
 
@@ -185,8 +200,8 @@ async fn become_member(context: &Arc<Context>) -> v1::Error {
         sleep(PROBE_INTERVAL * 4).await;
     }
     if let Err(refused) = register(context).await {
-        if is_new && let Err(error) = context.storage.abandon_join().await {
-            tracing::warn!(%error, "cannot remove the cluster ID from the data directory");
+        if is_new {
+            abandon_join(context).await;
         }
         return refused;
     }
