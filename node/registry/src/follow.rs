@@ -48,9 +48,11 @@ pub fn serve_watch(
         let _guard = is_edge.then(|| FollowerGuard::take(registry, from));
         let silent =
             async { if is_edge { wait_until_stale(registry).await } else { wait_until_leaderless(registry).await } };
+        let mut view = registry.view();
         tokio::select! {
             biased;
             () = silent => Ok(()),
+            _ = view.wait_for(|view| view.is_registry_stale()) => Ok(()),
             served = serve(registry, request, stream) => served,
         }
     })

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use weft_cluster_base::ids::NodeId;
 use weft_proto::internal::v1::ReadIndex;
 use weft_proto::internal::v1::control_request::Request;
@@ -14,6 +14,8 @@ use super::RegistryHandle;
 
 /// The shortest time between two queries.
 const QUERY_INTERVAL: Duration = Duration::from_millis(200);
+/// The longest time between two queries that find no leader. The interval doubles up to it.
+const QUERY_INTERVAL_MAX: Duration = Duration::from_secs(3);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Queries `source` for the leader whenever the followed log enters a new term, or something else changes this node's hint.
@@ -23,6 +25,7 @@ pub(super) async fn track(registry: &RegistryHandle, source: NodeId) -> Infallib
     let mut states = registry.states();
     let mut hints = registry.inner.leader.subscribe();
     let mut confirmed = None;
+    let mut interval = QUERY_INTERVAL;
     loop {
         let term = states.borrow_and_update().applied().map(|at| at.term);
         let hint = *hints.borrow_and_update();
@@ -43,6 +46,11 @@ pub(super) async fn track(registry: &RegistryHandle, source: NodeId) -> Infallib
             confirmed = term.zip(leader);
         }
         sleep(QUERY_INTERVAL).await;
+
+        // A new term has a leader, so it ends the backoff.
+        let new_term = states.wait_for(|state| state.applied().map(|at| at.term) != term);
+        let has_leader = leader.is_some() || timeout(interval.saturating_sub(QUERY_INTERVAL), new_term).await.is_ok();
+        interval = if has_leader { QUERY_INTERVAL } else { (2 * interval).min(QUERY_INTERVAL_MAX) };
     }
 }
 

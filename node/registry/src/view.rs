@@ -125,8 +125,11 @@ impl Isolation {
         let now = Instant::now();
         self.majority_lost_at = (!has_majority).then(|| self.majority_lost_at.unwrap_or(now));
         let left = self.majority_lost_at.map(|lost_at| (lost_at + ISOLATED_AFTER).saturating_duration_since(now));
-        view.health.is_isolated = left == Some(Duration::ZERO);
+        view.health.is_isolated = left == Some(Duration::ZERO) || view.is_registry_stale();
         match (std::mem::replace(&mut self.is_isolated, view.health.is_isolated), view.health.is_isolated) {
+            (false, true) if view.is_registry_stale() => {
+                tracing::warn!("this node receives no updates of the registry; rejecting event clients")
+            }
             (false, true) => {
                 tracing::warn!("this node cannot reach a majority of its cluster; rejecting event clients")
             }

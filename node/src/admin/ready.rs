@@ -9,8 +9,8 @@ use super::PeerLinks;
 /// Checks whether the node is ready. On success, returns one line for each lost link.
 ///
 /// A starting node is ready once it is registered and its replicas have caught up. Elections and lag do not affect it after that, so
-/// load cannot take nodes out of service. It is not ready if its certificate has expired, if it has no majority, or if it has lost its
-/// links with most of the nodes that other nodes can reach.
+/// load cannot take nodes out of service. It is not ready if its certificate has expired, if it has no majority, if its registry is
+/// stale, or if it has lost its links with most of the nodes that other nodes can reach.
 ///
 /// # Errors
 /// Returns a one-line reason why the node is not ready.
@@ -31,6 +31,9 @@ pub(super) fn check(view: &ClusterView, replicas: &dyn PeerLinks) -> Result<Stri
     }
     if view.registry.shards().count() < view.registry.shards_total() as usize {
         return Err("the shards are not placed yet".into());
+    }
+    if view.is_registry_stale() {
+        return Err("this node's copy of the registry is stale; check its links with the registry's voters".into());
     }
     let lost_links = links(view, replicas)?;
     let report = view.report_of(view.me).filter(|report| !report.is_starting);
