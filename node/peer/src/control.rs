@@ -211,10 +211,12 @@ mod tests {
             unreachable: vec![8],
             limits: vec![LimitReport { limit: "topics_max".into(), detail: "full".into() }],
             damaged: Vec::new(),
+            ..Default::default()
         };
         let news = WatchNews { health: vec![health.clone()], ..WatchNews::default() };
-        let request =
-            ControlRequest { request: Some(Request::Health(HealthNotice { sequence: 5, health: Some(health) })) };
+        let request = ControlRequest {
+            request: Some(Request::Health(HealthNotice { sequence: 5, health: Some(health), ..Default::default() })),
+        };
         weft_fuzz::golden("control-health", &[request.encode_to_vec(), news.encode_to_vec()].concat());
     }
 

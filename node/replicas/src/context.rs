@@ -10,7 +10,7 @@ use weft_cluster_control::health::HealthInbox;
 use weft_cluster_registry::registry::{State, start_of};
 use weft_cluster_registry::view::{ClusterView, Member};
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use weft_host::{Host, Tasks};
 use weft_link::Links;
 use weft_proto::internal::v1::NodeRecord;
@@ -49,6 +49,10 @@ pub(super) struct Context {
     pub(super) owners: ShardOwners,
     /// The nodes' health reports, including this node's.
     pub(super) health: Mutex<HealthInbox>,
+    /// Signals the first report of a node that has come up, for which the planner may be waiting.
+    pub(super) first_reports: Notify,
+    /// The planner's progress, while this node leads the registry.
+    pub(super) moves: watch::Sender<Option<v1::MoveProgress>>,
     /// The log of decisions that `weft why` reads.
     pub(super) decisions: DecisionLog,
     /// Set during a graceful shutdown. Stops balancing, because this node is transferring its leaderships away.
@@ -94,6 +98,8 @@ impl Context {
             registry,
             owners: ShardOwners::default(),
             health: Mutex::default(),
+            first_reports: Notify::new(),
+            moves: watch::Sender::default(),
             decisions: parts.decisions,
             draining: watch::Sender::default(),
             transfers: Semaphore::new(TRANSFERS_MAX),

@@ -6,14 +6,17 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Generation, NodeId, RaftGroup};
-use weft_cluster_control::health::{HealthReporter, NodeSample, REPEAT_INTERVAL, ReplicaSample, recipients};
+use weft_cluster_control::health::{
+    HealthReporter, LoadMeter, NodeSample, REPEAT_INTERVAL, ReplicaSample, ReplicaUsage, recipients,
+};
 use weft_cluster_registry::operate::catch_up_progress;
 use weft_cluster_registry::view::ClusterView;
 use weft_host::instants::interval;
 use weft_link::Verdict;
 use weft_proto::internal::v1::control_request::Request;
-use weft_proto::internal::v1::{DamagedReplica, HealthNotice, NodeHealth, RepairState};
+use weft_proto::internal::v1::{DamagedReplica, HealthNotice, NodeHealth, NodeLoad, RepairState};
 use weft_raft::RaftReplica;
 use weft_storage::DamagedSegment;
 
@@ -24,6 +27,8 @@ use super::scans::ScanPace;
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The time between samples while the view does not change.
 const SAMPLE_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// The time between two measurements of the load.
+const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two log lines about lagging replicas.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -38,6 +43,9 @@ pub(super) struct HealthTask {
     /// While replicas lag: when that is logged next.
     log_at: Option<Instant>,
     pace: ScanPace,
+    meter: LoadMeter,
+    /// The last load, and when it was measured.
+    load: Option<(Instant, NodeLoad)>,
 }
 
 impl HealthTask {
@@ -45,7 +53,16 @@ impl HealthTask {
     pub(super) fn new(context: Arc<Context>) -> HealthTask {
         let reporter = HealthReporter::new(Generation(context.record.generation));
         let pace = ScanPace::default();
-        let mut task = HealthTask { context, reporter, sequence: 0, notified: Arc::default(), log_at: None, pace };
+        let mut task = HealthTask {
+            context,
+            reporter,
+            sequence: 0,
+            notified: Arc::default(),
+            log_at: None,
+            pace,
+            meter: LoadMeter::default(),
+            load: None,
+        };
         task.round();
         task
     }
@@ -53,6 +70,7 @@ impl HealthTask {
     /// Runs for as long as the node does.
     pub(super) async fn run(mut self) {
         let mut views = self.context.registry.view();
+        let mut moves = self.context.moves.subscribe();
         let mut fast = interval(SAMPLE_INTERVAL_MIN);
         let mut slow = interval(SAMPLE_INTERVAL_MAX);
         loop {
@@ -63,6 +81,7 @@ impl HealthTask {
                 tokio::select! {
                     biased;
                     _ = slow.tick() => {}
+                    _ = moves.changed() => {}
                     changed = views.changed() => if changed.is_err() { return },
                 }
             }
@@ -74,7 +93,7 @@ impl HealthTask {
         let context = self.context.clone();
         let now = Instant::now();
         let view = context.registry.view().borrow().clone();
-        let sample = sample(&context, now);
+        let sample = sample(&context, now, self.measure_load(now, &view));
         self.pace.record(sample.replicas.len());
         let knows_cluster = sample.knows_cluster;
         let notice = self.reporter.observe(now.into_std(), &view, sample).clone();
@@ -96,6 +115,22 @@ impl HealthTask {
         }
         self.log(now, health);
         !health.is_starting && health.lagging.is_empty()
+    }
+
+    fn measure_load(&mut self, now: Instant, view: &ClusterView) -> Option<NodeLoad> {
+        if self.context.record.level_max < Feature::MoveControl.level() {
+            return None;
+        }
+        if self.load.as_ref().is_none_or(|(at, _)| now >= *at + LOAD_INTERVAL) {
+            let replicas = self.context.machines.shards()?.sample_bytes().into_iter().map(|replica| {
+                let is_incoming = view.replicas_of(replica.shard).all(|node| node != view.me);
+                let bytes = if is_incoming { replica.stored.max(replica.fetched) } else { replica.stored };
+                (replica.shard, ReplicaUsage { bytes, proposed_bytes: replica.proposed, is_incoming })
+            });
+            self.load =
+                Some((now, self.meter.observe(now.into_std(), self.context.storage.spare_bytes(), replicas.collect())));
+        }
+        self.load.as_ref().map(|(_, load)| load.clone())
     }
 
     fn send(&self, view: &ClusterView, health: &NodeHealth, notice: &HealthNotice) {
@@ -128,7 +163,8 @@ impl HealthTask {
     }
 }
 
-fn sample(context: &Context, now: Instant) -> NodeSample {
+fn sample(context: &Context, now: Instant, load: Option<NodeLoad>) -> NodeSample {
+    let peers_registry_index = context.health.lock().registry_index_max();
     let replica = |group: RaftReplica| {
         let leader = group.leadership().borrow().leader;
         (group.id(), ReplicaSample { replica_id: group.replica().0, leader, progress: group.progress() })
@@ -138,6 +174,9 @@ fn sample(context: &Context, now: Instant) -> NodeSample {
         knows_cluster: context.registry.check_caught_up().is_ok(),
         write_duration: context.storage.write_duration(),
         fetched_bytes: context.storage.metrics().fetched_bytes.get(),
+        load,
+        moves: *context.moves.borrow(),
+        peers_registry_index,
         limits: context.tasks.capacity().recent(now),
         damaged: context.storage.damaged_groups().into_iter().filter_map(|group| damage_of(context, group)).collect(),
     }
@@ -169,6 +208,9 @@ fn repair_state(segment: &DamagedSegment) -> RepairState {
 /// Records a node's notice, and puts its report into the view.
 pub(super) fn receive(context: &Context, from: NodeId, notice: HealthNotice) {
     let mut inbox = context.health.lock();
+    if !inbox.has_report(from) {
+        context.first_reports.notify_one();
+    }
     if inbox.receive(Instant::now().into_std(), from, notice) {
         context.registry.publish_health(inbox.reports());
     }

@@ -141,6 +141,11 @@ impl ReplicaManager {
         self.context.links.unreachable_peers(LINK_MISSING_AFTER)
     }
 
+    /// Returns the sizes and traffic that the nodes have reported. An edge node receives none.
+    pub fn loads(&self) -> weft_cluster_control::health::ClusterLoad {
+        self.context.health.lock().loads()
+    }
+
     /// The free bytes on this node's disk.
     pub fn free_bytes(&self) -> u64 {
         u64::try_from(self.context.storage.metrics().free_bytes.get()).unwrap_or(0)

@@ -6,28 +6,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
+use weft_cluster_control::planner::{PlannerInput, ShardPlanner};
 use weft_cluster_control::reconcile::{
-    Absences, GroupBootstrap, RegistryMembership, Repair, Repairs, Successions, has_quorum_without,
-    is_damaged_elsewhere, is_left_over, is_replacement_complete, plan_shards, plan_voters, replica_on, wanted,
+    Absences, GroupBootstrap, RegistryMembership, Repair, Repairs, Successions, guards_zones, has_quorum_without,
+    is_damaged_elsewhere, is_left_over, is_replacement_complete, plan_voters, replica_on, wanted, zones_of,
 };
 use weft_cluster_membership::range_repair::RepairFailure;
 use weft_cluster_registry::placement::{Membership, Move, next_move};
 use weft_cluster_registry::registry::{self, State};
 use weft_cluster_registry::view::ClusterView;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout};
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{PlannedShard, ReplaceReplica, SeatsTaken, ShardMoved};
+use weft_proto::internal::v1::{PlanBalance, PlannedShard, ReplaceReplica, SeatsTaken, ShardMoved};
 use weft_raft::RaftReplica;
 
 use super::Context;
-use super::scans::LeadershipChanges;
+use super::scans::{LeadershipChanges, ScanPace};
 use super::transfer::{balance, transfer_away};
 
 /// The interval between rounds, which also run on every change of a leadership, the nodes or the table.
 const ROUND_EVERY: Duration = Duration::from_millis(500);
+/// The interval while moves wait for others, each of which takes several rounds.
+const BUSY_ROUND_EVERY: Duration = Duration::from_millis(100);
 /// How long a change of the registry may take.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader that must step down looks for a successor before it retries in the next round.
@@ -41,6 +45,7 @@ const VOTERS: RaftGroup = RaftGroup(u64::MAX - 1);
 struct ReconcileState {
     founding: GroupBootstrap,
     absences: Absences,
+    planner: ShardPlanner,
     successions: Successions,
     repairs: Repairs,
     /// The highest replica ID that may have been in use before the journal lost frames. Read from the registry once per
@@ -57,13 +62,19 @@ pub(super) async fn run(context: Arc<Context>) {
     let mut leaderships = LeadershipChanges::new(&context.groups);
     let mut every = interval(ROUND_EVERY);
     let mut seen = Arc::<State>::default();
+    let mut pace = ScanPace::default();
     loop {
+        let is_busy = context.registry.view().borrow().move_progress().is_some_and(|moves| moves.waiting > 0);
         let is_due = tokio::select! {
             biased;
             _ = every.tick() => true,
             changed = leaderships.changed() => if changed.is_err() { return } else { true },
             changed = states.changed() => if changed.is_err() { return } else { false },
+            () = context.first_reports.notified() => context.registry.acting(),
+            () = sleep(BUSY_ROUND_EVERY), if is_busy => true,
         };
+        // Each completed move changes the table, and each round reads all of it.
+        pace.wait().await;
         let state = states.borrow_and_update().clone();
         // Skip changes that move no replica, such as new topics, of which there may be thousands.
         if state.cluster_id() == 0 || !is_due && state.has_placement_of(&seen) {
@@ -71,6 +82,7 @@ pub(super) async fn run(context: Arc<Context>) {
         }
         leaderships.begin_scan(&context.groups);
         seen = state.clone();
+        pace.record(state.shards_total() as usize);
         if let Err(error) = round(&context, &state, &mut memory).await {
             tracing::warn!(%error, "this node's replicas do not match the shard table yet");
         }
@@ -94,7 +106,10 @@ async fn round(context: &Arc<Context>, state: &Arc<State>, memory: &mut Reconcil
         replan(context, state, &view, memory);
     } else {
         memory.absences = Absences::default();
+        memory.planner = ShardPlanner::default();
     }
+    let progress = memory.planner.progress();
+    context.moves.send_if_modified(|known| std::mem::replace(known, progress) != progress);
     release_retired(context, &view);
     delete(context, state).await
 }
@@ -278,12 +293,12 @@ async fn step(
     }
     let voters: BTreeSet<u64> = group.voters().into_keys().collect();
     let view = context.registry.view().borrow().clone();
-    let is_in_zone = |node| view.registry.node(node).is_some_and(|record| record.zone == context.record.zone);
     let now = Membership {
         leader: (group.replica().0, context.me),
         replicas: group.replicas(),
         voters,
-        in_leader_zone: wanted.iter().filter(|(_, node)| is_in_zone(**node)).map(|(replica, _)| *replica).collect(),
+        zones: zones_of(&view.registry, &group.replicas()),
+        guards_zones: guards_zones(&view.registry, group.id()),
         is_reported: is_settled,
     };
     let node = |replica: u64| wanted.get(&replica).or(now.replicas.get(&replica)).copied();
@@ -305,6 +320,7 @@ async fn step(
             context.decisions.record_for_group(group.id(), format!("builds a new replica on {}", view.name_of(node)));
             group.add_learner(replica, node).await
         }
+        Some(Move::ChangeVoters(_) | Move::ReportMoved) if !is_still_wanted(context, group, wanted).await => Ok(()),
         Some(Move::ChangeVoters(voters)) => {
             tracing::info!(group = %group.id(), from = ?now.voters, to = ?voters, "changing the voters");
             let names: Vec<String> = voters.iter().filter_map(|id| node(*id)).map(|node| view.name_of(node)).collect();
@@ -324,6 +340,17 @@ async fn step(
             Ok(())
         }
     }
+}
+
+/// Confirms that a shard's move has not been cancelled, and that this node still leads it. Otherwise a replica could become a voter
+/// after its node has been told to delete it.
+async fn is_still_wanted(context: &Context, group: &RaftReplica, replicas: &BTreeMap<u64, NodeId>) -> bool {
+    if group.id() == RaftGroup::REGISTRY || !context.registry.state().supports(Feature::MoveControl) {
+        return true;
+    }
+    let state = context.registry.read(PROPOSE_TIMEOUT).await;
+    state.is_ok_and(|state| wanted(&state, group.id()).as_ref() == Some(replicas))
+        && matches!(timeout(PROPOSE_TIMEOUT, group.read_index()).await, Ok(Ok(_)))
 }
 
 async fn propose(context: &Context, command: Command) {
@@ -346,8 +373,14 @@ fn replan(context: &Arc<Context>, state: &Arc<State>, view: &ClusterView, memory
             propose_plan(context, memory, VOTERS, "the registry's voters", Command::PlanSeats(plan));
         }
     }
-    if let Some(plan) = plan_shards(state, &memory.absences, &gone) {
-        propose_plan(context, memory, TABLE, "the shard table", Command::PlanShards(plan));
+    if memory.busy.lock().contains(&TABLE) {
+        return;
+    }
+    let load = context.health.lock().loads();
+    if let Some(plan) =
+        memory.planner.plan(now, PlannerInput { state, load: &load, absences: &memory.absences, gone: &gone })
+    {
+        propose_plan(context, memory, TABLE, "the shard table", plan);
     }
 }
 
@@ -358,7 +391,7 @@ fn propose_plan(context: &Arc<Context>, memory: &ReconcileState, mark: RaftGroup
     }
     match &plan {
         Command::PlanSeats(plan) => tracing::info!(from = ?plan.present, to = ?plan.nodes, "planning {of}"),
-        Command::PlanShards(plan) => {
+        Command::PlanShards(plan) | Command::PlanBalance(PlanBalance { plan: Some(plan), .. }) => {
             tracing::info!(rows = plan.shards.len(), "planning {of}");
             plan.shards.iter().for_each(|planned| record_plan(context, planned));
         }

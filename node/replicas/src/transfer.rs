@@ -70,6 +70,9 @@ pub(super) fn balance(context: &Arc<Context>, state: &State, view: &ClusterView,
         let id = group.id();
         let row = id.shard().and_then(|shard| state.shard(shard)).filter(|row| row.target.is_empty());
         let preferred = row.map(|row| NodeId(row.preferred));
+        if let Some(preferred) = preferred {
+            successions.observe_preferred(id, preferred);
+        }
         if !successions.may(id) || preferred == Some(context.me) && !must_step_down {
             continue;
         }

@@ -124,7 +124,9 @@ impl Owner {
         let metrics = &self.replica.shared.metrics;
         metrics.proposals.inc();
         metrics.queued_bytes.set(self.replica.shared.queued_bytes());
-        metrics.proposal_bytes.observe(entry.bytes() as f64);
+        let bytes = entry.bytes();
+        metrics.proposal_bytes.observe(bytes as f64);
+        self.replica.load.record_proposal(bytes);
         // With a proposal in flight, the group is either not quiescent or has no majority.
         if self.in_flight.0.is_empty() {
             self.group.wake().await;

@@ -150,7 +150,13 @@ fn health(report: NodeHealth) -> ClusterHealth {
 fn bootstrapped() -> RegistryState {
     let node = |id, name: &str| NodeRecord { id, name: name.into(), registry_replica_id: id, ..Default::default() };
     let replica = |node| ReplicaRecord { replica_id: node, node };
-    let shard = |shard| ShardRecord { shard, replicas: vec![replica(1), replica(2)], target: vec![], preferred: 2 };
+    let shard = |shard| ShardRecord {
+        shard,
+        replicas: vec![replica(1), replica(2)],
+        target: vec![],
+        preferred: 2,
+        ..Default::default()
+    };
     RegistryState {
         cluster_id: 9,
         shards_total: 2,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
+use weft_cluster_registry::operate::describe_moves;
 use weft_cluster_registry::registry::names::ALL_NAMESPACES;
 use weft_proto::v1::{Member, MemberState};
 
@@ -43,6 +44,10 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
             ("Topics", super::to(query, &["topics"], &show::count(status.topics.into()))),
             ("Free disk on this node", plain(free(&metrics))),
         ]))
+        @if let Some(moves) = &status.moves {
+            h2 { "Replica moves" }
+            p { (describe_moves(moves)) }
+        }
         h2 { "Problems" }
         (problems::list(found))
         (services::omissions(&report))

@@ -6,12 +6,17 @@ use futures::Stream;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{Epoch, NodeId, RaftGroup, ShardId};
 use weft_cluster_control::decisions::{DecisionQuery, EventAddress};
+pub use weft_cluster_control::health::ClusterLoad;
+use weft_cluster_control::planner;
 use weft_cluster_registry::operate::{self, Leader};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::durable::BLOCKED_QUEUE_PREFIX;
 use weft_host::BoxFuture;
+use weft_proto::internal::v1::change_placement::Change;
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{DrainNode, PreferLeader, RemoveNode, SetFeatureLevel};
+use weft_proto::internal::v1::{
+    ChangePlacement, DrainNode, PinReplica, PreferLeader, RemoveNode, ReplicaPin, SetFeatureLevel,
+};
 use weft_proto::v1::{self, ErrorCode};
 use weft_replicas::ReplicaManager;
 
@@ -29,6 +34,8 @@ pub trait ClusterBackend: Send + Sync + 'static {
     fn missing_links(&self) -> Vec<(NodeId, String)>;
     /// Returns a shard's leader according to this node's replica.
     fn leader_of(&self, shard: ShardId) -> Leader;
+    /// Returns the sizes and traffic that the nodes have reported.
+    fn loads(&self) -> ClusterLoad;
     /// Transfers a shard's leadership and returns the new epoch.
     fn transfer<'a>(
         &'a self,
@@ -44,6 +51,10 @@ pub trait ClusterBackend: Send + Sync + 'static {
 }
 
 impl ClusterBackend for ReplicaManager {
+    fn loads(&self) -> ClusterLoad {
+        ReplicaManager::loads(self)
+    }
+
     fn missing_links(&self) -> Vec<(NodeId, String)> {
         ReplicaManager::missing_links(self)
     }
@@ -230,18 +241,66 @@ impl ClusterAdmin {
         })
     }
 
-    /// Balances shard leaders across the available nodes. Returns the number of shards that move.
+    /// Lists the shards with their sizes and traffic.
+    ///
+    /// # Errors
+    /// As for `view`.
+    pub fn shards(&self) -> Result<Vec<v1::Shard>, v1::Error> {
+        let view = self.view()?;
+        let shards = self.backend.loads().of_shards(view.registry.shards_total()).into_iter().map(|load| v1::Shard {
+            bytes: load.bytes,
+            bytes_per_second: load.bytes_per_second,
+            ..operate::shard(&view, ShardId(load.shard))
+        });
+        Ok(shards.collect())
+    }
+
+    /// Requests the move of one replica.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` for an unknown shard or node, and `FAILED_PRECONDITION` if the nodes or their zones do not allow the move.
+    pub fn move_replica<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: &'a v1::MoveReplicaRequest,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(async move {
+            let view = self.view()?;
+            let NodeId(replaces) = operate::named(&view, &request.from_node)?;
+            let NodeId(node) = operate::named(&view, &request.to_node)?;
+            let change =
+                Some(Change::Pin(PinReplica { shard: request.shard, pin: Some(ReplicaPin { node, replaces }) }));
+            self.store.change(caller, Command::ChangePlacement(ChangePlacement { change })).await.map(drop)
+        })
+    }
+
+    /// Changes the settings that are set, and returns all.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` for a value out of range, and `FEATURE_LEVEL` below level 5.
+    pub fn configure_placement<'a>(
+        &'a self,
+        caller: &'a Caller,
+        settings: v1::PlacementSettings,
+    ) -> BoxFuture<'a, Result<v1::PlacementSettings, v1::Error>> {
+        Box::pin(async move {
+            let change = Some(Change::Settings(settings));
+            self.store.change(caller, Command::ChangePlacement(ChangePlacement { change })).await?;
+            Ok(self.store.view().registry.placement_settings())
+        })
+    }
+
+    /// Balances the shard leaders, and starts a rebalance of the replicas. Returns the number of leaders that change.
     ///
     /// # Errors
     /// `FAILED_PRECONDITION` if the shard table changed during each of 5 attempts.
-    pub fn balance_leaders<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<usize, v1::Error>> {
+    pub fn rebalance<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<usize, v1::Error>> {
         Box::pin(async move {
             let mut refused = None;
             for _ in 0..PLANS_MAX {
                 let view = self.view()?;
-                let Some(plan) = operate::spread(&view) else { return Ok(0) };
-                let moved = plan.shards.len();
-                match self.store.change(caller, Command::PlanShards(plan)).await {
+                let (Some(plan), moved) = planner::rebalance(&view, &self.backend.loads()) else { return Ok(0) };
+                match self.store.change(caller, plan).await {
                     Ok(_) => return Ok(moved),
                     Err(error) if error.code() == ErrorCode::FailedPrecondition => refused = Some(error),
                     Err(error) => return Err(error),

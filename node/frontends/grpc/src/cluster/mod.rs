@@ -46,9 +46,16 @@ impl cluster_server::Cluster for ClusterService {
     }
 
     async fn list_shards(&self, _: Request<v1::ListShardsRequest>) -> RpcResult<v1::ListShardsResponse> {
-        let view = self.cluster.view().map_err(status)?;
-        let shards = (0..view.registry.shards_total()).map(|shard| operate::shard(&view, ShardId(shard)));
-        Ok(Response::new(v1::ListShardsResponse { shards: shards.collect() }))
+        Ok(Response::new(v1::ListShardsResponse { shards: self.cluster.shards().map_err(status)? }))
+    }
+
+    async fn move_replica(&self, request: Request<v1::MoveReplicaRequest>) -> RpcResult<v1::MoveReplicaResponse> {
+        self.cluster.move_replica(&caller(&request), request.get_ref()).await.map_err(status)?;
+        Ok(Response::new(v1::MoveReplicaResponse {}))
+    }
+
+    async fn configure_placement(&self, request: Request<v1::PlacementSettings>) -> RpcResult<v1::PlacementSettings> {
+        self.cluster.configure_placement(&caller(&request), *request.get_ref()).await.map(Response::new).map_err(status)
     }
 
     async fn list_decisions(&self, request: Request<v1::ListDecisionsRequest>) -> RpcResult<v1::ListDecisionsResponse> {
@@ -70,7 +77,7 @@ impl cluster_server::Cluster for ClusterService {
     }
 
     async fn rebalance(&self, request: Request<v1::RebalanceRequest>) -> RpcResult<v1::RebalanceResponse> {
-        let moved = self.cluster.balance_leaders(&caller(&request)).await.map_err(status)?;
+        let moved = self.cluster.rebalance(&caller(&request)).await.map_err(status)?;
         Ok(Response::new(v1::RebalanceResponse { leaders_moved: u32::try_from(moved).unwrap_or(u32::MAX) }))
     }
 

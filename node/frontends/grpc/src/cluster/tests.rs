@@ -35,6 +35,10 @@ struct Fake {
 }
 
 impl backend::ClusterBackend for Fake {
+    fn loads(&self) -> backend::ClusterLoad {
+        backend::ClusterLoad::default()
+    }
+
     fn missing_links(&self) -> Vec<(NodeId, String)> {
         self.missing.lock().clone()
     }

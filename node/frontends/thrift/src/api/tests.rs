@@ -64,6 +64,10 @@ impl services::InstanceBackend for StubBackend {
 }
 
 impl cluster::ClusterBackend for StubBackend {
+    fn loads(&self) -> cluster::ClusterLoad {
+        cluster::ClusterLoad::default()
+    }
+
     fn missing_links(&self) -> Vec<(NodeId, String)> {
         Vec::new()
     }
