@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use weft_cli_base::args::Cluster as Command;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, plural};
 use weft_cli_base::server::Target;
-use weft_cluster_registry::operate::absence;
+use weft_cluster_registry::operate::{absence, describe_moves};
 use weft_proto::v1::ReachedLimit;
-use weft_sdk::{Cluster, ClusterStatus, Member, Shard};
+use weft_sdk::{Cluster, ClusterStatus, Member, PlacementSettings, Shard};
 
 use super::scaling;
 
@@ -44,6 +45,18 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         }
         Command::Remove { node, timeout } => scaling::remove(&cluster, &node, timeout, output).await,
         Command::Replace { old, new, timeout } => scaling::replace(&cluster, (&old, &new), timeout, output).await,
+        Command::Move { shard, from, to } => {
+            cluster.move_replica(shard, &from, &to).await?;
+            let text = format_args!(
+                "moving shard {shard} from {from} to {to}; follow the progress with `weft cluster status`"
+            );
+            output.print_result(&json!({"shard": shard, "from": from, "to": to}), text)
+        }
+        Command::Configure { replication, move_rate, moves_per_node } => {
+            let change =
+                PlacementSettings { replication, move_bytes_per_second: move_rate, moves_per_node_max: moves_per_node };
+            scaling::configure(&cluster, change, output).await
+        }
         Command::Rebalance { watch } => scaling::rebalance(&cluster, watch, output).await,
         Command::Upgrade(command) => scaling::upgrade(command, &cluster, output).await,
         Command::Shards => shards(&cluster.shards().await?, output),
@@ -140,6 +153,10 @@ pub fn status_json(status: &ClusterStatus) -> Value {
         "feature_level": status.feature_level, "problems": status.problems,
         "registry_voters": status.registry_voters, "registry_failures_max": status.registry_failures_max,
         "shards_failures_max": status.shards_failures_max, "replicas_behind": status.replicas_behind,
+        "moves": status.moves.map(|moves| json!({
+            "active": moves.active, "waiting": moves.waiting, "blocked": moves.blocked,
+            "bytes_left": moves.bytes_left, "seconds_left": moves.seconds_left,
+        })),
         "limits_reached": Value::from_iter(status.limits_reached.iter().map(limit)),
     })
 }
@@ -177,7 +194,7 @@ fn status(status: &ClusterStatus, mut members: Vec<Member>, output: &mut Output)
         ("feature level", status.feature_level.to_string()),
         ("cluster", format!("{:016x}, reported by {}", status.cluster_id, status.node)),
     ];
-    for (name, value) in rows {
+    for (name, value) in rows.into_iter().chain(status.moves.map(|moves| ("moves", describe_moves(&moves)))) {
         output.line(format_args!("{name:<16} {value}"))?;
     }
     for problem in &status.problems {
@@ -192,7 +209,8 @@ fn status(status: &ClusterStatus, mut members: Vec<Member>, output: &mut Output)
 pub fn shard_json(shard: &Shard) -> Value {
     json!({
         "shard": shard.shard, "owner": shard.owner, "epoch": shard.epoch, "replicas": shard.replicas,
-        "moving": shard.moving, "preferred": shard.preferred,
+        "moving": shard.moving, "preferred": shard.preferred, "pinned": shard.pinned,
+        "bytes": shard.bytes, "bytes_per_second": shard.bytes_per_second,
     })
 }
 
@@ -204,7 +222,15 @@ fn shards(shards: &[Shard], output: &mut Output) -> Result<(), Failure> {
         let owner = if shard.owner.is_empty() { "none" } else { &shard.owner };
         let replicas = shard.replicas.join(",");
         let moving = shard.moving.join(",");
-        vec![shard.shard.to_string(), owner.to_owned(), shard.epoch.to_string(), replicas, moving]
+        vec![
+            shard.shard.to_string(),
+            owner.to_owned(),
+            shard.epoch.to_string(),
+            replicas,
+            moving,
+            ByteSize(shard.bytes).to_string(),
+            format!("{}/s", ByteSize(shard.bytes_per_second)),
+        ]
     });
-    output.table(&["shard", "owner", "epoch", "replicas", "moving"], rows.collect())
+    output.table(&["shard", "owner", "epoch", "replicas", "moving", "size", "writes"], rows.collect())
 }

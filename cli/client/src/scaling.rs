@@ -1,4 +1,4 @@
-//! `weft cluster drain`, `remove`, `replace`, `rebalance` and `upgrade`.
+//! `weft cluster drain`, `remove`, `replace`, `configure`, `rebalance` and `upgrade`.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -10,7 +10,8 @@ use tokio::time::Instant;
 use weft_cli_base::args::Upgrade;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, plural};
-use weft_sdk::{Cluster, Member, Shard};
+use weft_cluster_registry::operate::describe_moves;
+use weft_sdk::{Cluster, Member, PlacementSettings, Shard};
 
 /// Interval between progress checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -85,6 +86,37 @@ pub(super) async fn replace(
     output.print_result(&json!({"node": old, "successor": new, "removed": true, "moved": moved}), text)
 }
 
+/// `weft cluster configure`.
+pub(super) async fn configure(
+    cluster: &Cluster,
+    change: PlacementSettings,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let settings = if change == PlacementSettings::default() {
+        cluster
+            .status()
+            .await?
+            .placement
+            .ok_or_else(|| Failure::failed("the node's version has no placement settings; upgrade it"))?
+    } else {
+        cluster.configure_placement(change).await?
+    };
+    let rate = match settings.move_bytes_per_second() {
+        0 => "no limit".to_owned(),
+        rate => format!("{}/s", bytesize::ByteSize(rate)),
+    };
+    let object = json!({
+        "replication": settings.replication, "move_bytes_per_second": settings.move_bytes_per_second,
+        "moves_per_node_max": settings.moves_per_node_max,
+    });
+    let lines = [
+        format!("replication      {}", settings.replication()),
+        format!("move rate        {rate}"),
+        format!("moves per node   {}", settings.moves_per_node_max()),
+    ];
+    output.print_result_lines(&object, &lines)
+}
+
 /// `weft cluster rebalance`.
 pub(super) async fn rebalance(cluster: &Cluster, watch: bool, output: &mut Output) -> Result<(), Failure> {
     let leaders = cluster.rebalance().await?;
@@ -102,14 +134,18 @@ pub(super) async fn rebalance(cluster: &Cluster, watch: bool, output: &mut Outpu
         let moves =
             |shard: &&Shard| !shard.moving.is_empty() || (shard.owner != shard.preferred && up(&shard.preferred));
         let shards = cluster.shards().await?;
-        let left = shards.iter().filter(moves).count() as u64;
+        let progress = cluster.status().await?.moves;
+        let left = shards.iter().filter(moves).count() as u64 + u64::from(progress.unwrap_or_default().waiting);
         if left > 0 {
             last_move = Instant::now();
         }
         total = total.max(left);
         bar.set_length(total);
         bar.set_position(total - left);
-        bar.set_message(format!("{} still moving or changing leader", plural(left, "shard")));
+        bar.set_message(match progress {
+            Some(progress) => describe_moves(&progress),
+            None => format!("{} still moving or changing leader", plural(left, "shard")),
+        });
         bar.suspend(|| {
             for shard in shards {
                 if let Some(before) = previous.get(&shard.shard) {
@@ -230,11 +266,13 @@ async fn wait_until_drained(
         }
         bar.set_length(total);
         bar.set_position(total - left);
+        let progress = cluster.status().await.ok().and_then(|status| status.moves);
         bar.set_message(match member.draining {
             true => format!(
-                "{} and {} left on {node}",
+                "{} and {} left on {node}{}",
                 plural(member.replicas, "replica"),
-                plural(member.instances, "instance")
+                plural(member.instances, "instance"),
+                progress.map(|progress| format!("; {}", describe_moves(&progress))).unwrap_or_default()
             ),
             false => format!("{node} is waiting for {} to join the cluster", member.successor),
         });
@@ -249,6 +287,7 @@ async fn wait_until_drained(
             if !reason.is_empty() && reason != reported {
                 bar.suspend(|| eprintln!("weft: waiting: {reason}"));
                 reported = reason;
+                moved_last = Instant::now();
             }
         }
         if timeout.is_some_and(|timeout| started.elapsed() >= timeout) {

@@ -3,8 +3,8 @@
 use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::{
     ClusterStatus, DrainNodeRequest, FinalizeUpgradeRequest, GetStatusRequest, GetVersionRequest, ListDecisionsRequest,
-    ListDecisionsResponse, ListMembersRequest, ListShardsRequest, Member, RebalanceRequest, RemoveNodeRequest, Shard,
-    TransferShardRequest, Version,
+    ListDecisionsResponse, ListMembersRequest, ListShardsRequest, Member, MoveReplicaRequest, PlacementSettings,
+    RebalanceRequest, RemoveNodeRequest, Shard, TransferShardRequest, Version,
 };
 
 use crate::client::{Client, LIST_BYTES_MAX};
@@ -152,7 +152,35 @@ impl Cluster {
         Ok(response.await?.warnings)
     }
 
-    /// Distributes shard leadership evenly, and returns the number of shards that get a different leader.
+    /// Starts to move a shard's replica from one node to another. Balancing leaves it there until [`Cluster::rebalance`].
+    ///
+    /// # Errors
+    ///
+    /// - `NotFound` if the shard or a node does not exist.
+    /// - `FailedPrecondition` if `from` has no replica, `to` cannot take one, or a zone would get too many.
+    /// - `FeatureLevel` below level 5.
+    pub async fn move_replica(&self, shard: u32, from: &str, to: &str) -> Result<(), Error> {
+        let request = MoveReplicaRequest { shard, from_node: from.to_owned(), to_node: to.to_owned() };
+        let response = self.client.rpc("move a replica", request, |channel, request| async move {
+            ClusterClient::new(channel).move_replica(request).await
+        });
+        response.await.map(drop)
+    }
+
+    /// Changes the replication factor or the limits on replica moves, and returns all settings. Unset fields keep their values.
+    ///
+    /// # Errors
+    ///
+    /// - `InvalidArgument` if a value is out of range.
+    /// - `FeatureLevel` below level 5.
+    pub async fn configure_placement(&self, settings: PlacementSettings) -> Result<PlacementSettings, Error> {
+        let response = self.client.rpc("configure placement", settings, |channel, request| async move {
+            ClusterClient::new(channel).configure_placement(request).await
+        });
+        response.await
+    }
+
+    /// Starts to balance leaders by traffic and replicas by size, and returns the number of shards that get a different leader at once.
     ///
     /// # Errors
     ///

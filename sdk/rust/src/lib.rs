@@ -142,6 +142,7 @@ pub use weft_proto::v1::{
 };
 pub use weft_proto::v1::{CreateTopicRequest, Output, Partitioner, RawHeader, TruncatedPartition};
 pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schedule, schema_definition};
+pub use weft_proto::v1::{MoveProgress, PlacementSettings};
 
 /// Creates an event with a key and data, leaving all other attributes empty.
 ///

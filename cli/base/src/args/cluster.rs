@@ -72,9 +72,38 @@ pub enum Cluster {
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         timeout: Option<Duration>,
     },
-    /// Spread shard leaders evenly across the nodes.
+    /// Move one replica of a shard to another node.
     ///
-    /// This also undoes `weft cluster transfer`. Replicas are rebalanced automatically when nodes join or leave.
+    /// The command returns when the move is queued. Balancing leaves the replica there until `weft cluster rebalance`.
+    #[command(after_help = "Example:\n  weft cluster move 12 n1 n4")]
+    Move {
+        /// Shard number.
+        shard: u32,
+        /// Name of a node that has a replica of the shard.
+        from: String,
+        /// Name of the node that receives the replica.
+        to: String,
+    },
+    /// Show or change the replication factor and the limits on replica moves.
+    #[command(after_help = "Examples:
+  weft cluster configure --replication 3
+  weft cluster configure --move-rate 50MB/s")]
+    Configure {
+        /// Replicas per shard: 1, 3, 5 or 7.
+        #[arg(long, value_name = "N")]
+        replication: Option<u32>,
+        /// Maximum rate at which each node receives new replicas, such as 50MB/s, or 0 for no limit. It also applies
+        /// to moves in progress. Initially 0.
+        #[arg(long, value_name = "RATE", value_parser = parse_move_rate)]
+        move_rate: Option<u64>,
+        /// Maximum concurrent moves to or from one node: 1 to 64. Eight shards below 1 MiB count as one. Initially 2.
+        #[arg(long, value_name = "N")]
+        moves_per_node: Option<u32>,
+    },
+    /// Balance replicas by size and leaders by traffic now.
+    ///
+    /// This also undoes `weft cluster transfer` and `weft cluster move`. The cluster rebalances by itself when nodes
+    /// join or leave, and when the load stays uneven.
     Rebalance {
         /// Print leader and replica moves until none are in progress.
         #[arg(long)]
@@ -87,14 +116,19 @@ pub enum Cluster {
     Shards,
     /// Transfer a shard's leadership to another replica.
     ///
-    /// The node remains the preferred leader, even after a restart, until replicas are rebalanced because nodes join or
-    /// are removed.
+    /// The node remains the preferred leader, even after a restart, until it loses the replica or you run
+    /// `weft cluster rebalance`.
     Transfer {
         /// Shard number.
         shard: u32,
         /// Name of a node that has a replica of the shard.
         node: String,
     },
+}
+
+fn parse_move_rate(text: &str) -> Result<u64, &'static str> {
+    let size = text.trim_end_matches("/s").parse::<bytesize::ByteSize>();
+    size.map(|size| size.as_u64()).map_err(|_| "use a rate such as 50MB/s, or 0 for no limit")
 }
 
 #[derive(Debug, Subcommand)]
