@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
+use weft_sim::guarantees::p18_zone_loss;
 use weft_sim::plan::Plan;
 use weft_sim::run::{Outputs, RunReport, run};
+use weft_sim::zones;
 
 /// A run takes seconds, so one that has used this much CPU time is stuck in a loop. Its output is too small to fill the
 /// pipes, which are read only after it exits.
@@ -94,8 +96,16 @@ fn run_seed(seed: u64, args: &RunArgs) -> Result<ExitCode> {
             .with_ansi(false)
             .init();
     }
-    let plan = if args.calm { Plan::calm(seed) } else { Plan::of(seed) };
-    let verdict = run(&plan, &Outputs { history: args.history.clone(), trace: args.trace.clone() })?;
+    let is_outage = !args.calm && zones::is_outage_seed(seed);
+    let plan = match (args.calm, is_outage) {
+        (true, _) => Plan::calm(seed),
+        (_, true) => zones::outage_plan(seed),
+        _ => Plan::of(seed),
+    };
+    let mut verdict = run(&plan, &Outputs { history: args.history.clone(), trace: args.trace.clone() })?;
+    if is_outage {
+        verdict.broken.extend(p18_zone_loss::check(&verdict.history));
+    }
     if !verdict.broken.is_empty() {
         plan.settings.iter().for_each(|(key, value)| eprintln!("setting: {key} = {value}"));
     }

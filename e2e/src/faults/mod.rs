@@ -29,6 +29,7 @@ mod supervisor;
 mod transfers;
 mod voters;
 mod why;
+mod zone_loss;
 
 use std::fmt;
 use std::pin::{Pin, pin};
@@ -83,6 +84,7 @@ const LONG: &[Check] = &[
     ("kubernetes-services", || Box::pin(kubernetes_services::check())),
     ("neighbours-many", || Box::pin(neighbours::check_many())),
     ("silent-observers-many", || Box::pin(silent_observers::check_many())),
+    ("zone-loss", || Box::pin(zone_loss::check())),
 ];
 
 /// The error of a check that cannot run on this machine.

@@ -103,7 +103,7 @@ pub(super) const AREAS: &[Area] = &[
     },
     Area {
         paths: &["node/registry", "cluster/registry"],
-        scenarios: "access commands drain edges instances registry_leader transfers upgrades voters",
+        scenarios: "access commands drain edges instances registry_leader transfers upgrades voters zones",
         seeds: true,
         checks: &["command-line", "grow", ROUND_TRIP],
         ..NONE

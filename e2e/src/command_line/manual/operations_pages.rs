@@ -74,6 +74,7 @@ pub(super) const PAGES: &[Page] = &[
     },
     Page { name: "security/namespaces", ..PLAIN },
     Page { name: "operations/scaling", ..PLAIN },
+    Page { name: "operations/placement", ..PLAIN },
     Page {
         name: "operations/backup",
         before: "weft topic create orders\nweft publish orders --data tea",
