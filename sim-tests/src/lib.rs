@@ -35,3 +35,4 @@ pub mod run;
 pub mod settings;
 pub mod trace;
 pub mod workload;
+pub mod zones;

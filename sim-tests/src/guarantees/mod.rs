@@ -6,6 +6,7 @@ pub mod p12_outputs;
 pub mod p13_key_expiry;
 pub mod p14_keyed_calls;
 pub mod p15_queued_calls;
+pub mod p18_zone_loss;
 pub mod p1_durable;
 pub mod p2_identical;
 pub mod p3_once_in;

@@ -65,3 +65,4 @@ mod upgrades;
 mod uploads;
 mod voters;
 mod work;
+mod zones;

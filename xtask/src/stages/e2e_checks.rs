@@ -237,5 +237,5 @@ pub(super) const LIMIT_FAMILIES: &str = "tokens schemas schedules services slots
                                          registry-bytes delayed producers shards replicas";
 
 /// The long parts of `weft-e2e faults`, which belong to no group.
-pub(super) const LONG_FAULTS: [&str; 4] =
-    ["damaged-folder-all", "flood-long", "neighbours-many", "silent-observers-many"];
+pub(super) const LONG_FAULTS: [&str; 5] =
+    ["damaged-folder-all", "flood-long", "neighbours-many", "silent-observers-many", "zone-loss"];
