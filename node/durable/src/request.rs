@@ -97,7 +97,7 @@ impl BufferedCall {
         match &self.caller.credential {
             Credential::Token(id) => stored.token = id.to_string(),
             Credential::Claims(claims) => stored.groups.clone_from(&claims.groups),
-            Credential::None | Credential::Node | Credential::Certificate => {}
+            Credential::None | Credential::Node | Credential::Certificate | Credential::User(_) => {}
         }
         stored
     }

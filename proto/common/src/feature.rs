@@ -154,4 +154,6 @@ features! {
     MixedKafkaGroups = 5,
     /// Agents, TCP services, aliases, public routes, wildcard hosts, cookie keys and the `serve` permission.
     Workloads = 5,
+    /// A compacted topic with Kafka's partitioner can gain partitions, and the registry records key lookups, which exclude that.
+    CompactedGrowth = 5,
 }

@@ -2,7 +2,7 @@
 
 use weft_cluster_base::ids::{NodeId, TopicId};
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{DrainNode, RemoveNode};
+use weft_proto::internal::v1::{AlterUser, DeleteUser, DrainNode, RemoveNode};
 use weft_proto::v1::{GroupSettings, Permission};
 
 use super::Resource;
@@ -56,6 +56,9 @@ pub fn required_permission<'a>(registry: &'a State, command: &'a Command) -> Opt
         | Command::ObserversSeen(_)
         | Command::MarkTopic(_)
         | Command::BytesStored(_)
+        | Command::AlterUser(_)
+        | Command::DeleteUser(_)
+        | Command::RestoreUsers(_)
         | Command::SetRole(_)
         | Command::DeleteRole(_)
         | Command::GrantRole(_)
@@ -117,6 +120,9 @@ pub fn audit_action(command: &Command) -> &'static str {
         Command::PlanBalance(_) => "rebalance",
         Command::ChangePlacement(_) => "change placement",
         Command::SetFeatureLevel(_) => "finalize upgrade",
+        Command::AlterUser(_) => "set user",
+        Command::DeleteUser(_) => "delete user",
+        Command::RestoreUsers(_) => "restore users",
         Command::SetRole(_) => "set role",
         Command::DeleteRole(_) => "delete role",
         Command::GrantRole(it) if it.undo => "take role",
@@ -149,6 +155,7 @@ pub fn audit_action(command: &Command) -> &'static str {
 pub fn audit_object(registry: &State, command: &Command) -> String {
     let token = |id: &str, to: &str| format!("token {id} of {to}");
     match command {
+        Command::AlterUser(AlterUser { name, .. }) | Command::DeleteUser(DeleteUser { name }) => format!("user {name}"),
         Command::SetRole(it) => format!("role {}", it.role.as_ref().map_or("", |role| role.name.as_str())),
         Command::DeleteRole(it) => format!("role {}", it.name),
         Command::GrantRole(it) => {

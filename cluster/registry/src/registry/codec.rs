@@ -8,6 +8,7 @@ use weft_proto::internal::v1::{LogId, RegistryState};
 
 use super::history::History;
 use super::limits::{PARTITIONS_MAX, SHARDS_MAX};
+use super::users::Users;
 use super::{State, names};
 
 /// A `RegistryState` that violates an invariant.
@@ -46,6 +47,7 @@ impl State {
             history: self.history.to_proto(),
             observers: records(&self.observers),
             schemas: records(&self.schemas),
+            users: self.users.to_proto(),
             roles: records(&self.roles),
             grants: self.grants().collect(),
             tokens: records(&self.tokens),
@@ -83,6 +85,7 @@ impl State {
             next_schedule_id: state.next_schedule_id,
             history: History::from_proto(state.history.unwrap_or_default()),
             slot_epoch: state.slot_epoch,
+            users: Users::from_proto(state.users.unwrap_or_default())?,
             shards_version: state.shards_version,
             placement: state.placement.unwrap_or_default(),
             log_time: Millis(state.log_time_ms),

@@ -114,6 +114,8 @@ pub(super) fn level_of(command: &Command) -> u32 {
         | Command::SeatsTaken(_) => 1,
         Command::CreateGroup(CreateGroup { settings, .. })
         | Command::ConfigureGroup(ConfigureGroup { settings, .. }) => settings.as_ref().map_or(1, level_of_settings),
+        Command::AlterUser(_) | Command::DeleteUser(_) | Command::RestoreUsers(_) => Feature::ScramUsers.level(),
+        Command::MarkTopic(mark) if mark.has_key_lookups => Feature::CompactedGrowth.level(),
         Command::AnnounceKafkaBroker(_) => Feature::Kafka.level(),
         Command::MarkTopic(_) => Feature::TopicRules.level(),
         Command::DeclareService(_) => Feature::DeclaredServices.level(),

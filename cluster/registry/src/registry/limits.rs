@@ -87,6 +87,14 @@ pub const GRANTS_MAX: usize = 10_000;
 pub const TOKENS_MAX: usize = 10_000;
 /// Namespaces that have a quota.
 pub const QUOTAS_MAX: usize = 1_000;
+/// Users of a cluster. The IDs of as many deleted users are remembered.
+pub const USERS_MAX: usize = 10_000;
+/// Users that one request restores.
+pub const RESTORED_USERS_MAX: usize = 1_000;
+/// Iterations of a SCRAM credential: the range that Kafka accepts.
+pub const SCRAM_ITERATIONS: std::ops::RangeInclusive<u32> = 4_096..=16_384;
+/// Length of a SCRAM credential's salt.
+pub const SCRAM_SALT_BYTES_MAX: usize = 128;
 /// Groups of a token.
 pub const TOKEN_GROUPS_MAX: usize = 32;
 /// Characters of a principal's name, or of a group's.

@@ -43,6 +43,7 @@ mod shards;
 mod size;
 mod slots;
 mod topics;
+mod users;
 mod webhook;
 
 use std::sync::Arc;
@@ -114,6 +115,7 @@ pub struct State {
     superseded: Vector<NodeId>,
     observers: OrdMap<observers::Key, Arc<ObserverRecord>>,
     schemas: OrdMap<TopicId, Arc<SchemaRecord>>,
+    users: users::Users,
     roles: OrdMap<String, Arc<Role>>,
     // Role names by grantee. No set is empty.
     grants: OrdMap<String, OrdSet<String>>,

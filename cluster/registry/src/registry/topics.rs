@@ -92,6 +92,7 @@ impl State {
             offset_floor,
             holds_files: false,
             has_misplaced_keys: false,
+            has_key_lookups: false,
             earlier_partitions: command.earlier_partitions.clone(),
             event_bytes_peak: 0,
             kafka_settings: command.kafka_settings.clone(),
@@ -136,6 +137,7 @@ impl State {
         let Some(mut record) = self.topic_by_id(id).cloned() else {
             return Err(error(ErrorCode::UnknownTopic, format!("there is no topic with ID {id}")));
         };
+        record.has_key_lookups |= command.has_key_lookups;
         record.holds_files |= command.holds_files;
         record.has_misplaced_keys |= command.has_misplaced_keys;
         if command.restored && record.offset_floor == 0 {
@@ -202,6 +204,7 @@ pub(super) fn configured(topic: &TopicRecord, command: &ConfigureTopic) -> Topic
     let mut record = topic.clone();
     record.dedup_window_ms = command.dedup_window_ms.unwrap_or(topic.dedup_window_ms);
     record.retention = retention::changed(topic.retention, command.retention);
+    record.has_key_lookups &= record.retention.is_some_and(|retention| retention.compacted());
 
     record.event_bytes_max = command.event_bytes_max.unwrap_or(topic.event_bytes_max);
     let peak = topic.event_bytes_max.max(topic.event_bytes_peak);
