@@ -4,7 +4,7 @@
 //! - [`forward`] decides which batches the publisher's node sends to a shard leader, and which it retries.
 //! - [`delivery`] assigns a group's events to its consumers.
 //! - [`outputs`] packs the events that acks publish, and decides which of them the shard leader sends.
-//! - [`observer_start`] resolves where an observer begins to read, and [`range_piece`] cuts the batches of a repair.
+//! - [`observer_start`] and [`last_events`] resolve where an observer begins to read, and [`range_piece`] cuts the batches of a repair.
 //! - [`key_index`] finds the latest event of a key, [`schedule`] computes ticks, and [`outbox`] routes dead letters.
 //! - [`flow`] and [`stalls`] report on progress, and [`rejections`] builds the errors of these paths.
 //!
@@ -15,6 +15,7 @@ pub mod delivery;
 pub mod flow;
 pub mod forward;
 pub mod key_index;
+pub mod last_events;
 pub mod observer_start;
 pub mod outbox;
 pub mod outputs;

@@ -164,6 +164,12 @@ apis! {
     IncrementalAlterConfigs = 44, 0..=1, flexible from 1
         => incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
     OffsetDelete = 47, 0..=0 => offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
+    DescribeClientQuotas = 48, 0..=1, flexible from 1
+        => describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
+    DescribeUserScramCredentials = 50, 0..=0, flexible from 0
+        => scram_credentials::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
+    AlterUserScramCredentials = 51, 0..=0, flexible from 0
+        => scram_credentials::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
     DescribeCluster = 60, 0..=2, flexible from 0 => describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
     DescribeProducers = 61, 0..=0, flexible from 0
         => transaction_admin::{DescribeProducersRequest, DescribeProducersResponse};

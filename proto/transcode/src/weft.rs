@@ -88,6 +88,9 @@ pub const ROUTES: &[Route] = &[
     Route::get("/v1/tokens", "Access/ListTokens"),
     Route::post("/v1/tokens", "Access/CreateToken"),
     Route::delete("/v1/tokens/{id}", "Access/RevokeToken"),
+    Route::get("/v1/users", "Access/ListUsers"),
+    Route::put("/v1/users/{name}", "Access/SetUser"),
+    Route::delete("/v1/users/{name}", "Access/DeleteUser"),
     Route::get("/v1/quotas", "Access/ListQuotas"),
     Route::put("/v1/quotas/{namespace}", "Access/SetQuota"),
     Route::get("/v1/version", "Cluster/GetVersion"),
@@ -112,6 +115,8 @@ pub const ROUTES: &[Route] = &[
 pub const UNROUTED_METHODS: &[(&str, &str)] = &[
     ("Events/PublishStream", "a stream of requests: /v1/topics/{topic}/events takes batches"),
     ("Events/Subscribe", "a stream of requests: /v1/topics/{topic}/events and a group's own paths serve subscribers"),
+    ("Access/ExportUsers", "a step of a backup: use `weft backup`"),
+    ("Access/RestoreUsers", "a step of a restore: use `weft backup`"),
     ("Backups/ExportPartition", "it returns packed batches: use `weft backup`"),
     ("Backups/RestoreTopic", "a step of a restore: use `weft backup`"),
     ("Backups/RestorePartition", "it takes packed batches: use `weft backup`"),

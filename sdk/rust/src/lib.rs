@@ -74,7 +74,6 @@ mod error;
 mod failover_channel;
 mod manager;
 mod monitored_channel;
-mod nodes;
 mod request;
 mod serializer;
 #[cfg_attr(not(feature = "opentelemetry"), path = "telemetry_disabled.rs")]
