@@ -1,11 +1,14 @@
-//! The Rust SDK's wrappers of sockets and HTTP/2 bodies, which know none of Weft's messages. Applications use `weft-sdk`.
+//! The Rust SDK's wrappers of sockets and HTTP/2 bodies, and its rotation of addresses. They know none of Weft's messages.
+//! Applications use `weft-sdk`.
 
 mod greeting;
 mod liveness;
+mod nodes;
 mod peeked_body;
 mod stream_monitor;
 
 pub use greeting::{Greeting, GreetingReader};
 pub use liveness::{Liveness, WatchedIo};
+pub use nodes::Nodes;
 pub use peeked_body::PeekedBody;
 pub use stream_monitor::{HEARTBEAT_MS, MonitoredBody, with_keep_alives};

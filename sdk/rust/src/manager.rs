@@ -9,12 +9,12 @@ use tonic::Streaming;
 use weft_common::Backoff;
 use weft_common::rng::SeededRng;
 use weft_proto::v1::cluster_client::ClusterClient;
-use weft_proto::v1::{WatchMembersRequest, WatchMembersResponse};
+use weft_proto::v1::{Member, MemberState, WatchMembersRequest, WatchMembersResponse};
+use weft_sdk_transport::Nodes;
 
 use crate::connect::{self, Connector, Timing};
 use crate::connection_state::StateReporter;
 use crate::error::{Error, ErrorCode, is_refused_stream};
-use crate::nodes::Nodes;
 use crate::token::{Channel, Token};
 
 /// The delay after every known node has failed.
@@ -112,7 +112,7 @@ type Watch = Option<Streaming<WatchMembersResponse>>;
 impl ConnectionManager {
     async fn run(mut self) {
         while !self.failed.is_closed() {
-            let address = self.nodes.next();
+            let address = self.nodes.next_address();
             let error = match self.connect(&address).await {
                 Ok((channel, watch)) => match self.hold(address, channel, watch).await {
                     Error::Closed => return,
@@ -218,7 +218,7 @@ impl ConnectionManager {
                         if update.heartbeat_ms > 0 {
                             liveness.expect_heartbeats();
                         }
-                        self.nodes.learn(&update.members);
+                        self.nodes.learn(client_addresses(&update.members));
                     }
                     Ok(None) => return Error::Lost(format!("{address}: the node is closing the connection").into()),
                     Err(status) => return Error::Lost(format!("{address}: {}", Error::from(status).cause()).into()),
@@ -240,5 +240,27 @@ async fn next(watch: &mut Watch) -> Result<Option<WatchMembersResponse>, tonic::
     match watch {
         Some(watch) => watch.message().await,
         None => std::future::pending().await,
+    }
+}
+
+/// A node that is cut off lists its peers as down, but this client may still reach them.
+fn client_addresses(members: &[Member]) -> impl Iterator<Item = &String> {
+    let is_candidate = |member: &&Member| member.state() != MemberState::Left && !member.client_address.is_empty();
+    members.iter().filter(is_candidate).map(|member| &member.client_address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_that_are_down_are_tried_and_those_that_have_left_are_not() {
+        let members = [("b:1", MemberState::Alive), ("c:1", MemberState::Down), ("d:1", MemberState::Left)];
+        let members = members.map(|(address, state)| Member {
+            client_address: address.into(),
+            state: state.into(),
+            ..Member::default()
+        });
+        assert!(client_addresses(&members).eq(["b:1", "c:1"]));
     }
 }

@@ -7,13 +7,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use weft_common::rng::SeededRng;
 use weft_proto::v1::Compression;
+use weft_sdk_transport::Nodes;
 
 use super::{Client, Clock, Inner};
 use crate::connect::{Connector, Timing, resolve_transport};
 use crate::connection_state::{ConnectionState, StateCallback, StateReporter};
 use crate::error::Error;
 use crate::manager;
-use crate::nodes::Nodes;
 use crate::producer::ProducerPool;
 use crate::telemetry::Metrics;
 use crate::tls::Tls;

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use weft_common::rng::SeededRng;
-use weft_proto::v1::{Member, MemberState};
 
 /// At most this many learned addresses are kept.
 const LEARNED_MAX: usize = 256;
 
 /// The addresses to try in rotation: the configured ones, then the discovered ones.
-pub(crate) struct Nodes {
+pub struct Nodes {
     seeds: Vec<String>,
     learned: Vec<String>,
     seeds_only: bool,
@@ -22,12 +21,14 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    pub(crate) fn new(mut seeds: Vec<String>, seeds_only: bool, mut rng: Option<SeededRng>) -> Nodes {
+    /// `seeds` must not be empty. With `seeds_only`, no address is learned.
+    pub fn new(mut seeds: Vec<String>, seeds_only: bool, mut rng: Option<SeededRng>) -> Nodes {
         shuffle(&mut seeds, &mut rng);
         Nodes { seeds, learned: Vec::new(), seeds_only, rng, next: 0, tried: 0 }
     }
 
-    pub(crate) fn next(&mut self) -> String {
+    /// Returns the address to try next.
+    pub fn next_address(&mut self) -> String {
         let count = self.seeds.len() + self.learned.len();
         let index = self.next % count;
         self.next = index + 1;
@@ -37,7 +38,7 @@ impl Nodes {
     }
 
     /// True when every address was tried since the last success or round.
-    pub(crate) fn round_over(&mut self) -> bool {
+    pub fn round_over(&mut self) -> bool {
         let over = self.tried >= self.seeds.len() + self.learned.len();
         if over {
             self.tried = 0;
@@ -45,18 +46,17 @@ impl Nodes {
         over
     }
 
-    pub(crate) fn reset_round(&mut self) {
+    /// Starts a new round, after a success.
+    pub fn reset_round(&mut self) {
         self.tried = 0;
     }
 
-    /// Replaces the learned addresses. A node that is cut off lists its peers as down, but this client may still reach them.
-    pub(crate) fn learn(&mut self, members: &[Member]) {
+    /// Replaces the learned addresses.
+    pub fn learn<'a>(&mut self, learned: impl Iterator<Item = &'a String>) {
         if self.seeds_only {
             return;
         }
         let given: BTreeSet<&String> = self.seeds.iter().collect();
-        let is_candidate = |member: &&Member| member.state() != MemberState::Left && !member.client_address.is_empty();
-        let learned = members.iter().filter(is_candidate).map(|member| &member.client_address);
         let learned = learned.filter(|address| !given.contains(address)).take(LEARNED_MAX).cloned().collect();
         self.learned = learned;
         shuffle(&mut self.learned, &mut self.rng);
@@ -76,32 +76,23 @@ mod tests {
     #[test]
     fn shuffled_clients_start_at_every_seed() {
         let seeds = ["a:1", "b:1", "c:1"].map(String::from);
-        let first = |seed| Nodes::new(seeds.to_vec(), false, Some(SeededRng::new(seed))).next();
+        let first = |seed| Nodes::new(seeds.to_vec(), false, Some(SeededRng::new(seed))).next_address();
         assert_eq!((0..50).map(first).collect::<BTreeSet<_>>(), seeds.clone().into());
     }
 
     #[test]
     fn nodes_are_tried_in_turn_and_learned_ones_after_those_given() {
         let mut nodes = Nodes::new(vec!["a:1".into(), "b:1".into()], false, None);
-        assert_eq!(nodes.next(), "a:1");
+        assert_eq!(nodes.next_address(), "a:1");
         assert!(!nodes.round_over());
-        assert_eq!(nodes.next(), "b:1");
+        assert_eq!(nodes.next_address(), "b:1");
         assert!(nodes.round_over());
-        let member = |address: &str, state: MemberState| Member {
-            client_address: address.into(),
-            state: state.into(),
-            ..Member::default()
-        };
-        nodes.learn(&[
-            member("b:1", MemberState::Alive),
-            member("c:1", MemberState::Down),
-            member("d:1", MemberState::Left),
-        ]);
-        let tried: Vec<String> = (0..4).map(|_| nodes.next()).collect();
+        nodes.learn(["b:1", "c:1"].map(String::from).iter());
+        let tried: Vec<String> = (0..4).map(|_| nodes.next_address()).collect();
         assert_eq!(tried, ["c:1", "a:1", "b:1", "c:1"]);
 
         let mut seeds = Nodes::new(vec!["a:1".into()], true, None);
-        seeds.learn(&[member("c:1", MemberState::Alive)]);
-        assert_eq!([seeds.next(), seeds.next()], ["a:1", "a:1"]);
+        seeds.learn(["c:1".to_owned()].iter());
+        assert_eq!([seeds.next_address(), seeds.next_address()], ["a:1", "a:1"]);
     }
 }
