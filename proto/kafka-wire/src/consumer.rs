@@ -11,7 +11,7 @@ use crate::{DecodeError, Reader, Writer};
 pub const PROTOCOL_TYPE: &str = "consumer";
 
 wire_structs! {
-    /// A member's metadata in JoinGroup. The fields that follow in versions 1 and later matter only to assignors.
+    /// A member's metadata in JoinGroup. [`Subscription::decode_with_owned`] also reads the field that version 1 adds.
     struct Subscription {
         topics: Vec<String>,
         user_data: Option<Bytes>,
@@ -32,6 +32,15 @@ wire_structs! {
 impl Subscription {
     pub fn decode(payload: Bytes) -> Result<Self, DecodeError> {
         decode_payload(payload)
+    }
+
+    /// Also returns the partitions that the member keeps while it rejoins. Some clients declare version 1 and omit them.
+    pub fn decode_with_owned(payload: Bytes) -> Result<(Self, Vec<TopicPartition>), DecodeError> {
+        let mut reader = Reader::new(payload);
+        let version = i16::read(&mut reader, 0)?;
+        let subscription = Self::read(&mut reader, version)?;
+        let has_owned = version >= 1 && reader.remaining() > 0;
+        Ok((subscription, if has_owned { Field::read(&mut reader, version)? } else { Vec::new() }))
     }
 
     /// Encodes version 0.

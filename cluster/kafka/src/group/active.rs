@@ -10,6 +10,7 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::KafkaGroupState;
 
 use super::consumer::ConsumerScratch;
+use super::leader_watch::LeaderWatch;
 use super::limits::MEMBER_OVERHEAD_BYTES;
 use super::membership::{Membership, member_bytes};
 use super::{CoordinatorEffects, RequestId, response_with};
@@ -24,6 +25,7 @@ pub(super) struct ActiveGroup {
     /// When members are removed that have not rejoined or, after the join phase, not synced.
     pub(super) deadline: Option<Instant>,
     pub(super) initial_delay: Option<InitialDelay>,
+    pub(super) leader_watch: Option<LeaderWatch>,
     pub(super) scratch: ConsumerScratch,
     /// Set if the membership has changes to replicate: the IDs of added, changed and removed members.
     changes: Option<BTreeSet<String>>,
@@ -38,7 +40,7 @@ pub(super) struct MemberSession {
     pub(super) waiting: Option<RequestId>,
     /// The member has not yet requested its assignment in this generation.
     pub(super) must_sync: bool,
-    /// In the consumer protocol: when the member is removed unless it has released its revoked partitions.
+    /// In the consumer protocol: when the member is removed unless it has released its revoked partitions, or rejoined.
     pub(super) revoke_by: Option<Instant>,
 }
 
@@ -84,10 +86,19 @@ impl ActiveGroup {
             pending: BTreeMap::new(),
             deadline: is_rebalancing.then(|| now + rebalance_timeout(&membership)),
             initial_delay: None,
+            leader_watch: LeaderWatch::of(&membership),
             scratch: ConsumerScratch::default(),
             changes: None,
             membership,
         }
+    }
+
+    /// Continues as `successor`, which began as a copy of the membership. The clients' nodes repeat the waiting requests.
+    pub(super) fn replace_with(&mut self, successor: ActiveGroup, effects: &mut CoordinatorEffects) {
+        let previous = std::mem::replace(self, successor);
+        effects.replaced.extend(previous.sessions.values().filter_map(|session| session.waiting));
+        self.pending = previous.pending;
+        self.changes.get_or_insert_default().extend(previous.changes.unwrap_or_default());
     }
 
     /// Returns whether the shard's state holds everything that is known of the group.
@@ -126,6 +137,12 @@ impl ActiveGroup {
         if let Some(session) = self.sessions.get_mut(member_id) {
             session.expires = now + session.timeout;
         }
+    }
+
+    /// Returns whether a classic member's heartbeat can do more than restart its session timeout.
+    pub(super) fn can_change_on_heartbeat(&self, sender: &KafkaMemberRef) -> bool {
+        self.membership.is_assigned_by_coordinator()
+            || (self.leader_watch.is_some() && sender.member_id == self.membership.leader)
     }
 
     pub(super) fn heartbeat(&mut self, now: Instant, sender: &KafkaMemberRef) -> Result<(), KafkaGroupError> {

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use weft_cluster_base::Feature;
 use weft_cluster_base::ids::Epoch;
+use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::kafka_group_command::Command;
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{
@@ -12,6 +13,7 @@ use weft_proto::internal::v1::{
 };
 
 use super::active::ActiveGroup;
+use super::consumer::GroupTopics;
 use super::limits::{MEMBERS_BYTES_MAX, ShardLimits};
 use super::membership::clear_unused_id;
 use super::store::key_bytes;
@@ -28,7 +30,7 @@ pub struct CoordinatorEffects {
     pub commands: Vec<(Option<RequestId>, KafkaGroupCommand)>,
     /// To be sent only after all commands are applied.
     pub responses: Vec<(RequestId, KafkaGroupResponse)>,
-    /// Waiting requests that get no response, because the member has sent another one.
+    /// Waiting requests that get no response, because the member has sent another one or the group has changed its protocol.
     pub replaced: Vec<RequestId>,
     /// The number of generations with members that have started.
     pub rebalances: u64,
@@ -102,6 +104,7 @@ impl Coordinator {
         &mut self,
         now: Instant,
         store: &GroupStore,
+        registry: &State,
         id: RequestId,
         (request, stamp): (KafkaGroupRequest, Option<KafkaStamp>),
         effects: &mut CoordinatorEffects,
@@ -119,12 +122,14 @@ impl Coordinator {
             Some(Request::Delete(_) | Request::DeleteOffsets(_) | Request::Describe(_)) | None => {
                 Err(KafkaGroupError::GroupIdNotFound)
             }
-            Some(Request::Heartbeat(sender)) => {
+            Some(Request::Heartbeat(sender))
+                if !self.groups.get(&key).is_some_and(|it| it.group.can_change_on_heartbeat(&sender)) =>
+            {
                 let tracked = self.groups.get_mut(&key).ok_or(KafkaGroupError::UnknownMemberId);
                 let result = tracked.and_then(|tracked| tracked.group.heartbeat(now, &sender));
                 return effects.responses.push((id, response_with(result.err().unwrap_or_default())));
             }
-            Some(request) => return self.change_membership(now, store, key, (id, request, stamp), effects),
+            Some(request) => return self.change_membership(now, store, registry, key, (id, request, stamp), effects),
         };
         match command {
             Ok(command) => {
@@ -138,7 +143,7 @@ impl Coordinator {
 
     /// Handles timeouts, and adds the round's changes of membership to the commands. Timeouts come last, so that heartbeats count even
     /// if a slow write has delayed them.
-    pub fn finish_round(&mut self, now: Instant, effects: &mut CoordinatorEffects) {
+    pub fn finish_round(&mut self, now: Instant, registry: &State, effects: &mut CoordinatorEffects) {
         let due = self.timers.iter().take_while(|(deadline, _)| *deadline <= now);
         for key in due.map(|(_, key)| key.clone()).collect::<Vec<_>>() {
             if let Some(mut group) = self.untrack(&key) {
@@ -149,7 +154,7 @@ impl Coordinator {
         }
         for key in std::mem::take(&mut self.touched) {
             if let Some(mut group) = self.untrack(&key) {
-                group.settle(now, effects);
+                group.settle(now, GroupTopics { registry, namespace: &key.namespace }, effects);
                 self.track(key.clone(), group);
             }
             self.replicate(&key, effects);
@@ -180,11 +185,12 @@ impl Coordinator {
         if fits { Ok(()) } else { Err(KafkaGroupError::InvalidCommitOffsetSize) }
     }
 
-    /// Handles a join, sync or leave, or a heartbeat of the consumer protocol.
+    /// Handles a join, sync or leave, or a heartbeat that can change the group.
     fn change_membership(
         &mut self,
         now: Instant,
         store: &GroupStore,
+        registry: &State,
         key: GroupKey,
         (id, request, stamp): (RequestId, Request, Option<KafkaStamp>),
         effects: &mut CoordinatorEffects,
@@ -194,16 +200,28 @@ impl Coordinator {
         let bytes = group.bytes();
         let shard_capacity = self.limits().members_bytes.saturating_sub(self.bytes + key_bytes(&key) + bytes);
         let capacity = shard_capacity.min(MEMBERS_BYTES_MAX.saturating_sub(bytes));
+        let topics = GroupTopics { registry, namespace: &key.namespace };
+        let assigns = group.membership.is_assigned_by_coordinator();
+
         let result = match request {
             Request::Join(_) | Request::ConsumerHeartbeat(_)
                 if !store.has_capacity_for(&key, self.touched.len(), self.limits()) =>
             {
                 Err(KafkaGroupError::GroupMaxSizeReached)
             }
-            Request::Join(join) => group.join(now, id, join, capacity, effects),
+            Request::Join(join) => group.join(now, id, join, capacity, topics, effects),
+            Request::ConsumerHeartbeat(heartbeat) if !assigns && !group.membership.is_empty() => {
+                group.upgrade(now, id, (heartbeat, stamp), capacity, topics, effects)
+            }
             Request::ConsumerHeartbeat(heartbeat) => {
                 group.consumer_heartbeat(now, id, (heartbeat, stamp), capacity, effects)
             }
+            Request::Heartbeat(sender) if !assigns => {
+                group.check_watched_topics(now, topics, effects);
+                respond(id, group.heartbeat(now, &sender).map(|()| KafkaGroupResponse::default()), effects)
+            }
+            Request::Heartbeat(sender) => respond(id, group.heartbeat_mixed(now, &sender, capacity, topics), effects),
+            Request::Sync(sync) if assigns => respond(id, group.sync_mixed(now, sync, topics), effects),
             Request::Sync(sync) => group.sync(now, id, sync, capacity, effects),
             Request::Leave(leave) => {
                 let left = group.leave(now, &leave.members, effects);
@@ -259,4 +277,13 @@ impl Coordinator {
         self.bytes -= tracked.bytes;
         Some(tracked.group)
     }
+}
+
+fn respond(
+    id: RequestId,
+    result: Result<KafkaGroupResponse, KafkaGroupError>,
+    effects: &mut CoordinatorEffects,
+) -> Result<(), KafkaGroupError> {
+    effects.responses.push((id, result?));
+    Ok(())
 }

@@ -5,16 +5,19 @@
 
 use std::time::{Duration, Instant};
 
+use weft_cluster_base::Feature;
 use weft_proto::internal::v1::{
     KafkaGroupError, KafkaGroupResponse, KafkaJoin, KafkaJoined, KafkaMemberRecord, KafkaMemberRef,
 };
 use weft_proto::v1::KafkaGroupState;
 
 use super::active::{ActiveGroup, InitialDelay, pending_bytes, rebalance_timeout};
+use super::consumer::GroupTopics;
+use super::leader_watch::LeaderWatch;
 use super::limits::{
     INITIAL_DELAY, INITIAL_DELAY_MAX, MEMBERS_MAX, PROTOCOL_NAME_BYTES_MAX, PROTOCOLS_MAX, SESSION_TIMEOUTS_MS,
 };
-use super::membership::{Membership, member_bytes};
+use super::membership::{Membership, is_classic, member_bytes};
 use super::{CoordinatorEffects, RequestId, response_with};
 
 impl ActiveGroup {
@@ -25,15 +28,24 @@ impl ActiveGroup {
         request: RequestId,
         mut join: KafkaJoin,
         capacity: usize,
+        topics: GroupTopics<'_>,
         effects: &mut CoordinatorEffects,
     ) -> Result<(), KafkaGroupError> {
-        if self.membership.consumer.is_some() && !self.membership.is_empty() {
+        let is_mixed = self.membership.is_assigned_by_coordinator();
+        // After a failover, the group can be ahead of this node's registry.
+        if is_mixed
+            && !topics.registry.supports(Feature::MixedKafkaGroups)
+            && !self.membership.members().any(is_classic)
+        {
             return Err(KafkaGroupError::InconsistentGroupProtocol);
         }
         let sender = join.member.take().unwrap_or_default();
         let is_first = sender.member_id.is_empty();
         let member_id = if is_first { join.new_member_id.clone() } else { sender.member_id.clone() };
         let previous = self.previous_record(&sender, &member_id)?.cloned();
+        if previous.as_ref().is_some_and(|it| it.member_id == member_id && !is_classic(it)) {
+            return Err(KafkaGroupError::UnknownMemberId);
+        }
         self.check_join(&join, previous.as_ref())?;
 
         let is_pending = self.pending.contains_key(&member_id);
@@ -48,9 +60,8 @@ impl ActiveGroup {
         let protocol_type = std::mem::take(&mut join.protocol_type);
         let member = member_record(member_id.clone(), sender.instance_id, join, previous.as_ref());
         let released = previous.as_ref().map_or(0, member_bytes) + usize::from(is_pending) * pending_bytes(&member_id);
-        if member_bytes(&member) > capacity + released {
-            return Err(KafkaGroupError::GroupMaxSizeReached);
-        }
+        let remaining =
+            (capacity + released).checked_sub(member_bytes(&member)).ok_or(KafkaGroupError::GroupMaxSizeReached)?;
 
         if needs_member_id {
             if previous.is_none() {
@@ -62,11 +73,18 @@ impl ActiveGroup {
             effects.responses.push((request, response));
             return Ok(());
         }
+        if is_mixed {
+            return self.join_mixed(now, request, (member, previous), remaining, topics, effects);
+        }
         self.pending.remove(&member_id);
         self.membership.protocol_type = protocol_type;
         self.membership.consumer = None;
         if self.admit(now, member, previous.as_ref(), is_first, effects) && !must_rebalance {
             effects.responses.push((request, joined(&self.membership, &member_id, can_skip_assignment)));
+            if member_id == self.membership.leader && !can_skip_assignment && self.leader_watch.is_none() {
+                self.leader_watch = LeaderWatch::of(&self.membership);
+                self.check_watched_topics(now, topics, effects);
+            }
             return Ok(());
         }
 
@@ -160,6 +178,7 @@ impl ActiveGroup {
             self.initial_delay = Some(InitialDelay { until: now, latest: deadline.min(now + INITIAL_DELAY_MAX) });
         }
         self.deadline = Some(deadline);
+        self.leader_watch = None;
         self.set_state(KafkaGroupState::PreparingRebalance);
     }
 

@@ -70,6 +70,8 @@ pub(super) const INITIAL_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// The session timeout in the consumer protocol: the default of a Kafka broker.
 pub(super) const CONSUMER_SESSION_TIMEOUT_MS: u32 = 45_000;
+/// The rebalance timeout of a member that joins without one: the default `max.poll.interval.ms` of the clients.
+pub(super) const REBALANCE_TIMEOUT_MS_DEFAULT: u32 = 300_000;
 /// The heartbeat interval in the consumer protocol: the default of a Kafka broker.
 pub(super) const HEARTBEAT_INTERVAL_MS: u32 = 5_000;
 /// The heartbeat interval of a member that waits for partitions. Nobody consumes a released partition until that heartbeat.

@@ -58,6 +58,11 @@ impl Membership {
         self.members.is_empty()
     }
 
+    /// Returns whether the group has members and uses the consumer protocol.
+    pub(super) fn is_assigned_by_coordinator(&self) -> bool {
+        self.consumer.is_some() && !self.is_empty()
+    }
+
     /// Returns the size that counts against the limits.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.subscriptions_bytes
@@ -120,12 +125,14 @@ impl Membership {
         }
     }
 
-    /// Checks that a request comes from a member of the classic protocol in the current generation.
+    /// Checks that a request comes from a member of the classic protocol in its current generation.
     pub(super) fn check_generation(&self, sender: &KafkaMemberRef) -> Result<(), KafkaGroupError> {
-        if self.identify(sender)?.consumer.is_some() {
+        let member = self.identify(sender)?;
+        if !is_classic(member) {
             return Err(KafkaGroupError::UnknownMemberId);
         }
-        if sender.generation == self.generation { Ok(()) } else { Err(KafkaGroupError::IllegalGeneration) }
+        let generation = member.consumer.as_ref().map_or(self.generation, |state| state.epoch);
+        if sender.generation == generation { Ok(()) } else { Err(KafkaGroupError::IllegalGeneration) }
     }
 
     /// Checks that a client may commit offsets. Members may commit while others rejoin, because they still own their partitions.
@@ -133,10 +140,13 @@ impl Membership {
         if self.is_empty() && sender.generation < 0 && sender.member_id.is_empty() {
             return Ok(());
         }
-        if let Some(state) = &self.identify(sender)?.consumer {
+        let member = self.identify(sender)?;
+        if let Some(state) = &member.consumer {
             // A commit may overlap a heartbeat that raises the epoch. That is harmless unless the member has released partitions.
             let is_current = (state.commit_epoch_min..=state.epoch).contains(&sender.generation);
-            return if is_current { Ok(()) } else { Err(KafkaGroupError::StaleMemberEpoch) };
+            let stale =
+                if is_classic(member) { KafkaGroupError::IllegalGeneration } else { KafkaGroupError::StaleMemberEpoch };
+            return if is_current { Ok(()) } else { Err(stale) };
         }
         self.check_generation(sender)?;
         match self.state {
@@ -145,9 +155,9 @@ impl Membership {
         }
     }
 
-    /// Returns whether all members other than `except` support one of these protocols.
+    /// Returns whether all classic members other than `except` support one of these protocols.
     pub(super) fn supports(&self, protocols: &[KafkaProtocol], except: Option<&str>) -> bool {
-        let others = || self.members().filter(|member| Some(member.member_id.as_str()) != except);
+        let others = || self.members().filter(|member| is_classic(member) && Some(member.member_id.as_str()) != except);
         protocols.iter().any(|protocol| others().all(|member| offer(member, &protocol.name).is_some()))
     }
 
@@ -235,6 +245,11 @@ impl Membership {
         });
         self.prune_subscriptions();
     }
+}
+
+/// Returns whether a member uses the classic protocol, whichever its group uses.
+pub(super) fn is_classic(member: &KafkaMemberRecord) -> bool {
+    member.consumer.is_none() || !member.protocols.is_empty()
 }
 
 /// Returns the size of a member that counts against the limits.

@@ -12,6 +12,7 @@ mod consumer;
 mod coordinator;
 mod eviction;
 mod join;
+mod leader_watch;
 mod limits;
 mod membership;
 mod offsets;

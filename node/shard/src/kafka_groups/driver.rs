@@ -117,7 +117,8 @@ impl<'a> Driver<'a> {
         let only_heartbeats = requests.iter().all(|queued| {
             matches!(queued.request.request, Some(Request::Heartbeat(_) | Request::ConsumerHeartbeat(_)))
         });
-        self.coordinator.set_level(self.replica.shared.view().registry.level());
+        let registry = self.replica.shared.view().registry.clone();
+        self.coordinator.set_level(registry.level());
         let mut effects = CoordinatorEffects::default();
         let mut reservations = Vec::with_capacity(requests.len());
         for QueuedRequest { request, stamp, reply, reservation } in requests {
@@ -126,9 +127,10 @@ impl<'a> Driver<'a> {
             self.replies.insert(id, reply);
             reservations.push(reservation);
             let state = self.replica.state();
-            self.coordinator.handle(now.into_std(), state.shard.kafka_groups(), id, (request, stamp), &mut effects);
+            let store = state.shard.kafka_groups();
+            self.coordinator.handle(now.into_std(), store, &registry, id, (request, stamp), &mut effects);
         }
-        self.coordinator.finish_round(now.into_std(), &mut effects);
+        self.coordinator.finish_round(now.into_std(), &registry, &mut effects);
         if now >= self.next_expiry {
             self.next_expiry = now + EXPIRY_INTERVAL;
             effects.commands.extend(self.expiry().map(|command| (None, command)));

@@ -160,6 +160,16 @@ fn consumer_payloads_of_any_version_decode_as_their_known_prefix() {
 }
 
 #[test]
+fn a_subscription_has_owned_partitions_from_version_1_on() {
+    let owned = |payload| Subscription::decode_with_owned(hex(payload)).ok().map(|(_, owned)| owned);
+    let expected = vec![TopicPartition { topic: "t".into(), partitions: vec![2] }];
+    assert_eq!(owned("0002 00000000 ffffffff 00000001 0001 74 00000001 00000002 00000005"), Some(expected));
+    assert_eq!(owned("0000 00000000 ffffffff abcd"), Some(Vec::new()));
+    assert_eq!(owned("0001 00000000 ffffffff"), Some(Vec::new()));
+    assert_eq!(owned("0001 00000000 ffffffff 00000001"), None);
+}
+
+#[test]
 fn nullable_struct_starts_with_a_marker() {
     let mut response = DescribeTopicPartitionsResponse::default();
     assert_eq!(encode(&response, 0), hex("00000000 01 ff 00"));

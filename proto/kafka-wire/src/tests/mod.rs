@@ -164,7 +164,7 @@ fn fuzz_consumer_payloads() {
     let mut sampler = Sampler::new(0, false);
     let seeds = [Subscription::sample(&mut sampler).encode(), Assignment::sample(&mut sampler).encode()];
     weft_fuzz::run(&seeds.map(Vec::from), |input| {
-        assert_bounded_allocation(input, |input| drop(Subscription::decode(input)));
+        assert_bounded_allocation(input, |input| drop(Subscription::decode_with_owned(input)));
         assert_bounded_allocation(input, |input| drop(Assignment::decode(input)));
     });
 }

@@ -37,22 +37,40 @@ pub(super) struct GroupConsumer {
     number: u32,
     member: Member,
     coordinator: KafkaClient,
+    /// Members of a mixed group are in different generations, so the history has their partitions instead.
+    pub(super) is_mixed: bool,
 }
 
 impl GroupConsumer {
     /// Consumer 0 is a static member.
     pub(super) fn new(workload: &Rc<KafkaWorkload>, number: u32) -> Self {
         let member = Member { id: String::new(), instance_id: (number == 0).then(|| "static".into()), generation: -1 };
-        Self { workload: workload.clone(), number, member, coordinator: KafkaClient::new(workload, Route::Coordinator) }
+        Self {
+            workload: workload.clone(),
+            number,
+            member,
+            coordinator: KafkaClient::new(workload, Route::Coordinator),
+            is_mixed: false,
+        }
     }
 
     /// Consumes until the future is dropped.
     pub(super) async fn run(mut self) {
         loop {
+            self.run_process().await;
+        }
+    }
+
+    /// Consumes until it is time to restart.
+    pub(super) async fn run_process(&mut self) {
+        loop {
             let reason = match self.join().await {
                 Ok(partitions) => self.consume(&partitions).await,
                 Err(reason) => Some(reason),
             };
+            if self.is_mixed {
+                self.workload.record(now(), Operation::Ownership { consumer: self.number, partitions: Vec::new() });
+            }
             match reason {
                 Some(reason) => {
                     self.workload.record(now(), Operation::Rejoin { consumer: self.number, reason: reason.name() });
@@ -60,7 +78,7 @@ impl GroupConsumer {
                         self.member.id.clear();
                     }
                 }
-                None => self.restart().await,
+                None => return self.restart().await,
             }
         }
     }
@@ -106,8 +124,12 @@ impl GroupConsumer {
                 let topics = Assignment::decode(response.assignment).expect("the assignment is intact");
                 let partitions: Vec<_> = topics.assigned_partitions.into_iter().flat_map(|it| it.partitions).collect();
                 let generation = self.member.generation;
-                let operation =
-                    Operation::Assignment { consumer: self.number, generation, partitions: partitions.clone() };
+                let operation = match self.is_mixed {
+                    true => Operation::Ownership { consumer: self.number, partitions: partitions.clone() },
+                    false => {
+                        Operation::Assignment { consumer: self.number, generation, partitions: partitions.clone() }
+                    }
+                };
                 self.workload.record(began, operation);
                 return Ok(partitions);
             }

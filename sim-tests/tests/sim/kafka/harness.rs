@@ -54,6 +54,8 @@ pub(super) enum Membership {
 pub(super) enum Protocol {
     Classic,
     Consumer,
+    /// Each consumer changes its protocol whenever it restarts.
+    Alternating,
 }
 
 /// Requests from the clients' host to the loop that drives the simulation.
@@ -128,6 +130,7 @@ async fn run_clients(
     for number in 0..CONSUMERS {
         match protocol {
             Protocol::Classic => readers.spawn_local(GroupConsumer::new(&workload, number).run()),
+            Protocol::Alternating => readers.spawn_local(alternate(workload.clone(), number)),
             Protocol::Consumer => readers.spawn_local(ServerAssignedConsumer::new(&workload, number).run()),
         };
     }
@@ -164,6 +167,16 @@ async fn run_clients(
     }
     assert!(readers.try_join_next().is_none(), "a consumer panicked");
     Ok(())
+}
+
+async fn alternate(workload: Rc<KafkaWorkload>, number: u32) {
+    let mut classic = GroupConsumer::new(&workload, number);
+    classic.is_mixed = true;
+    let mut server_assigned = ServerAssignedConsumer::new(&workload, number);
+    for process in 0_u32.. {
+        classic.run_process().await;
+        server_assigned.run_process(process).await;
+    }
 }
 
 /// Returns when every node advertises the topic and all brokers.

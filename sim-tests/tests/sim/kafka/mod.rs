@@ -133,6 +133,19 @@ fn consumer_protocol_keeps_one_owner_while_members_and_coordinators_restart() {
     }
 }
 
+#[test]
+#[ignore = "for `cargo xtask proof`"]
+fn changes_of_protocol_keep_one_owner_while_coordinators_restart() {
+    for seed in seeds([3591, 3592, 3593, 3594, 3595, 3596]) {
+        let steps = vec![
+            Step(COORDINATOR, kill, ms(7_000)),
+            Step(COORDINATOR, power_loss, ms(7_000)),
+            Step(COORDINATOR, kill, ms(7_000)),
+        ];
+        run_with(Protocol::Alternating, Plan::calm(seed), Membership::Changing, steps);
+    }
+}
+
 /// Uses the cluster sizes and the faults of the simulator's random seeds.
 #[test]
 #[ignore = "for `cargo xtask proof`"]

@@ -49,17 +49,22 @@ impl ServerAssignedConsumer {
     /// Consumes until the future is dropped.
     pub(super) async fn run(mut self) {
         for process in 0_u32.. {
-            self.member.id = format!("{}-{process}", self.number);
-            let restart_at = now() + Duration::from_millis(self.workload.random(2_000..10_000));
-            while now() < restart_at || !self.workload.restarting_consumers.get() || !self.may_leave() {
-                self.heartbeat().await;
-                for partition in Vec::from_iter(self.owned.keys().copied()) {
-                    let _ = timeout(READ_TIME_MAX, self.read(partition)).await;
-                }
-                self.workload.pause(100..400).await;
-            }
-            self.leave().await;
+            self.run_process(process).await;
         }
+    }
+
+    /// Consumes until it is time to restart.
+    pub(super) async fn run_process(&mut self, process: u32) {
+        self.member.id = format!("{}-{process}", self.number);
+        let restart_at = now() + Duration::from_millis(self.workload.random(2_000..10_000));
+        while now() < restart_at || !self.workload.restarting_consumers.get() || !self.may_leave() {
+            self.heartbeat().await;
+            for partition in Vec::from_iter(self.owned.keys().copied()) {
+                let _ = timeout(READ_TIME_MAX, self.read(partition)).await;
+            }
+            self.workload.pause(100..400).await;
+        }
+        self.leave().await;
     }
 
     /// A static member must join first. Until then its predecessor has the instance ID, and Kafka, too, fences its request to leave.

@@ -1,12 +1,15 @@
 //! The consumer protocol (KIP-848), in which the coordinator assigns the partitions and members only send heartbeats.
 //!
 //! A change of members or topics starts a generation, for which an assignor computes each member's target. Members then approach
-//! their targets independently (`reconcile`). A group changes its protocol only while it has no members.
+//! their targets independently (`reconcile`). During a change of protocol (`conversion`), the group also has `classic_members`.
 
 mod assignors;
+mod classic_members;
+mod conversion;
 mod partitions;
 mod reconcile;
 mod subscriptions;
+mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -18,12 +21,14 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::KafkaGroupState;
 
 use super::active::ActiveGroup;
-use super::limits::{CONSUMER_SESSION_TIMEOUT_MS, MEMBERS_MAX};
-use super::membership::member_bytes;
+use super::limits::{CONSUMER_SESSION_TIMEOUT_MS, MEMBERS_MAX, REBALANCE_TIMEOUT_MS_DEFAULT};
+use super::membership::{is_classic, member_bytes};
 use super::{CONSUMER_PROTOCOL_TYPE, CoordinatorEffects, RequestId};
+use classic_members::PendingJoin;
 use reconcile::PendingHeartbeat;
 use subscriptions::SubscriptionLookup;
 pub(super) use subscriptions::subscription_bytes;
+pub(super) use topics::GroupTopics;
 
 /// The member epoch of a heartbeat that joins a group.
 pub const JOIN_EPOCH: i32 = 0;
@@ -35,6 +40,8 @@ pub const AWAY_EPOCH: i32 = -2;
 pub(super) struct ConsumerScratch {
     /// The heartbeats of this round. They share one run of the assignor at its end.
     pub(super) heartbeats: Vec<PendingHeartbeat>,
+    /// The joins of classic members in this round.
+    joins: Vec<PendingJoin>,
     /// The subscriptions with changes to replicate.
     pub(super) changed_subscriptions: BTreeSet<u32>,
     /// The registry index at which each subscription's topics were looked up.
@@ -114,21 +121,16 @@ impl ActiveGroup {
     fn find_consumer(&self, heartbeat: &KafkaConsumerHeartbeat) -> Result<Option<&KafkaMemberRecord>, KafkaGroupError> {
         let KafkaConsumerHeartbeat { member_id, instance_id, .. } = heartbeat;
         let is_join = heartbeat.member_epoch == JOIN_EPOCH;
-        if self.membership.consumer.is_none() && !self.membership.is_empty() {
-            return Err(if is_join {
-                KafkaGroupError::InconsistentGroupProtocol
-            } else {
-                KafkaGroupError::UnknownMemberId
-            });
-        }
         if !is_join {
             let sender =
                 KafkaMemberRef { member_id: member_id.clone(), instance_id: instance_id.clone(), generation: 0 };
-            return self.membership.identify(&sender).map(Some);
+            let member = self.membership.identify(&sender)?;
+            return if is_classic(member) { Err(KafkaGroupError::UnknownMemberId) } else { Ok(Some(member)) };
         }
         let is_away = |member: &KafkaMemberRecord| member.consumer.as_ref().is_some_and(|it| it.epoch == AWAY_EPOCH);
         match self.membership.static_member(instance_id).or_else(|| self.membership.member(member_id)) {
-            Some(member) if member.member_id != *member_id && !is_away(member) => {
+            // A static member of the classic protocol stops without leaving.
+            Some(member) if member.member_id != *member_id && !is_away(member) && !is_classic(member) => {
                 Err(KafkaGroupError::UnreleasedInstanceId)
             }
             None if self.membership.len() >= MEMBERS_MAX => Err(KafkaGroupError::GroupMaxSizeReached),
@@ -183,13 +185,16 @@ fn member_record(
     state.rack = heartbeat.rack.clone().unwrap_or(state.rack);
     let unchanged = previous.filter(|_| heartbeat.member_epoch != JOIN_EPOCH);
     let rebalance_timeout_ms = heartbeat.rebalance_timeout_ms.or(previous.map(|member| member.rebalance_timeout_ms));
+    // The repeated join of a classic predecessor must not fence this member.
+    let previous_id = previous.map(|member| if is_classic(member) { &member.member_id } else { &member.previous_id });
     KafkaMemberRecord {
         member_id: heartbeat.member_id.clone(),
         instance_id: unchanged.map_or(&heartbeat.instance_id, |member| &member.instance_id).clone(),
         client_id: heartbeat.client_id.clone(),
         client_host: heartbeat.client_host.clone(),
         session_timeout_ms: CONSUMER_SESSION_TIMEOUT_MS,
-        rebalance_timeout_ms: rebalance_timeout_ms.unwrap_or(CONSUMER_SESSION_TIMEOUT_MS),
+        rebalance_timeout_ms: rebalance_timeout_ms.unwrap_or(REBALANCE_TIMEOUT_MS_DEFAULT),
+        previous_id: previous_id.cloned().unwrap_or_default(),
         consumer: Some(state),
         ..KafkaMemberRecord::default()
     }

@@ -11,7 +11,7 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::KafkaGroupState;
 
 use super::partitions::{PartitionSet, partitions_in, stored};
-use super::{AWAY_EPOCH, JOIN_EPOCH, assignors, response};
+use super::{AWAY_EPOCH, GroupTopics, JOIN_EPOCH, assignors, response};
 use crate::group::active::ActiveGroup;
 use crate::group::limits::{HEARTBEAT_INTERVAL_MS, WAITING_HEARTBEAT_INTERVAL_MS};
 use crate::group::{CoordinatorEffects, RequestId, response_with};
@@ -26,8 +26,9 @@ pub(in crate::group) struct PendingHeartbeat {
 }
 
 impl ActiveGroup {
-    /// Computes new targets if they are outdated, and responds to the round's heartbeats.
-    pub(in crate::group) fn settle(&mut self, now: Instant, effects: &mut CoordinatorEffects) {
+    /// Computes new targets if they are outdated, and responds to the round's heartbeats and joins.
+    pub(in crate::group) fn settle(&mut self, now: Instant, topics: GroupTopics<'_>, effects: &mut CoordinatorEffects) {
+        self.try_downgrade(now, topics, effects);
         let generation = self.membership.generation;
         if let Some(group) = self.membership.consumer.as_mut().filter(|group| group.assignment_epoch != generation) {
             group.assignment_epoch = generation;
@@ -39,8 +40,11 @@ impl ActiveGroup {
                 .responses
                 .push((heartbeat.request, self.reconcile(now, &heartbeat).map_or_else(response_with, response)));
         }
+        for join in std::mem::take(&mut self.scratch.joins) {
+            effects.responses.push((join.request, self.complete_mixed_join(now, join).unwrap_or_else(response_with)));
+        }
 
-        if self.membership.consumer.is_some() && !self.membership.is_empty() {
+        if self.membership.is_assigned_by_coordinator() {
             let is_stable = self
                 .membership
                 .members()
@@ -111,7 +115,7 @@ impl ActiveGroup {
     }
 
     /// Returns a member's state after a heartbeat. Without `owned`, the member may have everything that it was ever given.
-    fn next_state(&self, before: &KafkaConsumerRecord, owned: Option<&PartitionSet>) -> KafkaConsumerRecord {
+    pub(super) fn next_state(&self, before: &KafkaConsumerRecord, owned: Option<&PartitionSet>) -> KafkaConsumerRecord {
         let generation = self.membership.generation;
         let may_own =
             |partitions: &PartitionSet| !partitions.is_empty() && owned.is_none_or(|it| !it.is_disjoint(partitions));

@@ -13,16 +13,20 @@ fn partitions(indexes: &[u32]) -> Option<KafkaPartitions> {
 }
 
 /// Returns a heartbeat without changes.
-fn beat(id: &str, member_epoch: i32) -> KafkaConsumerHeartbeat {
+pub(super) fn beat(id: &str, member_epoch: i32) -> KafkaConsumerHeartbeat {
     KafkaConsumerHeartbeat { member_id: id.to_owned(), member_epoch, ..Default::default() }
 }
 
-fn owning(id: &str, epoch: i32, indexes: &[u32]) -> KafkaConsumerHeartbeat {
+pub(super) fn owning(id: &str, epoch: i32, indexes: &[u32]) -> KafkaConsumerHeartbeat {
     KafkaConsumerHeartbeat { owned: partitions(indexes), ..beat(id, epoch) }
 }
 
 /// Adds the lookup of the name `orders` as one topic with this ID and partition count.
-fn looked_up(heartbeat: KafkaConsumerHeartbeat, registry_index: u64, topic: (u32, u32)) -> KafkaConsumerHeartbeat {
+pub(super) fn looked_up(
+    heartbeat: KafkaConsumerHeartbeat,
+    registry_index: u64,
+    topic: (u32, u32),
+) -> KafkaConsumerHeartbeat {
     let resolved = KafkaSubscription { names: vec!["orders".into()], topics: [topic].into(), ..Default::default() };
     KafkaConsumerHeartbeat { registry_index, resolved: Some(resolved), ..heartbeat }
 }
@@ -40,7 +44,7 @@ pub(super) fn join(id: &str, instance_id: &str) -> KafkaConsumerHeartbeat {
 
 impl Shard {
     /// Returns the member's epoch and, if the response has an assignment, its partitions.
-    fn beat(&mut self, heartbeat: KafkaConsumerHeartbeat) -> Result<(i32, Option<Vec<u32>>), Code> {
+    pub(super) fn beat(&mut self, heartbeat: KafkaConsumerHeartbeat) -> Result<(i32, Option<Vec<u32>>), Code> {
         let response = self.call(Request::ConsumerHeartbeat(heartbeat));
         let error = response.error();
         let consumer = response.consumer.ok_or(error)?;
@@ -49,12 +53,12 @@ impl Shard {
         Ok((consumer.member_epoch, consumer.assignment.map(indexes)))
     }
 
-    fn commit_as(&mut self, id: &str, epoch: i32) -> Code {
+    pub(super) fn commit_as(&mut self, id: &str, epoch: i32) -> Code {
         self.call(commit(member(id, epoch), vec![offset(0, 1)])).error()
     }
 }
 
-fn assigned(epoch: i32, indexes: &[u32]) -> Result<(i32, Option<Vec<u32>>), Code> {
+pub(super) fn assigned(epoch: i32, indexes: &[u32]) -> Result<(i32, Option<Vec<u32>>), Code> {
     Ok((epoch, Some(indexes.to_vec())))
 }
 
@@ -229,7 +233,7 @@ fn members_that_join_together_share_one_assignment_by_their_preferred_assignor()
 }
 
 #[test]
-fn a_group_changes_its_protocol_only_without_members_and_keeps_its_offsets() {
+fn below_level_5_a_group_changes_its_protocol_only_without_members_and_keeps_its_offsets() {
     let mut shard = Shard::stable(&[first_join("old")]);
     assert_eq!(shard.commit_as("old", 1), Code::None);
     assert_eq!(shard.beat(join("a", "")), Err(Code::InconsistentGroupProtocol));
@@ -252,4 +256,21 @@ fn a_subscription_whose_assignment_would_not_fit_is_rejected() {
     let before = shard.store.clone();
     assert_eq!(shard.beat(looked_up(join("c", ""), 1, (1, 600_000))), Err(Code::GroupMaxSizeReached));
     assert_eq!(shard.store, before);
+}
+
+#[test]
+fn a_member_without_a_rebalance_timeout_keeps_its_own_or_gets_the_default() {
+    for (is_known, timeout_ms) in [(true, REBALANCE_MS), (false, 300_000)] {
+        let mut shard = Shard::new();
+        if is_known {
+            assert!(shard.beat(join("a", "")).is_ok());
+        }
+        assert!(shard.beat(KafkaConsumerHeartbeat { rebalance_timeout_ms: None, ..join("a", "") }).is_ok());
+        assert!(shard.beat(join("b", "")).is_ok());
+        for _ in 0..timeout_ms / 10_000 {
+            assert_eq!(shard.beat(beat("a", 1)), assigned(1, &[0, 1]));
+            shard.advance(10_000);
+        }
+        assert_eq!(shard.beat(beat("a", 1)), Err(Code::UnknownMemberId));
+    }
 }

@@ -4,6 +4,8 @@ mod consumer_model;
 mod consumer_protocol;
 mod eviction;
 mod formats;
+mod mixed;
+mod mixed_model;
 mod model;
 mod offsets;
 mod rebalances;
@@ -16,6 +18,7 @@ use bytes::Bytes;
 use weft_cluster_base::errors::Refusal;
 use weft_cluster_base::ids::{Epoch, Millis};
 use weft_cluster_base::testing;
+use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::KafkaGroupError as Code;
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{
@@ -32,6 +35,7 @@ const INITIAL_DELAY_MS: u64 = 300;
 
 struct Shard {
     store: GroupStore,
+    registry: State,
     coordinator: Coordinator,
     term: u64,
     /// The number of commands applied.
@@ -50,6 +54,7 @@ impl Shard {
         let origin = testing::origin();
         Shard {
             store: GroupStore::default(),
+            registry: State::default(),
             coordinator: Coordinator::new(origin, Epoch(1), &GroupStore::default()),
             term: 1,
             applied: 0,
@@ -95,10 +100,10 @@ impl Shard {
             let id = RequestId(self.requests);
             let request =
                 KafkaGroupRequest { namespace: "default".into(), group: self.group.clone(), request: Some(request) };
-            self.coordinator.handle(now, &self.store, id, (request, Some(stamp)), &mut effects);
+            self.coordinator.handle(now, &self.store, &self.registry, id, (request, Some(stamp)), &mut effects);
             ids.push(id);
         }
-        self.coordinator.finish_round(now, &mut effects);
+        self.coordinator.finish_round(now, &self.registry, &mut effects);
         (ids, effects)
     }
 

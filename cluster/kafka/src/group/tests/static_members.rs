@@ -86,3 +86,20 @@ fn a_restarted_leader_that_can_skip_the_assignment_stays_leader() {
     assert_eq!((joined.generation, &*joined.leader, joined.members.len(), joined.skip_assignment), (1, "new", 2, true));
     assert_eq!(shard.call(sync(instance("new", "host-a", 1), &[])).assignment, "a");
 }
+
+#[test]
+fn the_coordinator_watches_the_topics_of_a_restarted_leader_that_does_not_know_it_leads() {
+    let created = (State::default(), mixed::registry(1, (1, 1)));
+    let grown = (mixed::registry(1, (1, 1)), mixed::registry(2, (1, 2)));
+    for ((before, after), fails_over) in [(created, false), (grown, true)] {
+        let mut shard = Shard { registry: before, ..Shard::stable(&[mixed::keeping(static_join("a", "host"), &[])]) };
+        shard.call(Request::Join(mixed::keeping(static_join("new", "host"), &[])));
+        if fails_over {
+            shard.fail_over();
+            assert_eq!([shard.heartbeat("new", 1), shard.heartbeat("new", 1)], [Code::None; 2]);
+        }
+        assert_eq!(shard.summary().0, Phase::Stable);
+        shard.registry = after;
+        assert_eq!(shard.heartbeat("new", 1), Code::RebalanceInProgress);
+    }
+}

@@ -28,6 +28,8 @@ use crate::topic_ids::{topic_id, topic_uuid};
 
 /// The length of a member ID, an instance ID or a rack.
 const ID_BYTES_MAX: usize = 1_024;
+/// The `member_type` of a member that sends JoinGroup.
+const MEMBER_TYPE_CLASSIC: i8 = 0;
 /// The `member_type` of a member that sends ConsumerGroupHeartbeat.
 const MEMBER_TYPE_CONSUMER: i8 = 1;
 
@@ -91,8 +93,6 @@ fn validate(request: &ConsumerGroupHeartbeatRequest) -> Result<(), Failure> {
         "the member epoch must be -2 or more"
     } else if request.member_epoch == AWAY_EPOCH && request.instance_id.is_none() {
         "only a member with a group.instance.id can leave with epoch -2"
-    } else if is_join && request.rebalance_timeout_ms < 0 {
-        "a member must join with a rebalance timeout"
     } else if is_join && request.subscribed_topic_names.is_none() && request.subscribed_topic_regex.is_none() {
         "a member must join with topic names or a regular expression"
     } else if is_join && request.topic_partitions.as_ref().is_some_and(|owned| !owned.is_empty()) {
@@ -168,10 +168,10 @@ fn group_failure(error: Error) -> Failure {
 
 fn rejection(error: KafkaGroupError) -> Failure {
     let message = match error {
-        // Clients know this code from Kafka brokers that have migration between the protocols disabled.
+        // Clients know this code from Kafka brokers that cannot convert a group.
         KafkaGroupError::InconsistentGroupProtocol => {
-            let message =
-                "the group has members that use the classic protocol: stop them before you change group.protocol";
+            let message = "the group has classic members that are not consumers or use a custom assignor, or the cluster runs below \
+                 feature level 5: stop them before you change group.protocol";
             return (ErrorCode::GROUP_ID_NOT_FOUND, Some(message.to_owned()));
         }
         KafkaGroupError::UnreleasedInstanceId => {
@@ -231,7 +231,7 @@ async fn describe(context: &RequestContext, name: &str) -> Result<DescribedConsu
             subscribed_topic_regex: nullable(subscription.regex.clone()),
             assignment: described(&view.registry, state.assigned.as_ref()),
             target_assignment: described(&view.registry, state.target.as_ref()),
-            member_type: MEMBER_TYPE_CONSUMER,
+            member_type: if member.metadata.is_empty() { MEMBER_TYPE_CONSUMER } else { MEMBER_TYPE_CLASSIC },
         })
     };
     Ok(DescribedConsumerGroup {

@@ -191,12 +191,11 @@ async fn a_member_of_the_consumer_protocol_is_assigned_described_and_listed() {
 async fn rejects_invalid_consumer_heartbeats_with_a_reason() {
     type Change = fn(&mut ConsumerGroupHeartbeatRequest);
     let server = TestServer::start(KafkaConfig::default()).await;
-    let cases: [(Change, ErrorCode); 8] = [
+    let cases: [(Change, ErrorCode); 7] = [
         (|it| it.group_id.clear(), ErrorCode::INVALID_REQUEST),
         (|it| it.member_id.clear(), ErrorCode::INVALID_REQUEST),
         (|it| it.member_epoch = -2, ErrorCode::INVALID_REQUEST),
         (|it| it.member_epoch = -3, ErrorCode::INVALID_REQUEST),
-        (|it| it.rebalance_timeout_ms = -1, ErrorCode::INVALID_REQUEST),
         (|it| it.subscribed_topic_regex = None, ErrorCode::INVALID_REQUEST),
         (|it| it.subscribed_topic_regex = Some("[".into()), ErrorCode::INVALID_REGULAR_EXPRESSION),
         (|it| it.server_assignor = Some("sticky".into()), ErrorCode::UNSUPPORTED_ASSIGNOR),
@@ -207,6 +206,8 @@ async fn rejects_invalid_consumer_heartbeats_with_a_reason() {
         let response = consumer_group_heartbeat(&server.context(1), request).await;
         assert_eq!((response.error_code, response.error_message.is_some()), (code, true), "case {index}");
     }
+    let without_timeout = ConsumerGroupHeartbeatRequest { rebalance_timeout_ms: -1, ..consumer_join() };
+    assert_eq!(consumer_group_heartbeat(&server.context(1), without_timeout).await.error_code, ErrorCode::NONE);
     let anonymous = ConsumerGroupHeartbeatRequest { member_id: String::new(), ..consumer_join() };
     assert!(consumer_group_heartbeat(&server.context(0), anonymous).await.member_id.is_some_and(|id| id.len() > 32));
 }
