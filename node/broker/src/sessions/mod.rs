@@ -11,6 +11,7 @@ mod formats;
 mod handled;
 mod isolation;
 mod keys;
+mod last_events;
 mod metrics;
 mod observer_names;
 mod outputs;

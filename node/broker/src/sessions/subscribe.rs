@@ -425,7 +425,10 @@ async fn observe(
     let begin = |stat: &PartitionStat| {
         Ok((stat.partition, if is_unlisted(stat.partition) { stat.start_offset } else { start_offset(&open, stat)? }))
     };
-    let offsets: BTreeMap<u32, u64> = stats.iter().map(begin).collect::<Result<_, Error>>()?;
+    let mut offsets: BTreeMap<u32, u64> = stats.iter().map(begin).collect::<Result<_, Error>>()?;
+    if start == StartAt::Last {
+        offsets.extend(super::last_events::find(&sessions.inner.forward, &topic, &stats, open.offset).boxed().await);
+    }
     let credit = if open.credit == 0 { OBSERVER_CREDIT_DEFAULT } else { open.credit.min(OBSERVER_CREDIT_MAX) };
     let begins = offsets.clone();
     let detects_deletions = sessions.inner.forward.view().registry.supports(Feature::KeyExpiry);

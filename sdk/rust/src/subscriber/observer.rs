@@ -388,6 +388,7 @@ impl Observer {
 
     async fn subscribe_at(&mut self, connection: &Connection, open: SubscribeOpen) -> Result<(), Error> {
         let partition = open.partition;
+        let is_relative = matches!(open.start(), StartAt::Last | StartAt::Now | StartAt::Unspecified);
         let (requests, frames) = mpsc::channel(16);
         let first = requests.try_send(request(Request::Open(open)));
         debug_assert!(first.is_ok(), "the channel is new and empty");
@@ -409,6 +410,10 @@ impl Observer {
             && watch.deletions_from.is_empty()
         {
             *watch = opened.watch.clone().unwrap_or_default();
+        }
+        // Only the node knows which offsets before the end have readable events.
+        if is_relative && let Some(Frame::Opened(opened)) = &first {
+            self.positions.extend(&opened.offsets);
         }
         // Nodes of release 1 neither report nor accept the offsets of several partitions.
         if let Some(Frame::Opened(opened)) = first

@@ -41,6 +41,35 @@ async fn start_offset(client: &Client) -> turmoil::Result<u64> {
     Ok(client.topics().describe(TOPIC).await?.partitions[0].start_offset())
 }
 
+async fn last(client: &Client, count: u64) -> turmoil::Result<Vec<u64>> {
+    let mut observer = client.subscriber(TOPIC).start(StartAt::Last(count)).until_end().observe().await?;
+    let mut offsets = Vec::new();
+    while let Some(observed) = observer.next().await? {
+        offsets.push(observed.offset);
+    }
+    Ok(offsets)
+}
+
+#[test]
+fn the_last_events_exclude_aborted_and_undecided_ones() {
+    harness::run(Plan::calm(3749), |native: WorkloadContext, kafka| async move {
+        create_topic(&native.connect_with_retry(0).await, TOPIC, 1, Retention::default()).await;
+        let mut writer = producer(&kafka, "writer").await;
+        for (records, commits) in [(2, true), (1, false), (1, true), (6, false)] {
+            for _ in 0..records {
+                write(&mut writer, "k", "decided").await;
+            }
+            writer.end(commits).await.expect("a decision");
+        }
+        write(&mut writer, "k", "open").await;
+
+        for (node, count, expected) in [(0, 1, &[3][..]), (1, 2, &[1, 3]), (2, 5, &[0, 1, 3])] {
+            assert_eq!(last(&native.connect_with_retry(node).await, count).await?, expected);
+        }
+        Ok(())
+    });
+}
+
 #[test]
 fn keys_and_compaction_ignore_open_and_aborted_transactions() {
     harness::run(Plan::calm(3741), |native: WorkloadContext, kafka| async move {
@@ -71,6 +100,7 @@ fn keys_and_compaction_ignore_open_and_aborted_transactions() {
             sleep(ms(300)).await;
         }
         assert_eq!((value("balance").await?, value("other").await?), (Some("committed".into()), Some("behind".into())));
+        assert_eq!(last(&client, 3).await?.len(), 3, "removed events do not count");
         store.compare_and_set("balance", offset, "next").await?;
         Ok(())
     });
