@@ -3,10 +3,11 @@
 //! A command that adds a feature is checked against the features that the topic has, so the order does not matter. Topics from
 //! older releases and from backups can violate a rule. They keep working, and commands that add nothing are never rejected.
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{ConfigureGroup, CreateGroup, GroupRecord, TopicRecord};
-use weft_proto::v1::{Error, Retention, Schedule};
+use weft_proto::v1::{Error, Partitioner, Retention, Schedule};
 
 use super::apply::failed_precondition;
 use super::limits::FILE_EVENT_BYTES_MIN;
@@ -32,12 +33,15 @@ pub enum TopicFeature {
     Deduplication,
     /// The topic has gained partitions, so a key's events can be in several.
     AddedPartitions,
+    /// The topic has served a get or a conditional publish. It is recorded only if nothing else keeps the topic from growing.
+    KeyLookups,
 }
 
 /// The features that exclude each other, with the reason and the remedy. `docs/events/topic-features.md` has the same table.
-pub(super) const CONFLICTS: [(TopicFeature, TopicFeature, &str); 8] = {
+pub(super) const CONFLICTS: [(TopicFeature, TopicFeature, &str); 9] = {
     use TopicFeature::{
-        AddedPartitions, Compaction, DeadLetters, Deduplication, Files, KeylessSchedule, Schema, SmallEvents,
+        AddedPartitions, Compaction, DeadLetters, Deduplication, Files, KeyLookups, KeylessSchedule, Schema,
+        SmallEvents,
     };
     [
         (Compaction, Files, "a file's chunks all have the same key; use a separate topic for files"),
@@ -55,6 +59,7 @@ pub(super) const CONFLICTS: [(TopicFeature, TopicFeature, &str); 8] = {
             Deduplication,
             "a duplicate could go to another partition than its original; create a new topic",
         ),
+        (AddedPartitions, KeyLookups, "a key's older value could be in another partition; create a new topic"),
         (AddedPartitions, Files, "a file is looked up in the partition of its key; use a separate topic for files"),
     ]
 };
@@ -71,6 +76,7 @@ impl TopicFeature {
             TopicFeature::DeadLetters => "be a dead-letter topic",
             TopicFeature::Deduplication => "deduplicate events",
             TopicFeature::AddedPartitions => "gain partitions",
+            TopicFeature::KeyLookups => "serve gets and conditional publishes",
         }
     }
 }
@@ -101,6 +107,7 @@ impl State {
             Command::MarkTopic(mark) if mark.holds_files && !mark.restored => {
                 check(by_id(mark.topic), TopicFeature::Files)
             }
+            Command::MarkTopic(mark) if mark.has_key_lookups => check(by_id(mark.topic), TopicFeature::KeyLookups),
             Command::CreateSchedule(create) => match &create.schedule {
                 Some(new) if is_keyless(new) && self.schedule(&new.namespace, &new.name).is_none() => {
                     check(by_id(create.topic), TopicFeature::KeylessSchedule)
@@ -130,6 +137,11 @@ impl State {
     /// `FAILED_PRECONDITION`.
     pub fn check_feature(&self, topic: &TopicRecord, added: TopicFeature) -> Result<(), Error> {
         for (one, other, reason) in CONFLICTS {
+            if (one, other) == (TopicFeature::AddedPartitions, TopicFeature::Compaction)
+                && self.compacts_like_kafka(topic)
+            {
+                continue;
+            }
             let excluded = match added {
                 _ if added == one => other,
                 _ if added == other => one,
@@ -146,6 +158,11 @@ impl State {
         Ok(())
     }
 
+    /// Returns whether a topic can be compacted and gain partitions. As in Kafka, a key then keeps a value in each of its partitions.
+    pub fn compacts_like_kafka(&self, topic: &TopicRecord) -> bool {
+        topic.partitioner() == Partitioner::Murmur2 && self.supports(Feature::CompactedGrowth)
+    }
+
     /// Describes how a topic has a feature, or returns `None` if it lacks the feature.
     fn describe_feature(&self, topic: &TopicRecord, feature: TopicFeature) -> Option<String> {
         let id = TopicId(topic.id);
@@ -155,6 +172,9 @@ impl State {
             TopicFeature::SmallEvents => (topic.event_bytes_max < FILE_EVENT_BYTES_MIN)
                 .then(|| format!("it limits events to {} bytes", topic.event_bytes_max)),
             TopicFeature::Files => topic.holds_files.then(|| "it stores files".to_owned()),
+            TopicFeature::KeyLookups => {
+                topic.has_key_lookups.then(|| "it has served gets or conditional publishes".to_owned())
+            }
             TopicFeature::Deduplication => (topic.dedup_window_ms > 0).then(|| "it deduplicates events".to_owned()),
             TopicFeature::AddedPartitions => {
                 let original = topic.earlier_partitions.first()?;

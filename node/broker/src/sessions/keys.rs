@@ -12,8 +12,10 @@ use weft_cluster_base::ids::TopicId;
 use weft_cluster_events::key_index::check_keyed_topic;
 use weft_cluster_events::rejections::invalid;
 use weft_cluster_registry::access::Resource;
+use weft_cluster_registry::registry::{State, TopicFeature};
 use weft_host::BoxFuture;
-use weft_proto::internal::v1::{KeyQuery, TopicRecord};
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{KeyQuery, MarkTopic, TopicRecord};
 use weft_proto::v1::{Error, ErrorCode, GetKeyRequest, GetKeyResponse, Permission};
 
 use super::validation::Validation;
@@ -27,7 +29,7 @@ impl SessionManager {
     ///
     /// # Errors
     ///
-    /// `FAILED_PRECONDITION` if the topic is not compacted or the key has values in several partitions, or
+    /// `FAILED_PRECONDITION` if the topic is not compacted or has gained partitions, or the key has values in several partitions, or
     /// `TOO_LARGE` if the partition's index exceeds its memory limit.
     pub fn get_key<'a>(
         &'a self,
@@ -46,6 +48,7 @@ impl SessionManager {
                     format!("`key` has {} bytes; no event has more than {EVENT_BYTES_MAX}", request.key.len());
                 return Err(over(ErrorCode::TooLarge, "event_bytes_max", EVENT_BYTES_MAX as u64, message));
             }
+            self.record_key_lookups(&topic).await?;
             let query = KeyQuery { topic: topic.id, partition: key_partition(&topic, &request.key), key: request.key };
             let response = match topic.has_misplaced_keys {
                 true => self.search_partitions(&topic, query).await,
@@ -68,18 +71,34 @@ impl SessionManager {
             return validation;
         }
         let view = self.inner.forward.view();
-        let Some(topic) = view.registry.topic_by_id(topic).filter(|topic| topic.has_misplaced_keys).cloned() else {
+        let needs_check = |topic: &&TopicRecord| topic.has_misplaced_keys || is_first_lookup(&view.registry, topic);
+        let Some(topic) = view.registry.topic_by_id(topic).filter(needs_check).cloned() else {
             return validation;
         };
 
         let sessions = self.clone();
         Validation::Pending(Box::pin(async move {
             let mut violations = validation.finish().await;
-            for (index, key) in keys {
+            if let Err(error) = sessions.record_key_lookups(&topic).await {
+                violations.extend(keys.iter().map(|(index, _)| (*index, error.clone())));
+                return violations;
+            }
+            for (index, key) in keys.into_iter().filter(|_| topic.has_misplaced_keys) {
                 violations.extend(sessions.check_placement(&topic, key).await.err().map(|error| (index, error)));
             }
             violations
         }))
+    }
+
+    /// Keeps a topic from gaining partitions, or fails if it has gained some. The registry orders the two.
+    async fn record_key_lookups(&self, topic: &TopicRecord) -> Result<(), Error> {
+        let view = self.inner.forward.view();
+        if is_first_lookup(&view.registry, topic) {
+            view.registry.check_feature(topic, TopicFeature::KeyLookups)?;
+            let mark = MarkTopic { topic: topic.id, has_key_lookups: true, ..MarkTopic::default() };
+            Box::pin(self.propose(&self.registry().node_caller(), Command::MarkTopic(mark))).await?;
+        }
+        Ok(())
     }
 
     async fn check_placement(&self, topic: &TopicRecord, key: Bytes) -> Result<(), Error> {
@@ -122,4 +141,8 @@ impl SessionManager {
         }
         Ok(GetKeyResponse { end_offsets, ..found })
     }
+}
+
+fn is_first_lookup(registry: &State, topic: &TopicRecord) -> bool {
+    !topic.has_key_lookups && registry.compacts_like_kafka(topic) && check_keyed_topic(topic, registry).is_ok()
 }

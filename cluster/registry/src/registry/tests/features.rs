@@ -3,7 +3,7 @@
 use weft_cluster_base::Feature;
 use weft_proto::internal::v1::{ConfigureTopic, CreateSchedule, MarkTopic, SetSchema};
 use weft_proto::v1::schema_definition::Kind;
-use weft_proto::v1::{Compatibility, Event, Retention, Schedule, SchemaDefinition, schedule};
+use weft_proto::v1::{Compatibility, Event, Partitioner, Retention, Schedule, SchemaDefinition, schedule};
 
 use super::history::cluster;
 use super::*;
@@ -58,6 +58,9 @@ fn add(feature: TopicFeature, restored: bool) -> Command {
         TopicFeature::Files => {
             Command::MarkTopic(MarkTopic { topic: 1, holds_files: true, restored, ..MarkTopic::default() })
         }
+        TopicFeature::KeyLookups => {
+            Command::MarkTopic(MarkTopic { topic: 1, has_key_lookups: true, ..MarkTopic::default() })
+        }
         TopicFeature::KeylessSchedule => scheduled(""),
         TopicFeature::DeadLetters => Command::CreateGroup(CreateGroup {
             topic: 2,
@@ -81,6 +84,39 @@ fn each_pair_is_accepted_or_rejected_in_both_orders() {
             None => drop(log.ok(add(second, false))),
         }
     }
+}
+
+#[test]
+fn a_compacted_kafka_topic_either_gains_partitions_or_serves_key_lookups() {
+    use TopicFeature::{AddedPartitions, Compaction, KeyLookups};
+    let with = |level, partitioner: Partitioner, features: &[TopicFeature]| {
+        let mut log = cluster(7, Feature::TopicRules.level());
+        log.state.level = level;
+        let Command::CreateTopic(topic) = create("t", 1) else { unreachable!() };
+        log.ok(Command::CreateTopic(CreateTopic { partitioner: partitioner.into(), ..topic }));
+        features.iter().for_each(|feature| drop(log.ok(add(*feature, false))));
+        log
+    };
+    let level = Feature::CompactedGrowth.level();
+    for (level, partitioner, features, rejected, reason) in [
+        (level - 1, Partitioner::Murmur2, &[Compaction][..], AddedPartitions, "it is compacted"),
+        (level, Partitioner::Weft, &[Compaction], AddedPartitions, "it is compacted"),
+        (level, Partitioner::Murmur2, &[Compaction, KeyLookups], AddedPartitions, "has served gets"),
+        (level, Partitioner::Murmur2, &[Compaction, AddedPartitions], KeyLookups, "was raised"),
+        (level, Partitioner::Murmur2, &[AddedPartitions, Compaction], KeyLookups, "was raised"),
+    ] {
+        with(level, partitioner, features).refused_with(add(rejected, false), ErrorCode::FailedPrecondition, reason);
+    }
+
+    let mut log = with(level, Partitioner::Murmur2, &[Compaction, KeyLookups]);
+    let record = log.state.topic("", "t").unwrap().encode_to_vec();
+    weft_fuzz::golden(
+        "registry-key-lookups",
+        &[level::command(add(KeyLookups, false)).encode_to_vec(), record].concat(),
+    );
+    let retention = Some(Retention { compacted: Some(false), ..Retention::default() });
+    log.ok(Command::ConfigureTopic(ConfigureTopic { name: "t".into(), retention, ..ConfigureTopic::default() }));
+    log.ok(add(AddedPartitions, false));
 }
 
 #[test]
