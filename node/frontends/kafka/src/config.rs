@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
+use weft_cluster_base::retention::{AGE_MS_MAX, AGE_MS_MIN};
 use weft_cluster_registry::registry::limits::{NAMESPACE_DEFAULT, PARTITIONS_MAX};
 use weft_cluster_registry::registry::names;
 use weft_host::{ConnectionLimits, ConnectionSettings, InvalidSetting};
@@ -28,6 +29,9 @@ pub struct KafkaConfig {
     pub auto_create_topics: bool,
     /// Number of partitions of a topic that is created without one. 0 selects the cluster's default.
     pub default_partitions: u32,
+    /// Retention of a topic that is created without `retention.ms`. 0 keeps all records.
+    #[serde(with = "humantime_serde")]
+    pub default_retention: Duration,
     /// Maximum size of a request.
     pub request_bytes_max: ByteSize,
     /// Maximum size of the records in a Fetch response. The first batch is sent even if it is larger.
@@ -85,6 +89,7 @@ impl Default for KafkaConfig {
             namespace: NAMESPACE_DEFAULT.to_owned(),
             auto_create_topics: false,
             default_partitions: 0,
+            default_retention: Duration::ZERO,
             request_bytes_max: ByteSize::mib(17),
             fetch_bytes_max: ByteSize::mib(16),
             // Flink's default timeout, which exceeds the 15 minutes that a Kafka broker allows.
@@ -118,6 +123,12 @@ impl KafkaConfig {
         ports.into_iter().filter_map(parse).collect()
     }
 
+    /// Returns `None` if new topics keep all records.
+    pub(crate) fn default_retention_ms(&self) -> Option<u64> {
+        (!self.default_retention.is_zero())
+            .then(|| u64::try_from(self.default_retention.as_millis()).unwrap_or(u64::MAX))
+    }
+
     pub(crate) fn connection_settings(&self) -> ConnectionSettings {
         ConnectionSettings {
             limits: ConnectionLimits { connections_max: self.connections_max, handshakes_max: self.handshakes_max },
@@ -149,6 +160,10 @@ impl KafkaConfig {
                 "kafka.default_partitions",
                 format!("is {value}, but must be 0 to {PARTITIONS_MAX}"),
             ));
+        }
+        if let Some(ms) = self.default_retention_ms().filter(|ms| !(AGE_MS_MIN..=AGE_MS_MAX).contains(ms)) {
+            let problem = format!("is {ms} ms, but must be 0s, or 1s to {} days", AGE_MS_MAX / 86_400_000);
+            return Err(InvalidSetting::new("kafka.default_retention", problem));
         }
         for (key, value) in [("request_bytes_max", self.request_bytes_max), ("fetch_bytes_max", self.fetch_bytes_max)] {
             if !(ByteSize::kib(64)..=ByteSize::gib(1)).contains(&value) {

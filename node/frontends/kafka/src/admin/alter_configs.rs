@@ -105,7 +105,7 @@ async fn alter(
     }
     let topic = administered_topic(context, alteration.name).await?;
     let rules = EditRules::new(&context.view().registry, &context.client_id);
-    let current = TopicConfig::of(&topic);
+    let current = TopicConfig::with_default(&topic, context.frontend.config.default_retention_ms());
     let base = if alteration.resets_others { current.reset(rules) } else { current };
     let edits = alteration.edits.as_ref().map_err(Rejection::clone)?;
     let request = base.edited(edits, rules)?.configure_request(&topic, rules)?;

@@ -8,7 +8,8 @@ use weft_kafka_wire::messages::create_partitions::{
 use weft_proto::v1::ConfigureTopicRequest;
 
 use super::rejection::Rejection;
-use super::topics::{administered_topic, unsupported_assignments};
+use super::replica_lists::check_lists;
+use super::topics::administered_topic;
 use super::{Distinct, distinct, run_changes};
 use crate::context::RequestContext;
 
@@ -43,9 +44,8 @@ async fn grow(
         let message = format!("the partition count is {count}; use at most {PARTITIONS_MAX}");
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
-    if assignments.as_ref().is_some_and(|assignments| !assignments.is_empty()) {
-        return Err(unsupported_assignments());
-    }
+    let lists: Vec<&[i32]> = assignments.iter().flatten().map(|it| it.broker_ids.as_slice()).collect();
+    check_lists(&lists, (partitions - current) as usize)?;
 
     let request = ConfigureTopicRequest {
         namespace: context.namespace.to_string(),

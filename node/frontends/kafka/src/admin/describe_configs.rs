@@ -70,7 +70,7 @@ impl ConfigDescriber<'_> {
         check_topic_name(name)?;
         frontend.backends.topics.check_visible(caller, namespace, name)?;
         let topic = self.registry.topic(namespace, name).ok_or_else(|| Rejection::unknown_topic(namespace, name))?;
-        Ok(TopicConfig::of(topic).describe(self.majority()))
+        Ok(TopicConfig::with_default(topic, frontend.config.default_retention_ms()).describe(self.majority()))
     }
 
     /// Any node responds for any broker, with its own settings.
@@ -78,9 +78,10 @@ impl ConfigDescriber<'_> {
         let RequestContext { frontend, caller, .. } = self.context;
         let known = frontend.backends.access.check_known(caller);
         known.map_err(|error| Rejection::new(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, error.message))?;
+        let retention_ms = frontend.config.default_retention_ms().map_or_else(|| "-1".to_owned(), |ms| ms.to_string());
         let retention = DescribedSetting {
             source: ValueSource::ClusterDefault,
-            ..broker_setting(("log.retention.ms", "-1".to_owned(), ValueType::Long))
+            ..broker_setting(("log.retention.ms", retention_ms, ValueType::Long))
         };
         if name.is_empty() {
             // The empty name selects the defaults of all brokers.

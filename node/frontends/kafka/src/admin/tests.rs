@@ -1,5 +1,6 @@
 //! Tests of Metadata and topic administration against a single node.
 
+mod migration;
 mod records;
 
 use std::sync::Arc;

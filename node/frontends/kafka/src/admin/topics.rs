@@ -10,9 +10,10 @@ use weft_kafka_wire::messages::delete_topics::{
 };
 use weft_kafka_wire::{ErrorCode, Uuid};
 use weft_proto::internal::v1::TopicRecord;
-use weft_proto::v1::{CreateTopicRequest, DeleteTopicRequest, Partitioner, Permission};
+use weft_proto::v1::{CreateTopicRequest, DeleteTopicRequest, Partitioner, Permission, Retention};
 
 use super::rejection::{Rejection, check_topic_name};
+use super::replica_lists::requested_partitions;
 use super::topic_config::{ConfigEdit, DescribedSetting, EditRules, TopicConfig};
 use super::{Distinct, distinct, run_changes};
 use crate::brokers::BrokerDirectory;
@@ -27,11 +28,13 @@ pub(crate) fn is_kafka_internal(name: &str) -> bool {
 
 /// Returns the request for a topic with the Kafka listener's defaults.
 pub(crate) fn default_topic(context: &RequestContext, name: &str) -> CreateTopicRequest {
+    let age_ms = context.frontend.config.default_retention_ms();
     CreateTopicRequest {
         namespace: context.namespace.to_string(),
         name: name.to_owned(),
         partitions: context.frontend.config.default_partitions,
         partitioner: Partitioner::Murmur2.into(),
+        retention: age_ms.map(|_| Retention { age_ms, ..Retention::default() }),
         ..CreateTopicRequest::default()
     }
 }
@@ -44,11 +47,6 @@ pub(super) async fn administered_topic(context: &RequestContext, name: &str) -> 
     store.check(&context.caller, Permission::Admin, Resource::Topic(&context.namespace, name))?;
     let topic = store.read().await?.topic(&context.namespace, name).cloned();
     topic.ok_or_else(|| Rejection::unknown_topic(&context.namespace, name))
-}
-
-pub(super) fn unsupported_assignments() -> Rejection {
-    let message = "replica assignments are not supported, because Weft places replicas itself; set a partition count";
-    Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message)
 }
 
 /// A topic that was created, or would be.
@@ -104,19 +102,19 @@ async fn create(
     let topic = topic.unambiguous()?;
     check_definition(topic)?;
     let defaults = default_topic(context, &topic.name);
-    let partitions = match u32::try_from(topic.num_partitions) {
+    let count = requested_partitions(topic)?;
+    let partitions = match u32::try_from(count) {
         Ok(count @ 1..=PARTITIONS_MAX) => count,
-        _ if topic.num_partitions == -1 && defaults.partitions == 0 => PARTITIONS_DEFAULT,
-        _ if topic.num_partitions == -1 => defaults.partitions,
+        _ if count == -1 && defaults.partitions == 0 => PARTITIONS_DEFAULT,
+        _ if count == -1 => defaults.partitions,
         _ => {
-            let count = topic.num_partitions;
             let message = format!("the partition count is {count}; use 1 to {PARTITIONS_MAX}, or -1 for the default");
             return Err(Rejection::new(ErrorCode::INVALID_PARTITIONS, message));
         }
     };
     let rules = EditRules::new(&context.view().registry, &context.client_id);
     let edits: Vec<_> = topic.configs.iter().map(|it| ConfigEdit::set(&it.name, it.value.as_deref())).collect();
-    let config = TopicConfig::default().edited(&edits, rules)?;
+    let config = TopicConfig::new(context.frontend.config.default_retention_ms()).edited(&edits, rules)?;
     let request = config.create_request(CreateTopicRequest { partitions, ..defaults }, rules);
 
     let admin = &context.frontend.backends.topics;
@@ -136,9 +134,6 @@ fn check_definition(topic: &CreatableTopic) -> Result<(), Rejection> {
     if is_kafka_internal(&topic.name) {
         let message = format!("the topic name {:?} is reserved for Kafka's internal state; use another", topic.name);
         return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
-    }
-    if !topic.assignments.is_empty() {
-        return Err(unsupported_assignments());
     }
     if topic.replication_factor != -1 && topic.replication_factor < 1 {
         let message = format!("the replication factor is {}; use -1 for the default", topic.replication_factor);

@@ -119,7 +119,8 @@ async fn deletes_records_up_to_an_offset_within_a_batch() {
 #[tokio::test]
 async fn invalid_partitions_means_only_that_the_partitions_exist() {
     let (_server, context) = &with_topic(&[]).await;
-    create(context, vec![topic("table", 1, &[("cleanup.policy", "compact")])], false).await;
+    create(context, vec![topic("table", 1, &[("cleanup.policy", "compact"), ("weft.partitioner", "weft")])], false)
+        .await;
     let cases = [
         ("t", 4, true, ErrorCode::NONE),
         ("t", 3, false, ErrorCode::NONE),

@@ -97,7 +97,9 @@ impl TopicConfig {
             return Err(Rejection::invalid_config(message));
         }
         // Without stored settings, a topic that has no limits does not record whether its policy was `compact,delete`.
-        let has_limit = self.integer(RETENTION_MS) >= 0 || self.integer(RETENTION_BYTES) >= 0;
+        let has_limit = [RETENTION_MS, RETENTION_BYTES]
+            .into_iter()
+            .any(|name| self.overrides.contains_key(name) && self.integer(name) >= 0);
         if !rules.can_store && has_limit && self.is_only_compacted() && !names.contains(CLEANUP_POLICY) {
             return Err(Rejection::invalid_config(
                 "retention.ms and retention.bytes have no effect with cleanup.policy=compact; set \

@@ -55,12 +55,36 @@ pub(crate) fn uses_append_time(topic: &TopicRecord) -> bool {
 pub(super) struct TopicConfig {
     /// The settings that the topic sets itself, even if to their defaults.
     overrides: BTreeMap<String, String>,
+    /// The value of `retention.ms` without an override, if it is not unlimited.
+    default_retention_ms: Option<String>,
 }
 
 impl TopicConfig {
+    /// Returns the settings of a new topic.
+    pub(super) fn new(default_retention_ms: Option<u64>) -> TopicConfig {
+        TopicConfig { overrides: BTreeMap::new(), default_retention_ms: default_retention_ms.map(|ms| ms.to_string()) }
+    }
+
+    /// Like [`TopicConfig::of`], on a node with `kafka.default_retention`.
+    ///
+    /// A retention that equals the default is not reported as an override, which tools would keep trying to delete. A topic that
+    /// keeps its records without any override is older than the default, and does not get it.
+    pub(super) fn with_default(topic: &TopicRecord, default_retention_ms: Option<u64>) -> TopicConfig {
+        let mut config = TopicConfig::of(topic);
+        if config.overrides.contains_key(RETENTION_MS) || config.is_only_compacted() {
+            config.default_retention_ms = default_retention_ms.map(|ms| ms.to_string());
+        }
+        if !topic.kafka_settings.contains_key(RETENTION_MS)
+            && config.overrides.get(RETENTION_MS) == config.default_retention_ms.as_ref()
+        {
+            config.overrides.remove(RETENTION_MS);
+        }
+        config
+    }
+
     /// Returns a topic's current settings.
     pub(super) fn of(topic: &TopicRecord) -> TopicConfig {
-        let mut config = TopicConfig { overrides: topic.kafka_settings.clone() };
+        let mut config = TopicConfig { overrides: topic.kafka_settings.clone(), default_retention_ms: None };
         let actual = topic.retention.unwrap_or_default();
         let has_limit = actual.age_ms() > 0 || actual.partition_bytes() > 0;
         if config.has_policy("compact") != actual.compacted() || (has_limit && !config.has_policy("delete")) {
@@ -122,7 +146,7 @@ impl TopicConfig {
         let (value, source) = match (self.overrides.get(name), name) {
             (Some(value), _) => (value.clone(), ValueSource::Topic),
             // MirrorMaker does not copy a built-in default, and Kafka's would delete the copied records after 7 days.
-            (None, RETENTION_MS) => (definition.default?.to_owned(), ValueSource::ClusterDefault),
+            (None, RETENTION_MS) => (self.value(name).to_owned(), ValueSource::ClusterDefault),
             (None, MIN_INSYNC_REPLICAS) => (majority.to_string(), ValueSource::Default),
             (None, _) => (definition.default?.to_owned(), ValueSource::Default),
         };
@@ -237,7 +261,8 @@ impl TopicConfig {
     }
 
     fn value(&self, name: &str) -> &str {
-        self.overrides.get(name).map_or_else(|| default_of(name), String::as_str)
+        let inherited = self.default_retention_ms.as_ref().filter(|_| name == RETENTION_MS);
+        self.overrides.get(name).or(inherited).map_or_else(|| default_of(name), String::as_str)
     }
 
     /// A value that another API has stored can be anything. If it is not a number, the default applies.
