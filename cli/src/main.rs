@@ -23,7 +23,7 @@ use weft_cli_base::output::{Output, wants_json};
 use weft_cli_base::server::Target;
 use weft_cli_base::{context, help};
 use weft_cli_client::{
-    access, apply, call, check, cluster, health, login, namespace, schema, service, tap, thrift, top, why,
+    access, apply, call, check, cluster, health, login, namespace, schema, service, tap, thrift, top, user, why,
 };
 use weft_cli_events::{
     backup, event, file, flow, get, group, handler, lock, publish, request, schedule, subscribe, topic, transaction,
@@ -144,6 +144,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Schema(command) => schema::run(command, &target, &mut output).await?,
         Command::Context(command) => context::run(command, cli.target, cli.context.as_deref(), &mut output)?,
         Command::Login => login::run(cli.target, cli.context.as_deref(), &mut output).await?,
+        Command::User(command) => user::run(command, &target, &mut output).await?,
         Command::Token(command) => access::token(command, &target, &mut output).await?,
         Command::Role(command) => access::role(command, &target, &mut output).await?,
         Command::Grant(command) => access::grant(command, &target, &mut output).await?,

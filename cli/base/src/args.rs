@@ -31,6 +31,7 @@ mod time;
 mod tls;
 mod topic;
 mod transaction;
+mod user;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -71,6 +72,7 @@ pub use thrift::{Thrift, ThriftCall};
 pub use tls::TlsFlags;
 pub use topic::{RetentionFlags, Topic, TruncateTopic};
 pub use transaction::Transaction;
+pub use user::User;
 
 /// A service mesh and an event bus in one binary.
 #[derive(Debug, Parser)]
@@ -126,6 +128,9 @@ pub enum Command {
     /// Manage authentication tokens.
     #[command(subcommand)]
     Token(Token),
+    /// Manage the users and passwords of Kafka clients (SCRAM).
+    #[command(subcommand)]
+    User(User),
     /// Manage roles for authorization (RBAC).
     #[command(subcommand)]
     Role(Role),

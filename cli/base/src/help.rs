@@ -29,7 +29,7 @@ pub const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Services", &["service", "call", "thrift", "agent"]),
     ("Operations", &["cluster", "apply", "export", "backup", "recover", "pre-stop"]),
     ("Monitoring and troubleshooting", &["health", "check", "top", "tap", "flow", "why", "shard", "support-bundle"]),
-    ("Security", &["token", "role", "grant", "namespace", "ca"]),
+    ("Security", &["token", "user", "role", "grant", "namespace", "ca"]),
     ("Client setup", &["context", "login", "completion", "man", "version"]),
 ];
 

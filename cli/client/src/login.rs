@@ -1,17 +1,15 @@
 //! `weft login`.
 
-use std::io::{self, BufRead, IsTerminal};
-
-use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use weft_cli_base::args::{TargetFlags, TokenFlags};
 use weft_cli_base::context::Contexts;
 use weft_cli_base::failure::Failure;
-use weft_cli_base::input::text_reader;
 use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
 use weft_sdk::Token;
+
+use crate::secret_input::read_secret;
 
 /// Verifies a token and saves it in the context `named`, or in the current context if `named` is `None`.
 pub async fn run(flags: TargetFlags, named: Option<&str>, output: &mut Output) -> Result<(), Failure> {
@@ -29,7 +27,7 @@ async fn login(flags: TargetFlags, named: Option<&str>, output: &mut Output) -> 
     let context = contexts.get(&name)?.clone();
     let token = match flags.token.token()? {
         Some(token) => token,
-        None => Token::new(&read_token(&name).await?)?,
+        None => Token::new(&read_secret("token", &name).await?)?,
     };
     let token = TokenFlags::of(&token);
     let target = Target::new(TargetFlags { token: token.clone(), ..flags }.or(context));
@@ -73,43 +71,6 @@ async fn has_role(target: &Target) -> Result<bool, Failure> {
         Ok(_) => Ok(true),
         Err(refused) if refused.code == "PERMISSION_DENIED" => Ok(false),
         Err(failure) => Err(failure),
-    }
-}
-
-/// Reads the first line of stdin. On a terminal, prompts for it and turns off echo.
-async fn read_token(context: &str) -> Result<String, Failure> {
-    let _echo_guard = match io::stdin().is_terminal() {
-        true => {
-            eprint!("token for {context}: ");
-            Some(EchoGuard::disable_echo()?)
-        }
-        false => None,
-    };
-    let line = tokio::task::spawn_blocking(|| text_reader(io::stdin(), None).map(|text| text.lines().next())).await;
-    let line = line.map_err(|error| Failure::failed(error.to_string()))??;
-    line.ok_or_else(|| Failure::invalid("no token was provided; type it at the prompt or pipe it to stdin"))?
-        .map_err(Failure::from)
-}
-
-/// Turns off terminal echo until dropped. Holds the settings to restore.
-struct EchoGuard(Termios);
-
-impl EchoGuard {
-    fn disable_echo() -> io::Result<EchoGuard> {
-        let before = tcgetattr(io::stdin())?;
-        let mut hidden = before.clone();
-        hidden.local_modes.remove(LocalModes::ECHO);
-        // Still echo the newline, so that later output starts on its own line.
-        hidden.local_modes.insert(LocalModes::ECHONL);
-        tcsetattr(io::stdin(), OptionalActions::Flush, &hidden)?;
-        Ok(EchoGuard(before))
-    }
-}
-
-impl Drop for EchoGuard {
-    fn drop(&mut self) {
-        // Ignore the error: if the terminal is gone, there is nothing to restore.
-        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
     }
 }
 

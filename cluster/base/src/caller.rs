@@ -34,6 +34,8 @@ pub enum Credential {
     Certificate,
     /// The token with this ID. It is valid until it expires or is revoked.
     Token(Arc<str>),
+    /// The password of the user with this ID. It is valid until the user is deleted.
+    User(u64),
     /// An identity provider's token with these claims.
     Claims(Arc<Claims>),
 }

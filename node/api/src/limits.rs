@@ -157,6 +157,7 @@ pub(super) const CLUSTER_LIMITS: &[(&str, u64)] = &[
     ("Bytes of all schemas", registry::SCHEMAS_BYTES_MAX as u64),
     ("Roles", registry::ROLES_MAX as u64),
     ("Tokens", registry::TOKENS_MAX as u64),
+    ("Users", registry::USERS_MAX as u64),
     (
         "Bytes of the registry. From its next checkpoint on, instances, schedules and service settings over 1 KiB are rejected",
         registry::REGISTRY_BYTES_MAX as u64,

@@ -37,6 +37,7 @@ listed! {
     Role, "roles", name;
     Grant, "grants", to, role;
     Token, "tokens", id;
+    User, "users", name;
     Quota, "quotas", namespace;
     Topic, "topics", namespace, name;
     Group, "groups", topic, name;

@@ -1,4 +1,4 @@
-//! Authentication by Weft token, client certificate or JSON Web Token.
+//! Authentication by Weft token, client certificate, JSON Web Token or [`scram`].
 //!
 //! Frontends pass a request's credentials to [`Authenticator`], which returns the `Caller`. Weft tokens are looked up
 //! in the `ClusterView`, and JSON Web Tokens are delegated to [`IdentityProvider`]. [`AuditLog`] records denials and
@@ -24,6 +24,7 @@ mod jwt;
 mod key_source;
 mod provider;
 mod session;
+pub mod scram;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -280,7 +281,7 @@ impl Authenticator {
                 let expires_ms = self.view.borrow().registry.token(id)?.expires_ms;
                 (expires_ms != 0).then_some(Millis(expires_ms))
             }
-            Credential::None | Credential::Node | Credential::Certificate => None,
+            Credential::None | Credential::Node | Credential::Certificate | Credential::User(_) => None,
         }
     }
 

@@ -1,5 +1,7 @@
 //! Access control: roles, grants, tokens and namespace quotas.
 
+mod users;
+
 use std::time::Duration;
 
 use weft_common::Feature;
@@ -12,7 +14,7 @@ use weft_proto::v1::{
 use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
 
-/// Manages roles, grants, tokens and quotas. Requires an administrator. Created by [`Client::access`].
+/// Manages roles, grants, tokens, users and quotas. Requires an administrator. Created by [`Client::access`].
 ///
 /// # Examples
 ///

@@ -143,7 +143,7 @@ pub(crate) fn administers(role: &Role) -> bool {
     allows(role, Permission::Admin, Resource::Cluster)
 }
 
-/// Returns a caller's groups, after checking that its token is still valid.
+/// Returns a caller's groups, after checking that its token or user is still valid.
 fn groups<'a>(view: &'a ClusterView, caller: &'a Caller) -> Result<&'a [String], Error> {
     let who = &caller.principal;
     let id = match &caller.credential {
@@ -152,7 +152,10 @@ fn groups<'a>(view: &'a ClusterView, caller: &'a Caller) -> Result<&'a [String],
             return Err(error(ErrorCode::Unauthenticated, format!("the token of {who} has expired: get a new one")));
         }
         Credential::Claims(claims) => return Ok(&claims.groups),
-        Credential::None | Credential::Node | Credential::Certificate => return Ok(&[]),
+        Credential::User(id) if view.registry.user(who).is_none_or(|user| user.id != *id) => {
+            return Err(error(ErrorCode::Unauthenticated, format!("the user {who} was deleted")));
+        }
+        Credential::None | Credential::Node | Credential::Certificate | Credential::User(_) => return Ok(&[]),
     };
     let why = match view.registry.token(id) {
         None => format!("the token {id} of {who} was revoked"),

@@ -14,6 +14,7 @@ mod schedules;
 mod schemas;
 mod topic_changes;
 mod topics;
+mod users;
 mod work;
 
 use std::collections::BTreeMap;

@@ -1,4 +1,6 @@
-//! The admin API for roles, grants, tokens and namespace quotas.
+//! The admin API for roles, grants, tokens, users and namespace quotas.
+
+mod users;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The `weft.v1.Access` service: tokens and roles.
+//! The `weft.v1.Access` service: tokens, users and roles.
 
 use tonic::{Request, Response};
 use weft_api::{caller, paginate, status};
@@ -77,6 +77,31 @@ impl access_server::Access for AccessService {
         let v1::RevokeTokenRequest { id, last } = request.into_inner();
         self.0.revoke_token(&caller, id, last).await.map_err(status)?;
         Ok(Response::new(v1::RevokeTokenResponse {}))
+    }
+
+    async fn set_user(&self, request: Request<v1::SetUserRequest>) -> RpcResult<v1::User> {
+        self.0.set_user(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn list_users(&self, request: Request<v1::ListUsersRequest>) -> RpcResult<v1::ListUsersResponse> {
+        let users = self.0.users(&caller(&request)).await.map_err(status)?;
+        let page = request.get_ref();
+        let (users, next_page_token) = paginate(users, page.page_size, &page.page_token).map_err(status)?;
+        Ok(Response::new(v1::ListUsersResponse { users, next_page_token }))
+    }
+
+    async fn delete_user(&self, request: Request<v1::DeleteUserRequest>) -> RpcResult<v1::DeleteUserResponse> {
+        self.0.delete_user(&caller(&request), request.into_inner().name).await.map_err(status)?;
+        Ok(Response::new(v1::DeleteUserResponse {}))
+    }
+
+    async fn export_users(&self, request: Request<v1::ExportUsersRequest>) -> RpcResult<v1::SavedUsers> {
+        self.0.export_users(&caller(&request)).await.map(Response::new).map_err(status)
+    }
+
+    async fn restore_users(&self, request: Request<v1::SavedUsers>) -> RpcResult<v1::RestoreUsersResponse> {
+        self.0.restore_users(&caller(&request), request.into_inner()).await.map_err(status)?;
+        Ok(Response::new(v1::RestoreUsersResponse {}))
     }
 
     async fn set_quota(&self, request: Request<v1::Quota>) -> RpcResult<v1::Quota> {

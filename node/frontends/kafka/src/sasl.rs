@@ -1,4 +1,8 @@
-//! Parses the client messages of the SASL mechanisms PLAIN (RFC 4616) and OAUTHBEARER (RFC 7628).
+//! The SASL mechanisms, and the client messages of PLAIN (RFC 4616) and OAUTHBEARER (RFC 7628). `weft_auth::scram` has SCRAM's.
+
+use weft_cluster_base::Feature;
+use weft_cluster_registry::registry::State;
+use weft_proto::v1::ScramMechanism;
 
 /// The prefix of a PLAIN user name that selects a namespace. Other user names are ignored, because the token names the principal.
 const NAMESPACE_PREFIX: &str = "namespace:";
@@ -8,6 +12,23 @@ const NAMESPACE_EXTENSION: &str = "namespace";
 /// A supported SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mechanism {
+    Token(TokenMechanism),
+    Scram(ScramMechanism),
+}
+
+/// Returns the mechanisms of the cluster's feature level, with their names.
+pub(crate) fn offered_mechanisms(registry: &State) -> Vec<(&'static str, Mechanism)> {
+    let mut offered = Vec::from(TokenMechanism::ALL.map(|mechanism| (mechanism.name(), Mechanism::Token(mechanism))));
+    if registry.supports(Feature::ScramUsers) {
+        offered.push(("SCRAM-SHA-256", Mechanism::Scram(ScramMechanism::Sha256)));
+        offered.push(("SCRAM-SHA-512", Mechanism::Scram(ScramMechanism::Sha512)));
+    }
+    offered
+}
+
+/// A mechanism in which the client sends a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TokenMechanism {
     Plain,
     OAuthBearer,
 }
@@ -22,27 +43,23 @@ pub(crate) struct SaslCredentials<'a> {
 /// A SASL message does not have the format of its mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the SASL {} message is malformed: check the client's SASL settings", .0.name())]
-pub(crate) struct MalformedMessage(Mechanism);
+pub(crate) struct MalformedMessage(TokenMechanism);
 
-impl Mechanism {
-    pub(crate) const ALL: [Mechanism; 2] = [Mechanism::Plain, Mechanism::OAuthBearer];
+impl TokenMechanism {
+    const ALL: [TokenMechanism; 2] = [TokenMechanism::Plain, TokenMechanism::OAuthBearer];
 
-    pub(crate) fn from_name(name: &str) -> Option<Mechanism> {
-        Mechanism::ALL.into_iter().find(|mechanism| mechanism.name() == name)
-    }
-
-    pub(crate) fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
-            Mechanism::Plain => "PLAIN",
-            Mechanism::OAuthBearer => "OAUTHBEARER",
+            TokenMechanism::Plain => "PLAIN",
+            TokenMechanism::OAuthBearer => "OAUTHBEARER",
         }
     }
 
     /// Parses the client's first message, which is the only one in both mechanisms.
     pub(crate) fn parse(self, message: &[u8]) -> Result<SaslCredentials<'_>, MalformedMessage> {
         let parse = match self {
-            Mechanism::Plain => parse_plain,
-            Mechanism::OAuthBearer => parse_bearer,
+            TokenMechanism::Plain => parse_plain,
+            TokenMechanism::OAuthBearer => parse_bearer,
         };
         str::from_utf8(message).ok().and_then(parse).ok_or(MalformedMessage(self))
     }
@@ -72,16 +89,16 @@ fn parse_bearer(message: &str) -> Option<SaslCredentials<'_>> {
 mod tests {
     use proptest::prelude::*;
 
-    use super::Mechanism::{OAuthBearer, Plain};
+    use super::TokenMechanism::{OAuthBearer, Plain};
     use super::*;
 
-    fn parsed(mechanism: Mechanism, message: &[u8]) -> Option<(&str, Option<&str>)> {
+    fn parsed(mechanism: TokenMechanism, message: &[u8]) -> Option<(&str, Option<&str>)> {
         mechanism.parse(message).ok().map(|credentials| (credentials.token, credentials.namespace))
     }
 
     #[test]
     fn finds_the_token_and_the_namespace() {
-        let cases: [(Mechanism, &[u8], _); 14] = [
+        let cases: [(TokenMechanism, &[u8], _); 14] = [
             (Plain, b"\0alice\0secret", Some(("secret", None))),
             (Plain, b"alice\0alice\0secret\n", Some(("secret", None))),
             (Plain, b"\0shop\0secret", Some(("secret", None))),
@@ -105,7 +122,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_token_is_always_part_of_the_message(message in "(n,,|\\x00|\\x01|auth=|Bearer |namespace[:=]|[a-zé ]){0,12}") {
-            for mechanism in Mechanism::ALL {
+            for mechanism in TokenMechanism::ALL {
                 if let Some((token, _)) = parsed(mechanism, message.as_bytes()) {
                     prop_assert!(message.contains(token));
                 }

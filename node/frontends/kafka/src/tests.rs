@@ -3,6 +3,7 @@
 mod authentication;
 mod bad_input;
 mod pipelining;
+mod scram;
 mod tls;
 
 use std::io;

@@ -6,8 +6,10 @@ mod delete_records;
 mod describe_configs;
 mod log_dirs;
 mod rejection;
+mod replica_lists;
 mod topic_config;
 mod topics;
+mod users;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,6 +27,7 @@ pub(crate) use log_dirs::describe_log_dirs;
 use rejection::Rejection;
 pub(crate) use topic_config::uses_append_time;
 pub(crate) use topics::{create_topics, default_topic, delete_topics, is_kafka_internal};
+pub(crate) use users::{alter_users, describe_client_quotas, describe_users};
 
 /// Kafka's codes for the kinds of resources that have settings.
 const TOPIC_RESOURCE: i8 = 2;

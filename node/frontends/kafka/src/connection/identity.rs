@@ -1,23 +1,41 @@
-//! The identity of a connection's client: from its certificate or from SASL, until its token is revoked or expires.
+//! The identity of a connection's client: from its certificate or from SASL, until its token or user is no longer valid.
 
 use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::sync::watch;
 use weft_api::error;
-use weft_cluster_base::caller::Caller;
+use weft_auth::scram::{ScramError, ScramExchange};
+use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::connections::Connection;
 use weft_cluster_registry::registry::names;
 use weft_host::ConnectionPermit;
-use weft_proto::v1::{Error, ErrorCode};
+use weft_proto::v1::{Error, ErrorCode, ScramMechanism};
 
 use super::close::CloseReason;
 use crate::context::Frontend;
-use crate::sasl::{Mechanism, SaslCredentials};
+use crate::sasl::{Mechanism, SaslCredentials, TokenMechanism};
 
 /// Clients convert a session's lifetime to nanoseconds, which overflows for a token that expires in the distant future.
 const SESSION_LIFETIME_MS_MAX: i64 = 30 * 24 * 3_600 * 1_000;
+
+/// The SASL message that a connection awaits.
+pub(super) enum SaslStep {
+    First(Mechanism),
+    ScramProof(Box<ScramExchange>),
+}
+
+/// The result of a valid SASL message.
+#[derive(Default)]
+pub(super) struct SaslReply {
+    pub(super) message: Bytes,
+    /// `None` once the client is authenticated.
+    pub(super) next: Option<SaslStep>,
+    /// 0 if the session has no limit.
+    pub(super) session_lifetime_ms: i64,
+}
 
 pub(super) struct Identity<'a> {
     frontend: &'a Frontend,
@@ -60,13 +78,53 @@ impl<'a> Identity<'a> {
         is_known
     }
 
-    /// Authenticates or re-authenticates the client. Returns the session's lifetime in milliseconds, or 0 if it has no limit.
+    /// Handles a message that authenticates or re-authenticates the client.
     ///
     /// # Errors
-    /// `NOT_READY` if the token cannot be verified at the moment. Other errors are final, and are recorded in the audit log.
-    pub(super) async fn authenticate(&mut self, mechanism: Mechanism, message: &[u8]) -> Result<i64, Error> {
+    /// `NOT_READY` if the credentials cannot be verified at the moment. Other errors are final, and are recorded in the audit log.
+    pub(super) async fn authenticate(&mut self, step: SaslStep, message: &[u8]) -> Result<SaslReply, Error> {
+        match step {
+            SaslStep::First(Mechanism::Token(mechanism)) => self.verify_token(mechanism, message).await,
+            SaslStep::First(Mechanism::Scram(mechanism)) => self.challenge(mechanism, message),
+            SaslStep::ScramProof(exchange) => self.verify_proof(*exchange, message),
+        }
+    }
+
+    fn challenge(&self, mechanism: ScramMechanism, message: &[u8]) -> Result<SaslReply, Error> {
         let backends = &self.frontend.backends;
-        let access = &backends.access;
+        let mut random = [0; 32];
+        backends.host.entropy(&mut random);
+        let registry = backends.view.borrow().registry.clone();
+        let (exchange, challenge) = ScramExchange::start(&registry, mechanism, message, &random)
+            .map_err(|failure| self.reject_scram(&failure))?;
+        Ok(SaslReply {
+            message: challenge.into(),
+            next: Some(SaslStep::ScramProof(Box::new(exchange))),
+            session_lifetime_ms: 0,
+        })
+    }
+
+    /// The password is verified even without access control, because the client expects proof that the server knows it.
+    fn verify_proof(&mut self, exchange: ScramExchange, message: &[u8]) -> Result<SaslReply, Error> {
+        let Frontend { backends, config, .. } = self.frontend;
+        let registry = backends.view.borrow().registry.clone();
+        let (user, signature) = exchange.finish(&registry, message).map_err(|failure| self.reject_scram(&failure))?;
+
+        let caller = match backends.access.is_enforced() {
+            true => Caller::authenticated(&user.name, Credential::User(user.id)),
+            false => Caller::anonymous(),
+        };
+        let namespace = if user.kafka_namespace.is_empty() { &config.namespace } else { &user.kafka_namespace };
+        Ok(SaslReply { message: signature.into(), ..self.sign_in(caller.at(self.remote), namespace)? })
+    }
+
+    /// Clients give up after a rejection, so a node that may not know the latest password yet makes them retry.
+    fn reject_scram(&self, failure: &ScramError) -> Error {
+        self.frontend.backends.topics.store().settled().err().unwrap_or_else(|| self.reject(failure.to_string()))
+    }
+
+    async fn verify_token(&mut self, mechanism: TokenMechanism, message: &[u8]) -> Result<SaslReply, Error> {
+        let access = &self.frontend.backends.access;
         let SaslCredentials { token, namespace } =
             mechanism.parse(message).map_err(|malformed| self.reject(malformed.to_string()))?;
         let namespace = namespace.unwrap_or(&self.frontend.config.namespace);
@@ -76,11 +134,17 @@ impl<'a> Identity<'a> {
             refresh.await;
         }
         let caller = access.caller(Some(token), None, self.remote).map_err(|mut failure| {
-            if mechanism == Mechanism::Plain && failure.code() == ErrorCode::Unauthenticated {
+            if mechanism == TokenMechanism::Plain && failure.code() == ErrorCode::Unauthenticated {
                 failure.message.push_str("; the SASL password must be a valid token (`weft token create`)");
             }
             failure
         })?;
+        self.sign_in(caller, namespace)
+    }
+
+    fn sign_in(&mut self, caller: Caller, namespace: &str) -> Result<SaslReply, Error> {
+        let backends = &self.frontend.backends;
+        let access = &backends.access;
         access.check_known(&caller)?;
         if self.is_fixed && (caller.principal != self.caller.principal || namespace != &*self.namespace) {
             return Err(self.reject(format!(
@@ -94,7 +158,8 @@ impl<'a> Identity<'a> {
         self.is_fixed = true;
         self.admitted.send_replace(Some(self.caller.clone()));
         let remaining_ms = access.expires_at(&self.caller).map(|end| end.0.saturating_sub(backends.host.wall().0));
-        Ok(remaining_ms.map_or(0, |remaining_ms| remaining_ms.clamp(1, SESSION_LIFETIME_MS_MAX)))
+        let session_lifetime_ms = remaining_ms.map_or(0, |remaining_ms| remaining_ms.clamp(1, SESSION_LIFETIME_MS_MAX));
+        Ok(SaslReply { session_lifetime_ms, ..SaslReply::default() })
     }
 
     fn reject(&self, message: String) -> Error {

@@ -22,12 +22,12 @@ use super::PortState;
 use super::close::CloseReason;
 use super::dispatch::{can_report_denial, dispatch};
 use super::frames::{FrameLimit, FrameReader};
-use super::identity::Identity;
+use super::identity::{Identity, SaslReply, SaslStep};
 use super::memory::reserve;
 use super::responses::{QueuedRequest, Response};
 use crate::context::RequestContext;
 use crate::produce::ProduceSession;
-use crate::sasl::Mechanism;
+use crate::sasl::offered_mechanisms;
 use crate::topic_ids::withhold_id_versions;
 use crate::transactions::ConnectionBinding;
 
@@ -43,17 +43,18 @@ const DENIED_BYTES_MAX: usize = 4 << 10;
 const REQUEST_BYTES: u64 = 2 << 10;
 /// Estimated memory of a decoded array element, such as a partition, with its part of the response.
 const ELEMENT_BYTES: u64 = 256;
-/// Slows down clients that guess tokens or reconnect in a loop.
+/// Slows down clients that guess credentials or reconnect in a loop.
 const FAILED_AUTHENTICATION_DELAY: Duration = Duration::from_millis(100);
 
 /// The progress of a SASL exchange.
-#[derive(Clone, Copy)]
+#[derive(Default)]
 pub(super) enum SaslState {
+    #[default]
     Idle,
     /// SaslHandshake version 1 has selected a mechanism. SaslAuthenticate follows.
-    AwaitingRequest(Mechanism),
+    AwaitingRequest(SaslStep),
     /// SaslHandshake version 0 has selected a mechanism. The next frame is a SASL message without a header.
-    AwaitingFrame(Mechanism),
+    AwaitingFrame(SaslStep),
 }
 
 pub(super) struct RequestReader<'a> {
@@ -86,11 +87,17 @@ impl RequestReader<'_> {
             };
             frontend.metrics.received_bytes.inc_by(4 + frame.len() as u64);
 
-            if let SaslState::AwaitingFrame(mechanism) = self.sasl {
-                self.authenticate(mechanism, &frame).await?;
-                self.enqueue(ApiKey::SaslAuthenticate, Box::pin(ready(Response::SaslComplete)), memory).await?;
-            } else {
-                self.handle(frame, memory).await?;
+            match std::mem::take(&mut self.sasl) {
+                SaslState::AwaitingFrame(step) => {
+                    let reply = self.authenticate(step, &frame).await?;
+                    self.sasl = reply.next.map_or(SaslState::Idle, SaslState::AwaitingFrame);
+                    let response = Box::pin(ready(Response::SaslMessage(reply.message)));
+                    self.enqueue(ApiKey::SaslAuthenticate, response, memory).await?;
+                }
+                state => {
+                    self.sasl = state;
+                    self.handle(frame, memory).await?;
+                }
             }
         }
     }
@@ -160,19 +167,24 @@ impl RequestReader<'_> {
 
     async fn sasl_handshake(&mut self, correlation_id: i32, version: i16, mut body: Reader) -> Result<(), CloseReason> {
         let request = SaslHandshakeRequest::decode(&mut body, version)?;
-        let mechanism = Mechanism::from_name(&request.mechanism);
+        let backends = &self.port.frontend.backends;
+        let offered = offered_mechanisms(&backends.view.borrow().registry);
+        let mechanism = offered.iter().find(|(name, _)| *name == request.mechanism).map(|(_, mechanism)| *mechanism);
+        if mechanism.is_none() {
+            // This node may not know the cluster's feature level yet.
+            backends.topics.store().settled().map_err(|error| CloseReason::TokenUnverifiable(error.message))?;
+        }
         let response = SaslHandshakeResponse {
             error_code: if mechanism.is_some() { ErrorCode::NONE } else { ErrorCode::UNSUPPORTED_SASL_MECHANISM },
-            mechanisms: Mechanism::ALL.map(|mechanism| mechanism.name().to_owned()).into(),
+            mechanisms: offered.iter().map(|(name, _)| (*name).to_owned()).collect(),
         };
         self.respond(ApiKey::SaslHandshake, encode_response(correlation_id, version, &response)).await?;
 
-        let Some(mechanism) = mechanism else {
-            let reason = "the SASL mechanism is not supported: use PLAIN or OAUTHBEARER";
-            return Err(CloseReason::AuthenticationFailed(reason.to_owned()));
+        let Some(step) = mechanism.map(SaslStep::First) else {
+            let reason = format!("the SASL mechanism is not supported: use one of {}", response.mechanisms.join(", "));
+            return Err(CloseReason::AuthenticationFailed(reason));
         };
-        self.sasl =
-            if version == 0 { SaslState::AwaitingFrame(mechanism) } else { SaslState::AwaitingRequest(mechanism) };
+        self.sasl = if version == 0 { SaslState::AwaitingFrame(step) } else { SaslState::AwaitingRequest(step) };
         Ok(())
     }
 
@@ -183,9 +195,9 @@ impl RequestReader<'_> {
         mut body: Reader,
     ) -> Result<(), CloseReason> {
         let request = SaslAuthenticateRequest::decode(&mut body, version)?;
-        let (error_code, outcome) = match self.sasl {
-            SaslState::AwaitingRequest(mechanism) => {
-                (ErrorCode::SASL_AUTHENTICATION_FAILED, self.authenticate(mechanism, &request.auth_bytes).await)
+        let (error_code, outcome) = match std::mem::take(&mut self.sasl) {
+            SaslState::AwaitingRequest(step) => {
+                (ErrorCode::SASL_AUTHENTICATION_FAILED, self.authenticate(step, &request.auth_bytes).await)
             }
             SaslState::Idle | SaslState::AwaitingFrame(_) => {
                 let reason = "SaslAuthenticate must follow SaslHandshake".to_owned();
@@ -193,7 +205,11 @@ impl RequestReader<'_> {
             }
         };
         let response = match &outcome {
-            Ok(lifetime_ms) => SaslAuthenticateResponse { session_lifetime_ms: *lifetime_ms, ..Default::default() },
+            Ok(reply) => SaslAuthenticateResponse {
+                auth_bytes: reply.message.clone(),
+                session_lifetime_ms: reply.session_lifetime_ms,
+                ..Default::default()
+            },
             Err(CloseReason::AuthenticationFailed(reason)) => {
                 SaslAuthenticateResponse { error_code, error_message: Some(reason.clone()), ..Default::default() }
             }
@@ -201,14 +217,13 @@ impl RequestReader<'_> {
             Err(_) => return outcome.map(drop),
         };
         self.respond(ApiKey::SaslAuthenticate, encode_response(correlation_id, version, &response)).await?;
-        outcome.map(drop)
+        self.sasl = outcome?.next.map_or(SaslState::Idle, SaslState::AwaitingRequest);
+        Ok(())
     }
 
-    /// Completes the SASL exchange, and returns the session's lifetime in milliseconds.
-    async fn authenticate(&mut self, mechanism: Mechanism, message: &[u8]) -> Result<i64, CloseReason> {
-        self.sasl = SaslState::Idle;
-        let failure = match self.identity.authenticate(mechanism, message).await {
-            Ok(lifetime_ms) => return Ok(lifetime_ms),
+    async fn authenticate(&mut self, step: SaslStep, message: &[u8]) -> Result<SaslReply, CloseReason> {
+        let failure = match self.identity.authenticate(step, message).await {
+            Ok(reply) => return Ok(reply),
             Err(failure) => failure,
         };
         sleep(FAILED_AUTHENTICATION_DELAY).await;

@@ -30,8 +30,8 @@ const CLOSING_GRACE: Duration = Duration::from_millis(500);
 pub(super) enum Response {
     /// A frame, with the grant that covers it if its handler has reserved one.
     Frame(Frame, Option<MemoryGrant>),
-    /// The empty frame that completes authentication after version 0 of SaslHandshake.
-    SaslComplete,
+    /// A SASL message without a header, after version 0 of SaslHandshake.
+    SaslMessage(bytes::Bytes),
     /// The first error of a Produce request with acks=0, which has no response.
     Unacknowledged(Option<ErrorCode>),
 }
@@ -95,8 +95,9 @@ impl ResponseWriter<'_> {
                 }
                 self.write(Some(frame)).await
             }
-            Response::SaslComplete => {
-                self.buffer.put_i32(0);
+            Response::SaslMessage(message) => {
+                self.buffer.put_u32(message.len() as u32);
+                self.buffer.put_slice(&message);
                 self.flush().await
             }
             Response::Unacknowledged(None) => Ok(()),

@@ -36,13 +36,13 @@ impl TestServer {
 }
 
 impl TestClient {
-    async fn handshake(&mut self, version: i16, mechanism: &str) -> ErrorCode {
+    pub(super) async fn handshake(&mut self, version: i16, mechanism: &str) -> ErrorCode {
         let response = self.call(version, &SaslHandshakeRequest { mechanism: mechanism.into() }).await;
-        assert_eq!(response.mechanisms, ["PLAIN", "OAUTHBEARER"]);
+        assert_eq!(response.mechanisms, ["PLAIN", "OAUTHBEARER", "SCRAM-SHA-256", "SCRAM-SHA-512"]);
         response.error_code
     }
 
-    async fn authenticate(&mut self, mechanism: &str, message: String) -> SaslAuthenticateResponse {
+    pub(super) async fn authenticate(&mut self, mechanism: &str, message: String) -> SaslAuthenticateResponse {
         assert_eq!(self.handshake(1, mechanism).await, ErrorCode::NONE);
         self.call(1, &SaslAuthenticateRequest { auth_bytes: message.into() }).await
     }
@@ -60,7 +60,7 @@ impl TestClient {
 }
 
 /// Starts a server with access control, the topic `t` and the administrator `alice`. Returns her token.
-async fn server_with_admin() -> (TestServer, String) {
+pub(super) async fn server_with_admin() -> (TestServer, String) {
     let config = KafkaConfig { handshake_timeout: super::TIMEOUT, ..KafkaConfig::default() };
     let server = TestServer::start_with_access_control(config).await;
     server.create_topic("default").await;
@@ -69,7 +69,7 @@ async fn server_with_admin() -> (TestServer, String) {
     (server, token)
 }
 
-fn assert_fails(response: &SaslAuthenticateResponse, expected: &str) {
+pub(super) fn assert_fails(response: &SaslAuthenticateResponse, expected: &str) {
     assert_eq!(response.error_code, ErrorCode::SASL_AUTHENTICATION_FAILED);
     assert!(response.error_message.as_ref().is_some_and(|message| message.contains(expected)), "{response:?}");
 }
@@ -120,9 +120,9 @@ async fn a_failure_is_explained_and_audited() {
     legacy.plain_without_header("password").await;
     legacy.assert_closed().await;
 
-    let mut scram = server.connect();
-    assert_eq!(scram.handshake(1, "SCRAM-SHA-512").await, ErrorCode::UNSUPPORTED_SASL_MECHANISM);
-    scram.assert_closed().await;
+    let mut kerberos = server.connect();
+    assert_eq!(kerberos.handshake(1, "GSSAPI").await, ErrorCode::UNSUPPORTED_SASL_MECHANISM);
+    kerberos.assert_closed().await;
 
     let mut hasty = server.connect();
     let response = hasty.call(1, &SaslAuthenticateRequest { auth_bytes: format!("\0alice\0{token}").into() }).await;
