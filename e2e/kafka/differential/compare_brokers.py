@@ -15,8 +15,10 @@ from kafka_codec import Message, load_definitions
 from membership_operations import ClassicGroup, ConsumerGroup
 from record_batches import Record, encode_batch
 from record_operations import BASE_TIME_MS, Records
+from static_operations import play_static_groups
 from topic_operations import TIMEOUT_MS, Topics
 from transaction_operations import Transactions
+from user_operations import play_users
 
 OPERATIONS_PER_SEED = 200
 REPORTS_PER_SEED_MAX = 10
@@ -71,6 +73,7 @@ def run_seed(options: argparse.Namespace, definitions: dict[str, Message], seed:
     }
     operations = run.random.choices(list(weights), list(weights.values()), k=OPERATIONS_PER_SEED)
     operations += [Transactions(groups, has_kip_890).play for has_kip_890 in (False, True)]
+    operations += [lambda: play_static_groups(groups), lambda: play_users(topics)]
     for number, operation in enumerate([topics.create, topics.create, *operations]):
         if options.stray_records and number == OPERATIONS_PER_SEED // 2:
             write_stray_records(weft, topics)

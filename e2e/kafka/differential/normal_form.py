@@ -22,7 +22,7 @@ IGNORED = {
     "ThrottleTimeMs",
 }
 # The fields that identify an element of a list, whose order has no meaning.
-IDENTITIES = ["Name", "Topic", "ResourceName", "GroupId", "MemberId", "Key", "TopicId"]
+IDENTITIES = ["Name", "Topic", "ResourceName", "GroupId", "MemberId", "Key", "TopicId", "Mechanism"]
 INDEXES = ["PartitionIndex", "Index", "BatchIndex"]
 OFFSETS = {"BaseOffset", "HighWatermark", "LastStableOffset", "LogStartOffset", "LowWatermark", "Offset"}
 # Only their presence is compared.

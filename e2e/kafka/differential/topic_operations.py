@@ -43,6 +43,12 @@ def topic_id(name: str) -> Callable[[Broker], bytes]:
     return symbol(f"{name}-id", UNKNOWN_ID)
 
 
+def listed(replicas: list[list[int]], first: int = 0) -> Message:
+    """Returns the fields of a new topic that lists the brokers of each partition."""
+    assignments = [{"PartitionIndex": index, "BrokerIds": ids} for index, ids in enumerate(replicas, first)]
+    return {"NumPartitions": -1, "ReplicationFactor": -1, "Assignments": assignments}
+
+
 class Topics:
     """The operations, and what Kafka's responses show about the topics."""
 
@@ -73,7 +79,8 @@ class Topics:
         name = random.choice(self.names)
         settings = self._random_settings()
         topic: Message = {"Name": name, "NumPartitions": random.randint(1, 3), "ReplicationFactor": random.choice([1, -1])}
-        request = {"Topics": [{**topic, "Configs": configs(settings)}], "timeoutMs": TIMEOUT_MS}
+        placement = listed([[1]] * topic["NumPartitions"]) if self.run.chance(0.2) else {}
+        request = {"Topics": [{**topic, **placement, "Configs": configs(settings)}], "timeoutMs": TIMEOUT_MS}
         is_dry = self.run.chance(0.1)
 
         def learn(broker: Broker, response: Message) -> None:
@@ -95,6 +102,9 @@ class Topics:
             "no partitions": [{**valid, "NumPartitions": 0}],
             "no replicas": [{**valid, "ReplicationFactor": 0}],
             "more replicas than brokers": [{**valid, "ReplicationFactor": 3}],
+            "invalid replicas": [{**valid, **self.run.random.choice([listed([[]]), listed([[1, 1]]), listed([[1]], 1)])}],
+            "replicas and a count": [{**valid, **listed([[1]]), "NumPartitions": 1}],
+            "unknown broker": [{**valid, **listed([[7]])}],
             "listed twice": [valid, valid],
             "=".join(setting): [{**valid, "Configs": configs(dict([setting]))}],
         }
@@ -114,12 +124,10 @@ class Topics:
     def grow(self) -> None:
         name = self.pick()
         count = self.partitions.get(name, 1) + self.run.random.randint(-1, 2)
-        # The brokers would have different partition counts afterwards.
-        is_compacted = "compact" in self.settings.get(name, {}).get("cleanup.policy", "")
-        topics = [{"Name": name, "Count": count, "Assignments": None}]
-        request = {"Topics": topics, "TimeoutMs": TIMEOUT_MS, "ValidateOnly": is_compacted}
-        response = self.run.call("CreatePartitions", "compacted" if is_compacted else "not compacted", request)
-        if not response["Results"][0]["ErrorCode"] and not is_compacted:
+        lists = [{"BrokerIds": [1]}] if self.run.chance(0.3) else None
+        request = {"Topics": [{"Name": name, "Count": count, "Assignments": lists}], "TimeoutMs": TIMEOUT_MS}
+        response = self.run.call("CreatePartitions", "with replicas" if lists else "count", request)
+        if not response["Results"][0]["ErrorCode"]:
             self.grown.add(name)
             self._add_partitions(name, count)
 
@@ -129,9 +137,6 @@ class Topics:
         is_valid = self.run.chance(0.8)
         changes = self._random_settings() if is_valid else dict([random.choice(INVALID_SETTINGS)])
         case = "valid" if is_valid else ",".join(map("=".join, changes.items()))
-        # The brokers would have different settings afterwards.
-        is_dry = name in self.grown and "compact" in changes.get("cleanup.policy", "")
-        case = "compaction after adding partitions" if is_dry else case
         resource = {"ResourceType": TOPIC_RESOURCE, "ResourceName": name}
         if self.run.chance(0.3):
             settings = changes
@@ -142,8 +147,8 @@ class Topics:
             api = "IncrementalAlterConfigs"
             operations = [{**config, "ConfigOperation": SET} for config in configs(changes)]
             operations += [{"Name": key, "ConfigOperation": DELETE, "Value": None} for key in removed]
-        request = {"Resources": [{**resource, "Configs": operations}], "ValidateOnly": is_dry}
-        if not self.run.call(api, case, request)["Responses"][0]["ErrorCode"] and not is_dry:
+        request = {"Resources": [{**resource, "Configs": operations}]}
+        if not self.run.call(api, case, request)["Responses"][0]["ErrorCode"]:
             self.settings[name] = settings
         self.settle()
 

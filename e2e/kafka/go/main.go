@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/oauth"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
 type job struct {
@@ -29,6 +30,7 @@ type job struct {
 type security struct {
 	Mechanism   string
 	CA          string
+	User        string
 	Token       string
 	Certificate string
 	Key         string
@@ -130,6 +132,7 @@ func connect(request job, options ...kgo.Opt) (*kgo.Client, error) {
 	}
 	config := &tls.Config{RootCAs: x509.NewCertPool()}
 	config.RootCAs.AppendCertsFromPEM(ca)
+	user := scram.Auth{User: request.Security.User, Pass: request.Security.Token}
 	switch request.Security.Mechanism {
 	case "CERTIFICATE":
 		certificate, err := tls.LoadX509KeyPair(request.Security.Certificate, request.Security.Key)
@@ -139,6 +142,10 @@ func connect(request job, options ...kgo.Opt) (*kgo.Client, error) {
 		config.Certificates = []tls.Certificate{certificate}
 	case "PLAIN":
 		options = append(options, kgo.SASL(plain.Auth{User: "token", Pass: request.Security.Token}.AsMechanism()))
+	case "SCRAM-SHA-256":
+		options = append(options, kgo.SASL(user.AsSha256Mechanism()))
+	case "SCRAM-SHA-512":
+		options = append(options, kgo.SASL(user.AsSha512Mechanism()))
 	default:
 		options = append(options, kgo.SASL(oauth.Auth{Token: request.Security.Token}.AsMechanism()))
 	}

@@ -3,9 +3,12 @@ import com.fasterxml.jackson.databind.node.ArrayNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.io.IOException;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collection;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ExecutionException;
@@ -79,12 +82,12 @@ final class ClientJob {
         }
     }
 
-    /** Consumes the topics that match a pattern as a static member with the consumer protocol, until the JVM exits. */
+    /** Consumes a topic, or the topics that match a pattern, until the job's stop file exists. */
     private void member() throws IOException {
-        var settings = Map.of("group.id", job.get("group").asText(), "group.instance.id", job.get("instance").asText(),
-                "group.protocol", "consumer", "auto.offset.reset", "earliest");
+        var settings = new HashMap<>(Map.of("group.id", job.get("group").asText(), "auto.offset.reset", "earliest"));
+        job.get("settings").properties().forEach(setting -> settings.put(setting.getKey(), setting.getValue().asText()));
         try (var consumer = consumer(settings)) {
-            consumer.subscribe(new SubscriptionPattern(topic), new ConsumerRebalanceListener() {
+            var listener = new ConsumerRebalanceListener() {
                 @Override
                 public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
                     report("assigned", partitions.stream().map(TopicPartition::toString).toList());
@@ -94,8 +97,13 @@ final class ClientJob {
                 public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
                     report("revoked", partitions.stream().map(TopicPartition::toString).toList());
                 }
-            });
-            while (true) {
+            };
+            if (topic.startsWith("^")) {
+                consumer.subscribe(new SubscriptionPattern(topic), listener);
+            } else {
+                consumer.subscribe(List.of(topic), listener);
+            }
+            while (!Files.exists(Path.of(job.get("output").asText() + ".stop"))) {
                 consumer.poll(POLL_TIME).forEach(record -> report("consumed", text(record.value())));
             }
         }
@@ -220,7 +228,9 @@ final class ClientJob {
     }
 
     private KafkaConsumer<byte[], byte[]> consumer(Map<String, String> settings) throws IOException {
-        return new KafkaConsumer<>(ConnectionSettings.of(job, settings), new ByteArrayDeserializer(), new ByteArrayDeserializer());
+        var all = ConnectionSettings.of(job, settings);
+        all.put("group.protocol", job.get("protocol").asText());
+        return new KafkaConsumer<>(all, new ByteArrayDeserializer(), new ByteArrayDeserializer());
     }
 
     private static ObjectNode receipt(RecordMetadata metadata) {

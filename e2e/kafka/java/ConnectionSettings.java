@@ -9,6 +9,8 @@ import java.util.Map;
 final class ConnectionSettings {
     private static final String PLAIN =
             "org.apache.kafka.common.security.plain.PlainLoginModule required username=\"%s\" password=\"%s\";";
+    private static final String SCRAM =
+            "org.apache.kafka.common.security.scram.ScramLoginModule required username=\"%s\" password=\"%s\";";
     private static final String OAUTHBEARER =
             "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required token=\"%s\";";
 
@@ -37,7 +39,9 @@ final class ConnectionSettings {
         settings.put("security.protocol", "SASL_SSL");
         settings.put("sasl.mechanism", mechanism);
         if (mechanism.equals("PLAIN")) {
-            settings.put("sasl.jaas.config", PLAIN.formatted(security.path("user").asText("token"), token));
+            settings.put("sasl.jaas.config", PLAIN.formatted(security.get("user").asText(), token));
+        } else if (mechanism.startsWith("SCRAM")) {
+            settings.put("sasl.jaas.config", SCRAM.formatted(security.get("user").asText(), token));
         } else {
             settings.put("sasl.jaas.config", OAUTHBEARER.formatted(token));
             settings.put("sasl.login.callback.handler.class", FixedTokenLogin.class);

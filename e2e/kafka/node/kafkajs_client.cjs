@@ -10,7 +10,9 @@ function securitySettings(security) {
     case "CERTIFICATE":
       return { ssl: { ca, cert: readFileSync(security.certificate), key: readFileSync(security.key) } };
     case "PLAIN":
-      return { ssl: { ca }, sasl: { mechanism: "plain", username: "token", password: security.token } };
+    case "SCRAM-SHA-256":
+    case "SCRAM-SHA-512":
+      return { ssl: { ca }, sasl: { mechanism: security.mechanism, username: security.user, password: security.token } };
     default:
       return {
         ssl: { ca },

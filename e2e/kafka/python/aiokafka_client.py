@@ -31,8 +31,8 @@ def connection_settings(job):
         return settings
     settings["security_protocol"] = "SASL_SSL"
     settings["sasl_mechanism"] = mechanism
-    if mechanism == "PLAIN":
-        settings["sasl_plain_username"] = "token"
+    if mechanism != "OAUTHBEARER":
+        settings["sasl_plain_username"] = security["user"]
         settings["sasl_plain_password"] = security["token"]
     else:
         settings["sasl_oauth_token_provider"] = FixedToken(security["token"])

@@ -24,12 +24,16 @@ def connection_settings(job):
         return settings
     settings["security.protocol"] = "SASL_SSL"
     settings["sasl.mechanism"] = mechanism
-    if mechanism == "PLAIN":
-        settings["sasl.username"] = "token"
+    if mechanism != "OAUTHBEARER":
+        settings["sasl.username"] = security["user"]
         settings["sasl.password"] = security["token"]
     else:
         settings["oauth_cb"] = lambda _: (security["token"], time.time() + 3600)
     return settings
+
+
+def new_consumer(job: dict[str, Any], settings: dict[str, str]) -> Consumer:
+    return Consumer(connection_settings(job) | {"group.protocol": job["protocol"]} | settings)
 
 
 def produce(job):
@@ -45,7 +49,7 @@ def produce(job):
 
 
 def consume(job):
-    consumer = Consumer(connection_settings(job) | {"group.id": job["group"], "auto.offset.reset": "earliest"})
+    consumer = new_consumer(job, {"group.id": job["group"], "auto.offset.reset": "earliest"})
     consumer.subscribe([job["topic"]])
     remaining = job["count"]
     while remaining > 0:
@@ -61,15 +65,15 @@ def consume(job):
 
 
 def member(job: dict[str, Any]) -> None:
-    """Consumes the topics that match a pattern as a static member with the consumer protocol, until SIGTERM."""
+    """Consumes a topic, or the topics that match a pattern, until SIGTERM."""
 
     def report(event: str, partitions: list[TopicPartition]) -> None:
         print(json.dumps({event: [f"{it.topic}-{it.partition}" for it in partitions]}), flush=True)
 
     stopped = threading.Event()
     signal.signal(signal.SIGTERM, lambda *_: stopped.set())
-    settings = {"group.id": job["group"], "group.instance.id": job["instance"], "group.protocol": "consumer"}
-    consumer = Consumer(connection_settings(job) | settings | {"auto.offset.reset": "earliest"})
+    settings = {"group.id": job["group"], **job["settings"]}
+    consumer = new_consumer(job, settings | {"auto.offset.reset": "earliest"})
     consumer.subscribe(
         [job["topic"]],
         on_assign=lambda _, partitions: report("assigned", partitions),
@@ -104,7 +108,7 @@ def begin(producer: Producer, topic: str, value: str) -> None:
 def transact(job: dict[str, Any]) -> None:
     topic = job["topic"]
     producer = transactional_producer(job, topic)
-    consumer = Consumer(connection_settings(job) | {"group.id": topic})
+    consumer = new_consumer(job, {"group.id": topic})
     for offset, value in enumerate(["first", "aborted", "second", "aborted"]):
         begin(producer, topic, value)
         producer.send_offsets_to_transaction([TopicPartition(topic, 0, offset + 1)], consumer.consumer_group_metadata())
@@ -125,7 +129,7 @@ def fence(job: dict[str, Any]) -> None:
     successor.commit_transaction()
 
     # The committed record appears when the transaction before it has timed out.
-    consumer = Consumer(connection_settings(job) | {"group.id": topic})
+    consumer = new_consumer(job, {"group.id": topic})
     consumer.assign([TopicPartition(topic, 0, 0)])
     consumer.poll(60)
     for producer in (zombie, expired):

@@ -9,7 +9,7 @@ use weft_e2e::cluster::Cluster;
 
 use super::Break;
 use super::endpoint::{Endpoint, KafkaClient, Record};
-use super::jobs::{Job, TIMEOUT, eventually};
+use super::jobs::{Job, eventually};
 use super::node_kill::without_coordinator;
 
 const GROUP: &str = "consumer-protocol";
@@ -20,7 +20,7 @@ const RECORDS_PER_STEP: usize = 24;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Event {
+pub(super) enum Event {
     Assigned(Vec<String>),
     Revoked(Vec<String>),
     Consumed(String),
@@ -49,18 +49,16 @@ pub(super) async fn check(kafka: &Endpoint<'_>, cluster: &mut Cluster, fault: Op
     group.others.push(start(kafka, KafkaClient::Confluent, topics)?);
     group.shares_and_consumes(8, FIRST, "restarted").await?;
     ensure!(group.java_changes()? == changes, "the Java member's partitions have moved");
-
-    for client in [KafkaClient::Java, KafkaClient::Confluent] {
-        let job = kafka.start(client, json!({"action": "consume", "topic": FIRST, "group": GROUP, "count": 1}))?;
-        let error = job.failure(TIMEOUT).await?.to_lowercase();
-        ensure!(error.contains("inconsistent"), "a member with the classic protocol failed with: {error}");
-    }
     Ok(())
 }
 
 /// Starts a static member whose instance ID is the client's name.
 fn start(kafka: &Endpoint<'_>, client: KafkaClient, pattern: &str) -> Result<Job> {
-    kafka.start(client, json!({"action": "member", "topic": pattern, "group": GROUP, "instance": client.name()}))
+    let settings = json!({"group.instance.id": client.name()});
+    kafka.start(
+        client,
+        json!({"action": "member", "topic": pattern, "group": GROUP, "protocol": "consumer", "settings": settings}),
+    )
 }
 
 struct Members<'a> {
@@ -105,7 +103,7 @@ impl Members<'_> {
     }
 }
 
-fn owned(member: &Job) -> Result<BTreeSet<String>> {
+pub(super) fn owned(member: &Job) -> Result<BTreeSet<String>> {
     member.check_running()?;
     let mut owned = BTreeSet::new();
     for event in member.json_lines()? {

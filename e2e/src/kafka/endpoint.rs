@@ -44,9 +44,11 @@ impl KafkaClient {
 /// Credentials for a listener with TLS. `ca`, `certificate` and `key` are paths.
 #[derive(Clone, Serialize)]
 pub(super) struct Security {
-    /// `PLAIN`, `OAUTHBEARER` or `CERTIFICATE`.
+    /// `PLAIN`, `OAUTHBEARER`, `SCRAM-SHA-256`, `SCRAM-SHA-512` or `CERTIFICATE`.
     pub(super) mechanism: &'static str,
     pub(super) ca: String,
+    pub(super) user: &'static str,
+    /// With SCRAM, the password.
     pub(super) token: String,
     pub(super) certificate: String,
     pub(super) key: String,
@@ -118,6 +120,9 @@ impl<'a> Endpoint<'a> {
     pub(super) fn start(&self, client: KafkaClient, mut request: Value) -> Result<Job> {
         let name = format!("{}-{}", client.name(), request["action"].as_str().unwrap_or_default());
         request["bootstrap"] = self.bootstrap.as_str().into();
+        if request["protocol"].is_null() {
+            request["protocol"] = self.jobs.protocol.name().into();
+        }
         request["security"] = serde_json::to_value(&self.security)?;
         let (subcommand, program) = match client {
             KafkaClient::Java => return self.jobs.spawn_in_jvm(&name, request),
@@ -157,7 +162,7 @@ impl<'a> Endpoint<'a> {
                 mechanism => vec![
                     "security.protocol=SASL_SSL".to_owned(),
                     format!("sasl.mechanism={mechanism}"),
-                    "sasl.username=token".to_owned(),
+                    format!("sasl.username={}", security.user),
                     format!("sasl.password={}", security.token),
                 ],
             };

@@ -54,13 +54,29 @@ pub(super) async fn check(kafka: &Endpoint<'_>, cluster: &mut Cluster, fault: Op
 }
 
 fn start_consumer(kafka: &Endpoint<'_>) -> Result<Job> {
-    kafka.tool("verifiable-consumer", &["--topic", VERIFIABLE_TOPIC, "--group-id", GROUP, "--verbose"])
+    kafka.tool(
+        "verifiable-consumer",
+        &[
+            "--topic",
+            VERIFIABLE_TOPIC,
+            "--group-id",
+            GROUP,
+            "--verbose",
+            "--group-protocol",
+            kafka.jobs.protocol.name(),
+        ],
+    )
 }
 
 /// Returns the events with this name that a verifiable tool has printed.
 fn events(job: &Job, name: &str) -> Result<Vec<Value>> {
     job.check_running()?;
     Ok(job.json_lines::<Value>()?.into_iter().filter(|event| event["name"] == name).collect())
+}
+
+/// Counts the partitions in all events with this name.
+fn partitions_in(job: &Job, name: &str) -> Result<usize> {
+    Ok(events(job, name)?.iter().filter_map(|event| event["partitions"].as_array()).map(Vec::len).sum())
 }
 
 fn entry(event: &Value) -> Result<(Position, String)> {
@@ -115,9 +131,9 @@ impl Load {
         };
         eventually(async || {
             for consumer in &load.consumers {
-                let assigned = events(consumer, "partitions_assigned")?.pop().unwrap_or_default();
-                let count = assigned["partitions"].as_array().map_or(0, Vec::len);
-                ensure!(count == PARTITIONS as usize / 2, "a consumer's assignment is {assigned}");
+                let owned = partitions_in(consumer, "partitions_assigned")?
+                    .checked_sub(partitions_in(consumer, "partitions_revoked")?);
+                ensure!(owned == Some(PARTITIONS as usize / 2), "a consumer has {owned:?} partitions");
             }
             Ok(())
         })

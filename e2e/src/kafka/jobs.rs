@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use clap::ValueEnum;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -55,20 +56,43 @@ impl Drop for Process {
     }
 }
 
+/// The `group.protocol` of a consumer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum GroupProtocol {
+    Classic,
+    Consumer,
+}
+
+impl GroupProtocol {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            GroupProtocol::Classic => "classic",
+            GroupProtocol::Consumer => "consumer",
+        }
+    }
+}
+
 /// Starts jobs. All Java jobs share one JVM, and run until they finish or this value and their [`Job`]s are dropped.
 pub(super) struct JobRunner {
+    /// Applies to the jobs that name none.
+    pub(super) protocol: GroupProtocol,
     directory: PathBuf,
     started: Cell<u32>,
     jvm: Rc<RefCell<Process>>,
 }
 
 impl JobRunner {
-    pub(super) fn new(directory: &Path) -> Result<JobRunner> {
+    pub(super) fn new(directory: &Path, protocol: GroupProtocol) -> Result<JobRunner> {
         let log = File::create(directory.join("jvm.log"))?;
         let mut command = script("java");
         command.arg("JobServer").stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
         let jvm = Process(command.spawn().context("start the JVM")?);
-        Ok(JobRunner { directory: directory.to_owned(), started: Cell::new(0), jvm: Rc::new(RefCell::new(jvm)) })
+        Ok(JobRunner {
+            protocol,
+            directory: directory.to_owned(),
+            started: Cell::new(0),
+            jvm: Rc::new(RefCell::new(jvm)),
+        })
     }
 
     /// Returns the path of a file in the directory of the jobs' output.
@@ -159,9 +183,12 @@ impl Job {
         kill_process(Pid::from_child(&self.process.borrow().0), signal).with_context(|| format!("send {signal:?}"))
     }
 
-    /// Sends SIGTERM to a job that has its own process, and waits until it exits.
+    /// Sends SIGTERM to a job or, in the JVM, creates its stop file, and waits until it exits.
     pub(super) async fn terminate(&self) -> Result<()> {
-        self.signal(Signal::TERM)?;
+        match self.is_in_jvm {
+            true => fs::write(format!("{}.stop", self.path), "")?,
+            false => self.signal(Signal::TERM)?,
+        }
         self.wait(TIMEOUT).await.map(drop)
     }
 

@@ -18,7 +18,9 @@ mod jobs;
 mod mirror_maker;
 mod node_kill;
 mod policies;
+mod protocol_change;
 mod sarama;
+mod scram;
 mod security;
 mod spring;
 mod streams;
@@ -35,7 +37,7 @@ use weft_e2e::machine;
 use weft_sdk::Client;
 
 use self::endpoint::Endpoint;
-use self::jobs::{JobRunner, script};
+use self::jobs::{GroupProtocol, JobRunner, script};
 use crate::harness;
 use crate::python_harness::LONG_STOP_TIMEOUT;
 use crate::report::Report;
@@ -58,6 +60,10 @@ enum PartName {
     MirrorMaker,
     /// Runs only if it is named.
     ConsumerProtocol,
+    /// Runs only if it is named.
+    ProtocolChange,
+    /// Runs only if it is named.
+    Scram,
     /// Runs only if it is named.
     Streams,
     /// Runs only if it is named.
@@ -118,7 +124,10 @@ pub(crate) struct Args {
     /// Runs only these parts, separated by commas.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<PartName>,
-    /// Tests these Kafka brokers instead of Weft. They must be empty. Applies to clients, commands, franz-go and connect.
+    /// The `group.protocol` of the Java client and confluent-kafka.
+    #[arg(long, value_enum, default_value = "classic")]
+    group_protocol: GroupProtocol,
+    /// Tests these Kafka brokers instead of Weft. They must be empty. Applies to clients, commands, protocol-change, franz-go and connect.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', requires = "only")]
     bootstrap: Vec<String>,
 }
@@ -160,7 +169,7 @@ async fn check(args: &Args, report: &mut Report) -> Result<()> {
         return Ok(());
     }
     let mut directory = TempDir::with_prefix("weft-e2e-kafka-").context("create a directory for the clients")?;
-    let jobs = JobRunner::new(directory.path())?;
+    let jobs = JobRunner::new(directory.path(), args.group_protocol)?;
     if args.bootstrap.is_empty() {
         let settings = [KAFKA_LISTENER, ("WEFT_SHARDS__RETENTION_INTERVAL", "1s")];
         let cluster = Cluster::start_with(3, &[&settings[..], &SMALL_DATA_DIRS, &LONG_STOP_TIMEOUT].concat()).await?;
@@ -187,6 +196,7 @@ fn portable_part<'a>(name: PartName, kafka: &'a Endpoint<'a>, fault: Option<Brea
     match name {
         PartName::Clients => Some(Box::pin(clients::check(kafka, fault))),
         PartName::Commands => Some(Box::pin(commands::check(kafka))),
+        PartName::ProtocolChange => Some(Box::pin(protocol_change::check(kafka))),
         PartName::FranzGo => Some(Box::pin(franz_go::check(kafka))),
         PartName::Connect => Some(Box::pin(connect::check(kafka))),
         _ => None,
@@ -210,6 +220,7 @@ async fn check_weft(jobs: &JobRunner, cluster: &mut Cluster, args: &Args, report
             PartName::Transactions => Some(Box::pin(transactions::check(&kafka, &weft, &server))),
             PartName::BadInput => Some(Box::pin(bad_input::check(&kafka, cluster))),
             PartName::Security => Some(Box::pin(security::check(jobs))),
+            PartName::Scram => Some(Box::pin(scram::check(jobs))),
             PartName::Backup => Some(Box::pin(backup::check(&kafka, &server))),
             _ => portable_part(*name, &kafka, fault),
         };

@@ -45,6 +45,7 @@ pub(super) async fn check(jobs: &JobRunner) -> Result<()> {
         let security = Security {
             mechanism: "PLAIN",
             ca: ca_file.clone(),
+            user: "token",
             token,
             certificate: file(&format!("{PRINCIPAL}.pem")),
             key: file(&format!("{PRINCIPAL}.key")),

@@ -137,6 +137,7 @@ token() { meanwhile > /dev/null; curl "$GROUP/next?wait=60s&max=1" | field token
 weft group kafka list orders | grep billing",
         ..PLAIN
     },
+    Page { name: "clients/kafka-users", ..PLAIN },
     Page { name: "clients/migrate-nats", ..PLAIN },
     Page { name: "clients/migrate-envoy-linkerd", placeholders: &[("10.0.0.7:8080", "$SERVER")], ..PLAIN },
     Page { name: "operations/upgrades", skipped: &[("apt install", ROOT), ("systemctl", ROOT)], ..PLAIN },
