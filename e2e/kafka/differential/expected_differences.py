@@ -28,10 +28,7 @@ EXPECTED = {
     ],
     "Replication factor": [r"CreateTopics .*\(more replicas than brokers\) .*ErrorCode: Kafka 38, Weft 0"],
     "Validating a new topic": [r"CreateTopics .*\(validate only\) .*TopicId: Kafka \S+, Weft b'(\\x00)+.*"],
-    "Adding partitions": [
-        r"CreatePartitions .*\(compacted\) .*ErrorCode: Kafka 0, Weft 44",
-        r"\w*AlterConfigs .*\(compaction after adding partitions\) .*ErrorCode: Kafka 0, Weft 44",
-    ],
+    "Lists of replicas": [r"CreateTopics .*\(unknown broker\) .*ErrorCode: Kafka 39, Weft 0"],
     "Offsets of added partitions": [
         r"OffsetFetch .*grown:[^)]* (\S+)[^)]*\) .*\[\1\].*CommittedOffset: Kafka (-1|\(absent\)), Weft 0",
         r"OffsetFetch .*all topics; grown:[^)]* (\S+)[^)]*\) .*\[\1\].*: Kafka \(absent\), .*",
@@ -39,13 +36,15 @@ EXPECTED = {
     "Produce responses": [
         r"Produce .*\.LogStartOffset: Kafka \d+, Weft -1",
         r"Produce .*\(duplicate\) .*\.LogAppendTimeMs: Kafka set, Weft -1",
+        r"Produce .*\(too large\) .*\.RecordErrors\[0\]\.BatchIndex: Kafka \(absent\), Weft 0",
     ],
     "Old record formats": [r"Produce .*\(format 1\) .*ErrorCode: Kafka 87, Weft 43"],
     "Several errors at once": [
         r"Produce .*\(acks=2\) .*ErrorCode: Kafka (3|100), Weft 21",
         r"\w*AlterConfigs .*ErrorCode: Kafka 40, Weft 3",
         r"DeleteRecords .*ErrorCode: Kafka 3, Weft 44",
-        r"OffsetCommit .*ErrorCode: Kafka (22|25|113), Weft 12",
+        r"OffsetCommit .*ErrorCode: Kafka (22|25|82|113), Weft 12",
+        r"AlterUserScramCredentials .*\(set and delete\) ErrorCode: Kafka 91, Weft 92",
     ],
     "Groups without members and offsets": [
         r"(OffsetDelete|DeleteGroups|DescribeGroups|ConsumerGroupDescribe) .*\(vacant\) .*, Weft (69|Dead|)",
@@ -56,6 +55,11 @@ EXPECTED = {
         r"ConsumerGroupHeartbeat .*\(confirm\) Assignment: Kafka None, Weft \(absent\)",
         r"ConsumerGroupHeartbeat .*\(confirm\) Assignment\..*: Kafka \(absent\), .*",
     ],
+    "Joining without a rebalance timeout": [r"ConsumerGroupHeartbeat .*\(no rebalance timeout\) ErrorCode: Kafka 42, Weft 0"],
+    "Restarted static leaders": [r"Heartbeat .*\(late topic\) ErrorCode: Kafka 0, Weft 27"],
+    "Returning to the classic protocol": [r"Heartbeat .*\(downgrade\) ErrorCode: Kafka 0, Weft 27"],
+    "Two mechanisms in one request": [r"AlterUserScramCredentials .*\(both mechanisms\) ErrorCode: Kafka 92, Weft 0"],
+    "Reserved user names": [r"AlterUserScramCredentials .*\(reserved name\) ErrorCode: Kafka 0, Weft 93"],
     "Abort without a transaction": [r"EndTxn v[0-4] \(current, abort, Empty\) ErrorCode: Kafka 48, Weft 0"],
     "State after fencing": [r"DescribeTransactions .*\(after (Ongoing|Empty)\) State: Kafka Empty, Weft CompleteAbort"],
     "Cluster operations": [r".* ClusterAuthorizedOperations: Kafka 8096, Weft 5408"],
