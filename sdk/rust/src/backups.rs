@@ -54,11 +54,25 @@ impl Backups {
         from_ticket: u64,
     ) -> Result<PartitionExport, Error> {
         let namespace = self.client.namespace().to_owned();
-        let request = ExportPartitionRequest { topic: topic.to_owned(), namespace, partition, from_ticket };
-        let call = |channel: Channel, request: ExportPartitionRequest| async move {
-            BackupsClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).export_partition(request).await
-        };
-        self.client.run("export a partition", request, call, true, Instant::now() + PARTITION_TIMEOUT).await
+        let request =
+            ExportPartitionRequest { topic: topic.to_owned(), namespace, partition, from_ticket, since_cut: None };
+        self.call("export a partition", request, |mut rpc, request| async move { rpc.export_partition(request).await })
+            .await
+    }
+
+    /// Calls any idempotent method of `weft.v1.Backups`, and retries it for up to a minute. `operation` names it in errors.
+    ///
+    /// # Errors
+    ///
+    /// The method's own, or a timeout.
+    pub async fn call<Q: Clone, A, F, R>(&self, operation: &str, request: Q, method: F) -> Result<A, Error>
+    where
+        F: Fn(BackupsClient<Channel>, Q) -> R,
+        R: Future<Output = Result<tonic::Response<A>, tonic::Status>>,
+    {
+        let call =
+            |channel, request| method(BackupsClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX), request);
+        self.client.run(operation, request, call, true, Instant::now() + PARTITION_TIMEOUT).await
     }
 
     /// Creates a topic with its former ID if the cluster has not used that ID, and returns the ID that it got.
@@ -114,9 +128,11 @@ impl Backups {
         let namespace = self.client.namespace().to_owned();
         let request =
             RestorePartitionRequest { topic: topic.to_owned(), namespace, partition, chunk: Some(chunk), ticks };
-        let call = |channel: Channel, request: RestorePartitionRequest| async move {
-            BackupsClient::new(channel).restore_partition(request).await
-        };
-        self.client.run("restore a partition", request, call, true, Instant::now() + PARTITION_TIMEOUT).await
+        self.call(
+            "restore a partition",
+            request,
+            |mut rpc, request| async move { rpc.restore_partition(request).await },
+        )
+        .await
     }
 }
