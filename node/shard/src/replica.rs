@@ -56,6 +56,7 @@ pub(super) struct ShardReplica {
     pub(super) observers: Observers,
     pub(super) load: super::load::LoadCounters,
     pub(super) read_points: ReadPoints,
+    pub(super) cuts: Mutex<weft_cluster_events::cut::ShardCuts>,
     pub(super) kafka_coordinator: CoordinatorSlot,
     /// Signals a change that dispatch tasks must see: group settings, start offsets, outbox capacity or redrives.
     pub(super) groups_changed: watch::Sender<()>,
@@ -95,6 +96,7 @@ impl ShardReplica {
             observers: Observers::default(),
             load: Default::default(),
             read_points: ReadPoints::default(),
+            cuts: Mutex::default(),
             kafka_coordinator: CoordinatorSlot::default(),
             groups_changed: watch::Sender::new(()),
             timers: watch::Sender::new(()),

@@ -65,7 +65,7 @@ async fn due_trims(
     let now = replica.log_time(log_time);
     let mut trims = Vec::new();
     let mut known = Ages::new();
-    for (id, retention) in limited {
+    for (id, retention) in limited.into_iter().filter(|(_, retention)| !replica.is_retention_held(retention)) {
         let mut segments = replica.segments.list(id);
         if let Err(error) = fill_in_ages(replica, id, &retention, now, &mut segments, (&*ages, &mut known)).await {
             // The storage records a damaged segment, and `repair` replaces it.

@@ -147,6 +147,16 @@ impl DelayedEvents {
         found.map(|(_, _, ended)| Ticket::Ended(*ended))
     }
 
+    /// Returns the ticket that the next event gets.
+    pub fn next_ticket(&self) -> u64 {
+        self.next_ticket
+    }
+
+    /// Returns the most recently ended tickets, newest first, and whether earlier ones may have been forgotten.
+    pub fn recently_ended(&self) -> (impl Iterator<Item = (u64, PartitionId, TicketEnd)>, bool) {
+        (self.ended.iter().rev().copied(), self.ended.len() >= TICKETS_ENDED_KEPT)
+    }
+
     /// How many events of a partition wait.
     pub fn count_of(&self, partition: PartitionId) -> u64 {
         self.counts.get(&partition).copied().unwrap_or(0)
