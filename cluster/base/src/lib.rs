@@ -21,6 +21,7 @@ pub mod filter;
 pub mod hashing;
 pub mod history;
 pub mod ids;
+pub mod kafka_offsets;
 pub mod retention;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -55,6 +55,7 @@ pub fn required_permission<'a>(registry: &'a State, command: &'a Command) -> Opt
         | Command::RehomeInstances(_)
         | Command::ObserversSeen(_)
         | Command::MarkTopic(_)
+        | Command::RestoreTokens(_)
         | Command::BytesStored(_)
         | Command::AlterUser(_)
         | Command::DeleteUser(_)
@@ -127,6 +128,7 @@ pub fn audit_action(command: &Command) -> &'static str {
         Command::DeleteRole(_) => "delete role",
         Command::GrantRole(it) if it.undo => "take role",
         Command::GrantRole(_) => "grant role",
+        Command::RestoreTokens(_) => "restore tokens",
         Command::PutToken(_) => "create token",
         Command::RevokeToken(_) => "revoke token",
         Command::SetQuota(_) => "set quota",
@@ -161,6 +163,7 @@ pub fn audit_object(registry: &State, command: &Command) -> String {
         Command::GrantRole(it) => {
             it.grant.as_ref().map_or_else(String::new, |it| format!("role {} of {}", it.role, it.to))
         }
+        Command::RestoreTokens(it) => format!("{} tokens and {} revocations", it.tokens.len(), it.revoked.len()),
         Command::PutToken(it) => it.token.as_ref().map_or_else(String::new, |it| token(&it.id, &it.principal)),
         Command::RevokeToken(it) => token(&it.id, registry.token(&it.id).map_or("", |token| token.principal.as_str())),
         Command::DrainNode(DrainNode { id, .. }) | Command::RemoveNode(RemoveNode { id, .. }) => {

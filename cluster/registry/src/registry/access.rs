@@ -140,6 +140,7 @@ impl State {
         if self.tokens.len() >= TOKENS_MAX {
             return Err(full("tokens", TOKENS_MAX));
         }
+        self.forget_revocation(&token.id);
         self.tokens.insert(token.id.clone(), Arc::new(TokenRecord { created_ms: self.log_time.0, ..token }));
         DONE
     }
@@ -160,6 +161,7 @@ impl State {
             ));
         }
         self.tokens.remove(&command.id);
+        self.remember_revocation(&command.id);
         DONE
     }
 

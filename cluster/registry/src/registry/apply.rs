@@ -131,6 +131,7 @@ impl State {
             Command::CreateTopic(command) => self.create_topic(command),
             Command::ConfigureTopic(command) => self.configure_topic(command),
             Command::MarkTopic(command) => self.mark_topic(command),
+            Command::RestoreTokens(command) => self.restore_tokens(command),
             Command::DeleteTopic(command) => self.delete_topic(command),
             Command::OpenProducer(command) => self.open_producer(command),
             Command::CreateGroup(command) => self.create_group(command),

@@ -8,12 +8,14 @@ use imbl::Vector;
 use weft_cluster_base::Feature;
 use weft_cluster_base::history::{GAP_OFFSETS_MIN, next_floor};
 use weft_cluster_base::ids::TopicId;
-use weft_proto::internal::v1::{CreateTopic, DeletedTopic, HistoryRecord, ProducerRecord, TopicRecord};
-use weft_proto::v1::Error;
+use weft_proto::internal::v1::{
+    CreateTopic, DeletedTopic, HistoryRecord, ProducerRecord, RestoredHistories, TopicRecord,
+};
+use weft_proto::v1::{Error, OffsetHistory};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::State;
-use super::apply::full;
+use super::apply::{full, invalid};
 use super::limits::DELETED_TOPICS_MAX;
 use super::recover::IDS_SKIPPED;
 
@@ -21,6 +23,10 @@ use super::recover::IDS_SKIPPED;
 const RESTORED_ID_MAX: u32 = u32::MAX / 2;
 /// The epochs of each named producer that a recovery skips, because the lost entries may have assigned them.
 const PRODUCER_EPOCHS_SKIPPED: u32 = 1 << 20;
+/// The number of histories whose gaps a topic can hide from Kafka clients.
+const HISTORIES_MAX: usize = 64;
+/// The highest floor that a shard adopts unchanged.
+const FLOOR_MAX: u64 = 1 << 51;
 
 /// The widths of the random parts of IDs. Producer IDs stay exact in JavaScript, and the others short enough to read.
 const PRODUCER_ID_BITS: u32 = 51;
@@ -33,6 +39,7 @@ pub(super) struct History {
     offset_floor: u64,
     has_foreign_topic_id: bool,
     deleted_topics: Vector<DeletedTopic>,
+    pub(super) revoked_tokens: Vector<String>,
 }
 
 impl History {
@@ -42,12 +49,18 @@ impl History {
             offset_floor: self.offset_floor,
             has_foreign_topic_id: self.has_foreign_topic_id,
             deleted_topics: self.deleted_topics.iter().copied().collect(),
+            revoked_tokens: self.revoked_tokens.iter().cloned().collect(),
         })
     }
 
     pub(super) fn from_proto(record: HistoryRecord) -> History {
-        let HistoryRecord { offset_floor, has_foreign_topic_id, deleted_topics } = record;
-        History { offset_floor, has_foreign_topic_id, deleted_topics: deleted_topics.into() }
+        let HistoryRecord { offset_floor, has_foreign_topic_id, deleted_topics, revoked_tokens } = record;
+        History {
+            offset_floor,
+            has_foreign_topic_id,
+            deleted_topics: deleted_topics.into(),
+            revoked_tokens: revoked_tokens.into(),
+        }
     }
 }
 
@@ -95,6 +108,12 @@ impl State {
         previous.map_or(0, |previous| next_floor(previous, self.log_time)).max(self.history.offset_floor)
     }
 
+    /// Returns the histories of a topic that is being created. Those of a restored topic follow, with the ends of its partitions.
+    pub(super) fn histories_of_new_topic(&self, command: &CreateTopic, floor: u64) -> Vec<OffsetHistory> {
+        let hides_gap = floor > 0 && command.former_ids.is_empty() && self.supports(Feature::ConsistentCuts);
+        hides_gap.then(|| OffsetHistory { floor, ends: Vec::new() }).into_iter().collect()
+    }
+
     pub(super) fn remember_deleted_topic(&mut self, topic: &TopicRecord) {
         if !self.supports(Feature::Histories) {
             return;
@@ -127,6 +146,31 @@ impl State {
             self.producers.insert(record.name.clone(), Arc::new(record));
         }
     }
+}
+
+/// Gives an empty topic the histories of its backup, and a new one. The floor is raised until all partitions skip exactly to it.
+pub(super) fn restore_histories(topic: &mut TopicRecord, restored: &RestoredHistories) -> Result<(), Error> {
+    let RestoredHistories { earlier, ends } = restored;
+    let Some(end_max) = ends.iter().copied().max() else {
+        topic.histories.clear();
+        return Ok(());
+    };
+    let used = end_max.max(earlier.last().map_or(0, |history| history.floor));
+    let floor = topic.offset_floor.max(used.saturating_add(GAP_OFFSETS_MIN));
+    let histories = [&earlier[..], &[OffsetHistory { floor, ends: ends.clone() }]].concat();
+
+    let is_valid = |history: &OffsetHistory| {
+        history.ends.len() <= topic.partitions as usize && history.ends.iter().all(|end| *end < history.floor)
+    };
+    let is_ordered = histories.is_sorted_by(|one, next| one.floor < next.floor);
+    if histories.len() > HISTORIES_MAX || floor > FLOOR_MAX || !is_ordered || !histories.iter().all(is_valid) {
+        return Err(invalid(format!(
+            "a topic can have {HISTORIES_MAX} histories, with ascending floors up to {FLOOR_MAX} and one lower end per partition"
+        )));
+    }
+    topic.offset_floor = floor;
+    topic.histories = histories;
+    Ok(())
 }
 
 fn name_hash(namespace: &str, name: &str) -> u64 {

@@ -117,6 +117,8 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::AlterUser(_) | Command::DeleteUser(_) | Command::RestoreUsers(_) => Feature::ScramUsers.level(),
         Command::MarkTopic(mark) if mark.has_key_lookups => Feature::CompactedGrowth.level(),
         Command::AnnounceKafkaBroker(_) => Feature::Kafka.level(),
+        Command::RestoreTokens(_) => Feature::ConsistentCuts.level(),
+        Command::MarkTopic(mark) if mark.histories.is_some() => Feature::ConsistentCuts.level(),
         Command::MarkTopic(_) => Feature::TopicRules.level(),
         Command::DeclareService(_) => Feature::DeclaredServices.level(),
         Command::PlanBalance(_) | Command::ChangePlacement(_) => Feature::MoveControl.level(),

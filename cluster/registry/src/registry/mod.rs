@@ -36,6 +36,7 @@ mod quotas;
 mod recent_outcomes;
 mod recover;
 mod release_1;
+mod saved_tokens;
 mod schedules;
 mod schemas;
 mod services;

@@ -90,6 +90,7 @@ impl State {
             former_ids: command.former_ids.iter().copied().filter(|it| *it != id).take(FORMER_IDS_MAX).collect(),
             partitioner: command.partitioner,
             offset_floor,
+            histories: self.histories_of_new_topic(command, offset_floor),
             holds_files: false,
             has_misplaced_keys: false,
             has_key_lookups: false,
@@ -142,6 +143,9 @@ impl State {
         record.has_misplaced_keys |= command.has_misplaced_keys;
         if command.restored && record.offset_floor == 0 {
             record.offset_floor = self.begin_restored_history();
+        }
+        if let Some(restored) = &command.histories {
+            super::history::restore_histories(&mut record, restored)?;
         }
         self.topics.insert(id, Arc::new(record.clone()));
         Ok(Outcome::Topic(record))

@@ -3,15 +3,21 @@
 use weft_cluster_base::Feature;
 use weft_cluster_base::history::GAP_OFFSETS_MIN;
 use weft_fuzz::golden;
-use weft_proto::internal::v1::{ConfigureTopic, MarkTopic, PutInstance, Recover, RegistryState, SetSchema};
+use weft_proto::internal::v1::{
+    ConfigureTopic, MarkTopic, PutInstance, Recover, RegistryState, RestoredHistories, RevokeToken, SetSchema,
+};
+use weft_proto::v1::{OffsetHistory, SavedToken, SavedTokens};
 
 use super::*;
 use crate::registry::limits::DELETED_TOPICS_MAX;
 
 /// Returns the registry of a cluster with one node.
 pub(super) fn cluster(cluster_id: u64, level: u32) -> Log {
-    let nodes =
-        vec![NodeRecord { registry_replica_id: 1, level_max: Feature::Histories.level(), ..node(1, "n1", "a") }];
+    let nodes = vec![NodeRecord {
+        registry_replica_id: 1,
+        level_max: level.max(Feature::Histories.level()),
+        ..node(1, "n1", "a")
+    }];
     let mut log = Log::new();
     log.ok(Command::Bootstrap(Bootstrap { cluster_id, shards: 1, replication: 1, nodes, level }));
     log
@@ -132,4 +138,80 @@ fn formats_do_not_change() {
     ];
     let commands = commands.map(|it| crate::registry::command(it).encode_to_vec());
     golden("registry-history", &[commands.concat(), state.encode_to_vec()].concat());
+}
+
+fn set_histories(topic: u32, earlier: Vec<OffsetHistory>, ends: Vec<u64>) -> Command {
+    let histories = Some(RestoredHistories { earlier, ends });
+    Command::MarkTopic(MarkTopic { topic, restored: true, histories, ..MarkTopic::default() })
+}
+
+fn restore_tokens(ids: &[&str], revoked: &[&str]) -> Command {
+    let token = |id: &&str| SavedToken {
+        id: (*id).into(),
+        principal: if *id == "invalid" { "" } else { "web" }.into(),
+        secret_sha256: vec![1; 32].into(),
+        expires_ms: if *id == "expired" { -1 } else { 0 },
+        ..SavedToken::default()
+    };
+    Command::RestoreTokens(SavedTokens {
+        tokens: ids.iter().map(token).collect(),
+        revoked: revoked.iter().map(|id| (*id).into()).collect(),
+    })
+}
+
+#[test]
+fn only_gaps_from_level_5_are_hidden_from_kafka_clients() {
+    for (level, hidden) in [(4, 0), (5, 1)] {
+        let mut log = cluster(7, level);
+        assert_eq!(topic(&mut log, create("a", 1)).histories, []);
+        log.ok(delete("a"));
+        assert_eq!(topic(&mut log, create("a", 1)).histories.len(), hidden);
+    }
+    for command in [set_histories(1, vec![], vec![5]), restore_tokens(&["a"], &[])] {
+        cluster(7, 4).refused_with(command, ErrorCode::FeatureLevel, "level 5");
+    }
+}
+
+#[test]
+fn a_restored_history_begins_above_all_earlier_ones() {
+    let mut log = cluster(7, 5);
+    let ahead = OffsetHistory { floor: topic(&mut log, restore("a", 3)).offset_floor * 2, ends: vec![] };
+    for _ in 0..2 {
+        let record = topic(&mut log, set_histories(3, vec![ahead.clone()], vec![0]));
+        assert_eq!(record.offset_floor, ahead.floor + GAP_OFFSETS_MIN);
+        assert_eq!(record.histories, [ahead.clone(), OffsetHistory { floor: record.offset_floor, ends: vec![0] }]);
+    }
+    let many = (1..=64).map(|floor| OffsetHistory { floor, ends: vec![] }).collect();
+    for (earlier, ends) in [(vec![], vec![u64::MAX]), (vec![], vec![1, 1]), (vec![ahead; 2], vec![1]), (many, vec![1])]
+    {
+        log.refused_with(set_histories(3, earlier, ends), ErrorCode::InvalidArgument, "64 histories");
+    }
+}
+
+#[test]
+fn a_restore_brings_back_no_revoked_or_expired_token() {
+    let mut log = cluster(7, 5);
+    log.ok(restore_tokens(&["a", "b", "c", "expired"], &["d"]));
+    log.ok(Command::RevokeToken(RevokeToken { id: "a".into(), last: false }));
+    log.ok(restore_tokens(&["a", "b", "c", "d"], &["b", "d"]));
+    log.refused_with(restore_tokens(&["e", "invalid"], &["c"]), ErrorCode::InvalidArgument, "not allowed");
+    log.refused_with(restore_tokens(&[], &["x"; 101]), ErrorCode::InvalidArgument, "100 revocations");
+    assert_eq!(Command::RestoreTokens(log.state.saved_tokens()), restore_tokens(&["c"], &["d", "a", "b"]));
+    assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
+}
+
+#[test]
+fn formats_of_level_5_do_not_change() {
+    let mut log = cluster(7, 5);
+    log.ok(restore("a", 3));
+    let mut bytes = Vec::new();
+    for command in
+        [set_histories(3, vec![OffsetHistory { floor: 9, ends: vec![2] }], vec![11]), restore_tokens(&["a"], &["b"])]
+    {
+        bytes.extend(crate::registry::command(command.clone()).encode_to_vec());
+        log.ok(command);
+    }
+    let RegistryState { topics, history, .. } = log.state.to_proto();
+    bytes.extend(RegistryState { topics, history, ..RegistryState::default() }.encode_to_vec());
+    golden("registry-restore", &bytes);
 }
