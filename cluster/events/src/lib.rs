@@ -11,6 +11,7 @@
 //! Everything is synchronous and deterministic, and takes time as an argument. `weft-shard` and `weft-broker` perform the I/O.
 //! A shard's `apply` sees only that shard's state and log time, never the registry, because replicas have different views of it.
 
+pub mod cut;
 pub mod delivery;
 pub mod flow;
 pub mod forward;

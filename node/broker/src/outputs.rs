@@ -117,7 +117,8 @@ impl ShardPublisher<'_> {
             let registry = &view.registry;
             let checks_idle =
                 committing.is_none() && checked_registry.replace(registry.applied()) != Some(registry.applied());
-            let Some(batches) = outputs.read(|queues| {
+            let Some(batches) = outputs.read(|queues, held_from| {
+                self.relay.held_from = held_from;
                 if committing.is_none() {
                     self.discard_deleted(registry, queues, checks_idle);
                 }

@@ -95,7 +95,7 @@ impl PeerDispatcher {
             let response = response.map_or_else(control_response::Response::Error, control_response::Response::Key);
             return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
         }
-        if let Some(response) = self.shards.serve_backup(reply.restore, reply.export).await {
+        if let Some(response) = self.shards.serve_backup(reply.restore, reply.export, reply.cut).await {
             return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
         }
         let event = Event::decode(reply.event).map_err(|error| unreadable("reply's event", &error))?;

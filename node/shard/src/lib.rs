@@ -126,6 +126,7 @@ struct ShardContext {
     tasks: Tasks,
     cache: TailCache,
     keys: KeyIndexes,
+    retention_holds: parking_lot::Mutex<weft_cluster_events::cut::RetentionHolds>,
     /// The byte limit for queued work across all shards.
     queue_budget: Arc<QueueBudget>,
     /// Signals that a shard has dead letters or outputs to publish.
@@ -212,6 +213,7 @@ impl ShardManager {
             tasks,
             cache,
             keys,
+            retention_holds: Default::default(),
             queue_budget,
             outboxes,
             misplaced_keys: watch::Sender::default(),

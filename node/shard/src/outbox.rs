@@ -29,8 +29,8 @@ impl ShardManager {
         self.replicas().values().filter(waits).map(|replica| replica.shard).collect()
     }
 
-    /// Returns up to `count` of the oldest records in a shard's outbox that `select` accepts. Returns `None` if the outbox is empty or
-    /// this node does not lead the shard.
+    /// Returns up to `count` of the oldest records in a shard's outbox that `select` accepts and no cut holds back. Returns `None` if
+    /// the outbox is empty or this node does not lead the shard.
     pub fn outbox(
         &self,
         shard: ShardId,
@@ -38,9 +38,11 @@ impl ShardManager {
         select: impl Fn(&OutboxRecord) -> bool,
     ) -> Option<Vec<OutboxRecord>> {
         let replica = self.replica(shard).filter(|replica| replica.acting().is_ok())?;
-        let state = replica.state();
-        let records = state.shard.outbox().records();
-        (records.len() > 0).then(|| records.filter(|record| select(record)).take(count).cloned().collect())
+        replica.with_cuts(|cuts, state| {
+            let records = state.outbox().records();
+            let is_selected = |record: &&OutboxRecord| !cuts.holds_dead_letter(record) && select(record);
+            (records.len() > 0).then(|| records.filter(is_selected).take(count).cloned().collect())
+        })
     }
 
     /// Commits an outbox's progress.

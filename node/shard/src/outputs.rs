@@ -51,12 +51,13 @@ impl ShardReplica {
 }
 
 impl ShardOutputs {
-    /// Calls `read` with the committed outputs, under the shard's lock. Returns `None` once the epoch has ended.
-    pub fn read<T>(&mut self, read: impl FnOnce(&OutputQueues) -> T) -> Option<T> {
+    /// Calls `read` with the committed outputs and the ID from which a cut holds them back, under the shard's lock.
+    /// Returns `None` once the epoch has ended.
+    pub fn read<T>(&mut self, read: impl FnOnce(&OutputQueues, Option<u64>) -> T) -> Option<T> {
         self.added.mark_unchanged();
         self.leadership.mark_unchanged();
         self.replica.acting().ok().filter(|leadership| leadership.epoch == self.epoch)?;
-        Some(read(self.replica.state().shard.outputs()))
+        Some(self.replica.with_cuts(|cuts, state| read(state.outputs(), cuts.outputs_held_from())))
     }
 
     /// Waits until there may be new outputs, or the epoch may have ended. Cancel-safe.

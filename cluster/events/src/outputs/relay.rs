@@ -34,6 +34,8 @@ pub struct OutputRelay {
     destinations: BTreeMap<PartitionId, DestinationState>,
     /// Progress that is not yet proposed.
     progress: BTreeMap<PartitionId, OutputProgress>,
+    /// The batches from this ID on wait for a [cut](crate::cut).
+    pub held_from: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -69,6 +71,7 @@ impl OutputRelay {
             // A newer epoch would fence the batches that a later leader may still have to send again.
             let epoch = queue.front().map(|batch| batch.epoch);
             let unsent = queue.range(queue.partition_point(|batch| batch.id < state.next_id)..);
+            let unsent = unsent.take_while(|batch| self.held_from.is_none_or(|held| batch.id < held));
             for batch in unsent.take_while(|batch| Some(batch.epoch) == epoch).take(IN_FLIGHT_MAX - state.in_flight) {
                 let attempt = OutputAttempt {
                     destination,

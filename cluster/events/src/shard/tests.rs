@@ -16,6 +16,7 @@ use weft_proto::v1::{Event, GroupSettings, StartAt};
 
 use super::*;
 
+mod cuts;
 mod delayed_ids;
 mod gaps;
 mod outputs;

@@ -9,8 +9,8 @@ use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
 use weft_cluster_events::rejections;
 use weft_link::Lane;
 use weft_proto::internal::v1::control_response::Response;
-use weft_proto::internal::v1::{ControlResponse, DeliverReply, ExportQuery, RestoreCommand};
-use weft_proto::v1::{Error, PartitionExport, RestoreProgress};
+use weft_proto::internal::v1::{ControlResponse, CutRequest, DeliverReply, ExportQuery, RestoreCommand};
+use weft_proto::v1::{CutPage, Error, PartitionExport, RestoreProgress};
 
 use super::Forwarder;
 use super::peer_requests::{unexpected, with_deadline};
@@ -46,9 +46,22 @@ impl Forwarder {
         }
     }
 
+    /// Sends a step of a cut to a shard's leader, once. The cluster must run at feature level 5.
+    ///
+    /// # Errors
+    ///
+    /// The leader's error, or its failure to respond by `until`.
+    pub async fn cut_step(&self, leader: NodeId, step: CutRequest, until: Instant) -> Result<CutPage, Error> {
+        match self.backup_request(leader, DeliverReply { cut: Some(step), ..DeliverReply::default() }, until).await? {
+            Response::Cut(page) => Ok(page),
+            _ => Err(unexpected()),
+        }
+    }
+
     async fn backup_request(&self, owner: NodeId, request: DeliverReply, until: Instant) -> Result<Response, Error> {
         let response = if owner == self.inner.links.me().id {
-            with_deadline(until, self.inner.shards.serve_backup(request.restore, request.export).map(Ok)).await?
+            with_deadline(until, self.inner.shards.serve_backup(request.restore, request.export, request.cut).map(Ok))
+                .await?
         } else {
             let timeout = until.saturating_duration_since(Instant::now());
             let body = vec![request.encode_to_vec().into()];

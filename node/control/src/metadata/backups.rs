@@ -1,5 +1,8 @@
 //! The admin API for backups and restores.
 
+mod cuts;
+mod histories;
+
 use std::sync::Arc;
 
 use weft_api::{checks, error};
@@ -7,6 +10,7 @@ use weft_batch::{Batch, type_hash};
 use weft_broker::forward::Forwarder;
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::TopicId;
 use weft_cluster_base::retention::compaction::FILE_PART_TYPES;
 use weft_cluster_events::rejections::bad_batch;
 use weft_cluster_registry::access::Resource;
@@ -46,12 +50,15 @@ impl BackupAdmin {
         request: v1::ExportPartitionRequest,
     ) -> BoxFuture<'a, Result<v1::PartitionExport, v1::Error>> {
         Box::pin(async move {
-            let v1::ExportPartitionRequest { topic, namespace, partition, from_ticket } = request;
+            let v1::ExportPartitionRequest { topic, namespace, partition, from_ticket, since_cut } = request;
             let topic = self.topic(&namespace, &topic, partition).await?;
             self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
-            let query = ExportQuery { topic: topic.id, partition, from_ticket };
+            if since_cut.is_some() {
+                self.check_level_5_admin(caller).await?;
+            }
+            let query = ExportQuery { topic: topic.id, partition, from_ticket, since_cut };
             let export = self.forward.export(query, CHANGE_TIMEOUT).await?;
-            Ok(v1::PartitionExport { former_topic_ids: topic.former_ids, ..export })
+            Ok(v1::PartitionExport { former_topic_ids: topic.former_ids, histories: topic.histories, ..export })
         })
     }
 
@@ -100,6 +107,9 @@ impl BackupAdmin {
             // This protects the audit topic, to which not even an administrator may write.
             self.store.check(caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))?;
             let (chunk, holds_files) = self.host.run_blocking(move || inspect(chunk.unwrap_or_default())).await?;
+            // The topic's histories and floor may have just been set through another node.
+            let topic = self.store.read().await?.topic_by_id(TopicId(topic.id)).cloned().unwrap_or(topic);
+            self.reveal_chunk(caller, &topic, partition, &chunk).await?;
             let offset_floor = self.mark_restored(caller, &topic, holds_files).await?;
             let schedule = match ticks {
                 Some(ticks) => Some(self.schedule_progress(&topic, partition, &ticks).await?),
@@ -109,6 +119,38 @@ impl BackupAdmin {
             let command = RestoreCommand { topic: topic.id, partition, chunk: Some(chunk), schedule, offset_floor };
             self.forward.restore(command, CHANGE_TIMEOUT).await
         })
+    }
+
+    /// Returns the hashes of all tokens, and the remembered revocations.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` or `FEATURE_LEVEL`.
+    pub fn export_tokens<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<v1::SavedTokens, v1::Error>> {
+        Box::pin(async move {
+            self.check_level_5_admin(caller).await?;
+            Ok(self.store.read().await?.saved_tokens())
+        })
+    }
+
+    /// Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT`, `PERMISSION_DENIED`, `FEATURE_LEVEL`, or `OVERLOADED` at the limit of tokens.
+    pub fn restore_tokens<'a>(
+        &'a self,
+        caller: &'a Caller,
+        saved: v1::SavedTokens,
+    ) -> BoxFuture<'a, Result<v1::RestoreTokensResponse, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            self.store.change(caller, Command::RestoreTokens(saved)).await.map(|_| v1::RestoreTokensResponse {})
+        })
+    }
+
+    async fn check_level_5_admin(&self, caller: &Caller) -> Result<(), v1::Error> {
+        self.store.settled()?;
+        self.store.check(caller, Permission::Admin, Resource::Cluster)?;
+        self.store.with(|registry| registry.supports(Feature::ConsistentCuts)).await?.require(Feature::ConsistentCuts)
     }
 
     /// Records in the registry what a restore reveals about a topic. Returns its offset floor, which is 0 below feature level 4.

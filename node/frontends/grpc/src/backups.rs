@@ -30,6 +30,33 @@ impl backups_server::Backups for BackupsService {
         self.0.export_partition(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
+    async fn take_cut(&self, request: Request<v1::TakeCutRequest>) -> RpcResult<v1::Cut> {
+        self.0.take_cut(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn read_cut(&self, request: Request<v1::ReadCutRequest>) -> RpcResult<v1::CutPage> {
+        self.0.read_cut(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn hold_retention(&self, request: Request<v1::HoldRetentionRequest>) -> RpcResult<v1::HoldRetentionResponse> {
+        self.0.hold_retention(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn restore_histories(
+        &self,
+        request: Request<v1::RestoreHistoriesRequest>,
+    ) -> RpcResult<v1::RestoreHistoriesResponse> {
+        self.0.restore_histories(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn export_tokens(&self, request: Request<v1::ExportTokensRequest>) -> RpcResult<v1::SavedTokens> {
+        self.0.export_tokens(&caller(&request)).await.map(Response::new).map_err(status)
+    }
+
+    async fn restore_tokens(&self, request: Request<v1::SavedTokens>) -> RpcResult<v1::RestoreTokensResponse> {
+        self.0.restore_tokens(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
     async fn restore_topic(&self, request: Request<v1::RestoreTopicRequest>) -> RpcResult<v1::RestoreTopicResponse> {
         self.0.restore_topic(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }

@@ -4,12 +4,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use weft_batch::{Batch, BatchError, HEADER_BYTES, Header};
-use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Millis, Offset, PartitionId, TopicId};
+use weft_cluster_events::cut::partition_export;
 use weft_cluster_events::rejections;
-use weft_cluster_events::shard::{DelayedEvents, Partition, State};
+use weft_cluster_events::shard::DelayedEvents;
 use weft_proto::internal::v1::ExportQuery;
-use weft_proto::v1::{Error, ErrorCode, PartitionExport, PendingRedeliveries};
+use weft_proto::v1::{Error, PartitionExport};
 
 use crate::ShardManager;
 use crate::replica::ShardReplica;
@@ -35,16 +35,10 @@ impl ShardManager {
         let (batches, next_ticket) = read_page(&replica, id, query.from_ticket).await?;
 
         // Under one lock, so that each event of the page is either still waiting or below the end offset.
-        let mut export = PartitionExport { next_ticket, ..PartitionExport::default() };
-        let waiting: Vec<Vec<Range<u32>>> = {
+        let (mut export, waiting): (_, Vec<Vec<Range<u32>>>) = {
             let state = replica.state();
-            let not_here = || error(ErrorCode::NotReady, format!("partition {id} is not in this shard yet"));
-            let partition = state.shard.partition(id).ok_or_else(not_here)?;
-            export.end_offset = partition.stable_offset().0;
-            if query.from_ticket == 0 {
-                export.redeliveries = redeliveries(&state.shard, id, partition);
-            }
-            batches.iter().map(|(batch, _)| waiting_runs(state.shard.delayed(), id, batch.header())).collect()
+            let waiting = batches.iter().map(|(batch, _)| waiting_runs(state.shard.delayed(), id, batch.header()));
+            (PartitionExport { next_ticket, ..partition_export(&state.shard, &query)? }, waiting.collect())
         };
         for ((batch, due), runs) in batches.iter().zip(waiting) {
             export.delayed.extend(exported(batch, &runs, *due).map_err(|error| unreadable(id, error))?);
@@ -102,16 +96,6 @@ fn exported(batch: &Batch, runs: &[Range<u32>], due: Millis) -> Result<Vec<Bytes
         Ok([&header.write()[..], &part[HEADER_BYTES..]].concat().into())
     };
     batch.parts(runs)?.into_iter().map(with_due).collect()
-}
-
-/// Returns the acked events that await redelivery. A retried dead letter that is delivered from its copy counts as its original.
-fn redeliveries(shard: &State, id: PartitionId, partition: &Partition) -> Vec<PendingRedeliveries> {
-    let groups = partition.groups().map(|(group_id, group)| {
-        let originals = group.failed.keys().copied().filter(|offset| group.cursor.contains(*offset));
-        let copies = shard.redrives().pending(id, group_id, 0).map(|(_, redrive)| redrive.origin_offset);
-        PendingRedeliveries { group: group_id.0, offsets: originals.chain(copies).collect() }
-    });
-    groups.filter(|pending| !pending.offsets.is_empty()).collect()
 }
 
 fn unreadable(id: PartitionId, cause: impl std::fmt::Display) -> Error {

@@ -101,7 +101,14 @@ async fn commit(replica: &ShardReplica, command: TransactionCommand) -> Result<T
     let (reply, outcome) = oneshot::channel();
     let write = TransactionWrite { bytes: command.encoded_len(), command, reply, permit: None };
     // Dropping the slot would remove the command from the queue.
-    let _slot = replica.queue.enter(Work::Transaction(Box::new(write)));
+    let _slot = {
+        // The lock keeps a hold from beginning between the check and the queue.
+        let cuts = replica.cuts.lock();
+        if cuts.holds_transaction(&write.command) {
+            return Err(error(ErrorCode::NotReady, "a cut is being taken"));
+        }
+        replica.queue.enter(Work::Transaction(Box::new(write)))
+    };
     outcome.await.unwrap_or_else(|_| Err(rejections::outcome_unknown("the shard leader is shutting down")))
 }
 
