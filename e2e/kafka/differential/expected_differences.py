@@ -8,11 +8,7 @@ HEADING = "## Responses that differ"
 
 # A pattern matches a whole report: "API vVERSION (CASE) PATH: Kafka VALUE, Weft VALUE".
 EXPECTED = {
-    "Leader epochs": [r"(Metadata|DescribeTopicPartitions|ListOffsets) .*\.LeaderEpoch: Kafka \d+, Weft -1"],
-    "Recreated topics": [
-        r"Produce \(recreated and empty\) StartsAtZero: Kafka True, Weft False",
-        r"(Fetch|DeleteRecords) .*\(recreated and empty.*ErrorCode: Kafka 1, Weft 0",
-    ],
+    "Leader epochs": [r"(Metadata|DescribeTopicPartitions|ListOffsets) .*\.LeaderEpoch: Kafka \d+, Weft \d+"],
     "Timestamp type": [r"Fetch .*\(timestamp type changed, .*\.timestamp: Kafka (None, Weft \d+|\d+, Weft None)"],
     "Largest timestamp": [r"ListOffsets .*\(largest timestamp, truncated\) .*\.(Offset|Timestamp): .*"],
     "Default retention": [

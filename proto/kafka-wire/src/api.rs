@@ -143,6 +143,8 @@ apis! {
     DeleteTopics = 20, 1..=6, flexible from 4 => delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
     DeleteRecords = 21, 0..=2, flexible from 2 => delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
     InitProducerId = 22, 0..=5, flexible from 2 => init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+    OffsetForLeaderEpoch = 23, 2..=4, flexible from 4
+        => offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
     // Later versions are for requests between brokers.
     AddPartitionsToTxn = 24, 0..=3, flexible from 3
         => transactions::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};

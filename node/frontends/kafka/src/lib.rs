@@ -24,6 +24,7 @@ mod convert;
 mod errors;
 mod fetch;
 mod groups;
+mod leader_epochs;
 mod list_offsets;
 mod listener;
 mod metadata;

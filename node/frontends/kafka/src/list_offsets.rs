@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use weft_cluster_base::Feature;
+use weft_cluster_base::kafka_offsets::KafkaNumbering;
 use weft_cluster_registry::access;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::list_offsets::{
@@ -16,6 +17,7 @@ use weft_proto::internal::v1::{PartitionQuery, PartitionRead};
 use crate::context::RequestContext;
 use crate::fetch::READ_COMMITTED;
 use crate::fetch::topics::{ResolvedTopic, TopicResolver, UNAVAILABLE, read_error_code};
+use crate::leader_epochs::has_leader_epochs;
 
 /// How long partitions without a leader are retried. Several tools fail on the first error, so this covers a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,6 +26,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// A partition that a leader has yet to report.
 struct OffsetLookup<'a> {
     query: PartitionQuery,
+    numbering: KafkaNumbering,
     timestamp: i64,
     response: &'a mut ListOffsetsPartitionResponse,
 }
@@ -51,12 +54,13 @@ pub(crate) async fn list_offsets(context: &RequestContext, request: ListOffsetsR
         };
         for (partition, response) in topic.partitions.iter().zip(&mut responses.partitions) {
             let is_repeated = mentions[&(topic.name.as_str(), partition.partition_index)] > 1;
-            let resolved = if is_repeated { Err(ErrorCode::INVALID_REQUEST) } else { resolved };
+            let resolved =
+                if is_repeated { Err(ErrorCode::INVALID_REQUEST) } else { resolved.as_ref().map_err(|code| *code) };
             match partition_query(context, resolved, partition) {
-                Ok(query) => {
+                Ok((query, numbering)) => {
                     let query =
                         PartitionQuery { is_committed_only: request.isolation_level == READ_COMMITTED, ..query };
-                    lookups.push(OffsetLookup { query, timestamp: partition.timestamp, response });
+                    lookups.push(OffsetLookup { query, numbering, timestamp: partition.timestamp, response });
                 }
                 Err(code) => response.error_code = code,
             }
@@ -68,30 +72,33 @@ pub(crate) async fn list_offsets(context: &RequestContext, request: ListOffsetsR
 
 fn partition_query(
     context: &RequestContext,
-    topic: Result<ResolvedTopic, ErrorCode>,
+    topic: Result<&ResolvedTopic, ErrorCode>,
     partition: &ListOffsetsPartition,
-) -> Result<PartitionQuery, ErrorCode> {
-    let query = topic?.query(partition.partition_index)?;
-    match (partition.timestamp, context.version) {
+) -> Result<(PartitionQuery, KafkaNumbering), ErrorCode> {
+    // The result does not depend on a position from an earlier epoch, and some clients do not set the epoch.
+    let (query, numbering) = topic?.partition(partition.partition_index, -1)?;
+    let query = match (partition.timestamp, context.version) {
         (LATEST | EARLIEST, _) | (EARLIEST_LOCAL, 8..) | (LATEST_TIERED, 9..) => Ok(query),
         (MAX_TIMESTAMP, 7..) if context.view().registry.supports(Feature::KafkaMaxTimestamp) => {
             Ok(PartitionQuery { finds_latest_time: true, ..query })
         }
         (time_ms @ 0.., _) => Ok(PartitionQuery { time_ms: Some(time_ms), ..query }),
         _ => Err(ErrorCode::UNSUPPORTED_VERSION),
-    }
+    };
+    Ok((query?, numbering))
 }
 
 /// Fills in the responses.
 async fn look_up(context: &RequestContext, mut lookups: Vec<OffsetLookup<'_>>) {
     let frontend = &context.frontend;
+    let has_epochs = has_leader_epochs(&context.view());
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let queries: Vec<PartitionQuery> = lookups.iter().map(|lookup| lookup.query).collect();
         let reads = frontend.backends.forward.read_offsets(&queries).await;
         for (lookup, read) in lookups.iter_mut().zip(reads) {
             match read {
-                Ok(read) => lookup.complete(&read),
+                Ok(read) => lookup.complete(&read, has_epochs),
                 Err(error) => lookup.response.error_code = read_error_code(&error),
             }
         }
@@ -104,20 +111,23 @@ async fn look_up(context: &RequestContext, mut lookups: Vec<OffsetLookup<'_>>) {
 }
 
 impl OffsetLookup<'_> {
-    fn complete(&mut self, read: &PartitionRead) {
+    fn complete(&mut self, read: &PartitionRead, has_epochs: bool) {
         self.response.error_code = ErrorCode::NONE;
-        match (self.timestamp, read.found) {
-            (LATEST, _) if self.query.is_committed_only => {
-                self.response.offset = read.stable_offset.unwrap_or(read.end_offset).cast_signed();
-            }
-            (LATEST, _) => self.response.offset = read.end_offset.cast_signed(),
-            (EARLIEST | EARLIEST_LOCAL, _) => self.response.offset = read.start_offset.cast_signed(),
+        let offset = match (self.timestamp, read.found) {
+            (LATEST, _) if self.query.is_committed_only => read.stable_offset.unwrap_or(read.end_offset),
+            (LATEST, _) => read.end_offset,
+            (EARLIEST | EARLIEST_LOCAL, _) => read.start_offset,
             (_, Some(event)) => {
-                self.response.offset = event.offset.cast_signed();
                 self.response.timestamp = event.time_ms;
+                event.offset
             }
             // Offset -1 without an error means that no record matches.
-            (_, None) => {}
+            (_, None) => return,
+        };
+        let offset = self.numbering.to_kafka(offset);
+        self.response.offset = offset.cast_signed();
+        if has_epochs {
+            self.response.leader_epoch = self.numbering.epoch_at(offset);
         }
     }
 }

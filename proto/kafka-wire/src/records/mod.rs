@@ -14,7 +14,9 @@ mod writer;
 pub use batch::{BatchProducer, RecordBatch, RecordBlock};
 pub use codec::Codec;
 pub use record::{Record, RecordHeader, RecordHeaders, Records};
-pub use writer::{BatchWriter, append_commit_marker, append_empty_batch, mark_append_time};
+pub use writer::{
+    BatchWriter, append_commit_marker, append_empty_batch, mark_append_time, set_base_offset, set_leader_epoch,
+};
 
 /// The size of a batch's header in bytes.
 pub const BATCH_HEADER_BYTES: usize = 61;

@@ -36,6 +36,20 @@ pub fn mark_append_time(mut batches: &mut [u8]) {
     }
 }
 
+/// Replaces the base offset of a finished batch, which its CRC does not cover. Does nothing if `batch` is empty.
+pub fn set_base_offset(batch: &mut [u8], base_offset: i64) {
+    if let Some(field) = batch.first_chunk_mut() {
+        *field = base_offset.to_be_bytes();
+    }
+}
+
+/// Replaces the leader epoch of a finished batch, which its CRC does not cover. Does nothing if `batch` is empty.
+pub fn set_leader_epoch(batch: &mut [u8], epoch: i32) {
+    if let Some(field) = batch.get_mut(at::LEADER_EPOCH..).and_then(<[u8]>::first_chunk_mut) {
+        *field = epoch.to_be_bytes();
+    }
+}
+
 /// Appends a COMMIT marker that belongs to no transaction. A consumer continues after it. Unlike an empty batch, it also advances the
 /// position that librdkafka and kafkajs report.
 pub fn append_commit_marker(offset: i64, out: &mut BytesMut) {

@@ -173,7 +173,7 @@ impl KafkaGroupAdmin {
                     let message = format!("offset is {}: use 0 or more", offset.offset);
                     return Err(error(ErrorCode::InvalidArgument, message));
                 }
-                validated.push(topic?.offset(offset.partition, offset.offset, offset.metadata)?);
+                validated.push(topic?.native_offset(offset.partition, offset.offset, offset.metadata)?);
             }
 
             let non_member = KafkaMemberRef { generation: -1, ..KafkaMemberRef::default() };

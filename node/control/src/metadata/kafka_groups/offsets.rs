@@ -6,6 +6,7 @@ use weft_api::error;
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
+use weft_cluster_base::kafka_offsets::KafkaNumbering;
 use weft_cluster_kafka::group::OFFSET_METADATA_BYTES_MAX;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::names;
@@ -24,19 +25,30 @@ use super::{COORDINATOR_TIMEOUT, KafkaGroupAdmin, KafkaGroupId};
 pub type CommittedOffsets = BTreeMap<String, Result<BTreeMap<u32, KafkaOffset>, v1::Error>>;
 
 /// An existing topic that the caller may subscribe to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumableTopic {
     id: u32,
     pub(super) partitions: u32,
     has_added_partitions: bool,
+    histories: Vec<v1::OffsetHistory>,
 }
 
 impl ConsumableTopic {
-    /// Validates an offset for one of the topic's partitions.
+    /// Validates a Kafka client's offset for one of the topic's partitions, and translates it to Weft's.
     ///
     /// # Errors
     /// `UNKNOWN_PARTITION`, or `TOO_LARGE` for the metadata.
-    pub fn offset(self, partition: u32, offset: i64, metadata: String) -> Result<KafkaOffset, v1::Error> {
+    pub fn offset(&self, partition: u32, offset: i64, metadata: String) -> Result<KafkaOffset, v1::Error> {
+        let numbering = KafkaNumbering::new(&self.histories, partition);
+        self.native_offset(partition, translated(offset, |offset| numbering.end_below(offset)), metadata)
+    }
+
+    pub(super) fn native_offset(
+        &self,
+        partition: u32,
+        offset: i64,
+        metadata: String,
+    ) -> Result<KafkaOffset, v1::Error> {
         if partition >= self.partitions {
             let message =
                 format!("partition {partition} does not exist: the topic's partition count is {}", self.partitions);
@@ -50,6 +62,11 @@ impl ConsumableTopic {
         let topic_partitions = if self.has_added_partitions { self.partitions } else { 0 };
         Ok(KafkaOffset { topic: self.id, partition, offset, metadata, topic_partitions, ..KafkaOffset::default() })
     }
+}
+
+/// A negative offset means that the group has no position, so it stays as it is.
+fn translated(offset: i64, translate: impl FnOnce(u64) -> u64) -> i64 {
+    u64::try_from(offset).map_or(offset, |offset| i64::try_from(translate(offset)).unwrap_or(i64::MAX))
 }
 
 impl KafkaGroupAdmin {
@@ -77,7 +94,12 @@ impl KafkaGroupAdmin {
                 };
                 let record = registry.topic(namespace, name).ok_or_else(unknown)?;
                 let has_added_partitions = !record.earlier_partitions.is_empty();
-                Ok(ConsumableTopic { id: record.id, partitions: record.partitions, has_added_partitions })
+                Ok(ConsumableTopic {
+                    id: record.id,
+                    partitions: record.partitions,
+                    has_added_partitions,
+                    histories: record.histories.clone(),
+                })
             };
             Ok(topics.iter().map(find).collect())
         })
@@ -106,7 +128,8 @@ impl KafkaGroupAdmin {
         })
     }
 
-    /// Returns the committed offsets of each of `topics`, or with `None`, of all topics that the caller may subscribe to.
+    /// Returns the committed offsets of each of `topics`, or with `None`, of all topics that the caller may subscribe to. They are
+    /// numbered for Kafka clients.
     ///
     /// # Errors
     /// Fails if any offset is uncertain. An offset that is missing from the result was never committed, or was deleted.
@@ -124,8 +147,10 @@ impl KafkaGroupAdmin {
             let registry =
                 self.store.with(|registry| knows_topics(registry, offsets.iter().map(|it| it.topic))).await?;
             let mut by_topic = BTreeMap::<&str, BTreeMap<u32, KafkaOffset>>::new();
-            for offset in offsets {
+            for mut offset in offsets {
                 if let Some(topic) = registry.topic_by_id(TopicId(offset.topic)) {
+                    let numbering = KafkaNumbering::new(&topic.histories, offset.partition);
+                    offset.offset = translated(offset.offset, |offset| numbering.to_kafka(offset));
                     by_topic.entry(&topic.name).or_default().insert(offset.partition, offset);
                 }
             }

@@ -1,11 +1,13 @@
 //! The DeleteRecords API.
 
+use weft_cluster_base::kafka_offsets::KafkaNumbering;
 use weft_cluster_registry::access::Resource;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
     DeleteRecordsTopicResult,
 };
+use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode as WeftCode, Permission, StartAt, TruncateTopicRequest};
 
 use super::rejection::Rejection;
@@ -26,13 +28,12 @@ pub(crate) async fn delete_records(context: &RequestContext, request: DeleteReco
     }
     let mut deletions = Vec::new();
     for topic in &request.topics {
-        let config = registry.topic(&context.namespace, &topic.name).map(TopicConfig::of);
-        let is_only_compacted = config.map(|config| config.is_only_compacted());
-        deletions.extend(topic.partitions.iter().map(|partition| (topic.name.as_str(), is_only_compacted, partition)));
+        let record = registry.topic(&context.namespace, &topic.name);
+        deletions.extend(topic.partitions.iter().map(|partition| (topic.name.as_str(), record, partition)));
     }
     let results = run_changes(deletions.len(), &|index| {
-        let (topic, is_only_compacted, partition) = deletions[index];
-        Box::pin(truncate(context, topic, is_only_compacted, partition))
+        let (topic, record, partition) = deletions[index];
+        Box::pin(truncate(context, topic, record, partition))
     })
     .await;
 
@@ -49,23 +50,24 @@ pub(crate) async fn delete_records(context: &RequestContext, request: DeleteReco
     DeleteRecordsResponse { throttle_time_ms: 0, topics }
 }
 
-/// Returns the partition's new start offset. `is_only_compacted` is `None` if the topic does not exist.
+/// Returns the partition's new start offset. `record` is `None` if the topic does not exist.
 async fn truncate(
     context: &RequestContext,
     topic: &str,
-    is_only_compacted: Option<bool>,
+    record: Option<&TopicRecord>,
     requested: &DeleteRecordsPartition,
 ) -> Result<i64, Rejection> {
     let admin = &context.frontend.backends.topics;
     admin.store().check(&context.caller, Permission::Admin, Resource::Topic(&context.namespace, topic))?;
-    let (Some(is_only_compacted), Ok(partition)) = (is_only_compacted, u32::try_from(requested.partition_index)) else {
+    let (Some(record), Ok(partition)) = (record, u32::try_from(requested.partition_index)) else {
         return Err(Rejection::unknown_topic(&context.namespace, topic));
     };
-    if is_only_compacted {
+    if TopicConfig::of(record).is_only_compacted() {
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, "cleanup.policy does not include delete"));
     }
+    let numbering = KafkaNumbering::new(&record.histories, partition);
     let (before, offset) = match u64::try_from(requested.offset) {
-        Ok(offset) => (StartAt::Offset, offset),
+        Ok(offset) => (StartAt::Offset, numbering.end_below(offset)),
         Err(_) if requested.offset == END_OFFSET => (StartAt::Now, 0),
         Err(_) => return Err(Rejection::new(ErrorCode::OFFSET_OUT_OF_RANGE, "the offset is negative")),
     };
@@ -79,7 +81,10 @@ async fn truncate(
         time_ms: 0,
     };
     let truncated = admin.truncate(&context.caller, request).await.map_err(rejection)?;
-    Ok(truncated.first().and_then(|partition| i64::try_from(partition.start_offset).ok()).unwrap_or(-1))
+    Ok(truncated
+        .first()
+        .and_then(|partition| i64::try_from(numbering.to_kafka(partition.start_offset)).ok())
+        .unwrap_or(-1))
 }
 
 /// Clients send this request to a partition's leader, so it has the error codes of Fetch, not those of the controller.

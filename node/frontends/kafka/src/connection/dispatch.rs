@@ -61,6 +61,7 @@ fn defer(
             })
         }
         ApiKey::ListOffsets => handle!(list_offsets::list_offsets),
+        ApiKey::OffsetForLeaderEpoch => handle!(crate::leader_epochs::offset_for_leader_epoch),
         ApiKey::Metadata => handle!(metadata::metadata),
         ApiKey::DescribeCluster => handle!(metadata::describe_cluster),
         ApiKey::DescribeTopicPartitions => handle!(metadata::describe_topic_partitions),

@@ -2,10 +2,13 @@
 
 use bytes::BytesMut;
 use weft_batch::Batch;
+use weft_cluster_base::kafka_offsets::KafkaNumbering;
 use weft_cluster_events::key_index::is_retention_batch;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::fetch::{FetchPartition, PartitionData};
-use weft_kafka_wire::records::{append_commit_marker, append_empty_batch, mark_append_time};
+use weft_kafka_wire::records::{
+    append_commit_marker, append_empty_batch, mark_append_time, set_base_offset, set_leader_epoch,
+};
 use weft_proto::internal::v1::{PartitionQuery, PartitionRead};
 
 use super::space::ResponseSpace;
@@ -40,20 +43,37 @@ pub(super) struct PartitionFetch {
     stable_offset: u64,
     records: BytesMut,
     uses_append_time: bool,
+    /// Translates the offsets above, which are Weft's, for the response.
+    numbering: KafkaNumbering,
+    has_epochs: bool,
 }
 
 impl PartitionFetch {
-    pub(super) fn new(topic: Result<ResolvedTopic, ErrorCode>, request: &FetchPartition) -> PartitionFetch {
-        let query = topic.and_then(|topic| topic.query(request.partition));
+    pub(super) fn new(
+        topic: Result<&ResolvedTopic, ErrorCode>,
+        request: &FetchPartition,
+        has_epochs: bool,
+    ) -> PartitionFetch {
+        let client_epoch = if has_epochs { request.current_leader_epoch } else { -1 };
+        let partition = topic.and_then(|topic| topic.partition(request.partition, client_epoch));
+        let partition = partition.and_then(|(query, numbering)| match has_diverged(request, &numbering) {
+            true => Err(ErrorCode::FENCED_LEADER_EPOCH),
+            false => Ok((query, numbering)),
+        });
+        let status =
+            partition.as_ref().map_or_else(|code| PartitionStatus::Failed(*code), |_| PartitionStatus::Unavailable);
+        let (query, numbering) = partition.unwrap_or_default();
         PartitionFetch {
             index: request.partition,
             query: PartitionQuery {
                 // A negative offset is out of range, which only the leader may report.
-                offset: u64::try_from(request.fetch_offset).unwrap_or(u64::MAX),
+                offset: numbering.record_at(u64::try_from(request.fetch_offset).unwrap_or(u64::MAX)),
                 bytes_max: u64::try_from(request.partition_max_bytes).unwrap_or(0),
-                ..query.unwrap_or_default()
+                ..query
             },
-            status: query.map_or_else(PartitionStatus::Failed, |_| PartitionStatus::Unavailable),
+            status,
+            numbering,
+            has_epochs,
             start_offset: 0,
             end_offset: 0,
             stable_offset: 0,
@@ -121,6 +141,8 @@ impl PartitionFetch {
                 self.records.truncate(before);
                 return Err(self.unreadable(&error));
             }
+            let base_offset = self.numbering.to_kafka(self.query.offset.max(batch.header().base_offset));
+            set_base_offset(&mut self.records[before..], base_offset.cast_signed());
             // A batch with several times is from another protocol, or older than the setting. Marking it would change them.
             if self.uses_append_time && batch.header().min_time_ms == batch.header().max_time_ms {
                 mark_append_time(&mut self.records[before..]);
@@ -132,20 +154,26 @@ impl PartitionFetch {
             }
         }
 
-        // The last records were aborted. Some clients report a position past them only after a marker.
-        if self.query.offset < read.next_offset && read.stable_offset.is_some() {
-            let before = self.records.len();
-            append_commit_marker((read.next_offset - 1).cast_signed(), &mut self.records);
-            self.accept(before, read.next_offset, space)?;
+        let position = self.numbering.to_kafka(self.query.offset);
+        let next = self.numbering.to_kafka(read.next_offset);
+        let before = self.records.len();
+        if position >= next {
+            self.query.offset = self.query.offset.max(read.next_offset);
+            Ok(())
+        } else if read.stable_offset.is_some() {
+            // The last records were aborted. Some clients report a position past them only after a marker.
+            append_commit_marker((next - 1).cast_signed(), &mut self.records);
+            self.accept(before, read.next_offset, space)
+        } else {
+            // The last events were compacted or skipped. As in Kafka, an empty batch moves the client past them.
+            let last_offset_delta = i32::try_from(next - 1 - position).unwrap_or(i32::MAX - 1);
+            append_empty_batch(position.cast_signed(), last_offset_delta, &mut self.records);
+            self.accept(
+                before,
+                self.numbering.end_below(position + u64::from(last_offset_delta.unsigned_abs()) + 1),
+                space,
+            )
         }
-        // The last events were compacted or skipped. As in Kafka, an empty batch moves the client past them.
-        if self.query.offset < read.next_offset {
-            let last_offset_delta = i32::try_from(read.next_offset - 1 - self.query.offset).unwrap_or(i32::MAX - 1);
-            let before = self.records.len();
-            append_empty_batch(self.query.offset.cast_signed(), last_offset_delta, &mut self.records);
-            self.accept(before, self.query.offset + u64::from(last_offset_delta.unsigned_abs()) + 1, space)?;
-        }
-        Ok(())
     }
 
     /// Keeps the batch that was appended at `position` if it is within the limits, and advances to `next_offset`.
@@ -154,6 +182,10 @@ impl PartitionFetch {
         if !space.fits(bytes, self.query.bytes_max) {
             self.records.truncate(position);
             return Err(PartitionStatus::Limited);
+        }
+        if self.has_epochs {
+            let last_offset = self.numbering.to_kafka(next_offset).saturating_sub(1);
+            set_leader_epoch(&mut self.records[position..], self.numbering.epoch_at(last_offset));
         }
         space.add(bytes);
         self.query.bytes_max = self.query.bytes_max.saturating_sub(bytes);
@@ -175,7 +207,9 @@ impl PartitionFetch {
             PartitionStatus::Unavailable | PartitionStatus::OutOfMemory => UNAVAILABLE,
             PartitionStatus::Failed(code) => code,
         };
-        let offset = |offset: u64| if error_code == ErrorCode::NONE { offset.cast_signed() } else { -1 };
+        let offset = |offset: u64| {
+            if error_code == ErrorCode::NONE { self.numbering.to_kafka(offset).cast_signed() } else { -1 }
+        };
         PartitionData {
             partition_index: self.index,
             error_code,
@@ -185,6 +219,41 @@ impl PartitionFetch {
             log_start_offset: offset(self.start_offset),
             records: Some(self.records.freeze()),
             ..PartitionData::default()
+        }
+    }
+}
+
+/// Whether the client's last record is from a lost history. Fencing makes it validate its position.
+fn has_diverged(request: &FetchPartition, numbering: &KafkaNumbering) -> bool {
+    let (_, end) = numbering.end_of_epoch(request.last_fetched_epoch);
+    request.last_fetched_epoch >= 0 && end.is_some_and(|end| request.fetch_offset > end.cast_signed())
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::internal::v1::TopicRecord;
+    use weft_proto::v1::OffsetHistory;
+
+    use super::*;
+
+    #[test]
+    fn rejects_other_epochs_and_positions_from_a_lost_history() {
+        let histories = vec![OffsetHistory { floor: 5_000_000, ends: vec![20] }];
+        let topic = ResolvedTopic::from(&TopicRecord { partitions: 1, histories, ..TopicRecord::default() });
+        for (current_leader_epoch, last_fetched_epoch, fetch_offset, expected) in [
+            (-1, -1, 19, Ok(19)),
+            (5, 0, 20, Ok(5_000_000)),
+            (5, 5, 21, Ok(5_000_001)),
+            (5, 0, 21, Err(ErrorCode::FENCED_LEADER_EPOCH)),
+            (0, -1, 3, Err(ErrorCode::FENCED_LEADER_EPOCH)),
+            (6, -1, 3, Err(ErrorCode::UNKNOWN_LEADER_EPOCH)),
+        ] {
+            let request =
+                FetchPartition { current_leader_epoch, last_fetched_epoch, fetch_offset, ..Default::default() };
+            let fetch = PartitionFetch::new(Ok(&topic), &request, true);
+            let found =
+                if let PartitionStatus::Failed(code) = fetch.status { Err(code) } else { Ok(fetch.query.offset) };
+            assert_eq!(found, expected, "{request:?}");
         }
     }
 }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
+use weft_cluster_base::kafka_offsets::{KafkaNumbering, leader_epoch};
 use weft_kafka_wire::ErrorCode;
 use weft_proto::internal::v1::{PartitionQuery, TopicRecord};
-use weft_proto::v1::Error;
+use weft_proto::v1::{Error, OffsetHistory};
 
 use crate::admin::uses_append_time;
 use crate::context::RequestContext;
@@ -24,10 +25,10 @@ pub(crate) struct TopicResolver<'a> {
 }
 
 /// A topic that exists.
-#[derive(Clone, Copy)]
 pub(crate) struct ResolvedTopic {
     id: u32,
     partitions: u32,
+    histories: Vec<OffsetHistory>,
     pub(super) uses_append_time: bool,
 }
 
@@ -54,16 +55,36 @@ impl TopicResolver<'_> {
 
 impl From<&TopicRecord> for ResolvedTopic {
     fn from(topic: &TopicRecord) -> ResolvedTopic {
-        ResolvedTopic { id: topic.id, partitions: topic.partitions, uses_append_time: uses_append_time(topic) }
+        ResolvedTopic {
+            id: topic.id,
+            partitions: topic.partitions,
+            histories: topic.histories.clone(),
+            uses_append_time: uses_append_time(topic),
+        }
     }
 }
 
 impl ResolvedTopic {
-    /// Returns a query for a partition, if the topic has it.
-    pub(crate) fn query(self, index: i32) -> Result<PartitionQuery, ErrorCode> {
+    /// Returns a query for a partition, and its numbering. `client_epoch` is the leader epoch that the client knows, or -1.
+    pub(crate) fn partition(
+        &self,
+        index: i32,
+        client_epoch: i32,
+    ) -> Result<(PartitionQuery, KafkaNumbering), ErrorCode> {
         let partition = u32::try_from(index).ok().filter(|index| *index < self.partitions);
         let partition = partition.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-        Ok(PartitionQuery { topic: self.id, partition, ..PartitionQuery::default() })
+        let epoch = leader_epoch(&self.histories);
+        if client_epoch >= 0 && client_epoch != epoch {
+            return Err(if client_epoch < epoch {
+                ErrorCode::FENCED_LEADER_EPOCH
+            } else {
+                ErrorCode::UNKNOWN_LEADER_EPOCH
+            });
+        }
+        Ok((
+            PartitionQuery { topic: self.id, partition, ..PartitionQuery::default() },
+            KafkaNumbering::new(&self.histories, partition),
+        ))
     }
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_cluster_base::ids::{PartitionId, ShardId, TopicId};
+use weft_cluster_base::kafka_offsets::leader_epoch;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::KafkaReplicas;
 use weft_kafka_wire::messages::metadata::{
@@ -22,6 +23,7 @@ use weft_kafka_wire::{ErrorCode, Uuid};
 
 use crate::brokers::{Broker, BrokerDirectory};
 use crate::context::RequestContext;
+use crate::leader_epochs::has_leader_epochs;
 use crate::topic_ids::{TopicIdResolver, topic_uuid};
 pub(crate) use cluster::describe_cluster;
 use lookup::{FoundTopic, TopicLookup};
@@ -153,8 +155,10 @@ impl<'a> TopicDescriber<'a> {
             return unavailable;
         };
         let signed = |ids: &[u32]| ids.iter().map(|id| id.cast_signed()).collect();
-        // The leader epoch stays -1: readers see only committed records, so they never have to detect truncation.
+        // A change of the leader keeps the epoch, because it cannot truncate what readers have seen.
+        let record = self.view.registry.topic_by_id(topic).filter(|_| has_leader_epochs(self.view));
         MetadataResponsePartition {
+            leader_epoch: record.map_or(-1, |record| leader_epoch(&record.histories)),
             error_code: ErrorCode::NONE,
             leader_id: replicas.leader.cast_signed(),
             replica_nodes: signed(&replicas.all),

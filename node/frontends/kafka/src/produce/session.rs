@@ -7,6 +7,7 @@ use weft_api::checks;
 use weft_broker::sessions::{BatchPipeline, PendingReceipt, PipelinedBatch};
 use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_base::kafka_offsets::KafkaNumbering;
 use weft_cluster_registry::access::Resource;
 use weft_host::BoxFuture;
 use weft_kafka_wire::messages::produce::{
@@ -74,6 +75,7 @@ struct RequestProgress<'a> {
 
 struct QueuedBatch {
     receipt: PendingReceipt,
+    numbering: KafkaNumbering,
     position: Option<BatchPosition>,
     /// The timestamp of all records, if the topic has replaced theirs.
     append_time_ms: Option<i64>,
@@ -189,7 +191,8 @@ impl SessionState {
             (true, true) => Sequencing::TransactionalOldest,
         };
         let batch = PipelinedBatch { partition, packed, sequencing, is_local, memory, timeout: progress.timeout };
-        Ok(QueuedBatch { receipt: self.pipeline.publish(topic, batch).await?, position, append_time_ms })
+        let numbering = KafkaNumbering::new(&topic.histories, partition);
+        Ok(QueuedBatch { receipt: self.pipeline.publish(topic, batch).await?, numbering, position, append_time_ms })
     }
 }
 
@@ -332,11 +335,11 @@ async fn respond(topics: Vec<QueuedTopic>, throttle: Duration, _memory: MemoryGr
 }
 
 async fn base_offset(queued: Result<QueuedBatch, ProduceError>) -> Result<i64, ProduceError> {
-    let QueuedBatch { receipt, position, .. } = queued?;
+    let QueuedBatch { receipt, numbering, position, .. } = queued?;
     let receipt = receipt.outcome().await.map_err(|error| ProduceError::from_outcome(error, position))?;
     // A receipt without an offset belongs to a delayed or skipped batch of another client with the same producer ID.
     let offset = receipt.offset.ok_or_else(|| {
         ProduceError::new(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, "another batch has used these sequence numbers")
     })?;
-    Ok(offset as i64)
+    Ok(numbering.to_kafka(offset).cast_signed())
 }

@@ -136,9 +136,7 @@ async fn producers_continue_in_a_recreated_topic() {
     assert_eq!(fixture.produce(&[sequenced(0, 2)]).await, [Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)]);
     create_topic(&fixture.server).await;
     let offsets = fixture.produce(&[sequenced(0, 2), sequenced(0, 4), plain]).await;
-    let first = offsets[0].expect("an offset");
-    assert!(first > 2, "the offsets of the deleted topic are not reused");
-    assert_eq!(offsets, [Ok(first), Ok(first + 2), Ok(first + 4)]);
+    assert_eq!(offsets, [Ok(0), Ok(2), Ok(4)]);
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use weft_cluster_base::ids::{PartitionId, ShardId, TopicId};
+use weft_cluster_base::kafka_offsets::KafkaNumbering;
 use weft_cluster_registry::access;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::transaction_admin::{
@@ -50,7 +51,7 @@ pub(crate) async fn describe_producers(
         let mut partitions = Vec::new();
         for partition_index in BTreeSet::from_iter(topic.partitions) {
             let producers = match described < PRODUCERS_MAX {
-                true => producers(context, resolved, partition_index).await,
+                true => producers(context, resolved.as_ref().map_err(|code| *code), partition_index).await,
                 false => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             };
             let error_code = producers.as_ref().err().copied().unwrap_or_default();
@@ -67,17 +68,17 @@ pub(crate) async fn describe_producers(
 
 async fn producers(
     context: &RequestContext,
-    topic: Result<ResolvedTopic, ErrorCode>,
+    topic: Result<&ResolvedTopic, ErrorCode>,
     index: i32,
 ) -> Result<Vec<ProducerState>, ErrorCode> {
-    let query = topic?.query(index)?;
+    let (query, numbering) = topic?.partition(index, -1)?;
     let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
     let producers = backend(context).producers(partition).await.map_err(|error| kafka_code(&error))?;
-    Ok(producers.into_iter().filter_map(producer_state).collect())
+    Ok(producers.into_iter().filter_map(|session| producer_state(session, &numbering)).collect())
 }
 
 /// Returns `None` for a shard that publishes dead letters, whose ID Kafka cannot represent.
-fn producer_state(session: PartitionProducer) -> Option<ProducerState> {
+fn producer_state(session: PartitionProducer, numbering: &KafkaNumbering) -> Option<ProducerState> {
     let producer = session.producer?;
     Some(ProducerState {
         producer_id: i64::try_from(producer.id).ok()?,
@@ -85,7 +86,9 @@ fn producer_state(session: PartitionProducer) -> Option<ProducerState> {
         last_sequence: i32::try_from(session.last_sequence % (1 << 31)).ok()?,
         last_timestamp: session.last_ms,
         coordinator_epoch: -1,
-        current_txn_start_offset: session.transaction_offset.map_or(-1, u64::cast_signed),
+        current_txn_start_offset: session
+            .transaction_offset
+            .map_or(-1, |offset| numbering.to_kafka(offset).cast_signed()),
     })
 }
 
