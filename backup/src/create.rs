@@ -10,11 +10,14 @@ use weft_common::Feature;
 use weft_sdk::{Client, ErrorCode};
 
 use crate::concurrent::try_all;
+use crate::cut::ConsistentCut;
 use crate::definitions::{self, TopicSnapshot};
 use crate::error::Error;
 use crate::export::Pending;
+use crate::lock::{LocationLock, LockKind};
 use crate::manifest::{BackupSummary, Manifest, Partition};
 use crate::partition::PartitionBackup;
+use crate::retention_hold::RetentionHold;
 use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, WaitNotice, location};
 
 /// The result of [`create`].
@@ -28,11 +31,24 @@ pub struct BackupReport {
     pub warnings: Vec<String>,
 }
 
-/// Backs up the named topics of the client's namespace, or the whole cluster if `topics` is empty.
+/// The options of a backup.
+#[derive(Clone, Debug, Default)]
+pub struct BackupOptions {
+    /// The topics to back up, in the client's namespace. If empty, the whole cluster is backed up.
+    pub topics: Vec<String>,
+    /// Omits the hashes of tokens and other credentials.
+    pub no_credentials: bool,
+}
+
+/// The number of cuts that a backup tries to copy.
+const CUTS_MAX: usize = 4;
+const NOT_CONSISTENT: &str =
+    "the backup is not a consistent cut, so a restore can repeat outputs or have a part of a transaction";
+
+/// Creates a backup, which has every event that was committed before the call. Publishers are not blocked.
 ///
-/// Each partition is copied at least up to its end offset at the start of the backup, and no saved group cursor is
-/// beyond that. Publishers are not blocked, so partitions reflect slightly different moments. Kafka transactions that are
-/// open at the start are waited for.
+/// From feature level 5, an administrator's backup is a consistent cut unless it has a warning. Kafka transactions that are open at
+/// the start are waited for, and so is a running prune.
 ///
 /// # Errors
 /// A topic is unknown, or a shard leader or the location does not respond. No manifest is written, and the next backup
@@ -40,98 +56,210 @@ pub struct BackupReport {
 pub async fn create(
     client: &Client,
     location: &BackupLocation,
-    topics: &[String],
+    options: &BackupOptions,
     progress: Progress,
     on_wait: WaitNotice,
 ) -> Result<BackupReport, Error> {
     let status = client.cluster().status().await?;
-    let cluster = format!("{:016x}", status.cluster_id);
-    let exports = status.feature_level >= Feature::Backups.level();
-    let (id, created_ms) = new_id();
-    let rest = if topics.is_empty() { Some(definitions::cluster(client).await?) } else { None };
-    let mut warnings = Vec::new();
-    let described = definitions::topics(client, topics, exports, &mut warnings).await?;
-    let list_objects = async |snapshot: &TopicSnapshot| match snapshot.compacted {
-        // A compacted topic is always copied in full. Earlier objects may hold keys whose tombstones have since been
-        // compacted away, so reusing them could resurrect deleted keys.
-        true => Ok(BTreeMap::new()),
-        false => location.list_objects(&location::topic(&cluster, snapshot.topic.id)).await,
+    let lock = LocationLock::acquire(location, LockKind::Backup).await?;
+    let run = BackupRun {
+        client,
+        location,
+        options,
+        progress,
+        on_wait,
+        cluster: format!("{:016x}", status.cluster_id),
+        level: status.feature_level,
+        overtaken: Vec::new(),
+        warnings: Vec::new(),
+        written: 0,
     };
-    let existing = try_all(described.iter().map(&list_objects)).await?;
-    let mut copies = Vec::new();
-    for (number, (snapshot, mut there)) in described.iter().zip(existing).enumerate() {
-        let TopicSnapshot { topic, partitions, pending, compacted } = snapshot;
-        let directory = location::topic(&cluster, topic.id);
-        for (partition, offsets) in partitions.iter().enumerate() {
-            let index = u32::try_from(partition).expect("a topic has at most 1,024");
-            let copy = PartitionBackup {
-                client: client.in_namespace(&topic.namespace),
-                location: location.clone(),
-                directory: directory.clone(),
-                topic: topic.name.clone(),
-                partition,
-                start: offsets.start_offset(),
-                end: offsets.end_offset(),
-                stable: offsets.stable_offset.unwrap_or(offsets.end_offset()),
-                is_transactional: offsets.stable_offset.is_some(),
-                gaps: offsets.gaps.clone(),
-                compacted: *compacted,
-                allows_gaps: status.feature_level >= Feature::SparseBackups.level(),
-                pending: if exports { pending[partition] } else { Pending::default() },
-                existing: there.remove(&index).unwrap_or_default(),
-                progress: progress.clone(),
-                on_wait: on_wait.clone(),
-                written: 0,
-            };
-            copies.push((number, partition, copy));
-        }
-    }
-    let delayed: u64 = described.iter().flat_map(|topic| &topic.pending).map(|pending| pending.delayed).sum();
-    warnings.extend((!exports && delayed > 0).then(|| {
-        format!(
-            "delayed events that are not yet due were omitted ({delayed}): backing them up requires feature level {}",
-            Feature::Backups.level()
-        )
-    }));
-    let mut manifest = Manifest { topics: Vec::new(), cluster: rest };
-    for TopicSnapshot { mut topic, partitions, .. } in described {
-        topic.partitions = vec![Partition::default(); partitions.len()];
-        manifest.topics.push(topic);
-    }
-    // Open transactions can end while the other partitions are copied.
-    copies.sort_by_key(|(.., copy)| copy.stable < copy.end);
-    let written = copy_all(copies, &mut manifest).await?;
-    let (head, text) = manifest.write(&id, created_ms, &cluster);
-    location.finish(&id, text).await?;
-    Ok(BackupReport { head, written, warnings })
+    let report = Box::pin(run.complete(&lock)).await;
+    lock.release().await;
+    report
 }
 
-/// Copies partitions concurrently and records them in `manifest`. Each entry has its topic's and partition's index.
-/// Returns the bytes written.
-async fn copy_all(copies: Vec<(usize, usize, PartitionBackup)>, manifest: &mut Manifest) -> Result<u64, Error> {
-    let run = |(topic, partition, copy): (usize, usize, PartitionBackup)| {
-        let copying = AbortOnDropHandle::new(tokio::spawn(copy.run()));
-        async move { (topic, partition, copying.await.expect("copies do not panic, and are not aborted elsewhere")) }
-    };
-    let mut running = futures::stream::iter(copies).map(run).buffer_unordered(CONCURRENT_PARTITIONS_MAX);
-    let mut written = 0;
-    let mut deleted = BTreeSet::new();
-    while let Some((topic, partition, copied)) = running.next().await {
-        match copied {
-            Ok((copied, bytes)) => {
-                manifest.topics[topic].partitions[partition] = copied;
-                written += bytes;
-            }
-            // A full backup omits a topic that is deleted while it runs.
-            Err(Error::Cluster(error)) if manifest.cluster.is_some() && error.code() == ErrorCode::UnknownTopic => {
-                deleted.insert(topic);
-            }
-            Err(error) => return Err(error),
-        }
+struct BackupRun<'a> {
+    client: &'a Client,
+    location: &'a BackupLocation,
+    options: &'a BackupOptions,
+    progress: Progress,
+    on_wait: WaitNotice,
+    cluster: String,
+    level: u32,
+    /// The topic at which each earlier cut failed. These are copied first.
+    overtaken: Vec<String>,
+    warnings: Vec<String>,
+    written: u64,
+}
+
+/// The copy of a partition, with the index of its topic in the manifest.
+type TopicPart = (usize, PartitionBackup);
+
+impl BackupRun<'_> {
+    async fn complete(mut self, lock: &LocationLock) -> Result<BackupReport, Error> {
+        lock.wait_for_prune(&self.on_wait).await?;
+        let (id, created_ms) = new_id();
+        let manifest = match self.copy_consistent().await? {
+            Some(manifest) => manifest,
+            None => self.copy(None, None).await?,
+        };
+
+        let (head, text) = manifest.write(&id, created_ms, &self.cluster);
+        lock.check()?;
+        self.location.finish(&id, text).await?;
+        Ok(BackupReport { head, written: self.written, warnings: self.warnings })
     }
-    let mut numbers = 0..;
-    manifest.topics.retain(|_| numbers.next().is_some_and(|number| !deleted.contains(&number)));
-    Ok(written)
+
+    /// Returns `None` if the backup has to do without a cut.
+    async fn copy_consistent(&mut self) -> Result<Option<Manifest>, Error> {
+        if self.level < Feature::ConsistentCuts.level() {
+            return Ok(None);
+        }
+        let topics = self.options.topics.len();
+        let cause = loop {
+            let (hold, released) = match RetentionHold::begin(self.client).await {
+                Err(error)
+                    if topics > 0
+                        && matches!(error.code(), ErrorCode::PermissionDenied | ErrorCode::Unauthenticated) =>
+                {
+                    break "that requires the admin role".to_owned();
+                }
+                hold => hold?,
+            };
+            let cut = match ConsistentCut::take(self.client).await {
+                // The named topics may not need the shard that fails.
+                Err(Error::Refused(cause)) if topics > 0 => break cause,
+                cut => cut?,
+            };
+            let copied = self.copy(Some(cut), Some(hold)).await;
+            released.await.expect("the task does not panic, and is not aborted elsewhere");
+
+            let Err(error @ Error::Overtaken { topic, .. }) = &copied else { return copied.map(Some) };
+            self.warnings.clear();
+            self.overtaken.push(topic.clone());
+            if self.overtaken.len() == CUTS_MAX {
+                break error.to_string();
+            }
+            (self.on_wait)(&format!("{error}; continuing with a newer cut"));
+        };
+        self.warnings.push(format!("{NOT_CONSISTENT}: {cause}"));
+        Ok(None)
+    }
+
+    async fn copy(&mut self, cut: Option<ConsistentCut>, hold: Option<RetentionHold>) -> Result<Manifest, Error> {
+        let BackupOptions { topics, no_credentials } = self.options;
+        let has_credentials = !no_credentials && self.level >= Feature::ConsistentCuts.level();
+        let cluster =
+            if topics.is_empty() { Some(definitions::cluster(self.client, has_credentials).await?) } else { None };
+        let exports = self.level >= Feature::Backups.level();
+        let described = definitions::topics(self.client, topics, exports, cut, &mut self.warnings).await?;
+        let delayed: u64 = described.iter().flat_map(|topic| &topic.pending).map(|pending| pending.delayed).sum();
+        self.warnings.extend((!exports && delayed > 0).then(|| {
+            format!(
+                "delayed events that are not yet due were omitted ({delayed}): backing them up requires feature level {}",
+                Feature::Backups.level()
+            )
+        }));
+
+        let mut copies = self.plan(&described, hold).await?;
+        // Data that can disappear comes first. Open transactions can end while the other partitions are copied.
+        copies.sort_by_key(|(_, copy)| {
+            (!self.overtaken.contains(&copy.topic), !copy.has_delayed(), copy.stable < copy.end, copy.hold.is_none())
+        });
+        let mut manifest = Manifest { topics: Vec::new(), cluster };
+        for TopicSnapshot { mut topic, partitions, .. } in described {
+            topic.partitions = vec![Partition::default(); partitions.len()];
+            manifest.topics.push(topic);
+        }
+        self.copy_all(copies, &mut manifest).await?;
+        Ok(manifest)
+    }
+
+    async fn plan(&self, described: &[TopicSnapshot], hold: Option<RetentionHold>) -> Result<Vec<TopicPart>, Error> {
+        let list_objects = async |snapshot: &TopicSnapshot| match snapshot.retention.compacted() {
+            // A compacted topic is always copied in full. Earlier objects may hold keys whose tombstones have since been
+            // compacted away, so reusing them could resurrect deleted keys.
+            true => Ok(BTreeMap::new()),
+            false => self.location.list_objects(&location::topic(&self.cluster, snapshot.topic.id)).await,
+        };
+        let existing = try_all(described.iter().map(&list_objects)).await?;
+
+        let mut copies = Vec::new();
+        for (number, (snapshot, mut there)) in described.iter().zip(existing).enumerate() {
+            let TopicSnapshot { topic, partitions, pending, retention, cuts } = snapshot;
+            for (partition, offsets) in partitions.iter().enumerate() {
+                let copy = PartitionBackup {
+                    client: self.client.in_namespace(&topic.namespace),
+                    location: self.location.clone(),
+                    directory: location::topic(&self.cluster, topic.id),
+                    topic: topic.name.clone(),
+                    partition: offsets.partition,
+                    start: offsets.start_offset(),
+                    end: offsets.end_offset(),
+                    stable: offsets.stable_offset.unwrap_or(offsets.end_offset()),
+                    is_transactional: offsets.stable_offset.is_some(),
+                    gaps: offsets.gaps.clone(),
+                    compacted: retention.compacted(),
+                    allows_gaps: self.level >= Feature::SparseBackups.level(),
+                    pending: if self.level >= Feature::Backups.level() {
+                        pending[partition]
+                    } else {
+                        Pending::default()
+                    },
+                    cut: cuts.get(partition).cloned(),
+                    hold: hold.clone().filter(|_| retention.compacted() || retention.acked()),
+                    existing: there.remove(&offsets.partition).unwrap_or_default(),
+                    progress: self.progress.clone(),
+                    on_wait: self.on_wait.clone(),
+                    written: 0,
+                };
+                copies.push((number, copy));
+            }
+        }
+        Ok(copies)
+    }
+
+    /// Copies partitions concurrently and records them in `manifest`.
+    async fn copy_all(&mut self, copies: Vec<TopicPart>, manifest: &mut Manifest) -> Result<(), Error> {
+        let run = |(topic, copy): TopicPart| {
+            let partition = copy.partition as usize;
+            let copying = AbortOnDropHandle::new(tokio::spawn(copy.run()));
+            async move { (topic, partition, copying.await.expect("copies do not panic, and are not aborted elsewhere")) }
+        };
+        let mut running = futures::stream::iter(copies).map(run).buffer_unordered(CONCURRENT_PARTITIONS_MAX);
+        let mut deleted = BTreeSet::new();
+        let mut trimmed = BTreeSet::new();
+        while let Some((topic, partition, copied)) = running.next().await {
+            match copied {
+                Ok(copied) => {
+                    manifest.topics[topic].partitions[partition] = copied.partition;
+                    self.written += copied.written;
+                    trimmed.extend(copied.lacks_unconsumed.then(|| manifest.topics[topic].name.clone()));
+                }
+                // A full backup omits a topic that is deleted while it runs.
+                Err(Error::Cluster(error)) if manifest.cluster.is_some() && error.code() == ErrorCode::UnknownTopic => {
+                    deleted.insert(topic);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let mut numbers = 0..;
+        manifest.topics.retain(|_| numbers.next().is_some_and(|number| !deleted.contains(&number)));
+
+        // The next cut has little left to copy. If a group is so far behind that retention overtakes it each time, this is the best there is.
+        for topic in trimmed {
+            let error = Error::Overtaken {
+                topic,
+                cause: "events that a group had not consumed were deleted before they were copied",
+            };
+            if self.overtaken.len() + 1 < CUTS_MAX {
+                return Err(error);
+            }
+            self.warnings.push(error.to_string());
+        }
+        Ok(())
+    }
 }
 
 /// Whether a name has the form of a backup's ID, such as `20261220T020000Z-3f9a`.
@@ -146,10 +274,15 @@ pub(crate) fn is_id(name: &str) -> bool {
 }
 
 /// Returns a new ID, made of the current time and a random suffix, and that time as Unix time in milliseconds.
-fn new_id() -> (String, u64) {
+pub(crate) fn new_id() -> (String, u64) {
     let now = SystemTime::now();
     let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let date = humantime::format_rfc3339_seconds(now).to_string().replace([':', '-'], "");
-    let chance = RandomState::new().hash_one(()) & 0xffff;
+    let chance = random() & 0xffff;
     (format!("{date}-{chance:04x}"), u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Returns a random number that is not suitable for secrets.
+pub(crate) fn random() -> u64 {
+    RandomState::new().hash_one(())
 }

@@ -1,8 +1,9 @@
-//! Translates offsets and group cursors for a partition whose events are renumbered by republishing.
+//! Adjusts offsets and group cursors to the events that a restored partition has.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
-use weft_proto::v1::GroupCursor;
+use weft_proto::v1::{AckedRange, GroupCursor};
 
 /// The offsets at which a partition's backup has events.
 #[derive(Clone, Debug, Default)]
@@ -41,8 +42,8 @@ impl SavedOffsets {
 /// Maps the offsets of a partition's backup to those of the restored partition.
 #[derive(Clone, Debug)]
 pub(crate) enum Numbering {
-    /// The events keep their offsets.
-    Kept,
+    /// The events keep their offsets. Nothing can be acked from `end` on, although a group may have passed aborted records there.
+    Kept { end: u64 },
     /// The events are stored consecutively from `first`.
     Consecutive { first: u64, saved: SavedOffsets },
 }
@@ -51,7 +52,7 @@ impl Numbering {
     /// Returns an event's new offset. An offset without an event maps to the next event's.
     pub(crate) fn offset(&self, offset: u64) -> u64 {
         match self {
-            Numbering::Kept => offset,
+            Numbering::Kept { .. } => offset,
             Numbering::Consecutive { first, saved } => first + saved.count_below(offset),
         }
     }
@@ -60,15 +61,30 @@ impl Numbering {
     pub(crate) fn acked(&self, cursor: &GroupCursor) -> Vec<(u64, u64)> {
         let above = cursor.acked.iter().map(|range| range.first..range.last.saturating_add(1));
         let ranges = std::iter::once(0..cursor.acked_below).chain(above);
-        let ranges = ranges.map(|range| self.offset(range.start)..self.offset(range.end));
+        let end = if let Numbering::Kept { end } = self { *end } else { u64::MAX };
+        let ranges = ranges.map(|range| self.offset(range.start)..self.offset(range.end).min(end));
         ranges.filter(|range| !range.is_empty()).map(|range| (range.start, range.end - 1)).collect()
     }
 }
 
+/// Removes the acks of some offsets from a cursor.
+pub(crate) fn unack(cursor: &mut GroupCursor, offsets: &[u64]) {
+    let offsets: BTreeSet<u64> = offsets.iter().copied().collect();
+    let mut ranges = Vec::new();
+    for (mut first, last) in (Numbering::Kept { end: u64::MAX }).acked(cursor) {
+        for &offset in offsets.range(first..=last) {
+            ranges.extend((first < offset).then(|| AckedRange { first, last: offset - 1 }));
+            first = offset + 1;
+        }
+        ranges.extend((first <= last).then_some(AckedRange { first, last }));
+    }
+    cursor.acked_below =
+        if ranges.first().is_some_and(|range| range.first == 0) { ranges.remove(0).last + 1 } else { 0 };
+    cursor.acked = ranges;
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
-    use weft_proto::v1::AckedRange;
-
     use super::*;
 
     pub(crate) fn consecutive(first: u64, runs: &[(u64, u64)]) -> Numbering {
@@ -87,6 +103,18 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn unacks_any_subset_of_offsets() {
+        for subset in 0..128 {
+            let offsets: Vec<u64> = (0..7).filter(|offset| subset >> offset & 1 == 1).collect();
+            let mut cursor =
+                GroupCursor { acked_below: 3, acked: vec![AckedRange { first: 4, last: 5 }], ..GroupCursor::default() };
+            unack(&mut cursor, &offsets);
+            let acked = (0..cursor.acked_below).chain(cursor.acked.iter().flat_map(|range| range.first..=range.last));
+            assert!(acked.eq([0, 1, 2, 4, 5].into_iter().filter(|offset| !offsets.contains(offset))), "{offsets:?}");
+        }
+    }
+
+    #[test]
     fn acked_ranges_follow_their_events() {
         let cursor = |acked_below, acked: &[(u64, u64)]| GroupCursor {
             acked_below,
@@ -96,6 +124,6 @@ pub(crate) mod tests {
         let trimmed = consecutive(0, &[(100, 110), (115, 120)]);
         assert_eq!(trimmed.acked(&cursor(104, &[(106, 106), (111, 113), (118, 119)])), [(0, 3), (6, 6), (13, 14)]);
         assert!(trimmed.acked(&cursor(0, &[])).is_empty() && trimmed.acked(&cursor(50, &[])).is_empty());
-        assert_eq!(Numbering::Kept.acked(&cursor(4, &[(6, 7)])), [(0, 3), (6, 7)]);
+        assert_eq!(Numbering::Kept { end: 8 }.acked(&cursor(4, &[(6, 9), (11, 12)])), [(0, 3), (6, 7)]);
     }
 }

@@ -1,17 +1,18 @@
 //! Reads the cluster metadata that a backup contains.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_common::Feature;
 use weft_proto::v1::{
-    ConfigureServiceRequest, Handler, PartitionDescription, Schedule, Schema, Topic, TopicDescription,
+    ConfigureServiceRequest, Handler, PartitionDescription, PartitionExport, Retention, Schedule, Schema, Topic,
+    TopicDescription,
 };
 use weft_sdk::{Client, ErrorCode};
 
 use crate::concurrent::try_all;
+use crate::credentials::Credentials;
+use crate::cut::{ConsistentCut, PartitionCut};
 use crate::error::Error;
 use crate::export::Pending;
 use crate::kafka_groups::KafkaOffsetsByTopic;
@@ -33,37 +34,49 @@ pub(crate) struct TopicSnapshot {
     pub(crate) partitions: Vec<PartitionDescription>,
     /// Each partition's delayed events and redeliveries, which only an export returns.
     pub(crate) pending: Vec<Pending>,
-    /// Whether the topic is compacted.
-    pub(crate) compacted: bool,
+    pub(crate) retention: Retention,
+    /// One for each partition, or none if the backup has no cut.
+    pub(crate) cuts: Vec<PartitionCut>,
 }
 
 /// Reads the named topics, or those of all namespaces if `named` is empty. `exports` is whether the cluster can export
-/// partitions.
+/// partitions. Without a cut, positions are read in an order that can repeat work, but loses none.
 pub(crate) async fn topics(
     client: &Client,
     named: &[String],
     exports: bool,
+    mut cut: Option<ConsistentCut>,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<TopicSnapshot>, Error> {
     let mut found = Vec::new();
     if named.is_empty() {
         found = client.in_namespace(ALL).topics().list().await?;
     }
-    for name in named {
+    for name in BTreeSet::from_iter(named) {
         found.extend(client.topics().describe(name).await?.topic);
     }
-    let mut namespaces = BTreeMap::new();
-    for topic in &found {
-        if let Entry::Vacant(new) = namespaces.entry(topic.namespace.clone()) {
-            new.insert(NamespaceResources::read(&client.in_namespace(&topic.namespace)).await?);
-        }
+    let mut namespaces = NamespaceResources::of_topics(client, &found).await?;
+
+    let mut kafka_offsets = KafkaOffsetsByTopic::default();
+    let mut cursors = SettledCursors::new();
+    if cut.is_none() {
+        kafka_offsets = KafkaOffsetsByTopic::read(client, &found, warnings).await?;
+        let consumed =
+            found.iter().filter(|topic| exports && namespaces[&topic.namespace].consumed_topics.contains(&topic.name));
+        cursors = settled_cursors(client, consumed.collect()).await?;
+    }
+    if named.is_empty() && !cursors.is_empty() {
+        // A group's first dead letter creates its topic.
+        let newest = found.iter().map(|topic| topic.id).max();
+        found = client.in_namespace(ALL).topics().list().await?;
+        let created: Vec<Topic> = found
+            .iter()
+            .filter(|topic| Some(topic.id) > newest || !namespaces.contains_key(&topic.namespace))
+            .cloned()
+            .collect();
+        namespaces.extend(NamespaceResources::of_topics(client, &created).await?);
     }
 
-    let mut kafka_offsets = KafkaOffsetsByTopic::read(client, &found, warnings).await?;
-    let has_outputs = client.cluster().version().await?.feature_level >= Feature::Outputs.level();
-    let consumed =
-        found.iter().filter(|topic| has_outputs && namespaces[&topic.namespace].consumed_topics.contains(&topic.name));
-    let cursors = settled_cursors(client, consumed.collect()).await?;
     let snapshot = async |topic: &Topic| {
         let client = client.in_namespace(&topic.namespace);
         match describe(&client, topic, &namespaces[&topic.namespace], &cursors, exports).await {
@@ -80,7 +93,10 @@ pub(crate) async fn topics(
         let snapshots = try_all(topics.iter().copied().map(&snapshot)).await?;
         for (topic, snapshot) in topics.into_iter().zip(snapshots) {
             let Some(mut snapshot) = snapshot else { continue };
-            snapshot.topic.kafka_groups = kafka_offsets.take(topic);
+            match &mut cut {
+                Some(cut) => cut.rewind(&mut snapshot)?,
+                None => snapshot.topic.kafka_groups = kafka_offsets.take(topic),
+            }
             described.push(snapshot);
         }
     }
@@ -88,7 +104,7 @@ pub(crate) async fn topics(
 }
 
 /// Reads the metadata that belongs to no topic.
-pub(crate) async fn cluster(client: &Client) -> Result<Cluster, Error> {
+pub(crate) async fn cluster(client: &Client, has_credentials: bool) -> Result<Cluster, Error> {
     let services = client.in_namespace(ALL).services().list().await?;
     let roles = client.access().roles().await?;
     let grants = client.access().grants().await?;
@@ -106,6 +122,7 @@ pub(crate) async fn cluster(client: &Client) -> Result<Cluster, Error> {
         }
     }
     Ok(Cluster {
+        credentials: if has_credentials { Some(Credentials::read(client).await?) } else { None },
         services: services.iter().map(write).collect(),
         roles: roles.iter().map(write).collect(),
         grants: grants.iter().map(write).collect(),
@@ -128,6 +145,15 @@ struct NamespaceResources {
 }
 
 impl NamespaceResources {
+    /// Reads the namespaces of some topics.
+    async fn of_topics(client: &Client, topics: &[Topic]) -> Result<BTreeMap<String, NamespaceResources>, Error> {
+        let mut namespaces = BTreeMap::new();
+        for name in BTreeSet::from_iter(topics.iter().map(|topic| &topic.namespace)) {
+            namespaces.insert(name.clone(), NamespaceResources::read(&client.in_namespace(name)).await?);
+        }
+        Ok(namespaces)
+    }
+
     async fn read(client: &Client) -> Result<NamespaceResources, Error> {
         let groups = client.groups().list(None).await?;
         let handlers = client.handlers().list(None).await?.into_iter();
@@ -175,17 +201,19 @@ async fn describe(
     // Read after the end offsets, so that a restored schedule never repeats the number of a restored tick.
     let ticks = try_all(schedules.iter().map(|schedule| ticks_of(client, &schedule.name))).await?;
     let ticks = schedules.iter().zip(ticks).filter_map(|(schedule, ticks)| Some((schedule.name.clone(), ticks?)));
-    let former_ids = match exports {
-        true => client.backups().export_partition(&topic.name, 0, u64::MAX).await?.former_topic_ids,
-        false => Vec::new(),
+    let export = match exports {
+        true => client.backups().export_partition(&topic.name, 0, u64::MAX).await?,
+        false => PartitionExport::default(),
     };
     Ok(TopicSnapshot {
         partitions: answered.partitions.clone(),
         pending: Pending::of(&answered),
-        compacted: topic.retention.is_some_and(|retention| retention.compacted()),
+        retention: topic.retention.unwrap_or_default(),
+        cuts: Vec::new(),
         topic: manifest::Topic {
             id: topic.id,
-            former_ids,
+            former_ids: export.former_topic_ids,
+            histories: export.histories.iter().map(write).collect(),
             namespace: topic.namespace.clone(),
             name: topic.name.clone(),
             settings: write(topic),

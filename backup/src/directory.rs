@@ -9,7 +9,7 @@ use std::sync::Arc;
 use object_store::local::LocalFileSystem;
 
 use crate::error::Error;
-use crate::location::{DIRECTORIES, ListedFile, Stores, explained};
+use crate::location::{DIRECTORIES, ListedFile, Stores, explained, is_topic};
 
 /// Opens a directory. With `make`, creates it if it does not exist.
 pub(crate) fn open(path: PathBuf, make: bool) -> Result<Stores, Error> {
@@ -59,7 +59,16 @@ pub(crate) fn list(directory: &Path) -> io::Result<Vec<ListedFile>> {
     Ok(files)
 }
 
-/// Returns the entries whose names start with a digit, as all of a backup's do. A missing directory is empty.
+/// Like [`list`], for all directories of topics in a directory.
+pub(crate) fn list_topics(directory: &Path) -> io::Result<Vec<ListedFile>> {
+    let mut files = Vec::new();
+    for (topic, _) in entries(directory)?.iter().filter(|(name, metadata)| metadata.is_dir() && is_topic(name)) {
+        files.extend(list(&directory.join(topic))?.into_iter().map(|(path, bytes)| (format!("{topic}/{path}"), bytes)));
+    }
+    Ok(files)
+}
+
+/// Returns the entries whose names can be a backup's. A missing directory is empty.
 fn entries(directory: &Path) -> io::Result<Vec<(String, std::fs::Metadata)>> {
     let listing = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -69,7 +78,10 @@ fn entries(directory: &Path) -> io::Result<Vec<(String, std::fs::Metadata)>> {
     for entry in listing {
         let entry = entry?;
         let name = entry.file_name().into_string().ok();
-        let Some(name) = name.filter(|name| name.starts_with(|first: char| first.is_ascii_digit())) else { continue };
+        let Some(name) = name.filter(|name| name.starts_with(|first: char| first.is_ascii_digit()) || is_topic(name))
+        else {
+            continue;
+        };
         match std::fs::metadata(entry.path()) {
             // A broken link, or the temporary file of a concurrent backup.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

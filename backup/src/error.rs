@@ -18,4 +18,12 @@ pub enum Error {
     /// The arguments or the cluster's state do not allow the operation.
     #[error("{0}")]
     Refused(String),
+    /// The cluster changed before a cut was copied, so another is needed.
+    #[error("topic {topic} changed during the backup: {cause}")]
+    Overtaken {
+        /// The topic's name.
+        topic: String,
+        /// The change.
+        cause: &'static str,
+    },
 }

@@ -7,38 +7,47 @@
 //! | `events/CLUSTER-TOPIC/PARTITION/…` | A partition's stored batches, concatenated unchanged ([`object`]). Immutable |
 //! | `delayed/CLUSTER-TOPIC/PARTITION/…` | A partition's delayed events, numbered from 0, in the same format |
 //! | `backups/ID.json` | The manifest: the backup's objects and all definitions ([`manifest`]). Written last |
+//! | `locks/ID.KIND` | Exists while a backup or a prune runs ([`lock`]) |
 //!
 //! [`create()`] writes a backup, [`verify()`] checks its hashes, and [`restore()`] copies it into a cluster. They run
 //! on the caller's Tokio runtime, and copy several partitions concurrently.
 //!
 //! An interrupted backup has no manifest, so it is never listed. The next backup reuses its events and writes only new
-//! ones. An interrupted restore can be repeated, and stores no event twice. A backup is not atomic across partitions.
+//! ones. An interrupted restore can be repeated, and stores no event twice.
+//! From feature level 5, a backup holds a consistent [`cut`]. [`prune()`] deletes old backups.
 
+mod api;
 mod concurrent;
 mod create;
+mod credentials;
 mod cursors;
+mod cut;
 mod definitions;
 mod directory;
 mod error;
 mod export;
 mod kafka_groups;
 mod location;
+mod lock;
 mod manifest;
 mod message;
 mod object;
 mod outputs;
 mod partition;
+mod prune;
 mod restore;
+mod retention_hold;
 mod s3;
 mod undecided;
 mod verify;
 
 use std::sync::Arc;
 
-pub use create::{BackupReport, create};
+pub use create::{BackupOptions, BackupReport, create};
 pub use error::Error;
 pub use location::BackupLocation;
 pub use manifest::BackupSummary;
+pub use prune::{PruneOptions, PruneReport, prune};
 pub use restore::{RestoreOptions, RestoreReport, restore};
 pub use undecided::WaitNotice;
 pub use verify::{CorruptObject, VerifyReport, verify};

@@ -19,7 +19,9 @@ use crate::{directory, run_blocking, s3};
 /// The directory of the manifests.
 const BACKUPS: &str = "backups";
 /// All directories at the top of a location.
-pub(crate) const DIRECTORIES: [&str; 3] = [BACKUPS, "events", "delayed"];
+pub(crate) const DIRECTORIES: [&str; 4] = [BACKUPS, "events", "delayed", LOCKS];
+/// The directory of the lock files.
+pub(crate) const LOCKS: &str = "locks";
 /// The extension of a manifest.
 const MANIFEST: &str = ".json";
 
@@ -66,6 +68,20 @@ impl BackupLocation {
             stores.encoded = None;
         }
         Ok(BackupLocation { stores, url: url.into() })
+    }
+
+    /// Returns an empty location in this process's memory, for tests.
+    pub fn in_memory() -> BackupLocation {
+        let store = Arc::new(object_store::memory::InMemory::new());
+        BackupLocation {
+            stores: Stores { reader: store.clone(), writer: store, encoded: None, directory: None },
+            url: "memory".into(),
+        }
+    }
+
+    /// Returns the location without the backups that can only be read.
+    pub(crate) fn writable(&self) -> BackupLocation {
+        BackupLocation { stores: Stores { encoded: None, ..self.stores.clone() }, url: self.url.clone() }
     }
 
     fn failed(&self, doing: &str, error: &dyn std::error::Error) -> Error {
@@ -135,7 +151,8 @@ impl BackupLocation {
         Ok(held)
     }
 
-    async fn list(&self, prefix: &str) -> Result<Vec<ListedFile>, Error> {
+    /// Lists the files in a directory, and in its subdirectories for partitions.
+    pub(crate) async fn list(&self, prefix: &str) -> Result<Vec<ListedFile>, Error> {
         let doing = format!("list {prefix}");
         if let Some(root) = &self.stores.directory {
             let path = root.join(prefix);
@@ -151,6 +168,46 @@ impl BackupLocation {
             }
         }
         Ok(files)
+    }
+
+    /// Returns the path and size of every object of all topics. Ignores all other files.
+    pub(crate) async fn all_objects(&self) -> Result<Vec<ListedFile>, Error> {
+        let mut objects = Vec::new();
+        for top in ["events", "delayed"] {
+            let files = match self.stores.directory.clone() {
+                Some(root) => run_blocking(move || directory::list_topics(&root.join(top)))
+                    .await
+                    .map_err(|error| self.failed(&format!("list {top}"), &error))?,
+                None => self.list(top).await?,
+            };
+            for (path, bytes) in files {
+                if let [topic, partition, name] = path.split('/').collect::<Vec<_>>()[..]
+                    && is_topic(topic)
+                    && partition.parse::<u32>().is_ok()
+                    && Object::parse(name, bytes).is_some()
+                {
+                    objects.push((format!("{top}/{path}"), bytes));
+                }
+            }
+        }
+        Ok(objects)
+    }
+
+    /// Returns when a file was last written, as Unix time in milliseconds by the store's clock, or `None` if it does not exist.
+    pub(crate) async fn modified_ms(&self, path: &Path) -> Result<Option<i64>, Error> {
+        match self.stores.reader.head(path).await {
+            Ok(file) => Ok(Some(file.last_modified.timestamp_millis())),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failed(&format!("read {path}"), &error)),
+        }
+    }
+
+    /// Deletes a file if it exists.
+    pub(crate) async fn delete(&self, path: &Path) -> Result<(), Error> {
+        match self.stores.writer.delete(path).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed(&format!("delete {path}"), &error)),
+        }
     }
 
     /// Returns an object's content, or `None` if it does not exist.
@@ -195,6 +252,12 @@ pub(crate) fn topic(cluster: &str, topic: u32) -> String {
     format!("events/{cluster}-{topic}")
 }
 
+/// Whether a name has the form of a topic's directory.
+pub(crate) fn is_topic(name: &str) -> bool {
+    name.split_once('-')
+        .is_some_and(|(cluster, id)| u64::from_str_radix(cluster, 16).is_ok() && id.parse::<u32>().is_ok())
+}
+
 /// The directory of a topic's delayed events, given that of its events.
 pub(crate) fn delayed(topic: &str) -> String {
     topic.replacen("events/", "delayed/", 1)
@@ -205,7 +268,8 @@ pub(crate) fn object(topic: &str, partition: usize, object: &Object) -> Path {
     Path::from(format!("{topic}/{partition}/{}", object.name()))
 }
 
-fn manifest(id: &str) -> Path {
+/// The path of a manifest.
+pub(crate) fn manifest(id: &str) -> Path {
     Path::from(format!("{BACKUPS}/{id}{MANIFEST}"))
 }
 

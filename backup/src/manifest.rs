@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weft_proto::v1::Retention;
 
+use crate::credentials::Credentials;
 use crate::error::Error;
 use crate::object::{Object, sha256};
 
@@ -64,6 +65,8 @@ pub(crate) struct Cluster {
     /// `weft.v1.Quota`
     #[serde(default)]
     pub(crate) quotas: Vec<Value>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) credentials: Option<Credentials>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -72,6 +75,9 @@ pub(crate) struct Topic {
     /// The IDs that it had before earlier restores, newest first.
     #[serde(default)]
     pub(crate) former_ids: Vec<u32>,
+    /// `weft.v1.OffsetHistory`
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) histories: Vec<Value>,
     pub(crate) namespace: String,
     pub(crate) name: String,
     /// `weft.v1.Topic`
@@ -138,6 +144,11 @@ pub(crate) struct Ticks {
 }
 
 impl Partition {
+    /// Returns the end offset after a restore that keeps the offsets.
+    pub(crate) fn restored_end(&self) -> u64 {
+        self.objects.last().map_or(self.end, |last| last.end)
+    }
+
     /// Returns the first retained offset.
     ///
     /// Release 2 did not record it. If compaction is the topic's only retention rule, the partition starts at 0. Otherwise it starts at

@@ -17,7 +17,7 @@ pub(crate) struct Object {
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) missing: u64,
     /// The term and index of the Raft entry that stored the last batch. By Raft's log matching property, logs that
-    /// agree there also agree before it.
+    /// agree there also agree before it. The index is 0 if the object omits events that were committed after its cut.
     pub(crate) term: u64,
     pub(crate) index: u64,
     pub(crate) bytes: u64,
@@ -29,6 +29,11 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Object {
+    /// Whether another backup may include the object.
+    pub(crate) fn is_reusable(&self) -> bool {
+        self.index > 0
+    }
+
     pub(crate) fn events(&self) -> u64 {
         (self.end - self.first).saturating_sub(self.missing)
     }
@@ -82,6 +87,8 @@ pub(crate) struct ObjectWriter {
     first: u64,
     events: u64,
     last: Option<Header>,
+    /// Makes the object one that is not [reusable](Object::is_reusable).
+    pub(crate) omits_events: bool,
 }
 
 impl ObjectWriter {
@@ -107,7 +114,7 @@ impl ObjectWriter {
         let last = self.last.take()?;
         let bytes = self.bytes.split().freeze();
         let term = last.term;
-        let index = last.raft_index;
+        let index = if self.omits_events { 0 } else { last.raft_index };
         let sha256 = sha256(&bytes);
         let first = self.first;
         let end = last.end_offset();

@@ -1,8 +1,9 @@
-//! Makes a backup include the outputs of all acks that it includes.
+//! Makes a backup without a cut include the outputs and dead letters of all acks that it includes.
 //!
-//! The groups' cursors are read first. The end offsets are read once the outputs that were pending then have reached their topics.
+//! The groups' cursors are read first. The end offsets are read once the outputs that were pending then have reached their topics. An
+//! event whose dead letter stays in the outbox is saved as unacked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -10,11 +11,13 @@ use weft_proto::v1::{GroupCursor, PartitionDescription, Topic};
 use weft_sdk::{Client, ErrorCode};
 
 use crate::concurrent::try_all;
+use crate::cursors::unack;
 use crate::definitions::describe_fully;
 use crate::error::Error;
 
 /// How long to wait for a topic's pending outputs.
 const OUTPUTS_TIMEOUT: Duration = Duration::from_secs(60);
+const DEAD_LETTERS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
 /// The cursors of consumer groups, by group ID.
@@ -46,7 +49,31 @@ async fn settle(client: &Client, topic: &str) -> Result<SettledCursors, Error> {
         sleep(POLL_PAUSE).await;
         current = describe_fully(client, topic).await?.partitions;
     }
-    Ok(first.groups.into_iter().filter_map(|described| Some((described.group?.id, described.cursors))).collect())
+
+    let mut cursors: SettledCursors =
+        first.groups.into_iter().filter_map(|described| Some((described.group?.id, described.cursors))).collect();
+    let until = Instant::now() + DEAD_LETTERS_TIMEOUT;
+    for partition in first.partitions.iter().filter(|it| it.end_offset() > 0).map(|it| it.partition) {
+        let mut unsent = unsent_dead_letters(client, topic, partition).await?;
+        while !unsent.is_empty() && Instant::now() < until {
+            sleep(POLL_PAUSE).await;
+            unsent = &unsent & &unsent_dead_letters(client, topic, partition).await?;
+        }
+        for (group, cursors) in &mut cursors {
+            let offsets: Vec<u64> = unsent.range((*group, 0)..=(*group, u64::MAX)).map(|(_, offset)| *offset).collect();
+            cursors
+                .iter_mut()
+                .filter(|cursor| cursor.partition == partition)
+                .for_each(|cursor| unack(cursor, &offsets));
+        }
+    }
+    Ok(cursors)
+}
+
+/// Returns the group ID and offset of each event in the outbox.
+async fn unsent_dead_letters(client: &Client, topic: &str, partition: u32) -> Result<BTreeSet<(u32, u64)>, Error> {
+    let groups = client.backups().export_partition(topic, partition, u64::MAX).await?.unsent_dead_letters;
+    Ok(groups.iter().flat_map(|unsent| unsent.offsets.iter().map(|offset| (unsent.group, *offset))).collect())
 }
 
 /// Whether outputs that were pending `then` may still be pending `now`.

@@ -3,11 +3,13 @@
 use weft_proto::v1::{OffsetGap, PartitionDescription};
 use weft_sdk::{Client, ErrorCode, Observer, StartAt};
 
+use crate::cut::PartitionCut;
 use crate::definitions::describe_fully;
 use crate::error::Error;
 use crate::export::Pending;
 use crate::manifest::Partition;
 use crate::object::{Object, ObjectWriter, chain};
+use crate::retention_hold::RetentionHold;
 use crate::{BackupLocation, Progress, WaitNotice, location, run_blocking};
 
 /// The backup of one partition.
@@ -17,7 +19,7 @@ pub(crate) struct PartitionBackup {
     /// The topic's directory in the backup location.
     pub(crate) directory: String,
     pub(crate) topic: String,
-    pub(crate) partition: usize,
+    pub(crate) partition: u32,
     /// The offsets to copy are `start..end`.
     pub(crate) start: u64,
     pub(crate) end: u64,
@@ -33,6 +35,10 @@ pub(crate) struct PartitionBackup {
     pub(crate) allows_gaps: bool,
     /// The delayed events and redeliveries to export in addition to the events.
     pub(crate) pending: Pending,
+    /// With a cut, `end` is never extended.
+    pub(crate) cut: Option<PartitionCut>,
+    /// Set if the hold applies to this partition.
+    pub(crate) hold: Option<RetentionHold>,
     /// The partition's objects that are already in the location.
     pub(crate) existing: Vec<Object>,
     pub(crate) progress: Progress,
@@ -41,30 +47,63 @@ pub(crate) struct PartitionBackup {
     pub(crate) written: u64,
 }
 
+/// The result of a partition's backup.
+pub(crate) struct CopiedPartition {
+    pub(crate) partition: Partition,
+    /// Bytes that were written.
+    pub(crate) written: u64,
+    /// Events that a group had not consumed at the cut were deleted before they were copied.
+    pub(crate) lacks_unconsumed: bool,
+}
+
 impl PartitionBackup {
-    /// Copies the partition. Returns its manifest entry and the number of bytes written.
-    pub(crate) async fn run(mut self) -> Result<(Partition, u64), Error> {
+    pub(crate) async fn run(mut self) -> Result<CopiedPartition, Error> {
         let exported = self.export().await?;
-        if self.pending.delayed > 0 {
+        if self.cut.is_none() && self.has_delayed() {
             // An event that became due during the export can be behind an open transaction.
             let current = self.describe().await?;
             self.end = self.end.max(current.end_offset());
             self.is_transactional |= current.stable_offset.is_some();
         }
         if self.is_transactional && self.stable < self.end {
-            self.wait_for_transactions().await?;
+            self.wait_for_transactions(self.end).await?;
         }
 
-        let objects = self.events().await?;
+        let first_start = self.start;
+        self.existing.retain(Object::is_reusable);
+        let objects = self.events().await;
+        if self.cut.is_some() && self.compacted && first_start < self.end {
+            let export = self.client.backups().export_partition(&self.topic, self.partition, u64::MAX).await?;
+            if export.compacted_below > self.stable {
+                return Err(self.overtaken("compaction may have removed values before they were copied"));
+            }
+        }
+        let objects = objects?;
+
         if self.is_transactional {
             self.end = objects.last().map_or(self.start, |last| last.end);
         }
-        Ok((Partition { start: Some(self.start), end: self.end, objects, ..exported }, self.written))
+        Ok(CopiedPartition {
+            partition: Partition { start: Some(self.start), end: self.end, objects, ..exported },
+            written: self.written,
+            lacks_unconsumed: self.cut.is_some_and(|cut| self.start > cut.unconsumed_from.max(first_start)),
+        })
+    }
+
+    pub(crate) fn overtaken(&self, cause: &'static str) -> Error {
+        Error::Overtaken { topic: self.topic.clone(), cause }
+    }
+
+    /// Whether the copy continues to the events that have superseded those that compaction removed.
+    fn follows_compaction(&self) -> bool {
+        self.compacted && self.cut.is_none()
     }
 
     async fn events(&mut self) -> Result<Vec<Object>, Error> {
         while self.start < self.end {
-            let before = chain(&self.existing, self.start, self.end, &self.gaps);
+            // A later backup's objects can have the transactions that were open at this cut.
+            let reusable_end = if self.cut.is_some() { self.stable } else { self.end };
+            let before = chain(&self.existing, self.start, reusable_end, &self.gaps);
             match self.copy_after(before).await {
                 Ok(Some(objects)) => return Ok(objects),
                 Ok(None) => {}
@@ -74,7 +113,7 @@ impl PartitionBackup {
                     if start <= self.start {
                         return Err(error.into());
                     }
-                    self.start = start;
+                    self.start = start.min(self.end);
                 }
                 Err(error) => return Err(error),
             }
@@ -90,7 +129,7 @@ impl PartitionBackup {
         // Reread the last saved event to check that this is the same log. A cluster whose disks were restored from
         // older copies assigns the same offsets again.
         let from = if last.is_some() { at - 1 } else { at };
-        let partition = u32::try_from(self.partition).expect("a topic has at most 1,024");
+        let partition = self.partition;
         let mut observer = self.observe(partition, from).await?;
         let mut observed_end = self.end;
         let mut writer = ObjectWriter::default();
@@ -104,7 +143,7 @@ impl PartitionBackup {
                 // The remaining offsets have no events. Compaction may have removed some, like those of any other gap.
                 gaps |= at < observed_end;
                 at = at.max(observed_end);
-                if self.compacted && std::mem::take(&mut gaps) {
+                if self.follows_compaction() && std::mem::take(&mut gaps) {
                     self.end = self.end.max(self.current_offsets().await?.1);
                 }
                 observed_end = self.end;
@@ -124,6 +163,18 @@ impl PartitionBackup {
             if at == reused_end && self.learn_gap(OffsetGap { start: at, end: header.base_offset }) {
                 return Ok(None);
             }
+            if self.cut.is_some() && header.base_offset >= self.end {
+                at = self.end;
+                break;
+            }
+            if self.cut.as_ref().is_some_and(|cut| cut.excludes(header)) {
+                if !writer.omits_events {
+                    objects.extend(self.write(&mut writer, self.directory.clone()).await?);
+                }
+                writer.omits_events = true;
+                at = header.end_offset();
+                continue;
+            }
             if !writer.takes(&stored.batch, self.allows_gaps) {
                 objects.extend(self.write(&mut writer, self.directory.clone()).await?);
             }
@@ -131,7 +182,7 @@ impl PartitionBackup {
             at = header.end_offset();
             writer.push(&stored.batch);
             (self.progress)(stored.batch.bytes().len() as u64);
-            if self.compacted && at >= self.end && std::mem::take(&mut gaps) {
+            if self.follows_compaction() && at >= self.end && std::mem::take(&mut gaps) {
                 // An event that was compacted away before it was read may have been superseded by one beyond the end.
                 // Extend the end to include it.
                 self.end = self.end.max(self.current_offsets().await?.1);
@@ -160,9 +211,10 @@ impl PartitionBackup {
     }
 
     /// Reads from an offset on. Only a compacted partition is followed past its end, and only if an event is certain to arrive.
-    async fn observe(&self, partition: u32, from: u64) -> Result<Observer, Error> {
+    pub(crate) async fn observe(&self, partition: u32, from: u64) -> Result<Observer, Error> {
         let subscriber = self.client.subscriber(&self.topic).partition(partition).start(StartAt::Offset(from));
-        let subscriber = if self.compacted && !self.is_transactional { subscriber } else { subscriber.until_end() };
+        let subscriber =
+            if self.follows_compaction() && !self.is_transactional { subscriber } else { subscriber.until_end() };
         Ok(subscriber.observe().await?)
     }
 
@@ -173,9 +225,10 @@ impl PartitionBackup {
         directory: String,
     ) -> Result<Option<Object>, Error> {
         let mut full = std::mem::take(writer);
+        writer.omits_events = full.omits_events;
         let Some((object, bytes)) = run_blocking(move || full.finish()).await else { return Ok(None) };
         self.written += object.bytes;
-        self.location.put(&location::object(&directory, self.partition, &object), bytes).await?;
+        self.location.put(&location::object(&directory, self.partition as usize, &object), bytes).await?;
         Ok(Some(object))
     }
 
@@ -187,6 +240,6 @@ impl PartitionBackup {
 
     async fn describe(&self) -> Result<PartitionDescription, Error> {
         let described = describe_fully(&self.client, &self.topic).await?;
-        Ok(described.partitions.into_iter().nth(self.partition).unwrap_or_default())
+        Ok(described.partitions.into_iter().nth(self.partition as usize).unwrap_or_default())
     }
 }

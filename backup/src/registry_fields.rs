@@ -8,9 +8,11 @@ use prost_reflect::{Kind, MessageDescriptor};
 
 /// Messages, and their fields that a backup contains and a restore sets. The test descends into these fields.
 const BACKED_UP: &[(&str, &str)] = &[
-    ("RegistryState", "topics groups services schedules schemas roles grants quotas"),
+    ("RegistryState", "topics groups services schedules schemas roles grants quotas tokens"),
+    ("TokenRecord", "id principal groups secret_sha256 expires_ms"),
     ("TopicRecord", "id namespace name partitions event_bytes_max dedup_window_ms retention former_ids partitioner"),
-    ("TopicRecord", "earlier_partitions event_bytes_peak kafka_settings"),
+    ("TopicRecord", "earlier_partitions event_bytes_peak kafka_settings histories"),
+    ("OffsetHistory", "floor ends"),
     ("Retention", "age_ms partition_bytes acked compacted compact_after_ms compact_within_ms tombstones_ms"),
     ("GroupRecord", "topic name ack_deadline_ms settings handler"),
     ("GroupSettings", "ack_deadline_ms max_deliveries backoff_first_ms backoff_max_ms backoff_factor backoff_jitter"),
@@ -70,7 +72,7 @@ const EXCLUDED: &[(&str, &str, &str)] = &[
     ("RegistryState", "instances", "instances register again, at their new addresses"),
     ("RegistryState", "slot_tables slot_epoch", "slots are assigned again, with epochs that follow the clock"),
     ("RegistryState", "observers", "named observers are listed again when they connect"),
-    ("RegistryState", "tokens", "a backup must not hold credentials"),
+    ("TokenRecord", "created_ms", CREATION_TIME),
     ("TopicRecord", "pool", "there is only the default pool"),
     ("TopicRecord", "created_ms", CREATION_TIME),
     ("TopicRecord", "offset_floor", "a restore begins a new history"),

@@ -34,6 +34,8 @@ pub(crate) fn open(location: &str) -> Result<Stores, Error> {
         return Err(Error::Refused("the bucket is missing: write s3://BUCKET/PREFIX".to_owned()));
     }
     let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_allow_http(true).with_retry(retry()?);
+    // Objects are deleted one at a time, and not all stores have the bulk operation.
+    let builder = builder.with_disable_bulk_delete(true);
     let machine = std::env::var(MACHINE_DISABLED).is_ok_and(|disabled| disabled.eq_ignore_ascii_case("false"));
     if let Some(missing) = missing(&builder, machine) {
         return Err(Error::Refused(format!(

@@ -21,12 +21,12 @@ const POLL_PAUSE_MIN: Duration = Duration::from_millis(50);
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 impl PartitionBackup {
-    /// Waits until every transaction with a record below `self.end` has ended. Later transactions are not waited for.
-    pub(crate) async fn wait_for_transactions(&self) -> Result<(), Error> {
+    /// Waits until every transaction with a record below `end` has ended. Later transactions are not waited for.
+    pub(crate) async fn wait_for_transactions(&self, end: u64) -> Result<(), Error> {
         let subject = format!("an open Kafka transaction in partition {} of topic {}", self.partition, self.topic);
         let began = Instant::now();
         let mut is_reported = false;
-        while self.current_offsets().await?.1 < self.end {
+        while self.current_offsets().await?.1 < end {
             let waited = began.elapsed();
             if waited >= DECISION_TIMEOUT {
                 return Err(Error::Refused(format!(

@@ -175,8 +175,8 @@ async fn bind(target: &TopicRestore, handler: &Value) -> Result<Option<String>, 
     Ok(refusal(format!("handler of group {} of topic {}", handler.group, target.full_name()), bound))
 }
 
-/// Restores roles, grants, services and quotas. Quotas come last, because they could block the rest.
-pub(super) async fn cluster(client: &Client, cluster: &Cluster) -> Result<Vec<String>, Error> {
+/// Restores roles, grants and credentials, and returns the rejections.
+pub(super) async fn access(client: &Client, cluster: &Cluster) -> Result<Vec<String>, Error> {
     let access = client.access();
     let mut refused = Vec::new();
     for role in &cluster.roles {
@@ -190,6 +190,16 @@ pub(super) async fn cluster(client: &Client, cluster: &Cluster) -> Result<Vec<St
         let granted = access.grant(&grant.role, &grant.to).await;
         refused.extend(refusal(format!("role {} for {}", grant.role, grant.to), granted));
     }
+    if let Some(credentials) = &cluster.credentials {
+        refused.extend(credentials.restore(client).await?);
+    }
+    Ok(refused)
+}
+
+/// Restores services and quotas. Quotas come last, because they could block the rest.
+pub(super) async fn cluster(client: &Client, cluster: &Cluster) -> Result<Vec<String>, Error> {
+    let access = client.access();
+    let mut refused = Vec::new();
     let described: Vec<v1::ConfigureServiceRequest> =
         cluster.descriptors.iter().map(message).collect::<Result<_, _>>()?;
     let restore_service = async |service: &Value| {

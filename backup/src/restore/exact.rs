@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
-use weft_proto::v1::{GroupCursor, RestoreChunk, RestoreProgress, RestoreTopicRequest, Topic};
+use weft_proto::v1::{GroupCursor, RestoreChunk, RestoreHistoriesRequest, RestoreProgress, RestoreTopicRequest, Topic};
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
 use super::chunks::{Chunker, read_object, read_retained};
 use super::plan::{Method, TopicRestore};
 use super::{CopyStats, retry_unknown_outcome};
+use crate::api;
 use crate::definitions::describe_fully;
 use crate::error::Error;
 use crate::manifest::Partition;
@@ -45,6 +46,24 @@ pub(super) async fn create_topics(client: &Client, targets: &[TopicRestore]) -> 
         }
     }
     Ok(())
+}
+
+/// Makes a topic's Kafka offsets continue those in the backup. Returns a warning if they cannot.
+pub(super) async fn restore_histories(target: &TopicRestore) -> Result<Option<String>, Error> {
+    let request = RestoreHistoriesRequest {
+        topic: target.name.clone(),
+        earlier: target.source.histories.iter().map(read).collect::<Result<_, _>>().map_err(Error::Damaged)?,
+        ends: target.source.partitions.iter().map(Partition::restored_end).collect(),
+        ..RestoreHistoriesRequest::default()
+    };
+    match api::restore_histories(&target.client, request).await {
+        // An earlier attempt has passed this step.
+        Err(error) if error.code() == ErrorCode::FailedPrecondition => Ok(None),
+        Err(error) if error.code() == ErrorCode::InvalidArgument => {
+            Ok(Some(format!("Kafka clients will see other offsets in topic {}: {error}", target.full_name())))
+        }
+        restored => Ok(restored.map(|()| None)?),
+    }
 }
 
 /// Whether a topic's events are from an earlier attempt that kept their offsets.

@@ -98,16 +98,16 @@ mod tests {
 
     #[test]
     fn offsets_follow_their_events() {
-        assert_eq!(restored(Numbering::Kept, &[]), [committed("copy", 104)]);
+        assert_eq!(restored(Numbering::Kept { end: 110 }, &[]), [committed("copy", 104)]);
         assert_eq!(restored(consecutive(0, &[(100, 110)]), &[]), [committed("copy", 4)]);
     }
 
     #[test]
     fn never_rewinds_a_group() {
-        assert_eq!(restored(Numbering::Kept, &[committed("copy", 104)]), []);
-        assert_eq!(restored(Numbering::Kept, &[committed("a", 0), committed("copy", 109)]), []);
+        assert_eq!(restored(Numbering::Kept { end: 110 }, &[committed("copy", 104)]), []);
+        assert_eq!(restored(Numbering::Kept { end: 110 }, &[committed("a", 0), committed("copy", 109)]), []);
         assert_eq!(
-            restored(Numbering::Kept, &[committed("copy", 0), committed("orders", 109)]),
+            restored(Numbering::Kept { end: 110 }, &[committed("copy", 0), committed("orders", 109)]),
             [committed("copy", 104)]
         );
     }

@@ -16,6 +16,7 @@ use std::time::SystemTime;
 
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
+use weft_common::Feature;
 use weft_sdk::{Client, Retry};
 
 use crate::concurrent::try_all;
@@ -50,6 +51,8 @@ pub struct RestoreOptions {
     pub no_verify: bool,
     /// Topics get no retention policy, so events that have become too old since the backup are not deleted.
     pub no_retention: bool,
+    /// Omits the backup's tokens and other credentials.
+    pub no_credentials: bool,
 }
 
 impl RestoreOptions {
@@ -102,6 +105,10 @@ pub async fn restore(
         ..RestoreReport::default()
     };
     exact::create_topics(client, &plan.targets).await?;
+    if plan.level >= Feature::ConsistentCuts.level() {
+        let targets = plan.targets.iter().filter(|target| target.method == Method::Exact);
+        restored.warnings.extend(try_all(targets.map(exact::restore_histories)).await?.into_iter().flatten());
+    }
 
     let permits = Arc::new(Semaphore::new(CONCURRENT_PARTITIONS_MAX));
     let copies = plan.targets.iter().map(|target| {
@@ -146,6 +153,10 @@ pub async fn restore(
             }
             Method::Republish => {}
         }
+    }
+    // Handlers and queued calls are authorized when they start.
+    if let Some(cluster) = &plan.cluster {
+        restored.refused.extend(definitions::access(client, cluster).await?);
     }
     if !options.append && !options.is_copy() {
         schedules::resume(&plan.targets, now_ms(), &mut restored).await?;

@@ -23,6 +23,8 @@ const NOT_KEPT: &str = "was restored without its original log times, and without
 /// The topics and metadata to restore.
 pub(super) struct RestorePlan {
     pub(super) backup: String,
+    /// The cluster's feature level.
+    pub(super) level: u32,
     pub(super) targets: Vec<TopicRestore>,
     /// The metadata that belongs to no topic, if it is to be restored.
     pub(super) cluster: Option<Cluster>,
@@ -81,7 +83,7 @@ impl RestorePlan {
         };
         let (head, manifest) = location.manifest(&backup).await?;
         let Manifest { topics, cluster } = manifest;
-        let cluster = cluster.filter(|_| options.topics.is_empty() && !options.append && !options.is_copy());
+        let mut cluster = cluster.filter(|_| options.topics.is_empty() && !options.append && !options.is_copy());
         let topics = without(topics, client.namespace(), &options.exclude, &backup)?;
         let topics = by_target_name(wanted(topics, client.namespace(), &options.topics, &backup)?, options)?;
         // Only administrators of the cluster may list quotas. Others learn of them when a topic is rejected.
@@ -90,7 +92,20 @@ impl RestorePlan {
             quotas => Some(quotas?),
         };
         let mut warnings = Vec::new();
-        let method = choose_method(client, options, quotas.is_some(), &mut warnings).await?;
+        let level = client.cluster().status().await?.feature_level;
+        let method = choose_method(level, options, quotas.is_some(), &mut warnings);
+        if let Some(cluster) = &mut cluster
+            && let Some(mut credentials) =
+                cluster.credentials.take().filter(|it| !options.no_credentials && *it != Default::default())
+        {
+            if level >= Feature::ConsistentCuts.level() && quotas.is_some() {
+                credentials.add_later_revocations(location, &head).await?;
+                cluster.credentials = Some(credentials);
+            } else {
+                warnings
+                    .push("credentials were not restored: that requires feature level 5 and the admin role".to_owned());
+            }
+        }
 
         let mut targets = Vec::new();
         for ((namespace, name), source) in topics {
@@ -118,7 +133,7 @@ impl RestorePlan {
             }
         }
         within_quotas(client, quotas.unwrap_or_default(), &new).await?;
-        Ok(RestorePlan { backup, targets, cluster, warnings })
+        Ok(RestorePlan { backup, level, targets, cluster, warnings })
     }
 
     /// Reads and checks every object that will be restored.
@@ -166,16 +181,10 @@ fn named(
 }
 
 /// Returns the best method that the cluster and the caller's permissions allow, and warns if offsets cannot be kept.
-async fn choose_method(
-    client: &Client,
-    options: &RestoreOptions,
-    is_admin: bool,
-    warnings: &mut Vec<String>,
-) -> Result<Method, Error> {
+fn choose_method(level: u32, options: &RestoreOptions, is_admin: bool, warnings: &mut Vec<String>) -> Method {
     if options.append {
-        return Ok(Method::Republish);
+        return Method::Republish;
     }
-    let level = client.cluster().status().await?.feature_level;
     let needed = if level < Feature::Backups.level() {
         format!(
             "feature level {}, and the cluster runs at {level} (see `weft cluster upgrade finalize`)",
@@ -184,10 +193,10 @@ async fn choose_method(
     } else if !is_admin {
         "the admin role".to_owned()
     } else {
-        return Ok(Method::Exact);
+        return Method::Exact;
     };
     warnings.push(format!("each topic {NOT_KEPT}: keeping them requires {needed}"));
-    Ok(Method::Republish)
+    Method::Republish
 }
 
 fn source_id(backup: &str, directory: &str) -> u64 {

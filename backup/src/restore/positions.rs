@@ -42,7 +42,7 @@ pub(super) async fn of_topic(target: &TopicRestore, location: &BackupLocation) -
                 let first = first_republished_offset(held.start_offset(), saved.count_below(u64::MAX));
                 Numbering::Consecutive { first, saved }
             }
-            None => Numbering::Kept,
+            None => Numbering::Kept { end: partition.restored_end() },
         };
         redeliveries.values_mut().flatten().for_each(|offset| *offset = numbering.offset(*offset));
         all.push(Positions { numbering, redeliveries });

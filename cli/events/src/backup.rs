@@ -1,10 +1,12 @@
 //! `weft backup`: runs `weft-backup` and prints its results.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 use weft_backup::{
-    BackupLocation, BackupReport, BackupSummary, CorruptObject, Progress, RestoreOptions, RestoreReport, VerifyReport,
+    BackupLocation, BackupOptions, BackupReport, BackupSummary, CorruptObject, Progress, PruneOptions, PruneReport,
+    RestoreOptions, RestoreReport, VerifyReport,
 };
 use weft_cli_base::args::Backup as Command;
 use weft_cli_base::failure::Failure;
@@ -15,7 +17,8 @@ use super::file::{progress, size};
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     match command {
-        Command::Create { to, topics } => {
+        Command::Create { to, topics, no_credentials } => {
+            let options = BackupOptions { topics, no_credentials };
             let client = target.connect().await?;
             let location = BackupLocation::open(&to, true)?;
             let is_json = output.json;
@@ -24,8 +27,17 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                     eprintln!("weft: {notice}");
                 }
             });
-            let work = async |on_progress| weft_backup::create(&client, &location, &topics, on_progress, on_wait).await;
+            let work =
+                async |on_progress| weft_backup::create(&client, &location, &options, on_progress, on_wait).await;
             created(&with_progress(output, work).await?, output)
+        }
+        Command::Prune { from, keep_last, keep_within, dry_run } => {
+            let options = PruneOptions {
+                keep_last: keep_last.unwrap_or(NonZeroUsize::MIN),
+                keep_within: keep_within.unwrap_or_default(),
+                dry_run,
+            };
+            pruned(&weft_backup::prune(&BackupLocation::open(&from, false)?, &options).await?, dry_run, output)
         }
         Command::List { from } => list(&weft_backup::list(&BackupLocation::open(&from, false)?).await?, output),
         Command::Verify { from, backup } => {
@@ -33,7 +45,19 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             let work = async |on_progress| weft_backup::verify(&location, backup.as_deref(), on_progress).await;
             verified(&with_progress(output, work).await?, output)
         }
-        Command::Restore { from, backup, topics, exclude, name, prefix, into, append, no_verify, no_retention } => {
+        Command::Restore {
+            from,
+            backup,
+            topics,
+            exclude,
+            name,
+            prefix,
+            into,
+            append,
+            no_verify,
+            no_retention,
+            no_credentials,
+        } => {
             if name.is_some() && topics.len() > 1 {
                 return Err(Failure::invalid("--as requires exactly one --topic"));
             }
@@ -49,6 +73,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 append,
                 no_verify,
                 no_retention,
+                no_credentials,
             };
             let work = async |on_progress| weft_backup::restore(&client, &location, &options, on_progress).await;
             restored(&with_progress(output, work).await?, output)
@@ -97,6 +122,28 @@ fn created(created: &BackupReport, output: &mut Output) -> Result<(), Failure> {
         size(*written)
     );
     output.print_result(&object, sentence)
+}
+
+fn pruned(report: &PruneReport, dry_run: bool, output: &mut Output) -> Result<(), Failure> {
+    let PruneReport { deleted, kept, objects, bytes, is_deferred } = report;
+    if output.json {
+        return output.line(json!({
+            "deleted": deleted, "kept": kept, "objects": objects, "bytes": bytes, "deferred": is_deferred, "dry_run": dry_run,
+        }));
+    }
+    if *is_deferred {
+        warn(&["a backup is running, so unused data was left for the next prune".to_owned()], output);
+    }
+    let verb = if dry_run { "would delete" } else { "deleted" };
+    for id in deleted {
+        output.line(format_args!("{verb} backup {id}"))?;
+    }
+    output.line(format_args!(
+        "{verb} {} ({}), keeping {}",
+        plural(objects, "object"),
+        size(*bytes),
+        plural(kept, "backup")
+    ))
 }
 
 fn list(heads: &[BackupSummary], output: &mut Output) -> Result<(), Failure> {

@@ -1,5 +1,8 @@
 //! `weft backup`.
 
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
 use clap::Subcommand;
 
 /// Explains backup locations in the help of each command.
@@ -26,6 +29,31 @@ Examples:
         /// Back up only this topic, without roles, grants and services. Repeatable. Default: the whole cluster.
         #[arg(long = "topic", value_name = "TOPIC")]
         topics: Vec<String>,
+        /// Omit credentials, such as the hashes of tokens. After a restore, clients then need new ones.
+        #[arg(long)]
+        no_credentials: bool,
+    },
+    /// Delete old backups, and the data that no remaining backup needs.
+    ///
+    /// The newest backup of each cluster, and of each selection of topics, is always kept. Backups may run at the same time.
+    #[command(after_help = format!("{LOCATIONS}
+
+Examples:
+  weft backup prune --from /backup/weft --keep-last 7
+  weft backup prune --from /backup/weft --keep-within 30d --dry-run"))]
+    Prune {
+        /// Backup location.
+        #[arg(long, value_name = "LOCATION")]
+        from: String,
+        /// Keep this many of the newest backups of each cluster and selection of topics. Default with --keep-within: 1.
+        #[arg(long, value_name = "COUNT", required_unless_present = "keep_within")]
+        keep_last: Option<NonZeroUsize>,
+        /// Also keep all backups that are younger than this, such as 30d. Default: only --keep-last applies.
+        #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+        keep_within: Option<Duration>,
+        /// List the backups that would be deleted, and delete nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// List the backups at a location.
     #[command(after_help = LOCATIONS)]
@@ -90,5 +118,8 @@ Examples:
         /// become too old since the backup.
         #[arg(long, conflicts_with = "append")]
         no_retention: bool,
+        /// Do not restore credentials, such as tokens. Queued calls that were submitted with a token then fail.
+        #[arg(long)]
+        no_credentials: bool,
     },
 }

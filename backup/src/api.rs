@@ -1,0 +1,79 @@
+//! The methods of `weft.v1.Backups` that require feature level 5 and permission to administer the cluster.
+//!
+//! `backups.proto` describes their limits and errors.
+
+use std::collections::BTreeMap;
+
+use weft_proto::v1;
+use weft_sdk::{Client, Error};
+
+/// Makes one attempt to take a cut.
+pub(crate) async fn take_cut(client: &Client, hold_ms: u32) -> Result<v1::Cut, Error> {
+    let request = v1::TakeCutRequest { hold_ms };
+    client.backups().call("take a cut", request, |mut rpc, request| async move { rpc.take_cut(request).await }).await
+}
+
+/// Returns one page of a shard's part of a cut.
+pub(crate) async fn read_cut(client: &Client, id: u64, shard: u32, page: u32) -> Result<v1::CutPage, Error> {
+    let request = v1::ReadCutRequest { id, shard, page };
+    client.backups().call("read a cut", request, |mut rpc, request| async move { rpc.read_cut(request).await }).await
+}
+
+/// Returns the offsets of the events that were delayed at a cut and have been delivered since, by ticket.
+pub(crate) async fn delivered_since_cut(
+    client: &Client,
+    topic: &str,
+    partition: u32,
+    cut: v1::CutTickets,
+) -> Result<BTreeMap<u64, u64>, Error> {
+    let request = v1::ExportPartitionRequest {
+        topic: topic.to_owned(),
+        namespace: client.namespace().to_owned(),
+        partition,
+        from_ticket: u64::MAX,
+        since_cut: Some(cut),
+    };
+    client
+        .backups()
+        .call("export a partition", request, |mut rpc, request| async move { rpc.export_partition(request).await })
+        .await
+        .map(|export| export.delivered_tickets)
+}
+
+/// Renews a retention hold, or ends it if `release` is set.
+pub(crate) async fn hold_retention(client: &Client, holder: u64, release: bool) -> Result<(), Error> {
+    let request = v1::HoldRetentionRequest { holder, release };
+    client
+        .backups()
+        .call("hold retention", request, |mut rpc, request| async move { rpc.hold_retention(request).await })
+        .await
+        .map(drop)
+}
+
+/// Sets the histories of an empty topic in the client's namespace.
+pub(crate) async fn restore_histories(client: &Client, histories: v1::RestoreHistoriesRequest) -> Result<(), Error> {
+    let request = v1::RestoreHistoriesRequest { namespace: client.namespace().to_owned(), ..histories };
+    client
+        .backups()
+        .call("restore histories", request, |mut rpc, request| async move { rpc.restore_histories(request).await })
+        .await
+        .map(drop)
+}
+
+/// Returns the hashes of all tokens, and the IDs of revoked ones.
+pub(crate) async fn export_tokens(client: &Client) -> Result<v1::SavedTokens, Error> {
+    let request = v1::ExportTokensRequest {};
+    client
+        .backups()
+        .call("export tokens", request, |mut rpc, request| async move { rpc.export_tokens(request).await })
+        .await
+}
+
+/// Applies revocations, and adds tokens.
+pub(crate) async fn restore_tokens(client: &Client, request: v1::SavedTokens) -> Result<(), Error> {
+    client
+        .backups()
+        .call("restore tokens", request, |mut rpc, request| async move { rpc.restore_tokens(request).await })
+        .await
+        .map(drop)
+}

@@ -1,0 +1,85 @@
+//! Backs up and restores what clients log in with.
+//!
+//! The rules for every kind of credential:
+//!
+//! - A backup holds only verifiers, such as hashes, and never a secret with which a client can log in.
+//! - Only a full backup has them, and only a full restore applies them. `--no-credentials` omits them from either.
+//! - Reading and restoring them requires permission to administer the cluster, and feature level 5.
+//! - A restore never replaces a credential that the cluster has, and does not bring back a token that is known to be revoked.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use weft_proto::v1::{SavedToken, SavedTokens};
+use weft_sdk::Client;
+
+use crate::BackupLocation;
+use crate::api;
+use crate::error::Error;
+use crate::manifest::BackupSummary;
+use crate::message::{read, write};
+
+/// Tokens or revocations in one request.
+const TOKENS_PER_REQUEST: usize = 100;
+
+/// The credentials in a manifest. Each kind is a field with a default.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Credentials {
+    /// `weft.v1.SavedToken`
+    tokens: Vec<Value>,
+    /// The IDs of revoked tokens, oldest first.
+    revoked_tokens: Vec<String>,
+}
+
+impl Credentials {
+    /// Reads the credentials of a cluster at feature level 5.
+    pub(crate) async fn read(client: &Client) -> Result<Credentials, Error> {
+        let exported = api::export_tokens(client).await?;
+        Ok(Credentials { tokens: exported.tokens.iter().map(write).collect(), revoked_tokens: exported.revoked })
+    }
+
+    /// Adds the revocations that the newest backup of the same cluster knows, in case an older backup is restored.
+    pub(crate) async fn add_later_revocations(
+        &mut self,
+        location: &BackupLocation,
+        restored: &BackupSummary,
+    ) -> Result<(), Error> {
+        // A corrupt manifest may be the reason for restoring an older backup.
+        let mut later = Vec::new();
+        for id in location.backups().await? {
+            let head = readable(location.head(&id).await)?;
+            later.extend(head.filter(|head| head.cluster == restored.cluster && head.created_ms > restored.created_ms));
+        }
+        later.sort_by_key(|head| head.created_ms);
+        for head in later.iter().rev() {
+            let manifest = readable(location.manifest(&head.id).await)?;
+            if let Some(newest) = manifest.and_then(|(_, manifest)| manifest.cluster?.credentials) {
+                self.revoked_tokens.extend(newest.revoked_tokens);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores the credentials in a cluster at feature level 5, and returns the rejections.
+    pub(crate) async fn restore(&self, client: &Client) -> Result<Vec<String>, Error> {
+        for revoked in self.revoked_tokens.chunks(TOKENS_PER_REQUEST) {
+            api::restore_tokens(client, SavedTokens { revoked: revoked.to_vec(), ..SavedTokens::default() }).await?;
+        }
+        let mut refused = Vec::new();
+        for tokens in self.tokens.chunks(TOKENS_PER_REQUEST) {
+            let tokens: Vec<SavedToken> = tokens.iter().map(read).collect::<Result<_, _>>().map_err(Error::Damaged)?;
+            let restored = api::restore_tokens(client, SavedTokens { tokens, ..SavedTokens::default() }).await;
+            refused.extend(restored.err().map(|error| format!("tokens: {error}")));
+        }
+        Ok(refused)
+    }
+}
+
+/// Returns `None` for a manifest that is corrupt, too new or gone.
+fn readable<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+    match read {
+        Err(error @ Error::Location(_)) => Err(error),
+        read => Ok(read.ok()),
+    }
+}

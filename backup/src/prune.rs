@@ -1,0 +1,113 @@
+//! Deletes old backups, and the objects that no remaining backup needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroUsize;
+use std::time::{Duration, SystemTime};
+
+use object_store::path::Path;
+
+use crate::concurrent::try_all;
+use crate::error::Error;
+use crate::lock::{LocationLock, LockKind};
+use crate::manifest::Topic;
+use crate::{BackupLocation, list, location};
+
+/// Objects that are deleted between two checks for a backup that wants to start.
+const OBJECTS_PER_ROUND: usize = 256;
+
+/// The backups that a prune keeps. One rule is enough to keep a backup.
+#[derive(Clone, Debug)]
+pub struct PruneOptions {
+    /// The number of newest backups to keep of each cluster and each selection of topics.
+    pub keep_last: NonZeroUsize,
+    /// Keeps all backups that are younger than this.
+    pub keep_within: Duration,
+    /// Only reports what would be deleted.
+    pub dry_run: bool,
+}
+
+/// The result of [`prune`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PruneReport {
+    /// The IDs of the deleted backups, newest first.
+    pub deleted: Vec<String>,
+    /// The number of remaining backups.
+    pub kept: usize,
+    /// The number of deleted objects.
+    pub objects: usize,
+    /// Their size in bytes.
+    pub bytes: u64,
+    /// A backup is running, so unused objects were left for the next prune.
+    pub is_deferred: bool,
+}
+
+/// Deletes backups and unused objects. Backups may run meanwhile, and an interrupted prune leaves all listed backups whole.
+///
+/// # Errors
+/// The location has no backup or cannot be written. If a manifest is corrupt or too new, nothing is deleted.
+pub async fn prune(location: &BackupLocation, options: &PruneOptions) -> Result<PruneReport, Error> {
+    let location = &location.writable();
+    // Writes no lock file into a mistyped location.
+    location.backups().await?;
+    if options.dry_run {
+        let (report, unused) = plan(location, options).await?;
+        return Ok(PruneReport { objects: unused.len(), bytes: unused.values().sum(), ..report });
+    }
+    let lock = LocationLock::acquire(location, LockKind::Prune).await?;
+    let report = delete(location, options, &lock).await;
+    lock.release().await;
+    report
+}
+
+async fn delete(location: &BackupLocation, options: &PruneOptions, lock: &LocationLock) -> Result<PruneReport, Error> {
+    // Checked before the manifests are listed, because a running backup could add one and release its lock in between.
+    let was_running = lock.sees(LockKind::Backup).await?;
+    let (mut report, unused) = plan(location, options).await?;
+    for id in report.deleted.iter().rev() {
+        location.delete(&location::manifest(id)).await?;
+    }
+
+    for round in Vec::from_iter(unused).chunks(OBJECTS_PER_ROUND) {
+        if was_running || lock.sees(LockKind::Backup).await? {
+            return Ok(PruneReport { is_deferred: true, ..report });
+        }
+        try_all(round.iter().map(|(path, _)| lock.delete(path))).await?;
+        report.objects += round.len();
+        report.bytes += round.iter().map(|(_, bytes)| bytes).sum::<u64>();
+    }
+    Ok(report)
+}
+
+/// Selects the backups to delete. Also returns the size of each object that the others do not need.
+async fn plan(location: &BackupLocation, options: &PruneOptions) -> Result<(PruneReport, BTreeMap<Path, u64>), Error> {
+    let mut unused: BTreeMap<Path, u64> =
+        location.all_objects().await?.into_iter().map(|(path, bytes)| (path.into(), bytes)).collect();
+    let mut report = PruneReport::default();
+    let mut newer = BTreeMap::<(String, Option<BTreeSet<String>>), usize>::new();
+    for head in list(location).await?.into_iter().rev() {
+        let (_, manifest) = location.manifest(&head.id).await?;
+        let selection = manifest.cluster.is_none().then(|| manifest.topics.iter().map(Topic::full_name).collect());
+        let rank = newer.entry((head.cluster.clone(), selection)).or_default();
+        *rank += 1;
+        let age = (SystemTime::UNIX_EPOCH + Duration::from_millis(head.created_ms)).elapsed().unwrap_or_default();
+        if *rank > options.keep_last.get() && age >= options.keep_within {
+            report.deleted.push(head.id);
+            continue;
+        }
+
+        report.kept += 1;
+        for topic in &manifest.topics {
+            let directory = location::topic(&head.cluster, topic.id);
+            for (partition, object) in topic.objects() {
+                unused.remove(&location::object(&directory, partition, object));
+            }
+            for (partition, object) in topic.delayed_objects() {
+                unused.remove(&location::object(&location::delayed(&directory), partition, object));
+            }
+        }
+    }
+    Ok((report, unused))
+}
+
+#[cfg(test)]
+mod tests;
