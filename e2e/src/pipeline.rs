@@ -1,5 +1,5 @@
 //! Three stages that ack with outputs keep an exact total while nodes and workers are killed or paused, and a node is cut off. A backup
-//! that is taken meanwhile loses no output.
+//! that is taken meanwhile keeps the exact total of its orders.
 //!
 //! The stages are an iterating consumer, a consumer with a handler, and `weft subscribe --publish-to`.
 
@@ -87,6 +87,7 @@ async fn check(fault: Option<Break>, cluster: &mut Cluster, network: &PeerNetwor
         sleep(Duration::from_secs(1)).await;
         workers[node % 2] = start(node)?;
         cluster.start_node(node)?;
+        cli(&nodes[(node + 1) % NODES..], &["backup", "create", "--to", &location]).await?;
         cluster.wait_healthy(HEALTHY_MAX).await.context("after a kill")?;
     }
     cluster.signal(0, Signal::STOP)?;
@@ -114,6 +115,7 @@ async fn check(fault: Option<Break>, cluster: &mut Cluster, network: &PeerNetwor
     ensure!(wrong.is_none(), "order {wrong:?} is not booked exactly once");
     drop(workers);
 
+    cli(&nodes, &["backup", "prune", "--from", &location, "--keep-last", "1"]).await?;
     cli(&nodes, &["backup", "restore", "--from", &location, "--into", RESTORED]).await?;
     let _workers = Workers::start(&nodes, 0, RESTORED, None)?;
     let restored = client.in_namespace(RESTORED);
@@ -121,10 +123,12 @@ async fn check(fault: Option<Break>, cluster: &mut Cluster, network: &PeerNetwor
     let orders = read_all(&restored, TOPICS[0]).await?;
     report.figure("restored_orders", orders.len());
     ensure!(!orders.is_empty(), "the backup has no order");
-    for order in orders.iter().map(number_of) {
-        let order = order?;
-        ensure!(booked.get(&order) >= Some(&price(order)), "after the restore, order {order} is not fully booked");
-    }
+    let expected = orders
+        .iter()
+        .map(|order| number_of(order).map(|order| (order, price(order))))
+        .collect::<Result<BTreeMap<_, _>>>()?;
+    let wrong = expected.keys().chain(booked.keys()).find(|order| booked.get(order) != expected.get(order));
+    ensure!(wrong.is_none(), "after the restore, order {wrong:?} is not booked exactly once");
     Ok(())
 }
 

@@ -1,10 +1,11 @@
-//! Only an administrator of the cluster may choose offsets and topic IDs. Others restore with a warning.
+//! Only an administrator of the cluster may choose offsets and topic IDs. Others restore with a warning. Tokens survive a restore, unless
+//! they were revoked.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 use weft_e2e::cluster::{Cluster, weft};
-use weft_proto::v1::{RestoreChunk, RestoreTopicRequest};
+use weft_proto::v1::{self, RestoreChunk, RestoreHistoriesRequest, RestoreTopicRequest};
 use weft_sdk::{Client, ErrorCode, Permission, Role, Token};
 
 use super::dataset;
@@ -12,6 +13,13 @@ use crate::harness;
 use crate::report::Report;
 
 const AUDIT: &str = "weft.audit";
+
+/// Calls a method of `weft.v1.Backups`.
+macro_rules! call {
+    ($client:ident, $method:ident, $request:expr) => {
+        $client.backups().call("call", $request, |mut rpc, request| async move { rpc.$method(request).await }).await
+    };
+}
 
 pub(super) async fn check(report: &mut Report) -> Result<()> {
     let directory = TempDir::with_prefix("weft-e2e-backup-").context("create a directory")?;
@@ -23,10 +31,42 @@ pub(super) async fn check(report: &mut Report) -> Result<()> {
         ("WEFT_ACCESS__ADMIN_TOKEN_FILE", admin_file.as_str()),
         ("WEFT_ACCESS__AUDIT_TOPIC", AUDIT),
     ];
-    let run = async |cluster: &mut Cluster, _: &mut Report| {
-        Box::pin(restore_as_both(&cluster.addresses()[0], Token::read(&admin_file)?, &format!("{root}/backup"))).await
+    let admin = Token::read(&admin_file)?;
+    let location = format!("{root}/backup");
+    let run = async |source: &mut Cluster, report: &mut Report| {
+        let source = source.addresses().swap_remove(0);
+        Box::pin(restore_as_both(&source, admin.clone(), &location)).await?;
+        let run = async |target: &mut Cluster, _: &mut Report| {
+            restore_tokens(&source, &target.addresses()[0], &admin, &location)
+        };
+        Box::pin(harness::run_on(Cluster::start_with(1, &variables).await?, false, report, run)).await;
+        Ok(())
     };
     harness::run_on(Cluster::start_with(1, &variables).await?, false, report, run).await;
+    Ok(())
+}
+
+/// Restores a backup that has two tokens, of which a later backup knows one as revoked.
+fn restore_tokens(source: &str, target: &str, admin: &Token, location: &str) -> Result<()> {
+    let run = |server: &str, token: &str, arguments: &[&str]| {
+        weft(&[&["--server", server, "--token", token.trim()], arguments].concat())
+    };
+    let kept = run(source, admin.text(), &["token", "create", "alice"])?;
+    let revoked = run(source, admin.text(), &["token", "create", "alice"])?;
+    let older: Value =
+        serde_json::from_str(&run(source, admin.text(), &["backup", "create", "--to", location, "--json"])?)?;
+    let id = older["id"].as_str().context("the ID of the backup")?;
+    run(source, admin.text(), &["token", "revoke", revoked.split('_').nth(1).context("the ID of a token")?])?;
+    run(source, admin.text(), &["backup", "create", "--to", location])?;
+    let manifest = std::fs::read_to_string(format!("{location}/backups/{id}.json"))?;
+    ensure!(!manifest.contains(kept.trim().rsplit('_').next().context("a secret")?), "the backup has a token's secret");
+
+    let restore = ["backup", "restore", "--from", location, "--backup", id, "--exclude", AUDIT];
+    for (flags, expected) in [(&["--no-credentials"][..], [false, false]), (&[], [true, false])] {
+        run(target, admin.text(), &[&restore, flags].concat())?;
+        let works = [&kept, &revoked].map(|token| run(target, token, &["topic", "describe", "notes"]).is_ok());
+        ensure!(works == expected, "after a restore with {flags:?}, the kept and the revoked token work: {works:?}");
+    }
     Ok(())
 }
 
@@ -50,10 +90,20 @@ async fn restore_as_both(server: &str, admin_token: Token, location: &str) -> Re
         former_ids: vec![500],
         ..RestoreTopicRequest::default()
     };
+    let histories =
+        RestoreHistoriesRequest { topic: "notes".into(), ends: vec![3], ..RestoreHistoriesRequest::default() };
+    let renumbered = call!(admin, restore_histories, histories.clone()).map_err(|error| error.code());
+    ensure!(renumbered.err() == Some(ErrorCode::FailedPrecondition), "renumbering a topic with events: {renumbered:?}");
     let created = admin.topics().create(AUDIT, 1).await.err();
     ensure!(created.as_ref().is_none_or(|error| error.code() == ErrorCode::TopicExists), "{created:?}");
     for (what, error) in [
         ("a tenant restores a partition", tenant.backups().restore_partition("empty", 0, chunk.clone()).await.err()),
+        ("a tenant takes a cut", call!(tenant, take_cut, v1::TakeCutRequest::default()).err()),
+        ("a tenant reads a cut", call!(tenant, read_cut, v1::ReadCutRequest::default()).err()),
+        ("a tenant holds retention", call!(tenant, hold_retention, v1::HoldRetentionRequest::default()).err()),
+        ("a tenant exports tokens", call!(tenant, export_tokens, v1::ExportTokensRequest::default()).err()),
+        ("a tenant restores tokens", call!(tenant, restore_tokens, v1::SavedTokens::default()).err()),
+        ("a tenant sets histories", call!(tenant, restore_histories, histories.clone()).err()),
         ("a tenant chooses a topic ID", tenant.backups().restore_topic(topic).await.err()),
         ("an administrator restores the audit topic", admin.backups().restore_partition(AUDIT, 0, chunk).await.err()),
     ] {

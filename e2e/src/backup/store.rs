@@ -103,6 +103,10 @@ impl Store {
         let response = match (&head.method, listing, body.collect().await) {
             (_, _, Err(_)) => error_response(StatusCode::BAD_REQUEST, "IncompleteBody"),
             (&Method::PUT, _, Ok(body)) => self.put(key, body.to_bytes()),
+            (&Method::DELETE, ..) => {
+                self.held().objects.remove(&key);
+                build_response(StatusCode::NO_CONTENT, &[], Bytes::new())
+            }
             (&Method::GET, Some(query), _) => self.list(&key, query),
             (&Method::GET, None, _) => self.get(&key, head.headers.get("range").and_then(|range| range.to_str().ok())),
             _ => error_response(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),

@@ -5,6 +5,7 @@ use serde_json::Value;
 use weft_e2e::cluster::{KAFKA_LISTENER, SMALL_DATA_DIRS};
 
 use super::endpoint::{BATCH_RECORDS, DEFAULT_CODEC, Endpoint, KafkaClient};
+use super::jobs::JobRunner;
 use super::on_extra_cluster;
 
 const TOPIC: &str = "backup.orders";
@@ -32,4 +33,16 @@ pub(super) async fn check(kafka: &Endpoint<'_>, server: &str) -> Result<()> {
         Endpoint::new(jobs, &cluster.kafka_addresses()).consume(CLIENT, TOPIC, GROUP, &["lz4"]).await
     })
     .await
+}
+
+/// Restores a backup of another cluster, after which every new topic has a hidden gap.
+pub(super) async fn restore_other_cluster(jobs: &JobRunner, server: &str) -> Result<()> {
+    let location = jobs.path("other-cluster");
+    on_extra_cluster(&SMALL_DATA_DIRS, async |cluster| {
+        let other = &cluster.addresses()[0];
+        jobs.weft(other, &["topic", "create", "backup.other"]).await?;
+        jobs.weft(other, &["backup", "create", "--to", &location]).await.map(drop)
+    })
+    .await?;
+    jobs.weft(server, &["backup", "restore", "--from", &location]).await.map(drop)
 }

@@ -3,6 +3,7 @@
 mod access;
 mod added_partitions;
 mod agents;
+mod backups;
 mod bystanders;
 mod call_stats;
 mod calls;

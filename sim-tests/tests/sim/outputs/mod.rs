@@ -1,5 +1,6 @@
 //! Acks with outputs: pipelines under faults, and the rules that outputs must obey.
 
+mod backups;
 mod limits;
 mod pipeline;
 mod rules;
@@ -11,7 +12,7 @@ use weft_sdk::{Client, Event, StartAt};
 use crate::dead_letters::eventually;
 
 /// Returns all events of a topic with their partitions and offsets. Those of one partition are in order.
-async fn read_all(client: &Client, topic: &str) -> Vec<(u32, u64, Event)> {
+pub(crate) async fn read_all(client: &Client, topic: &str) -> Vec<(u32, u64, Event)> {
     let read = async || -> Result<_, weft_sdk::Error> {
         let mut observer = client.subscriber(topic).start(StartAt::Earliest).until_end().observe().await?;
         let mut events = Vec::new();

@@ -4,6 +4,9 @@ use bytes::BytesMut;
 use tokio::time::timeout;
 use weft_kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use weft_kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use weft_kafka_wire::messages::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use weft_kafka_wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use weft_kafka_wire::records::{BatchProducer, BatchWriter, RecordBatch};
 use weft_kafka_wire::{ErrorCode, Request};
@@ -68,20 +71,44 @@ impl KafkaProducer {
 
 #[derive(Default)]
 pub(super) struct KafkaConsumer {
-    position: i64,
+    pub(super) position: i64,
+    /// The leader epoch of the last batch.
+    epoch: Option<i32>,
 }
 
 impl KafkaConsumer {
+    /// Moves back to where the consumer's epoch ended, as in KIP-320.
+    async fn validate_position(&mut self) {
+        let partitions = vec![OffsetForLeaderPartition {
+            leader_epoch: self.epoch.take().expect("only an epoch is fenced"),
+            ..Default::default()
+        }];
+        let request = OffsetForLeaderEpochRequest {
+            topics: vec![OffsetForLeaderTopic { topic: TOPIC.into(), partitions }],
+            ..Default::default()
+        };
+        let response = call(request, |response| response.topics[0].partitions[0].error_code).await;
+        self.position = self.position.min(response.topics[0].partitions[0].end_offset);
+    }
+
     /// Returns the values from the consumer's position to the end.
     pub(super) async fn drain(&mut self) -> Result<Vec<String>, ErrorCode> {
         let mut values = Vec::new();
         loop {
-            let partition =
-                FetchPartition { fetch_offset: self.position, partition_max_bytes: 1 << 20, ..Default::default() };
+            let partition = FetchPartition {
+                fetch_offset: self.position,
+                current_leader_epoch: self.epoch.unwrap_or(-1),
+                partition_max_bytes: 1 << 20,
+                ..Default::default()
+            };
             let topics = vec![FetchTopic { topic: TOPIC.into(), partitions: vec![partition], ..Default::default() }];
             let request = FetchRequest { max_wait_ms: 100, min_bytes: 1, topics, ..Default::default() };
             let response = call(request, |response| response.responses[0].partitions[0].error_code).await;
             let result = &response.responses[0].partitions[0];
+            if result.error_code == ErrorCode::FENCED_LEADER_EPOCH {
+                self.validate_position().await;
+                continue;
+            }
             if result.error_code.is_error() {
                 return Err(result.error_code);
             }
@@ -90,6 +117,7 @@ impl KafkaConsumer {
                 return Ok(values);
             }
             while !batches.is_empty() {
+                self.epoch = batches[12..].first_chunk().copied().map(i32::from_be_bytes);
                 let batch = RecordBatch::read(&mut batches).expect("the batch is valid");
                 for record in batch.decompress(1 << 20).expect("the batch is valid").records() {
                     let record = record.expect("the record is valid");

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use weft_cluster_base::Feature;
-use weft_proto::v1::{RestoreChunk, RestoreTopicRequest};
+use weft_proto::v1::{RestoreChunk, RestoreHistoriesRequest, RestoreTopicRequest};
 use weft_sdk::{Ack, Client, Connector, Consumer, Error, Event, Observer, Retention, StartAt};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
@@ -121,6 +121,17 @@ async fn restore(client: &Client, id: u32, backup: RestoreChunk) -> Result<(), E
         ..Default::default()
     };
     client.backups().restore_topic(topic).await?;
+    if client.cluster().version().await?.feature_level >= Feature::ConsistentCuts.level() {
+        let histories = RestoreHistoriesRequest { topic: TOPIC.into(), ends: vec![1], ..Default::default() };
+        client
+            .backups()
+            .call(
+                "restore histories",
+                histories,
+                |mut rpc, request| async move { rpc.restore_histories(request).await },
+            )
+            .await?;
+    }
     client.backups().restore_partition(TOPIC, 0, backup).await?;
     client.topics().retention(TOPIC, compacted()).await.map(drop)
 }
@@ -234,9 +245,12 @@ async fn outlive(
     };
     is_cut_off.store(false, Ordering::Relaxed);
     let new_count = stored.iter().filter(|value| value.starts_with("new")).count();
+    let hides_gap = disaster != Disaster::Recovery
+        && client.cluster().version().await?.feature_level >= Feature::ConsistentCuts.level();
     let checks = [
         ("producer ID", acknowledged.iter().all(|value| stored.iter().any(|it| it == value))),
         ("Kafka position", kafka_consumer.drain().await.is_ok_and(|received| is_complete(&received))),
+        ("Kafka offsets", !hides_gap || kafka_consumer.position == stored.len() as i64),
         ("observer position", continues_or_fails(observe(&mut observer, new_count).await)),
         ("consumer epoch", continues_or_fails(consume(&mut consumer, "new-last").await)),
         ("key version", conditional.is_err() && new.version != lost.version),
@@ -247,8 +261,9 @@ async fn outlive(
 }
 
 fn assert_survived(disaster: Disaster) {
-    for seed in seeds([520, 521, 522]) {
-        assert_eq!(run(seed, Feature::Histories.level(), disaster), [""; 0], "seed {seed}");
+    let (hidden_gaps, visible_gaps) = (Feature::ConsistentCuts.level(), Feature::Histories.level());
+    for (seed, level) in seeds([(523, hidden_gaps), (520, visible_gaps), (521, visible_gaps), (522, visible_gaps)]) {
+        assert_eq!(run(seed, level, disaster), [""; 0], "seed {seed}");
     }
 }
 

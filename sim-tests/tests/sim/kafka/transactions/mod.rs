@@ -1,5 +1,6 @@
 //! Kafka transactions under faults (guarantee P16), and together with keys, compaction and truncation.
 
+mod backups;
 mod checker;
 mod client;
 mod harness;

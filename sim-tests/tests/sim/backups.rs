@@ -1,0 +1,50 @@
+//! Takes and restores backups with the code of `weft backup`, for the scenarios of guarantee P19.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use weft_backup::{BackupLocation, BackupOptions, BackupReport, Error, RestoreOptions};
+use weft_sdk::Client;
+
+use crate::scenarios::ms;
+
+pub(crate) async fn back_up(client: &Client, location: &BackupLocation) -> Result<BackupReport, Error> {
+    let options = BackupOptions::default();
+    Box::pin(weft_backup::create(client, location, &options, Arc::new(|_| ()), Arc::new(|_| ()))).await
+}
+
+/// Starts a backup every 700 ms, whether or not the earlier ones have ended. Returns the IDs of those that succeed.
+pub(crate) async fn back_up_for(duration: Duration, client: &Client, location: &BackupLocation) -> Vec<String> {
+    let until = Instant::now() + duration;
+    let mut running = Vec::new();
+    while Instant::now() < until {
+        sleep(ms(700)).await;
+        let client = client.clone();
+        let location = location.clone();
+        running.push(tokio::task::spawn_local(async move { back_up(&client, &location).await }));
+    }
+    let mut ids = Vec::new();
+    let started = running.len();
+    for backup in running {
+        match backup.await.expect("a backup does not panic") {
+            Ok(report) => {
+                assert_eq!(report.warnings, [""; 0]);
+                ids.push(report.head.id);
+            }
+            Err(error) => println!("a backup failed: {error}"),
+        }
+    }
+    assert!(ids.len() * 2 > started, "only {} of {started} backups succeeded", ids.len());
+    ids
+}
+
+/// Restores a backup into a namespace of its own, and returns a client for that.
+pub(crate) async fn restore(client: &Client, location: &BackupLocation, id: &str, number: usize) -> Client {
+    let namespace = format!("restored-{number}");
+    let options =
+        RestoreOptions { backup: Some(id.to_owned()), into: Some(namespace.clone()), ..RestoreOptions::default() };
+    let report = Box::pin(weft_backup::restore(client, location, &options, Arc::new(|_| ()))).await;
+    assert_eq!(report.expect("the backup is restored").refused, [""; 0]);
+    client.in_namespace(&namespace)
+}

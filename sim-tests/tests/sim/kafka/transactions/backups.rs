@@ -1,0 +1,137 @@
+//! Backups while transactions are open (guarantee P19): each is restored whole, with its offsets, or not at all.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use rand::RngExt as _;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+use weft_backup::BackupLocation;
+use weft_cluster_base::Feature;
+use weft_sdk::{Ack, Client, GroupSettings, Retention, StartAt};
+use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::Phase;
+
+use super::checker::TransactionHistory;
+use super::client::{Producer, Protocol};
+use super::harness::{self, create_topic};
+use super::storm::{LATEST, LEDGER, LEDGER_PARTITIONS, Storm, WRITERS, decode};
+use super::{plan_with, writer};
+use crate::backups::{back_up, back_up_for, restore};
+use crate::dead_letters::{connect, eventually};
+use crate::outputs::read_all;
+use crate::scenarios::{ms, seeds, settings};
+
+/// Passes the violations of all backups to `judge`.
+fn run(seed: u64, feature_level: u32, judge: fn(Vec<String>)) {
+    let plan = plan_with(seed, ms(9_000), |rng, node| match rng.random_range(0..4) {
+        0 => Fault::Pause { node, lasts: ms(2_000) },
+        1 => Fault::SlowLinks { node, up_to: ms(100), lasts: ms(2_000) },
+        2 => Fault::Partition { side: vec![node], clients: false, lasts: ms(2_000) },
+        _ => Fault::Kill { node, away: ms(800) },
+    });
+    harness::run(Plan { feature_level, ..plan }, move |native, kafka| async move {
+        let storm = Rc::new(Storm { kafka, native, history: RefCell::default() });
+        let client = connect(&storm.native).await;
+        create_topic(&client, LEDGER, LEDGER_PARTITIONS.unsigned_abs(), Retention::default()).await;
+        create_topic(&client, LATEST, 1, Retention { compacted: Some(true), ..Retention::default() }).await;
+        let mut writers = JoinSet::new();
+        for number in 0..WRITERS {
+            writers.spawn_local(writer::run(storm.clone(), number));
+        }
+
+        let location = BackupLocation::in_memory();
+        storm.native.phase.send_replace(Phase::Storm);
+        let backups = back_up_for(ms(9_000), &client, &location).await;
+        storm.native.phase.send_replace(Phase::Read);
+        storm.kafka.producing.set(false);
+        writers.join_all().await;
+
+        let client = connect(&storm.native).await;
+        let mut violations = Vec::new();
+        let mut commits = 0;
+        for (number, id) in backups.iter().enumerate() {
+            let history = restored_history(&restore(&client, &location, id, number).await, &storm).await;
+            commits += history.offsets.iter().sum::<i64>();
+            violations.extend(
+                history.violations().iter().map(|violation| format!("seed {seed}, backup {number}: {violation}")),
+            );
+        }
+        assert!(commits > 50, "the backups have only {commits} commits");
+        judge(violations);
+        Ok(())
+    });
+}
+
+async fn restored_history(client: &Client, storm: &Storm) -> TransactionHistory {
+    let mut history =
+        TransactionHistory { attempts: storm.history.borrow().attempts.clone(), ..TransactionHistory::default() };
+    // A backup need not have the later commits.
+    history.attempts.iter_mut().for_each(|attempt| attempt.commit_acknowledged = None);
+    for topic in [LEDGER, LATEST] {
+        let values = read_all(client, topic).await.into_iter().map(|(.., event)| event.data);
+        history.log.extend(values.map(|value| decode(&value)));
+    }
+    for number in 0..WRITERS {
+        let group = client.kafka_groups().describe(&writer::name(number)).await;
+        history.offsets.push(group.map_or(0, |group| group.offsets[0].offset));
+    }
+    history
+}
+
+#[test]
+#[ignore = "for `cargo xtask proof`"]
+fn restored_transactions_are_whole_or_absent() {
+    for seed in seeds([1911, 1912, 1913, 1914, 1915, 1916]) {
+        run(seed, Feature::ConsistentCuts.level(), |violations| assert_eq!(violations, [""; 0], "P19"));
+    }
+}
+
+/// The checker's negative test.
+#[test]
+#[ignore = "for `cargo xtask proof`"]
+fn without_a_cut_transactions_are_torn() {
+    run(1911, Feature::ConsistentCuts.level() - 1, |violations| assert!(!violations.is_empty()));
+}
+
+/// The open transaction makes the backup wait between its cut and its copy. Meanwhile, the group acks the first event.
+#[test]
+fn events_that_are_deleted_after_the_cut_are_not_lost() {
+    for truncates in [false, true] {
+        let plan = Plan { settings: settings(&[("shards.retention_interval", "500ms")]), ..Plan::calm(1921) };
+        harness::run(plan, move |native, kafka| async move {
+            let client = connect(&native).await;
+            create_topic(&client, LEDGER, 1, Retention::default()).await;
+            create_topic(&client, LATEST, 1, Retention { acked: Some(true), ..Retention::default() }).await;
+            let topic = if truncates { LEDGER } else { LATEST };
+            client.groups().create(topic, "billing", StartAt::Earliest, GroupSettings::default()).await?;
+            client.publish(topic, vec![weft_sdk::event("key", "first")], Ack::Committed).await?;
+            let mut producer = Producer::init(&kafka, "slow", Protocol::Kip890, 60_000).await.expect("a producer");
+            producer.produce((topic, 0), b"key", b"second").await.expect("it is open");
+
+            let location = BackupLocation::in_memory();
+            let meanwhile = async {
+                // The backup then polls every two seconds, so retention runs before it continues.
+                sleep(ms(20_000)).await;
+                client.groups().skip(topic, "billing", &[(0, 0, 0)]).await?;
+                if truncates {
+                    client.topics().truncate(topic, Some(0), StartAt::Offset(1)).await?;
+                }
+                producer.end(true).await.expect("it commits");
+                client.groups().skip(topic, "billing", &[(0, 1, 1)]).await
+            };
+            let (backup, acked) = tokio::join!(back_up(&client, &location), meanwhile);
+            acked?;
+
+            let restored = restore(&client, &location, &backup?.head.id, 0).await;
+            let values: Vec<_> = read_all(&restored, topic).await.into_iter().map(|(.., event)| event.data).collect();
+            assert_eq!(
+                values,
+                [if truncates { "second" } else { "first" }],
+                "a truncation needs a newer cut, and retention waits"
+            );
+            eventually("retention resumes", async || read_all(&client, LATEST).await.is_empty().then_some(())).await;
+            Ok(())
+        });
+    }
+}
