@@ -124,6 +124,9 @@ pub(crate) struct Args {
     /// Runs only these parts, separated by commas.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<PartName>,
+    /// Restores a backup of another cluster first, so that Weft's offsets differ from Kafka's in all topics.
+    #[arg(long, conflicts_with = "bootstrap")]
+    restored: bool,
     /// The `group.protocol` of the Java client and confluent-kafka.
     #[arg(long, value_enum, default_value = "classic")]
     group_protocol: GroupProtocol,
@@ -210,6 +213,9 @@ async fn check_weft(jobs: &JobRunner, cluster: &mut Cluster, args: &Args, report
     let kafka = Endpoint::new(jobs, &cluster.kafka_addresses());
     let server = cluster.addresses().swap_remove(0);
     let weft = Client::connect([&server]).await?;
+    if args.restored {
+        backup::restore_other_cluster(jobs, &server).await?;
+    }
 
     let mut parts = Vec::new();
     for name in &names {

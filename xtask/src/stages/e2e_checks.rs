@@ -204,9 +204,10 @@ pub(super) const UPGRADE: Check =
     ]);
 
 /// Kafka applications, most of them through a node kill.
-pub(super) const KAFKA_APPLICATIONS: [Check; 8] = [
+pub(super) const KAFKA_APPLICATIONS: [Check; 9] = [
     Check::new("kafka --group-protocol consumer", Heavy, &[]).in_module("kafka"),
     Check::new("kafka --only protocol-change,scram", Heavy, &[]).in_module("kafka"),
+    Check::new("kafka --restored", Heavy, &[]).in_module("kafka"),
     Check::new("kafka --only exactly-once-streams", Heavy, &[("guarantee", "was not counted exactly once per line")])
         .in_module("kafka"),
     Check::new("kafka --only spring-transactions", Heavy, &[("rollback", "has an entry twice")]).in_module("kafka"),
