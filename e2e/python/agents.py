@@ -146,7 +146,7 @@ def forbidden_callers_are_denied(_):
 
     address = f"--address {ip('outside')}:8080"
     for change in "configure http:web --attempts 1", f"register tcp:pg {address}", f"register http:web {address} --host bank.example":
-        assert fails("outside", f"./weft --token-file app.token service {change}"), change
+        assert fails("outside", f"./weft --namespace shop --token-file app.token service {change}"), change
 
 
 def half_closes_and_slow_readers_lose_nothing(_):

@@ -51,7 +51,7 @@ def until(condition):
 
 
 def admin(arguments):
-    return run("outside", f"./weft --token-file admin.token {arguments}")
+    return run("outside", f"./weft --namespace shop --token-file admin.token {arguments}")
 
 
 def healthy(service):
@@ -80,7 +80,7 @@ def create_credentials():
     Path("ca.pem").write_text(Path("ports/ca.pem").read_text())
     Path("admin.token").write_text(run("front", "./weft token generate"))
     servers = ",".join(f"https://{ip(node)}:7400" for node in NODES)
-    os.environ.update(WEFT_SERVER=servers, WEFT_TLS_CA="ca.pem", WEFT_NAMESPACE="shop")
+    os.environ.update(WEFT_SERVER=servers, WEFT_TLS_CA="ca.pem")
 
 
 def start_node(node):
@@ -111,4 +111,4 @@ def install_rules(host, flags):
 
 
 def start_agent(host, principal, flags):
-    return start(host, principal, f"{as_user(AGENT_USER)} ./weft --token-file {principal}.token agent {flags}")
+    return start(host, principal, f"{as_user(AGENT_USER)} ./weft --namespace shop --token-file {principal}.token agent {flags}")
