@@ -81,10 +81,16 @@ pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> 
         }
         Some(group) => {
             let is_new = is_interactive
-                && client.groups().list(Some(&subscribe.topic)).await.is_ok_and(|all| all.iter().all(|it| it.name != *group));
+                && client
+                    .groups()
+                    .list(Some(&subscribe.topic))
+                    .await
+                    .is_ok_and(|all| all.iter().all(|it| it.name != *group));
             let consumer = owners.wait(subscriber.credit(CREDIT.min(count)).group(group)).await??;
             if is_new {
-                eprintln!("weft: created the consumer group {group}, which keeps its position after this command exits");
+                eprintln!(
+                    "weft: created the consumer group {group}, which keeps its position after this command exits"
+                );
             }
             announce_wait();
             consume(consumer, &mut owners, count, (&form, subscribe.publish_to.as_deref()), output).await

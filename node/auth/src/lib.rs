@@ -23,8 +23,8 @@ mod jwks;
 mod jwt;
 mod key_source;
 mod provider;
-mod session;
 pub mod scram;
+mod session;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
