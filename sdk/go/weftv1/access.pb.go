@@ -39,6 +39,9 @@ const (
 	Permission_PERMISSION_ADMIN Permission = 5
 	// Stream summaries of a service's calls. Requires feature level 3.
 	Permission_PERMISSION_TAP Permission = 6
+	// Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it.
+	// Requires feature level 5.
+	Permission_PERMISSION_SERVE Permission = 7
 )
 
 // Enum value maps for Permission.
@@ -51,6 +54,7 @@ var (
 		4: "PERMISSION_REGISTER",
 		5: "PERMISSION_ADMIN",
 		6: "PERMISSION_TAP",
+		7: "PERMISSION_SERVE",
 	}
 	Permission_value = map[string]int32{
 		"PERMISSION_UNSPECIFIED": 0,
@@ -60,6 +64,7 @@ var (
 		"PERMISSION_REGISTER":    4,
 		"PERMISSION_ADMIN":       5,
 		"PERMISSION_TAP":         6,
+		"PERMISSION_SERVE":       7,
 	}
 )
 
@@ -88,6 +93,56 @@ func (x Permission) Number() protoreflect.EnumNumber {
 // Deprecated: Use Permission.Descriptor instead.
 func (Permission) EnumDescriptor() ([]byte, []int) {
 	return file_weft_v1_access_proto_rawDescGZIP(), []int{0}
+}
+
+// A SASL mechanism (RFC 5802). The numbers are Kafka's.
+type ScramMechanism int32
+
+const (
+	ScramMechanism_SCRAM_MECHANISM_UNSPECIFIED ScramMechanism = 0
+	ScramMechanism_SCRAM_MECHANISM_SHA_256     ScramMechanism = 1
+	ScramMechanism_SCRAM_MECHANISM_SHA_512     ScramMechanism = 2
+)
+
+// Enum value maps for ScramMechanism.
+var (
+	ScramMechanism_name = map[int32]string{
+		0: "SCRAM_MECHANISM_UNSPECIFIED",
+		1: "SCRAM_MECHANISM_SHA_256",
+		2: "SCRAM_MECHANISM_SHA_512",
+	}
+	ScramMechanism_value = map[string]int32{
+		"SCRAM_MECHANISM_UNSPECIFIED": 0,
+		"SCRAM_MECHANISM_SHA_256":     1,
+		"SCRAM_MECHANISM_SHA_512":     2,
+	}
+)
+
+func (x ScramMechanism) Enum() *ScramMechanism {
+	p := new(ScramMechanism)
+	*p = x
+	return p
+}
+
+func (x ScramMechanism) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ScramMechanism) Descriptor() protoreflect.EnumDescriptor {
+	return file_weft_v1_access_proto_enumTypes[1].Descriptor()
+}
+
+func (ScramMechanism) Type() protoreflect.EnumType {
+	return &file_weft_v1_access_proto_enumTypes[1]
+}
+
+func (x ScramMechanism) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ScramMechanism.Descriptor instead.
+func (ScramMechanism) EnumDescriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{1}
 }
 
 // A set of permissions on topics and services. In patterns, `*` matches any text.
@@ -959,6 +1014,594 @@ func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
 	return file_weft_v1_access_proto_rawDescGZIP(), []int{15}
 }
 
+// A principal that authenticates with a password.
+type User struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The SASL user name, to which roles are granted.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The namespace of the user's Kafka connections. If empty, `kafka.namespace`.
+	KafkaNamespace string `protobuf:"bytes,2,opt,name=kafka_namespace,json=kafkaNamespace,proto3" json:"kafka_namespace,omitempty"`
+	// The mechanisms for which the user has a password.
+	Mechanisms    []ScramMechanism `protobuf:"varint,3,rep,packed,name=mechanisms,proto3,enum=weft.v1.ScramMechanism" json:"mechanisms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *User) Reset() {
+	*x = User{}
+	mi := &file_weft_v1_access_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *User) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*User) ProtoMessage() {}
+
+func (x *User) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use User.ProtoReflect.Descriptor instead.
+func (*User) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *User) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *User) GetKafkaNamespace() string {
+	if x != nil {
+		return x.KafkaNamespace
+	}
+	return ""
+}
+
+func (x *User) GetMechanisms() []ScramMechanism {
+	if x != nil {
+		return x.Mechanisms
+	}
+	return nil
+}
+
+type SetUserRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The password for both mechanisms, of at most 1,024 bytes. If empty, an existing user keeps its passwords.
+	Password string `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
+	// See `User.kafka_namespace`. If absent, it is unchanged.
+	KafkaNamespace *string `protobuf:"bytes,3,opt,name=kafka_namespace,json=kafkaNamespace,proto3,oneof" json:"kafka_namespace,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *SetUserRequest) Reset() {
+	*x = SetUserRequest{}
+	mi := &file_weft_v1_access_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetUserRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetUserRequest) ProtoMessage() {}
+
+func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
+func (*SetUserRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *SetUserRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetUserRequest) GetPassword() string {
+	if x != nil {
+		return x.Password
+	}
+	return ""
+}
+
+func (x *SetUserRequest) GetKafkaNamespace() string {
+	if x != nil && x.KafkaNamespace != nil {
+		return *x.KafkaNamespace
+	}
+	return ""
+}
+
+type ListUsersRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Maximum number of results. 0, the default, returns all of them.
+	PageSize uint32 `protobuf:"varint,14,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The `next_page_token` of the previous response; empty for the first page.
+	PageToken     string `protobuf:"bytes,15,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListUsersRequest) Reset() {
+	*x = ListUsersRequest{}
+	mi := &file_weft_v1_access_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListUsersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListUsersRequest) ProtoMessage() {}
+
+func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
+func (*ListUsersRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *ListUsersRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListUsersRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+type ListUsersResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Users []*User                `protobuf:"bytes,1,rep,name=users,proto3" json:"users,omitempty"`
+	// The `page_token` of the next page; empty on the last page.
+	NextPageToken string `protobuf:"bytes,15,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListUsersResponse) Reset() {
+	*x = ListUsersResponse{}
+	mi := &file_weft_v1_access_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListUsersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListUsersResponse) ProtoMessage() {}
+
+func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
+func (*ListUsersResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ListUsersResponse) GetUsers() []*User {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *ListUsersResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+type DeleteUserRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteUserRequest) Reset() {
+	*x = DeleteUserRequest{}
+	mi := &file_weft_v1_access_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteUserRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteUserRequest) ProtoMessage() {}
+
+func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
+func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *DeleteUserRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type DeleteUserResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteUserResponse) Reset() {
+	*x = DeleteUserResponse{}
+	mi := &file_weft_v1_access_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteUserResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteUserResponse) ProtoMessage() {}
+
+func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
+func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{21}
+}
+
+// Verifies a password. A client cannot authenticate with it, but its holder can test guesses of the password.
+type ScramCredential struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Mechanism ScramMechanism         `protobuf:"varint,1,opt,name=mechanism,proto3,enum=weft.v1.ScramMechanism" json:"mechanism,omitempty"`
+	// 4,096 to 16,384.
+	Iterations    uint32 `protobuf:"varint,2,opt,name=iterations,proto3" json:"iterations,omitempty"`
+	Salt          []byte `protobuf:"bytes,3,opt,name=salt,proto3" json:"salt,omitempty"`
+	StoredKey     []byte `protobuf:"bytes,4,opt,name=stored_key,json=storedKey,proto3" json:"stored_key,omitempty"`
+	ServerKey     []byte `protobuf:"bytes,5,opt,name=server_key,json=serverKey,proto3" json:"server_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ScramCredential) Reset() {
+	*x = ScramCredential{}
+	mi := &file_weft_v1_access_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ScramCredential) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ScramCredential) ProtoMessage() {}
+
+func (x *ScramCredential) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ScramCredential.ProtoReflect.Descriptor instead.
+func (*ScramCredential) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *ScramCredential) GetMechanism() ScramMechanism {
+	if x != nil {
+		return x.Mechanism
+	}
+	return ScramMechanism_SCRAM_MECHANISM_UNSPECIFIED
+}
+
+func (x *ScramCredential) GetIterations() uint32 {
+	if x != nil {
+		return x.Iterations
+	}
+	return 0
+}
+
+func (x *ScramCredential) GetSalt() []byte {
+	if x != nil {
+		return x.Salt
+	}
+	return nil
+}
+
+func (x *ScramCredential) GetStoredKey() []byte {
+	if x != nil {
+		return x.StoredKey
+	}
+	return nil
+}
+
+func (x *ScramCredential) GetServerKey() []byte {
+	if x != nil {
+		return x.ServerKey
+	}
+	return nil
+}
+
+// A user as it is stored.
+type SavedUser struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A random number that distinguishes the user from a deleted one with the same name.
+	Id   uint64 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// See `User.kafka_namespace`.
+	KafkaNamespace string `protobuf:"bytes,3,opt,name=kafka_namespace,json=kafkaNamespace,proto3" json:"kafka_namespace,omitempty"`
+	// At least one, in the order of their mechanisms.
+	Credentials   []*ScramCredential `protobuf:"bytes,4,rep,name=credentials,proto3" json:"credentials,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SavedUser) Reset() {
+	*x = SavedUser{}
+	mi := &file_weft_v1_access_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SavedUser) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SavedUser) ProtoMessage() {}
+
+func (x *SavedUser) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SavedUser.ProtoReflect.Descriptor instead.
+func (*SavedUser) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *SavedUser) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *SavedUser) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SavedUser) GetKafkaNamespace() string {
+	if x != nil {
+		return x.KafkaNamespace
+	}
+	return ""
+}
+
+func (x *SavedUser) GetCredentials() []*ScramCredential {
+	if x != nil {
+		return x.Credentials
+	}
+	return nil
+}
+
+type ExportUsersRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExportUsersRequest) Reset() {
+	*x = ExportUsersRequest{}
+	mi := &file_weft_v1_access_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExportUsersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExportUsersRequest) ProtoMessage() {}
+
+func (x *ExportUsersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExportUsersRequest.ProtoReflect.Descriptor instead.
+func (*ExportUsersRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{24}
+}
+
+type SavedUsers struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Users []*SavedUser           `protobuf:"bytes,1,rep,name=users,proto3" json:"users,omitempty"`
+	// The IDs of the last 10,000 deleted users, oldest first.
+	Deleted       []uint64 `protobuf:"fixed64,2,rep,packed,name=deleted,proto3" json:"deleted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SavedUsers) Reset() {
+	*x = SavedUsers{}
+	mi := &file_weft_v1_access_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SavedUsers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SavedUsers) ProtoMessage() {}
+
+func (x *SavedUsers) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SavedUsers.ProtoReflect.Descriptor instead.
+func (*SavedUsers) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *SavedUsers) GetUsers() []*SavedUser {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *SavedUsers) GetDeleted() []uint64 {
+	if x != nil {
+		return x.Deleted
+	}
+	return nil
+}
+
+type RestoreUsersResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreUsersResponse) Reset() {
+	*x = RestoreUsersResponse{}
+	mi := &file_weft_v1_access_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreUsersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreUsersResponse) ProtoMessage() {}
+
+func (x *RestoreUsersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_access_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreUsersResponse.ProtoReflect.Descriptor instead.
+func (*RestoreUsersResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{26}
+}
+
 // Resource and rate limits of a namespace; 0 means no limit. Rate and connection limits are cluster-wide: each node
 // enforces an equal share on its own clients.
 type Quota struct {
@@ -983,7 +1626,7 @@ type Quota struct {
 
 func (x *Quota) Reset() {
 	*x = Quota{}
-	mi := &file_weft_v1_access_proto_msgTypes[16]
+	mi := &file_weft_v1_access_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -995,7 +1638,7 @@ func (x *Quota) String() string {
 func (*Quota) ProtoMessage() {}
 
 func (x *Quota) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[16]
+	mi := &file_weft_v1_access_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1008,7 +1651,7 @@ func (x *Quota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quota.ProtoReflect.Descriptor instead.
 func (*Quota) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Quota) GetNamespace() string {
@@ -1065,7 +1708,7 @@ type ListQuotasRequest struct {
 
 func (x *ListQuotasRequest) Reset() {
 	*x = ListQuotasRequest{}
-	mi := &file_weft_v1_access_proto_msgTypes[17]
+	mi := &file_weft_v1_access_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1077,7 +1720,7 @@ func (x *ListQuotasRequest) String() string {
 func (*ListQuotasRequest) ProtoMessage() {}
 
 func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[17]
+	mi := &file_weft_v1_access_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1090,7 +1733,7 @@ func (x *ListQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasRequest.ProtoReflect.Descriptor instead.
 func (*ListQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListQuotasRequest) GetPageSize() uint32 {
@@ -1118,7 +1761,7 @@ type ListQuotasResponse struct {
 
 func (x *ListQuotasResponse) Reset() {
 	*x = ListQuotasResponse{}
-	mi := &file_weft_v1_access_proto_msgTypes[18]
+	mi := &file_weft_v1_access_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1130,7 +1773,7 @@ func (x *ListQuotasResponse) String() string {
 func (*ListQuotasResponse) ProtoMessage() {}
 
 func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_access_proto_msgTypes[18]
+	mi := &file_weft_v1_access_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1143,7 +1786,7 @@ func (x *ListQuotasResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListQuotasResponse.ProtoReflect.Descriptor instead.
 func (*ListQuotasResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_access_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_access_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListQuotasResponse) GetQuotas() []*Quota {
@@ -1220,7 +1863,49 @@ const file_weft_v1_access_proto_rawDesc = "" +
 	"\x12RevokeTokenRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\bR\x04last\"\x15\n" +
-	"\x13RevokeTokenResponse\"\xfa\x01\n" +
+	"\x13RevokeTokenResponse\"|\n" +
+	"\x04User\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12'\n" +
+	"\x0fkafka_namespace\x18\x02 \x01(\tR\x0ekafkaNamespace\x127\n" +
+	"\n" +
+	"mechanisms\x18\x03 \x03(\x0e2\x17.weft.v1.ScramMechanismR\n" +
+	"mechanisms\"\x82\x01\n" +
+	"\x0eSetUserRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\bpassword\x18\x02 \x01(\tR\bpassword\x12,\n" +
+	"\x0fkafka_namespace\x18\x03 \x01(\tH\x00R\x0ekafkaNamespace\x88\x01\x01B\x12\n" +
+	"\x10_kafka_namespace\"N\n" +
+	"\x10ListUsersRequest\x12\x1b\n" +
+	"\tpage_size\x18\x0e \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x0f \x01(\tR\tpageToken\"`\n" +
+	"\x11ListUsersResponse\x12#\n" +
+	"\x05users\x18\x01 \x03(\v2\r.weft.v1.UserR\x05users\x12&\n" +
+	"\x0fnext_page_token\x18\x0f \x01(\tR\rnextPageToken\"'\n" +
+	"\x11DeleteUserRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x14\n" +
+	"\x12DeleteUserResponse\"\xba\x01\n" +
+	"\x0fScramCredential\x125\n" +
+	"\tmechanism\x18\x01 \x01(\x0e2\x17.weft.v1.ScramMechanismR\tmechanism\x12\x1e\n" +
+	"\n" +
+	"iterations\x18\x02 \x01(\rR\n" +
+	"iterations\x12\x12\n" +
+	"\x04salt\x18\x03 \x01(\fR\x04salt\x12\x1d\n" +
+	"\n" +
+	"stored_key\x18\x04 \x01(\fR\tstoredKey\x12\x1d\n" +
+	"\n" +
+	"server_key\x18\x05 \x01(\fR\tserverKey\"\x94\x01\n" +
+	"\tSavedUser\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12'\n" +
+	"\x0fkafka_namespace\x18\x03 \x01(\tR\x0ekafkaNamespace\x12:\n" +
+	"\vcredentials\x18\x04 \x03(\v2\x18.weft.v1.ScramCredentialR\vcredentials\"\x14\n" +
+	"\x12ExportUsersRequest\"P\n" +
+	"\n" +
+	"SavedUsers\x12(\n" +
+	"\x05users\x18\x01 \x03(\v2\x12.weft.v1.SavedUserR\x05users\x12\x18\n" +
+	"\adeleted\x18\x02 \x03(\x06R\adeleted\"\x16\n" +
+	"\x14RestoreUsersResponse\"\xfa\x01\n" +
 	"\x05Quota\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1d\n" +
 	"\n" +
@@ -1235,7 +1920,7 @@ const file_weft_v1_access_proto_rawDesc = "" +
 	"page_token\x18\x0f \x01(\tR\tpageToken\"d\n" +
 	"\x12ListQuotasResponse\x12&\n" +
 	"\x06quotas\x18\x01 \x03(\v2\x0e.weft.v1.QuotaR\x06quotas\x12&\n" +
-	"\x0fnext_page_token\x18\x0f \x01(\tR\rnextPageToken*\xb2\x01\n" +
+	"\x0fnext_page_token\x18\x0f \x01(\tR\rnextPageToken*\xc8\x01\n" +
 	"\n" +
 	"Permission\x12\x1a\n" +
 	"\x16PERMISSION_UNSPECIFIED\x10\x00\x12\x16\n" +
@@ -1244,7 +1929,12 @@ const file_weft_v1_access_proto_rawDesc = "" +
 	"\x0fPERMISSION_CALL\x10\x03\x12\x17\n" +
 	"\x13PERMISSION_REGISTER\x10\x04\x12\x14\n" +
 	"\x10PERMISSION_ADMIN\x10\x05\x12\x12\n" +
-	"\x0ePERMISSION_TAP\x10\x062\xb9\x05\n" +
+	"\x0ePERMISSION_TAP\x10\x06\x12\x14\n" +
+	"\x10PERMISSION_SERVE\x10\a*k\n" +
+	"\x0eScramMechanism\x12\x1f\n" +
+	"\x1bSCRAM_MECHANISM_UNSPECIFIED\x10\x00\x12\x1b\n" +
+	"\x17SCRAM_MECHANISM_SHA_256\x10\x01\x12\x1b\n" +
+	"\x17SCRAM_MECHANISM_SHA_512\x10\x022\xfc\a\n" +
 	"\x06Access\x12'\n" +
 	"\aSetRole\x12\r.weft.v1.Role\x1a\r.weft.v1.Role\x12B\n" +
 	"\tListRoles\x12\x19.weft.v1.ListRolesRequest\x1a\x1a.weft.v1.ListRolesResponse\x12E\n" +
@@ -1258,7 +1948,13 @@ const file_weft_v1_access_proto_rawDesc = "" +
 	"\vCreateToken\x12\x1b.weft.v1.CreateTokenRequest\x1a\x1c.weft.v1.CreateTokenResponse\x12E\n" +
 	"\n" +
 	"ListTokens\x12\x1a.weft.v1.ListTokensRequest\x1a\x1b.weft.v1.ListTokensResponse\x12H\n" +
-	"\vRevokeToken\x12\x1b.weft.v1.RevokeTokenRequest\x1a\x1c.weft.v1.RevokeTokenResponse\x12*\n" +
+	"\vRevokeToken\x12\x1b.weft.v1.RevokeTokenRequest\x1a\x1c.weft.v1.RevokeTokenResponse\x121\n" +
+	"\aSetUser\x12\x17.weft.v1.SetUserRequest\x1a\r.weft.v1.User\x12B\n" +
+	"\tListUsers\x12\x19.weft.v1.ListUsersRequest\x1a\x1a.weft.v1.ListUsersResponse\x12E\n" +
+	"\n" +
+	"DeleteUser\x12\x1a.weft.v1.DeleteUserRequest\x1a\x1b.weft.v1.DeleteUserResponse\x12?\n" +
+	"\vExportUsers\x12\x1b.weft.v1.ExportUsersRequest\x1a\x13.weft.v1.SavedUsers\x12B\n" +
+	"\fRestoreUsers\x12\x13.weft.v1.SavedUsers\x1a\x1d.weft.v1.RestoreUsersResponse\x12*\n" +
 	"\bSetQuota\x12\x0e.weft.v1.Quota\x1a\x0e.weft.v1.Quota\x12E\n" +
 	"\n" +
 	"ListQuotas\x12\x1a.weft.v1.ListQuotasRequest\x1a\x1b.weft.v1.ListQuotasResponseB0\n" +
@@ -1276,64 +1972,91 @@ func file_weft_v1_access_proto_rawDescGZIP() []byte {
 	return file_weft_v1_access_proto_rawDescData
 }
 
-var file_weft_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_weft_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_weft_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_weft_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_weft_v1_access_proto_goTypes = []any{
-	(Permission)(0),             // 0: weft.v1.Permission
-	(*Role)(nil),                // 1: weft.v1.Role
-	(*ListRolesRequest)(nil),    // 2: weft.v1.ListRolesRequest
-	(*ListRolesResponse)(nil),   // 3: weft.v1.ListRolesResponse
-	(*DeleteRoleRequest)(nil),   // 4: weft.v1.DeleteRoleRequest
-	(*DeleteRoleResponse)(nil),  // 5: weft.v1.DeleteRoleResponse
-	(*Grant)(nil),               // 6: weft.v1.Grant
-	(*RevokeRoleResponse)(nil),  // 7: weft.v1.RevokeRoleResponse
-	(*ListGrantsRequest)(nil),   // 8: weft.v1.ListGrantsRequest
-	(*ListGrantsResponse)(nil),  // 9: weft.v1.ListGrantsResponse
-	(*CreateTokenRequest)(nil),  // 10: weft.v1.CreateTokenRequest
-	(*CreateTokenResponse)(nil), // 11: weft.v1.CreateTokenResponse
-	(*Token)(nil),               // 12: weft.v1.Token
-	(*ListTokensRequest)(nil),   // 13: weft.v1.ListTokensRequest
-	(*ListTokensResponse)(nil),  // 14: weft.v1.ListTokensResponse
-	(*RevokeTokenRequest)(nil),  // 15: weft.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil), // 16: weft.v1.RevokeTokenResponse
-	(*Quota)(nil),               // 17: weft.v1.Quota
-	(*ListQuotasRequest)(nil),   // 18: weft.v1.ListQuotasRequest
-	(*ListQuotasResponse)(nil),  // 19: weft.v1.ListQuotasResponse
+	(Permission)(0),              // 0: weft.v1.Permission
+	(ScramMechanism)(0),          // 1: weft.v1.ScramMechanism
+	(*Role)(nil),                 // 2: weft.v1.Role
+	(*ListRolesRequest)(nil),     // 3: weft.v1.ListRolesRequest
+	(*ListRolesResponse)(nil),    // 4: weft.v1.ListRolesResponse
+	(*DeleteRoleRequest)(nil),    // 5: weft.v1.DeleteRoleRequest
+	(*DeleteRoleResponse)(nil),   // 6: weft.v1.DeleteRoleResponse
+	(*Grant)(nil),                // 7: weft.v1.Grant
+	(*RevokeRoleResponse)(nil),   // 8: weft.v1.RevokeRoleResponse
+	(*ListGrantsRequest)(nil),    // 9: weft.v1.ListGrantsRequest
+	(*ListGrantsResponse)(nil),   // 10: weft.v1.ListGrantsResponse
+	(*CreateTokenRequest)(nil),   // 11: weft.v1.CreateTokenRequest
+	(*CreateTokenResponse)(nil),  // 12: weft.v1.CreateTokenResponse
+	(*Token)(nil),                // 13: weft.v1.Token
+	(*ListTokensRequest)(nil),    // 14: weft.v1.ListTokensRequest
+	(*ListTokensResponse)(nil),   // 15: weft.v1.ListTokensResponse
+	(*RevokeTokenRequest)(nil),   // 16: weft.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),  // 17: weft.v1.RevokeTokenResponse
+	(*User)(nil),                 // 18: weft.v1.User
+	(*SetUserRequest)(nil),       // 19: weft.v1.SetUserRequest
+	(*ListUsersRequest)(nil),     // 20: weft.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),    // 21: weft.v1.ListUsersResponse
+	(*DeleteUserRequest)(nil),    // 22: weft.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),   // 23: weft.v1.DeleteUserResponse
+	(*ScramCredential)(nil),      // 24: weft.v1.ScramCredential
+	(*SavedUser)(nil),            // 25: weft.v1.SavedUser
+	(*ExportUsersRequest)(nil),   // 26: weft.v1.ExportUsersRequest
+	(*SavedUsers)(nil),           // 27: weft.v1.SavedUsers
+	(*RestoreUsersResponse)(nil), // 28: weft.v1.RestoreUsersResponse
+	(*Quota)(nil),                // 29: weft.v1.Quota
+	(*ListQuotasRequest)(nil),    // 30: weft.v1.ListQuotasRequest
+	(*ListQuotasResponse)(nil),   // 31: weft.v1.ListQuotasResponse
 }
 var file_weft_v1_access_proto_depIdxs = []int32{
 	0,  // 0: weft.v1.Role.allows:type_name -> weft.v1.Permission
-	1,  // 1: weft.v1.ListRolesResponse.roles:type_name -> weft.v1.Role
-	6,  // 2: weft.v1.ListGrantsResponse.grants:type_name -> weft.v1.Grant
-	12, // 3: weft.v1.CreateTokenResponse.token:type_name -> weft.v1.Token
-	12, // 4: weft.v1.ListTokensResponse.tokens:type_name -> weft.v1.Token
-	17, // 5: weft.v1.ListQuotasResponse.quotas:type_name -> weft.v1.Quota
-	1,  // 6: weft.v1.Access.SetRole:input_type -> weft.v1.Role
-	2,  // 7: weft.v1.Access.ListRoles:input_type -> weft.v1.ListRolesRequest
-	4,  // 8: weft.v1.Access.DeleteRole:input_type -> weft.v1.DeleteRoleRequest
-	6,  // 9: weft.v1.Access.GrantRole:input_type -> weft.v1.Grant
-	6,  // 10: weft.v1.Access.RevokeRole:input_type -> weft.v1.Grant
-	8,  // 11: weft.v1.Access.ListGrants:input_type -> weft.v1.ListGrantsRequest
-	10, // 12: weft.v1.Access.CreateToken:input_type -> weft.v1.CreateTokenRequest
-	13, // 13: weft.v1.Access.ListTokens:input_type -> weft.v1.ListTokensRequest
-	15, // 14: weft.v1.Access.RevokeToken:input_type -> weft.v1.RevokeTokenRequest
-	17, // 15: weft.v1.Access.SetQuota:input_type -> weft.v1.Quota
-	18, // 16: weft.v1.Access.ListQuotas:input_type -> weft.v1.ListQuotasRequest
-	1,  // 17: weft.v1.Access.SetRole:output_type -> weft.v1.Role
-	3,  // 18: weft.v1.Access.ListRoles:output_type -> weft.v1.ListRolesResponse
-	5,  // 19: weft.v1.Access.DeleteRole:output_type -> weft.v1.DeleteRoleResponse
-	6,  // 20: weft.v1.Access.GrantRole:output_type -> weft.v1.Grant
-	7,  // 21: weft.v1.Access.RevokeRole:output_type -> weft.v1.RevokeRoleResponse
-	9,  // 22: weft.v1.Access.ListGrants:output_type -> weft.v1.ListGrantsResponse
-	11, // 23: weft.v1.Access.CreateToken:output_type -> weft.v1.CreateTokenResponse
-	14, // 24: weft.v1.Access.ListTokens:output_type -> weft.v1.ListTokensResponse
-	16, // 25: weft.v1.Access.RevokeToken:output_type -> weft.v1.RevokeTokenResponse
-	17, // 26: weft.v1.Access.SetQuota:output_type -> weft.v1.Quota
-	19, // 27: weft.v1.Access.ListQuotas:output_type -> weft.v1.ListQuotasResponse
-	17, // [17:28] is the sub-list for method output_type
-	6,  // [6:17] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	2,  // 1: weft.v1.ListRolesResponse.roles:type_name -> weft.v1.Role
+	7,  // 2: weft.v1.ListGrantsResponse.grants:type_name -> weft.v1.Grant
+	13, // 3: weft.v1.CreateTokenResponse.token:type_name -> weft.v1.Token
+	13, // 4: weft.v1.ListTokensResponse.tokens:type_name -> weft.v1.Token
+	1,  // 5: weft.v1.User.mechanisms:type_name -> weft.v1.ScramMechanism
+	18, // 6: weft.v1.ListUsersResponse.users:type_name -> weft.v1.User
+	1,  // 7: weft.v1.ScramCredential.mechanism:type_name -> weft.v1.ScramMechanism
+	24, // 8: weft.v1.SavedUser.credentials:type_name -> weft.v1.ScramCredential
+	25, // 9: weft.v1.SavedUsers.users:type_name -> weft.v1.SavedUser
+	29, // 10: weft.v1.ListQuotasResponse.quotas:type_name -> weft.v1.Quota
+	2,  // 11: weft.v1.Access.SetRole:input_type -> weft.v1.Role
+	3,  // 12: weft.v1.Access.ListRoles:input_type -> weft.v1.ListRolesRequest
+	5,  // 13: weft.v1.Access.DeleteRole:input_type -> weft.v1.DeleteRoleRequest
+	7,  // 14: weft.v1.Access.GrantRole:input_type -> weft.v1.Grant
+	7,  // 15: weft.v1.Access.RevokeRole:input_type -> weft.v1.Grant
+	9,  // 16: weft.v1.Access.ListGrants:input_type -> weft.v1.ListGrantsRequest
+	11, // 17: weft.v1.Access.CreateToken:input_type -> weft.v1.CreateTokenRequest
+	14, // 18: weft.v1.Access.ListTokens:input_type -> weft.v1.ListTokensRequest
+	16, // 19: weft.v1.Access.RevokeToken:input_type -> weft.v1.RevokeTokenRequest
+	19, // 20: weft.v1.Access.SetUser:input_type -> weft.v1.SetUserRequest
+	20, // 21: weft.v1.Access.ListUsers:input_type -> weft.v1.ListUsersRequest
+	22, // 22: weft.v1.Access.DeleteUser:input_type -> weft.v1.DeleteUserRequest
+	26, // 23: weft.v1.Access.ExportUsers:input_type -> weft.v1.ExportUsersRequest
+	27, // 24: weft.v1.Access.RestoreUsers:input_type -> weft.v1.SavedUsers
+	29, // 25: weft.v1.Access.SetQuota:input_type -> weft.v1.Quota
+	30, // 26: weft.v1.Access.ListQuotas:input_type -> weft.v1.ListQuotasRequest
+	2,  // 27: weft.v1.Access.SetRole:output_type -> weft.v1.Role
+	4,  // 28: weft.v1.Access.ListRoles:output_type -> weft.v1.ListRolesResponse
+	6,  // 29: weft.v1.Access.DeleteRole:output_type -> weft.v1.DeleteRoleResponse
+	7,  // 30: weft.v1.Access.GrantRole:output_type -> weft.v1.Grant
+	8,  // 31: weft.v1.Access.RevokeRole:output_type -> weft.v1.RevokeRoleResponse
+	10, // 32: weft.v1.Access.ListGrants:output_type -> weft.v1.ListGrantsResponse
+	12, // 33: weft.v1.Access.CreateToken:output_type -> weft.v1.CreateTokenResponse
+	15, // 34: weft.v1.Access.ListTokens:output_type -> weft.v1.ListTokensResponse
+	17, // 35: weft.v1.Access.RevokeToken:output_type -> weft.v1.RevokeTokenResponse
+	18, // 36: weft.v1.Access.SetUser:output_type -> weft.v1.User
+	21, // 37: weft.v1.Access.ListUsers:output_type -> weft.v1.ListUsersResponse
+	23, // 38: weft.v1.Access.DeleteUser:output_type -> weft.v1.DeleteUserResponse
+	27, // 39: weft.v1.Access.ExportUsers:output_type -> weft.v1.SavedUsers
+	28, // 40: weft.v1.Access.RestoreUsers:output_type -> weft.v1.RestoreUsersResponse
+	29, // 41: weft.v1.Access.SetQuota:output_type -> weft.v1.Quota
+	31, // 42: weft.v1.Access.ListQuotas:output_type -> weft.v1.ListQuotasResponse
+	27, // [27:43] is the sub-list for method output_type
+	11, // [11:27] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_access_proto_init() }
@@ -1341,13 +2064,14 @@ func file_weft_v1_access_proto_init() {
 	if File_weft_v1_access_proto != nil {
 		return
 	}
+	file_weft_v1_access_proto_msgTypes[17].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_access_proto_rawDesc), len(file_weft_v1_access_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   19,
+			NumEnums:      2,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,24 +19,29 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Access_SetRole_FullMethodName     = "/weft.v1.Access/SetRole"
-	Access_ListRoles_FullMethodName   = "/weft.v1.Access/ListRoles"
-	Access_DeleteRole_FullMethodName  = "/weft.v1.Access/DeleteRole"
-	Access_GrantRole_FullMethodName   = "/weft.v1.Access/GrantRole"
-	Access_RevokeRole_FullMethodName  = "/weft.v1.Access/RevokeRole"
-	Access_ListGrants_FullMethodName  = "/weft.v1.Access/ListGrants"
-	Access_CreateToken_FullMethodName = "/weft.v1.Access/CreateToken"
-	Access_ListTokens_FullMethodName  = "/weft.v1.Access/ListTokens"
-	Access_RevokeToken_FullMethodName = "/weft.v1.Access/RevokeToken"
-	Access_SetQuota_FullMethodName    = "/weft.v1.Access/SetQuota"
-	Access_ListQuotas_FullMethodName  = "/weft.v1.Access/ListQuotas"
+	Access_SetRole_FullMethodName      = "/weft.v1.Access/SetRole"
+	Access_ListRoles_FullMethodName    = "/weft.v1.Access/ListRoles"
+	Access_DeleteRole_FullMethodName   = "/weft.v1.Access/DeleteRole"
+	Access_GrantRole_FullMethodName    = "/weft.v1.Access/GrantRole"
+	Access_RevokeRole_FullMethodName   = "/weft.v1.Access/RevokeRole"
+	Access_ListGrants_FullMethodName   = "/weft.v1.Access/ListGrants"
+	Access_CreateToken_FullMethodName  = "/weft.v1.Access/CreateToken"
+	Access_ListTokens_FullMethodName   = "/weft.v1.Access/ListTokens"
+	Access_RevokeToken_FullMethodName  = "/weft.v1.Access/RevokeToken"
+	Access_SetUser_FullMethodName      = "/weft.v1.Access/SetUser"
+	Access_ListUsers_FullMethodName    = "/weft.v1.Access/ListUsers"
+	Access_DeleteUser_FullMethodName   = "/weft.v1.Access/DeleteUser"
+	Access_ExportUsers_FullMethodName  = "/weft.v1.Access/ExportUsers"
+	Access_RestoreUsers_FullMethodName = "/weft.v1.Access/RestoreUsers"
+	Access_SetQuota_FullMethodName     = "/weft.v1.Access/SetQuota"
+	Access_ListQuotas_FullMethodName   = "/weft.v1.Access/ListQuotas"
 )
 
 // AccessClient is the client API for Access service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Manages roles, grants, authentication tokens and namespace quotas. Roles and tokens are enforced by nodes whose
+// Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
 // `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
 type AccessClient interface {
 	// Creates or replaces a role. Open streams and calls that are no longer permitted are terminated within one second.
@@ -61,6 +66,18 @@ type AccessClient interface {
 	// Revokes a token. Streams and calls opened with it are terminated within one second. Revoking the last administrator
 	// token is rejected unless `last` is set.
 	RevokeToken(ctx context.Context, in *RevokeTokenRequest, opts ...grpc.CallOption) (*RevokeTokenResponse, error)
+	// Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
+	// the password. Open connections stay open. Requires feature level 5.
+	SetUser(ctx context.Context, in *SetUserRequest, opts ...grpc.CallOption) (*User, error)
+	// Lists users, sorted by name.
+	ListUsers(ctx context.Context, in *ListUsersRequest, opts ...grpc.CallOption) (*ListUsersResponse, error)
+	// Deletes a user. Its connections are closed within one second, and its grants remain.
+	DeleteUser(ctx context.Context, in *DeleteUserRequest, opts ...grpc.CallOption) (*DeleteUserResponse, error)
+	// Returns the users with their derived keys, for a backup.
+	ExportUsers(ctx context.Context, in *ExportUsersRequest, opts ...grpc.CallOption) (*SavedUsers, error)
+	// Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
+	// deleted or whose name exists. Requires feature level 5.
+	RestoreUsers(ctx context.Context, in *SavedUsers, opts ...grpc.CallOption) (*RestoreUsersResponse, error)
 	// Replaces a namespace's quota. A quota without any limit removes the quota.
 	SetQuota(ctx context.Context, in *Quota, opts ...grpc.CallOption) (*Quota, error)
 	// Lists quotas, sorted by namespace.
@@ -165,6 +182,56 @@ func (c *accessClient) RevokeToken(ctx context.Context, in *RevokeTokenRequest, 
 	return out, nil
 }
 
+func (c *accessClient) SetUser(ctx context.Context, in *SetUserRequest, opts ...grpc.CallOption) (*User, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(User)
+	err := c.cc.Invoke(ctx, Access_SetUser_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *accessClient) ListUsers(ctx context.Context, in *ListUsersRequest, opts ...grpc.CallOption) (*ListUsersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListUsersResponse)
+	err := c.cc.Invoke(ctx, Access_ListUsers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *accessClient) DeleteUser(ctx context.Context, in *DeleteUserRequest, opts ...grpc.CallOption) (*DeleteUserResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(DeleteUserResponse)
+	err := c.cc.Invoke(ctx, Access_DeleteUser_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *accessClient) ExportUsers(ctx context.Context, in *ExportUsersRequest, opts ...grpc.CallOption) (*SavedUsers, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SavedUsers)
+	err := c.cc.Invoke(ctx, Access_ExportUsers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *accessClient) RestoreUsers(ctx context.Context, in *SavedUsers, opts ...grpc.CallOption) (*RestoreUsersResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RestoreUsersResponse)
+	err := c.cc.Invoke(ctx, Access_RestoreUsers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *accessClient) SetQuota(ctx context.Context, in *Quota, opts ...grpc.CallOption) (*Quota, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Quota)
@@ -189,7 +256,7 @@ func (c *accessClient) ListQuotas(ctx context.Context, in *ListQuotasRequest, op
 // All implementations must embed UnimplementedAccessServer
 // for forward compatibility.
 //
-// Manages roles, grants, authentication tokens and namespace quotas. Roles and tokens are enforced by nodes whose
+// Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
 // `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
 type AccessServer interface {
 	// Creates or replaces a role. Open streams and calls that are no longer permitted are terminated within one second.
@@ -214,6 +281,18 @@ type AccessServer interface {
 	// Revokes a token. Streams and calls opened with it are terminated within one second. Revoking the last administrator
 	// token is rejected unless `last` is set.
 	RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error)
+	// Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
+	// the password. Open connections stay open. Requires feature level 5.
+	SetUser(context.Context, *SetUserRequest) (*User, error)
+	// Lists users, sorted by name.
+	ListUsers(context.Context, *ListUsersRequest) (*ListUsersResponse, error)
+	// Deletes a user. Its connections are closed within one second, and its grants remain.
+	DeleteUser(context.Context, *DeleteUserRequest) (*DeleteUserResponse, error)
+	// Returns the users with their derived keys, for a backup.
+	ExportUsers(context.Context, *ExportUsersRequest) (*SavedUsers, error)
+	// Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
+	// deleted or whose name exists. Requires feature level 5.
+	RestoreUsers(context.Context, *SavedUsers) (*RestoreUsersResponse, error)
 	// Replaces a namespace's quota. A quota without any limit removes the quota.
 	SetQuota(context.Context, *Quota) (*Quota, error)
 	// Lists quotas, sorted by namespace.
@@ -254,6 +333,21 @@ func (UnimplementedAccessServer) ListTokens(context.Context, *ListTokensRequest)
 }
 func (UnimplementedAccessServer) RevokeToken(context.Context, *RevokeTokenRequest) (*RevokeTokenResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevokeToken not implemented")
+}
+func (UnimplementedAccessServer) SetUser(context.Context, *SetUserRequest) (*User, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetUser not implemented")
+}
+func (UnimplementedAccessServer) ListUsers(context.Context, *ListUsersRequest) (*ListUsersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListUsers not implemented")
+}
+func (UnimplementedAccessServer) DeleteUser(context.Context, *DeleteUserRequest) (*DeleteUserResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method DeleteUser not implemented")
+}
+func (UnimplementedAccessServer) ExportUsers(context.Context, *ExportUsersRequest) (*SavedUsers, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExportUsers not implemented")
+}
+func (UnimplementedAccessServer) RestoreUsers(context.Context, *SavedUsers) (*RestoreUsersResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RestoreUsers not implemented")
 }
 func (UnimplementedAccessServer) SetQuota(context.Context, *Quota) (*Quota, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetQuota not implemented")
@@ -444,6 +538,96 @@ func _Access_RevokeToken_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Access_SetUser_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetUserRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServer).SetUser(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Access_SetUser_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServer).SetUser(ctx, req.(*SetUserRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Access_ListUsers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListUsersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServer).ListUsers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Access_ListUsers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServer).ListUsers(ctx, req.(*ListUsersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Access_DeleteUser_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeleteUserRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServer).DeleteUser(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Access_DeleteUser_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServer).DeleteUser(ctx, req.(*DeleteUserRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Access_ExportUsers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExportUsersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServer).ExportUsers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Access_ExportUsers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServer).ExportUsers(ctx, req.(*ExportUsersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Access_RestoreUsers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SavedUsers)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServer).RestoreUsers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Access_RestoreUsers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServer).RestoreUsers(ctx, req.(*SavedUsers))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Access_SetQuota_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(Quota)
 	if err := dec(in); err != nil {
@@ -522,6 +706,26 @@ var Access_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RevokeToken",
 			Handler:    _Access_RevokeToken_Handler,
+		},
+		{
+			MethodName: "SetUser",
+			Handler:    _Access_SetUser_Handler,
+		},
+		{
+			MethodName: "ListUsers",
+			Handler:    _Access_ListUsers_Handler,
+		},
+		{
+			MethodName: "DeleteUser",
+			Handler:    _Access_DeleteUser_Handler,
+		},
+		{
+			MethodName: "ExportUsers",
+			Handler:    _Access_ExportUsers_Handler,
+		},
+		{
+			MethodName: "RestoreUsers",
+			Handler:    _Access_RestoreUsers_Handler,
 		},
 		{
 			MethodName: "SetQuota",

@@ -27,7 +27,9 @@ type ExportPartitionRequest struct {
 	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Partition uint32                 `protobuf:"varint,3,opt,name=partition,proto3" json:"partition,omitempty"`
 	// 0 for the first page, then the `next_ticket` of the previous page.
-	FromTicket    uint64 `protobuf:"varint,4,opt,name=from_ticket,json=fromTicket,proto3" json:"from_ticket,omitempty"`
+	FromTicket uint64 `protobuf:"varint,4,opt,name=from_ticket,json=fromTicket,proto3" json:"from_ticket,omitempty"`
+	// Requests `delivered_tickets`. Fails with OFFSET_TRIMMED if more than 10,000 of the shard's tickets have ended since.
+	SinceCut      *CutTickets `protobuf:"bytes,5,opt,name=since_cut,json=sinceCut,proto3" json:"since_cut,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -90,6 +92,13 @@ func (x *ExportPartitionRequest) GetFromTicket() uint64 {
 	return 0
 }
 
+func (x *ExportPartitionRequest) GetSinceCut() *CutTickets {
+	if x != nil {
+		return x.SinceCut
+	}
+	return nil
+}
+
 // One page of a partition's export.
 type PartitionExport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -103,8 +112,16 @@ type PartitionExport struct {
 	Redeliveries []*PendingRedeliveries `protobuf:"bytes,4,rep,name=redeliveries,proto3" json:"redeliveries,omitempty"`
 	// The IDs that the topic had before it was restored, newest first.
 	FormerTopicIds []uint32 `protobuf:"varint,5,rep,packed,name=former_topic_ids,json=formerTopicIds,proto3" json:"former_topic_ids,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The topic's histories whose gaps are hidden from Kafka clients, oldest first.
+	Histories []*OffsetHistory `protobuf:"bytes,6,rep,name=histories,proto3" json:"histories,omitempty"`
+	// If `from_ticket` is the largest value, the dead-lettered events that may not be in their dead-letter topics yet.
+	UnsentDeadLetters []*PendingRedeliveries `protobuf:"bytes,7,rep,name=unsent_dead_letters,json=unsentDeadLetters,proto3" json:"unsent_dead_letters,omitempty"`
+	// No event from this offset on has caused compaction to remove an earlier one.
+	CompactedBelow uint64 `protobuf:"varint,8,opt,name=compacted_below,json=compactedBelow,proto3" json:"compacted_below,omitempty"`
+	// With `since_cut`, the offsets of the events that were delayed at the cut and have been delivered since, by ticket.
+	DeliveredTickets map[uint64]uint64 `protobuf:"bytes,9,rep,name=delivered_tickets,json=deliveredTickets,proto3" json:"delivered_tickets,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *PartitionExport) Reset() {
@@ -168,6 +185,34 @@ func (x *PartitionExport) GetRedeliveries() []*PendingRedeliveries {
 func (x *PartitionExport) GetFormerTopicIds() []uint32 {
 	if x != nil {
 		return x.FormerTopicIds
+	}
+	return nil
+}
+
+func (x *PartitionExport) GetHistories() []*OffsetHistory {
+	if x != nil {
+		return x.Histories
+	}
+	return nil
+}
+
+func (x *PartitionExport) GetUnsentDeadLetters() []*PendingRedeliveries {
+	if x != nil {
+		return x.UnsentDeadLetters
+	}
+	return nil
+}
+
+func (x *PartitionExport) GetCompactedBelow() uint64 {
+	if x != nil {
+		return x.CompactedBelow
+	}
+	return 0
+}
+
+func (x *PartitionExport) GetDeliveredTickets() map[uint64]uint64 {
+	if x != nil {
+		return x.DeliveredTickets
 	}
 	return nil
 }
@@ -656,17 +701,1010 @@ func (x *RestoreProgress) GetDelayed() uint64 {
 	return 0
 }
 
+type TakeCutRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The longest time for which a shard holds back its effects on others, in milliseconds: 1 to 10,000.
+	HoldMs        uint32 `protobuf:"varint,1,opt,name=hold_ms,json=holdMs,proto3" json:"hold_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TakeCutRequest) Reset() {
+	*x = TakeCutRequest{}
+	mi := &file_weft_v1_backups_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TakeCutRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TakeCutRequest) ProtoMessage() {}
+
+func (x *TakeCutRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TakeCutRequest.ProtoReflect.Descriptor instead.
+func (*TakeCutRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *TakeCutRequest) GetHoldMs() uint32 {
+	if x != nil {
+		return x.HoldMs
+	}
+	return 0
+}
+
+// A state of all shards in which each ack has exactly its outputs and dead letters, and each transaction is whole or absent.
+type Cut struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The shards to read it from.
+	Shards []uint32 `protobuf:"varint,2,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	// Consumer groups with a higher ID were created after the cut began.
+	GroupIdMax    uint32 `protobuf:"varint,3,opt,name=group_id_max,json=groupIdMax,proto3" json:"group_id_max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Cut) Reset() {
+	*x = Cut{}
+	mi := &file_weft_v1_backups_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Cut) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Cut) ProtoMessage() {}
+
+func (x *Cut) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Cut.ProtoReflect.Descriptor instead.
+func (*Cut) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *Cut) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Cut) GetShards() []uint32 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *Cut) GetGroupIdMax() uint32 {
+	if x != nil {
+		return x.GroupIdMax
+	}
+	return 0
+}
+
+type ReadCutRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Shard uint32                 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
+	// Counts from 0.
+	Page          uint32 `protobuf:"varint,3,opt,name=page,proto3" json:"page,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadCutRequest) Reset() {
+	*x = ReadCutRequest{}
+	mi := &file_weft_v1_backups_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadCutRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadCutRequest) ProtoMessage() {}
+
+func (x *ReadCutRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadCutRequest.ProtoReflect.Descriptor instead.
+func (*ReadCutRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ReadCutRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *ReadCutRequest) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *ReadCutRequest) GetPage() uint32 {
+	if x != nil {
+		return x.Page
+	}
+	return 0
+}
+
+// A part of a cut. Topics and consumer groups are identified by their IDs. Partitions that were never used are omitted.
+type CutPage struct {
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Partitions   []*CutPartition        `protobuf:"bytes,1,rep,name=partitions,proto3" json:"partitions,omitempty"`
+	Cursors      []*CutCursor           `protobuf:"bytes,2,rep,name=cursors,proto3" json:"cursors,omitempty"`
+	KafkaOffsets []*CutKafkaOffset      `protobuf:"bytes,3,rep,name=kafka_offsets,json=kafkaOffsets,proto3" json:"kafka_offsets,omitempty"`
+	// Whether another page follows.
+	HasMore       bool `protobuf:"varint,4,opt,name=has_more,json=hasMore,proto3" json:"has_more,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CutPage) Reset() {
+	*x = CutPage{}
+	mi := &file_weft_v1_backups_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CutPage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CutPage) ProtoMessage() {}
+
+func (x *CutPage) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CutPage.ProtoReflect.Descriptor instead.
+func (*CutPage) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *CutPage) GetPartitions() []*CutPartition {
+	if x != nil {
+		return x.Partitions
+	}
+	return nil
+}
+
+func (x *CutPage) GetCursors() []*CutCursor {
+	if x != nil {
+		return x.Cursors
+	}
+	return nil
+}
+
+func (x *CutPage) GetKafkaOffsets() []*CutKafkaOffset {
+	if x != nil {
+		return x.KafkaOffsets
+	}
+	return nil
+}
+
+func (x *CutPage) GetHasMore() bool {
+	if x != nil {
+		return x.HasMore
+	}
+	return false
+}
+
+type CutPartition struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Topic       uint32                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Partition   uint32                 `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	StartOffset uint64                 `protobuf:"varint,3,opt,name=start_offset,json=startOffset,proto3" json:"start_offset,omitempty"`
+	EndOffset   uint64                 `protobuf:"varint,4,opt,name=end_offset,json=endOffset,proto3" json:"end_offset,omitempty"`
+	// The first offset of each open Kafka transaction, by producer ID. The producer's batches from there on are not part of
+	// the cut, even if they are committed later.
+	OpenTransactions map[uint64]uint64 `protobuf:"bytes,5,rep,name=open_transactions,json=openTransactions,proto3" json:"open_transactions,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	// Absent if the partition has no delayed events.
+	Delayed       *CutTickets `protobuf:"bytes,6,opt,name=delayed,proto3" json:"delayed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CutPartition) Reset() {
+	*x = CutPartition{}
+	mi := &file_weft_v1_backups_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CutPartition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CutPartition) ProtoMessage() {}
+
+func (x *CutPartition) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CutPartition.ProtoReflect.Descriptor instead.
+func (*CutPartition) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *CutPartition) GetTopic() uint32 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *CutPartition) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *CutPartition) GetStartOffset() uint64 {
+	if x != nil {
+		return x.StartOffset
+	}
+	return 0
+}
+
+func (x *CutPartition) GetEndOffset() uint64 {
+	if x != nil {
+		return x.EndOffset
+	}
+	return 0
+}
+
+func (x *CutPartition) GetOpenTransactions() map[uint64]uint64 {
+	if x != nil {
+		return x.OpenTransactions
+	}
+	return nil
+}
+
+func (x *CutPartition) GetDelayed() *CutTickets {
+	if x != nil {
+		return x.Delayed
+	}
+	return nil
+}
+
+// The delayed events of a partition at a cut.
+type CutTickets struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Count uint64                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	// Tickets from this number on were issued after the cut.
+	Next uint64 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`
+	// The shard's last ticket that was delivered or cancelled before the cut.
+	LastEnded     *uint64 `protobuf:"varint,3,opt,name=last_ended,json=lastEnded,proto3,oneof" json:"last_ended,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CutTickets) Reset() {
+	*x = CutTickets{}
+	mi := &file_weft_v1_backups_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CutTickets) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CutTickets) ProtoMessage() {}
+
+func (x *CutTickets) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CutTickets.ProtoReflect.Descriptor instead.
+func (*CutTickets) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *CutTickets) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *CutTickets) GetNext() uint64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+func (x *CutTickets) GetLastEnded() uint64 {
+	if x != nil && x.LastEnded != nil {
+		return *x.LastEnded
+	}
+	return 0
+}
+
+type CutCursor struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group uint32                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// Has only the partition and the acks, with all ranges.
+	Cursor *GroupCursor `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// Acked events that await redelivery.
+	Redeliveries []uint64 `protobuf:"varint,3,rep,packed,name=redeliveries,proto3" json:"redeliveries,omitempty"`
+	// Dead-lettered events whose copies are not part of the cut. They must be restored as unacked.
+	UnsentDeadLetters []uint64 `protobuf:"varint,4,rep,packed,name=unsent_dead_letters,json=unsentDeadLetters,proto3" json:"unsent_dead_letters,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *CutCursor) Reset() {
+	*x = CutCursor{}
+	mi := &file_weft_v1_backups_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CutCursor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CutCursor) ProtoMessage() {}
+
+func (x *CutCursor) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CutCursor.ProtoReflect.Descriptor instead.
+func (*CutCursor) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *CutCursor) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *CutCursor) GetCursor() *GroupCursor {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+func (x *CutCursor) GetRedeliveries() []uint64 {
+	if x != nil {
+		return x.Redeliveries
+	}
+	return nil
+}
+
+func (x *CutCursor) GetUnsentDeadLetters() []uint64 {
+	if x != nil {
+		return x.UnsentDeadLetters
+	}
+	return nil
+}
+
+type CutKafkaOffset struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The Kafka group, which is in the topic's namespace.
+	Group         string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	Topic         uint32 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	Partition     uint32 `protobuf:"varint,3,opt,name=partition,proto3" json:"partition,omitempty"`
+	Offset        uint64 `protobuf:"varint,4,opt,name=offset,proto3" json:"offset,omitempty"`
+	Metadata      string `protobuf:"bytes,5,opt,name=metadata,proto3" json:"metadata,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CutKafkaOffset) Reset() {
+	*x = CutKafkaOffset{}
+	mi := &file_weft_v1_backups_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CutKafkaOffset) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CutKafkaOffset) ProtoMessage() {}
+
+func (x *CutKafkaOffset) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CutKafkaOffset.ProtoReflect.Descriptor instead.
+func (*CutKafkaOffset) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *CutKafkaOffset) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *CutKafkaOffset) GetTopic() uint32 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *CutKafkaOffset) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *CutKafkaOffset) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *CutKafkaOffset) GetMetadata() string {
+	if x != nil {
+		return x.Metadata
+	}
+	return ""
+}
+
+type HoldRetentionRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A random number that identifies the caller. A node keeps the holds of 64 callers.
+	Holder uint64 `protobuf:"fixed64,1,opt,name=holder,proto3" json:"holder,omitempty"`
+	// Ends the caller's hold.
+	Release       bool `protobuf:"varint,2,opt,name=release,proto3" json:"release,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HoldRetentionRequest) Reset() {
+	*x = HoldRetentionRequest{}
+	mi := &file_weft_v1_backups_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HoldRetentionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HoldRetentionRequest) ProtoMessage() {}
+
+func (x *HoldRetentionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HoldRetentionRequest.ProtoReflect.Descriptor instead.
+func (*HoldRetentionRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *HoldRetentionRequest) GetHolder() uint64 {
+	if x != nil {
+		return x.Holder
+	}
+	return 0
+}
+
+func (x *HoldRetentionRequest) GetRelease() bool {
+	if x != nil {
+		return x.Release
+	}
+	return false
+}
+
+type HoldRetentionResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HoldRetentionResponse) Reset() {
+	*x = HoldRetentionResponse{}
+	mi := &file_weft_v1_backups_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HoldRetentionResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HoldRetentionResponse) ProtoMessage() {}
+
+func (x *HoldRetentionResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HoldRetentionResponse.ProtoReflect.Descriptor instead.
+func (*HoldRetentionResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{18}
+}
+
+// The beginning of a history of a topic: its creation under a name that was used before, or a restore.
+type OffsetHistory struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The offset of the history's first event in each partition.
+	Floor uint64 `protobuf:"varint,1,opt,name=floor,proto3" json:"floor,omitempty"`
+	// The end offset of each partition before the history began. It is 0 for partitions that are not listed.
+	Ends          []uint64 `protobuf:"varint,2,rep,packed,name=ends,proto3" json:"ends,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OffsetHistory) Reset() {
+	*x = OffsetHistory{}
+	mi := &file_weft_v1_backups_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OffsetHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OffsetHistory) ProtoMessage() {}
+
+func (x *OffsetHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OffsetHistory.ProtoReflect.Descriptor instead.
+func (*OffsetHistory) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *OffsetHistory) GetFloor() uint64 {
+	if x != nil {
+		return x.Floor
+	}
+	return 0
+}
+
+func (x *OffsetHistory) GetEnds() []uint64 {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
+}
+
+type RestoreHistoriesRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// `PartitionExport.histories` of the backup: at most 63.
+	Earlier []*OffsetHistory `protobuf:"bytes,3,rep,name=earlier,proto3" json:"earlier,omitempty"`
+	// The end offset that each partition will have after the restore.
+	Ends          []uint64 `protobuf:"varint,4,rep,packed,name=ends,proto3" json:"ends,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreHistoriesRequest) Reset() {
+	*x = RestoreHistoriesRequest{}
+	mi := &file_weft_v1_backups_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreHistoriesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreHistoriesRequest) ProtoMessage() {}
+
+func (x *RestoreHistoriesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreHistoriesRequest.ProtoReflect.Descriptor instead.
+func (*RestoreHistoriesRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *RestoreHistoriesRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *RestoreHistoriesRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *RestoreHistoriesRequest) GetEarlier() []*OffsetHistory {
+	if x != nil {
+		return x.Earlier
+	}
+	return nil
+}
+
+func (x *RestoreHistoriesRequest) GetEnds() []uint64 {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
+}
+
+type RestoreHistoriesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreHistoriesResponse) Reset() {
+	*x = RestoreHistoriesResponse{}
+	mi := &file_weft_v1_backups_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreHistoriesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreHistoriesResponse) ProtoMessage() {}
+
+func (x *RestoreHistoriesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreHistoriesResponse.ProtoReflect.Descriptor instead.
+func (*RestoreHistoriesResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{21}
+}
+
+type ExportTokensRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExportTokensRequest) Reset() {
+	*x = ExportTokensRequest{}
+	mi := &file_weft_v1_backups_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExportTokensRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExportTokensRequest) ProtoMessage() {}
+
+func (x *ExportTokensRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExportTokensRequest.ProtoReflect.Descriptor instead.
+func (*ExportTokensRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{22}
+}
+
+type SavedTokens struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Tokens []*SavedToken          `protobuf:"bytes,1,rep,name=tokens,proto3" json:"tokens,omitempty"`
+	// The IDs of revoked tokens, oldest first.
+	Revoked       []string `protobuf:"bytes,2,rep,name=revoked,proto3" json:"revoked,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SavedTokens) Reset() {
+	*x = SavedTokens{}
+	mi := &file_weft_v1_backups_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SavedTokens) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SavedTokens) ProtoMessage() {}
+
+func (x *SavedTokens) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SavedTokens.ProtoReflect.Descriptor instead.
+func (*SavedTokens) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *SavedTokens) GetTokens() []*SavedToken {
+	if x != nil {
+		return x.Tokens
+	}
+	return nil
+}
+
+func (x *SavedTokens) GetRevoked() []string {
+	if x != nil {
+		return x.Revoked
+	}
+	return nil
+}
+
+// A token without its secret.
+type SavedToken struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Id        string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Principal string                 `protobuf:"bytes,2,opt,name=principal,proto3" json:"principal,omitempty"`
+	Groups    []string               `protobuf:"bytes,3,rep,name=groups,proto3" json:"groups,omitempty"`
+	// The SHA-256 of the secret.
+	SecretSha256 []byte `protobuf:"bytes,4,opt,name=secret_sha256,json=secretSha256,proto3" json:"secret_sha256,omitempty"`
+	// When the token expires, as Unix time in milliseconds. 0 means never.
+	ExpiresMs     int64 `protobuf:"varint,5,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SavedToken) Reset() {
+	*x = SavedToken{}
+	mi := &file_weft_v1_backups_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SavedToken) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SavedToken) ProtoMessage() {}
+
+func (x *SavedToken) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SavedToken.ProtoReflect.Descriptor instead.
+func (*SavedToken) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *SavedToken) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *SavedToken) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *SavedToken) GetGroups() []string {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *SavedToken) GetSecretSha256() []byte {
+	if x != nil {
+		return x.SecretSha256
+	}
+	return nil
+}
+
+func (x *SavedToken) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
+type RestoreTokensResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreTokensResponse) Reset() {
+	*x = RestoreTokensResponse{}
+	mi := &file_weft_v1_backups_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreTokensResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreTokensResponse) ProtoMessage() {}
+
+func (x *RestoreTokensResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreTokensResponse.ProtoReflect.Descriptor instead.
+func (*RestoreTokensResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{25}
+}
+
 var File_weft_v1_backups_proto protoreflect.FileDescriptor
 
 const file_weft_v1_backups_proto_rawDesc = "" +
 	"\n" +
-	"\x15weft/v1/backups.proto\x12\aweft.v1\x1a\x14weft/v1/events.proto\"\x8b\x01\n" +
+	"\x15weft/v1/backups.proto\x12\aweft.v1\x1a\x14weft/v1/events.proto\"\xbd\x01\n" +
 	"\x16ExportPartitionRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x1c\n" +
 	"\tpartition\x18\x03 \x01(\rR\tpartition\x12\x1f\n" +
 	"\vfrom_ticket\x18\x04 \x01(\x04R\n" +
-	"fromTicket\"\xec\x01\n" +
+	"fromTicket\x120\n" +
+	"\tsince_cut\x18\x05 \x01(\v2\x13.weft.v1.CutTicketsR\bsinceCut\"\xbb\x04\n" +
 	"\x0fPartitionExport\x12\x18\n" +
 	"\adelayed\x18\x01 \x03(\fR\adelayed\x12$\n" +
 	"\vnext_ticket\x18\x02 \x01(\x04H\x00R\n" +
@@ -674,7 +1712,14 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\n" +
 	"end_offset\x18\x03 \x01(\x04R\tendOffset\x12@\n" +
 	"\fredeliveries\x18\x04 \x03(\v2\x1c.weft.v1.PendingRedeliveriesR\fredeliveries\x12(\n" +
-	"\x10former_topic_ids\x18\x05 \x03(\rR\x0eformerTopicIdsB\x0e\n" +
+	"\x10former_topic_ids\x18\x05 \x03(\rR\x0eformerTopicIds\x124\n" +
+	"\thistories\x18\x06 \x03(\v2\x16.weft.v1.OffsetHistoryR\thistories\x12L\n" +
+	"\x13unsent_dead_letters\x18\a \x03(\v2\x1c.weft.v1.PendingRedeliveriesR\x11unsentDeadLetters\x12'\n" +
+	"\x0fcompacted_below\x18\b \x01(\x04R\x0ecompactedBelow\x12[\n" +
+	"\x11delivered_tickets\x18\t \x03(\v2..weft.v1.PartitionExport.DeliveredTicketsEntryR\x10deliveredTickets\x1aC\n" +
+	"\x15DeliveredTicketsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\x0e\n" +
 	"\f_next_ticket\"E\n" +
 	"\x13PendingRedeliveries\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\rR\x05group\x12\x18\n" +
@@ -712,11 +1757,90 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x0fRestoreProgress\x12\x1d\n" +
 	"\n" +
 	"end_offset\x18\x01 \x01(\x04R\tendOffset\x12\x18\n" +
-	"\adelayed\x18\x02 \x01(\x04R\adelayed2\xf4\x01\n" +
+	"\adelayed\x18\x02 \x01(\x04R\adelayed\")\n" +
+	"\x0eTakeCutRequest\x12\x17\n" +
+	"\ahold_ms\x18\x01 \x01(\rR\x06holdMs\"O\n" +
+	"\x03Cut\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x16\n" +
+	"\x06shards\x18\x02 \x03(\rR\x06shards\x12 \n" +
+	"\fgroup_id_max\x18\x03 \x01(\rR\n" +
+	"groupIdMax\"J\n" +
+	"\x0eReadCutRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
+	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x12\n" +
+	"\x04page\x18\x03 \x01(\rR\x04page\"\xc7\x01\n" +
+	"\aCutPage\x125\n" +
+	"\n" +
+	"partitions\x18\x01 \x03(\v2\x15.weft.v1.CutPartitionR\n" +
+	"partitions\x12,\n" +
+	"\acursors\x18\x02 \x03(\v2\x12.weft.v1.CutCursorR\acursors\x12<\n" +
+	"\rkafka_offsets\x18\x03 \x03(\v2\x17.weft.v1.CutKafkaOffsetR\fkafkaOffsets\x12\x19\n" +
+	"\bhas_more\x18\x04 \x01(\bR\ahasMore\"\xd2\x02\n" +
+	"\fCutPartition\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x1c\n" +
+	"\tpartition\x18\x02 \x01(\rR\tpartition\x12!\n" +
+	"\fstart_offset\x18\x03 \x01(\x04R\vstartOffset\x12\x1d\n" +
+	"\n" +
+	"end_offset\x18\x04 \x01(\x04R\tendOffset\x12X\n" +
+	"\x11open_transactions\x18\x05 \x03(\v2+.weft.v1.CutPartition.OpenTransactionsEntryR\x10openTransactions\x12-\n" +
+	"\adelayed\x18\x06 \x01(\v2\x13.weft.v1.CutTicketsR\adelayed\x1aC\n" +
+	"\x15OpenTransactionsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"i\n" +
+	"\n" +
+	"CutTickets\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\x04R\x04next\x12\"\n" +
+	"\n" +
+	"last_ended\x18\x03 \x01(\x04H\x00R\tlastEnded\x88\x01\x01B\r\n" +
+	"\v_last_ended\"\xa3\x01\n" +
+	"\tCutCursor\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\rR\x05group\x12,\n" +
+	"\x06cursor\x18\x02 \x01(\v2\x14.weft.v1.GroupCursorR\x06cursor\x12\"\n" +
+	"\fredeliveries\x18\x03 \x03(\x04R\fredeliveries\x12.\n" +
+	"\x13unsent_dead_letters\x18\x04 \x03(\x04R\x11unsentDeadLetters\"\x8e\x01\n" +
+	"\x0eCutKafkaOffset\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
+	"\x05topic\x18\x02 \x01(\rR\x05topic\x12\x1c\n" +
+	"\tpartition\x18\x03 \x01(\rR\tpartition\x12\x16\n" +
+	"\x06offset\x18\x04 \x01(\x04R\x06offset\x12\x1a\n" +
+	"\bmetadata\x18\x05 \x01(\tR\bmetadata\"H\n" +
+	"\x14HoldRetentionRequest\x12\x16\n" +
+	"\x06holder\x18\x01 \x01(\x06R\x06holder\x12\x18\n" +
+	"\arelease\x18\x02 \x01(\bR\arelease\"\x17\n" +
+	"\x15HoldRetentionResponse\"9\n" +
+	"\rOffsetHistory\x12\x14\n" +
+	"\x05floor\x18\x01 \x01(\x04R\x05floor\x12\x12\n" +
+	"\x04ends\x18\x02 \x03(\x04R\x04ends\"\x93\x01\n" +
+	"\x17RestoreHistoriesRequest\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x120\n" +
+	"\aearlier\x18\x03 \x03(\v2\x16.weft.v1.OffsetHistoryR\aearlier\x12\x12\n" +
+	"\x04ends\x18\x04 \x03(\x04R\x04ends\"\x1a\n" +
+	"\x18RestoreHistoriesResponse\"\x15\n" +
+	"\x13ExportTokensRequest\"T\n" +
+	"\vSavedTokens\x12+\n" +
+	"\x06tokens\x18\x01 \x03(\v2\x13.weft.v1.SavedTokenR\x06tokens\x12\x18\n" +
+	"\arevoked\x18\x02 \x03(\tR\arevoked\"\x96\x01\n" +
+	"\n" +
+	"SavedToken\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
+	"\tprincipal\x18\x02 \x01(\tR\tprincipal\x12\x16\n" +
+	"\x06groups\x18\x03 \x03(\tR\x06groups\x12#\n" +
+	"\rsecret_sha256\x18\x04 \x01(\fR\fsecretSha256\x12\x1d\n" +
+	"\n" +
+	"expires_ms\x18\x05 \x01(\x03R\texpiresMs\"\x17\n" +
+	"\x15RestoreTokensResponse2\x90\x05\n" +
 	"\aBackups\x12L\n" +
 	"\x0fExportPartition\x12\x1f.weft.v1.ExportPartitionRequest\x1a\x18.weft.v1.PartitionExport\x12K\n" +
 	"\fRestoreTopic\x12\x1c.weft.v1.RestoreTopicRequest\x1a\x1d.weft.v1.RestoreTopicResponse\x12N\n" +
-	"\x10RestorePartition\x12 .weft.v1.RestorePartitionRequest\x1a\x18.weft.v1.RestoreProgressB1\n" +
+	"\x10RestorePartition\x12 .weft.v1.RestorePartitionRequest\x1a\x18.weft.v1.RestoreProgress\x120\n" +
+	"\aTakeCut\x12\x17.weft.v1.TakeCutRequest\x1a\f.weft.v1.Cut\x124\n" +
+	"\aReadCut\x12\x17.weft.v1.ReadCutRequest\x1a\x10.weft.v1.CutPage\x12N\n" +
+	"\rHoldRetention\x12\x1d.weft.v1.HoldRetentionRequest\x1a\x1e.weft.v1.HoldRetentionResponse\x12W\n" +
+	"\x10RestoreHistories\x12 .weft.v1.RestoreHistoriesRequest\x1a!.weft.v1.RestoreHistoriesResponse\x12B\n" +
+	"\fExportTokens\x12\x1c.weft.v1.ExportTokensRequest\x1a\x14.weft.v1.SavedTokens\x12E\n" +
+	"\rRestoreTokens\x12\x14.weft.v1.SavedTokens\x1a\x1e.weft.v1.RestoreTokensResponseB1\n" +
 	"\aweft.v1B\fBackupsProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3"
 
 var (
@@ -731,37 +1855,81 @@ func file_weft_v1_backups_proto_rawDescGZIP() []byte {
 	return file_weft_v1_backups_proto_rawDescData
 }
 
-var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_weft_v1_backups_proto_goTypes = []any{
-	(*ExportPartitionRequest)(nil),  // 0: weft.v1.ExportPartitionRequest
-	(*PartitionExport)(nil),         // 1: weft.v1.PartitionExport
-	(*PendingRedeliveries)(nil),     // 2: weft.v1.PendingRedeliveries
-	(*RestoreTopicRequest)(nil),     // 3: weft.v1.RestoreTopicRequest
-	(*RestoreTopicResponse)(nil),    // 4: weft.v1.RestoreTopicResponse
-	(*RestorePartitionRequest)(nil), // 5: weft.v1.RestorePartitionRequest
-	(*RestoredTicks)(nil),           // 6: weft.v1.RestoredTicks
-	(*RestoreChunk)(nil),            // 7: weft.v1.RestoreChunk
-	(*RestoreProgress)(nil),         // 8: weft.v1.RestoreProgress
-	(Partitioner)(0),                // 9: weft.v1.Partitioner
-	(*Retention)(nil),               // 10: weft.v1.Retention
+	(*ExportPartitionRequest)(nil),   // 0: weft.v1.ExportPartitionRequest
+	(*PartitionExport)(nil),          // 1: weft.v1.PartitionExport
+	(*PendingRedeliveries)(nil),      // 2: weft.v1.PendingRedeliveries
+	(*RestoreTopicRequest)(nil),      // 3: weft.v1.RestoreTopicRequest
+	(*RestoreTopicResponse)(nil),     // 4: weft.v1.RestoreTopicResponse
+	(*RestorePartitionRequest)(nil),  // 5: weft.v1.RestorePartitionRequest
+	(*RestoredTicks)(nil),            // 6: weft.v1.RestoredTicks
+	(*RestoreChunk)(nil),             // 7: weft.v1.RestoreChunk
+	(*RestoreProgress)(nil),          // 8: weft.v1.RestoreProgress
+	(*TakeCutRequest)(nil),           // 9: weft.v1.TakeCutRequest
+	(*Cut)(nil),                      // 10: weft.v1.Cut
+	(*ReadCutRequest)(nil),           // 11: weft.v1.ReadCutRequest
+	(*CutPage)(nil),                  // 12: weft.v1.CutPage
+	(*CutPartition)(nil),             // 13: weft.v1.CutPartition
+	(*CutTickets)(nil),               // 14: weft.v1.CutTickets
+	(*CutCursor)(nil),                // 15: weft.v1.CutCursor
+	(*CutKafkaOffset)(nil),           // 16: weft.v1.CutKafkaOffset
+	(*HoldRetentionRequest)(nil),     // 17: weft.v1.HoldRetentionRequest
+	(*HoldRetentionResponse)(nil),    // 18: weft.v1.HoldRetentionResponse
+	(*OffsetHistory)(nil),            // 19: weft.v1.OffsetHistory
+	(*RestoreHistoriesRequest)(nil),  // 20: weft.v1.RestoreHistoriesRequest
+	(*RestoreHistoriesResponse)(nil), // 21: weft.v1.RestoreHistoriesResponse
+	(*ExportTokensRequest)(nil),      // 22: weft.v1.ExportTokensRequest
+	(*SavedTokens)(nil),              // 23: weft.v1.SavedTokens
+	(*SavedToken)(nil),               // 24: weft.v1.SavedToken
+	(*RestoreTokensResponse)(nil),    // 25: weft.v1.RestoreTokensResponse
+	nil,                              // 26: weft.v1.PartitionExport.DeliveredTicketsEntry
+	nil,                              // 27: weft.v1.CutPartition.OpenTransactionsEntry
+	(Partitioner)(0),                 // 28: weft.v1.Partitioner
+	(*Retention)(nil),                // 29: weft.v1.Retention
+	(*GroupCursor)(nil),              // 30: weft.v1.GroupCursor
 }
 var file_weft_v1_backups_proto_depIdxs = []int32{
-	2,  // 0: weft.v1.PartitionExport.redeliveries:type_name -> weft.v1.PendingRedeliveries
-	9,  // 1: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
-	7,  // 2: weft.v1.RestorePartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
-	6,  // 3: weft.v1.RestorePartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	10, // 4: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
-	0,  // 5: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
-	3,  // 6: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
-	5,  // 7: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
-	1,  // 8: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
-	4,  // 9: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
-	8,  // 10: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
-	8,  // [8:11] is the sub-list for method output_type
-	5,  // [5:8] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	14, // 0: weft.v1.ExportPartitionRequest.since_cut:type_name -> weft.v1.CutTickets
+	2,  // 1: weft.v1.PartitionExport.redeliveries:type_name -> weft.v1.PendingRedeliveries
+	19, // 2: weft.v1.PartitionExport.histories:type_name -> weft.v1.OffsetHistory
+	2,  // 3: weft.v1.PartitionExport.unsent_dead_letters:type_name -> weft.v1.PendingRedeliveries
+	26, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
+	28, // 5: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
+	7,  // 6: weft.v1.RestorePartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
+	6,  // 7: weft.v1.RestorePartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
+	29, // 8: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
+	13, // 9: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
+	15, // 10: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
+	16, // 11: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
+	27, // 12: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
+	14, // 13: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
+	30, // 14: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
+	19, // 15: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
+	24, // 16: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
+	0,  // 17: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
+	3,  // 18: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
+	5,  // 19: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
+	9,  // 20: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
+	11, // 21: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
+	17, // 22: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
+	20, // 23: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
+	22, // 24: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
+	23, // 25: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
+	1,  // 26: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
+	4,  // 27: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
+	8,  // 28: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
+	10, // 29: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
+	12, // 30: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
+	18, // 31: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
+	21, // 32: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
+	23, // 33: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
+	25, // 34: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
+	26, // [26:35] is the sub-list for method output_type
+	17, // [17:26] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_backups_proto_init() }
@@ -771,13 +1939,14 @@ func file_weft_v1_backups_proto_init() {
 	}
 	file_weft_v1_events_proto_init()
 	file_weft_v1_backups_proto_msgTypes[1].OneofWrappers = []any{}
+	file_weft_v1_backups_proto_msgTypes[14].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_backups_proto_rawDesc), len(file_weft_v1_backups_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

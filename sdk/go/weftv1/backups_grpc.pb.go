@@ -22,6 +22,12 @@ const (
 	Backups_ExportPartition_FullMethodName  = "/weft.v1.Backups/ExportPartition"
 	Backups_RestoreTopic_FullMethodName     = "/weft.v1.Backups/RestoreTopic"
 	Backups_RestorePartition_FullMethodName = "/weft.v1.Backups/RestorePartition"
+	Backups_TakeCut_FullMethodName          = "/weft.v1.Backups/TakeCut"
+	Backups_ReadCut_FullMethodName          = "/weft.v1.Backups/ReadCut"
+	Backups_HoldRetention_FullMethodName    = "/weft.v1.Backups/HoldRetention"
+	Backups_RestoreHistories_FullMethodName = "/weft.v1.Backups/RestoreHistories"
+	Backups_ExportTokens_FullMethodName     = "/weft.v1.Backups/ExportTokens"
+	Backups_RestoreTokens_FullMethodName    = "/weft.v1.Backups/RestoreTokens"
 )
 
 // BackupsClient is the client API for Backups service.
@@ -40,6 +46,23 @@ type BackupsClient interface {
 	// cluster. The request is idempotent; send the requests for a partition one at a time, in order. Fails with
 	// FAILED_PRECONDITION if the partition holds events from another source.
 	RestorePartition(ctx context.Context, in *RestorePartitionRequest, opts ...grpc.CallOption) (*RestoreProgress, error)
+	// Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
+	// Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
+	TakeCut(ctx context.Context, in *TakeCutRequest, opts ...grpc.CallOption) (*Cut, error)
+	// Returns one page of a shard's part of a cut. Fails with FAILED_PRECONDITION if the shard no longer has the cut, which
+	// it keeps in its leader's memory for one minute.
+	ReadCut(ctx context.Context, in *ReadCutRequest, opts ...grpc.CallOption) (*CutPage, error)
+	// Suspends, for 30 seconds, retention and compaction in topics that are compacted or delete acked events. A node that
+	// cannot be reached, or whose disk is full, ignores this.
+	HoldRetention(ctx context.Context, in *HoldRetentionRequest, opts ...grpc.CallOption) (*HoldRetentionResponse, error)
+	// Makes the Kafka offsets of an empty topic continue after the events that are about to be restored. Idempotent. Fails
+	// with FAILED_PRECONDITION if the topic has events.
+	RestoreHistories(ctx context.Context, in *RestoreHistoriesRequest, opts ...grpc.CallOption) (*RestoreHistoriesResponse, error)
+	// Returns the hashes of all tokens, and the IDs of the last 10,000 revoked ones.
+	ExportTokens(ctx context.Context, in *ExportTokensRequest, opts ...grpc.CallOption) (*SavedTokens, error)
+	// Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
+	// most 100 of each.
+	RestoreTokens(ctx context.Context, in *SavedTokens, opts ...grpc.CallOption) (*RestoreTokensResponse, error)
 }
 
 type backupsClient struct {
@@ -80,6 +103,66 @@ func (c *backupsClient) RestorePartition(ctx context.Context, in *RestorePartiti
 	return out, nil
 }
 
+func (c *backupsClient) TakeCut(ctx context.Context, in *TakeCutRequest, opts ...grpc.CallOption) (*Cut, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Cut)
+	err := c.cc.Invoke(ctx, Backups_TakeCut_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupsClient) ReadCut(ctx context.Context, in *ReadCutRequest, opts ...grpc.CallOption) (*CutPage, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CutPage)
+	err := c.cc.Invoke(ctx, Backups_ReadCut_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupsClient) HoldRetention(ctx context.Context, in *HoldRetentionRequest, opts ...grpc.CallOption) (*HoldRetentionResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HoldRetentionResponse)
+	err := c.cc.Invoke(ctx, Backups_HoldRetention_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupsClient) RestoreHistories(ctx context.Context, in *RestoreHistoriesRequest, opts ...grpc.CallOption) (*RestoreHistoriesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RestoreHistoriesResponse)
+	err := c.cc.Invoke(ctx, Backups_RestoreHistories_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupsClient) ExportTokens(ctx context.Context, in *ExportTokensRequest, opts ...grpc.CallOption) (*SavedTokens, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SavedTokens)
+	err := c.cc.Invoke(ctx, Backups_ExportTokens_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupsClient) RestoreTokens(ctx context.Context, in *SavedTokens, opts ...grpc.CallOption) (*RestoreTokensResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RestoreTokensResponse)
+	err := c.cc.Invoke(ctx, Backups_RestoreTokens_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // BackupsServer is the server API for Backups service.
 // All implementations must embed UnimplementedBackupsServer
 // for forward compatibility.
@@ -96,6 +179,23 @@ type BackupsServer interface {
 	// cluster. The request is idempotent; send the requests for a partition one at a time, in order. Fails with
 	// FAILED_PRECONDITION if the partition holds events from another source.
 	RestorePartition(context.Context, *RestorePartitionRequest) (*RestoreProgress, error)
+	// Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
+	// Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
+	TakeCut(context.Context, *TakeCutRequest) (*Cut, error)
+	// Returns one page of a shard's part of a cut. Fails with FAILED_PRECONDITION if the shard no longer has the cut, which
+	// it keeps in its leader's memory for one minute.
+	ReadCut(context.Context, *ReadCutRequest) (*CutPage, error)
+	// Suspends, for 30 seconds, retention and compaction in topics that are compacted or delete acked events. A node that
+	// cannot be reached, or whose disk is full, ignores this.
+	HoldRetention(context.Context, *HoldRetentionRequest) (*HoldRetentionResponse, error)
+	// Makes the Kafka offsets of an empty topic continue after the events that are about to be restored. Idempotent. Fails
+	// with FAILED_PRECONDITION if the topic has events.
+	RestoreHistories(context.Context, *RestoreHistoriesRequest) (*RestoreHistoriesResponse, error)
+	// Returns the hashes of all tokens, and the IDs of the last 10,000 revoked ones.
+	ExportTokens(context.Context, *ExportTokensRequest) (*SavedTokens, error)
+	// Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
+	// most 100 of each.
+	RestoreTokens(context.Context, *SavedTokens) (*RestoreTokensResponse, error)
 	mustEmbedUnimplementedBackupsServer()
 }
 
@@ -114,6 +214,24 @@ func (UnimplementedBackupsServer) RestoreTopic(context.Context, *RestoreTopicReq
 }
 func (UnimplementedBackupsServer) RestorePartition(context.Context, *RestorePartitionRequest) (*RestoreProgress, error) {
 	return nil, status.Error(codes.Unimplemented, "method RestorePartition not implemented")
+}
+func (UnimplementedBackupsServer) TakeCut(context.Context, *TakeCutRequest) (*Cut, error) {
+	return nil, status.Error(codes.Unimplemented, "method TakeCut not implemented")
+}
+func (UnimplementedBackupsServer) ReadCut(context.Context, *ReadCutRequest) (*CutPage, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReadCut not implemented")
+}
+func (UnimplementedBackupsServer) HoldRetention(context.Context, *HoldRetentionRequest) (*HoldRetentionResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method HoldRetention not implemented")
+}
+func (UnimplementedBackupsServer) RestoreHistories(context.Context, *RestoreHistoriesRequest) (*RestoreHistoriesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RestoreHistories not implemented")
+}
+func (UnimplementedBackupsServer) ExportTokens(context.Context, *ExportTokensRequest) (*SavedTokens, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExportTokens not implemented")
+}
+func (UnimplementedBackupsServer) RestoreTokens(context.Context, *SavedTokens) (*RestoreTokensResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RestoreTokens not implemented")
 }
 func (UnimplementedBackupsServer) mustEmbedUnimplementedBackupsServer() {}
 func (UnimplementedBackupsServer) testEmbeddedByValue()                 {}
@@ -190,6 +308,114 @@ func _Backups_RestorePartition_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Backups_TakeCut_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TakeCutRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).TakeCut(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_TakeCut_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).TakeCut(ctx, req.(*TakeCutRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Backups_ReadCut_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReadCutRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).ReadCut(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_ReadCut_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).ReadCut(ctx, req.(*ReadCutRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Backups_HoldRetention_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HoldRetentionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).HoldRetention(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_HoldRetention_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).HoldRetention(ctx, req.(*HoldRetentionRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Backups_RestoreHistories_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RestoreHistoriesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).RestoreHistories(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_RestoreHistories_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).RestoreHistories(ctx, req.(*RestoreHistoriesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Backups_ExportTokens_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExportTokensRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).ExportTokens(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_ExportTokens_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).ExportTokens(ctx, req.(*ExportTokensRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Backups_RestoreTokens_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SavedTokens)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).RestoreTokens(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_RestoreTokens_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).RestoreTokens(ctx, req.(*SavedTokens))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Backups_ServiceDesc is the grpc.ServiceDesc for Backups service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -208,6 +434,30 @@ var Backups_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RestorePartition",
 			Handler:    _Backups_RestorePartition_Handler,
+		},
+		{
+			MethodName: "TakeCut",
+			Handler:    _Backups_TakeCut_Handler,
+		},
+		{
+			MethodName: "ReadCut",
+			Handler:    _Backups_ReadCut_Handler,
+		},
+		{
+			MethodName: "HoldRetention",
+			Handler:    _Backups_HoldRetention_Handler,
+		},
+		{
+			MethodName: "RestoreHistories",
+			Handler:    _Backups_RestoreHistories_Handler,
+		},
+		{
+			MethodName: "ExportTokens",
+			Handler:    _Backups_ExportTokens_Handler,
+		},
+		{
+			MethodName: "RestoreTokens",
+			Handler:    _Backups_RestoreTokens_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -412,6 +412,9 @@ type ClusterStatus struct {
 	LimitsReached []*ReachedLimit `protobuf:"bytes,31,rep,name=limits_reached,json=limitsReached,proto3" json:"limits_reached,omitempty"`
 	// The services whose queued calls are blocked, each as a human-readable sentence. They do not affect `healthy`.
 	BlockedQueues []string `protobuf:"bytes,35,rep,name=blocked_queues,json=blockedQueues,proto3" json:"blocked_queues,omitempty"`
+	// Unset if no replica has to move.
+	Moves         *MoveProgress      `protobuf:"bytes,40,opt,name=moves,proto3" json:"moves,omitempty"`
+	Placement     *PlacementSettings `protobuf:"bytes,41,opt,name=placement,proto3" json:"placement,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -579,6 +582,264 @@ func (x *ClusterStatus) GetBlockedQueues() []string {
 	return nil
 }
 
+func (x *ClusterStatus) GetMoves() *MoveProgress {
+	if x != nil {
+		return x.Moves
+	}
+	return nil
+}
+
+func (x *ClusterStatus) GetPlacement() *PlacementSettings {
+	if x != nil {
+		return x.Placement
+	}
+	return nil
+}
+
+// The cluster-wide settings of replica placement.
+type PlacementSettings struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Replicas per shard, if there are enough nodes.
+	Replication *uint32 `protobuf:"varint,1,opt,name=replication,proto3,oneof" json:"replication,omitempty"`
+	// Maximum rate at which each node receives the data of new replicas. 0, the default, means no limit.
+	MoveBytesPerSecond *uint64 `protobuf:"varint,2,opt,name=move_bytes_per_second,json=moveBytesPerSecond,proto3,oneof" json:"move_bytes_per_second,omitempty"`
+	// Maximum concurrent moves to or from one node: 1 to 64, by default 2. Eight shards below 1 MiB count as one move.
+	MovesPerNodeMax *uint32 `protobuf:"varint,3,opt,name=moves_per_node_max,json=movesPerNodeMax,proto3,oneof" json:"moves_per_node_max,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *PlacementSettings) Reset() {
+	*x = PlacementSettings{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PlacementSettings) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PlacementSettings) ProtoMessage() {}
+
+func (x *PlacementSettings) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PlacementSettings.ProtoReflect.Descriptor instead.
+func (*PlacementSettings) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *PlacementSettings) GetReplication() uint32 {
+	if x != nil && x.Replication != nil {
+		return *x.Replication
+	}
+	return 0
+}
+
+func (x *PlacementSettings) GetMoveBytesPerSecond() uint64 {
+	if x != nil && x.MoveBytesPerSecond != nil {
+		return *x.MoveBytesPerSecond
+	}
+	return 0
+}
+
+func (x *PlacementSettings) GetMovesPerNodeMax() uint32 {
+	if x != nil && x.MovesPerNodeMax != nil {
+		return *x.MovesPerNodeMax
+	}
+	return 0
+}
+
+// The replica moves that the registry's leader has planned.
+type MoveProgress struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Number of shards that are moving.
+	Active uint32 `protobuf:"varint,1,opt,name=active,proto3" json:"active,omitempty"`
+	// Number of moves that wait for others to finish, or for the rate limit.
+	Waiting uint32 `protobuf:"varint,2,opt,name=waiting,proto3" json:"waiting,omitempty"`
+	// Number of shards that need a new replica which no node can take.
+	Blocked uint32 `protobuf:"varint,3,opt,name=blocked,proto3" json:"blocked,omitempty"`
+	// Bytes that the active and waiting moves have yet to copy.
+	BytesLeft uint64 `protobuf:"varint,4,opt,name=bytes_left,json=bytesLeft,proto3" json:"bytes_left,omitempty"`
+	// Estimated time until they are copied; 0 if unknown.
+	SecondsLeft   uint64 `protobuf:"varint,5,opt,name=seconds_left,json=secondsLeft,proto3" json:"seconds_left,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MoveProgress) Reset() {
+	*x = MoveProgress{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MoveProgress) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MoveProgress) ProtoMessage() {}
+
+func (x *MoveProgress) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MoveProgress.ProtoReflect.Descriptor instead.
+func (*MoveProgress) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *MoveProgress) GetActive() uint32 {
+	if x != nil {
+		return x.Active
+	}
+	return 0
+}
+
+func (x *MoveProgress) GetWaiting() uint32 {
+	if x != nil {
+		return x.Waiting
+	}
+	return 0
+}
+
+func (x *MoveProgress) GetBlocked() uint32 {
+	if x != nil {
+		return x.Blocked
+	}
+	return 0
+}
+
+func (x *MoveProgress) GetBytesLeft() uint64 {
+	if x != nil {
+		return x.BytesLeft
+	}
+	return 0
+}
+
+func (x *MoveProgress) GetSecondsLeft() uint64 {
+	if x != nil {
+		return x.SecondsLeft
+	}
+	return 0
+}
+
+type MoveReplicaRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	// Name of the node that has the replica.
+	FromNode string `protobuf:"bytes,2,opt,name=from_node,json=fromNode,proto3" json:"from_node,omitempty"`
+	// Name of the node that receives it.
+	ToNode        string `protobuf:"bytes,3,opt,name=to_node,json=toNode,proto3" json:"to_node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MoveReplicaRequest) Reset() {
+	*x = MoveReplicaRequest{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MoveReplicaRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MoveReplicaRequest) ProtoMessage() {}
+
+func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
+func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *MoveReplicaRequest) GetShard() uint32 {
+	if x != nil {
+		return x.Shard
+	}
+	return 0
+}
+
+func (x *MoveReplicaRequest) GetFromNode() string {
+	if x != nil {
+		return x.FromNode
+	}
+	return ""
+}
+
+func (x *MoveReplicaRequest) GetToNode() string {
+	if x != nil {
+		return x.ToNode
+	}
+	return ""
+}
+
+type MoveReplicaResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MoveReplicaResponse) Reset() {
+	*x = MoveReplicaResponse{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MoveReplicaResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MoveReplicaResponse) ProtoMessage() {}
+
+func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
+func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{8}
+}
+
 // A capacity limit that was reached.
 type ReachedLimit struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -594,7 +855,7 @@ type ReachedLimit struct {
 
 func (x *ReachedLimit) Reset() {
 	*x = ReachedLimit{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	mi := &file_weft_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -606,7 +867,7 @@ func (x *ReachedLimit) String() string {
 func (*ReachedLimit) ProtoMessage() {}
 
 func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	mi := &file_weft_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -619,7 +880,7 @@ func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReachedLimit.ProtoReflect.Descriptor instead.
 func (*ReachedLimit) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ReachedLimit) GetLimit() string {
@@ -651,7 +912,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	mi := &file_weft_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -663,7 +924,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	mi := &file_weft_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -676,7 +937,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 type ListShardsResponse struct {
@@ -688,7 +949,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	mi := &file_weft_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -700,7 +961,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	mi := &file_weft_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -713,7 +974,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListShardsResponse) GetShards() []*Shard {
@@ -732,14 +993,20 @@ type Shard struct {
 	// Replicas that are being added or removed.
 	Moving []string `protobuf:"bytes,5,rep,name=moving,proto3" json:"moving,omitempty"`
 	// The preferred leader.
-	Preferred     string `protobuf:"bytes,6,opt,name=preferred,proto3" json:"preferred,omitempty"`
+	Preferred string `protobuf:"bytes,6,opt,name=preferred,proto3" json:"preferred,omitempty"`
+	// The size of one replica's segments. An edge node reports 0.
+	Bytes uint64 `protobuf:"varint,7,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// The recent rate of writes. An edge node reports 0.
+	BytesPerSecond uint64 `protobuf:"varint,8,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
+	// The nodes whose replica or leadership an operator has chosen.
+	Pinned        []string `protobuf:"bytes,9,rep,name=pinned,proto3" json:"pinned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	mi := &file_weft_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -751,7 +1018,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	mi := &file_weft_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -764,7 +1031,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Shard) GetShard() uint32 {
@@ -809,6 +1076,27 @@ func (x *Shard) GetPreferred() string {
 	return ""
 }
 
+func (x *Shard) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Shard) GetBytesPerSecond() uint64 {
+	if x != nil {
+		return x.BytesPerSecond
+	}
+	return 0
+}
+
+func (x *Shard) GetPinned() []string {
+	if x != nil {
+		return x.Pinned
+	}
+	return nil
+}
+
 type TransferShardRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
@@ -820,7 +1108,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[9]
+	mi := &file_weft_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -832,7 +1120,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[9]
+	mi := &file_weft_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -845,7 +1133,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -871,7 +1159,7 @@ type TransferShardResponse struct {
 
 func (x *TransferShardResponse) Reset() {
 	*x = TransferShardResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[10]
+	mi := &file_weft_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -883,7 +1171,7 @@ func (x *TransferShardResponse) String() string {
 func (*TransferShardResponse) ProtoMessage() {}
 
 func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[10]
+	mi := &file_weft_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -896,7 +1184,7 @@ func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardResponse.ProtoReflect.Descriptor instead.
 func (*TransferShardResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TransferShardResponse) GetEpoch() uint64 {
@@ -920,7 +1208,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[11]
+	mi := &file_weft_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -932,7 +1220,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[11]
+	mi := &file_weft_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -945,7 +1233,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -979,7 +1267,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[12]
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -991,7 +1279,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[12]
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1004,7 +1292,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DrainNodeResponse) GetWarnings() []string {
@@ -1022,7 +1310,7 @@ type RebalanceRequest struct {
 
 func (x *RebalanceRequest) Reset() {
 	*x = RebalanceRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[13]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1034,7 +1322,7 @@ func (x *RebalanceRequest) String() string {
 func (*RebalanceRequest) ProtoMessage() {}
 
 func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[13]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1047,7 +1335,7 @@ func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceRequest.ProtoReflect.Descriptor instead.
 func (*RebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 type RebalanceResponse struct {
@@ -1060,7 +1348,7 @@ type RebalanceResponse struct {
 
 func (x *RebalanceResponse) Reset() {
 	*x = RebalanceResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1072,7 +1360,7 @@ func (x *RebalanceResponse) String() string {
 func (*RebalanceResponse) ProtoMessage() {}
 
 func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1085,7 +1373,7 @@ func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceResponse.ProtoReflect.Descriptor instead.
 func (*RebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RebalanceResponse) GetLeadersMoved() uint32 {
@@ -1103,7 +1391,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1115,7 +1403,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1128,7 +1416,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -1141,7 +1429,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1441,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1454,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *FinalizeUpgradeResponse) GetFeatureLevel() uint32 {
@@ -1186,7 +1474,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1198,7 +1486,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1211,7 +1499,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -1229,7 +1517,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1241,7 +1529,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1254,7 +1542,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 type WatchMembersRequest struct {
@@ -1268,7 +1556,7 @@ type WatchMembersRequest struct {
 
 func (x *WatchMembersRequest) Reset() {
 	*x = WatchMembersRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1280,7 +1568,7 @@ func (x *WatchMembersRequest) String() string {
 func (*WatchMembersRequest) ProtoMessage() {}
 
 func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1293,7 +1581,7 @@ func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersRequest.ProtoReflect.Descriptor instead.
 func (*WatchMembersRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *WatchMembersRequest) GetHeartbeatMs() uint32 {
@@ -1317,7 +1605,7 @@ type WatchMembersResponse struct {
 
 func (x *WatchMembersResponse) Reset() {
 	*x = WatchMembersResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1329,7 +1617,7 @@ func (x *WatchMembersResponse) String() string {
 func (*WatchMembersResponse) ProtoMessage() {}
 
 func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1342,7 +1630,7 @@ func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersResponse.ProtoReflect.Descriptor instead.
 func (*WatchMembersResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *WatchMembersResponse) GetMembers() []*Member {
@@ -1382,7 +1670,7 @@ type ListDecisionsRequest struct {
 
 func (x *ListDecisionsRequest) Reset() {
 	*x = ListDecisionsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1682,7 @@ func (x *ListDecisionsRequest) String() string {
 func (*ListDecisionsRequest) ProtoMessage() {}
 
 func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1695,7 @@ func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListDecisionsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListDecisionsRequest) GetAbout() string {
@@ -1445,7 +1733,7 @@ type ListDecisionsResponse struct {
 
 func (x *ListDecisionsResponse) Reset() {
 	*x = ListDecisionsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1457,7 +1745,7 @@ func (x *ListDecisionsResponse) String() string {
 func (*ListDecisionsResponse) ProtoMessage() {}
 
 func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1470,7 +1758,7 @@ func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListDecisionsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListDecisionsResponse) GetNow() []string {
@@ -1519,7 +1807,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1531,7 +1819,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1544,7 +1832,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Decision) GetAtMs() int64 {
@@ -1618,7 +1906,7 @@ type GetVersionRequest struct {
 
 func (x *GetVersionRequest) Reset() {
 	*x = GetVersionRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1918,7 @@ func (x *GetVersionRequest) String() string {
 func (*GetVersionRequest) ProtoMessage() {}
 
 func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1931,7 @@ func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 type Version struct {
@@ -1658,7 +1946,7 @@ type Version struct {
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[25]
+	mi := &file_weft_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1670,7 +1958,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[25]
+	mi := &file_weft_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1683,7 +1971,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Version) GetVersion() string {
@@ -1743,7 +2031,7 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x12ListMembersRequest\"@\n" +
 	"\x13ListMembersResponse\x12)\n" +
 	"\amembers\x18\x01 \x03(\v2\x0f.weft.v1.MemberR\amembers\"\x12\n" +
-	"\x10GetStatusRequest\"\xe7\x05\n" +
+	"\x10GetStatusRequest\"\xce\x06\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x12\x12\n" +
@@ -1765,21 +2053,45 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x13shards_failures_max\x18\x10 \x01(\rR\x11shardsFailuresMax\x12'\n" +
 	"\x0freplicas_behind\x18\x1e \x01(\rR\x0ereplicasBehind\x12<\n" +
 	"\x0elimits_reached\x18\x1f \x03(\v2\x15.weft.v1.ReachedLimitR\rlimitsReached\x12%\n" +
-	"\x0eblocked_queues\x18# \x03(\tR\rblockedQueues\"R\n" +
+	"\x0eblocked_queues\x18# \x03(\tR\rblockedQueues\x12+\n" +
+	"\x05moves\x18( \x01(\v2\x15.weft.v1.MoveProgressR\x05moves\x128\n" +
+	"\tplacement\x18) \x01(\v2\x1a.weft.v1.PlacementSettingsR\tplacement\"\xe5\x01\n" +
+	"\x11PlacementSettings\x12%\n" +
+	"\vreplication\x18\x01 \x01(\rH\x00R\vreplication\x88\x01\x01\x126\n" +
+	"\x15move_bytes_per_second\x18\x02 \x01(\x04H\x01R\x12moveBytesPerSecond\x88\x01\x01\x120\n" +
+	"\x12moves_per_node_max\x18\x03 \x01(\rH\x02R\x0fmovesPerNodeMax\x88\x01\x01B\x0e\n" +
+	"\f_replicationB\x18\n" +
+	"\x16_move_bytes_per_secondB\x15\n" +
+	"\x13_moves_per_node_max\"\x9c\x01\n" +
+	"\fMoveProgress\x12\x16\n" +
+	"\x06active\x18\x01 \x01(\rR\x06active\x12\x18\n" +
+	"\awaiting\x18\x02 \x01(\rR\awaiting\x12\x18\n" +
+	"\ablocked\x18\x03 \x01(\rR\ablocked\x12\x1d\n" +
+	"\n" +
+	"bytes_left\x18\x04 \x01(\x04R\tbytesLeft\x12!\n" +
+	"\fseconds_left\x18\x05 \x01(\x04R\vsecondsLeft\"`\n" +
+	"\x12MoveReplicaRequest\x12\x14\n" +
+	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x1b\n" +
+	"\tfrom_node\x18\x02 \x01(\tR\bfromNode\x12\x17\n" +
+	"\ato_node\x18\x03 \x01(\tR\x06toNode\"\x15\n" +
+	"\x13MoveReplicaResponse\"R\n" +
 	"\fReachedLimit\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\tR\x05limit\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x14\n" +
 	"\x05nodes\x18\x03 \x03(\tR\x05nodes\"\x13\n" +
 	"\x11ListShardsRequest\"<\n" +
 	"\x12ListShardsResponse\x12&\n" +
-	"\x06shards\x18\x01 \x03(\v2\x0e.weft.v1.ShardR\x06shards\"\x9b\x01\n" +
+	"\x06shards\x18\x01 \x03(\v2\x0e.weft.v1.ShardR\x06shards\"\xf3\x01\n" +
 	"\x05Shard\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x1a\n" +
 	"\breplicas\x18\x04 \x03(\tR\breplicas\x12\x16\n" +
 	"\x06moving\x18\x05 \x03(\tR\x06moving\x12\x1c\n" +
-	"\tpreferred\x18\x06 \x01(\tR\tpreferred\"@\n" +
+	"\tpreferred\x18\x06 \x01(\tR\tpreferred\x12\x14\n" +
+	"\x05bytes\x18\a \x01(\x04R\x05bytes\x12(\n" +
+	"\x10bytes_per_second\x18\b \x01(\x04R\x0ebytesPerSecond\x12\x16\n" +
+	"\x06pinned\x18\t \x03(\tR\x06pinned\"@\n" +
 	"\x14TransferShardRequest\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\"-\n" +
@@ -1836,13 +2148,15 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x12MEMBER_STATE_ALIVE\x10\x01\x12\x18\n" +
 	"\x14MEMBER_STATE_SUSPECT\x10\x02\x12\x15\n" +
 	"\x11MEMBER_STATE_DOWN\x10\x03\x12\x15\n" +
-	"\x11MEMBER_STATE_LEFT\x10\x042\xaa\x06\n" +
+	"\x11MEMBER_STATE_LEFT\x10\x042\xc2\a\n" +
 	"\aCluster\x12H\n" +
 	"\vListMembers\x12\x1b.weft.v1.ListMembersRequest\x1a\x1c.weft.v1.ListMembersResponse\x12>\n" +
 	"\tGetStatus\x12\x19.weft.v1.GetStatusRequest\x1a\x16.weft.v1.ClusterStatus\x12E\n" +
 	"\n" +
 	"ListShards\x12\x1a.weft.v1.ListShardsRequest\x1a\x1b.weft.v1.ListShardsResponse\x12N\n" +
-	"\rTransferShard\x12\x1d.weft.v1.TransferShardRequest\x1a\x1e.weft.v1.TransferShardResponse\x12B\n" +
+	"\rTransferShard\x12\x1d.weft.v1.TransferShardRequest\x1a\x1e.weft.v1.TransferShardResponse\x12H\n" +
+	"\vMoveReplica\x12\x1b.weft.v1.MoveReplicaRequest\x1a\x1c.weft.v1.MoveReplicaResponse\x12L\n" +
+	"\x12ConfigurePlacement\x12\x1a.weft.v1.PlacementSettings\x1a\x1a.weft.v1.PlacementSettings\x12B\n" +
 	"\tDrainNode\x12\x19.weft.v1.DrainNodeRequest\x1a\x1a.weft.v1.DrainNodeResponse\x12E\n" +
 	"\n" +
 	"RemoveNode\x12\x1a.weft.v1.RemoveNodeRequest\x1a\x1b.weft.v1.RemoveNodeResponse\x12B\n" +
@@ -1867,7 +2181,7 @@ func file_weft_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_weft_v1_cluster_proto_goTypes = []any{
 	(MemberState)(0),                // 0: weft.v1.MemberState
 	(*Member)(nil),                  // 1: weft.v1.Member
@@ -1875,62 +2189,72 @@ var file_weft_v1_cluster_proto_goTypes = []any{
 	(*ListMembersResponse)(nil),     // 3: weft.v1.ListMembersResponse
 	(*GetStatusRequest)(nil),        // 4: weft.v1.GetStatusRequest
 	(*ClusterStatus)(nil),           // 5: weft.v1.ClusterStatus
-	(*ReachedLimit)(nil),            // 6: weft.v1.ReachedLimit
-	(*ListShardsRequest)(nil),       // 7: weft.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),      // 8: weft.v1.ListShardsResponse
-	(*Shard)(nil),                   // 9: weft.v1.Shard
-	(*TransferShardRequest)(nil),    // 10: weft.v1.TransferShardRequest
-	(*TransferShardResponse)(nil),   // 11: weft.v1.TransferShardResponse
-	(*DrainNodeRequest)(nil),        // 12: weft.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),       // 13: weft.v1.DrainNodeResponse
-	(*RebalanceRequest)(nil),        // 14: weft.v1.RebalanceRequest
-	(*RebalanceResponse)(nil),       // 15: weft.v1.RebalanceResponse
-	(*FinalizeUpgradeRequest)(nil),  // 16: weft.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 17: weft.v1.FinalizeUpgradeResponse
-	(*RemoveNodeRequest)(nil),       // 18: weft.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),      // 19: weft.v1.RemoveNodeResponse
-	(*WatchMembersRequest)(nil),     // 20: weft.v1.WatchMembersRequest
-	(*WatchMembersResponse)(nil),    // 21: weft.v1.WatchMembersResponse
-	(*ListDecisionsRequest)(nil),    // 22: weft.v1.ListDecisionsRequest
-	(*ListDecisionsResponse)(nil),   // 23: weft.v1.ListDecisionsResponse
-	(*Decision)(nil),                // 24: weft.v1.Decision
-	(*GetVersionRequest)(nil),       // 25: weft.v1.GetVersionRequest
-	(*Version)(nil),                 // 26: weft.v1.Version
+	(*PlacementSettings)(nil),       // 6: weft.v1.PlacementSettings
+	(*MoveProgress)(nil),            // 7: weft.v1.MoveProgress
+	(*MoveReplicaRequest)(nil),      // 8: weft.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 9: weft.v1.MoveReplicaResponse
+	(*ReachedLimit)(nil),            // 10: weft.v1.ReachedLimit
+	(*ListShardsRequest)(nil),       // 11: weft.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),      // 12: weft.v1.ListShardsResponse
+	(*Shard)(nil),                   // 13: weft.v1.Shard
+	(*TransferShardRequest)(nil),    // 14: weft.v1.TransferShardRequest
+	(*TransferShardResponse)(nil),   // 15: weft.v1.TransferShardResponse
+	(*DrainNodeRequest)(nil),        // 16: weft.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),       // 17: weft.v1.DrainNodeResponse
+	(*RebalanceRequest)(nil),        // 18: weft.v1.RebalanceRequest
+	(*RebalanceResponse)(nil),       // 19: weft.v1.RebalanceResponse
+	(*FinalizeUpgradeRequest)(nil),  // 20: weft.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 21: weft.v1.FinalizeUpgradeResponse
+	(*RemoveNodeRequest)(nil),       // 22: weft.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),      // 23: weft.v1.RemoveNodeResponse
+	(*WatchMembersRequest)(nil),     // 24: weft.v1.WatchMembersRequest
+	(*WatchMembersResponse)(nil),    // 25: weft.v1.WatchMembersResponse
+	(*ListDecisionsRequest)(nil),    // 26: weft.v1.ListDecisionsRequest
+	(*ListDecisionsResponse)(nil),   // 27: weft.v1.ListDecisionsResponse
+	(*Decision)(nil),                // 28: weft.v1.Decision
+	(*GetVersionRequest)(nil),       // 29: weft.v1.GetVersionRequest
+	(*Version)(nil),                 // 30: weft.v1.Version
 }
 var file_weft_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: weft.v1.Member.state:type_name -> weft.v1.MemberState
 	1,  // 1: weft.v1.ListMembersResponse.members:type_name -> weft.v1.Member
-	6,  // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
-	9,  // 3: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
-	1,  // 4: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
-	24, // 5: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
-	2,  // 6: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
-	4,  // 7: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
-	7,  // 8: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
-	10, // 9: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
-	12, // 10: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
-	18, // 11: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
-	14, // 12: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
-	16, // 13: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
-	20, // 14: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
-	22, // 15: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
-	25, // 16: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
-	3,  // 17: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
-	5,  // 18: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
-	8,  // 19: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
-	11, // 20: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
-	13, // 21: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
-	19, // 22: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
-	15, // 23: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
-	17, // 24: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
-	21, // 25: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
-	23, // 26: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
-	26, // 27: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
-	17, // [17:28] is the sub-list for method output_type
-	6,  // [6:17] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	10, // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
+	7,  // 3: weft.v1.ClusterStatus.moves:type_name -> weft.v1.MoveProgress
+	6,  // 4: weft.v1.ClusterStatus.placement:type_name -> weft.v1.PlacementSettings
+	13, // 5: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
+	1,  // 6: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
+	28, // 7: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
+	2,  // 8: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
+	4,  // 9: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
+	11, // 10: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
+	14, // 11: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
+	8,  // 12: weft.v1.Cluster.MoveReplica:input_type -> weft.v1.MoveReplicaRequest
+	6,  // 13: weft.v1.Cluster.ConfigurePlacement:input_type -> weft.v1.PlacementSettings
+	16, // 14: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
+	22, // 15: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
+	18, // 16: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
+	20, // 17: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
+	24, // 18: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
+	26, // 19: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
+	29, // 20: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
+	3,  // 21: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
+	5,  // 22: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
+	12, // 23: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
+	15, // 24: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
+	9,  // 25: weft.v1.Cluster.MoveReplica:output_type -> weft.v1.MoveReplicaResponse
+	6,  // 26: weft.v1.Cluster.ConfigurePlacement:output_type -> weft.v1.PlacementSettings
+	17, // 27: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
+	23, // 28: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
+	19, // 29: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
+	21, // 30: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
+	25, // 31: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
+	27, // 32: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
+	30, // 33: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
+	21, // [21:34] is the sub-list for method output_type
+	8,  // [8:21] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_cluster_proto_init() }
@@ -1938,13 +2262,14 @@ func file_weft_v1_cluster_proto_init() {
 	if File_weft_v1_cluster_proto != nil {
 		return
 	}
+	file_weft_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_cluster_proto_rawDesc), len(file_weft_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   26,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,17 +19,19 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Cluster_ListMembers_FullMethodName     = "/weft.v1.Cluster/ListMembers"
-	Cluster_GetStatus_FullMethodName       = "/weft.v1.Cluster/GetStatus"
-	Cluster_ListShards_FullMethodName      = "/weft.v1.Cluster/ListShards"
-	Cluster_TransferShard_FullMethodName   = "/weft.v1.Cluster/TransferShard"
-	Cluster_DrainNode_FullMethodName       = "/weft.v1.Cluster/DrainNode"
-	Cluster_RemoveNode_FullMethodName      = "/weft.v1.Cluster/RemoveNode"
-	Cluster_Rebalance_FullMethodName       = "/weft.v1.Cluster/Rebalance"
-	Cluster_FinalizeUpgrade_FullMethodName = "/weft.v1.Cluster/FinalizeUpgrade"
-	Cluster_WatchMembers_FullMethodName    = "/weft.v1.Cluster/WatchMembers"
-	Cluster_ListDecisions_FullMethodName   = "/weft.v1.Cluster/ListDecisions"
-	Cluster_GetVersion_FullMethodName      = "/weft.v1.Cluster/GetVersion"
+	Cluster_ListMembers_FullMethodName        = "/weft.v1.Cluster/ListMembers"
+	Cluster_GetStatus_FullMethodName          = "/weft.v1.Cluster/GetStatus"
+	Cluster_ListShards_FullMethodName         = "/weft.v1.Cluster/ListShards"
+	Cluster_TransferShard_FullMethodName      = "/weft.v1.Cluster/TransferShard"
+	Cluster_MoveReplica_FullMethodName        = "/weft.v1.Cluster/MoveReplica"
+	Cluster_ConfigurePlacement_FullMethodName = "/weft.v1.Cluster/ConfigurePlacement"
+	Cluster_DrainNode_FullMethodName          = "/weft.v1.Cluster/DrainNode"
+	Cluster_RemoveNode_FullMethodName         = "/weft.v1.Cluster/RemoveNode"
+	Cluster_Rebalance_FullMethodName          = "/weft.v1.Cluster/Rebalance"
+	Cluster_FinalizeUpgrade_FullMethodName    = "/weft.v1.Cluster/FinalizeUpgrade"
+	Cluster_WatchMembers_FullMethodName       = "/weft.v1.Cluster/WatchMembers"
+	Cluster_ListDecisions_FullMethodName      = "/weft.v1.Cluster/ListDecisions"
+	Cluster_GetVersion_FullMethodName         = "/weft.v1.Cluster/GetVersion"
 )
 
 // ClusterClient is the client API for Cluster service.
@@ -45,8 +47,13 @@ type ClusterClient interface {
 	// Lists all shards with their owners and replicas.
 	ListShards(ctx context.Context, in *ListShardsRequest, opts ...grpc.CallOption) (*ListShardsResponse, error)
 	// Transfers a shard's leadership to a node that holds a replica. That node remains the preferred leader, and regains
-	// leadership after an outage, until replicas are reassigned because nodes join or are permanently removed.
+	// leadership after an outage, until it loses the replica or Rebalance is called.
 	TransferShard(ctx context.Context, in *TransferShardRequest, opts ...grpc.CallOption) (*TransferShardResponse, error)
+	// Moves one replica of a shard to another node, and exempts it from balancing until Rebalance is called. Returns
+	// immediately; ListShards shows the move. It is rejected if the shard would be spread less evenly over the zones.
+	MoveReplica(ctx context.Context, in *MoveReplicaRequest, opts ...grpc.CallOption) (*MoveReplicaResponse, error)
+	// Changes the replication factor or the limits on replica moves. Unset fields keep their values. Returns all settings.
+	ConfigurePlacement(ctx context.Context, in *PlacementSettings, opts ...grpc.CallOption) (*PlacementSettings, error)
 	// Starts to drain a node. Its replicas, leaderships, registry vote and the instances it is home to move to other
 	// nodes. It keeps serving clients but is assigned nothing new until it is removed or the drain is undone. Returns
 	// immediately; ListMembers shows what the node still holds.
@@ -55,8 +62,8 @@ type ClusterClient interface {
 	// immediately, or fully drained, in which case it shuts down. Its data directory can never rejoin. The request is
 	// rejected if the node holds the last replica of a shard.
 	RemoveNode(ctx context.Context, in *RemoveNodeRequest, opts ...grpc.CallOption) (*RemoveNodeResponse, error)
-	// Distributes shard leadership evenly, overriding manual transfers. No data moves: replicas are rebalanced
-	// automatically when nodes join or leave.
+	// Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
+	// GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
 	Rebalance(ctx context.Context, in *RebalanceRequest, opts ...grpc.CallOption) (*RebalanceResponse, error)
 	// Raises the cluster's feature level to the highest that all nodes support. This is irreversible: older versions can
 	// no longer join.
@@ -112,6 +119,26 @@ func (c *clusterClient) TransferShard(ctx context.Context, in *TransferShardRequ
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TransferShardResponse)
 	err := c.cc.Invoke(ctx, Cluster_TransferShard_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterClient) MoveReplica(ctx context.Context, in *MoveReplicaRequest, opts ...grpc.CallOption) (*MoveReplicaResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MoveReplicaResponse)
+	err := c.cc.Invoke(ctx, Cluster_MoveReplica_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterClient) ConfigurePlacement(ctx context.Context, in *PlacementSettings, opts ...grpc.CallOption) (*PlacementSettings, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PlacementSettings)
+	err := c.cc.Invoke(ctx, Cluster_ConfigurePlacement_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -210,8 +237,13 @@ type ClusterServer interface {
 	// Lists all shards with their owners and replicas.
 	ListShards(context.Context, *ListShardsRequest) (*ListShardsResponse, error)
 	// Transfers a shard's leadership to a node that holds a replica. That node remains the preferred leader, and regains
-	// leadership after an outage, until replicas are reassigned because nodes join or are permanently removed.
+	// leadership after an outage, until it loses the replica or Rebalance is called.
 	TransferShard(context.Context, *TransferShardRequest) (*TransferShardResponse, error)
+	// Moves one replica of a shard to another node, and exempts it from balancing until Rebalance is called. Returns
+	// immediately; ListShards shows the move. It is rejected if the shard would be spread less evenly over the zones.
+	MoveReplica(context.Context, *MoveReplicaRequest) (*MoveReplicaResponse, error)
+	// Changes the replication factor or the limits on replica moves. Unset fields keep their values. Returns all settings.
+	ConfigurePlacement(context.Context, *PlacementSettings) (*PlacementSettings, error)
 	// Starts to drain a node. Its replicas, leaderships, registry vote and the instances it is home to move to other
 	// nodes. It keeps serving clients but is assigned nothing new until it is removed or the drain is undone. Returns
 	// immediately; ListMembers shows what the node still holds.
@@ -220,8 +252,8 @@ type ClusterServer interface {
 	// immediately, or fully drained, in which case it shuts down. Its data directory can never rejoin. The request is
 	// rejected if the node holds the last replica of a shard.
 	RemoveNode(context.Context, *RemoveNodeRequest) (*RemoveNodeResponse, error)
-	// Distributes shard leadership evenly, overriding manual transfers. No data moves: replicas are rebalanced
-	// automatically when nodes join or leave.
+	// Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
+	// GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
 	Rebalance(context.Context, *RebalanceRequest) (*RebalanceResponse, error)
 	// Raises the cluster's feature level to the highest that all nodes support. This is irreversible: older versions can
 	// no longer join.
@@ -254,6 +286,12 @@ func (UnimplementedClusterServer) ListShards(context.Context, *ListShardsRequest
 }
 func (UnimplementedClusterServer) TransferShard(context.Context, *TransferShardRequest) (*TransferShardResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TransferShard not implemented")
+}
+func (UnimplementedClusterServer) MoveReplica(context.Context, *MoveReplicaRequest) (*MoveReplicaResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method MoveReplica not implemented")
+}
+func (UnimplementedClusterServer) ConfigurePlacement(context.Context, *PlacementSettings) (*PlacementSettings, error) {
+	return nil, status.Error(codes.Unimplemented, "method ConfigurePlacement not implemented")
 }
 func (UnimplementedClusterServer) DrainNode(context.Context, *DrainNodeRequest) (*DrainNodeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DrainNode not implemented")
@@ -365,6 +403,42 @@ func _Cluster_TransferShard_Handler(srv interface{}, ctx context.Context, dec fu
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServer).TransferShard(ctx, req.(*TransferShardRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Cluster_MoveReplica_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MoveReplicaRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).MoveReplica(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_MoveReplica_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).MoveReplica(ctx, req.(*MoveReplicaRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Cluster_ConfigurePlacement_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PlacementSettings)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).ConfigurePlacement(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_ConfigurePlacement_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).ConfigurePlacement(ctx, req.(*PlacementSettings))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -510,6 +584,14 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "TransferShard",
 			Handler:    _Cluster_TransferShard_Handler,
+		},
+		{
+			MethodName: "MoveReplica",
+			Handler:    _Cluster_MoveReplica_Handler,
+		},
+		{
+			MethodName: "ConfigurePlacement",
+			Handler:    _Cluster_ConfigurePlacement_Handler,
 		},
 		{
 			MethodName: "DrainNode",

@@ -54,7 +54,16 @@ type Policy struct {
 	// Whole service only, with BALANCE_OWNED.
 	Ownership *KeyOwnership `protobuf:"bytes,13,opt,name=ownership,proto3" json:"ownership,omitempty"`
 	// Requires feature level 4.
-	Durable       *DurableCalls `protobuf:"bytes,15,opt,name=durable,proto3" json:"durable,omitempty"`
+	Durable *DurableCalls `protobuf:"bytes,15,opt,name=durable,proto3" json:"durable,omitempty"`
+	// Whole service only: up to 32 addresses that applications dial to reach it, as host:port in lower case. Setting them
+	// requires the admin permission for the service, and feature level 5.
+	Aliases []string `protobuf:"bytes,16,rep,name=aliases,proto3" json:"aliases,omitempty"`
+	// HTTP services only: whether anyone may make these calls, also through the public listener. Setting it requires a
+	// cluster administrator, and feature level 5.
+	Public bool `protobuf:"varint,17,opt,name=public,proto3" json:"public,omitempty"`
+	// Whole service only: whether it belongs to a third party, which must not receive its callers' principals and
+	// addresses. Requires feature level 5.
+	External      bool `protobuf:"varint,18,opt,name=external,proto3" json:"external,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -192,6 +201,27 @@ func (x *Policy) GetDurable() *DurableCalls {
 		return x.Durable
 	}
 	return nil
+}
+
+func (x *Policy) GetAliases() []string {
+	if x != nil {
+		return x.Aliases
+	}
+	return nil
+}
+
+func (x *Policy) GetPublic() bool {
+	if x != nil {
+		return x.Public
+	}
+	return false
+}
+
+func (x *Policy) GetExternal() bool {
+	if x != nil {
+		return x.External
+	}
+	return false
 }
 
 // Ejects failing instances from load balancing. Each node decides from the calls of its own clients.
@@ -1062,7 +1092,7 @@ var File_weft_v1_policies_proto protoreflect.FileDescriptor
 
 const file_weft_v1_policies_proto_rawDesc = "" +
 	"\n" +
-	"\x16weft/v1/policies.proto\x12\aweft.v1\"\x8d\x06\n" +
+	"\x16weft/v1/policies.proto\x12\aweft.v1\"\xdb\x06\n" +
 	"\x06Policy\x12\x16\n" +
 	"\x06method\x18\x01 \x01(\tR\x06method\x12F\n" +
 	"\x11outlier_detection\x18\x02 \x01(\v2\x19.weft.v1.OutlierDetectionR\x10outlierDetection\x12*\n" +
@@ -1081,7 +1111,10 @@ const file_weft_v1_policies_proto_rawDesc = "" +
 	"\x05fault\x18\v \x01(\v2\x17.weft.v1.FaultInjectionR\x05fault\x12@\n" +
 	"\x0fzone_preference\x18\f \x01(\v2\x17.weft.v1.ZonePreferenceR\x0ezonePreference\x123\n" +
 	"\townership\x18\r \x01(\v2\x15.weft.v1.KeyOwnershipR\townership\x12/\n" +
-	"\adurable\x18\x0f \x01(\v2\x15.weft.v1.DurableCallsR\adurableB\x11\n" +
+	"\adurable\x18\x0f \x01(\v2\x15.weft.v1.DurableCallsR\adurable\x12\x18\n" +
+	"\aaliases\x18\x10 \x03(\tR\aaliases\x12\x16\n" +
+	"\x06public\x18\x11 \x01(\bR\x06public\x12\x1a\n" +
+	"\bexternal\x18\x12 \x01(\bR\bexternalB\x11\n" +
 	"\x0f_split_fallback\"\xda\x01\n" +
 	"\x10OutlierDetection\x12\x1a\n" +
 	"\bdisabled\x18\x01 \x01(\bR\bdisabled\x121\n" +

@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14weft/v1/access.proto\x12\x07weft.v1\"\x80\x01\n\x04Role\x12\x0c\n\x04name\x18\x01 \x01(\t\x12#\n\x06\x61llows\x18\x02 \x03(\x0e\x32\x13.weft.v1.Permission\x12\x12\n\nnamespaces\x18\x03 \x03(\t\x12\x0e\n\x06topics\x18\x04 \x03(\t\x12\x10\n\x08services\x18\x05 \x03(\t\x12\x0f\n\x07methods\x18\x06 \x03(\t\"9\n\x10ListRolesRequest\x12\x11\n\tpage_size\x18\x0e \x01(\r\x12\x12\n\npage_token\x18\x0f \x01(\t\"J\n\x11ListRolesResponse\x12\x1c\n\x05roles\x18\x01 \x03(\x0b\x32\r.weft.v1.Role\x12\x17\n\x0fnext_page_token\x18\x0f \x01(\t\"!\n\x11\x44\x65leteRoleRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x14\n\x12\x44\x65leteRoleResponse\"!\n\x05Grant\x12\x0c\n\x04role\x18\x01 \x01(\t\x12\n\n\x02to\x18\x02 \x01(\t\"\x14\n\x12RevokeRoleResponse\":\n\x11ListGrantsRequest\x12\x11\n\tpage_size\x18\x0e \x01(\r\x12\x12\n\npage_token\x18\x0f \x01(\t\"M\n\x12ListGrantsResponse\x12\x1e\n\x06grants\x18\x01 \x03(\x0b\x32\x0e.weft.v1.Grant\x12\x17\n\x0fnext_page_token\x18\x0f \x01(\t\"G\n\x12\x43reateTokenRequest\x12\x11\n\tprincipal\x18\x01 \x01(\t\x12\x0e\n\x06groups\x18\x02 \x03(\t\x12\x0e\n\x06ttl_ms\x18\x03 \x01(\x04\"B\n\x13\x43reateTokenResponse\x12\x1d\n\x05token\x18\x01 \x01(\x0b\x32\x0e.weft.v1.Token\x12\x0c\n\x04text\x18\x02 \x01(\t\"^\n\x05Token\x12\n\n\x02id\x18\x01 \x01(\t\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12\x0e\n\x06groups\x18\x03 \x03(\t\x12\x12\n\ncreated_ms\x18\x04 \x01(\x03\x12\x12\n\nexpires_ms\x18\x05 \x01(\x03\":\n\x11ListTokensRequest\x12\x11\n\tpage_size\x18\x0e \x01(\r\x12\x12\n\npage_token\x18\x0f \x01(\t\"M\n\x12ListTokensResponse\x12\x1e\n\x06tokens\x18\x01 \x03(\x0b\x32\x0e.weft.v1.Token\x12\x17\n\x0fnext_page_token\x18\x0f \x01(\t\".\n\x12RevokeTokenRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04last\x18\x02 \x01(\x08\"\x15\n\x13RevokeTokenResponse\"\x9d\x01\n\x05Quota\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x12\n\ntopics_max\x18\x02 \x01(\r\x12 \n\x18publish_bytes_per_second\x18\x03 \x01(\x04\x12\x18\n\x10\x63\x61lls_per_second\x18\x04 \x01(\r\x12\x17\n\x0f\x63onnections_max\x18\x05 \x01(\r\x12\x18\n\x10stored_bytes_max\x18\x06 \x01(\x04\":\n\x11ListQuotasRequest\x12\x11\n\tpage_size\x18\x0e \x01(\r\x12\x12\n\npage_token\x18\x0f \x01(\t\"M\n\x12ListQuotasResponse\x12\x1e\n\x06quotas\x18\x01 \x03(\x0b\x32\x0e.weft.v1.Quota\x12\x17\n\x0fnext_page_token\x18\x0f \x01(\t*\xb2\x01\n\nPermission\x12\x1a\n\x16PERMISSION_UNSPECIFIED\x10\x00\x12\x16\n\x12PERMISSION_PUBLISH\x10\x01\x12\x18\n\x14PERMISSION_SUBSCRIBE\x10\x02\x12\x13\n\x0fPERMISSION_CALL\x10\x03\x12\x17\n\x13PERMISSION_REGISTER\x10\x04\x12\x14\n\x10PERMISSION_ADMIN\x10\x05\x12\x12\n\x0ePERMISSION_TAP\x10\x06\x32\xb9\x05\n\x06\x41\x63\x63\x65ss\x12\'\n\x07SetRole\x12\r.weft.v1.Role\x1a\r.weft.v1.Role\x12\x42\n\tListRoles\x12\x19.weft.v1.ListRolesRequest\x1a\x1a.weft.v1.ListRolesResponse\x12\x45\n\nDeleteRole\x12\x1a.weft.v1.DeleteRoleRequest\x1a\x1b.weft.v1.DeleteRoleResponse\x12+\n\tGrantRole\x12\x0e.weft.v1.Grant\x1a\x0e.weft.v1.Grant\x12\x39\n\nRevokeRole\x12\x0e.weft.v1.Grant\x1a\x1b.weft.v1.RevokeRoleResponse\x12\x45\n\nListGrants\x12\x1a.weft.v1.ListGrantsRequest\x1a\x1b.weft.v1.ListGrantsResponse\x12H\n\x0b\x43reateToken\x12\x1b.weft.v1.CreateTokenRequest\x1a\x1c.weft.v1.CreateTokenResponse\x12\x45\n\nListTokens\x12\x1a.weft.v1.ListTokensRequest\x1a\x1b.weft.v1.ListTokensResponse\x12H\n\x0bRevokeToken\x12\x1b.weft.v1.RevokeTokenRequest\x1a\x1c.weft.v1.RevokeTokenResponse\x12*\n\x08SetQuota\x12\x0e.weft.v1.Quota\x1a\x0e.weft.v1.Quota\x12\x45\n\nListQuotas\x12\x1a.weft.v1.ListQuotasRequest\x1a\x1b.weft.v1.ListQuotasResponseB0\n\x07weft.v1B\x0b\x41\x63\x63\x65ssProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14weft/v1/access.proto\x12\x07weft.v1\"\x80\x01\n\x04Role\x12\x0c\n\x04name\x18\x01 \x01(\t\x12#\n\x06\x61llows\x18\x02 \x03(\x0e\x32\x13.weft.v1.Permission\x12\x12\n\nnamespaces\x18\x03 \x03(\t\x12\x0e\n\x06topics\x18\x04 \x03(\t\x12\x10\n\x08services\x18\x05 \x03(\t\x12\x0f\n\x07methods\x18\x06 \x03(\t\"9\n\x10ListRolesRequest\x12\x11\n\tpage_size\x18\x0e \x01(\r\x12\x12\n\npage_token\x18\x0f \x01(\t\"J\n\x11ListRolesResponse\x12\x1c\n\x05roles\x18\x01 \x03(\x0b\x32\r.weft.v1.Role\x12\x17\n\x0fnext_page_token\x18\x0f \x01(\t\"!\n\x11\x44\x65leteRoleRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x14\n\x12\x44\x65leteRoleResponse\"!\n\x05Grant\x12\x0c\n\x04role\x18\x01 \x01(\t\x12\n\n\x02to\x18\x02 \x01(\t\"\x14\n\x12RevokeRoleResponse\":\n\x11ListGrantsRequest\x12\x11\n\tpage_size\x18\x0e \x01(\r\x12\x12\n\npage_token\x18\x0f \x01(\t\"M\n\x12ListGrantsResponse\x12\x1e\n\x06grants\x18\x01 \x03(\x0b\x32\x0e.weft.v1.Grant\x12\x17\n\x0fnext_page_token\x18\x0f \x01(\t\"G\n\x12\x43reateTokenRequest\x12\x11\n\tprincipal\x18\x01 \x01(\t\x12\x0e\n\x06groups\x18\x02 \x03(\t\x12\x0e\n\x06ttl_ms\x18\x03 \x01(\x04\"B\n\x13\x43reateTokenResponse\x12\x1d\n\x05token\x18\x01 \x01(\x0b\x32\x0e.weft.v1.Token\x12\x0c\n\x04text\x18\x02 \x01(\t\"^\n\x05Token\x12\n\n\x02id\x18\x01 \x01(\t\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12\x0e\n\x06groups\x18\x03 \x03(\t\x12\x12\n\ncreated_ms\x18\x04 \x01(\x03\x12\x12\n\nexpires_ms\x18\x05 \x01(\x03\":\n\x11ListTokensRequest\x12\x11\n\tpage_size\x18\x0e \x01(\r\x12\x12\n\npage_token\x18\x0f \x01(\t\"M\n\x12ListTokensResponse\x12\x1e\n\x06tokens\x18\x01 \x03(\x0b\x32\x0e.weft.v1.Token\x12\x17\n\x0fnext_page_token\x18\x0f \x01(\t\".\n\x12RevokeTokenRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04last\x18\x02 \x01(\x08\"\x15\n\x13RevokeTokenResponse\"Z\n\x04User\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x17\n\x0fkafka_namespace\x18\x02 \x01(\t\x12+\n\nmechanisms\x18\x03 \x03(\x0e\x32\x17.weft.v1.ScramMechanism\"b\n\x0eSetUserRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08password\x18\x02 \x01(\t\x12\x1c\n\x0fkafka_namespace\x18\x03 \x01(\tH\x00\x88\x01\x01\x42\x12\n\x10_kafka_namespace\"9\n\x10ListUsersRequest\x12\x11\n\tpage_size\x18\x0e \x01(\r\x12\x12\n\npage_token\x18\x0f \x01(\t\"J\n\x11ListUsersResponse\x12\x1c\n\x05users\x18\x01 \x03(\x0b\x32\r.weft.v1.User\x12\x17\n\x0fnext_page_token\x18\x0f \x01(\t\"!\n\x11\x44\x65leteUserRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x14\n\x12\x44\x65leteUserResponse\"\x87\x01\n\x0fScramCredential\x12*\n\tmechanism\x18\x01 \x01(\x0e\x32\x17.weft.v1.ScramMechanism\x12\x12\n\niterations\x18\x02 \x01(\r\x12\x0c\n\x04salt\x18\x03 \x01(\x0c\x12\x12\n\nstored_key\x18\x04 \x01(\x0c\x12\x12\n\nserver_key\x18\x05 \x01(\x0c\"m\n\tSavedUser\x12\n\n\x02id\x18\x01 \x01(\x06\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x17\n\x0fkafka_namespace\x18\x03 \x01(\t\x12-\n\x0b\x63redentials\x18\x04 \x03(\x0b\x32\x18.weft.v1.ScramCredential\"\x14\n\x12\x45xportUsersRequest\"@\n\nSavedUsers\x12!\n\x05users\x18\x01 \x03(\x0b\x32\x12.weft.v1.SavedUser\x12\x0f\n\x07\x64\x65leted\x18\x02 \x03(\x06\"\x16\n\x14RestoreUsersResponse\"\x9d\x01\n\x05Quota\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x12\n\ntopics_max\x18\x02 \x01(\r\x12 \n\x18publish_bytes_per_second\x18\x03 \x01(\x04\x12\x18\n\x10\x63\x61lls_per_second\x18\x04 \x01(\r\x12\x17\n\x0f\x63onnections_max\x18\x05 \x01(\r\x12\x18\n\x10stored_bytes_max\x18\x06 \x01(\x04\":\n\x11ListQuotasRequest\x12\x11\n\tpage_size\x18\x0e \x01(\r\x12\x12\n\npage_token\x18\x0f \x01(\t\"M\n\x12ListQuotasResponse\x12\x1e\n\x06quotas\x18\x01 \x03(\x0b\x32\x0e.weft.v1.Quota\x12\x17\n\x0fnext_page_token\x18\x0f \x01(\t*\xc8\x01\n\nPermission\x12\x1a\n\x16PERMISSION_UNSPECIFIED\x10\x00\x12\x16\n\x12PERMISSION_PUBLISH\x10\x01\x12\x18\n\x14PERMISSION_SUBSCRIBE\x10\x02\x12\x13\n\x0fPERMISSION_CALL\x10\x03\x12\x17\n\x13PERMISSION_REGISTER\x10\x04\x12\x14\n\x10PERMISSION_ADMIN\x10\x05\x12\x12\n\x0ePERMISSION_TAP\x10\x06\x12\x14\n\x10PERMISSION_SERVE\x10\x07*k\n\x0eScramMechanism\x12\x1f\n\x1bSCRAM_MECHANISM_UNSPECIFIED\x10\x00\x12\x1b\n\x17SCRAM_MECHANISM_SHA_256\x10\x01\x12\x1b\n\x17SCRAM_MECHANISM_SHA_512\x10\x02\x32\xfc\x07\n\x06\x41\x63\x63\x65ss\x12\'\n\x07SetRole\x12\r.weft.v1.Role\x1a\r.weft.v1.Role\x12\x42\n\tListRoles\x12\x19.weft.v1.ListRolesRequest\x1a\x1a.weft.v1.ListRolesResponse\x12\x45\n\nDeleteRole\x12\x1a.weft.v1.DeleteRoleRequest\x1a\x1b.weft.v1.DeleteRoleResponse\x12+\n\tGrantRole\x12\x0e.weft.v1.Grant\x1a\x0e.weft.v1.Grant\x12\x39\n\nRevokeRole\x12\x0e.weft.v1.Grant\x1a\x1b.weft.v1.RevokeRoleResponse\x12\x45\n\nListGrants\x12\x1a.weft.v1.ListGrantsRequest\x1a\x1b.weft.v1.ListGrantsResponse\x12H\n\x0b\x43reateToken\x12\x1b.weft.v1.CreateTokenRequest\x1a\x1c.weft.v1.CreateTokenResponse\x12\x45\n\nListTokens\x12\x1a.weft.v1.ListTokensRequest\x1a\x1b.weft.v1.ListTokensResponse\x12H\n\x0bRevokeToken\x12\x1b.weft.v1.RevokeTokenRequest\x1a\x1c.weft.v1.RevokeTokenResponse\x12\x31\n\x07SetUser\x12\x17.weft.v1.SetUserRequest\x1a\r.weft.v1.User\x12\x42\n\tListUsers\x12\x19.weft.v1.ListUsersRequest\x1a\x1a.weft.v1.ListUsersResponse\x12\x45\n\nDeleteUser\x12\x1a.weft.v1.DeleteUserRequest\x1a\x1b.weft.v1.DeleteUserResponse\x12?\n\x0b\x45xportUsers\x12\x1b.weft.v1.ExportUsersRequest\x1a\x13.weft.v1.SavedUsers\x12\x42\n\x0cRestoreUsers\x12\x13.weft.v1.SavedUsers\x1a\x1d.weft.v1.RestoreUsersResponse\x12*\n\x08SetQuota\x12\x0e.weft.v1.Quota\x1a\x0e.weft.v1.Quota\x12\x45\n\nListQuotas\x12\x1a.weft.v1.ListQuotasRequest\x1a\x1b.weft.v1.ListQuotasResponseB0\n\x07weft.v1B\x0b\x41\x63\x63\x65ssProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -22,8 +22,10 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'weft.v1.access_pb2', _globa
 if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['DESCRIPTOR']._options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007weft.v1B\013AccessProtoP\001Z\026weft.local/weft/weftv1'
-  _globals['_PERMISSION']._serialized_start=1299
-  _globals['_PERMISSION']._serialized_end=1477
+  _globals['_PERMISSION']._serialized_start=2044
+  _globals['_PERMISSION']._serialized_end=2244
+  _globals['_SCRAMMECHANISM']._serialized_start=2246
+  _globals['_SCRAMMECHANISM']._serialized_end=2353
   _globals['_ROLE']._serialized_start=34
   _globals['_ROLE']._serialized_end=162
   _globals['_LISTROLESREQUEST']._serialized_start=164
@@ -56,12 +58,34 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_REVOKETOKENREQUEST']._serialized_end=974
   _globals['_REVOKETOKENRESPONSE']._serialized_start=976
   _globals['_REVOKETOKENRESPONSE']._serialized_end=997
-  _globals['_QUOTA']._serialized_start=1000
-  _globals['_QUOTA']._serialized_end=1157
-  _globals['_LISTQUOTASREQUEST']._serialized_start=1159
-  _globals['_LISTQUOTASREQUEST']._serialized_end=1217
-  _globals['_LISTQUOTASRESPONSE']._serialized_start=1219
-  _globals['_LISTQUOTASRESPONSE']._serialized_end=1296
-  _globals['_ACCESS']._serialized_start=1480
-  _globals['_ACCESS']._serialized_end=2177
+  _globals['_USER']._serialized_start=999
+  _globals['_USER']._serialized_end=1089
+  _globals['_SETUSERREQUEST']._serialized_start=1091
+  _globals['_SETUSERREQUEST']._serialized_end=1189
+  _globals['_LISTUSERSREQUEST']._serialized_start=1191
+  _globals['_LISTUSERSREQUEST']._serialized_end=1248
+  _globals['_LISTUSERSRESPONSE']._serialized_start=1250
+  _globals['_LISTUSERSRESPONSE']._serialized_end=1324
+  _globals['_DELETEUSERREQUEST']._serialized_start=1326
+  _globals['_DELETEUSERREQUEST']._serialized_end=1359
+  _globals['_DELETEUSERRESPONSE']._serialized_start=1361
+  _globals['_DELETEUSERRESPONSE']._serialized_end=1381
+  _globals['_SCRAMCREDENTIAL']._serialized_start=1384
+  _globals['_SCRAMCREDENTIAL']._serialized_end=1519
+  _globals['_SAVEDUSER']._serialized_start=1521
+  _globals['_SAVEDUSER']._serialized_end=1630
+  _globals['_EXPORTUSERSREQUEST']._serialized_start=1632
+  _globals['_EXPORTUSERSREQUEST']._serialized_end=1652
+  _globals['_SAVEDUSERS']._serialized_start=1654
+  _globals['_SAVEDUSERS']._serialized_end=1718
+  _globals['_RESTOREUSERSRESPONSE']._serialized_start=1720
+  _globals['_RESTOREUSERSRESPONSE']._serialized_end=1742
+  _globals['_QUOTA']._serialized_start=1745
+  _globals['_QUOTA']._serialized_end=1902
+  _globals['_LISTQUOTASREQUEST']._serialized_start=1904
+  _globals['_LISTQUOTASREQUEST']._serialized_end=1962
+  _globals['_LISTQUOTASRESPONSE']._serialized_start=1964
+  _globals['_LISTQUOTASRESPONSE']._serialized_end=2041
+  _globals['_ACCESS']._serialized_start=2356
+  _globals['_ACCESS']._serialized_end=3376
 # @@protoc_insertion_point(module_scope)

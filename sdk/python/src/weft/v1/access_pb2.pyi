@@ -40,6 +40,10 @@ class _PermissionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enu
     """
     PERMISSION_TAP: _Permission.ValueType  # 6
     """Stream summaries of a service's calls. Requires feature level 3."""
+    PERMISSION_SERVE: _Permission.ValueType  # 7
+    """Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it.
+    Requires feature level 5.
+    """
 
 class Permission(_Permission, metaclass=_PermissionEnumTypeWrapper):
     """A permission that a role can include."""
@@ -59,7 +63,29 @@ services, it also permits managing nodes, shards and access control.
 """
 PERMISSION_TAP: Permission.ValueType  # 6
 """Stream summaries of a service's calls. Requires feature level 3."""
+PERMISSION_SERVE: Permission.ValueType  # 7
+"""Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it.
+Requires feature level 5.
+"""
 global___Permission = Permission
+
+class _ScramMechanism:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _ScramMechanismEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_ScramMechanism.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    SCRAM_MECHANISM_UNSPECIFIED: _ScramMechanism.ValueType  # 0
+    SCRAM_MECHANISM_SHA_256: _ScramMechanism.ValueType  # 1
+    SCRAM_MECHANISM_SHA_512: _ScramMechanism.ValueType  # 2
+
+class ScramMechanism(_ScramMechanism, metaclass=_ScramMechanismEnumTypeWrapper):
+    """A SASL mechanism (RFC 5802). The numbers are Kafka's."""
+
+SCRAM_MECHANISM_UNSPECIFIED: ScramMechanism.ValueType  # 0
+SCRAM_MECHANISM_SHA_256: ScramMechanism.ValueType  # 1
+SCRAM_MECHANISM_SHA_512: ScramMechanism.ValueType  # 2
+global___ScramMechanism = ScramMechanism
 
 @typing.final
 class Role(google.protobuf.message.Message):
@@ -397,6 +423,227 @@ class RevokeTokenResponse(google.protobuf.message.Message):
     ) -> None: ...
 
 global___RevokeTokenResponse = RevokeTokenResponse
+
+@typing.final
+class User(google.protobuf.message.Message):
+    """A principal that authenticates with a password."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    KAFKA_NAMESPACE_FIELD_NUMBER: builtins.int
+    MECHANISMS_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """The SASL user name, to which roles are granted."""
+    kafka_namespace: builtins.str
+    """The namespace of the user's Kafka connections. If empty, `kafka.namespace`."""
+    @property
+    def mechanisms(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___ScramMechanism.ValueType]:
+        """The mechanisms for which the user has a password."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        kafka_namespace: builtins.str = ...,
+        mechanisms: collections.abc.Iterable[global___ScramMechanism.ValueType] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["kafka_namespace", b"kafka_namespace", "mechanisms", b"mechanisms", "name", b"name"]) -> None: ...
+
+global___User = User
+
+@typing.final
+class SetUserRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    PASSWORD_FIELD_NUMBER: builtins.int
+    KAFKA_NAMESPACE_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    password: builtins.str
+    """The password for both mechanisms, of at most 1,024 bytes. If empty, an existing user keeps its passwords."""
+    kafka_namespace: builtins.str
+    """See `User.kafka_namespace`. If absent, it is unchanged."""
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        password: builtins.str = ...,
+        kafka_namespace: builtins.str | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_kafka_namespace", b"_kafka_namespace", "kafka_namespace", b"kafka_namespace"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_kafka_namespace", b"_kafka_namespace", "kafka_namespace", b"kafka_namespace", "name", b"name", "password", b"password"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_kafka_namespace", b"_kafka_namespace"]) -> typing.Literal["kafka_namespace"] | None: ...
+
+global___SetUserRequest = SetUserRequest
+
+@typing.final
+class ListUsersRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PAGE_SIZE_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    page_size: builtins.int
+    """Maximum number of results. 0, the default, returns all of them."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous response; empty for the first page."""
+    def __init__(
+        self,
+        *,
+        page_size: builtins.int = ...,
+        page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["page_size", b"page_size", "page_token", b"page_token"]) -> None: ...
+
+global___ListUsersRequest = ListUsersRequest
+
+@typing.final
+class ListUsersResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    USERS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """The `page_token` of the next page; empty on the last page."""
+    @property
+    def users(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___User]: ...
+    def __init__(
+        self,
+        *,
+        users: collections.abc.Iterable[global___User] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["next_page_token", b"next_page_token", "users", b"users"]) -> None: ...
+
+global___ListUsersResponse = ListUsersResponse
+
+@typing.final
+class DeleteUserRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["name", b"name"]) -> None: ...
+
+global___DeleteUserRequest = DeleteUserRequest
+
+@typing.final
+class DeleteUserResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___DeleteUserResponse = DeleteUserResponse
+
+@typing.final
+class ScramCredential(google.protobuf.message.Message):
+    """Verifies a password. A client cannot authenticate with it, but its holder can test guesses of the password."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    MECHANISM_FIELD_NUMBER: builtins.int
+    ITERATIONS_FIELD_NUMBER: builtins.int
+    SALT_FIELD_NUMBER: builtins.int
+    STORED_KEY_FIELD_NUMBER: builtins.int
+    SERVER_KEY_FIELD_NUMBER: builtins.int
+    mechanism: global___ScramMechanism.ValueType
+    iterations: builtins.int
+    """4,096 to 16,384."""
+    salt: builtins.bytes
+    stored_key: builtins.bytes
+    server_key: builtins.bytes
+    def __init__(
+        self,
+        *,
+        mechanism: global___ScramMechanism.ValueType = ...,
+        iterations: builtins.int = ...,
+        salt: builtins.bytes = ...,
+        stored_key: builtins.bytes = ...,
+        server_key: builtins.bytes = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["iterations", b"iterations", "mechanism", b"mechanism", "salt", b"salt", "server_key", b"server_key", "stored_key", b"stored_key"]) -> None: ...
+
+global___ScramCredential = ScramCredential
+
+@typing.final
+class SavedUser(google.protobuf.message.Message):
+    """A user as it is stored."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    NAME_FIELD_NUMBER: builtins.int
+    KAFKA_NAMESPACE_FIELD_NUMBER: builtins.int
+    CREDENTIALS_FIELD_NUMBER: builtins.int
+    id: builtins.int
+    """A random number that distinguishes the user from a deleted one with the same name."""
+    name: builtins.str
+    kafka_namespace: builtins.str
+    """See `User.kafka_namespace`."""
+    @property
+    def credentials(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ScramCredential]:
+        """At least one, in the order of their mechanisms."""
+
+    def __init__(
+        self,
+        *,
+        id: builtins.int = ...,
+        name: builtins.str = ...,
+        kafka_namespace: builtins.str = ...,
+        credentials: collections.abc.Iterable[global___ScramCredential] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["credentials", b"credentials", "id", b"id", "kafka_namespace", b"kafka_namespace", "name", b"name"]) -> None: ...
+
+global___SavedUser = SavedUser
+
+@typing.final
+class ExportUsersRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___ExportUsersRequest = ExportUsersRequest
+
+@typing.final
+class SavedUsers(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    USERS_FIELD_NUMBER: builtins.int
+    DELETED_FIELD_NUMBER: builtins.int
+    @property
+    def users(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SavedUser]: ...
+    @property
+    def deleted(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The IDs of the last 10,000 deleted users, oldest first."""
+
+    def __init__(
+        self,
+        *,
+        users: collections.abc.Iterable[global___SavedUser] | None = ...,
+        deleted: collections.abc.Iterable[builtins.int] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "users", b"users"]) -> None: ...
+
+global___SavedUsers = SavedUsers
+
+@typing.final
+class RestoreUsersResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___RestoreUsersResponse = RestoreUsersResponse
 
 @typing.final
 class Quota(google.protobuf.message.Message):

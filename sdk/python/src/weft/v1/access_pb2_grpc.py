@@ -6,7 +6,7 @@ from weft.v1 import access_pb2 as weft_dot_v1_dot_access__pb2
 
 
 class AccessStub(object):
-    """Manages roles, grants, authentication tokens and namespace quotas. Roles and tokens are enforced by nodes whose
+    """Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
     `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
     """
 
@@ -61,6 +61,31 @@ class AccessStub(object):
                 request_serializer=weft_dot_v1_dot_access__pb2.RevokeTokenRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_access__pb2.RevokeTokenResponse.FromString,
                 )
+        self.SetUser = channel.unary_unary(
+                '/weft.v1.Access/SetUser',
+                request_serializer=weft_dot_v1_dot_access__pb2.SetUserRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_access__pb2.User.FromString,
+                )
+        self.ListUsers = channel.unary_unary(
+                '/weft.v1.Access/ListUsers',
+                request_serializer=weft_dot_v1_dot_access__pb2.ListUsersRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_access__pb2.ListUsersResponse.FromString,
+                )
+        self.DeleteUser = channel.unary_unary(
+                '/weft.v1.Access/DeleteUser',
+                request_serializer=weft_dot_v1_dot_access__pb2.DeleteUserRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_access__pb2.DeleteUserResponse.FromString,
+                )
+        self.ExportUsers = channel.unary_unary(
+                '/weft.v1.Access/ExportUsers',
+                request_serializer=weft_dot_v1_dot_access__pb2.ExportUsersRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_access__pb2.SavedUsers.FromString,
+                )
+        self.RestoreUsers = channel.unary_unary(
+                '/weft.v1.Access/RestoreUsers',
+                request_serializer=weft_dot_v1_dot_access__pb2.SavedUsers.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_access__pb2.RestoreUsersResponse.FromString,
+                )
         self.SetQuota = channel.unary_unary(
                 '/weft.v1.Access/SetQuota',
                 request_serializer=weft_dot_v1_dot_access__pb2.Quota.SerializeToString,
@@ -74,7 +99,7 @@ class AccessStub(object):
 
 
 class AccessServicer(object):
-    """Manages roles, grants, authentication tokens and namespace quotas. Roles and tokens are enforced by nodes whose
+    """Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
     `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
     """
 
@@ -145,6 +170,43 @@ class AccessServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetUser(self, request, context):
+        """Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
+        the password. Open connections stay open. Requires feature level 5.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListUsers(self, request, context):
+        """Lists users, sorted by name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteUser(self, request, context):
+        """Deletes a user. Its connections are closed within one second, and its grants remain.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ExportUsers(self, request, context):
+        """Returns the users with their derived keys, for a backup.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreUsers(self, request, context):
+        """Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
+        deleted or whose name exists. Requires feature level 5.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SetQuota(self, request, context):
         """Replaces a namespace's quota. A quota without any limit removes the quota.
         """
@@ -207,6 +269,31 @@ def add_AccessServicer_to_server(servicer, server):
                     request_deserializer=weft_dot_v1_dot_access__pb2.RevokeTokenRequest.FromString,
                     response_serializer=weft_dot_v1_dot_access__pb2.RevokeTokenResponse.SerializeToString,
             ),
+            'SetUser': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetUser,
+                    request_deserializer=weft_dot_v1_dot_access__pb2.SetUserRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_access__pb2.User.SerializeToString,
+            ),
+            'ListUsers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListUsers,
+                    request_deserializer=weft_dot_v1_dot_access__pb2.ListUsersRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_access__pb2.ListUsersResponse.SerializeToString,
+            ),
+            'DeleteUser': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteUser,
+                    request_deserializer=weft_dot_v1_dot_access__pb2.DeleteUserRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_access__pb2.DeleteUserResponse.SerializeToString,
+            ),
+            'ExportUsers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportUsers,
+                    request_deserializer=weft_dot_v1_dot_access__pb2.ExportUsersRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_access__pb2.SavedUsers.SerializeToString,
+            ),
+            'RestoreUsers': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreUsers,
+                    request_deserializer=weft_dot_v1_dot_access__pb2.SavedUsers.FromString,
+                    response_serializer=weft_dot_v1_dot_access__pb2.RestoreUsersResponse.SerializeToString,
+            ),
             'SetQuota': grpc.unary_unary_rpc_method_handler(
                     servicer.SetQuota,
                     request_deserializer=weft_dot_v1_dot_access__pb2.Quota.FromString,
@@ -225,7 +312,7 @@ def add_AccessServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Access(object):
-    """Manages roles, grants, authentication tokens and namespace quotas. Roles and tokens are enforced by nodes whose
+    """Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
     `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
     """
 
@@ -379,6 +466,91 @@ class Access(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Access/RevokeToken',
             weft_dot_v1_dot_access__pb2.RevokeTokenRequest.SerializeToString,
             weft_dot_v1_dot_access__pb2.RevokeTokenResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SetUser(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Access/SetUser',
+            weft_dot_v1_dot_access__pb2.SetUserRequest.SerializeToString,
+            weft_dot_v1_dot_access__pb2.User.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListUsers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Access/ListUsers',
+            weft_dot_v1_dot_access__pb2.ListUsersRequest.SerializeToString,
+            weft_dot_v1_dot_access__pb2.ListUsersResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def DeleteUser(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Access/DeleteUser',
+            weft_dot_v1_dot_access__pb2.DeleteUserRequest.SerializeToString,
+            weft_dot_v1_dot_access__pb2.DeleteUserResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ExportUsers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Access/ExportUsers',
+            weft_dot_v1_dot_access__pb2.ExportUsersRequest.SerializeToString,
+            weft_dot_v1_dot_access__pb2.SavedUsers.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RestoreUsers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Access/RestoreUsers',
+            weft_dot_v1_dot_access__pb2.SavedUsers.SerializeToString,
+            weft_dot_v1_dot_access__pb2.RestoreUsersResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -18,7 +18,7 @@ class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type:
     ...
 
 class AccessStub:
-    """Manages roles, grants, authentication tokens and namespace quotas. Roles and tokens are enforced by nodes whose
+    """Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
     `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
     """
 
@@ -85,6 +85,40 @@ class AccessStub:
     token is rejected unless `last` is set.
     """
 
+    SetUser: grpc.UnaryUnaryMultiCallable[
+        weft.v1.access_pb2.SetUserRequest,
+        weft.v1.access_pb2.User,
+    ]
+    """Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
+    the password. Open connections stay open. Requires feature level 5.
+    """
+
+    ListUsers: grpc.UnaryUnaryMultiCallable[
+        weft.v1.access_pb2.ListUsersRequest,
+        weft.v1.access_pb2.ListUsersResponse,
+    ]
+    """Lists users, sorted by name."""
+
+    DeleteUser: grpc.UnaryUnaryMultiCallable[
+        weft.v1.access_pb2.DeleteUserRequest,
+        weft.v1.access_pb2.DeleteUserResponse,
+    ]
+    """Deletes a user. Its connections are closed within one second, and its grants remain."""
+
+    ExportUsers: grpc.UnaryUnaryMultiCallable[
+        weft.v1.access_pb2.ExportUsersRequest,
+        weft.v1.access_pb2.SavedUsers,
+    ]
+    """Returns the users with their derived keys, for a backup."""
+
+    RestoreUsers: grpc.UnaryUnaryMultiCallable[
+        weft.v1.access_pb2.SavedUsers,
+        weft.v1.access_pb2.RestoreUsersResponse,
+    ]
+    """Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
+    deleted or whose name exists. Requires feature level 5.
+    """
+
     SetQuota: grpc.UnaryUnaryMultiCallable[
         weft.v1.access_pb2.Quota,
         weft.v1.access_pb2.Quota,
@@ -98,7 +132,7 @@ class AccessStub:
     """Lists quotas, sorted by namespace."""
 
 class AccessAsyncStub:
-    """Manages roles, grants, authentication tokens and namespace quotas. Roles and tokens are enforced by nodes whose
+    """Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
     `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
     """
 
@@ -164,6 +198,40 @@ class AccessAsyncStub:
     token is rejected unless `last` is set.
     """
 
+    SetUser: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.access_pb2.SetUserRequest,
+        weft.v1.access_pb2.User,
+    ]
+    """Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
+    the password. Open connections stay open. Requires feature level 5.
+    """
+
+    ListUsers: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.access_pb2.ListUsersRequest,
+        weft.v1.access_pb2.ListUsersResponse,
+    ]
+    """Lists users, sorted by name."""
+
+    DeleteUser: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.access_pb2.DeleteUserRequest,
+        weft.v1.access_pb2.DeleteUserResponse,
+    ]
+    """Deletes a user. Its connections are closed within one second, and its grants remain."""
+
+    ExportUsers: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.access_pb2.ExportUsersRequest,
+        weft.v1.access_pb2.SavedUsers,
+    ]
+    """Returns the users with their derived keys, for a backup."""
+
+    RestoreUsers: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.access_pb2.SavedUsers,
+        weft.v1.access_pb2.RestoreUsersResponse,
+    ]
+    """Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
+    deleted or whose name exists. Requires feature level 5.
+    """
+
     SetQuota: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.access_pb2.Quota,
         weft.v1.access_pb2.Quota,
@@ -177,7 +245,7 @@ class AccessAsyncStub:
     """Lists quotas, sorted by namespace."""
 
 class AccessServicer(metaclass=abc.ABCMeta):
-    """Manages roles, grants, authentication tokens and namespace quotas. Roles and tokens are enforced by nodes whose
+    """Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
     `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
     """
 
@@ -259,6 +327,50 @@ class AccessServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[weft.v1.access_pb2.RevokeTokenResponse, collections.abc.Awaitable[weft.v1.access_pb2.RevokeTokenResponse]]:
         """Revokes a token. Streams and calls opened with it are terminated within one second. Revoking the last administrator
         token is rejected unless `last` is set.
+        """
+
+    @abc.abstractmethod
+    def SetUser(
+        self,
+        request: weft.v1.access_pb2.SetUserRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.access_pb2.User, collections.abc.Awaitable[weft.v1.access_pb2.User]]:
+        """Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
+        the password. Open connections stay open. Requires feature level 5.
+        """
+
+    @abc.abstractmethod
+    def ListUsers(
+        self,
+        request: weft.v1.access_pb2.ListUsersRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.access_pb2.ListUsersResponse, collections.abc.Awaitable[weft.v1.access_pb2.ListUsersResponse]]:
+        """Lists users, sorted by name."""
+
+    @abc.abstractmethod
+    def DeleteUser(
+        self,
+        request: weft.v1.access_pb2.DeleteUserRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.access_pb2.DeleteUserResponse, collections.abc.Awaitable[weft.v1.access_pb2.DeleteUserResponse]]:
+        """Deletes a user. Its connections are closed within one second, and its grants remain."""
+
+    @abc.abstractmethod
+    def ExportUsers(
+        self,
+        request: weft.v1.access_pb2.ExportUsersRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.access_pb2.SavedUsers, collections.abc.Awaitable[weft.v1.access_pb2.SavedUsers]]:
+        """Returns the users with their derived keys, for a backup."""
+
+    @abc.abstractmethod
+    def RestoreUsers(
+        self,
+        request: weft.v1.access_pb2.SavedUsers,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.access_pb2.RestoreUsersResponse, collections.abc.Awaitable[weft.v1.access_pb2.RestoreUsersResponse]]:
+        """Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
+        deleted or whose name exists. Requires feature level 5.
         """
 
     @abc.abstractmethod

@@ -21,11 +21,16 @@ class ExportPartitionRequest(google.protobuf.message.Message):
     NAMESPACE_FIELD_NUMBER: builtins.int
     PARTITION_FIELD_NUMBER: builtins.int
     FROM_TICKET_FIELD_NUMBER: builtins.int
+    SINCE_CUT_FIELD_NUMBER: builtins.int
     topic: builtins.str
     namespace: builtins.str
     partition: builtins.int
     from_ticket: builtins.int
     """0 for the first page, then the `next_ticket` of the previous page."""
+    @property
+    def since_cut(self) -> global___CutTickets:
+        """Requests `delivered_tickets`. Fails with OFFSET_TRIMMED if more than 10,000 of the shard's tickets have ended since."""
+
     def __init__(
         self,
         *,
@@ -33,8 +38,10 @@ class ExportPartitionRequest(google.protobuf.message.Message):
         namespace: builtins.str = ...,
         partition: builtins.int = ...,
         from_ticket: builtins.int = ...,
+        since_cut: global___CutTickets | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["from_ticket", b"from_ticket", "namespace", b"namespace", "partition", b"partition", "topic", b"topic"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["since_cut", b"since_cut"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["from_ticket", b"from_ticket", "namespace", b"namespace", "partition", b"partition", "since_cut", b"since_cut", "topic", b"topic"]) -> None: ...
 
 global___ExportPartitionRequest = ExportPartitionRequest
 
@@ -44,15 +51,37 @@ class PartitionExport(google.protobuf.message.Message):
 
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
+    @typing.final
+    class DeliveredTicketsEntry(google.protobuf.message.Message):
+        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: builtins.int
+        VALUE_FIELD_NUMBER: builtins.int
+        key: builtins.int
+        value: builtins.int
+        def __init__(
+            self,
+            *,
+            key: builtins.int = ...,
+            value: builtins.int = ...,
+        ) -> None: ...
+        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+
     DELAYED_FIELD_NUMBER: builtins.int
     NEXT_TICKET_FIELD_NUMBER: builtins.int
     END_OFFSET_FIELD_NUMBER: builtins.int
     REDELIVERIES_FIELD_NUMBER: builtins.int
     FORMER_TOPIC_IDS_FIELD_NUMBER: builtins.int
+    HISTORIES_FIELD_NUMBER: builtins.int
+    UNSENT_DEAD_LETTERS_FIELD_NUMBER: builtins.int
+    COMPACTED_BELOW_FIELD_NUMBER: builtins.int
+    DELIVERED_TICKETS_FIELD_NUMBER: builtins.int
     next_ticket: builtins.int
     """The `from_ticket` of the next page. Absent on the last page."""
     end_offset: builtins.int
     """The partition's end offset. Delayed events that were delivered before this page was read are below it."""
+    compacted_below: builtins.int
+    """No event from this offset on has caused compaction to remove an earlier one."""
     @property
     def delayed(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
         """Packed batches of delayed events that are not yet due. The log time of each batch is its delivery time."""
@@ -65,6 +94,18 @@ class PartitionExport(google.protobuf.message.Message):
     def former_topic_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
         """The IDs that the topic had before it was restored, newest first."""
 
+    @property
+    def histories(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetHistory]:
+        """The topic's histories whose gaps are hidden from Kafka clients, oldest first."""
+
+    @property
+    def unsent_dead_letters(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PendingRedeliveries]:
+        """If `from_ticket` is the largest value, the dead-lettered events that may not be in their dead-letter topics yet."""
+
+    @property
+    def delivered_tickets(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+        """With `since_cut`, the offsets of the events that were delayed at the cut and have been delivered since, by ticket."""
+
     def __init__(
         self,
         *,
@@ -73,9 +114,13 @@ class PartitionExport(google.protobuf.message.Message):
         end_offset: builtins.int = ...,
         redeliveries: collections.abc.Iterable[global___PendingRedeliveries] | None = ...,
         former_topic_ids: collections.abc.Iterable[builtins.int] | None = ...,
+        histories: collections.abc.Iterable[global___OffsetHistory] | None = ...,
+        unsent_dead_letters: collections.abc.Iterable[global___PendingRedeliveries] | None = ...,
+        compacted_below: builtins.int = ...,
+        delivered_tickets: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "next_ticket", b"next_ticket"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "delayed", b"delayed", "end_offset", b"end_offset", "former_topic_ids", b"former_topic_ids", "next_ticket", b"next_ticket", "redeliveries", b"redeliveries"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "compacted_below", b"compacted_below", "delayed", b"delayed", "delivered_tickets", b"delivered_tickets", "end_offset", b"end_offset", "former_topic_ids", b"former_topic_ids", "histories", b"histories", "next_ticket", b"next_ticket", "redeliveries", b"redeliveries", "unsent_dead_letters", b"unsent_dead_letters"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_next_ticket", b"_next_ticket"]) -> typing.Literal["next_ticket"] | None: ...
 
 global___PartitionExport = PartitionExport
@@ -288,3 +333,410 @@ class RestoreProgress(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["delayed", b"delayed", "end_offset", b"end_offset"]) -> None: ...
 
 global___RestoreProgress = RestoreProgress
+
+@typing.final
+class TakeCutRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    HOLD_MS_FIELD_NUMBER: builtins.int
+    hold_ms: builtins.int
+    """The longest time for which a shard holds back its effects on others, in milliseconds: 1 to 10,000."""
+    def __init__(
+        self,
+        *,
+        hold_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["hold_ms", b"hold_ms"]) -> None: ...
+
+global___TakeCutRequest = TakeCutRequest
+
+@typing.final
+class Cut(google.protobuf.message.Message):
+    """A state of all shards in which each ack has exactly its outputs and dead letters, and each transaction is whole or absent."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    SHARDS_FIELD_NUMBER: builtins.int
+    GROUP_ID_MAX_FIELD_NUMBER: builtins.int
+    id: builtins.int
+    group_id_max: builtins.int
+    """Consumer groups with a higher ID were created after the cut began."""
+    @property
+    def shards(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The shards to read it from."""
+
+    def __init__(
+        self,
+        *,
+        id: builtins.int = ...,
+        shards: collections.abc.Iterable[builtins.int] | None = ...,
+        group_id_max: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["group_id_max", b"group_id_max", "id", b"id", "shards", b"shards"]) -> None: ...
+
+global___Cut = Cut
+
+@typing.final
+class ReadCutRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    SHARD_FIELD_NUMBER: builtins.int
+    PAGE_FIELD_NUMBER: builtins.int
+    id: builtins.int
+    shard: builtins.int
+    page: builtins.int
+    """Counts from 0."""
+    def __init__(
+        self,
+        *,
+        id: builtins.int = ...,
+        shard: builtins.int = ...,
+        page: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id", "page", b"page", "shard", b"shard"]) -> None: ...
+
+global___ReadCutRequest = ReadCutRequest
+
+@typing.final
+class CutPage(google.protobuf.message.Message):
+    """A part of a cut. Topics and consumer groups are identified by their IDs. Partitions that were never used are omitted."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PARTITIONS_FIELD_NUMBER: builtins.int
+    CURSORS_FIELD_NUMBER: builtins.int
+    KAFKA_OFFSETS_FIELD_NUMBER: builtins.int
+    HAS_MORE_FIELD_NUMBER: builtins.int
+    has_more: builtins.bool
+    """Whether another page follows."""
+    @property
+    def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutPartition]: ...
+    @property
+    def cursors(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutCursor]: ...
+    @property
+    def kafka_offsets(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutKafkaOffset]: ...
+    def __init__(
+        self,
+        *,
+        partitions: collections.abc.Iterable[global___CutPartition] | None = ...,
+        cursors: collections.abc.Iterable[global___CutCursor] | None = ...,
+        kafka_offsets: collections.abc.Iterable[global___CutKafkaOffset] | None = ...,
+        has_more: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cursors", b"cursors", "has_more", b"has_more", "kafka_offsets", b"kafka_offsets", "partitions", b"partitions"]) -> None: ...
+
+global___CutPage = CutPage
+
+@typing.final
+class CutPartition(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    @typing.final
+    class OpenTransactionsEntry(google.protobuf.message.Message):
+        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: builtins.int
+        VALUE_FIELD_NUMBER: builtins.int
+        key: builtins.int
+        value: builtins.int
+        def __init__(
+            self,
+            *,
+            key: builtins.int = ...,
+            value: builtins.int = ...,
+        ) -> None: ...
+        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    PARTITION_FIELD_NUMBER: builtins.int
+    START_OFFSET_FIELD_NUMBER: builtins.int
+    END_OFFSET_FIELD_NUMBER: builtins.int
+    OPEN_TRANSACTIONS_FIELD_NUMBER: builtins.int
+    DELAYED_FIELD_NUMBER: builtins.int
+    topic: builtins.int
+    partition: builtins.int
+    start_offset: builtins.int
+    end_offset: builtins.int
+    @property
+    def open_transactions(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+        """The first offset of each open Kafka transaction, by producer ID. The producer's batches from there on are not part of
+        the cut, even if they are committed later.
+        """
+
+    @property
+    def delayed(self) -> global___CutTickets:
+        """Absent if the partition has no delayed events."""
+
+    def __init__(
+        self,
+        *,
+        topic: builtins.int = ...,
+        partition: builtins.int = ...,
+        start_offset: builtins.int = ...,
+        end_offset: builtins.int = ...,
+        open_transactions: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
+        delayed: global___CutTickets | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["delayed", b"delayed"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["delayed", b"delayed", "end_offset", b"end_offset", "open_transactions", b"open_transactions", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic"]) -> None: ...
+
+global___CutPartition = CutPartition
+
+@typing.final
+class CutTickets(google.protobuf.message.Message):
+    """The delayed events of a partition at a cut."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    COUNT_FIELD_NUMBER: builtins.int
+    NEXT_FIELD_NUMBER: builtins.int
+    LAST_ENDED_FIELD_NUMBER: builtins.int
+    count: builtins.int
+    next: builtins.int
+    """Tickets from this number on were issued after the cut."""
+    last_ended: builtins.int
+    """The shard's last ticket that was delivered or cancelled before the cut."""
+    def __init__(
+        self,
+        *,
+        count: builtins.int = ...,
+        next: builtins.int = ...,
+        last_ended: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_last_ended", b"_last_ended", "last_ended", b"last_ended"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_last_ended", b"_last_ended", "count", b"count", "last_ended", b"last_ended", "next", b"next"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_last_ended", b"_last_ended"]) -> typing.Literal["last_ended"] | None: ...
+
+global___CutTickets = CutTickets
+
+@typing.final
+class CutCursor(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: builtins.int
+    CURSOR_FIELD_NUMBER: builtins.int
+    REDELIVERIES_FIELD_NUMBER: builtins.int
+    UNSENT_DEAD_LETTERS_FIELD_NUMBER: builtins.int
+    group: builtins.int
+    @property
+    def cursor(self) -> weft.v1.events_pb2.GroupCursor:
+        """Has only the partition and the acks, with all ranges."""
+
+    @property
+    def redeliveries(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """Acked events that await redelivery."""
+
+    @property
+    def unsent_dead_letters(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """Dead-lettered events whose copies are not part of the cut. They must be restored as unacked."""
+
+    def __init__(
+        self,
+        *,
+        group: builtins.int = ...,
+        cursor: weft.v1.events_pb2.GroupCursor | None = ...,
+        redeliveries: collections.abc.Iterable[builtins.int] | None = ...,
+        unsent_dead_letters: collections.abc.Iterable[builtins.int] | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["cursor", b"cursor"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["cursor", b"cursor", "group", b"group", "redeliveries", b"redeliveries", "unsent_dead_letters", b"unsent_dead_letters"]) -> None: ...
+
+global___CutCursor = CutCursor
+
+@typing.final
+class CutKafkaOffset(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: builtins.int
+    TOPIC_FIELD_NUMBER: builtins.int
+    PARTITION_FIELD_NUMBER: builtins.int
+    OFFSET_FIELD_NUMBER: builtins.int
+    METADATA_FIELD_NUMBER: builtins.int
+    group: builtins.str
+    """The Kafka group, which is in the topic's namespace."""
+    topic: builtins.int
+    partition: builtins.int
+    offset: builtins.int
+    metadata: builtins.str
+    def __init__(
+        self,
+        *,
+        group: builtins.str = ...,
+        topic: builtins.int = ...,
+        partition: builtins.int = ...,
+        offset: builtins.int = ...,
+        metadata: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["group", b"group", "metadata", b"metadata", "offset", b"offset", "partition", b"partition", "topic", b"topic"]) -> None: ...
+
+global___CutKafkaOffset = CutKafkaOffset
+
+@typing.final
+class HoldRetentionRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    HOLDER_FIELD_NUMBER: builtins.int
+    RELEASE_FIELD_NUMBER: builtins.int
+    holder: builtins.int
+    """A random number that identifies the caller. A node keeps the holds of 64 callers."""
+    release: builtins.bool
+    """Ends the caller's hold."""
+    def __init__(
+        self,
+        *,
+        holder: builtins.int = ...,
+        release: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["holder", b"holder", "release", b"release"]) -> None: ...
+
+global___HoldRetentionRequest = HoldRetentionRequest
+
+@typing.final
+class HoldRetentionResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___HoldRetentionResponse = HoldRetentionResponse
+
+@typing.final
+class OffsetHistory(google.protobuf.message.Message):
+    """The beginning of a history of a topic: its creation under a name that was used before, or a restore."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    FLOOR_FIELD_NUMBER: builtins.int
+    ENDS_FIELD_NUMBER: builtins.int
+    floor: builtins.int
+    """The offset of the history's first event in each partition."""
+    @property
+    def ends(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The end offset of each partition before the history began. It is 0 for partitions that are not listed."""
+
+    def __init__(
+        self,
+        *,
+        floor: builtins.int = ...,
+        ends: collections.abc.Iterable[builtins.int] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["ends", b"ends", "floor", b"floor"]) -> None: ...
+
+global___OffsetHistory = OffsetHistory
+
+@typing.final
+class RestoreHistoriesRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    NAMESPACE_FIELD_NUMBER: builtins.int
+    EARLIER_FIELD_NUMBER: builtins.int
+    ENDS_FIELD_NUMBER: builtins.int
+    topic: builtins.str
+    namespace: builtins.str
+    @property
+    def earlier(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetHistory]:
+        """`PartitionExport.histories` of the backup: at most 63."""
+
+    @property
+    def ends(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The end offset that each partition will have after the restore."""
+
+    def __init__(
+        self,
+        *,
+        topic: builtins.str = ...,
+        namespace: builtins.str = ...,
+        earlier: collections.abc.Iterable[global___OffsetHistory] | None = ...,
+        ends: collections.abc.Iterable[builtins.int] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["earlier", b"earlier", "ends", b"ends", "namespace", b"namespace", "topic", b"topic"]) -> None: ...
+
+global___RestoreHistoriesRequest = RestoreHistoriesRequest
+
+@typing.final
+class RestoreHistoriesResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___RestoreHistoriesResponse = RestoreHistoriesResponse
+
+@typing.final
+class ExportTokensRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___ExportTokensRequest = ExportTokensRequest
+
+@typing.final
+class SavedTokens(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOKENS_FIELD_NUMBER: builtins.int
+    REVOKED_FIELD_NUMBER: builtins.int
+    @property
+    def tokens(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SavedToken]: ...
+    @property
+    def revoked(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The IDs of revoked tokens, oldest first."""
+
+    def __init__(
+        self,
+        *,
+        tokens: collections.abc.Iterable[global___SavedToken] | None = ...,
+        revoked: collections.abc.Iterable[builtins.str] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["revoked", b"revoked", "tokens", b"tokens"]) -> None: ...
+
+global___SavedTokens = SavedTokens
+
+@typing.final
+class SavedToken(google.protobuf.message.Message):
+    """A token without its secret."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    PRINCIPAL_FIELD_NUMBER: builtins.int
+    GROUPS_FIELD_NUMBER: builtins.int
+    SECRET_SHA256_FIELD_NUMBER: builtins.int
+    EXPIRES_MS_FIELD_NUMBER: builtins.int
+    id: builtins.str
+    principal: builtins.str
+    secret_sha256: builtins.bytes
+    """The SHA-256 of the secret."""
+    expires_ms: builtins.int
+    """When the token expires, as Unix time in milliseconds. 0 means never."""
+    @property
+    def groups(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        id: builtins.str = ...,
+        principal: builtins.str = ...,
+        groups: collections.abc.Iterable[builtins.str] | None = ...,
+        secret_sha256: builtins.bytes = ...,
+        expires_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["expires_ms", b"expires_ms", "groups", b"groups", "id", b"id", "principal", b"principal", "secret_sha256", b"secret_sha256"]) -> None: ...
+
+global___SavedToken = SavedToken
+
+@typing.final
+class RestoreTokensResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___RestoreTokensResponse = RestoreTokensResponse

@@ -31,6 +31,36 @@ class BackupsStub(object):
                 request_serializer=weft_dot_v1_dot_backups__pb2.RestorePartitionRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_backups__pb2.RestoreProgress.FromString,
                 )
+        self.TakeCut = channel.unary_unary(
+                '/weft.v1.Backups/TakeCut',
+                request_serializer=weft_dot_v1_dot_backups__pb2.TakeCutRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.Cut.FromString,
+                )
+        self.ReadCut = channel.unary_unary(
+                '/weft.v1.Backups/ReadCut',
+                request_serializer=weft_dot_v1_dot_backups__pb2.ReadCutRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.CutPage.FromString,
+                )
+        self.HoldRetention = channel.unary_unary(
+                '/weft.v1.Backups/HoldRetention',
+                request_serializer=weft_dot_v1_dot_backups__pb2.HoldRetentionRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.HoldRetentionResponse.FromString,
+                )
+        self.RestoreHistories = channel.unary_unary(
+                '/weft.v1.Backups/RestoreHistories',
+                request_serializer=weft_dot_v1_dot_backups__pb2.RestoreHistoriesRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.RestoreHistoriesResponse.FromString,
+                )
+        self.ExportTokens = channel.unary_unary(
+                '/weft.v1.Backups/ExportTokens',
+                request_serializer=weft_dot_v1_dot_backups__pb2.ExportTokensRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.SavedTokens.FromString,
+                )
+        self.RestoreTokens = channel.unary_unary(
+                '/weft.v1.Backups/RestoreTokens',
+                request_serializer=weft_dot_v1_dot_backups__pb2.SavedTokens.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.RestoreTokensResponse.FromString,
+                )
 
 
 class BackupsServicer(object):
@@ -62,6 +92,55 @@ class BackupsServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def TakeCut(self, request, context):
+        """The methods below require feature level 5, and permission to administer the cluster.
+
+        Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
+        Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadCut(self, request, context):
+        """Returns one page of a shard's part of a cut. Fails with FAILED_PRECONDITION if the shard no longer has the cut, which
+        it keeps in its leader's memory for one minute.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def HoldRetention(self, request, context):
+        """Suspends, for 30 seconds, retention and compaction in topics that are compacted or delete acked events. A node that
+        cannot be reached, or whose disk is full, ignores this.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreHistories(self, request, context):
+        """Makes the Kafka offsets of an empty topic continue after the events that are about to be restored. Idempotent. Fails
+        with FAILED_PRECONDITION if the topic has events.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ExportTokens(self, request, context):
+        """Returns the hashes of all tokens, and the IDs of the last 10,000 revoked ones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreTokens(self, request, context):
+        """Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
+        most 100 of each.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BackupsServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -79,6 +158,36 @@ def add_BackupsServicer_to_server(servicer, server):
                     servicer.RestorePartition,
                     request_deserializer=weft_dot_v1_dot_backups__pb2.RestorePartitionRequest.FromString,
                     response_serializer=weft_dot_v1_dot_backups__pb2.RestoreProgress.SerializeToString,
+            ),
+            'TakeCut': grpc.unary_unary_rpc_method_handler(
+                    servicer.TakeCut,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.TakeCutRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.Cut.SerializeToString,
+            ),
+            'ReadCut': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadCut,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.ReadCutRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.CutPage.SerializeToString,
+            ),
+            'HoldRetention': grpc.unary_unary_rpc_method_handler(
+                    servicer.HoldRetention,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.HoldRetentionRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.HoldRetentionResponse.SerializeToString,
+            ),
+            'RestoreHistories': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreHistories,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.RestoreHistoriesRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.RestoreHistoriesResponse.SerializeToString,
+            ),
+            'ExportTokens': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportTokens,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.ExportTokensRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.SavedTokens.SerializeToString,
+            ),
+            'RestoreTokens': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreTokens,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.SavedTokens.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.RestoreTokensResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -140,5 +249,107 @@ class Backups(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/RestorePartition',
             weft_dot_v1_dot_backups__pb2.RestorePartitionRequest.SerializeToString,
             weft_dot_v1_dot_backups__pb2.RestoreProgress.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def TakeCut(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/TakeCut',
+            weft_dot_v1_dot_backups__pb2.TakeCutRequest.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.Cut.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ReadCut(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/ReadCut',
+            weft_dot_v1_dot_backups__pb2.ReadCutRequest.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.CutPage.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def HoldRetention(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/HoldRetention',
+            weft_dot_v1_dot_backups__pb2.HoldRetentionRequest.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.HoldRetentionResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RestoreHistories(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/RestoreHistories',
+            weft_dot_v1_dot_backups__pb2.RestoreHistoriesRequest.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.RestoreHistoriesResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ExportTokens(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/ExportTokens',
+            weft_dot_v1_dot_backups__pb2.ExportTokensRequest.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.SavedTokens.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RestoreTokens(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/RestoreTokens',
+            weft_dot_v1_dot_backups__pb2.SavedTokens.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.RestoreTokensResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

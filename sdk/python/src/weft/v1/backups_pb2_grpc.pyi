@@ -46,6 +46,54 @@ class BackupsStub:
     FAILED_PRECONDITION if the partition holds events from another source.
     """
 
+    TakeCut: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.TakeCutRequest,
+        weft.v1.backups_pb2.Cut,
+    ]
+    """The methods below require feature level 5, and permission to administer the cluster.
+
+    Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
+    Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
+    """
+
+    ReadCut: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.ReadCutRequest,
+        weft.v1.backups_pb2.CutPage,
+    ]
+    """Returns one page of a shard's part of a cut. Fails with FAILED_PRECONDITION if the shard no longer has the cut, which
+    it keeps in its leader's memory for one minute.
+    """
+
+    HoldRetention: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.HoldRetentionRequest,
+        weft.v1.backups_pb2.HoldRetentionResponse,
+    ]
+    """Suspends, for 30 seconds, retention and compaction in topics that are compacted or delete acked events. A node that
+    cannot be reached, or whose disk is full, ignores this.
+    """
+
+    RestoreHistories: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.RestoreHistoriesRequest,
+        weft.v1.backups_pb2.RestoreHistoriesResponse,
+    ]
+    """Makes the Kafka offsets of an empty topic continue after the events that are about to be restored. Idempotent. Fails
+    with FAILED_PRECONDITION if the topic has events.
+    """
+
+    ExportTokens: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.ExportTokensRequest,
+        weft.v1.backups_pb2.SavedTokens,
+    ]
+    """Returns the hashes of all tokens, and the IDs of the last 10,000 revoked ones."""
+
+    RestoreTokens: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.SavedTokens,
+        weft.v1.backups_pb2.RestoreTokensResponse,
+    ]
+    """Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
+    most 100 of each.
+    """
+
 class BackupsAsyncStub:
     """The operations that `weft backup` needs in addition to the rest of the API. Any node can serve these requests. They
     require feature level 3.
@@ -72,6 +120,54 @@ class BackupsAsyncStub:
     """Stores batches from a backup with their original offsets and log times. Requires permission to administer the
     cluster. The request is idempotent; send the requests for a partition one at a time, in order. Fails with
     FAILED_PRECONDITION if the partition holds events from another source.
+    """
+
+    TakeCut: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.TakeCutRequest,
+        weft.v1.backups_pb2.Cut,
+    ]
+    """The methods below require feature level 5, and permission to administer the cluster.
+
+    Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
+    Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
+    """
+
+    ReadCut: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.ReadCutRequest,
+        weft.v1.backups_pb2.CutPage,
+    ]
+    """Returns one page of a shard's part of a cut. Fails with FAILED_PRECONDITION if the shard no longer has the cut, which
+    it keeps in its leader's memory for one minute.
+    """
+
+    HoldRetention: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.HoldRetentionRequest,
+        weft.v1.backups_pb2.HoldRetentionResponse,
+    ]
+    """Suspends, for 30 seconds, retention and compaction in topics that are compacted or delete acked events. A node that
+    cannot be reached, or whose disk is full, ignores this.
+    """
+
+    RestoreHistories: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.RestoreHistoriesRequest,
+        weft.v1.backups_pb2.RestoreHistoriesResponse,
+    ]
+    """Makes the Kafka offsets of an empty topic continue after the events that are about to be restored. Idempotent. Fails
+    with FAILED_PRECONDITION if the topic has events.
+    """
+
+    ExportTokens: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.ExportTokensRequest,
+        weft.v1.backups_pb2.SavedTokens,
+    ]
+    """Returns the hashes of all tokens, and the IDs of the last 10,000 revoked ones."""
+
+    RestoreTokens: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.SavedTokens,
+        weft.v1.backups_pb2.RestoreTokensResponse,
+    ]
+    """Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
+    most 100 of each.
     """
 
 class BackupsServicer(metaclass=abc.ABCMeta):
@@ -106,6 +202,66 @@ class BackupsServicer(metaclass=abc.ABCMeta):
         """Stores batches from a backup with their original offsets and log times. Requires permission to administer the
         cluster. The request is idempotent; send the requests for a partition one at a time, in order. Fails with
         FAILED_PRECONDITION if the partition holds events from another source.
+        """
+
+    @abc.abstractmethod
+    def TakeCut(
+        self,
+        request: weft.v1.backups_pb2.TakeCutRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.Cut, collections.abc.Awaitable[weft.v1.backups_pb2.Cut]]:
+        """The methods below require feature level 5, and permission to administer the cluster.
+
+        Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
+        Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
+        """
+
+    @abc.abstractmethod
+    def ReadCut(
+        self,
+        request: weft.v1.backups_pb2.ReadCutRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.CutPage, collections.abc.Awaitable[weft.v1.backups_pb2.CutPage]]:
+        """Returns one page of a shard's part of a cut. Fails with FAILED_PRECONDITION if the shard no longer has the cut, which
+        it keeps in its leader's memory for one minute.
+        """
+
+    @abc.abstractmethod
+    def HoldRetention(
+        self,
+        request: weft.v1.backups_pb2.HoldRetentionRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.HoldRetentionResponse, collections.abc.Awaitable[weft.v1.backups_pb2.HoldRetentionResponse]]:
+        """Suspends, for 30 seconds, retention and compaction in topics that are compacted or delete acked events. A node that
+        cannot be reached, or whose disk is full, ignores this.
+        """
+
+    @abc.abstractmethod
+    def RestoreHistories(
+        self,
+        request: weft.v1.backups_pb2.RestoreHistoriesRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.RestoreHistoriesResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreHistoriesResponse]]:
+        """Makes the Kafka offsets of an empty topic continue after the events that are about to be restored. Idempotent. Fails
+        with FAILED_PRECONDITION if the topic has events.
+        """
+
+    @abc.abstractmethod
+    def ExportTokens(
+        self,
+        request: weft.v1.backups_pb2.ExportTokensRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.SavedTokens, collections.abc.Awaitable[weft.v1.backups_pb2.SavedTokens]]:
+        """Returns the hashes of all tokens, and the IDs of the last 10,000 revoked ones."""
+
+    @abc.abstractmethod
+    def RestoreTokens(
+        self,
+        request: weft.v1.backups_pb2.SavedTokens,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.RestoreTokensResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreTokensResponse]]:
+        """Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
+        most 100 of each.
         """
 
 def add_BackupsServicer_to_server(servicer: BackupsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

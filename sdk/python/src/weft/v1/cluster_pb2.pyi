@@ -177,6 +177,8 @@ class ClusterStatus(google.protobuf.message.Message):
     REPLICAS_BEHIND_FIELD_NUMBER: builtins.int
     LIMITS_REACHED_FIELD_NUMBER: builtins.int
     BLOCKED_QUEUES_FIELD_NUMBER: builtins.int
+    MOVES_FIELD_NUMBER: builtins.int
+    PLACEMENT_FIELD_NUMBER: builtins.int
     cluster_id: builtins.int
     node: builtins.str
     """Name of the responding node."""
@@ -219,6 +221,12 @@ class ClusterStatus(google.protobuf.message.Message):
     def blocked_queues(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The services whose queued calls are blocked, each as a human-readable sentence. They do not affect `healthy`."""
 
+    @property
+    def moves(self) -> global___MoveProgress:
+        """Unset if no replica has to move."""
+
+    @property
+    def placement(self) -> global___PlacementSettings: ...
     def __init__(
         self,
         *,
@@ -241,10 +249,113 @@ class ClusterStatus(google.protobuf.message.Message):
         replicas_behind: builtins.int = ...,
         limits_reached: collections.abc.Iterable[global___ReachedLimit] | None = ...,
         blocked_queues: collections.abc.Iterable[builtins.str] | None = ...,
+        moves: global___MoveProgress | None = ...,
+        placement: global___PlacementSettings | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "node", b"node", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "topics", b"topics"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["moves", b"moves", "placement", b"placement"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "moves", b"moves", "node", b"node", "placement", b"placement", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "topics", b"topics"]) -> None: ...
 
 global___ClusterStatus = ClusterStatus
+
+@typing.final
+class PlacementSettings(google.protobuf.message.Message):
+    """The cluster-wide settings of replica placement."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    REPLICATION_FIELD_NUMBER: builtins.int
+    MOVE_BYTES_PER_SECOND_FIELD_NUMBER: builtins.int
+    MOVES_PER_NODE_MAX_FIELD_NUMBER: builtins.int
+    replication: builtins.int
+    """Replicas per shard, if there are enough nodes."""
+    move_bytes_per_second: builtins.int
+    """Maximum rate at which each node receives the data of new replicas. 0, the default, means no limit."""
+    moves_per_node_max: builtins.int
+    """Maximum concurrent moves to or from one node: 1 to 64, by default 2. Eight shards below 1 MiB count as one move."""
+    def __init__(
+        self,
+        *,
+        replication: builtins.int | None = ...,
+        move_bytes_per_second: builtins.int | None = ...,
+        moves_per_node_max: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_move_bytes_per_second", b"_move_bytes_per_second", "_moves_per_node_max", b"_moves_per_node_max", "_replication", b"_replication", "move_bytes_per_second", b"move_bytes_per_second", "moves_per_node_max", b"moves_per_node_max", "replication", b"replication"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_move_bytes_per_second", b"_move_bytes_per_second", "_moves_per_node_max", b"_moves_per_node_max", "_replication", b"_replication", "move_bytes_per_second", b"move_bytes_per_second", "moves_per_node_max", b"moves_per_node_max", "replication", b"replication"]) -> None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_move_bytes_per_second", b"_move_bytes_per_second"]) -> typing.Literal["move_bytes_per_second"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_moves_per_node_max", b"_moves_per_node_max"]) -> typing.Literal["moves_per_node_max"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_replication", b"_replication"]) -> typing.Literal["replication"] | None: ...
+
+global___PlacementSettings = PlacementSettings
+
+@typing.final
+class MoveProgress(google.protobuf.message.Message):
+    """The replica moves that the registry's leader has planned."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ACTIVE_FIELD_NUMBER: builtins.int
+    WAITING_FIELD_NUMBER: builtins.int
+    BLOCKED_FIELD_NUMBER: builtins.int
+    BYTES_LEFT_FIELD_NUMBER: builtins.int
+    SECONDS_LEFT_FIELD_NUMBER: builtins.int
+    active: builtins.int
+    """Number of shards that are moving."""
+    waiting: builtins.int
+    """Number of moves that wait for others to finish, or for the rate limit."""
+    blocked: builtins.int
+    """Number of shards that need a new replica which no node can take."""
+    bytes_left: builtins.int
+    """Bytes that the active and waiting moves have yet to copy."""
+    seconds_left: builtins.int
+    """Estimated time until they are copied; 0 if unknown."""
+    def __init__(
+        self,
+        *,
+        active: builtins.int = ...,
+        waiting: builtins.int = ...,
+        blocked: builtins.int = ...,
+        bytes_left: builtins.int = ...,
+        seconds_left: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["active", b"active", "blocked", b"blocked", "bytes_left", b"bytes_left", "seconds_left", b"seconds_left", "waiting", b"waiting"]) -> None: ...
+
+global___MoveProgress = MoveProgress
+
+@typing.final
+class MoveReplicaRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SHARD_FIELD_NUMBER: builtins.int
+    FROM_NODE_FIELD_NUMBER: builtins.int
+    TO_NODE_FIELD_NUMBER: builtins.int
+    shard: builtins.int
+    from_node: builtins.str
+    """Name of the node that has the replica."""
+    to_node: builtins.str
+    """Name of the node that receives it."""
+    def __init__(
+        self,
+        *,
+        shard: builtins.int = ...,
+        from_node: builtins.str = ...,
+        to_node: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["from_node", b"from_node", "shard", b"shard", "to_node", b"to_node"]) -> None: ...
+
+global___MoveReplicaRequest = MoveReplicaRequest
+
+@typing.final
+class MoveReplicaResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___MoveReplicaResponse = MoveReplicaResponse
 
 @typing.final
 class ReachedLimit(google.protobuf.message.Message):
@@ -310,16 +421,27 @@ class Shard(google.protobuf.message.Message):
     REPLICAS_FIELD_NUMBER: builtins.int
     MOVING_FIELD_NUMBER: builtins.int
     PREFERRED_FIELD_NUMBER: builtins.int
+    BYTES_FIELD_NUMBER: builtins.int
+    BYTES_PER_SECOND_FIELD_NUMBER: builtins.int
+    PINNED_FIELD_NUMBER: builtins.int
     shard: builtins.int
     owner: builtins.str
     epoch: builtins.int
     preferred: builtins.str
     """The preferred leader."""
+    bytes: builtins.int
+    """The size of one replica's segments. An edge node reports 0."""
+    bytes_per_second: builtins.int
+    """The recent rate of writes. An edge node reports 0."""
     @property
     def replicas(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]: ...
     @property
     def moving(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Replicas that are being added or removed."""
+
+    @property
+    def pinned(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The nodes whose replica or leadership an operator has chosen."""
 
     def __init__(
         self,
@@ -330,8 +452,11 @@ class Shard(google.protobuf.message.Message):
         replicas: collections.abc.Iterable[builtins.str] | None = ...,
         moving: collections.abc.Iterable[builtins.str] | None = ...,
         preferred: builtins.str = ...,
+        bytes: builtins.int = ...,
+        bytes_per_second: builtins.int = ...,
+        pinned: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "moving", b"moving", "owner", b"owner", "preferred", b"preferred", "replicas", b"replicas", "shard", b"shard"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes", b"bytes", "bytes_per_second", b"bytes_per_second", "epoch", b"epoch", "moving", b"moving", "owner", b"owner", "pinned", b"pinned", "preferred", b"preferred", "replicas", b"replicas", "shard", b"shard"]) -> None: ...
 
 global___Shard = Shard
 

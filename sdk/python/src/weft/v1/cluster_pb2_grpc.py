@@ -35,6 +35,16 @@ class ClusterStub(object):
                 request_serializer=weft_dot_v1_dot_cluster__pb2.TransferShardRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_cluster__pb2.TransferShardResponse.FromString,
                 )
+        self.MoveReplica = channel.unary_unary(
+                '/weft.v1.Cluster/MoveReplica',
+                request_serializer=weft_dot_v1_dot_cluster__pb2.MoveReplicaRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_cluster__pb2.MoveReplicaResponse.FromString,
+                )
+        self.ConfigurePlacement = channel.unary_unary(
+                '/weft.v1.Cluster/ConfigurePlacement',
+                request_serializer=weft_dot_v1_dot_cluster__pb2.PlacementSettings.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_cluster__pb2.PlacementSettings.FromString,
+                )
         self.DrainNode = channel.unary_unary(
                 '/weft.v1.Cluster/DrainNode',
                 request_serializer=weft_dot_v1_dot_cluster__pb2.DrainNodeRequest.SerializeToString,
@@ -99,7 +109,22 @@ class ClusterServicer(object):
 
     def TransferShard(self, request, context):
         """Transfers a shard's leadership to a node that holds a replica. That node remains the preferred leader, and regains
-        leadership after an outage, until replicas are reassigned because nodes join or are permanently removed.
+        leadership after an outage, until it loses the replica or Rebalance is called.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def MoveReplica(self, request, context):
+        """Moves one replica of a shard to another node, and exempts it from balancing until Rebalance is called. Returns
+        immediately; ListShards shows the move. It is rejected if the shard would be spread less evenly over the zones.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ConfigurePlacement(self, request, context):
+        """Changes the replication factor or the limits on replica moves. Unset fields keep their values. Returns all settings.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -124,8 +149,8 @@ class ClusterServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Rebalance(self, request, context):
-        """Distributes shard leadership evenly, overriding manual transfers. No data moves: replicas are rebalanced
-        automatically when nodes join or leave.
+        """Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
+        GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -183,6 +208,16 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.TransferShard,
                     request_deserializer=weft_dot_v1_dot_cluster__pb2.TransferShardRequest.FromString,
                     response_serializer=weft_dot_v1_dot_cluster__pb2.TransferShardResponse.SerializeToString,
+            ),
+            'MoveReplica': grpc.unary_unary_rpc_method_handler(
+                    servicer.MoveReplica,
+                    request_deserializer=weft_dot_v1_dot_cluster__pb2.MoveReplicaRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_cluster__pb2.MoveReplicaResponse.SerializeToString,
+            ),
+            'ConfigurePlacement': grpc.unary_unary_rpc_method_handler(
+                    servicer.ConfigurePlacement,
+                    request_deserializer=weft_dot_v1_dot_cluster__pb2.PlacementSettings.FromString,
+                    response_serializer=weft_dot_v1_dot_cluster__pb2.PlacementSettings.SerializeToString,
             ),
             'DrainNode': grpc.unary_unary_rpc_method_handler(
                     servicer.DrainNode,
@@ -295,6 +330,40 @@ class Cluster(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Cluster/TransferShard',
             weft_dot_v1_dot_cluster__pb2.TransferShardRequest.SerializeToString,
             weft_dot_v1_dot_cluster__pb2.TransferShardResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def MoveReplica(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Cluster/MoveReplica',
+            weft_dot_v1_dot_cluster__pb2.MoveReplicaRequest.SerializeToString,
+            weft_dot_v1_dot_cluster__pb2.MoveReplicaResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ConfigurePlacement(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Cluster/ConfigurePlacement',
+            weft_dot_v1_dot_cluster__pb2.PlacementSettings.SerializeToString,
+            weft_dot_v1_dot_cluster__pb2.PlacementSettings.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -44,8 +44,22 @@ class ClusterStub:
         weft.v1.cluster_pb2.TransferShardResponse,
     ]
     """Transfers a shard's leadership to a node that holds a replica. That node remains the preferred leader, and regains
-    leadership after an outage, until replicas are reassigned because nodes join or are permanently removed.
+    leadership after an outage, until it loses the replica or Rebalance is called.
     """
+
+    MoveReplica: grpc.UnaryUnaryMultiCallable[
+        weft.v1.cluster_pb2.MoveReplicaRequest,
+        weft.v1.cluster_pb2.MoveReplicaResponse,
+    ]
+    """Moves one replica of a shard to another node, and exempts it from balancing until Rebalance is called. Returns
+    immediately; ListShards shows the move. It is rejected if the shard would be spread less evenly over the zones.
+    """
+
+    ConfigurePlacement: grpc.UnaryUnaryMultiCallable[
+        weft.v1.cluster_pb2.PlacementSettings,
+        weft.v1.cluster_pb2.PlacementSettings,
+    ]
+    """Changes the replication factor or the limits on replica moves. Unset fields keep their values. Returns all settings."""
 
     DrainNode: grpc.UnaryUnaryMultiCallable[
         weft.v1.cluster_pb2.DrainNodeRequest,
@@ -69,8 +83,8 @@ class ClusterStub:
         weft.v1.cluster_pb2.RebalanceRequest,
         weft.v1.cluster_pb2.RebalanceResponse,
     ]
-    """Distributes shard leadership evenly, overriding manual transfers. No data moves: replicas are rebalanced
-    automatically when nodes join or leave.
+    """Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
+    GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
     """
 
     FinalizeUpgrade: grpc.UnaryUnaryMultiCallable[
@@ -127,8 +141,22 @@ class ClusterAsyncStub:
         weft.v1.cluster_pb2.TransferShardResponse,
     ]
     """Transfers a shard's leadership to a node that holds a replica. That node remains the preferred leader, and regains
-    leadership after an outage, until replicas are reassigned because nodes join or are permanently removed.
+    leadership after an outage, until it loses the replica or Rebalance is called.
     """
+
+    MoveReplica: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.cluster_pb2.MoveReplicaRequest,
+        weft.v1.cluster_pb2.MoveReplicaResponse,
+    ]
+    """Moves one replica of a shard to another node, and exempts it from balancing until Rebalance is called. Returns
+    immediately; ListShards shows the move. It is rejected if the shard would be spread less evenly over the zones.
+    """
+
+    ConfigurePlacement: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.cluster_pb2.PlacementSettings,
+        weft.v1.cluster_pb2.PlacementSettings,
+    ]
+    """Changes the replication factor or the limits on replica moves. Unset fields keep their values. Returns all settings."""
 
     DrainNode: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.cluster_pb2.DrainNodeRequest,
@@ -152,8 +180,8 @@ class ClusterAsyncStub:
         weft.v1.cluster_pb2.RebalanceRequest,
         weft.v1.cluster_pb2.RebalanceResponse,
     ]
-    """Distributes shard leadership evenly, overriding manual transfers. No data moves: replicas are rebalanced
-    automatically when nodes join or leave.
+    """Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
+    GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
     """
 
     FinalizeUpgrade: grpc.aio.UnaryUnaryMultiCallable[
@@ -218,8 +246,26 @@ class ClusterServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.cluster_pb2.TransferShardResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.TransferShardResponse]]:
         """Transfers a shard's leadership to a node that holds a replica. That node remains the preferred leader, and regains
-        leadership after an outage, until replicas are reassigned because nodes join or are permanently removed.
+        leadership after an outage, until it loses the replica or Rebalance is called.
         """
+
+    @abc.abstractmethod
+    def MoveReplica(
+        self,
+        request: weft.v1.cluster_pb2.MoveReplicaRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.cluster_pb2.MoveReplicaResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.MoveReplicaResponse]]:
+        """Moves one replica of a shard to another node, and exempts it from balancing until Rebalance is called. Returns
+        immediately; ListShards shows the move. It is rejected if the shard would be spread less evenly over the zones.
+        """
+
+    @abc.abstractmethod
+    def ConfigurePlacement(
+        self,
+        request: weft.v1.cluster_pb2.PlacementSettings,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.cluster_pb2.PlacementSettings, collections.abc.Awaitable[weft.v1.cluster_pb2.PlacementSettings]]:
+        """Changes the replication factor or the limits on replica moves. Unset fields keep their values. Returns all settings."""
 
     @abc.abstractmethod
     def DrainNode(
@@ -249,8 +295,8 @@ class ClusterServicer(metaclass=abc.ABCMeta):
         request: weft.v1.cluster_pb2.RebalanceRequest,
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.cluster_pb2.RebalanceResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.RebalanceResponse]]:
-        """Distributes shard leadership evenly, overriding manual transfers. No data moves: replicas are rebalanced
-        automatically when nodes join or leave.
+        """Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
+        GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
         """
 
     @abc.abstractmethod

@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16weft/v1/policies.proto\x12\x07weft.v1\"\xe1\x04\n\x06Policy\x12\x0e\n\x06method\x18\x01 \x01(\t\x12\x34\n\x11outlier_detection\x18\x02 \x01(\x0b\x32\x19.weft.v1.OutlierDetection\x12#\n\x05retry\x18\x03 \x01(\x0b\x32\x14.weft.v1.RetryPolicy\x12\x12\n\ntimeout_ms\x18\x04 \x01(\r\x12.\n\x0b\x63oncurrency\x18\x05 \x01(\x0b\x32\x19.weft.v1.ConcurrencyLimit\x12\x30\n\x0f\x63ircuit_breaker\x18\x06 \x01(\x0b\x32\x17.weft.v1.CircuitBreaker\x12\'\n\x0brate_limits\x18\x07 \x03(\x0b\x32\x12.weft.v1.RateLimit\x12#\n\x05split\x18\x08 \x03(\x0b\x32\x14.weft.v1.SplitTarget\x12\x1b\n\x0esplit_fallback\x18\x0e \x01(\x08H\x00\x88\x01\x01\x12+\n\rheader_routes\x18\t \x03(\x0b\x32\x14.weft.v1.HeaderRoute\x12\x1f\n\x06mirror\x18\n \x01(\x0b\x32\x0f.weft.v1.Mirror\x12&\n\x05\x66\x61ult\x18\x0b \x01(\x0b\x32\x17.weft.v1.FaultInjection\x12\x30\n\x0fzone_preference\x18\x0c \x01(\x0b\x32\x17.weft.v1.ZonePreference\x12(\n\townership\x18\r \x01(\x0b\x32\x15.weft.v1.KeyOwnership\x12&\n\x07\x64urable\x18\x0f \x01(\x0b\x32\x15.weft.v1.DurableCallsB\x11\n\x0f_split_fallback\"\x8d\x01\n\x10OutlierDetection\x12\x10\n\x08\x64isabled\x18\x01 \x01(\x08\x12\x1c\n\x14\x63onsecutive_failures\x18\x02 \x01(\r\x12\x13\n\x0b\x65jection_ms\x18\x03 \x01(\r\x12\x17\n\x0f\x65jection_ms_max\x18\x04 \x01(\r\x12\x1b\n\x13\x65jected_percent_max\x18\x05 \x01(\r\"}\n\x0bRetryPolicy\x12\x14\n\x0c\x61ttempts_max\x18\x01 \x01(\r\x12\x10\n\x08statuses\x18\x02 \x03(\t\x12\x1a\n\x12\x61ttempt_timeout_ms\x18\x03 \x01(\r\x12\x12\n\nbackoff_ms\x18\x04 \x01(\r\x12\x16\n\x0ehedge_after_ms\x18\x05 \x01(\r\"?\n\x10\x43oncurrencyLimit\x12\x16\n\x0e\x63oncurrent_max\x18\x01 \x01(\r\x12\x13\n\x0bpending_max\x18\x02 \x01(\r\"M\n\x0e\x43ircuitBreaker\x12\x17\n\x0f\x66\x61ilure_percent\x18\x01 \x01(\r\x12\x11\n\tcalls_min\x18\x02 \x01(\r\x12\x0f\n\x07open_ms\x18\x03 \x01(\r\"5\n\tRateLimit\x12\x18\n\x10\x63\x61lls_per_second\x18\x01 \x01(\r\x12\x0e\n\x06\x63\x61ller\x18\x02 \x01(\t\"j\n\x06Subset\x12/\n\x08metadata\x18\x01 \x03(\x0b\x32\x1d.weft.v1.Subset.MetadataEntry\x1a/\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"?\n\x0bSplitTarget\x12\x1f\n\x06subset\x18\x01 \x01(\x0b\x32\x0f.weft.v1.Subset\x12\x0f\n\x07percent\x18\x02 \x01(\r\"M\n\x0bHeaderRoute\x12\x0e\n\x06header\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x1f\n\x06subset\x18\x03 \x01(\x0b\x32\x0f.weft.v1.Subset\":\n\x06Mirror\x12\x1f\n\x06subset\x18\x01 \x01(\x0b\x32\x0f.weft.v1.Subset\x12\x0f\n\x07percent\x18\x02 \x01(\r\"d\n\x0e\x46\x61ultInjection\x12\x10\n\x08\x64\x65lay_ms\x18\x01 \x01(\r\x12\x15\n\rdelay_percent\x18\x02 \x01(\r\x12\x15\n\rabort_percent\x18\x03 \x01(\r\x12\x12\n\nexpires_ms\x18\x04 \x01(\x03\"/\n\x0eZonePreference\x12\x1d\n\x15\x61vailable_percent_min\x18\x01 \x01(\r\"G\n\x0cKeyOwnership\x12\x0e\n\x06serial\x18\x01 \x01(\x08\x12\r\n\x05slots\x18\x02 \x01(\r\x12\x18\n\x10\x64rain_timeout_ms\x18\x03 \x01(\r\"\xcc\x01\n\x0c\x44urableCalls\x12\x1d\n\x15idempotency_window_ms\x18\x01 \x01(\r\x12\x14\n\x0cqueue_ttl_ms\x18\x02 \x01(\r\x12\x16\n\x0equeue_disabled\x18\x03 \x01(\x08\x12\x10\n\x08keys_max\x18\x04 \x01(\r\x12\x16\n\x0e\x63\x61ller_headers\x18\x05 \x03(\t\x12\x15\n\rcaller_cookie\x18\x06 \x01(\t\x12\x14\n\x0c\x63\x61ller_claim\x18\x07 \x01(\t\x12\x18\n\x10not_run_statuses\x18\x08 \x03(\tB2\n\x07weft.v1B\rPoliciesProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x16weft/v1/policies.proto\x12\x07weft.v1\"\x94\x05\n\x06Policy\x12\x0e\n\x06method\x18\x01 \x01(\t\x12\x34\n\x11outlier_detection\x18\x02 \x01(\x0b\x32\x19.weft.v1.OutlierDetection\x12#\n\x05retry\x18\x03 \x01(\x0b\x32\x14.weft.v1.RetryPolicy\x12\x12\n\ntimeout_ms\x18\x04 \x01(\r\x12.\n\x0b\x63oncurrency\x18\x05 \x01(\x0b\x32\x19.weft.v1.ConcurrencyLimit\x12\x30\n\x0f\x63ircuit_breaker\x18\x06 \x01(\x0b\x32\x17.weft.v1.CircuitBreaker\x12\'\n\x0brate_limits\x18\x07 \x03(\x0b\x32\x12.weft.v1.RateLimit\x12#\n\x05split\x18\x08 \x03(\x0b\x32\x14.weft.v1.SplitTarget\x12\x1b\n\x0esplit_fallback\x18\x0e \x01(\x08H\x00\x88\x01\x01\x12+\n\rheader_routes\x18\t \x03(\x0b\x32\x14.weft.v1.HeaderRoute\x12\x1f\n\x06mirror\x18\n \x01(\x0b\x32\x0f.weft.v1.Mirror\x12&\n\x05\x66\x61ult\x18\x0b \x01(\x0b\x32\x17.weft.v1.FaultInjection\x12\x30\n\x0fzone_preference\x18\x0c \x01(\x0b\x32\x17.weft.v1.ZonePreference\x12(\n\townership\x18\r \x01(\x0b\x32\x15.weft.v1.KeyOwnership\x12&\n\x07\x64urable\x18\x0f \x01(\x0b\x32\x15.weft.v1.DurableCalls\x12\x0f\n\x07\x61liases\x18\x10 \x03(\t\x12\x0e\n\x06public\x18\x11 \x01(\x08\x12\x10\n\x08\x65xternal\x18\x12 \x01(\x08\x42\x11\n\x0f_split_fallback\"\x8d\x01\n\x10OutlierDetection\x12\x10\n\x08\x64isabled\x18\x01 \x01(\x08\x12\x1c\n\x14\x63onsecutive_failures\x18\x02 \x01(\r\x12\x13\n\x0b\x65jection_ms\x18\x03 \x01(\r\x12\x17\n\x0f\x65jection_ms_max\x18\x04 \x01(\r\x12\x1b\n\x13\x65jected_percent_max\x18\x05 \x01(\r\"}\n\x0bRetryPolicy\x12\x14\n\x0c\x61ttempts_max\x18\x01 \x01(\r\x12\x10\n\x08statuses\x18\x02 \x03(\t\x12\x1a\n\x12\x61ttempt_timeout_ms\x18\x03 \x01(\r\x12\x12\n\nbackoff_ms\x18\x04 \x01(\r\x12\x16\n\x0ehedge_after_ms\x18\x05 \x01(\r\"?\n\x10\x43oncurrencyLimit\x12\x16\n\x0e\x63oncurrent_max\x18\x01 \x01(\r\x12\x13\n\x0bpending_max\x18\x02 \x01(\r\"M\n\x0e\x43ircuitBreaker\x12\x17\n\x0f\x66\x61ilure_percent\x18\x01 \x01(\r\x12\x11\n\tcalls_min\x18\x02 \x01(\r\x12\x0f\n\x07open_ms\x18\x03 \x01(\r\"5\n\tRateLimit\x12\x18\n\x10\x63\x61lls_per_second\x18\x01 \x01(\r\x12\x0e\n\x06\x63\x61ller\x18\x02 \x01(\t\"j\n\x06Subset\x12/\n\x08metadata\x18\x01 \x03(\x0b\x32\x1d.weft.v1.Subset.MetadataEntry\x1a/\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"?\n\x0bSplitTarget\x12\x1f\n\x06subset\x18\x01 \x01(\x0b\x32\x0f.weft.v1.Subset\x12\x0f\n\x07percent\x18\x02 \x01(\r\"M\n\x0bHeaderRoute\x12\x0e\n\x06header\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t\x12\x1f\n\x06subset\x18\x03 \x01(\x0b\x32\x0f.weft.v1.Subset\":\n\x06Mirror\x12\x1f\n\x06subset\x18\x01 \x01(\x0b\x32\x0f.weft.v1.Subset\x12\x0f\n\x07percent\x18\x02 \x01(\r\"d\n\x0e\x46\x61ultInjection\x12\x10\n\x08\x64\x65lay_ms\x18\x01 \x01(\r\x12\x15\n\rdelay_percent\x18\x02 \x01(\r\x12\x15\n\rabort_percent\x18\x03 \x01(\r\x12\x12\n\nexpires_ms\x18\x04 \x01(\x03\"/\n\x0eZonePreference\x12\x1d\n\x15\x61vailable_percent_min\x18\x01 \x01(\r\"G\n\x0cKeyOwnership\x12\x0e\n\x06serial\x18\x01 \x01(\x08\x12\r\n\x05slots\x18\x02 \x01(\r\x12\x18\n\x10\x64rain_timeout_ms\x18\x03 \x01(\r\"\xcc\x01\n\x0c\x44urableCalls\x12\x1d\n\x15idempotency_window_ms\x18\x01 \x01(\r\x12\x14\n\x0cqueue_ttl_ms\x18\x02 \x01(\r\x12\x16\n\x0equeue_disabled\x18\x03 \x01(\x08\x12\x10\n\x08keys_max\x18\x04 \x01(\r\x12\x16\n\x0e\x63\x61ller_headers\x18\x05 \x03(\t\x12\x15\n\rcaller_cookie\x18\x06 \x01(\t\x12\x14\n\x0c\x63\x61ller_claim\x18\x07 \x01(\t\x12\x18\n\x10not_run_statuses\x18\x08 \x03(\tB2\n\x07weft.v1B\rPoliciesProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -25,33 +25,33 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_SUBSET_METADATAENTRY']._options = None
   _globals['_SUBSET_METADATAENTRY']._serialized_options = b'8\001'
   _globals['_POLICY']._serialized_start=36
-  _globals['_POLICY']._serialized_end=645
-  _globals['_OUTLIERDETECTION']._serialized_start=648
-  _globals['_OUTLIERDETECTION']._serialized_end=789
-  _globals['_RETRYPOLICY']._serialized_start=791
-  _globals['_RETRYPOLICY']._serialized_end=916
-  _globals['_CONCURRENCYLIMIT']._serialized_start=918
-  _globals['_CONCURRENCYLIMIT']._serialized_end=981
-  _globals['_CIRCUITBREAKER']._serialized_start=983
-  _globals['_CIRCUITBREAKER']._serialized_end=1060
-  _globals['_RATELIMIT']._serialized_start=1062
-  _globals['_RATELIMIT']._serialized_end=1115
-  _globals['_SUBSET']._serialized_start=1117
-  _globals['_SUBSET']._serialized_end=1223
-  _globals['_SUBSET_METADATAENTRY']._serialized_start=1176
-  _globals['_SUBSET_METADATAENTRY']._serialized_end=1223
-  _globals['_SPLITTARGET']._serialized_start=1225
-  _globals['_SPLITTARGET']._serialized_end=1288
-  _globals['_HEADERROUTE']._serialized_start=1290
-  _globals['_HEADERROUTE']._serialized_end=1367
-  _globals['_MIRROR']._serialized_start=1369
-  _globals['_MIRROR']._serialized_end=1427
-  _globals['_FAULTINJECTION']._serialized_start=1429
-  _globals['_FAULTINJECTION']._serialized_end=1529
-  _globals['_ZONEPREFERENCE']._serialized_start=1531
-  _globals['_ZONEPREFERENCE']._serialized_end=1578
-  _globals['_KEYOWNERSHIP']._serialized_start=1580
-  _globals['_KEYOWNERSHIP']._serialized_end=1651
-  _globals['_DURABLECALLS']._serialized_start=1654
-  _globals['_DURABLECALLS']._serialized_end=1858
+  _globals['_POLICY']._serialized_end=696
+  _globals['_OUTLIERDETECTION']._serialized_start=699
+  _globals['_OUTLIERDETECTION']._serialized_end=840
+  _globals['_RETRYPOLICY']._serialized_start=842
+  _globals['_RETRYPOLICY']._serialized_end=967
+  _globals['_CONCURRENCYLIMIT']._serialized_start=969
+  _globals['_CONCURRENCYLIMIT']._serialized_end=1032
+  _globals['_CIRCUITBREAKER']._serialized_start=1034
+  _globals['_CIRCUITBREAKER']._serialized_end=1111
+  _globals['_RATELIMIT']._serialized_start=1113
+  _globals['_RATELIMIT']._serialized_end=1166
+  _globals['_SUBSET']._serialized_start=1168
+  _globals['_SUBSET']._serialized_end=1274
+  _globals['_SUBSET_METADATAENTRY']._serialized_start=1227
+  _globals['_SUBSET_METADATAENTRY']._serialized_end=1274
+  _globals['_SPLITTARGET']._serialized_start=1276
+  _globals['_SPLITTARGET']._serialized_end=1339
+  _globals['_HEADERROUTE']._serialized_start=1341
+  _globals['_HEADERROUTE']._serialized_end=1418
+  _globals['_MIRROR']._serialized_start=1420
+  _globals['_MIRROR']._serialized_end=1478
+  _globals['_FAULTINJECTION']._serialized_start=1480
+  _globals['_FAULTINJECTION']._serialized_end=1580
+  _globals['_ZONEPREFERENCE']._serialized_start=1582
+  _globals['_ZONEPREFERENCE']._serialized_end=1629
+  _globals['_KEYOWNERSHIP']._serialized_start=1631
+  _globals['_KEYOWNERSHIP']._serialized_end=1702
+  _globals['_DURABLECALLS']._serialized_start=1705
+  _globals['_DURABLECALLS']._serialized_end=1909
 # @@protoc_insertion_point(module_scope)

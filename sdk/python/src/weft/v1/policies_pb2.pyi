@@ -37,6 +37,9 @@ class Policy(google.protobuf.message.Message):
     ZONE_PREFERENCE_FIELD_NUMBER: builtins.int
     OWNERSHIP_FIELD_NUMBER: builtins.int
     DURABLE_FIELD_NUMBER: builtins.int
+    ALIASES_FIELD_NUMBER: builtins.int
+    PUBLIC_FIELD_NUMBER: builtins.int
+    EXTERNAL_FIELD_NUMBER: builtins.int
     method: builtins.str
     """The calls that the policy applies to. Empty for the whole service. For gRPC and Thrift, a method name such as
     "Get" or "shop.Cart/Get". For HTTP, a path prefix with an optional method, such as "/cart" or "POST /cart".
@@ -49,6 +52,14 @@ class Policy(google.protobuf.message.Message):
     """Whether the other subsets of `split` also take the calls of a subset whose instances are ejected, and its retries.
     If absent, it is set to true for a new or changed split. A stored split without it has no fallback. Requires
     feature level 4.
+    """
+    public: builtins.bool
+    """HTTP services only: whether anyone may make these calls, also through the public listener. Setting it requires a
+    cluster administrator, and feature level 5.
+    """
+    external: builtins.bool
+    """Whole service only: whether it belongs to a third party, which must not receive its callers' principals and
+    addresses. Requires feature level 5.
     """
     @property
     def outlier_detection(self) -> global___OutlierDetection:
@@ -86,6 +97,12 @@ class Policy(google.protobuf.message.Message):
     def durable(self) -> global___DurableCalls:
         """Requires feature level 4."""
 
+    @property
+    def aliases(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Whole service only: up to 32 addresses that applications dial to reach it, as host:port in lower case. Setting them
+        requires the admin permission for the service, and feature level 5.
+        """
+
     def __init__(
         self,
         *,
@@ -104,9 +121,12 @@ class Policy(google.protobuf.message.Message):
         zone_preference: global___ZonePreference | None = ...,
         ownership: global___KeyOwnership | None = ...,
         durable: global___DurableCalls | None = ...,
+        aliases: collections.abc.Iterable[builtins.str] | None = ...,
+        public: builtins.bool = ...,
+        external: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_split_fallback", b"_split_fallback", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "durable", b"durable", "fault", b"fault", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "retry", b"retry", "split_fallback", b"split_fallback", "zone_preference", b"zone_preference"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_split_fallback", b"_split_fallback", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "durable", b"durable", "fault", b"fault", "header_routes", b"header_routes", "method", b"method", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "rate_limits", b"rate_limits", "retry", b"retry", "split", b"split", "split_fallback", b"split_fallback", "timeout_ms", b"timeout_ms", "zone_preference", b"zone_preference"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_split_fallback", b"_split_fallback", "aliases", b"aliases", "circuit_breaker", b"circuit_breaker", "concurrency", b"concurrency", "durable", b"durable", "external", b"external", "fault", b"fault", "header_routes", b"header_routes", "method", b"method", "mirror", b"mirror", "outlier_detection", b"outlier_detection", "ownership", b"ownership", "public", b"public", "rate_limits", b"rate_limits", "retry", b"retry", "split", b"split", "split_fallback", b"split_fallback", "timeout_ms", b"timeout_ms", "zone_preference", b"zone_preference"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_split_fallback", b"_split_fallback"]) -> typing.Literal["split_fallback"] | None: ...
 
 global___Policy = Policy

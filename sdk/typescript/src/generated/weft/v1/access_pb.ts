@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/access.proto.
  */
 export const file_weft_v1_access: GenFile = /*@__PURE__*/
-  fileDesc("ChR3ZWZ0L3YxL2FjY2Vzcy5wcm90bxIHd2VmdC52MSKAAQoEUm9sZRIMCgRuYW1lGAEgASgJEiMKBmFsbG93cxgCIAMoDjITLndlZnQudjEuUGVybWlzc2lvbhISCgpuYW1lc3BhY2VzGAMgAygJEg4KBnRvcGljcxgEIAMoCRIQCghzZXJ2aWNlcxgFIAMoCRIPCgdtZXRob2RzGAYgAygJIjkKEExpc3RSb2xlc1JlcXVlc3QSEQoJcGFnZV9zaXplGA4gASgNEhIKCnBhZ2VfdG9rZW4YDyABKAkiSgoRTGlzdFJvbGVzUmVzcG9uc2USHAoFcm9sZXMYASADKAsyDS53ZWZ0LnYxLlJvbGUSFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJIiEKEURlbGV0ZVJvbGVSZXF1ZXN0EgwKBG5hbWUYASABKAkiFAoSRGVsZXRlUm9sZVJlc3BvbnNlIiEKBUdyYW50EgwKBHJvbGUYASABKAkSCgoCdG8YAiABKAkiFAoSUmV2b2tlUm9sZVJlc3BvbnNlIjoKEUxpc3RHcmFudHNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJIk0KEkxpc3RHcmFudHNSZXNwb25zZRIeCgZncmFudHMYASADKAsyDi53ZWZ0LnYxLkdyYW50EhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSJHChJDcmVhdGVUb2tlblJlcXVlc3QSEQoJcHJpbmNpcGFsGAEgASgJEg4KBmdyb3VwcxgCIAMoCRIOCgZ0dGxfbXMYAyABKAQiQgoTQ3JlYXRlVG9rZW5SZXNwb25zZRIdCgV0b2tlbhgBIAEoCzIOLndlZnQudjEuVG9rZW4SDAoEdGV4dBgCIAEoCSJeCgVUb2tlbhIKCgJpZBgBIAEoCRIRCglwcmluY2lwYWwYAiABKAkSDgoGZ3JvdXBzGAMgAygJEhIKCmNyZWF0ZWRfbXMYBCABKAMSEgoKZXhwaXJlc19tcxgFIAEoAyI6ChFMaXN0VG9rZW5zUmVxdWVzdBIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJNChJMaXN0VG9rZW5zUmVzcG9uc2USHgoGdG9rZW5zGAEgAygLMg4ud2VmdC52MS5Ub2tlbhIXCg9uZXh0X3BhZ2VfdG9rZW4YDyABKAkiLgoSUmV2b2tlVG9rZW5SZXF1ZXN0EgoKAmlkGAEgASgJEgwKBGxhc3QYAiABKAgiFQoTUmV2b2tlVG9rZW5SZXNwb25zZSKdAQoFUXVvdGESEQoJbmFtZXNwYWNlGAEgASgJEhIKCnRvcGljc19tYXgYAiABKA0SIAoYcHVibGlzaF9ieXRlc19wZXJfc2Vjb25kGAMgASgEEhgKEGNhbGxzX3Blcl9zZWNvbmQYBCABKA0SFwoPY29ubmVjdGlvbnNfbWF4GAUgASgNEhgKEHN0b3JlZF9ieXRlc19tYXgYBiABKAQiOgoRTGlzdFF1b3Rhc1JlcXVlc3QSEQoJcGFnZV9zaXplGA4gASgNEhIKCnBhZ2VfdG9rZW4YDyABKAkiTQoSTGlzdFF1b3Rhc1Jlc3BvbnNlEh4KBnF1b3RhcxgBIAMoCzIOLndlZnQudjEuUXVvdGESFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJKrIBCgpQZXJtaXNzaW9uEhoKFlBFUk1JU1NJT05fVU5TUEVDSUZJRUQQABIWChJQRVJNSVNTSU9OX1BVQkxJU0gQARIYChRQRVJNSVNTSU9OX1NVQlNDUklCRRACEhMKD1BFUk1JU1NJT05fQ0FMTBADEhcKE1BFUk1JU1NJT05fUkVHSVNURVIQBBIUChBQRVJNSVNTSU9OX0FETUlOEAUSEgoOUEVSTUlTU0lPTl9UQVAQBjK5BQoGQWNjZXNzEicKB1NldFJvbGUSDS53ZWZ0LnYxLlJvbGUaDS53ZWZ0LnYxLlJvbGUSQgoJTGlzdFJvbGVzEhkud2VmdC52MS5MaXN0Um9sZXNSZXF1ZXN0Ghoud2VmdC52MS5MaXN0Um9sZXNSZXNwb25zZRJFCgpEZWxldGVSb2xlEhoud2VmdC52MS5EZWxldGVSb2xlUmVxdWVzdBobLndlZnQudjEuRGVsZXRlUm9sZVJlc3BvbnNlEisKCUdyYW50Um9sZRIOLndlZnQudjEuR3JhbnQaDi53ZWZ0LnYxLkdyYW50EjkKClJldm9rZVJvbGUSDi53ZWZ0LnYxLkdyYW50Ghsud2VmdC52MS5SZXZva2VSb2xlUmVzcG9uc2USRQoKTGlzdEdyYW50cxIaLndlZnQudjEuTGlzdEdyYW50c1JlcXVlc3QaGy53ZWZ0LnYxLkxpc3RHcmFudHNSZXNwb25zZRJICgtDcmVhdGVUb2tlbhIbLndlZnQudjEuQ3JlYXRlVG9rZW5SZXF1ZXN0Ghwud2VmdC52MS5DcmVhdGVUb2tlblJlc3BvbnNlEkUKCkxpc3RUb2tlbnMSGi53ZWZ0LnYxLkxpc3RUb2tlbnNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0VG9rZW5zUmVzcG9uc2USSAoLUmV2b2tlVG9rZW4SGy53ZWZ0LnYxLlJldm9rZVRva2VuUmVxdWVzdBocLndlZnQudjEuUmV2b2tlVG9rZW5SZXNwb25zZRIqCghTZXRRdW90YRIOLndlZnQudjEuUXVvdGEaDi53ZWZ0LnYxLlF1b3RhEkUKCkxpc3RRdW90YXMSGi53ZWZ0LnYxLkxpc3RRdW90YXNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0UXVvdGFzUmVzcG9uc2VCMAoHd2VmdC52MUILQWNjZXNzUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z");
+  fileDesc("ChR3ZWZ0L3YxL2FjY2Vzcy5wcm90bxIHd2VmdC52MSKAAQoEUm9sZRIMCgRuYW1lGAEgASgJEiMKBmFsbG93cxgCIAMoDjITLndlZnQudjEuUGVybWlzc2lvbhISCgpuYW1lc3BhY2VzGAMgAygJEg4KBnRvcGljcxgEIAMoCRIQCghzZXJ2aWNlcxgFIAMoCRIPCgdtZXRob2RzGAYgAygJIjkKEExpc3RSb2xlc1JlcXVlc3QSEQoJcGFnZV9zaXplGA4gASgNEhIKCnBhZ2VfdG9rZW4YDyABKAkiSgoRTGlzdFJvbGVzUmVzcG9uc2USHAoFcm9sZXMYASADKAsyDS53ZWZ0LnYxLlJvbGUSFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJIiEKEURlbGV0ZVJvbGVSZXF1ZXN0EgwKBG5hbWUYASABKAkiFAoSRGVsZXRlUm9sZVJlc3BvbnNlIiEKBUdyYW50EgwKBHJvbGUYASABKAkSCgoCdG8YAiABKAkiFAoSUmV2b2tlUm9sZVJlc3BvbnNlIjoKEUxpc3RHcmFudHNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJIk0KEkxpc3RHcmFudHNSZXNwb25zZRIeCgZncmFudHMYASADKAsyDi53ZWZ0LnYxLkdyYW50EhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSJHChJDcmVhdGVUb2tlblJlcXVlc3QSEQoJcHJpbmNpcGFsGAEgASgJEg4KBmdyb3VwcxgCIAMoCRIOCgZ0dGxfbXMYAyABKAQiQgoTQ3JlYXRlVG9rZW5SZXNwb25zZRIdCgV0b2tlbhgBIAEoCzIOLndlZnQudjEuVG9rZW4SDAoEdGV4dBgCIAEoCSJeCgVUb2tlbhIKCgJpZBgBIAEoCRIRCglwcmluY2lwYWwYAiABKAkSDgoGZ3JvdXBzGAMgAygJEhIKCmNyZWF0ZWRfbXMYBCABKAMSEgoKZXhwaXJlc19tcxgFIAEoAyI6ChFMaXN0VG9rZW5zUmVxdWVzdBIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJNChJMaXN0VG9rZW5zUmVzcG9uc2USHgoGdG9rZW5zGAEgAygLMg4ud2VmdC52MS5Ub2tlbhIXCg9uZXh0X3BhZ2VfdG9rZW4YDyABKAkiLgoSUmV2b2tlVG9rZW5SZXF1ZXN0EgoKAmlkGAEgASgJEgwKBGxhc3QYAiABKAgiFQoTUmV2b2tlVG9rZW5SZXNwb25zZSJaCgRVc2VyEgwKBG5hbWUYASABKAkSFwoPa2Fma2FfbmFtZXNwYWNlGAIgASgJEisKCm1lY2hhbmlzbXMYAyADKA4yFy53ZWZ0LnYxLlNjcmFtTWVjaGFuaXNtImIKDlNldFVzZXJSZXF1ZXN0EgwKBG5hbWUYASABKAkSEAoIcGFzc3dvcmQYAiABKAkSHAoPa2Fma2FfbmFtZXNwYWNlGAMgASgJSACIAQFCEgoQX2thZmthX25hbWVzcGFjZSI5ChBMaXN0VXNlcnNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJIkoKEUxpc3RVc2Vyc1Jlc3BvbnNlEhwKBXVzZXJzGAEgAygLMg0ud2VmdC52MS5Vc2VyEhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSIhChFEZWxldGVVc2VyUmVxdWVzdBIMCgRuYW1lGAEgASgJIhQKEkRlbGV0ZVVzZXJSZXNwb25zZSKHAQoPU2NyYW1DcmVkZW50aWFsEioKCW1lY2hhbmlzbRgBIAEoDjIXLndlZnQudjEuU2NyYW1NZWNoYW5pc20SEgoKaXRlcmF0aW9ucxgCIAEoDRIMCgRzYWx0GAMgASgMEhIKCnN0b3JlZF9rZXkYBCABKAwSEgoKc2VydmVyX2tleRgFIAEoDCJtCglTYXZlZFVzZXISCgoCaWQYASABKAYSDAoEbmFtZRgCIAEoCRIXCg9rYWZrYV9uYW1lc3BhY2UYAyABKAkSLQoLY3JlZGVudGlhbHMYBCADKAsyGC53ZWZ0LnYxLlNjcmFtQ3JlZGVudGlhbCIUChJFeHBvcnRVc2Vyc1JlcXVlc3QiQAoKU2F2ZWRVc2VycxIhCgV1c2VycxgBIAMoCzISLndlZnQudjEuU2F2ZWRVc2VyEg8KB2RlbGV0ZWQYAiADKAYiFgoUUmVzdG9yZVVzZXJzUmVzcG9uc2UinQEKBVF1b3RhEhEKCW5hbWVzcGFjZRgBIAEoCRISCgp0b3BpY3NfbWF4GAIgASgNEiAKGHB1Ymxpc2hfYnl0ZXNfcGVyX3NlY29uZBgDIAEoBBIYChBjYWxsc19wZXJfc2Vjb25kGAQgASgNEhcKD2Nvbm5lY3Rpb25zX21heBgFIAEoDRIYChBzdG9yZWRfYnl0ZXNfbWF4GAYgASgEIjoKEUxpc3RRdW90YXNSZXF1ZXN0EhEKCXBhZ2Vfc2l6ZRgOIAEoDRISCgpwYWdlX3Rva2VuGA8gASgJIk0KEkxpc3RRdW90YXNSZXNwb25zZRIeCgZxdW90YXMYASADKAsyDi53ZWZ0LnYxLlF1b3RhEhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSrIAQoKUGVybWlzc2lvbhIaChZQRVJNSVNTSU9OX1VOU1BFQ0lGSUVEEAASFgoSUEVSTUlTU0lPTl9QVUJMSVNIEAESGAoUUEVSTUlTU0lPTl9TVUJTQ1JJQkUQAhITCg9QRVJNSVNTSU9OX0NBTEwQAxIXChNQRVJNSVNTSU9OX1JFR0lTVEVSEAQSFAoQUEVSTUlTU0lPTl9BRE1JThAFEhIKDlBFUk1JU1NJT05fVEFQEAYSFAoQUEVSTUlTU0lPTl9TRVJWRRAHKmsKDlNjcmFtTWVjaGFuaXNtEh8KG1NDUkFNX01FQ0hBTklTTV9VTlNQRUNJRklFRBAAEhsKF1NDUkFNX01FQ0hBTklTTV9TSEFfMjU2EAESGwoXU0NSQU1fTUVDSEFOSVNNX1NIQV81MTIQAjL8BwoGQWNjZXNzEicKB1NldFJvbGUSDS53ZWZ0LnYxLlJvbGUaDS53ZWZ0LnYxLlJvbGUSQgoJTGlzdFJvbGVzEhkud2VmdC52MS5MaXN0Um9sZXNSZXF1ZXN0Ghoud2VmdC52MS5MaXN0Um9sZXNSZXNwb25zZRJFCgpEZWxldGVSb2xlEhoud2VmdC52MS5EZWxldGVSb2xlUmVxdWVzdBobLndlZnQudjEuRGVsZXRlUm9sZVJlc3BvbnNlEisKCUdyYW50Um9sZRIOLndlZnQudjEuR3JhbnQaDi53ZWZ0LnYxLkdyYW50EjkKClJldm9rZVJvbGUSDi53ZWZ0LnYxLkdyYW50Ghsud2VmdC52MS5SZXZva2VSb2xlUmVzcG9uc2USRQoKTGlzdEdyYW50cxIaLndlZnQudjEuTGlzdEdyYW50c1JlcXVlc3QaGy53ZWZ0LnYxLkxpc3RHcmFudHNSZXNwb25zZRJICgtDcmVhdGVUb2tlbhIbLndlZnQudjEuQ3JlYXRlVG9rZW5SZXF1ZXN0Ghwud2VmdC52MS5DcmVhdGVUb2tlblJlc3BvbnNlEkUKCkxpc3RUb2tlbnMSGi53ZWZ0LnYxLkxpc3RUb2tlbnNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0VG9rZW5zUmVzcG9uc2USSAoLUmV2b2tlVG9rZW4SGy53ZWZ0LnYxLlJldm9rZVRva2VuUmVxdWVzdBocLndlZnQudjEuUmV2b2tlVG9rZW5SZXNwb25zZRIxCgdTZXRVc2VyEhcud2VmdC52MS5TZXRVc2VyUmVxdWVzdBoNLndlZnQudjEuVXNlchJCCglMaXN0VXNlcnMSGS53ZWZ0LnYxLkxpc3RVc2Vyc1JlcXVlc3QaGi53ZWZ0LnYxLkxpc3RVc2Vyc1Jlc3BvbnNlEkUKCkRlbGV0ZVVzZXISGi53ZWZ0LnYxLkRlbGV0ZVVzZXJSZXF1ZXN0Ghsud2VmdC52MS5EZWxldGVVc2VyUmVzcG9uc2USPwoLRXhwb3J0VXNlcnMSGy53ZWZ0LnYxLkV4cG9ydFVzZXJzUmVxdWVzdBoTLndlZnQudjEuU2F2ZWRVc2VycxJCCgxSZXN0b3JlVXNlcnMSEy53ZWZ0LnYxLlNhdmVkVXNlcnMaHS53ZWZ0LnYxLlJlc3RvcmVVc2Vyc1Jlc3BvbnNlEioKCFNldFF1b3RhEg4ud2VmdC52MS5RdW90YRoOLndlZnQudjEuUXVvdGESRQoKTGlzdFF1b3RhcxIaLndlZnQudjEuTGlzdFF1b3Rhc1JlcXVlc3QaGy53ZWZ0LnYxLkxpc3RRdW90YXNSZXNwb25zZUIwCgd3ZWZ0LnYxQgtBY2Nlc3NQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM");
 
 /**
  * A set of permissions on topics and services. In patterns, `*` matches any text.
@@ -426,6 +426,283 @@ export const RevokeTokenResponseSchema: GenMessage<RevokeTokenResponse> = /*@__P
   messageDesc(file_weft_v1_access, 15);
 
 /**
+ * A principal that authenticates with a password.
+ *
+ * @generated from message weft.v1.User
+ */
+export type User = Message<"weft.v1.User"> & {
+  /**
+   * The SASL user name, to which roles are granted.
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * The namespace of the user's Kafka connections. If empty, `kafka.namespace`.
+   *
+   * @generated from field: string kafka_namespace = 2;
+   */
+  kafkaNamespace: string;
+
+  /**
+   * The mechanisms for which the user has a password.
+   *
+   * @generated from field: repeated weft.v1.ScramMechanism mechanisms = 3;
+   */
+  mechanisms: ScramMechanism[];
+};
+
+/**
+ * Describes the message weft.v1.User.
+ * Use `create(UserSchema)` to create a new message.
+ */
+export const UserSchema: GenMessage<User> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 16);
+
+/**
+ * @generated from message weft.v1.SetUserRequest
+ */
+export type SetUserRequest = Message<"weft.v1.SetUserRequest"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * The password for both mechanisms, of at most 1,024 bytes. If empty, an existing user keeps its passwords.
+   *
+   * @generated from field: string password = 2;
+   */
+  password: string;
+
+  /**
+   * See `User.kafka_namespace`. If absent, it is unchanged.
+   *
+   * @generated from field: optional string kafka_namespace = 3;
+   */
+  kafkaNamespace?: string | undefined;
+};
+
+/**
+ * Describes the message weft.v1.SetUserRequest.
+ * Use `create(SetUserRequestSchema)` to create a new message.
+ */
+export const SetUserRequestSchema: GenMessage<SetUserRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 17);
+
+/**
+ * @generated from message weft.v1.ListUsersRequest
+ */
+export type ListUsersRequest = Message<"weft.v1.ListUsersRequest"> & {
+  /**
+   * Maximum number of results. 0, the default, returns all of them.
+   *
+   * @generated from field: uint32 page_size = 14;
+   */
+  pageSize: number;
+
+  /**
+   * The `next_page_token` of the previous response; empty for the first page.
+   *
+   * @generated from field: string page_token = 15;
+   */
+  pageToken: string;
+};
+
+/**
+ * Describes the message weft.v1.ListUsersRequest.
+ * Use `create(ListUsersRequestSchema)` to create a new message.
+ */
+export const ListUsersRequestSchema: GenMessage<ListUsersRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 18);
+
+/**
+ * @generated from message weft.v1.ListUsersResponse
+ */
+export type ListUsersResponse = Message<"weft.v1.ListUsersResponse"> & {
+  /**
+   * @generated from field: repeated weft.v1.User users = 1;
+   */
+  users: User[];
+
+  /**
+   * The `page_token` of the next page; empty on the last page.
+   *
+   * @generated from field: string next_page_token = 15;
+   */
+  nextPageToken: string;
+};
+
+/**
+ * Describes the message weft.v1.ListUsersResponse.
+ * Use `create(ListUsersResponseSchema)` to create a new message.
+ */
+export const ListUsersResponseSchema: GenMessage<ListUsersResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 19);
+
+/**
+ * @generated from message weft.v1.DeleteUserRequest
+ */
+export type DeleteUserRequest = Message<"weft.v1.DeleteUserRequest"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+};
+
+/**
+ * Describes the message weft.v1.DeleteUserRequest.
+ * Use `create(DeleteUserRequestSchema)` to create a new message.
+ */
+export const DeleteUserRequestSchema: GenMessage<DeleteUserRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 20);
+
+/**
+ * @generated from message weft.v1.DeleteUserResponse
+ */
+export type DeleteUserResponse = Message<"weft.v1.DeleteUserResponse"> & {
+};
+
+/**
+ * Describes the message weft.v1.DeleteUserResponse.
+ * Use `create(DeleteUserResponseSchema)` to create a new message.
+ */
+export const DeleteUserResponseSchema: GenMessage<DeleteUserResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 21);
+
+/**
+ * Verifies a password. A client cannot authenticate with it, but its holder can test guesses of the password.
+ *
+ * @generated from message weft.v1.ScramCredential
+ */
+export type ScramCredential = Message<"weft.v1.ScramCredential"> & {
+  /**
+   * @generated from field: weft.v1.ScramMechanism mechanism = 1;
+   */
+  mechanism: ScramMechanism;
+
+  /**
+   * 4,096 to 16,384.
+   *
+   * @generated from field: uint32 iterations = 2;
+   */
+  iterations: number;
+
+  /**
+   * @generated from field: bytes salt = 3;
+   */
+  salt: Uint8Array;
+
+  /**
+   * @generated from field: bytes stored_key = 4;
+   */
+  storedKey: Uint8Array;
+
+  /**
+   * @generated from field: bytes server_key = 5;
+   */
+  serverKey: Uint8Array;
+};
+
+/**
+ * Describes the message weft.v1.ScramCredential.
+ * Use `create(ScramCredentialSchema)` to create a new message.
+ */
+export const ScramCredentialSchema: GenMessage<ScramCredential> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 22);
+
+/**
+ * A user as it is stored.
+ *
+ * @generated from message weft.v1.SavedUser
+ */
+export type SavedUser = Message<"weft.v1.SavedUser"> & {
+  /**
+   * A random number that distinguishes the user from a deleted one with the same name.
+   *
+   * @generated from field: fixed64 id = 1;
+   */
+  id: bigint;
+
+  /**
+   * @generated from field: string name = 2;
+   */
+  name: string;
+
+  /**
+   * See `User.kafka_namespace`.
+   *
+   * @generated from field: string kafka_namespace = 3;
+   */
+  kafkaNamespace: string;
+
+  /**
+   * At least one, in the order of their mechanisms.
+   *
+   * @generated from field: repeated weft.v1.ScramCredential credentials = 4;
+   */
+  credentials: ScramCredential[];
+};
+
+/**
+ * Describes the message weft.v1.SavedUser.
+ * Use `create(SavedUserSchema)` to create a new message.
+ */
+export const SavedUserSchema: GenMessage<SavedUser> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 23);
+
+/**
+ * @generated from message weft.v1.ExportUsersRequest
+ */
+export type ExportUsersRequest = Message<"weft.v1.ExportUsersRequest"> & {
+};
+
+/**
+ * Describes the message weft.v1.ExportUsersRequest.
+ * Use `create(ExportUsersRequestSchema)` to create a new message.
+ */
+export const ExportUsersRequestSchema: GenMessage<ExportUsersRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 24);
+
+/**
+ * @generated from message weft.v1.SavedUsers
+ */
+export type SavedUsers = Message<"weft.v1.SavedUsers"> & {
+  /**
+   * @generated from field: repeated weft.v1.SavedUser users = 1;
+   */
+  users: SavedUser[];
+
+  /**
+   * The IDs of the last 10,000 deleted users, oldest first.
+   *
+   * @generated from field: repeated fixed64 deleted = 2;
+   */
+  deleted: bigint[];
+};
+
+/**
+ * Describes the message weft.v1.SavedUsers.
+ * Use `create(SavedUsersSchema)` to create a new message.
+ */
+export const SavedUsersSchema: GenMessage<SavedUsers> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 25);
+
+/**
+ * @generated from message weft.v1.RestoreUsersResponse
+ */
+export type RestoreUsersResponse = Message<"weft.v1.RestoreUsersResponse"> & {
+};
+
+/**
+ * Describes the message weft.v1.RestoreUsersResponse.
+ * Use `create(RestoreUsersResponseSchema)` to create a new message.
+ */
+export const RestoreUsersResponseSchema: GenMessage<RestoreUsersResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_access, 26);
+
+/**
  * Resource and rate limits of a namespace; 0 means no limit. Rate and connection limits are cluster-wide: each node
  * enforces an equal share on its own clients.
  *
@@ -481,7 +758,7 @@ export type Quota = Message<"weft.v1.Quota"> & {
  * Use `create(QuotaSchema)` to create a new message.
  */
 export const QuotaSchema: GenMessage<Quota> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 16);
+  messageDesc(file_weft_v1_access, 27);
 
 /**
  * @generated from message weft.v1.ListQuotasRequest
@@ -507,7 +784,7 @@ export type ListQuotasRequest = Message<"weft.v1.ListQuotasRequest"> & {
  * Use `create(ListQuotasRequestSchema)` to create a new message.
  */
 export const ListQuotasRequestSchema: GenMessage<ListQuotasRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 17);
+  messageDesc(file_weft_v1_access, 28);
 
 /**
  * @generated from message weft.v1.ListQuotasResponse
@@ -531,7 +808,7 @@ export type ListQuotasResponse = Message<"weft.v1.ListQuotasResponse"> & {
  * Use `create(ListQuotasResponseSchema)` to create a new message.
  */
 export const ListQuotasResponseSchema: GenMessage<ListQuotasResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_access, 18);
+  messageDesc(file_weft_v1_access, 29);
 
 /**
  * A permission that a role can include.
@@ -586,6 +863,14 @@ export enum Permission {
    * @generated from enum value: PERMISSION_TAP = 6;
    */
   TAP = 6,
+
+  /**
+   * Register instances of a service, without changing its routes, names or settings. PERMISSION_REGISTER includes it.
+   * Requires feature level 5.
+   *
+   * @generated from enum value: PERMISSION_SERVE = 7;
+   */
+  SERVE = 7,
 }
 
 /**
@@ -595,7 +880,35 @@ export const PermissionSchema: GenEnum<Permission> = /*@__PURE__*/
   enumDesc(file_weft_v1_access, 0);
 
 /**
- * Manages roles, grants, authentication tokens and namespace quotas. Roles and tokens are enforced by nodes whose
+ * A SASL mechanism (RFC 5802). The numbers are Kafka's.
+ *
+ * @generated from enum weft.v1.ScramMechanism
+ */
+export enum ScramMechanism {
+  /**
+   * @generated from enum value: SCRAM_MECHANISM_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * @generated from enum value: SCRAM_MECHANISM_SHA_256 = 1;
+   */
+  SHA_256 = 1,
+
+  /**
+   * @generated from enum value: SCRAM_MECHANISM_SHA_512 = 2;
+   */
+  SHA_512 = 2,
+}
+
+/**
+ * Describes the enum weft.v1.ScramMechanism.
+ */
+export const ScramMechanismSchema: GenEnum<ScramMechanism> = /*@__PURE__*/
+  enumDesc(file_weft_v1_access, 1);
+
+/**
+ * Manages roles, grants, authentication tokens, users and namespace quotas. Roles and tokens are enforced by nodes whose
  * `access.mode` is `enforce`, where only administrators may call this service. Any node can serve these requests.
  *
  * @generated from service weft.v1.Access
@@ -694,6 +1007,58 @@ export const Access: GenService<{
     methodKind: "unary";
     input: typeof RevokeTokenRequestSchema;
     output: typeof RevokeTokenResponseSchema;
+  },
+  /**
+   * Creates or changes a user, with which Kafka clients authenticate by SCRAM. Nodes store only keys that are derived from
+   * the password. Open connections stay open. Requires feature level 5.
+   *
+   * @generated from rpc weft.v1.Access.SetUser
+   */
+  setUser: {
+    methodKind: "unary";
+    input: typeof SetUserRequestSchema;
+    output: typeof UserSchema;
+  },
+  /**
+   * Lists users, sorted by name.
+   *
+   * @generated from rpc weft.v1.Access.ListUsers
+   */
+  listUsers: {
+    methodKind: "unary";
+    input: typeof ListUsersRequestSchema;
+    output: typeof ListUsersResponseSchema;
+  },
+  /**
+   * Deletes a user. Its connections are closed within one second, and its grants remain.
+   *
+   * @generated from rpc weft.v1.Access.DeleteUser
+   */
+  deleteUser: {
+    methodKind: "unary";
+    input: typeof DeleteUserRequestSchema;
+    output: typeof DeleteUserResponseSchema;
+  },
+  /**
+   * Returns the users with their derived keys, for a backup.
+   *
+   * @generated from rpc weft.v1.Access.ExportUsers
+   */
+  exportUsers: {
+    methodKind: "unary";
+    input: typeof ExportUsersRequestSchema;
+    output: typeof SavedUsersSchema;
+  },
+  /**
+   * Restores users from a backup, at most 1,000 at a time. Applies the deletions first, and skips each user that was
+   * deleted or whose name exists. Requires feature level 5.
+   *
+   * @generated from rpc weft.v1.Access.RestoreUsers
+   */
+  restoreUsers: {
+    methodKind: "unary";
+    input: typeof SavedUsersSchema;
+    output: typeof RestoreUsersResponseSchema;
   },
   /**
    * Replaces a namespace's quota. A quota without any limit removes the quota.

@@ -4,7 +4,7 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { Partitioner, Retention } from "./events_pb.js";
+import type { GroupCursor, Partitioner, Retention } from "./events_pb.js";
 import { file_weft_v1_events } from "./events_pb.js";
 import type { Message } from "@bufbuild/protobuf";
 
@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/backups.proto.
  */
 export const file_weft_v1_backups: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL2JhY2t1cHMucHJvdG8SB3dlZnQudjEiYgoWRXhwb3J0UGFydGl0aW9uUmVxdWVzdBINCgV0b3BpYxgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSEQoJcGFydGl0aW9uGAMgASgNEhMKC2Zyb21fdGlja2V0GAQgASgEIq4BCg9QYXJ0aXRpb25FeHBvcnQSDwoHZGVsYXllZBgBIAMoDBIYCgtuZXh0X3RpY2tldBgCIAEoBEgAiAEBEhIKCmVuZF9vZmZzZXQYAyABKAQSMgoMcmVkZWxpdmVyaWVzGAQgAygLMhwud2VmdC52MS5QZW5kaW5nUmVkZWxpdmVyaWVzEhgKEGZvcm1lcl90b3BpY19pZHMYBSADKA1CDgoMX25leHRfdGlja2V0IjUKE1BlbmRpbmdSZWRlbGl2ZXJpZXMSDQoFZ3JvdXAYASABKA0SDwoHb2Zmc2V0cxgCIAMoBCK/AQoTUmVzdG9yZVRvcGljUmVxdWVzdBIMCgRuYW1lGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRISCgpwYXJ0aXRpb25zGAMgASgNEhcKD2V2ZW50X2J5dGVzX21heBgEIAEoDRISCgpmb3JtZXJfaWRzGAUgAygNEikKC3BhcnRpdGlvbmVyGAYgASgOMhQud2VmdC52MS5QYXJ0aXRpb25lchIbChJlYXJsaWVyX3BhcnRpdGlvbnMYvgEgAygNIiIKFFJlc3RvcmVUb3BpY1Jlc3BvbnNlEgoKAmlkGAEgASgNIpsBChdSZXN0b3JlUGFydGl0aW9uUmVxdWVzdBINCgV0b3BpYxgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSEQoJcGFydGl0aW9uGAMgASgNEiQKBWNodW5rGAQgASgLMhUud2VmdC52MS5SZXN0b3JlQ2h1bmsSJQoFdGlja3MYBSABKAsyFi53ZWZ0LnYxLlJlc3RvcmVkVGlja3MiQQoNUmVzdG9yZWRUaWNrcxIQCghzY2hlZHVsZRgBIAEoCRINCgV0aWNrcxgCIAEoBBIPCgdsYXN0X21zGAMgASgDIpYBCgxSZXN0b3JlQ2h1bmsSDgoGc291cmNlGAEgASgGEhQKDHN0YXJ0X29mZnNldBgCIAEoBBIPCgdiYXRjaGVzGAMgAygMEg8KB2RlbGF5ZWQYBCADKAwSFwoPZGVkdXBfd2luZG93X21zGAUgASgNEiUKCXJldGVudGlvbhgGIAEoCzISLndlZnQudjEuUmV0ZW50aW9uIjYKD1Jlc3RvcmVQcm9ncmVzcxISCgplbmRfb2Zmc2V0GAEgASgEEg8KB2RlbGF5ZWQYAiABKAQy9AEKB0JhY2t1cHMSTAoPRXhwb3J0UGFydGl0aW9uEh8ud2VmdC52MS5FeHBvcnRQYXJ0aXRpb25SZXF1ZXN0Ghgud2VmdC52MS5QYXJ0aXRpb25FeHBvcnQSSwoMUmVzdG9yZVRvcGljEhwud2VmdC52MS5SZXN0b3JlVG9waWNSZXF1ZXN0Gh0ud2VmdC52MS5SZXN0b3JlVG9waWNSZXNwb25zZRJOChBSZXN0b3JlUGFydGl0aW9uEiAud2VmdC52MS5SZXN0b3JlUGFydGl0aW9uUmVxdWVzdBoYLndlZnQudjEuUmVzdG9yZVByb2dyZXNzQjEKB3dlZnQudjFCDEJhY2t1cHNQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM", [file_weft_v1_events]);
+  fileDesc("ChV3ZWZ0L3YxL2JhY2t1cHMucHJvdG8SB3dlZnQudjEiigEKFkV4cG9ydFBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhEKCXBhcnRpdGlvbhgDIAEoDRITCgtmcm9tX3RpY2tldBgEIAEoBBImCglzaW5jZV9jdXQYBSABKAsyEy53ZWZ0LnYxLkN1dFRpY2tldHMisQMKD1BhcnRpdGlvbkV4cG9ydBIPCgdkZWxheWVkGAEgAygMEhgKC25leHRfdGlja2V0GAIgASgESACIAQESEgoKZW5kX29mZnNldBgDIAEoBBIyCgxyZWRlbGl2ZXJpZXMYBCADKAsyHC53ZWZ0LnYxLlBlbmRpbmdSZWRlbGl2ZXJpZXMSGAoQZm9ybWVyX3RvcGljX2lkcxgFIAMoDRIpCgloaXN0b3JpZXMYBiADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSOQoTdW5zZW50X2RlYWRfbGV0dGVycxgHIAMoCzIcLndlZnQudjEuUGVuZGluZ1JlZGVsaXZlcmllcxIXCg9jb21wYWN0ZWRfYmVsb3cYCCABKAQSSQoRZGVsaXZlcmVkX3RpY2tldHMYCSADKAsyLi53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydC5EZWxpdmVyZWRUaWNrZXRzRW50cnkaNwoVRGVsaXZlcmVkVGlja2V0c0VudHJ5EgsKA2tleRgBIAEoBBINCgV2YWx1ZRgCIAEoBDoCOAFCDgoMX25leHRfdGlja2V0IjUKE1BlbmRpbmdSZWRlbGl2ZXJpZXMSDQoFZ3JvdXAYASABKA0SDwoHb2Zmc2V0cxgCIAMoBCK/AQoTUmVzdG9yZVRvcGljUmVxdWVzdBIMCgRuYW1lGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRISCgpwYXJ0aXRpb25zGAMgASgNEhcKD2V2ZW50X2J5dGVzX21heBgEIAEoDRISCgpmb3JtZXJfaWRzGAUgAygNEikKC3BhcnRpdGlvbmVyGAYgASgOMhQud2VmdC52MS5QYXJ0aXRpb25lchIbChJlYXJsaWVyX3BhcnRpdGlvbnMYvgEgAygNIiIKFFJlc3RvcmVUb3BpY1Jlc3BvbnNlEgoKAmlkGAEgASgNIpsBChdSZXN0b3JlUGFydGl0aW9uUmVxdWVzdBINCgV0b3BpYxgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSEQoJcGFydGl0aW9uGAMgASgNEiQKBWNodW5rGAQgASgLMhUud2VmdC52MS5SZXN0b3JlQ2h1bmsSJQoFdGlja3MYBSABKAsyFi53ZWZ0LnYxLlJlc3RvcmVkVGlja3MiQQoNUmVzdG9yZWRUaWNrcxIQCghzY2hlZHVsZRgBIAEoCRINCgV0aWNrcxgCIAEoBBIPCgdsYXN0X21zGAMgASgDIpYBCgxSZXN0b3JlQ2h1bmsSDgoGc291cmNlGAEgASgGEhQKDHN0YXJ0X29mZnNldBgCIAEoBBIPCgdiYXRjaGVzGAMgAygMEg8KB2RlbGF5ZWQYBCADKAwSFwoPZGVkdXBfd2luZG93X21zGAUgASgNEiUKCXJldGVudGlvbhgGIAEoCzISLndlZnQudjEuUmV0ZW50aW9uIjYKD1Jlc3RvcmVQcm9ncmVzcxISCgplbmRfb2Zmc2V0GAEgASgEEg8KB2RlbGF5ZWQYAiABKAQiIQoOVGFrZUN1dFJlcXVlc3QSDwoHaG9sZF9tcxgBIAEoDSI3CgNDdXQSCgoCaWQYASABKAYSDgoGc2hhcmRzGAIgAygNEhQKDGdyb3VwX2lkX21heBgDIAEoDSI5Cg5SZWFkQ3V0UmVxdWVzdBIKCgJpZBgBIAEoBhINCgVzaGFyZBgCIAEoDRIMCgRwYWdlGAMgASgNIpsBCgdDdXRQYWdlEikKCnBhcnRpdGlvbnMYASADKAsyFS53ZWZ0LnYxLkN1dFBhcnRpdGlvbhIjCgdjdXJzb3JzGAIgAygLMhIud2VmdC52MS5DdXRDdXJzb3ISLgoNa2Fma2Ffb2Zmc2V0cxgDIAMoCzIXLndlZnQudjEuQ3V0S2Fma2FPZmZzZXQSEAoIaGFzX21vcmUYBCABKAgigQIKDEN1dFBhcnRpdGlvbhINCgV0b3BpYxgBIAEoDRIRCglwYXJ0aXRpb24YAiABKA0SFAoMc3RhcnRfb2Zmc2V0GAMgASgEEhIKCmVuZF9vZmZzZXQYBCABKAQSRgoRb3Blbl90cmFuc2FjdGlvbnMYBSADKAsyKy53ZWZ0LnYxLkN1dFBhcnRpdGlvbi5PcGVuVHJhbnNhY3Rpb25zRW50cnkSJAoHZGVsYXllZBgGIAEoCzITLndlZnQudjEuQ3V0VGlja2V0cxo3ChVPcGVuVHJhbnNhY3Rpb25zRW50cnkSCwoDa2V5GAEgASgEEg0KBXZhbHVlGAIgASgEOgI4ASJRCgpDdXRUaWNrZXRzEg0KBWNvdW50GAEgASgEEgwKBG5leHQYAiABKAQSFwoKbGFzdF9lbmRlZBgDIAEoBEgAiAEBQg0KC19sYXN0X2VuZGVkInMKCUN1dEN1cnNvchINCgVncm91cBgBIAEoDRIkCgZjdXJzb3IYAiABKAsyFC53ZWZ0LnYxLkdyb3VwQ3Vyc29yEhQKDHJlZGVsaXZlcmllcxgDIAMoBBIbChN1bnNlbnRfZGVhZF9sZXR0ZXJzGAQgAygEImMKDkN1dEthZmthT2Zmc2V0Eg0KBWdyb3VwGAEgASgJEg0KBXRvcGljGAIgASgNEhEKCXBhcnRpdGlvbhgDIAEoDRIOCgZvZmZzZXQYBCABKAQSEAoIbWV0YWRhdGEYBSABKAkiNwoUSG9sZFJldGVudGlvblJlcXVlc3QSDgoGaG9sZGVyGAEgASgGEg8KB3JlbGVhc2UYAiABKAgiFwoVSG9sZFJldGVudGlvblJlc3BvbnNlIiwKDU9mZnNldEhpc3RvcnkSDQoFZmxvb3IYASABKAQSDAoEZW5kcxgCIAMoBCJyChdSZXN0b3JlSGlzdG9yaWVzUmVxdWVzdBINCgV0b3BpYxgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSJwoHZWFybGllchgDIAMoCzIWLndlZnQudjEuT2Zmc2V0SGlzdG9yeRIMCgRlbmRzGAQgAygEIhoKGFJlc3RvcmVIaXN0b3JpZXNSZXNwb25zZSIVChNFeHBvcnRUb2tlbnNSZXF1ZXN0IkMKC1NhdmVkVG9rZW5zEiMKBnRva2VucxgBIAMoCzITLndlZnQudjEuU2F2ZWRUb2tlbhIPCgdyZXZva2VkGAIgAygJImYKClNhdmVkVG9rZW4SCgoCaWQYASABKAkSEQoJcHJpbmNpcGFsGAIgASgJEg4KBmdyb3VwcxgDIAMoCRIVCg1zZWNyZXRfc2hhMjU2GAQgASgMEhIKCmV4cGlyZXNfbXMYBSABKAMiFwoVUmVzdG9yZVRva2Vuc1Jlc3BvbnNlMpAFCgdCYWNrdXBzEkwKD0V4cG9ydFBhcnRpdGlvbhIfLndlZnQudjEuRXhwb3J0UGFydGl0aW9uUmVxdWVzdBoYLndlZnQudjEuUGFydGl0aW9uRXhwb3J0EksKDFJlc3RvcmVUb3BpYxIcLndlZnQudjEuUmVzdG9yZVRvcGljUmVxdWVzdBodLndlZnQudjEuUmVzdG9yZVRvcGljUmVzcG9uc2USTgoQUmVzdG9yZVBhcnRpdGlvbhIgLndlZnQudjEuUmVzdG9yZVBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlJlc3RvcmVQcm9ncmVzcxIwCgdUYWtlQ3V0Ehcud2VmdC52MS5UYWtlQ3V0UmVxdWVzdBoMLndlZnQudjEuQ3V0EjQKB1JlYWRDdXQSFy53ZWZ0LnYxLlJlYWRDdXRSZXF1ZXN0GhAud2VmdC52MS5DdXRQYWdlEk4KDUhvbGRSZXRlbnRpb24SHS53ZWZ0LnYxLkhvbGRSZXRlbnRpb25SZXF1ZXN0Gh4ud2VmdC52MS5Ib2xkUmV0ZW50aW9uUmVzcG9uc2USVwoQUmVzdG9yZUhpc3RvcmllcxIgLndlZnQudjEuUmVzdG9yZUhpc3Rvcmllc1JlcXVlc3QaIS53ZWZ0LnYxLlJlc3RvcmVIaXN0b3JpZXNSZXNwb25zZRJCCgxFeHBvcnRUb2tlbnMSHC53ZWZ0LnYxLkV4cG9ydFRva2Vuc1JlcXVlc3QaFC53ZWZ0LnYxLlNhdmVkVG9rZW5zEkUKDVJlc3RvcmVUb2tlbnMSFC53ZWZ0LnYxLlNhdmVkVG9rZW5zGh4ud2VmdC52MS5SZXN0b3JlVG9rZW5zUmVzcG9uc2VCMQoHd2VmdC52MUIMQmFja3Vwc1Byb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw", [file_weft_v1_events]);
 
 /**
  * @generated from message weft.v1.ExportPartitionRequest
@@ -39,6 +39,13 @@ export type ExportPartitionRequest = Message<"weft.v1.ExportPartitionRequest"> &
    * @generated from field: uint64 from_ticket = 4;
    */
   fromTicket: bigint;
+
+  /**
+   * Requests `delivered_tickets`. Fails with OFFSET_TRIMMED if more than 10,000 of the shard's tickets have ended since.
+   *
+   * @generated from field: weft.v1.CutTickets since_cut = 5;
+   */
+  sinceCut?: CutTickets | undefined;
 };
 
 /**
@@ -88,6 +95,34 @@ export type PartitionExport = Message<"weft.v1.PartitionExport"> & {
    * @generated from field: repeated uint32 former_topic_ids = 5;
    */
   formerTopicIds: number[];
+
+  /**
+   * The topic's histories whose gaps are hidden from Kafka clients, oldest first.
+   *
+   * @generated from field: repeated weft.v1.OffsetHistory histories = 6;
+   */
+  histories: OffsetHistory[];
+
+  /**
+   * If `from_ticket` is the largest value, the dead-lettered events that may not be in their dead-letter topics yet.
+   *
+   * @generated from field: repeated weft.v1.PendingRedeliveries unsent_dead_letters = 7;
+   */
+  unsentDeadLetters: PendingRedeliveries[];
+
+  /**
+   * No event from this offset on has caused compaction to remove an earlier one.
+   *
+   * @generated from field: uint64 compacted_below = 8;
+   */
+  compactedBelow: bigint;
+
+  /**
+   * With `since_cut`, the offsets of the events that were delayed at the cut and have been delivered since, by ticket.
+   *
+   * @generated from field: map<uint64, uint64> delivered_tickets = 9;
+   */
+  deliveredTickets: { [key: string]: bigint };
 };
 
 /**
@@ -355,6 +390,489 @@ export const RestoreProgressSchema: GenMessage<RestoreProgress> = /*@__PURE__*/
   messageDesc(file_weft_v1_backups, 8);
 
 /**
+ * @generated from message weft.v1.TakeCutRequest
+ */
+export type TakeCutRequest = Message<"weft.v1.TakeCutRequest"> & {
+  /**
+   * The longest time for which a shard holds back its effects on others, in milliseconds: 1 to 10,000.
+   *
+   * @generated from field: uint32 hold_ms = 1;
+   */
+  holdMs: number;
+};
+
+/**
+ * Describes the message weft.v1.TakeCutRequest.
+ * Use `create(TakeCutRequestSchema)` to create a new message.
+ */
+export const TakeCutRequestSchema: GenMessage<TakeCutRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 9);
+
+/**
+ * A state of all shards in which each ack has exactly its outputs and dead letters, and each transaction is whole or absent.
+ *
+ * @generated from message weft.v1.Cut
+ */
+export type Cut = Message<"weft.v1.Cut"> & {
+  /**
+   * @generated from field: fixed64 id = 1;
+   */
+  id: bigint;
+
+  /**
+   * The shards to read it from.
+   *
+   * @generated from field: repeated uint32 shards = 2;
+   */
+  shards: number[];
+
+  /**
+   * Consumer groups with a higher ID were created after the cut began.
+   *
+   * @generated from field: uint32 group_id_max = 3;
+   */
+  groupIdMax: number;
+};
+
+/**
+ * Describes the message weft.v1.Cut.
+ * Use `create(CutSchema)` to create a new message.
+ */
+export const CutSchema: GenMessage<Cut> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 10);
+
+/**
+ * @generated from message weft.v1.ReadCutRequest
+ */
+export type ReadCutRequest = Message<"weft.v1.ReadCutRequest"> & {
+  /**
+   * @generated from field: fixed64 id = 1;
+   */
+  id: bigint;
+
+  /**
+   * @generated from field: uint32 shard = 2;
+   */
+  shard: number;
+
+  /**
+   * Counts from 0.
+   *
+   * @generated from field: uint32 page = 3;
+   */
+  page: number;
+};
+
+/**
+ * Describes the message weft.v1.ReadCutRequest.
+ * Use `create(ReadCutRequestSchema)` to create a new message.
+ */
+export const ReadCutRequestSchema: GenMessage<ReadCutRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 11);
+
+/**
+ * A part of a cut. Topics and consumer groups are identified by their IDs. Partitions that were never used are omitted.
+ *
+ * @generated from message weft.v1.CutPage
+ */
+export type CutPage = Message<"weft.v1.CutPage"> & {
+  /**
+   * @generated from field: repeated weft.v1.CutPartition partitions = 1;
+   */
+  partitions: CutPartition[];
+
+  /**
+   * @generated from field: repeated weft.v1.CutCursor cursors = 2;
+   */
+  cursors: CutCursor[];
+
+  /**
+   * @generated from field: repeated weft.v1.CutKafkaOffset kafka_offsets = 3;
+   */
+  kafkaOffsets: CutKafkaOffset[];
+
+  /**
+   * Whether another page follows.
+   *
+   * @generated from field: bool has_more = 4;
+   */
+  hasMore: boolean;
+};
+
+/**
+ * Describes the message weft.v1.CutPage.
+ * Use `create(CutPageSchema)` to create a new message.
+ */
+export const CutPageSchema: GenMessage<CutPage> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 12);
+
+/**
+ * @generated from message weft.v1.CutPartition
+ */
+export type CutPartition = Message<"weft.v1.CutPartition"> & {
+  /**
+   * @generated from field: uint32 topic = 1;
+   */
+  topic: number;
+
+  /**
+   * @generated from field: uint32 partition = 2;
+   */
+  partition: number;
+
+  /**
+   * @generated from field: uint64 start_offset = 3;
+   */
+  startOffset: bigint;
+
+  /**
+   * @generated from field: uint64 end_offset = 4;
+   */
+  endOffset: bigint;
+
+  /**
+   * The first offset of each open Kafka transaction, by producer ID. The producer's batches from there on are not part of
+   * the cut, even if they are committed later.
+   *
+   * @generated from field: map<uint64, uint64> open_transactions = 5;
+   */
+  openTransactions: { [key: string]: bigint };
+
+  /**
+   * Absent if the partition has no delayed events.
+   *
+   * @generated from field: weft.v1.CutTickets delayed = 6;
+   */
+  delayed?: CutTickets | undefined;
+};
+
+/**
+ * Describes the message weft.v1.CutPartition.
+ * Use `create(CutPartitionSchema)` to create a new message.
+ */
+export const CutPartitionSchema: GenMessage<CutPartition> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 13);
+
+/**
+ * The delayed events of a partition at a cut.
+ *
+ * @generated from message weft.v1.CutTickets
+ */
+export type CutTickets = Message<"weft.v1.CutTickets"> & {
+  /**
+   * @generated from field: uint64 count = 1;
+   */
+  count: bigint;
+
+  /**
+   * Tickets from this number on were issued after the cut.
+   *
+   * @generated from field: uint64 next = 2;
+   */
+  next: bigint;
+
+  /**
+   * The shard's last ticket that was delivered or cancelled before the cut.
+   *
+   * @generated from field: optional uint64 last_ended = 3;
+   */
+  lastEnded?: bigint | undefined;
+};
+
+/**
+ * Describes the message weft.v1.CutTickets.
+ * Use `create(CutTicketsSchema)` to create a new message.
+ */
+export const CutTicketsSchema: GenMessage<CutTickets> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 14);
+
+/**
+ * @generated from message weft.v1.CutCursor
+ */
+export type CutCursor = Message<"weft.v1.CutCursor"> & {
+  /**
+   * @generated from field: uint32 group = 1;
+   */
+  group: number;
+
+  /**
+   * Has only the partition and the acks, with all ranges.
+   *
+   * @generated from field: weft.v1.GroupCursor cursor = 2;
+   */
+  cursor?: GroupCursor | undefined;
+
+  /**
+   * Acked events that await redelivery.
+   *
+   * @generated from field: repeated uint64 redeliveries = 3;
+   */
+  redeliveries: bigint[];
+
+  /**
+   * Dead-lettered events whose copies are not part of the cut. They must be restored as unacked.
+   *
+   * @generated from field: repeated uint64 unsent_dead_letters = 4;
+   */
+  unsentDeadLetters: bigint[];
+};
+
+/**
+ * Describes the message weft.v1.CutCursor.
+ * Use `create(CutCursorSchema)` to create a new message.
+ */
+export const CutCursorSchema: GenMessage<CutCursor> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 15);
+
+/**
+ * @generated from message weft.v1.CutKafkaOffset
+ */
+export type CutKafkaOffset = Message<"weft.v1.CutKafkaOffset"> & {
+  /**
+   * The Kafka group, which is in the topic's namespace.
+   *
+   * @generated from field: string group = 1;
+   */
+  group: string;
+
+  /**
+   * @generated from field: uint32 topic = 2;
+   */
+  topic: number;
+
+  /**
+   * @generated from field: uint32 partition = 3;
+   */
+  partition: number;
+
+  /**
+   * @generated from field: uint64 offset = 4;
+   */
+  offset: bigint;
+
+  /**
+   * @generated from field: string metadata = 5;
+   */
+  metadata: string;
+};
+
+/**
+ * Describes the message weft.v1.CutKafkaOffset.
+ * Use `create(CutKafkaOffsetSchema)` to create a new message.
+ */
+export const CutKafkaOffsetSchema: GenMessage<CutKafkaOffset> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 16);
+
+/**
+ * @generated from message weft.v1.HoldRetentionRequest
+ */
+export type HoldRetentionRequest = Message<"weft.v1.HoldRetentionRequest"> & {
+  /**
+   * A random number that identifies the caller. A node keeps the holds of 64 callers.
+   *
+   * @generated from field: fixed64 holder = 1;
+   */
+  holder: bigint;
+
+  /**
+   * Ends the caller's hold.
+   *
+   * @generated from field: bool release = 2;
+   */
+  release: boolean;
+};
+
+/**
+ * Describes the message weft.v1.HoldRetentionRequest.
+ * Use `create(HoldRetentionRequestSchema)` to create a new message.
+ */
+export const HoldRetentionRequestSchema: GenMessage<HoldRetentionRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 17);
+
+/**
+ * @generated from message weft.v1.HoldRetentionResponse
+ */
+export type HoldRetentionResponse = Message<"weft.v1.HoldRetentionResponse"> & {
+};
+
+/**
+ * Describes the message weft.v1.HoldRetentionResponse.
+ * Use `create(HoldRetentionResponseSchema)` to create a new message.
+ */
+export const HoldRetentionResponseSchema: GenMessage<HoldRetentionResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 18);
+
+/**
+ * The beginning of a history of a topic: its creation under a name that was used before, or a restore.
+ *
+ * @generated from message weft.v1.OffsetHistory
+ */
+export type OffsetHistory = Message<"weft.v1.OffsetHistory"> & {
+  /**
+   * The offset of the history's first event in each partition.
+   *
+   * @generated from field: uint64 floor = 1;
+   */
+  floor: bigint;
+
+  /**
+   * The end offset of each partition before the history began. It is 0 for partitions that are not listed.
+   *
+   * @generated from field: repeated uint64 ends = 2;
+   */
+  ends: bigint[];
+};
+
+/**
+ * Describes the message weft.v1.OffsetHistory.
+ * Use `create(OffsetHistorySchema)` to create a new message.
+ */
+export const OffsetHistorySchema: GenMessage<OffsetHistory> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 19);
+
+/**
+ * @generated from message weft.v1.RestoreHistoriesRequest
+ */
+export type RestoreHistoriesRequest = Message<"weft.v1.RestoreHistoriesRequest"> & {
+  /**
+   * @generated from field: string topic = 1;
+   */
+  topic: string;
+
+  /**
+   * @generated from field: string namespace = 2;
+   */
+  namespace: string;
+
+  /**
+   * `PartitionExport.histories` of the backup: at most 63.
+   *
+   * @generated from field: repeated weft.v1.OffsetHistory earlier = 3;
+   */
+  earlier: OffsetHistory[];
+
+  /**
+   * The end offset that each partition will have after the restore.
+   *
+   * @generated from field: repeated uint64 ends = 4;
+   */
+  ends: bigint[];
+};
+
+/**
+ * Describes the message weft.v1.RestoreHistoriesRequest.
+ * Use `create(RestoreHistoriesRequestSchema)` to create a new message.
+ */
+export const RestoreHistoriesRequestSchema: GenMessage<RestoreHistoriesRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 20);
+
+/**
+ * @generated from message weft.v1.RestoreHistoriesResponse
+ */
+export type RestoreHistoriesResponse = Message<"weft.v1.RestoreHistoriesResponse"> & {
+};
+
+/**
+ * Describes the message weft.v1.RestoreHistoriesResponse.
+ * Use `create(RestoreHistoriesResponseSchema)` to create a new message.
+ */
+export const RestoreHistoriesResponseSchema: GenMessage<RestoreHistoriesResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 21);
+
+/**
+ * @generated from message weft.v1.ExportTokensRequest
+ */
+export type ExportTokensRequest = Message<"weft.v1.ExportTokensRequest"> & {
+};
+
+/**
+ * Describes the message weft.v1.ExportTokensRequest.
+ * Use `create(ExportTokensRequestSchema)` to create a new message.
+ */
+export const ExportTokensRequestSchema: GenMessage<ExportTokensRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 22);
+
+/**
+ * @generated from message weft.v1.SavedTokens
+ */
+export type SavedTokens = Message<"weft.v1.SavedTokens"> & {
+  /**
+   * @generated from field: repeated weft.v1.SavedToken tokens = 1;
+   */
+  tokens: SavedToken[];
+
+  /**
+   * The IDs of revoked tokens, oldest first.
+   *
+   * @generated from field: repeated string revoked = 2;
+   */
+  revoked: string[];
+};
+
+/**
+ * Describes the message weft.v1.SavedTokens.
+ * Use `create(SavedTokensSchema)` to create a new message.
+ */
+export const SavedTokensSchema: GenMessage<SavedTokens> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 23);
+
+/**
+ * A token without its secret.
+ *
+ * @generated from message weft.v1.SavedToken
+ */
+export type SavedToken = Message<"weft.v1.SavedToken"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string principal = 2;
+   */
+  principal: string;
+
+  /**
+   * @generated from field: repeated string groups = 3;
+   */
+  groups: string[];
+
+  /**
+   * The SHA-256 of the secret.
+   *
+   * @generated from field: bytes secret_sha256 = 4;
+   */
+  secretSha256: Uint8Array;
+
+  /**
+   * When the token expires, as Unix time in milliseconds. 0 means never.
+   *
+   * @generated from field: int64 expires_ms = 5;
+   */
+  expiresMs: bigint;
+};
+
+/**
+ * Describes the message weft.v1.SavedToken.
+ * Use `create(SavedTokenSchema)` to create a new message.
+ */
+export const SavedTokenSchema: GenMessage<SavedToken> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 24);
+
+/**
+ * @generated from message weft.v1.RestoreTokensResponse
+ */
+export type RestoreTokensResponse = Message<"weft.v1.RestoreTokensResponse"> & {
+};
+
+/**
+ * Describes the message weft.v1.RestoreTokensResponse.
+ * Use `create(RestoreTokensResponseSchema)` to create a new message.
+ */
+export const RestoreTokensResponseSchema: GenMessage<RestoreTokensResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 25);
+
+/**
  * The operations that `weft backup` needs in addition to the rest of the API. Any node can serve these requests. They
  * require feature level 3.
  *
@@ -393,6 +911,71 @@ export const Backups: GenService<{
     methodKind: "unary";
     input: typeof RestorePartitionRequestSchema;
     output: typeof RestoreProgressSchema;
+  },
+  /**
+   * Records a consistent cut of all shards. Meanwhile, new outputs, dead letters and commits of Kafka transactions wait.
+   * Fails with FAILED_PRECONDITION if a shard is unavailable or too slow, or if another cut is being taken; retry then.
+   *
+   * @generated from rpc weft.v1.Backups.TakeCut
+   */
+  takeCut: {
+    methodKind: "unary";
+    input: typeof TakeCutRequestSchema;
+    output: typeof CutSchema;
+  },
+  /**
+   * Returns one page of a shard's part of a cut. Fails with FAILED_PRECONDITION if the shard no longer has the cut, which
+   * it keeps in its leader's memory for one minute.
+   *
+   * @generated from rpc weft.v1.Backups.ReadCut
+   */
+  readCut: {
+    methodKind: "unary";
+    input: typeof ReadCutRequestSchema;
+    output: typeof CutPageSchema;
+  },
+  /**
+   * Suspends, for 30 seconds, retention and compaction in topics that are compacted or delete acked events. A node that
+   * cannot be reached, or whose disk is full, ignores this.
+   *
+   * @generated from rpc weft.v1.Backups.HoldRetention
+   */
+  holdRetention: {
+    methodKind: "unary";
+    input: typeof HoldRetentionRequestSchema;
+    output: typeof HoldRetentionResponseSchema;
+  },
+  /**
+   * Makes the Kafka offsets of an empty topic continue after the events that are about to be restored. Idempotent. Fails
+   * with FAILED_PRECONDITION if the topic has events.
+   *
+   * @generated from rpc weft.v1.Backups.RestoreHistories
+   */
+  restoreHistories: {
+    methodKind: "unary";
+    input: typeof RestoreHistoriesRequestSchema;
+    output: typeof RestoreHistoriesResponseSchema;
+  },
+  /**
+   * Returns the hashes of all tokens, and the IDs of the last 10,000 revoked ones.
+   *
+   * @generated from rpc weft.v1.Backups.ExportTokens
+   */
+  exportTokens: {
+    methodKind: "unary";
+    input: typeof ExportTokensRequestSchema;
+    output: typeof SavedTokensSchema;
+  },
+  /**
+   * Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
+   * most 100 of each.
+   *
+   * @generated from rpc weft.v1.Backups.RestoreTokens
+   */
+  restoreTokens: {
+    methodKind: "unary";
+    input: typeof SavedTokensSchema;
+    output: typeof RestoreTokensResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_weft_v1_backups, 0);

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/cluster.proto.
  */
 export const file_weft_v1_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3Qi2wMKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0EhYKDmJsb2NrZWRfcXVldWVzGCMgAygJIjwKDFJlYWNoZWRMaW1pdBINCgVsaW1pdBgBIAEoCRIOCgZkZXRhaWwYAiABKAkSDQoFbm9kZXMYAyADKAkiEwoRTGlzdFNoYXJkc1JlcXVlc3QiNAoSTGlzdFNoYXJkc1Jlc3BvbnNlEh4KBnNoYXJkcxgBIAMoCzIOLndlZnQudjEuU2hhcmQiaQoFU2hhcmQSDQoFc2hhcmQYASABKA0SDQoFb3duZXIYAiABKAkSDQoFZXBvY2gYAyABKAQSEAoIcmVwbGljYXMYBCADKAkSDgoGbW92aW5nGAUgAygJEhEKCXByZWZlcnJlZBgGIAEoCSIzChRUcmFuc2ZlclNoYXJkUmVxdWVzdBINCgVzaGFyZBgBIAEoDRIMCgRub2RlGAIgASgJIiYKFVRyYW5zZmVyU2hhcmRSZXNwb25zZRINCgVlcG9jaBgBIAEoBCJBChBEcmFpbk5vZGVSZXF1ZXN0EgwKBG5vZGUYASABKAkSDAoEdW5kbxgCIAEoCBIRCglzdWNjZXNzb3IYAyABKAkiJQoRRHJhaW5Ob2RlUmVzcG9uc2USEAoId2FybmluZ3MYASADKAkiEgoQUmViYWxhbmNlUmVxdWVzdCIqChFSZWJhbGFuY2VSZXNwb25zZRIVCg1sZWFkZXJzX21vdmVkGAEgASgNIhgKFkZpbmFsaXplVXBncmFkZVJlcXVlc3QiMAoXRmluYWxpemVVcGdyYWRlUmVzcG9uc2USFQoNZmVhdHVyZV9sZXZlbBgBIAEoDSIhChFSZW1vdmVOb2RlUmVxdWVzdBIMCgRub2RlGAEgASgJIhQKElJlbW92ZU5vZGVSZXNwb25zZSIrChNXYXRjaE1lbWJlcnNSZXF1ZXN0EhQKDGhlYXJ0YmVhdF9tcxgBIAEoDSJhChRXYXRjaE1lbWJlcnNSZXNwb25zZRIgCgdtZW1iZXJzGAEgAygLMg8ud2VmdC52MS5NZW1iZXISEQoJaGVhcnRiZWF0GAIgASgIEhQKDGhlYXJ0YmVhdF9tcxgDIAEoDSJKChRMaXN0RGVjaXNpb25zUmVxdWVzdBINCgVhYm91dBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSEAoIc2luY2VfbXMYAyABKAMiWgoVTGlzdERlY2lzaW9uc1Jlc3BvbnNlEgsKA25vdxgBIAMoCRIkCglkZWNpc2lvbnMYAiADKAsyES53ZWZ0LnYxLkRlY2lzaW9uEg4KBnNpbGVudBgDIAMoCSKWAQoIRGVjaXNpb24SDQoFYXRfbXMYASABKAMSDAoEbm9kZRgCIAEoCRIMCgR0ZXh0GAMgASgJEg4KBnNoYXJkcxgEIAMoDRIQCghyZWdpc3RyeRgFIAEoCBINCgVlcG9jaBgGIAEoBBIPCgdzZXJ2aWNlGAcgASgJEg4KBm1ldGhvZBgIIAEoCRINCgV0cmFjZRgJIAEoCSITChFHZXRWZXJzaW9uUmVxdWVzdCJTCgdWZXJzaW9uEg8KB3ZlcnNpb24YASABKAkSFQoNZmVhdHVyZV9sZXZlbBgCIAEoDRIMCgRub2RlGAMgASgJEhIKCmNsdXN0ZXJfaWQYBCABKAYqiwEKC01lbWJlclN0YXRlEhwKGE1FTUJFUl9TVEFURV9VTlNQRUNJRklFRBAAEhYKEk1FTUJFUl9TVEFURV9BTElWRRABEhgKFE1FTUJFUl9TVEFURV9TVVNQRUNUEAISFQoRTUVNQkVSX1NUQVRFX0RPV04QAxIVChFNRU1CRVJfU1RBVEVfTEVGVBAEMqoGCgdDbHVzdGVyEkgKC0xpc3RNZW1iZXJzEhsud2VmdC52MS5MaXN0TWVtYmVyc1JlcXVlc3QaHC53ZWZ0LnYxLkxpc3RNZW1iZXJzUmVzcG9uc2USPgoJR2V0U3RhdHVzEhkud2VmdC52MS5HZXRTdGF0dXNSZXF1ZXN0GhYud2VmdC52MS5DbHVzdGVyU3RhdHVzEkUKCkxpc3RTaGFyZHMSGi53ZWZ0LnYxLkxpc3RTaGFyZHNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0U2hhcmRzUmVzcG9uc2USTgoNVHJhbnNmZXJTaGFyZBIdLndlZnQudjEuVHJhbnNmZXJTaGFyZFJlcXVlc3QaHi53ZWZ0LnYxLlRyYW5zZmVyU2hhcmRSZXNwb25zZRJCCglEcmFpbk5vZGUSGS53ZWZ0LnYxLkRyYWluTm9kZVJlcXVlc3QaGi53ZWZ0LnYxLkRyYWluTm9kZVJlc3BvbnNlEkUKClJlbW92ZU5vZGUSGi53ZWZ0LnYxLlJlbW92ZU5vZGVSZXF1ZXN0Ghsud2VmdC52MS5SZW1vdmVOb2RlUmVzcG9uc2USQgoJUmViYWxhbmNlEhkud2VmdC52MS5SZWJhbGFuY2VSZXF1ZXN0Ghoud2VmdC52MS5SZWJhbGFuY2VSZXNwb25zZRJUCg9GaW5hbGl6ZVVwZ3JhZGUSHy53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlcXVlc3QaIC53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlc3BvbnNlEk0KDFdhdGNoTWVtYmVycxIcLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVxdWVzdBodLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVzcG9uc2UwARJOCg1MaXN0RGVjaXNpb25zEh0ud2VmdC52MS5MaXN0RGVjaXNpb25zUmVxdWVzdBoeLndlZnQudjEuTGlzdERlY2lzaW9uc1Jlc3BvbnNlEjoKCkdldFZlcnNpb24SGi53ZWZ0LnYxLkdldFZlcnNpb25SZXF1ZXN0GhAud2VmdC52MS5WZXJzaW9uQjEKB3dlZnQudjFCDENsdXN0ZXJQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM");
+  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3QisAQKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0EhYKDmJsb2NrZWRfcXVldWVzGCMgAygJEiQKBW1vdmVzGCggASgLMhUud2VmdC52MS5Nb3ZlUHJvZ3Jlc3MSLQoJcGxhY2VtZW50GCkgASgLMhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncyKzAQoRUGxhY2VtZW50U2V0dGluZ3MSGAoLcmVwbGljYXRpb24YASABKA1IAIgBARIiChVtb3ZlX2J5dGVzX3Blcl9zZWNvbmQYAiABKARIAYgBARIfChJtb3Zlc19wZXJfbm9kZV9tYXgYAyABKA1IAogBAUIOCgxfcmVwbGljYXRpb25CGAoWX21vdmVfYnl0ZXNfcGVyX3NlY29uZEIVChNfbW92ZXNfcGVyX25vZGVfbWF4ImoKDE1vdmVQcm9ncmVzcxIOCgZhY3RpdmUYASABKA0SDwoHd2FpdGluZxgCIAEoDRIPCgdibG9ja2VkGAMgASgNEhIKCmJ5dGVzX2xlZnQYBCABKAQSFAoMc2Vjb25kc19sZWZ0GAUgASgEIkcKEk1vdmVSZXBsaWNhUmVxdWVzdBINCgVzaGFyZBgBIAEoDRIRCglmcm9tX25vZGUYAiABKAkSDwoHdG9fbm9kZRgDIAEoCSIVChNNb3ZlUmVwbGljYVJlc3BvbnNlIjwKDFJlYWNoZWRMaW1pdBINCgVsaW1pdBgBIAEoCRIOCgZkZXRhaWwYAiABKAkSDQoFbm9kZXMYAyADKAkiEwoRTGlzdFNoYXJkc1JlcXVlc3QiNAoSTGlzdFNoYXJkc1Jlc3BvbnNlEh4KBnNoYXJkcxgBIAMoCzIOLndlZnQudjEuU2hhcmQiogEKBVNoYXJkEg0KBXNoYXJkGAEgASgNEg0KBW93bmVyGAIgASgJEg0KBWVwb2NoGAMgASgEEhAKCHJlcGxpY2FzGAQgAygJEg4KBm1vdmluZxgFIAMoCRIRCglwcmVmZXJyZWQYBiABKAkSDQoFYnl0ZXMYByABKAQSGAoQYnl0ZXNfcGVyX3NlY29uZBgIIAEoBBIOCgZwaW5uZWQYCSADKAkiMwoUVHJhbnNmZXJTaGFyZFJlcXVlc3QSDQoFc2hhcmQYASABKA0SDAoEbm9kZRgCIAEoCSImChVUcmFuc2ZlclNoYXJkUmVzcG9uc2USDQoFZXBvY2gYASABKAQiQQoQRHJhaW5Ob2RlUmVxdWVzdBIMCgRub2RlGAEgASgJEgwKBHVuZG8YAiABKAgSEQoJc3VjY2Vzc29yGAMgASgJIiUKEURyYWluTm9kZVJlc3BvbnNlEhAKCHdhcm5pbmdzGAEgAygJIhIKEFJlYmFsYW5jZVJlcXVlc3QiKgoRUmViYWxhbmNlUmVzcG9uc2USFQoNbGVhZGVyc19tb3ZlZBgBIAEoDSIYChZGaW5hbGl6ZVVwZ3JhZGVSZXF1ZXN0IjAKF0ZpbmFsaXplVXBncmFkZVJlc3BvbnNlEhUKDWZlYXR1cmVfbGV2ZWwYASABKA0iIQoRUmVtb3ZlTm9kZVJlcXVlc3QSDAoEbm9kZRgBIAEoCSIUChJSZW1vdmVOb2RlUmVzcG9uc2UiKwoTV2F0Y2hNZW1iZXJzUmVxdWVzdBIUCgxoZWFydGJlYXRfbXMYASABKA0iYQoUV2F0Y2hNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyEhEKCWhlYXJ0YmVhdBgCIAEoCBIUCgxoZWFydGJlYXRfbXMYAyABKA0iSgoUTGlzdERlY2lzaW9uc1JlcXVlc3QSDQoFYWJvdXQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhAKCHNpbmNlX21zGAMgASgDIloKFUxpc3REZWNpc2lvbnNSZXNwb25zZRILCgNub3cYASADKAkSJAoJZGVjaXNpb25zGAIgAygLMhEud2VmdC52MS5EZWNpc2lvbhIOCgZzaWxlbnQYAyADKAkilgEKCERlY2lzaW9uEg0KBWF0X21zGAEgASgDEgwKBG5vZGUYAiABKAkSDAoEdGV4dBgDIAEoCRIOCgZzaGFyZHMYBCADKA0SEAoIcmVnaXN0cnkYBSABKAgSDQoFZXBvY2gYBiABKAQSDwoHc2VydmljZRgHIAEoCRIOCgZtZXRob2QYCCABKAkSDQoFdHJhY2UYCSABKAkiEwoRR2V0VmVyc2lvblJlcXVlc3QiUwoHVmVyc2lvbhIPCgd2ZXJzaW9uGAEgASgJEhUKDWZlYXR1cmVfbGV2ZWwYAiABKA0SDAoEbm9kZRgDIAEoCRISCgpjbHVzdGVyX2lkGAQgASgGKosBCgtNZW1iZXJTdGF0ZRIcChhNRU1CRVJfU1RBVEVfVU5TUEVDSUZJRUQQABIWChJNRU1CRVJfU1RBVEVfQUxJVkUQARIYChRNRU1CRVJfU1RBVEVfU1VTUEVDVBACEhUKEU1FTUJFUl9TVEFURV9ET1dOEAMSFQoRTUVNQkVSX1NUQVRFX0xFRlQQBDLCBwoHQ2x1c3RlchJICgtMaXN0TWVtYmVycxIbLndlZnQudjEuTGlzdE1lbWJlcnNSZXF1ZXN0Ghwud2VmdC52MS5MaXN0TWVtYmVyc1Jlc3BvbnNlEj4KCUdldFN0YXR1cxIZLndlZnQudjEuR2V0U3RhdHVzUmVxdWVzdBoWLndlZnQudjEuQ2x1c3RlclN0YXR1cxJFCgpMaXN0U2hhcmRzEhoud2VmdC52MS5MaXN0U2hhcmRzUmVxdWVzdBobLndlZnQudjEuTGlzdFNoYXJkc1Jlc3BvbnNlEk4KDVRyYW5zZmVyU2hhcmQSHS53ZWZ0LnYxLlRyYW5zZmVyU2hhcmRSZXF1ZXN0Gh4ud2VmdC52MS5UcmFuc2ZlclNoYXJkUmVzcG9uc2USSAoLTW92ZVJlcGxpY2ESGy53ZWZ0LnYxLk1vdmVSZXBsaWNhUmVxdWVzdBocLndlZnQudjEuTW92ZVJlcGxpY2FSZXNwb25zZRJMChJDb25maWd1cmVQbGFjZW1lbnQSGi53ZWZ0LnYxLlBsYWNlbWVudFNldHRpbmdzGhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxJCCglEcmFpbk5vZGUSGS53ZWZ0LnYxLkRyYWluTm9kZVJlcXVlc3QaGi53ZWZ0LnYxLkRyYWluTm9kZVJlc3BvbnNlEkUKClJlbW92ZU5vZGUSGi53ZWZ0LnYxLlJlbW92ZU5vZGVSZXF1ZXN0Ghsud2VmdC52MS5SZW1vdmVOb2RlUmVzcG9uc2USQgoJUmViYWxhbmNlEhkud2VmdC52MS5SZWJhbGFuY2VSZXF1ZXN0Ghoud2VmdC52MS5SZWJhbGFuY2VSZXNwb25zZRJUCg9GaW5hbGl6ZVVwZ3JhZGUSHy53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlcXVlc3QaIC53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlc3BvbnNlEk0KDFdhdGNoTWVtYmVycxIcLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVxdWVzdBodLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVzcG9uc2UwARJOCg1MaXN0RGVjaXNpb25zEh0ud2VmdC52MS5MaXN0RGVjaXNpb25zUmVxdWVzdBoeLndlZnQudjEuTGlzdERlY2lzaW9uc1Jlc3BvbnNlEjoKCkdldFZlcnNpb24SGi53ZWZ0LnYxLkdldFZlcnNpb25SZXF1ZXN0GhAud2VmdC52MS5WZXJzaW9uQjEKB3dlZnQudjFCDENsdXN0ZXJQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM");
 
 /**
  * @generated from message weft.v1.Member
@@ -297,6 +297,18 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
    * @generated from field: repeated string blocked_queues = 35;
    */
   blockedQueues: string[];
+
+  /**
+   * Unset if no replica has to move.
+   *
+   * @generated from field: weft.v1.MoveProgress moves = 40;
+   */
+  moves?: MoveProgress | undefined;
+
+  /**
+   * @generated from field: weft.v1.PlacementSettings placement = 41;
+   */
+  placement?: PlacementSettings | undefined;
 };
 
 /**
@@ -305,6 +317,134 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
  */
 export const ClusterStatusSchema: GenMessage<ClusterStatus> = /*@__PURE__*/
   messageDesc(file_weft_v1_cluster, 4);
+
+/**
+ * The cluster-wide settings of replica placement.
+ *
+ * @generated from message weft.v1.PlacementSettings
+ */
+export type PlacementSettings = Message<"weft.v1.PlacementSettings"> & {
+  /**
+   * Replicas per shard, if there are enough nodes.
+   *
+   * @generated from field: optional uint32 replication = 1;
+   */
+  replication?: number | undefined;
+
+  /**
+   * Maximum rate at which each node receives the data of new replicas. 0, the default, means no limit.
+   *
+   * @generated from field: optional uint64 move_bytes_per_second = 2;
+   */
+  moveBytesPerSecond?: bigint | undefined;
+
+  /**
+   * Maximum concurrent moves to or from one node: 1 to 64, by default 2. Eight shards below 1 MiB count as one move.
+   *
+   * @generated from field: optional uint32 moves_per_node_max = 3;
+   */
+  movesPerNodeMax?: number | undefined;
+};
+
+/**
+ * Describes the message weft.v1.PlacementSettings.
+ * Use `create(PlacementSettingsSchema)` to create a new message.
+ */
+export const PlacementSettingsSchema: GenMessage<PlacementSettings> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 5);
+
+/**
+ * The replica moves that the registry's leader has planned.
+ *
+ * @generated from message weft.v1.MoveProgress
+ */
+export type MoveProgress = Message<"weft.v1.MoveProgress"> & {
+  /**
+   * Number of shards that are moving.
+   *
+   * @generated from field: uint32 active = 1;
+   */
+  active: number;
+
+  /**
+   * Number of moves that wait for others to finish, or for the rate limit.
+   *
+   * @generated from field: uint32 waiting = 2;
+   */
+  waiting: number;
+
+  /**
+   * Number of shards that need a new replica which no node can take.
+   *
+   * @generated from field: uint32 blocked = 3;
+   */
+  blocked: number;
+
+  /**
+   * Bytes that the active and waiting moves have yet to copy.
+   *
+   * @generated from field: uint64 bytes_left = 4;
+   */
+  bytesLeft: bigint;
+
+  /**
+   * Estimated time until they are copied; 0 if unknown.
+   *
+   * @generated from field: uint64 seconds_left = 5;
+   */
+  secondsLeft: bigint;
+};
+
+/**
+ * Describes the message weft.v1.MoveProgress.
+ * Use `create(MoveProgressSchema)` to create a new message.
+ */
+export const MoveProgressSchema: GenMessage<MoveProgress> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 6);
+
+/**
+ * @generated from message weft.v1.MoveReplicaRequest
+ */
+export type MoveReplicaRequest = Message<"weft.v1.MoveReplicaRequest"> & {
+  /**
+   * @generated from field: uint32 shard = 1;
+   */
+  shard: number;
+
+  /**
+   * Name of the node that has the replica.
+   *
+   * @generated from field: string from_node = 2;
+   */
+  fromNode: string;
+
+  /**
+   * Name of the node that receives it.
+   *
+   * @generated from field: string to_node = 3;
+   */
+  toNode: string;
+};
+
+/**
+ * Describes the message weft.v1.MoveReplicaRequest.
+ * Use `create(MoveReplicaRequestSchema)` to create a new message.
+ */
+export const MoveReplicaRequestSchema: GenMessage<MoveReplicaRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 7);
+
+/**
+ * @generated from message weft.v1.MoveReplicaResponse
+ */
+export type MoveReplicaResponse = Message<"weft.v1.MoveReplicaResponse"> & {
+};
+
+/**
+ * Describes the message weft.v1.MoveReplicaResponse.
+ * Use `create(MoveReplicaResponseSchema)` to create a new message.
+ */
+export const MoveReplicaResponseSchema: GenMessage<MoveReplicaResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 8);
 
 /**
  * A capacity limit that was reached.
@@ -339,7 +479,7 @@ export type ReachedLimit = Message<"weft.v1.ReachedLimit"> & {
  * Use `create(ReachedLimitSchema)` to create a new message.
  */
 export const ReachedLimitSchema: GenMessage<ReachedLimit> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 5);
+  messageDesc(file_weft_v1_cluster, 9);
 
 /**
  * @generated from message weft.v1.ListShardsRequest
@@ -352,7 +492,7 @@ export type ListShardsRequest = Message<"weft.v1.ListShardsRequest"> & {
  * Use `create(ListShardsRequestSchema)` to create a new message.
  */
 export const ListShardsRequestSchema: GenMessage<ListShardsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 6);
+  messageDesc(file_weft_v1_cluster, 10);
 
 /**
  * @generated from message weft.v1.ListShardsResponse
@@ -369,7 +509,7 @@ export type ListShardsResponse = Message<"weft.v1.ListShardsResponse"> & {
  * Use `create(ListShardsResponseSchema)` to create a new message.
  */
 export const ListShardsResponseSchema: GenMessage<ListShardsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 7);
+  messageDesc(file_weft_v1_cluster, 11);
 
 /**
  * @generated from message weft.v1.Shard
@@ -408,6 +548,27 @@ export type Shard = Message<"weft.v1.Shard"> & {
    * @generated from field: string preferred = 6;
    */
   preferred: string;
+
+  /**
+   * The size of one replica's segments. An edge node reports 0.
+   *
+   * @generated from field: uint64 bytes = 7;
+   */
+  bytes: bigint;
+
+  /**
+   * The recent rate of writes. An edge node reports 0.
+   *
+   * @generated from field: uint64 bytes_per_second = 8;
+   */
+  bytesPerSecond: bigint;
+
+  /**
+   * The nodes whose replica or leadership an operator has chosen.
+   *
+   * @generated from field: repeated string pinned = 9;
+   */
+  pinned: string[];
 };
 
 /**
@@ -415,7 +576,7 @@ export type Shard = Message<"weft.v1.Shard"> & {
  * Use `create(ShardSchema)` to create a new message.
  */
 export const ShardSchema: GenMessage<Shard> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 8);
+  messageDesc(file_weft_v1_cluster, 12);
 
 /**
  * @generated from message weft.v1.TransferShardRequest
@@ -439,7 +600,7 @@ export type TransferShardRequest = Message<"weft.v1.TransferShardRequest"> & {
  * Use `create(TransferShardRequestSchema)` to create a new message.
  */
 export const TransferShardRequestSchema: GenMessage<TransferShardRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 9);
+  messageDesc(file_weft_v1_cluster, 13);
 
 /**
  * @generated from message weft.v1.TransferShardResponse
@@ -456,7 +617,7 @@ export type TransferShardResponse = Message<"weft.v1.TransferShardResponse"> & {
  * Use `create(TransferShardResponseSchema)` to create a new message.
  */
 export const TransferShardResponseSchema: GenMessage<TransferShardResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 10);
+  messageDesc(file_weft_v1_cluster, 14);
 
 /**
  * @generated from message weft.v1.DrainNodeRequest
@@ -489,7 +650,7 @@ export type DrainNodeRequest = Message<"weft.v1.DrainNodeRequest"> & {
  * Use `create(DrainNodeRequestSchema)` to create a new message.
  */
 export const DrainNodeRequestSchema: GenMessage<DrainNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 11);
+  messageDesc(file_weft_v1_cluster, 15);
 
 /**
  * @generated from message weft.v1.DrainNodeResponse
@@ -508,7 +669,7 @@ export type DrainNodeResponse = Message<"weft.v1.DrainNodeResponse"> & {
  * Use `create(DrainNodeResponseSchema)` to create a new message.
  */
 export const DrainNodeResponseSchema: GenMessage<DrainNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 12);
+  messageDesc(file_weft_v1_cluster, 16);
 
 /**
  * @generated from message weft.v1.RebalanceRequest
@@ -521,7 +682,7 @@ export type RebalanceRequest = Message<"weft.v1.RebalanceRequest"> & {
  * Use `create(RebalanceRequestSchema)` to create a new message.
  */
 export const RebalanceRequestSchema: GenMessage<RebalanceRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 13);
+  messageDesc(file_weft_v1_cluster, 17);
 
 /**
  * @generated from message weft.v1.RebalanceResponse
@@ -540,7 +701,7 @@ export type RebalanceResponse = Message<"weft.v1.RebalanceResponse"> & {
  * Use `create(RebalanceResponseSchema)` to create a new message.
  */
 export const RebalanceResponseSchema: GenMessage<RebalanceResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 14);
+  messageDesc(file_weft_v1_cluster, 18);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeRequest
@@ -553,7 +714,7 @@ export type FinalizeUpgradeRequest = Message<"weft.v1.FinalizeUpgradeRequest"> &
  * Use `create(FinalizeUpgradeRequestSchema)` to create a new message.
  */
 export const FinalizeUpgradeRequestSchema: GenMessage<FinalizeUpgradeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 15);
+  messageDesc(file_weft_v1_cluster, 19);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeResponse
@@ -572,7 +733,7 @@ export type FinalizeUpgradeResponse = Message<"weft.v1.FinalizeUpgradeResponse">
  * Use `create(FinalizeUpgradeResponseSchema)` to create a new message.
  */
 export const FinalizeUpgradeResponseSchema: GenMessage<FinalizeUpgradeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 16);
+  messageDesc(file_weft_v1_cluster, 20);
 
 /**
  * @generated from message weft.v1.RemoveNodeRequest
@@ -591,7 +752,7 @@ export type RemoveNodeRequest = Message<"weft.v1.RemoveNodeRequest"> & {
  * Use `create(RemoveNodeRequestSchema)` to create a new message.
  */
 export const RemoveNodeRequestSchema: GenMessage<RemoveNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 17);
+  messageDesc(file_weft_v1_cluster, 21);
 
 /**
  * @generated from message weft.v1.RemoveNodeResponse
@@ -604,7 +765,7 @@ export type RemoveNodeResponse = Message<"weft.v1.RemoveNodeResponse"> & {
  * Use `create(RemoveNodeResponseSchema)` to create a new message.
  */
 export const RemoveNodeResponseSchema: GenMessage<RemoveNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 18);
+  messageDesc(file_weft_v1_cluster, 22);
 
 /**
  * @generated from message weft.v1.WatchMembersRequest
@@ -624,7 +785,7 @@ export type WatchMembersRequest = Message<"weft.v1.WatchMembersRequest"> & {
  * Use `create(WatchMembersRequestSchema)` to create a new message.
  */
 export const WatchMembersRequestSchema: GenMessage<WatchMembersRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 19);
+  messageDesc(file_weft_v1_cluster, 23);
 
 /**
  * @generated from message weft.v1.WatchMembersResponse
@@ -656,7 +817,7 @@ export type WatchMembersResponse = Message<"weft.v1.WatchMembersResponse"> & {
  * Use `create(WatchMembersResponseSchema)` to create a new message.
  */
 export const WatchMembersResponseSchema: GenMessage<WatchMembersResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 20);
+  messageDesc(file_weft_v1_cluster, 24);
 
 /**
  * @generated from message weft.v1.ListDecisionsRequest
@@ -691,7 +852,7 @@ export type ListDecisionsRequest = Message<"weft.v1.ListDecisionsRequest"> & {
  * Use `create(ListDecisionsRequestSchema)` to create a new message.
  */
 export const ListDecisionsRequestSchema: GenMessage<ListDecisionsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 21);
+  messageDesc(file_weft_v1_cluster, 25);
 
 /**
  * @generated from message weft.v1.ListDecisionsResponse
@@ -724,7 +885,7 @@ export type ListDecisionsResponse = Message<"weft.v1.ListDecisionsResponse"> & {
  * Use `create(ListDecisionsResponseSchema)` to create a new message.
  */
 export const ListDecisionsResponseSchema: GenMessage<ListDecisionsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 22);
+  messageDesc(file_weft_v1_cluster, 26);
 
 /**
  * @generated from message weft.v1.Decision
@@ -797,7 +958,7 @@ export type Decision = Message<"weft.v1.Decision"> & {
  * Use `create(DecisionSchema)` to create a new message.
  */
 export const DecisionSchema: GenMessage<Decision> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 23);
+  messageDesc(file_weft_v1_cluster, 27);
 
 /**
  * @generated from message weft.v1.GetVersionRequest
@@ -810,7 +971,7 @@ export type GetVersionRequest = Message<"weft.v1.GetVersionRequest"> & {
  * Use `create(GetVersionRequestSchema)` to create a new message.
  */
 export const GetVersionRequestSchema: GenMessage<GetVersionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 24);
+  messageDesc(file_weft_v1_cluster, 28);
 
 /**
  * @generated from message weft.v1.Version
@@ -842,7 +1003,7 @@ export type Version = Message<"weft.v1.Version"> & {
  * Use `create(VersionSchema)` to create a new message.
  */
 export const VersionSchema: GenMessage<Version> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 25);
+  messageDesc(file_weft_v1_cluster, 29);
 
 /**
  * @generated from enum weft.v1.MemberState
@@ -922,7 +1083,7 @@ export const Cluster: GenService<{
   },
   /**
    * Transfers a shard's leadership to a node that holds a replica. That node remains the preferred leader, and regains
-   * leadership after an outage, until replicas are reassigned because nodes join or are permanently removed.
+   * leadership after an outage, until it loses the replica or Rebalance is called.
    *
    * @generated from rpc weft.v1.Cluster.TransferShard
    */
@@ -930,6 +1091,27 @@ export const Cluster: GenService<{
     methodKind: "unary";
     input: typeof TransferShardRequestSchema;
     output: typeof TransferShardResponseSchema;
+  },
+  /**
+   * Moves one replica of a shard to another node, and exempts it from balancing until Rebalance is called. Returns
+   * immediately; ListShards shows the move. It is rejected if the shard would be spread less evenly over the zones.
+   *
+   * @generated from rpc weft.v1.Cluster.MoveReplica
+   */
+  moveReplica: {
+    methodKind: "unary";
+    input: typeof MoveReplicaRequestSchema;
+    output: typeof MoveReplicaResponseSchema;
+  },
+  /**
+   * Changes the replication factor or the limits on replica moves. Unset fields keep their values. Returns all settings.
+   *
+   * @generated from rpc weft.v1.Cluster.ConfigurePlacement
+   */
+  configurePlacement: {
+    methodKind: "unary";
+    input: typeof PlacementSettingsSchema;
+    output: typeof PlacementSettingsSchema;
   },
   /**
    * Starts to drain a node. Its replicas, leaderships, registry vote and the instances it is home to move to other
@@ -956,8 +1138,8 @@ export const Cluster: GenService<{
     output: typeof RemoveNodeResponseSchema;
   },
   /**
-   * Distributes shard leadership evenly, overriding manual transfers. No data moves: replicas are rebalanced
-   * automatically when nodes join or leave.
+   * Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
+   * GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
    *
    * @generated from rpc weft.v1.Cluster.Rebalance
    */
