@@ -39,7 +39,6 @@ mod append_group;
 mod queue;
 
 mod batch_bodies;
-mod cache;
 mod readpoint;
 mod replica;
 mod stable;
@@ -96,7 +95,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1;
 use weft_raft::{AnyMachine, RaftReplica};
-use weft_storage::Storage;
+use weft_storage::{Storage, TailCache};
 use weft_telemetry::{GaugeGuard, SpanKind, Telemetry, Tracer};
 
 pub use config::ShardConfig;
@@ -109,7 +108,6 @@ pub use stalls::StallTracker;
 pub use transactions::TransactionClient;
 
 use append_group::AppendGroup;
-use cache::TailCache;
 use keys::KeyIndexes;
 use queue::QueueBudget;
 use replica::ShardReplica;
