@@ -51,6 +51,7 @@ struct Tails {
 }
 
 impl TailCache {
+    /// Creates an empty cache, whose size in bytes `gauge` reports.
     pub fn new(bytes_max: usize, gauge: Gauge) -> Self {
         TailCache { tails: Mutex::default(), bytes_max, gauge }
     }

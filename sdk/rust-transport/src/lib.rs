@@ -6,9 +6,11 @@ mod liveness;
 mod nodes;
 mod peeked_body;
 mod stream_monitor;
+mod tcp;
 
 pub use greeting::{Greeting, GreetingReader};
 pub use liveness::{Liveness, WatchedIo};
 pub use nodes::Nodes;
 pub use peeked_body::PeekedBody;
 pub use stream_monitor::{HEARTBEAT_MS, MonitoredBody, with_keep_alives};
+pub use tcp::AddressRotation;
