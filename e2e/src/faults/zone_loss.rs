@@ -78,7 +78,8 @@ async fn publish_everywhere(client: &Client, bytes: usize) -> Result<()> {
     for receipt in receipts {
         receipt.await?;
     }
-    Ok(producer.close().await?)
+    producer.close().await?;
+    Ok(())
 }
 
 /// Waits until every shard has three replicas, `count` of them on the nodes of `zone`.
