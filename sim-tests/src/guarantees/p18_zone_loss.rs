@@ -1,4 +1,4 @@
-//! P18: every partition and the registry keep accepting writes through the loss of a zone, and no disk fills.
+//! P17: every partition and the registry keep accepting writes through the loss of a zone, and no disk fills.
 //!
 //! It applies only to plans whose sole failure is that of one zone, so [`super::check`] does not include it.
 
@@ -18,7 +18,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
         if let Some((partition, at_us)) = written_at.iter().find(|(_, at_us)| entry.at_us > **at_us + GAP_US_MAX) {
             let subject = partition.map_or_else(|| "the registry".to_owned(), |it| format!("partition {it}"));
             broken.push(format!(
-                "P18: {subject} accepted no write for {} ms from {} ms",
+                "P17: {subject} accepted no write for {} ms from {} ms",
                 GAP_US_MAX / 1_000,
                 at_us / 1_000
             ));
@@ -32,7 +32,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
                 written_at.insert(None, entry.at_us);
             }
             HistoryEvent::PublishFail { error, .. } if error.to_lowercase().contains("disk") => {
-                broken.push(format!("P18: a publish failed at {} ms: {error}", entry.at_us / 1_000));
+                broken.push(format!("P17: a publish failed at {} ms: {error}", entry.at_us / 1_000));
                 break;
             }
             HistoryEvent::Fault { text } if text == "heal" => break,

@@ -1,4 +1,4 @@
-//! Takes and restores backups with the code of `weft backup`, for the scenarios of guarantee P19.
+//! Takes and restores backups with the code of `weft backup`, for the scenarios of guarantee P18.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Backups of a pipeline under faults (guarantee P19): each restored ack has exactly its output or its dead letter.
+//! Backups of a pipeline under faults (guarantee P18): each restored ack has exactly its output or its dead letter.
 
 use std::collections::BTreeMap;
 
@@ -136,7 +136,7 @@ fn restored_acks_have_exactly_their_results() {
     for seed in seeds([1901, 1902, 1903, 1904, 1905, 1906]) {
         run_scenario(failovers(seed), |shared| async move {
             let seed = shared.seed();
-            assert_eq!(run(shared).await?, Violations::default(), "P19, seed {seed}");
+            assert_eq!(run(shared).await?, Violations::default(), "P18, seed {seed}");
             Ok(())
         });
     }

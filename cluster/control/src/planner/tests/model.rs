@@ -1,4 +1,4 @@
-//! A cluster without I/O. It checks P18 after every step of every move.
+//! A cluster without I/O. It checks P17 after every step of every move.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

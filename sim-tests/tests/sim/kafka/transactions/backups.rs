@@ -1,4 +1,4 @@
-//! Backups while transactions are open (guarantee P19): each is restored whole, with its offsets, or not at all.
+//! Backups while transactions are open (guarantee P18): each is restored whole, with its offsets, or not at all.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -83,7 +83,7 @@ async fn restored_history(client: &Client, storm: &Storm) -> TransactionHistory 
 #[ignore = "for `cargo xtask proof`"]
 fn restored_transactions_are_whole_or_absent() {
     for seed in seeds([1911, 1912, 1913, 1914, 1915, 1916]) {
-        run(seed, Feature::ConsistentCuts.level(), |violations| assert_eq!(violations, [""; 0], "P19"));
+        run(seed, Feature::ConsistentCuts.level(), |violations| assert_eq!(violations, [""; 0], "P18"));
     }
 }
 
