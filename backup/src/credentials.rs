@@ -17,6 +17,7 @@ use crate::api;
 use crate::error::Error;
 use crate::manifest::BackupSummary;
 use crate::message::{read, write};
+use crate::users::ScramUsers;
 
 /// Tokens or revocations in one request.
 const TOKENS_PER_REQUEST: usize = 100;
@@ -29,16 +30,21 @@ pub(crate) struct Credentials {
     tokens: Vec<Value>,
     /// The IDs of revoked tokens, oldest first.
     revoked_tokens: Vec<String>,
+    scram: ScramUsers,
 }
 
 impl Credentials {
     /// Reads the credentials of a cluster at feature level 5.
     pub(crate) async fn read(client: &Client) -> Result<Credentials, Error> {
         let exported = api::export_tokens(client).await?;
-        Ok(Credentials { tokens: exported.tokens.iter().map(write).collect(), revoked_tokens: exported.revoked })
+        Ok(Credentials {
+            tokens: exported.tokens.iter().map(write).collect(),
+            revoked_tokens: exported.revoked,
+            scram: ScramUsers::read(client).await?,
+        })
     }
 
-    /// Adds the revocations that the newest backup of the same cluster knows, in case an older backup is restored.
+    /// Adds the revocations and passwords that the newest backup of the same cluster knows, in case an older backup is restored.
     pub(crate) async fn add_later_revocations(
         &mut self,
         location: &BackupLocation,
@@ -55,6 +61,7 @@ impl Credentials {
             let manifest = readable(location.manifest(&head.id).await)?;
             if let Some(newest) = manifest.and_then(|(_, manifest)| manifest.cluster?.credentials) {
                 self.revoked_tokens.extend(newest.revoked_tokens);
+                self.scram.update_from(newest.scram);
                 break;
             }
         }
@@ -66,7 +73,7 @@ impl Credentials {
         for revoked in self.revoked_tokens.chunks(TOKENS_PER_REQUEST) {
             api::restore_tokens(client, SavedTokens { revoked: revoked.to_vec(), ..SavedTokens::default() }).await?;
         }
-        let mut refused = Vec::new();
+        let mut refused = self.scram.restore(client).await?;
         for tokens in self.tokens.chunks(TOKENS_PER_REQUEST) {
             let tokens: Vec<SavedToken> = tokens.iter().map(read).collect::<Result<_, _>>().map_err(Error::Damaged)?;
             let restored = api::restore_tokens(client, SavedTokens { tokens, ..SavedTokens::default() }).await;

@@ -39,6 +39,7 @@ mod restore;
 mod retention_hold;
 mod s3;
 mod undecided;
+mod users;
 mod verify;
 
 use std::sync::Arc;
