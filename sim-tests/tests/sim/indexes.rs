@@ -19,7 +19,7 @@ use weft_sim::workload::WorkloadContext;
 
 use super::dead_letters::{connect, eventually};
 use super::host::seeded;
-use super::scenarios::{log_if_requested, ms, plan, seeds};
+use super::scenarios::{ms, plan, seeds};
 
 const TOPIC: &str = "table";
 const KEYS: u64 = 40;
@@ -27,7 +27,6 @@ const TTL: Duration = Duration::from_secs(20);
 
 #[test]
 fn keys_survive_restarts_with_damaged_indexes() {
-    log_if_requested();
     for seed in seeds([1, 2, 3]) {
         seeded(seed, move || {
             let plan = Plan { shards: 1, heals: true, ..plan(seed, ms(200_000), Vec::new()) };
@@ -82,7 +81,10 @@ async fn scenario(
                 Ok(contents) => contents != *damaged,
                 Err(_) => node.disk.contents(&path.with_extension("seg")).is_err(),
             };
-            eventually("the files are built again", async || files.iter().all(is_replaced).then_some(())).await;
+            for file in &files {
+                eventually(&format!("{} is built again", file.0.display()), async || is_replaced(file).then_some(()))
+                    .await;
+            }
         }
     }
 
@@ -97,6 +99,8 @@ fn damage_indexes(node: &NodeControl, rng: &mut StdRng) -> [(PathBuf, Vec<u8>); 
     ["idx", "keys"].map(|extension| {
         let mut files = node.disk.files();
         files.retain(|(path, _)| path.extension().is_some_and(|found| found == extension));
+        // Compaction can leave a key file beside a segment that is too small to be indexed.
+        files.retain(|(path, _)| node.disk.contents(&path.with_extension("idx")).is_ok());
         assert!(!files.is_empty(), "a replica has no .{extension} file");
         let (path, bytes) = files.swap_remove(rng.random_range(0..files.len()));
         let at = if rng.random_bool(0.5) { rng.random_range(0..30) } else { bytes - 1 };
