@@ -1101,7 +1101,7 @@ type AcceptLossRequest struct {
 	Partition uint32                 `protobuf:"varint,3,opt,name=partition,proto3" json:"partition,omitempty"`
 	// The first lost offset.
 	FirstOffset uint64 `protobuf:"varint,4,opt,name=first_offset,json=firstOffset,proto3" json:"first_offset,omitempty"`
-	// The last lost offset. The partition must have a later event.
+	// The last lost offset. For lost delayed events, both fields are tickets.
 	LastOffset    uint64 `protobuf:"varint,5,opt,name=last_offset,json=lastOffset,proto3" json:"last_offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

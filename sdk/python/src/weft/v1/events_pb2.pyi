@@ -618,7 +618,7 @@ class AcceptLossRequest(google.protobuf.message.Message):
     first_offset: builtins.int
     """The first lost offset."""
     last_offset: builtins.int
-    """The last lost offset. The partition must have a later event."""
+    """The last lost offset. For lost delayed events, both fields are tickets."""
     def __init__(
         self,
         *,

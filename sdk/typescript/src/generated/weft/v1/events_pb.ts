@@ -455,7 +455,7 @@ export type AcceptLossRequest = Message<"weft.v1.AcceptLossRequest"> & {
   firstOffset: bigint;
 
   /**
-   * The last lost offset. The partition must have a later event.
+   * The last lost offset. For lost delayed events, both fields are tickets.
    *
    * @generated from field: uint64 last_offset = 5;
    */
