@@ -114,6 +114,7 @@ impl IncomingFile {
         for dir in self.segment.path.ancestors().skip(1).take(4) {
             files.disk.sync_dir(dir).map_err(sync_error(dir))?;
         }
+        self.segment.finish_index(files);
         if writes_marker {
             let marker = envelope::seal(MAGIC, VERSION, &self.segment.record(written))?;
             envelope::replace(&*files.disk, &self.marker_path(), &marker)?;
