@@ -3,11 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::time::{Instant, sleep};
+use weft_proto::v1::PublishRequest;
+use weft_proto::v1::events_client::EventsClient;
 use weft_sdk::{Ack, Client, ErrorCode, PlacementSettings};
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::dead_letters::{connect, eventually};
+use super::instances::channel;
 use super::scenarios::{ms, plan, run_scenario, run_scenario_then, settings};
 
 async fn publish(client: &Client, key: u32, bytes: usize) -> Result<(), weft_sdk::Error> {
@@ -136,7 +139,11 @@ fn a_node_with_a_stale_registry_sends_clients_away_until_it_has_caught_up() {
         let stale = shared.connect_pinned(6).await;
         let problems = stale.cluster().status().await?.problems;
         assert!(problems.iter().any(|it| it.starts_with("n7 receives no updates of the registry")), "{problems:?}");
-        let error = publish(&stale, 0, 1).await.expect_err("n7 is isolated");
+        // The SDK would retry until the node has caught up.
+        let mut events = EventsClient::new(channel(&shared.servers[6]).await?);
+        let request =
+            PublishRequest { topic: "data".into(), events: vec![weft_sdk::event("k", "v")], ..Default::default() };
+        let error = events.publish(request).await.expect_err("n7 is isolated");
         assert!(error.to_string().contains("reconnect to another node"), "{error}");
         eventually("n7 serves again", async || publish(&stale, 0, 1).await.ok()).await;
         Ok(())
