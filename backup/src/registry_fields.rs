@@ -65,7 +65,7 @@ const CREATION_TIME: &str = "the restore creates a new object";
 /// Messages, their fields that a restore does not set, and the reason.
 const EXCLUDED: &[(&str, &str, &str)] = &[
     ("RegistryState", "cluster_id level shards_total replication shards_version log_time_ms", OF_THE_CLUSTER),
-    ("RegistryState", "nodes shards applied superseded answered kafka_brokers history", OF_THE_CLUSTER),
+    ("RegistryState", "nodes shards applied superseded answered kafka_brokers history placement", OF_THE_CLUSTER),
     ("RegistryState", "next_replica_id next_topic_id next_group_id next_producer_id", INTERNAL_ID),
     ("RegistryState", "next_instance_id next_schedule_id", INTERNAL_ID),
     ("RegistryState", "producers", "producers open new sessions when they connect"),

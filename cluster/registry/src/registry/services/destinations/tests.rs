@@ -108,3 +108,9 @@ fn redirecting_or_exposing_calls_needs_more_than_serving_them() {
         assert_eq!(command(request).level == Feature::Workloads.level(), is_new);
     }
 }
+
+#[test]
+fn settings_keep_their_bytes() {
+    let policy = Policy { aliases: vec!["a:1".into()], public: true, external: true, ..Policy::default() };
+    assert_eq!(prost::Message::encode_to_vec(&policy), b"\x82\x01\x03a:1\x88\x01\x01\x90\x01\x01");
+}

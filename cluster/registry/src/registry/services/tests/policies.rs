@@ -367,6 +367,9 @@ fn fallback_and_drain_timeout_keep_their_bytes() {
 #[test]
 fn policies_keep_their_bytes() {
     let policy = Policy {
+        aliases: Vec::new(),
+        public: false,
+        external: false,
         method: "Get".into(),
         outlier_detection: Some(OutlierDetection {
             disabled: true,
