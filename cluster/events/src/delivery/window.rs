@@ -6,6 +6,10 @@ use std::time::Instant;
 use super::{Config, ConsumerId, EventSummary, Failures, REDELIVERED_MAX, REDRIVE_OFFSETS_FROM};
 use crate::shard::Cursor;
 
+/// With a plain `u64`, dev builds would share the map code of unoptimised crates.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct KeyHash(u64);
+
 /// The tracked events of one partition, starting at the first whose ack is not committed.
 ///
 /// The events of a key form a queue, linked by `next`. Only its head can be delivered, and the others wait. When the
@@ -22,8 +26,8 @@ pub(super) struct Window {
     slots: VecDeque<Slot>,
     /// Unfinished events before `base`, and committed ones that still link a key's queue.
     aside: BTreeMap<u64, Slot>,
-    /// The offset of the last event in each key's queue, by key hash. Never iterated.
-    key_tails: BTreeMap<u64, u64>,
+    /// The offset of the last event in each key's queue. Never iterated.
+    key_tails: BTreeMap<KeyHash, u64>,
     /// The offsets that were acked before they entered the window: in earlier epochs, or by a commit in this one.
     acked_before: Cursor,
     /// Failures from earlier epochs, for events that have not yet entered the window.
@@ -330,7 +334,7 @@ impl Window {
         if key_hash == 0 {
             return Phase::Ready;
         }
-        match self.key_tails.insert(key_hash, offset) {
+        match self.key_tails.insert(KeyHash(key_hash), offset) {
             Some(tail) => {
                 self.queue_slot(tail).next = Some(offset);
                 Phase::Waiting
@@ -435,7 +439,7 @@ impl Window {
             next = slot.next;
             self.forget_aside(offset);
         }
-        self.key_tails.remove(&key_hash);
+        self.key_tails.remove(&KeyHash(key_hash));
         None
     }
 
