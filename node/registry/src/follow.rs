@@ -135,12 +135,12 @@ pub async fn follow(registry: RegistryHandle, owners: ShardOwners, on_failure: i
         if let Some(source) = chosen.or(leader).or_else(|| registry.next_peer()) {
             let followed = async {
                 let stream = registry.inner.links.open(source, Lane::Control).await?;
-                if !is_edge || chosen.is_some() {
+                if !is_edge {
                     registry.inner.source.send_replace((Some(source), Instant::now()));
                 }
                 tokio::select! {
                     biased;
-                    ended = follow_stream(&registry, &owners, stream) => ended,
+                    ended = follow_stream(&registry, &owners, stream, chosen) => ended,
                     never = crate::leader::track(&registry, source) => match never {},
                 }
             };
@@ -251,10 +251,13 @@ fn is_leader_silent(view: &ClusterView) -> bool {
     lagging.any(|replica| replica.group == RaftGroup::REGISTRY.0 && replica.cause() == LagCause::NoLeader)
 }
 
+/// An edge node records its `chosen` source at the first response. A stream also opens on an idle link that no longer works, which
+/// would delay the detection of isolation once for each such link.
 async fn follow_stream(
     registry: &RegistryHandle,
     owners: &ShardOwners,
     mut stream: LinkStream,
+    mut chosen: Option<NodeId>,
 ) -> Result<(), LinkError> {
     let mut state = State::clone(&registry.state());
     let has_replica_id = state.node(registry.inner.me).is_some_and(|node| node.registry_replica_id != 0);
@@ -267,6 +270,9 @@ async fn follow_stream(
     stream.send.send(vec![request.encode_to_vec().into()]).await?;
     while let Some(frame) = stream.receive.next().await? {
         let Some(item) = WatchResponse::decode(frame).ok().and_then(|response| response.item) else { return Ok(()) };
+        if chosen.is_some() {
+            registry.inner.source.send_replace((chosen.take(), Instant::now()));
+        }
         match item {
             Item::State(newer) => match State::from_proto(newer) {
                 Ok(newer) if newer.applied() >= state.applied() => {

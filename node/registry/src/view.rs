@@ -17,6 +17,8 @@ use super::RegistryHandle;
 
 /// The longest wait for a credential's expiry, because the wall clock may be changed meanwhile.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// An edge node checks its idle links only twice a second, so it notices their silence up to this much later.
+const EDGE_DETECTION_DELAY: Duration = Duration::from_millis(500);
 
 type Members = Arc<BTreeMap<NodeId, Member>>;
 type OwnerMap = Arc<BTreeMap<ShardId, Owner>>;
@@ -43,7 +45,8 @@ pub async fn compose(
     let mut health = inner.health.subscribe();
     let mut relayed = inner.relayed_health.subscribe();
     let mut source = registry.source();
-    let mut isolation = Isolation::default();
+    let delay = if inner.links.me().edge { EDGE_DETECTION_DELAY } else { Duration::ZERO };
+    let mut isolation = Isolation { grace_period: ISOLATED_AFTER.saturating_sub(delay), ..Isolation::default() };
     loop {
         let mut leadership = group.borrow_and_update().as_ref().map(weft_raft::RaftReplica::leadership);
         hint.borrow_and_update();
@@ -115,6 +118,7 @@ pub async fn compose(
 /// Tracks how long this node has been without a majority.
 #[derive(Default)]
 struct Isolation {
+    grace_period: Duration,
     majority_lost_at: Option<Instant>,
     is_isolated: bool,
 }
@@ -124,7 +128,7 @@ impl Isolation {
     fn update(&mut self, has_majority: bool, view: &mut ClusterView) -> Option<Duration> {
         let now = Instant::now();
         self.majority_lost_at = (!has_majority).then(|| self.majority_lost_at.unwrap_or(now));
-        let left = self.majority_lost_at.map(|lost_at| (lost_at + ISOLATED_AFTER).saturating_duration_since(now));
+        let left = self.majority_lost_at.map(|lost_at| (lost_at + self.grace_period).saturating_duration_since(now));
         view.health.is_isolated = left == Some(Duration::ZERO) || view.is_registry_stale();
         match (std::mem::replace(&mut self.is_isolated, view.health.is_isolated), view.health.is_isolated) {
             (false, true) if view.is_registry_stale() => {
