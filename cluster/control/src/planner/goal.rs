@@ -342,7 +342,9 @@ fn is_obsolete(layout: &Layout<'_>, row: &Row<'_>) -> bool {
         && arriving().all(|node| node.is_up())
         && !layout.is_safe(&row.current, &row.wanted);
     // The group may have completed a cancelled move, and its leader then refuses a target that depends on one zone.
-    let may_be_refused = !row.record.abandoned.is_empty() && layout.lacks_zone_tolerance(&row.wanted);
+    // A partial target can include the replicas of that move again, so that none is listed as abandoned.
+    let is_partial = row.wanted.len() < layout.replicas;
+    let may_be_refused = (is_partial || !row.record.abandoned.is_empty()) && layout.lacks_zone_tolerance(&row.wanted);
     is_harmful
         || may_be_refused
         || arriving().any(|node| !node.holds_replicas || node.fill(0.0) > 1.0)

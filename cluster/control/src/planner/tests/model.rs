@@ -179,6 +179,12 @@ impl Model {
         self.planner.progress().unwrap_or_default()
     }
 
+    pub(super) fn describe_moves(&self) -> String {
+        let moving = self.state.shards().filter(|row| !row.target.is_empty());
+        let moves: Vec<_> = moving.map(|row| (row, &self.groups[&RaftGroup::of(ShardId(row.shard))])).collect();
+        format!("{moves:?} in {:?}", self.zones)
+    }
+
     pub(super) fn shards_on(&self, node: u64) -> Vec<u32> {
         let rows = self.state.shards().filter(|row| row.replicas.iter().any(|replica| replica.node == node));
         rows.map(|row| row.shard).collect()

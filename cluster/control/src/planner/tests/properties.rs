@@ -39,7 +39,8 @@ fn random_event(model: &mut Model, rng: &mut SeededRng) {
 #[test]
 fn no_step_of_any_plan_lowers_zone_tolerance_or_fills_a_disk() {
     let seeds = std::env::var("WEFT_PLANNER_SEEDS").map_or(60, |count| count.parse().expect("a number"));
-    for seed in 0..seeds {
+    // In history 310, a partial target follows a cancelled move that has completed.
+    for seed in [310].into_iter().chain(0..seeds) {
         println!("seed {seed}");
         let mut rng = SeededRng::new(seed);
         let mut model = Model::new(["abc", "abca", "abcab", "abcaa", "abcabc", "abcabcabc"][seed as usize % 6], 16);
@@ -60,7 +61,7 @@ fn no_step_of_any_plan_lowers_zone_tolerance_or_fills_a_disk() {
         model.rebalance();
         model.settle();
         assert!(model.tolerates_zone_loss());
-        assert_eq!(model.progress(), Default::default());
+        assert_eq!(model.progress(), Default::default(), "{}", model.describe_moves());
         assert!(model.state.shards().all(|row| row.replicas.len() == model.state.replication() as usize));
         assert!(model.state.nodes().all(|node| !node.draining || model.stored(node.id) == 0));
     }
