@@ -67,7 +67,8 @@ async fn recover_alone(config: &Config, host: Arc<dyn Host>) -> Result<()> {
     let tasks = Tasks::new(host.clone());
     let (storage, groups) = Storage::open(host.clone(), DATA.into(), config.storage.clone(), &tasks).await?;
     let (survey, _) = recover::survey(&storage, &groups).await?;
-    recover::plan(std::slice::from_ref(&survey), host.wall())?.apply(&storage, &survey).await?;
+    let plan = recover::plan(std::slice::from_ref(&survey), host.wall());
+    plan.with_context(|| format!("damaged replicas: {:?}", survey.damaged))?.apply(&storage, &survey).await?;
     storage.close().await;
     tasks.stop(config.node.stop_timeout).await;
     Ok(())

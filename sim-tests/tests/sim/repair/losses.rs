@@ -12,11 +12,11 @@ impl Bench {
         (0..3).for_each(|node| self.corrupt(node, offset));
     }
 
-    /// Corrupts the log entries of the last small events.
-    fn corrupt_journal(&self, node: usize) {
+    /// Corrupts up to `count` log entries of the last small events.
+    fn corrupt_journal(&self, node: usize, count: usize) {
         let mut flipped = 0;
         for (path, data) in self.files(node, &["wal"]) {
-            for at in (0..data.len()).filter(|at| data[*at..].starts_with(b"<011")) {
+            for at in (0..data.len()).filter(|at| data[*at..].starts_with(b"<011")).take(count - flipped) {
                 self.nodes[node].disk.flip(&path, at as u64, 0).expect("it exists");
                 flipped += 1;
             }
@@ -150,7 +150,7 @@ fn a_page_fails_while_the_only_intact_copy_is_down() {
 fn journals_that_rot_on_all_running_nodes_do_not_fence_them_at_the_next_start() {
     let settings = settings(&[("storage.log_cache_bytes", "4 KiB")]);
     run(Plan { settings, ..scrubbed(7397) }, |bench| async move {
-        (0..3).for_each(|node| bench.corrupt_journal(node));
+        (0..3).for_each(|node| bench.corrupt_journal(node, usize::MAX));
         sleep(ms(15_000)).await;
         bench.kill(&[0, 1, 2]).await;
         bench.expect_repaired(0..EVENTS).await;
@@ -162,7 +162,8 @@ fn journals_that_rot_on_all_running_nodes_do_not_fence_them_at_the_next_start() 
 fn recovery_continues_from_the_checkpoint_of_a_fenced_survivor() {
     run(scrubbed(7399), |mut bench| async move {
         bench.kill(&[0, 1, 2]).await;
-        bench.corrupt_journal(0);
+        // Recovery needs an intact registry, which has a record in the frame of a later event.
+        bench.corrupt_journal(0, 1);
         bench.nodes[0].recovers.store(true, std::sync::atomic::Ordering::Relaxed);
         bench.nodes[1..].iter().for_each(|node| node.disk.clear("/data".as_ref()));
         bench.client = connect(&bench.shared).await;
