@@ -343,7 +343,7 @@ async fn step(
 }
 
 /// Confirms that a shard's move has not been cancelled, and that this node still leads it. Otherwise a replica could become a voter
-/// after its node has been told to delete it.
+/// after the registry has marked it for deletion.
 async fn is_still_wanted(context: &Context, group: &RaftReplica, replicas: &BTreeMap<u64, NodeId>) -> bool {
     if group.id() == RaftGroup::REGISTRY || !context.registry.state().supports(Feature::MoveControl) {
         return true;

@@ -1,6 +1,6 @@
 //! Watches the topics of a classic group in place of its leader.
 //!
-//! Before version 9 of JoinGroup, a static leader that restarts is not told that it leads, so it never requests a rebalance. New
+//! Before version 9 of JoinGroup, a static leader that restarts is not named as leader, so it never requests a rebalance. New
 //! topics and partitions would stay unassigned.
 
 use std::collections::{BTreeMap, BTreeSet};
