@@ -156,4 +156,14 @@ features! {
     Workloads = 5,
     /// A compacted topic with Kafka's partitioner can gain partitions, and the registry records key lookups, which exclude that.
     CompactedGrowth = 5,
+    /// Mirrors, and the read-only topics that they write.
+    Mirrors = 5,
+    /// The caller's node calls an instance without its home node.
+    DirectCalls = 5,
+    /// Followers serve observers and Kafka fetches.
+    FollowerReads = 5,
+    /// Batches that are compressed with Zstandard.
+    ZstdBatches = 5,
+    /// Nodes exchange which calls were encrypted, and who used which topic.
+    ObservedAccess = 5,
 }
