@@ -99,7 +99,7 @@ pub enum HistoryEvent {
     /// An event that its group has acked at the end.
     InputAcked { topic: String, partition: u32, offset: u64 },
     /// An output in the final log, which is recorded in order. `index` is its position among the ack's outputs.
-    OutputStored { ack: u64, index: u32, topic: String, key: String },
+    OutputStored { ack: u64, index: u32, topic: String, partition: u32, key: String },
     /// A value with a time to live, which was sent at `sent_us`, has a receipt.
     ValueWritten { key: String, offset: u64, ttl_us: u64, sent_us: u64 },
     /// A lookup that began at `began_us` returned the value with this offset, or none. No client deletes the key.

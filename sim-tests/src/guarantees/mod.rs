@@ -1,11 +1,13 @@
 //! One checker per guarantee. Each reads the history and returns the violations.
 
 pub mod handled;
+pub mod kafka;
 pub mod p11_owned_keys;
 pub mod p12_outputs;
 pub mod p13_key_expiry;
 pub mod p14_keyed_calls;
 pub mod p15_queued_calls;
+pub mod p16_transactions;
 pub mod p18_zone_loss;
 pub mod p1_durable;
 pub mod p2_identical;

@@ -39,7 +39,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
             HistoryEvent::InputAcked { ref topic, partition, offset } => {
                 effective.entry((topic.as_str(), partition, offset)).or_default();
             }
-            HistoryEvent::OutputStored { ack: number, index, ref topic, ref key } => {
+            HistoryEvent::OutputStored { ack: number, index, ref topic, ref key, .. } => {
                 let Some(ack) = acks.get_mut(&number) else {
                     broken.push(format!("an output of ack {number} is stored, but that was never sent"));
                     continue;
@@ -91,7 +91,13 @@ mod tests {
         let mut what = vec![invoke(1, 0), invoke(2, 0), invoke(3, 1), HistoryEvent::OutputsOk { ack: 3 }];
         what.push(HistoryEvent::OutputsFail { ack: rejected, error: "stale".into() });
         what.extend([0, 1].map(|offset| HistoryEvent::InputAcked { topic: "in".into(), partition: 0, offset }));
-        let output = |&(ack, index)| HistoryEvent::OutputStored { ack, index, topic: "out".into(), key: "k".into() };
+        let output = |&(ack, index)| HistoryEvent::OutputStored {
+            ack,
+            index,
+            topic: "out".into(),
+            partition: 0,
+            key: "k".into(),
+        };
         what.extend(stored.iter().map(output));
         check(&history(what)).join("\n")
     }

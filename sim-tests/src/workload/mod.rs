@@ -2,11 +2,18 @@
 //! and record their requests and results in the history.
 
 mod audit;
+pub mod backups;
 pub mod calls;
 mod consume;
 pub mod counter;
+pub mod durable;
+pub mod expiry;
 mod gauges;
+pub mod kafka;
+pub mod locks;
+pub mod pipeline;
 mod publish;
+pub mod queries;
 mod registry;
 pub mod selective;
 pub mod thrift;
@@ -41,6 +48,15 @@ const DEDUP_WINDOW: Duration = Duration::from_secs(3_600);
 
 /// How long dead letters may take to reach their topic after the faults have ended.
 const PARKED_MAX: Duration = Duration::from_secs(40);
+
+/// Returns a duration in milliseconds.
+pub const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+fn now_us() -> u64 {
+    turmoil::sim_elapsed().unwrap_or_default().as_micros() as u64
+}
 
 /// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -129,6 +145,21 @@ impl WorkloadContext {
 
     fn phase(&self) -> Phase {
         *self.phase.borrow()
+    }
+
+    /// Begins the storm and ends it after `lasts`, for a scenario that runs a workload by itself.
+    pub fn begin_storm(&self, lasts: Duration) {
+        self.phase.send_replace(Phase::Storm);
+        let phase = self.phase.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(lasts).await;
+            phase.send_replace(Phase::Drain);
+        });
+    }
+
+    /// Waits until the run has reached `phase`.
+    async fn reached(&self, phase: Phase) {
+        self.phase.subscribe().wait_for(|current| *current >= phase).await.expect("the context holds the sender");
     }
 
     fn next_id(&self) -> u64 {

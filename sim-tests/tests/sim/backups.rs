@@ -1,18 +1,13 @@
 //! Takes and restores backups with the code of `weft backup`, for the scenarios of guarantee P18.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weft_backup::{BackupLocation, BackupOptions, BackupReport, Error, RestoreOptions};
+use weft_backup::BackupLocation;
 use weft_sdk::Client;
+pub(crate) use weft_sim::workload::backups::{back_up, restore};
 
 use crate::scenarios::ms;
-
-pub(crate) async fn back_up(client: &Client, location: &BackupLocation) -> Result<BackupReport, Error> {
-    let options = BackupOptions::default();
-    Box::pin(weft_backup::create(client, location, &options, Arc::new(|_| ()), Arc::new(|_| ()))).await
-}
 
 /// Starts a backup every 700 ms, whether or not the earlier ones have ended. Returns the IDs of those that succeed.
 pub(crate) async fn back_up_for(duration: Duration, client: &Client, location: &BackupLocation) -> Vec<String> {
@@ -37,14 +32,4 @@ pub(crate) async fn back_up_for(duration: Duration, client: &Client, location: &
     }
     assert!(ids.len() * 2 > started, "only {} of {started} backups succeeded", ids.len());
     ids
-}
-
-/// Restores a backup into a namespace of its own, and returns a client for that.
-pub(crate) async fn restore(client: &Client, location: &BackupLocation, id: &str, number: usize) -> Client {
-    let namespace = format!("restored-{number}");
-    let options =
-        RestoreOptions { backup: Some(id.to_owned()), into: Some(namespace.clone()), ..RestoreOptions::default() };
-    let report = Box::pin(weft_backup::restore(client, location, &options, Arc::new(|_| ()))).await;
-    assert_eq!(report.expect("the backup is restored").refused, [""; 0]);
-    client.in_namespace(&namespace)
 }

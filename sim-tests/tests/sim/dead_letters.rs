@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_sdk::{Client, Connector, Consumer, Event, GroupSettings, ParkedEvent, Retention, StartAt};
 use weft_sim::plan::{Fault, Plan};
+pub(crate) use weft_sim::workload::queries::{connect, eventually};
 use weft_sim::workload::{Phase, WorkloadContext, dial};
 
 use super::scenarios::{ms, plan, run_scenario};
@@ -15,26 +16,6 @@ use super::scenarios::{ms, plan, run_scenario};
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
 const TIMEOUT: Duration = ms(60_000);
-
-/// Polls `probe` until it returns a value.
-pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(found) = probe().await {
-            return found;
-        }
-        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");
-        sleep(ms(250)).await;
-    }
-}
-
-/// Connects to a cluster once it is healthy.
-pub(crate) async fn connect(shared: &WorkloadContext) -> Client {
-    let client = shared.connect_with_retry(0).await;
-    let is_healthy = async || client.cluster().status().await.ok().filter(|status| status.healthy);
-    eventually("the cluster is healthy", is_healthy).await;
-    client
-}
 
 async fn publish(client: &Client, topic: &str, events: impl IntoIterator<Item = Event>) -> turmoil::Result {
     let producer = client.producer(topic).timeout(TIMEOUT).open().await?;

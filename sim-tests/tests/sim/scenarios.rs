@@ -8,13 +8,10 @@ use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::{History, HistoryEvent, LogPosition};
 use weft_sim::plan::{ConsumerBehaviour, Fault, Plan, YEAR_MS};
 use weft_sim::run::{Outputs, RunReport, run};
+pub(crate) use weft_sim::workload::ms;
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::host::seeded;
-
-pub(crate) const fn ms(count: u64) -> Duration {
-    Duration::from_millis(count)
-}
 
 /// Three nodes, four shards, three partitions and these faults.
 pub(crate) fn plan(seed: u64, storm: Duration, faults: Vec<(Duration, Fault)>) -> Plan {

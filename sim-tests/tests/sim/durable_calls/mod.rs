@@ -3,35 +3,24 @@
 
 mod deployments;
 mod limits;
-mod service;
 
-use std::cell::Cell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use rand::rngs::StdRng;
-use rand::{RngExt as _, SeedableRng};
 use tokio::time::{Instant, sleep, sleep_until};
 use weft_sdk::calls::CallState;
-use weft_sdk::{DurableCalls, ErrorCode, Policy, RateLimit};
+use weft_sdk::{ErrorCode, Policy, RateLimit};
 use weft_sim::guarantees::{p14_keyed_calls, p15_queued_calls};
 use weft_sim::history::HistoryEvent;
 use weft_sim::plan::{Fault, Plan, YEAR_MS};
+use weft_sim::workload::durable::{CLIENTS, for_an_hour, keyed_client, queue_client, service};
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::scenarios::{ms, plan, random, run_scenario, seeds};
-use service::{HOUR_MS, SERVICE, Transfer};
+use service::{SERVICE, Transfer};
 
 /// How long clients begin new calls.
 const STORM: Duration = ms(14_000);
-/// How long the last calls may then take to end.
-const DRAIN: Duration = ms(120_000);
-const CLIENTS: u64 = 6;
-
-fn for_an_hour() -> DurableCalls {
-    DurableCalls { idempotency_window_ms: HOUR_MS, ..DurableCalls::default() }
-}
 
 /// Kills each node, and holds requests back in a paused node, behind a partition and on slow links.
 fn faults(seed: u64) -> Plan {
@@ -47,76 +36,11 @@ fn faults(seed: u64) -> Plan {
     plan(seed, STORM, faults)
 }
 
-fn random_transfer(key: u64, rng: &mut StdRng) -> Transfer {
-    Transfer {
-        key,
-        work_ms: rng.random_range(0..120),
-        aborts: rng.random_bool(0.03),
-        idempotent: rng.random_bool(0.25),
-        ready_at_ms: 0,
-    }
-}
-
-/// Sends one request, and records it. Returns whether its outcome is final.
-async fn request(
-    shared: &WorkloadContext,
-    next: &Cell<u64>,
-    transfer: Transfer,
-    node: usize,
-    patience: Duration,
-) -> bool {
-    let request = next.replace(next.get() + 1);
-    let Transfer { key, idempotent, .. } = transfer;
-    shared.history.add("client", HistoryEvent::KeyedInvoke { request, key, idempotent });
-    let run = match service::call(&shared.servers[node % shared.servers.len()], transfer, None, patience).await {
-        Ok(Ok(run)) => Some(run),
-        Ok(Err(error)) if error.code() == ErrorCode::OutcomeUnknown => None,
-        Ok(Err(error)) => {
-            assert_eq!(error.retry(), weft_sdk::Retry::Same, "{error:?}");
-            return false;
-        }
-        Err(_) => return false,
-    };
-    shared.history.add("client", HistoryEvent::KeyedOutcome { request, run });
-    true
-}
-
-/// Sends every call to two nodes at once, one of them impatiently, and then repeats it until it has had two final outcomes.
-async fn keyed_client(shared: WorkloadContext, next: Rc<Cell<u64>>, number: u64, until: Instant) {
-    let mut rng = StdRng::seed_from_u64(shared.seed() * 100 + number);
-    let mut retries = Vec::new();
-    for key in (number..).step_by(CLIENTS as usize).take_while(|_| Instant::now() < until) {
-        let transfer = random_transfer(key, &mut rng);
-        let node = rng.random_range(0..shared.servers.len());
-        let impatient = request(&shared, &next, transfer, node + 1, ms(rng.random_range(10..150)));
-        join(request(&shared, &next, transfer, node, ms(600)), impatient).await;
-        let shared = shared.clone();
-        let next = next.clone();
-        retries.push(tokio::task::spawn_local(async move {
-            let mut outcomes = 0;
-            for node in node + 2.. {
-                outcomes += u32::from(request(&shared, &next, transfer, node, ms(7_000)).await);
-                if outcomes == 2 {
-                    return;
-                }
-                assert!(Instant::now() < until + DRAIN, "key {key} has no outcome");
-                sleep(ms(500)).await;
-            }
-        }));
-        sleep(ms(150)).await;
-    }
-    for retry in join_all(retries).await {
-        retry.expect("every key gets an outcome");
-    }
-}
-
 async fn keyed_calls(shared: WorkloadContext) -> turmoil::Result {
     service::start(&shared, for_an_hour()).await?;
     service::register(&shared).await;
-    shared.phase.send_replace(Phase::Storm);
-    let next = Rc::default();
-    let until = Instant::now() + STORM;
-    join_all((0..CLIENTS).map(|number| keyed_client(shared.clone(), Rc::clone(&next), number, until))).await;
+    shared.begin_storm(STORM);
+    join_all((0..CLIENTS).map(|number| keyed_client(shared.clone(), number))).await;
 
     let entries = shared.history.entries();
     assert_eq!(p14_keyed_calls::check(&entries), [""; 0]);
@@ -146,55 +70,14 @@ fn keyed_calls_start_at_most_once_through_random_faults_and_clock_jumps() {
     }
 }
 
-/// Submits the calls of one `weft-key`, each until it is accepted, and cancels some. Returns how many completed.
-async fn queue_client(shared: WorkloadContext, order: u64, until: Instant) -> usize {
-    let mut rng = StdRng::seed_from_u64(shared.seed() * 100 + order);
-    let calls = shared.connect_with_retry(order as usize).await.calls();
-    let mut accepted = Vec::new();
-    for key in (order..).step_by(CLIENTS as usize).take_while(|_| Instant::now() < until) {
-        let transfer = random_transfer(key, &mut rng);
-        let id = loop {
-            match calls.submit_request(transfer.queued(order)).await {
-                Ok(queued) => break queued.id,
-                Err(error) => assert_ne!(error.retry(), weft_sdk::Retry::Never, "{error}"),
-            }
-            sleep(ms(100)).await;
-        };
-        shared.history.add("client", HistoryEvent::QueuedAccepted { key, order, idempotent: transfer.idempotent });
-        if rng.random_bool(0.15) {
-            // The final state shows whether it was in time.
-            let _ = calls.cancel(&id).await;
-        }
-        accepted.push((key, id));
-        sleep(ms(rng.random_range(0..500))).await;
-    }
-
-    let mut completed = 0;
-    for (key, id) in accepted {
-        let call = loop {
-            match calls.get(&id).await {
-                Ok(call) if !matches!(call.state(), CallState::Queued | CallState::Running) => break call,
-                Ok(call) if Instant::now() > until + DRAIN => break call,
-                Ok(_) => {}
-                Err(error) => assert_ne!(error.retry(), weft_sdk::Retry::Never, "{error}"),
-            }
-            sleep(ms(1_000)).await;
-        };
-        completed += usize::from(call.state() == CallState::Completed);
-        let state = format!("{:?}", call.state());
-        shared.history.add("client", HistoryEvent::QueuedEnded { key, state, run: service::run_of(&call) });
-    }
-    completed
-}
-
 async fn queued_calls(shared: WorkloadContext) -> turmoil::Result {
     let client = service::start(&shared, for_an_hour()).await?;
     // The limit makes workers return calls to the queue.
     let rate_limits = vec![RateLimit { calls_per_second: 12, caller: String::new() }];
     client.services().set_policy(SERVICE, Policy { rate_limits, ..Policy::default() }, &["rate_limits"]).await?;
-    shared.phase.send_replace(Phase::Storm);
+    shared.begin_storm(STORM);
     let began = Instant::now();
-    let clients = join_all((0..CLIENTS).map(|order| queue_client(shared.clone(), order, began + STORM)));
+    let clients = join_all((0..CLIENTS).map(|order| queue_client(shared.clone(), order)));
     let deployment = async {
         sleep_until(began + ms(700)).await;
         service::register(&shared).await;

@@ -1,29 +1,23 @@
 //! Runs a scenario: starts the cluster and the clients, injects faults, waits for the group to catch up, and checks the history.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use weft_kafka_wire::messages::metadata::MetadataRequest;
 use weft_sim::cluster::{CLIENTS, Cluster};
+use weft_sim::guarantees::kafka as checks;
 use weft_sim::history::{History, HistoryEvent};
 use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::kafka::client::{KafkaClient, Route};
+use weft_sim::workload::kafka::groups::{GroupClients, Membership, Protocol};
+use weft_sim::workload::kafka::{KafkaWorkload, PARTITIONS, PORT, TOPIC, now};
 
-use super::client::{KafkaClient, Route};
-use super::consumer::GroupConsumer;
-use super::history::Operation;
-use super::server_assigned::ServerAssignedConsumer;
-use super::workload::{KafkaWorkload, PARTITIONS, TOPIC, now};
-use super::{checks, producer};
 use crate::host::seeded;
 
-const PORT: u16 = 9_092;
-const CONSUMERS: u32 = 3;
 /// The simulated time after which a run counts as stuck.
 const RUN_MAX: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -41,23 +35,6 @@ pub(super) enum Target {
 #[derive(Clone, Copy)]
 pub(super) struct Step(pub(super) Target, pub(super) fn(usize) -> Fault, pub(super) Duration);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Membership {
-    /// The consumers stay, and any rebalance is a violation.
-    Stable,
-    /// The consumers restart at random times, so faults interrupt rebalances.
-    Changing,
-}
-
-/// The consumers' `group.protocol`.
-#[derive(Clone, Copy)]
-pub(super) enum Protocol {
-    Classic,
-    Consumer,
-    /// Each consumer changes its protocol whenever it restarts.
-    Alternating,
-}
-
 /// Requests from the clients' host to the loop that drives the simulation.
 enum Command {
     BeginFaults,
@@ -67,7 +44,7 @@ enum Command {
 
 /// Runs the steps and the plan's own faults, for at least `plan.storm`. Returns the simulator's notes about faults and restarts.
 ///
-/// `RUST_LOG=sim::kafka=debug` logs every operation of the clients.
+/// `RUST_LOG=weft_sim::workload::kafka=debug` logs every operation of the clients.
 pub(super) fn run(plan: Plan, membership: Membership, steps: Vec<Step>) -> Vec<String> {
     run_with(Protocol::Classic, plan, membership, steps)
 }
@@ -123,25 +100,9 @@ async fn run_clients(
 ) -> turmoil::Result {
     let command = |command| commands.send(command).expect("the simulation is running");
     create_topic(&workload).await;
-    let mut producers = JoinSet::new();
-    producers.spawn_local(producer::run(workload.clone(), 0, Route::Leader));
-    producers.spawn_local(producer::run(workload.clone(), 1, |_| Route::AnyNode));
-    let mut readers = JoinSet::new();
-    for number in 0..CONSUMERS {
-        match protocol {
-            Protocol::Classic => readers.spawn_local(GroupConsumer::new(&workload, number).run()),
-            Protocol::Alternating => readers.spawn_local(alternate(workload.clone(), number)),
-            Protocol::Consumer => readers.spawn_local(ServerAssignedConsumer::new(&workload, number).run()),
-        };
-    }
-    readers.spawn_local(audit(workload.clone()));
-    while !is_group_settled(&workload) {
-        sleep(POLL_INTERVAL).await;
-    }
+    let clients = GroupClients::start(&workload, protocol, membership).await;
 
     let began = now();
-    workload.history.borrow_mut().stable_from = (membership == Membership::Stable).then_some(began);
-    workload.restarting_consumers.set(membership == Membership::Changing);
     command(Command::BeginFaults);
     for Step(target, fault, wait) in steps {
         command(Command::Inject(fault(find_node(&workload, target).await)));
@@ -149,34 +110,8 @@ async fn run_clients(
     }
     sleep((began + duration_min).saturating_sub(now())).await;
     command(Command::Heal);
-    workload.restarting_consumers.set(false);
-    workload.producing.set(false);
-    producers.join_all().await;
-
-    for partition in 0..PARTITIONS {
-        let mut client = KafkaClient::new(&workload, Route::AnyNode);
-        let end = client.end_offset(partition).await;
-        let mut log = Vec::new();
-        while (log.len() as i64) < end {
-            log.extend(client.fetch(partition, log.len() as i64).await);
-        }
-        workload.history.borrow_mut().logs.push(log);
-        while client.committed_offset(partition).await < end {
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-    assert!(readers.try_join_next().is_none(), "a consumer panicked");
+    clients.finish().await;
     Ok(())
-}
-
-async fn alternate(workload: Rc<KafkaWorkload>, number: u32) {
-    let mut classic = GroupConsumer::new(&workload, number);
-    classic.is_mixed = true;
-    let mut server_assigned = ServerAssignedConsumer::new(&workload, number);
-    for process in 0_u32.. {
-        classic.run_process().await;
-        server_assigned.run_process(process).await;
-    }
 }
 
 /// Returns when every node advertises the topic and all brokers.
@@ -205,35 +140,6 @@ async fn create_topic(workload: &Rc<KafkaWorkload>) {
             sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-/// Reads offsets through each node in turn, including nodes that a fault has isolated.
-async fn audit(workload: Rc<KafkaWorkload>) {
-    let mut client = KafkaClient::new(&workload, Route::AnyNode);
-    loop {
-        let partition = workload.random(0..PARTITIONS as u64) as i32;
-        if workload.random(0..2) == 0 {
-            client.end_offset(partition).await;
-        } else {
-            client.committed_offset(partition).await;
-        }
-        client.disconnect();
-        workload.pause(20..200).await;
-    }
-}
-
-/// Returns whether all consumers have an assignment of the same generation or, in the consumer protocol, one partition.
-fn is_group_settled(workload: &KafkaWorkload) -> bool {
-    let mut generations = BTreeMap::new();
-    for entry in &workload.history.borrow().entries {
-        match &entry.operation {
-            Operation::Assignment { consumer, generation, .. } => generations.insert(*consumer, *generation),
-            Operation::Ownership { consumer, partitions } if partitions.len() == 1 => generations.insert(*consumer, 0),
-            Operation::Ownership { consumer, .. } => generations.remove(consumer),
-            _ => None,
-        };
-    }
-    generations.len() == CONSUMERS as usize && generations.values().min() == generations.values().max()
 }
 
 async fn find_node(workload: &Rc<KafkaWorkload>, target: Target) -> usize {

@@ -1,23 +1,17 @@
-//! Idempotent Kafka producers and a consumer group under faults. Every scenario applies all of [`checks`].
+//! Idempotent Kafka producers and a consumer group under faults. Every scenario applies all of `guarantees::kafka`.
 
-mod checks;
-pub(crate) mod client;
-mod consumer;
 mod harness;
-mod history;
-mod producer;
-mod reads;
-mod server_assigned;
 mod transactions;
-mod workload;
 
 use std::time::Duration;
 
 use weft_sim::plan::{Fault, Plan};
+pub(crate) use weft_sim::workload::kafka::client;
+use weft_sim::workload::kafka::consumer::SESSION_TIMEOUT;
+use weft_sim::workload::kafka::groups::{Membership, Protocol};
 
 use self::client::Route;
-use self::consumer::SESSION_TIMEOUT;
-use self::harness::{Membership, Protocol, Step, Target, run, run_with};
+use self::harness::{Step, Target, run, run_with};
 use crate::scenarios::{ms, seeds};
 
 const COORDINATOR: Target = Target::Broker(Route::Coordinator);

@@ -4,51 +4,26 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
-use weft_sdk::{KeyValue, Retention};
-use weft_sim::history::{History, HistoryEvent};
+use tokio::time::{sleep, timeout};
+use weft_sdk::Retention;
 use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::locks::{TTL, compete};
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::{TOPIC, assert_guarantee, create};
 use crate::dead_letters::connect;
 use crate::scenarios::{ms, plan, run_scenario, seeds};
 
-const TTL: Duration = ms(2_000);
 const LASTS: Duration = ms(27_000);
-/// Longer than the time to live, so that a holder depends on renewals.
-const HOLDS: Duration = ms(5_000);
-
-/// Takes the lock again and again. Returns how often it was lost.
-async fn compete(store: KeyValue, history: History, name: String) -> u64 {
-    let until = Instant::now() + LASTS;
-    let mut losses = 0;
-    while let Ok(lock) = timeout_at(until, store.lock("leader").holder(name.clone()).acquire()).await {
-        let lock = lock.expect("acquiring waits through failures");
-        let acquired = Instant::now();
-        while lock.is_held() && acquired.elapsed() < HOLDS {
-            history.add(&name, HistoryEvent::LockHeld { token: lock.token() });
-            sleep(ms(20)).await;
-        }
-        if !lock.is_held() {
-            timeout(ms(10), lock.lost()).await.expect("the loss is signalled");
-            losses += 1;
-        }
-        // After a failure, the lock expires.
-        let _ = lock.release().await;
-        sleep(ms(300)).await;
-    }
-    losses
-}
 
 async fn client(shared: WorkloadContext) -> turmoil::Result {
     create(&connect(&shared).await, 1, Retention::default()).await?;
     let mut competitors = Vec::new();
     for node in 0..3 {
         let store = shared.connect_pinned(node).await.key_value(TOPIC).with_ttl(TTL);
-        competitors.push(compete(store, shared.history.clone(), format!("holder-{node}")));
+        competitors.push(compete(&shared, store, format!("holder-{node}")));
     }
-    shared.phase.send_replace(Phase::Storm);
+    shared.begin_storm(LASTS);
     let losses: u64 = join_all(competitors).await.into_iter().sum();
     assert_guarantee(&shared);
     let holders: BTreeSet<String> = shared.history.entries().into_iter().map(|entry| entry.who).collect();

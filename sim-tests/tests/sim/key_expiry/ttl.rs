@@ -2,76 +2,24 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
-use weft_sdk::key_value::KeyWatch;
-use weft_sdk::{ErrorCode, KeyValue, Retention};
-use weft_sim::history::{History, HistoryEvent};
+use tokio::time::{sleep, timeout};
+use weft_sdk::{ErrorCode, Retention};
+use weft_sim::history::HistoryEvent;
 use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::expiry::{ExpiringValues, TTL};
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::{TOPIC, assert_guarantee, create};
 use crate::dead_letters::{connect, eventually};
 use crate::scenarios::{ms, plan, random, run_scenario, seeds};
 
-const TTL: Duration = ms(1_000);
-const KEYS: u64 = 6;
 const LASTS: Duration = ms(10_000);
-
-fn now_us() -> u64 {
-    turmoil::sim_elapsed().unwrap_or_default().as_micros() as u64
-}
-
-/// Writes a key again at about the time when it expires. Keys with an even number are also read meanwhile; the others are left to
-/// the leader.
-async fn write_and_read(store: KeyValue, history: History, number: u64) {
-    let key = format!("k{number}");
-    let until = Instant::now() + LASTS;
-    for round in (number..).take_while(|_| Instant::now() < until) {
-        let sent_us = now_us();
-        let written = match round % 3 {
-            0 => store.create(key.clone(), "created").await,
-            _ => store.put(key.clone(), "set").await,
-        };
-        if let Ok(offset) = written {
-            let ttl_us = TTL.as_micros() as u64;
-            history.add(&key, HistoryEvent::ValueWritten { key: key.clone(), offset, ttl_us, sent_us });
-        }
-        let next = Instant::now() + ms(850 + round * 70 % 400);
-        while Instant::now() < next {
-            let began_us = now_us();
-            if number.is_multiple_of(2)
-                && let Ok(entry) = store.get(key.clone()).await
-            {
-                let offset = entry.map(|entry| entry.offset);
-                history.add(&key, HistoryEvent::ValueRead { key: key.clone(), offset, began_us });
-            }
-            sleep(ms(40)).await;
-        }
-    }
-}
-
-async fn record_changes(mut watch: KeyWatch, history: History) {
-    loop {
-        let entry = watch.next().await.expect("the watch resumes after failures");
-        let is_deleted = entry.is_deleted();
-        assert_eq!(entry.event.headers.get(weft_batch::EXPIRED).map(String::as_str), is_deleted.then_some("ttl"));
-        let key = String::from_utf8_lossy(&entry.key).into_owned();
-        history.add("watch", HistoryEvent::ValueWatched { key, offset: entry.offset, is_deleted });
-    }
-}
 
 async fn client(shared: WorkloadContext) -> turmoil::Result {
     let client = connect(&shared).await;
-    // The watch must see every value.
-    let store = create(&client, 3, Retention { compact_after_ms: Some(3_600_000), ..Retention::default() }).await?;
-    let watcher = tokio::spawn(record_changes(store.watch_all().await?, shared.history.clone()));
-    shared.phase.send_replace(Phase::Storm);
-    join_all((0..KEYS).map(|number| write_and_read(store.with_ttl(TTL), shared.history.clone(), number))).await;
-    let is_healthy = async || client.cluster().status().await.ok().filter(|status| status.healthy);
-    eventually("the cluster is healthy", is_healthy).await;
-    sleep(ms(8_000)).await;
-    assert!(!watcher.is_finished(), "the watch has failed");
+    let values = ExpiringValues::start(&shared, client.clone()).await?;
+    shared.begin_storm(LASTS);
+    values.run(&shared).await;
     assert_guarantee(&shared);
     let entries = shared.history.entries();
     assert!(entries.iter().any(|entry| matches!(entry.what, HistoryEvent::ValueRead { offset: None, .. })));

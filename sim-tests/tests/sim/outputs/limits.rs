@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tokio::time::sleep;
 use weft_sdk::{Ack, Client, Error, GroupSettings, Quota, StartAt, event, output};
 use weft_sim::plan::Plan;
+use weft_sim::workload::pipeline::stages::{ACK_DEADLINE_MS, AUDIT, GROUP, Stage};
+use weft_sim::workload::pipeline::{Processor, start};
 use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::pipeline::{Processor, start};
-use super::stages::{ACK_DEADLINE_MS, AUDIT, GROUP, Stage};
 use super::{outputs_stored, read_all};
 use crate::dead_letters::{connect, eventually};
 use crate::scenarios::{ms, run_scenario};

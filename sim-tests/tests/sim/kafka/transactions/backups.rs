@@ -8,14 +8,14 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use weft_backup::BackupLocation;
 use weft_cluster_base::Feature;
-use weft_sdk::{Ack, Client, GroupSettings, Retention, StartAt};
+use weft_sdk::{Ack, GroupSettings, Retention, StartAt};
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::Phase;
+use weft_sim::workload::kafka::transactions::restored_history;
 
-use super::checker::TransactionHistory;
 use super::client::{Producer, Protocol};
 use super::harness::{self, create_topic};
-use super::storm::{LATEST, LEDGER, LEDGER_PARTITIONS, Storm, WRITERS, decode};
+use super::storm::{LATEST, LEDGER, LEDGER_PARTITIONS, Storm, WRITERS};
 use super::{plan_with, writer};
 use crate::backups::{back_up, back_up_for, restore};
 use crate::dead_letters::{connect, eventually};
@@ -61,22 +61,6 @@ fn run(seed: u64, feature_level: u32, judge: fn(Vec<String>)) {
         judge(violations);
         Ok(())
     });
-}
-
-async fn restored_history(client: &Client, storm: &Storm) -> TransactionHistory {
-    let mut history =
-        TransactionHistory { attempts: storm.history.borrow().attempts.clone(), ..TransactionHistory::default() };
-    // A backup need not have the later commits.
-    history.attempts.iter_mut().for_each(|attempt| attempt.commit_acknowledged = None);
-    for topic in [LEDGER, LATEST] {
-        let values = read_all(client, topic).await.into_iter().map(|(.., event)| event.data);
-        history.log.extend(values.map(|value| decode(&value)));
-    }
-    for number in 0..WRITERS {
-        let group = client.kafka_groups().describe(&writer::name(number)).await;
-        history.offsets.push(group.map_or(0, |group| group.offsets[0].offset));
-    }
-    history
 }
 
 #[test]

@@ -3,18 +3,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::time::sleep;
-use weft_sdk::{Client, Retention};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
 use weft_sim::plan::Plan;
+use weft_sim::workload::kafka::{KafkaWorkload, PORT};
+pub(super) use weft_sim::workload::queries::create_topic;
 use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::super::workload::KafkaWorkload;
 use crate::host::seeded;
-use crate::scenarios::ms;
 
-const PORT: u16 = 9_092;
 /// The simulated time after which a run counts as stuck.
 const RUN_MAX: Duration = Duration::from_secs(180);
 
@@ -45,12 +42,4 @@ pub(super) fn run<F: Future<Output = turmoil::Result> + 'static>(
             is_storm = wants_storm;
         }
     });
-}
-
-pub(super) async fn create_topic(client: &Client, name: &str, partitions: u32, retention: Retention) {
-    while client.topics().create_kept(name, partitions, 0, Duration::ZERO, retention).await.is_err()
-        && client.topics().describe(name).await.is_err()
-    {
-        sleep(ms(100)).await;
-    }
 }

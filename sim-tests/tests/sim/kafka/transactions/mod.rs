@@ -1,21 +1,18 @@
 //! Kafka transactions under faults (guarantee P16), and together with keys, compaction and truncation.
 
 mod backups;
-mod checker;
-mod client;
 mod harness;
 mod keys;
-mod readers;
 mod stale;
 mod storage;
 mod storm;
-mod writer;
 
 use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::kafka::transactions::{client, writer};
 
 use crate::scenarios::{ms, seeds};
 

@@ -9,9 +9,9 @@ use weft_kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 use weft_kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use weft_sdk::Retention;
 use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::kafka::KafkaWorkload;
 use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::super::workload::KafkaWorkload;
 use super::client::{Broker, Producer, Protocol};
 use super::harness::{self, create_topic};
 use crate::dead_letters::connect;

@@ -8,9 +8,9 @@ use weft_kafka_wire::ErrorCode as KafkaCode;
 use weft_kafka_wire::messages::api_versions::ApiVersionsRequest;
 use weft_sdk::{Client, ErrorCode, Retention, StartAt};
 use weft_sim::plan::{Fault, Plan};
+use weft_sim::workload::kafka::KafkaWorkload;
 use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::super::workload::KafkaWorkload;
 use super::client::{Broker, Producer, Protocol};
 use super::harness::{self, create_topic};
 use crate::scenarios::ms;

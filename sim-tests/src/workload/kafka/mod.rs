@@ -1,4 +1,13 @@
-//! The state that the Kafka clients of one simulation share.
+//! Kafka clients, and the state that those of one simulation share.
+
+pub mod client;
+pub mod consumer;
+pub mod groups;
+pub mod history;
+mod producer;
+mod reads;
+mod server_assigned;
+pub mod transactions;
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -7,29 +16,31 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 
-use super::history::{Entry, KafkaHistory, Operation};
+use self::history::{Entry, KafkaHistory, Operation};
 
-pub(super) const TOPIC: &str = "orders";
-pub(super) const GROUP: &str = "billing";
-pub(super) const PARTITIONS: i32 = 3;
+/// The port of each node's Kafka listener.
+pub const PORT: u16 = 9_092;
+pub const TOPIC: &str = "orders";
+pub const GROUP: &str = "billing";
+pub const PARTITIONS: i32 = 3;
 
-pub(super) fn now() -> Duration {
+pub fn now() -> Duration {
     turmoil::sim_elapsed().expect("clients run in the simulation")
 }
 
-pub(super) struct KafkaWorkload {
+pub struct KafkaWorkload {
     /// The Kafka address of each node.
-    pub(super) addresses: Vec<String>,
-    pub(super) history: RefCell<KafkaHistory>,
+    pub addresses: Vec<String>,
+    pub history: RefCell<KafkaHistory>,
     /// Producers create new batches while this is set.
-    pub(super) producing: Cell<bool>,
+    pub producing: Cell<bool>,
     /// Consumers restart every few seconds while this is set.
-    pub(super) restarting_consumers: Cell<bool>,
+    pub restarting_consumers: Cell<bool>,
     rng: RefCell<StdRng>,
 }
 
 impl KafkaWorkload {
-    pub(super) fn new(seed: u64, addresses: Vec<String>) -> Self {
+    pub fn new(seed: u64, addresses: Vec<String>) -> Self {
         Self {
             addresses,
             history: RefCell::default(),
@@ -39,16 +50,16 @@ impl KafkaWorkload {
         }
     }
 
-    pub(super) fn random(&self, range: Range<u64>) -> u64 {
+    pub fn random(&self, range: Range<u64>) -> u64 {
         self.rng.borrow_mut().random_range(range)
     }
 
-    pub(super) async fn pause(&self, range_ms: Range<u64>) {
+    pub async fn pause(&self, range_ms: Range<u64>) {
         tokio::time::sleep(Duration::from_millis(self.random(range_ms))).await;
     }
 
     /// Completes when a consumer should restart, which may be never.
-    pub(super) async fn next_consumer_restart(&self) {
+    pub async fn next_consumer_restart(&self) {
         loop {
             self.pause(1_000..8_000).await;
             if self.restarting_consumers.get() {
@@ -58,20 +69,20 @@ impl KafkaWorkload {
     }
 
     /// Records an operation that ends now.
-    pub(super) fn record(&self, began: Duration, operation: Operation) {
+    pub fn record(&self, began: Duration, operation: Operation) {
         tracing::debug!(?began, at = ?now(), ?operation);
         self.history.borrow_mut().entries.push(Entry { began, ended: now(), operation });
     }
 
     /// Records a request that has no response yet, and returns its index for [`Self::complete`].
-    pub(super) fn begin(&self, operation: Operation) -> usize {
+    pub fn begin(&self, operation: Operation) -> usize {
         tracing::debug!(began = ?now(), ?operation);
         let entries = &mut self.history.borrow_mut().entries;
         entries.push(Entry { began: now(), ended: Duration::MAX, operation });
         entries.len() - 1
     }
 
-    pub(super) fn complete(&self, index: usize, operation: Operation) {
+    pub fn complete(&self, index: usize, operation: Operation) {
         tracing::debug!(at = ?now(), ?operation);
         let entry = &mut self.history.borrow_mut().entries[index];
         entry.ended = now();

@@ -16,26 +16,26 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 use turmoil::net::{TcpListener, TcpStream};
 use weft_sdk::{Client, Delivery, Event, Output, Retry, handlers};
-use weft_sim::history::{History, HistoryEvent};
 
-use crate::scenarios::ms;
+use crate::history::{History, HistoryEvent};
+use crate::workload::ms;
 
-pub(super) const GROUP: &str = "stage";
+pub const GROUP: &str = "stage";
 /// The topic that gets a second output of every ack.
-pub(super) const AUDIT: &str = "audit";
-pub(super) const ACK_DEADLINE_MS: u32 = 1_000;
-pub(super) const SERVICE_PORT: u16 = 9_100;
-pub(super) const WEBHOOK_PORT: u16 = 9_101;
+pub const AUDIT: &str = "audit";
+pub const ACK_DEADLINE_MS: u32 = 1_000;
+pub const SERVICE_PORT: u16 = 9_100;
+pub const WEBHOOK_PORT: u16 = 9_101;
 /// One attempt in this many takes longer than the ack deadline, so that two attempts for one event compete.
 const LATE_ONE_IN: u64 = 61;
 
 /// One step of a pipeline.
 #[derive(Clone)]
-pub(super) struct Stage {
-    pub(super) source: String,
-    pub(super) destination: String,
-    pub(super) history: History,
-    pub(super) attempts: Arc<AtomicU64>,
+pub struct Stage {
+    pub source: String,
+    pub destination: String,
+    pub history: History,
+    pub attempts: Arc<AtomicU64>,
 }
 
 impl Stage {
@@ -49,7 +49,7 @@ impl Stage {
     }
 
     /// Consumes through the SDK for ever.
-    pub(super) async fn consume(self, client: Client) {
+    pub async fn consume(self, client: Client) {
         loop {
             if let Ok(mut consumer) = client.subscriber(&self.source).credit(16).group(GROUP).await {
                 while let Ok(delivery) = consumer.next().await {
@@ -71,7 +71,7 @@ impl Stage {
     }
 
     /// Serves a gRPC handler.
-    pub(super) async fn serve_handler(self) -> Result<()> {
+    pub async fn serve_handler(self) -> Result<()> {
         let service = handlers::service(move |pushed| {
             let (ack, outputs) = self.process(pushed.partition, pushed.offset, &pushed.event.unwrap_or_default().key);
             async move {
@@ -88,7 +88,7 @@ impl Stage {
     }
 
     /// Serves a webhook.
-    pub(super) async fn serve_webhook(self) -> Result<()> {
+    pub async fn serve_webhook(self) -> Result<()> {
         let listener = TcpListener::bind(("0.0.0.0", WEBHOOK_PORT)).await?;
         let service = tower::service_fn(move |request: Request<Incoming>| {
             ready(Ok::<_, Infallible>(self.webhook_response(request.headers()).expect("a response")))
@@ -112,7 +112,7 @@ impl Stage {
     }
 
     /// Polls one node over HTTP for ever.
-    pub(super) async fn poll(self, server: String) {
+    pub async fn poll(self, server: String) {
         loop {
             if self.poll_once(&server).await.is_err() {
                 sleep(ms(100)).await;

@@ -18,7 +18,7 @@ use weft_kafka_wire::records::{BatchProducer, BatchWriter, RecordBatch};
 use weft_kafka_wire::{ErrorCode, Request};
 
 use super::super::client::Connection;
-use super::super::workload::{KafkaWorkload, now};
+use crate::workload::kafka::{KafkaWorkload, now};
 
 /// Longer than a node works on a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
@@ -38,42 +38,42 @@ const RETRIABLE: [ErrorCode; 9] = [
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub enum Protocol {
     /// The producer adds partitions itself, and keeps its epoch.
     Classic,
     Kip890,
 }
 
 /// A connection that moves to another node after each failure.
-pub(super) struct Broker {
+pub struct Broker {
     kafka: Rc<KafkaWorkload>,
     connection: Option<Connection>,
     /// Set when a request got no response, so that a node may still receive it.
-    pub(super) has_lost_request: bool,
+    pub has_lost_request: bool,
 }
 
 /// The records of a fetch with their offsets, and the offset to fetch next.
-pub(super) struct Fetched {
-    pub(super) records: Vec<(i64, Bytes)>,
-    pub(super) next: i64,
-    pub(super) stable_offset: i64,
-    pub(super) end_offset: i64,
+pub struct Fetched {
+    pub records: Vec<(i64, Bytes)>,
+    pub next: i64,
+    pub stable_offset: i64,
+    pub end_offset: i64,
 }
 
 impl Fetched {
     /// Whether the partition has records of an open transaction.
-    pub(super) fn is_held_back(&self) -> bool {
+    pub fn is_held_back(&self) -> bool {
         self.stable_offset < self.end_offset
     }
 }
 
 impl Broker {
-    pub(super) fn new(kafka: &Rc<KafkaWorkload>) -> Broker {
+    pub fn new(kafka: &Rc<KafkaWorkload>) -> Broker {
         Broker { kafka: kafka.clone(), connection: None, has_lost_request: false }
     }
 
     /// Sends a request once.
-    pub(super) async fn attempt<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
+    pub async fn attempt<R: Request>(&mut self, version: i16, request: &R) -> Option<R::Response> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
@@ -91,7 +91,7 @@ impl Broker {
     }
 
     /// Repeats a request until it succeeds or fails for good.
-    pub(super) async fn call<R: Request>(
+    pub async fn call<R: Request>(
         &mut self,
         version: i16,
         request: &R,
@@ -113,12 +113,7 @@ impl Broker {
         }
     }
 
-    pub(super) async fn fetch(
-        &mut self,
-        (topic, partition): (&str, i32),
-        offset: i64,
-        is_committed_only: bool,
-    ) -> Fetched {
+    pub async fn fetch(&mut self, (topic, partition): (&str, i32), offset: i64, is_committed_only: bool) -> Fetched {
         let partitions = vec![FetchPartition {
             partition,
             fetch_offset: offset,
@@ -153,7 +148,7 @@ impl Broker {
     }
 
     /// Returns the values that a partition has now.
-    pub(super) async fn read_all(&mut self, partition: (&str, i32), from: i64, is_committed_only: bool) -> Vec<Bytes> {
+    pub async fn read_all(&mut self, partition: (&str, i32), from: i64, is_committed_only: bool) -> Vec<Bytes> {
         let mut values = Vec::new();
         let mut next = from;
         loop {
@@ -167,7 +162,7 @@ impl Broker {
     }
 
     /// Returns a group's offset for partition 0 of a topic once no transaction can change it, or 0.
-    pub(super) async fn stable_offset(&mut self, group: &str, topic: &str) -> i64 {
+    pub async fn stable_offset(&mut self, group: &str, topic: &str) -> i64 {
         let topics = Some(vec![OffsetFetchRequestTopic { name: topic.into(), partition_indexes: vec![0] }]);
         let request = OffsetFetchRequest { group_id: group.into(), topics, require_stable: true, ..Default::default() };
         let response = self.call(7, &request, |it| it.topics[0].partitions[0].error_code).await;
@@ -176,21 +171,21 @@ impl Broker {
 }
 
 /// One session of a transactional ID. Every error means that the session has ended.
-pub(super) struct Producer {
-    pub(super) broker: Broker,
+pub struct Producer {
+    pub broker: Broker,
     protocol: Protocol,
     transactional_id: String,
     id: i64,
     epoch: i16,
     sequences: BTreeMap<(&'static str, i32), i32>,
     /// The latest requests that succeeded, for a caller that delivers them again.
-    pub(super) last_produce: Option<(i16, ProduceRequest)>,
-    pub(super) last_offsets: Option<(i16, TxnOffsetCommitRequest)>,
-    pub(super) last_end: Option<(i16, EndTxnRequest)>,
+    pub last_produce: Option<(i16, ProduceRequest)>,
+    pub last_offsets: Option<(i16, TxnOffsetCommitRequest)>,
+    pub last_end: Option<(i16, EndTxnRequest)>,
 }
 
 impl Producer {
-    pub(super) async fn init(
+    pub async fn init(
         kafka: &Rc<KafkaWorkload>,
         id: &str,
         protocol: Protocol,
@@ -218,7 +213,7 @@ impl Producer {
     }
 
     /// Writes one record, and returns its offset.
-    pub(super) async fn produce(
+    pub async fn produce(
         &mut self,
         (topic, index): (&'static str, i32),
         key: &[u8],
@@ -243,7 +238,7 @@ impl Producer {
     }
 
     /// Returns the request for a record with the next sequence number.
-    pub(super) fn next_batch(&self, (topic, index): (&'static str, i32), key: &[u8], value: &[u8]) -> ProduceRequest {
+    pub fn next_batch(&self, (topic, index): (&'static str, i32), key: &[u8], value: &[u8]) -> ProduceRequest {
         let sequence = self.sequences.get(&(topic, index)).copied().unwrap_or(0);
         let mut batch = BytesMut::new();
         let mut writer = BatchWriter::new(&mut batch, 0);
@@ -259,7 +254,7 @@ impl Producer {
     }
 
     /// Commits a group's offset for partition 0 of a topic, as a part of the transaction.
-    pub(super) async fn commit_offset(&mut self, group: &str, topic: &str, offset: i64) -> Result<(), ErrorCode> {
+    pub async fn commit_offset(&mut self, group: &str, topic: &str, offset: i64) -> Result<(), ErrorCode> {
         if self.protocol == Protocol::Classic {
             let request = AddOffsetsToTxnRequest {
                 transactional_id: self.transactional_id.clone(),
@@ -284,7 +279,7 @@ impl Producer {
         Ok(())
     }
 
-    pub(super) async fn end(&mut self, committed: bool) -> Result<(), ErrorCode> {
+    pub async fn end(&mut self, committed: bool) -> Result<(), ErrorCode> {
         let transactional_id = self.transactional_id.clone();
         let request = EndTxnRequest { transactional_id, producer_id: self.id, producer_epoch: self.epoch, committed };
         let version = self.version(3, 5);

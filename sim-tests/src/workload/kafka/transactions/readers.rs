@@ -6,12 +6,12 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use weft_sdk::{Client, StartAt};
 
-use super::super::workload::now;
-use super::checker::Lookup;
 use super::client::Broker;
-use super::storm::{LATEST, LEDGER, LEDGER_PARTITIONS, Storm, WRITERS, decode};
 use super::writer;
-use crate::scenarios::ms;
+use super::{LATEST, LEDGER, LEDGER_PARTITIONS, Storm, WRITERS, decode};
+use crate::guarantees::p16_transactions::Lookup;
+use crate::workload::kafka::now;
+use crate::workload::ms;
 
 const KAFKA_CONSUMER: &str = "Kafka consumer";
 const OBSERVER: &str = "observer";

@@ -16,31 +16,31 @@ use turmoil::net::TcpListener;
 use weft_proto::v1::Error;
 use weft_sdk::calls::{QueuedCall, SubmitCallRequest};
 use weft_sdk::{Client, ConfigureServiceRequest, DurableCalls, Policy};
-use weft_sim::cluster::CLIENTS;
-use weft_sim::history::{History, HistoryEvent};
-use weft_sim::workload::{WorkloadContext, dial};
 
-use crate::scenarios::ms;
+use crate::cluster::CLIENTS;
+use crate::history::{History, HistoryEvent};
+use crate::workload::ms;
+use crate::workload::{WorkloadContext, dial};
 
-pub(super) const SERVICE: &str = "sim.Bank";
-pub(super) const HOUR_MS: u32 = 3_600_000;
+pub const SERVICE: &str = "sim.Bank";
+pub const HOUR_MS: u32 = 3_600_000;
 const PORTS: [u16; 2] = [9000, 9001];
 
 /// A request. The response is the number of its run.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Transfer {
+pub struct Transfer {
     /// The idempotency key.
-    pub(super) key: u64,
-    pub(super) work_ms: u64,
+    pub key: u64,
+    pub work_ms: u64,
     /// The instance resets the call after it has run.
-    pub(super) aborts: bool,
-    pub(super) idempotent: bool,
+    pub aborts: bool,
+    pub idempotent: bool,
     /// The instance declines the call until `turmoil::elapsed` reaches this.
-    pub(super) ready_at_ms: u64,
+    pub ready_at_ms: u64,
 }
 
 impl Transfer {
-    pub(super) fn new(key: u64) -> Transfer {
+    pub fn new(key: u64) -> Transfer {
         Transfer { key, ..Transfer::default() }
     }
 
@@ -56,7 +56,7 @@ impl Transfer {
     }
 
     /// Returns the submission with the `weft-key` `order`.
-    pub(super) fn queued(self, order: u64) -> SubmitCallRequest {
+    pub fn queued(self, order: u64) -> SubmitCallRequest {
         SubmitCallRequest {
             service: SERVICE.into(),
             method: self.method().into(),
@@ -69,17 +69,17 @@ impl Transfer {
 }
 
 /// Returns the run that a queued call's response comes from.
-pub(super) fn run_of(call: &QueuedCall) -> Option<u64> {
+pub fn run_of(call: &QueuedCall) -> Option<u64> {
     Some(u64::from_be_bytes(*call.response.as_ref()?.body.first_chunk()?))
 }
 
 /// Returns how often the call with a key has run.
-pub(super) fn runs(shared: &WorkloadContext, wanted: u64) -> usize {
+pub fn runs(shared: &WorkloadContext, wanted: u64) -> usize {
     let entries = shared.history.entries();
     entries.iter().filter(|it| matches!(it.what, HistoryEvent::DurableBegan { key, .. } if key == wanted)).count()
 }
 
-pub(super) fn settings(durable: DurableCalls) -> ConfigureServiceRequest {
+pub fn settings(durable: DurableCalls) -> ConfigureServiceRequest {
     ConfigureServiceRequest {
         service: SERVICE.into(),
         create: true,
@@ -92,7 +92,7 @@ pub(super) fn settings(durable: DurableCalls) -> ConfigureServiceRequest {
 }
 
 /// Starts two instances, and creates their service without registering them.
-pub(super) async fn start(shared: &WorkloadContext, durable: DurableCalls) -> Result<Client> {
+pub async fn start(shared: &WorkloadContext, durable: DurableCalls) -> Result<Client> {
     let next_run = Rc::new(Cell::new(0));
     for port in PORTS {
         spawn_local(listen(TcpListener::bind(("0.0.0.0", port)).await?, shared.history.clone(), next_run.clone()));
@@ -105,7 +105,7 @@ pub(super) async fn start(shared: &WorkloadContext, durable: DurableCalls) -> Re
 }
 
 /// Registers the instances, each through another node.
-pub(super) async fn register(shared: &WorkloadContext) {
+pub async fn register(shared: &WorkloadContext) {
     for (node, port) in PORTS.into_iter().enumerate() {
         let services = shared.connect_with_retry(node).await.services();
         let instance = services.instance(SERVICE, &format!("{}:{port}", turmoil::lookup(CLIENTS))).ttl(Duration::ZERO);
@@ -171,7 +171,7 @@ async fn read(mut body: RecvStream) -> Result<(Bytes, HeaderMap)> {
 
 /// Makes a keyed call through one node, on a new connection. Returns the number of the run or Weft's error, and fails if neither
 /// arrives within `patience`.
-pub(super) async fn call(
+pub async fn call(
     server: &str,
     transfer: Transfer,
     token: Option<&str>,

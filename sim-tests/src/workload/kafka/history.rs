@@ -4,13 +4,13 @@ use std::time::Duration;
 
 /// Identifies a record within its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct RecordId {
-    pub(super) producer: u32,
-    pub(super) sequence: i32,
+pub struct RecordId {
+    pub producer: u32,
+    pub sequence: i32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CommitOutcome {
+pub enum CommitOutcome {
     Accepted,
     Rejected,
     /// The response was a retriable error, or there was none.
@@ -18,7 +18,7 @@ pub(super) enum CommitOutcome {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Operation {
+pub enum Operation {
     /// A Produce response acknowledged these records at consecutive offsets.
     Produce {
         partition: i32,
@@ -72,19 +72,19 @@ pub(super) enum Operation {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub struct Entry {
     /// The simulated time at which the request was sent.
-    pub(super) began: Duration,
+    pub began: Duration,
     /// `Duration::MAX` if the client stopped waiting for the response, so that the request may take effect at any later time.
-    pub(super) ended: Duration,
-    pub(super) operation: Operation,
+    pub ended: Duration,
+    pub operation: Operation,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct KafkaHistory {
-    pub(super) entries: Vec<Entry>,
+pub struct KafkaHistory {
+    pub entries: Vec<Entry>,
     /// Each partition's records and their offsets, read after the last fault.
-    pub(super) logs: Vec<Vec<(i64, RecordId)>>,
+    pub logs: Vec<Vec<(i64, RecordId)>>,
     /// The time from which no consumer may have to rejoin, if the scenario requires that.
-    pub(super) stable_from: Option<Duration>,
+    pub stable_from: Option<Duration>,
 }

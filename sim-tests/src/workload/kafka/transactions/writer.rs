@@ -5,20 +5,20 @@ use std::rc::Rc;
 use tokio::task::JoinSet;
 use weft_kafka_wire::ErrorCode;
 
-use super::super::workload::now;
-use super::checker::Attempt;
 use super::client::{Broker, Producer, Protocol};
-use super::storm::{LATEST, LEDGER, LEDGER_PARTITIONS, Storm, encode};
+use super::{LATEST, LEDGER, LEDGER_PARTITIONS, Storm, encode};
+use crate::guarantees::p16_transactions::Attempt;
+use crate::workload::kafka::now;
 
 const TIMEOUT_MS: i32 = 3_000;
 
 /// The writer's transactional ID, group and key.
-pub(super) fn name(writer: usize) -> String {
+pub fn name(writer: usize) -> String {
     format!("writer-{writer}")
 }
 
 /// Runs a writer until the workload stops producing. A second instance takes over from time to time, and makes the first a zombie.
-pub(super) async fn run(storm: Rc<Storm>, writer: usize) {
+pub async fn run(storm: Rc<Storm>, writer: usize) {
     let rival = async {
         while storm.kafka.producing.get() {
             storm.kafka.pause(2_000..6_000).await;

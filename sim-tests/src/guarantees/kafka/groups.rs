@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::kafka::history::{CommitOutcome, Entry, KafkaHistory, Operation};
+use crate::workload::kafka::history::{CommitOutcome, Entry, KafkaHistory, Operation};
 
 /// A committed offset is never lost and never goes backwards: a read returns the offset of a commit that was not overwritten.
 ///

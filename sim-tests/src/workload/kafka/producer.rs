@@ -12,7 +12,7 @@ use weft_kafka_wire::{ApiKey, ErrorCode};
 
 use super::client::{KafkaClient, REQUEST_TIMEOUT, Route};
 use super::history::{Operation, RecordId};
-use super::workload::{KafkaWorkload, PARTITIONS, TOPIC, now};
+use super::{KafkaWorkload, PARTITIONS, TOPIC, now};
 
 /// The most batches that Kafka allows an idempotent producer to have in flight for one partition.
 const IN_FLIGHT_MAX: u64 = 5;

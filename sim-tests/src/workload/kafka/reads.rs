@@ -8,7 +8,7 @@ use weft_kafka_wire::records::RecordBatch;
 
 use super::client::KafkaClient;
 use super::history::{Operation, RecordId};
-use super::workload::{GROUP, TOPIC, now};
+use super::{GROUP, TOPIC, now};
 
 /// Small enough that a consumer needs several fetches to catch up.
 const FETCH_BYTES_MAX: i32 = 2_000;

@@ -2,9 +2,10 @@
 
 mod groups;
 mod records;
+#[cfg(test)]
 mod tests;
 
-use super::history::{KafkaHistory, Operation};
+use crate::workload::kafka::history::{KafkaHistory, Operation};
 
 type Check = fn(&KafkaHistory) -> Vec<String>;
 
@@ -22,7 +23,7 @@ const CHECKS: [(&str, Check); 10] = [
 ];
 
 /// Returns each violation with the name of its check.
-pub(super) fn violations(history: &KafkaHistory) -> Vec<(&'static str, String)> {
+pub fn violations(history: &KafkaHistory) -> Vec<(&'static str, String)> {
     let run = |(name, check): (&'static str, Check)| check(history).into_iter().map(move |text| (name, text));
     CHECKS.into_iter().flat_map(run).collect()
 }

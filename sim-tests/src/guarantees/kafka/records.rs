@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::kafka::history::{KafkaHistory, Operation};
+use crate::workload::kafka::history::{KafkaHistory, Operation};
 
 /// Every acknowledged record is in the log.
 pub(super) fn lost_writes(history: &KafkaHistory) -> Vec<String> {

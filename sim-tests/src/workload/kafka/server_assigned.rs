@@ -11,7 +11,7 @@ use weft_kafka_wire::{ApiKey, ErrorCode, Uuid};
 use super::client::{KafkaClient, Route};
 use super::consumer::{Member, commit};
 use super::history::Operation;
-use super::workload::{GROUP, KafkaWorkload, TOPIC, now};
+use super::{GROUP, KafkaWorkload, TOPIC, now};
 
 /// The longest that the member reads one partition between two heartbeats.
 const READ_TIME_MAX: Duration = Duration::from_secs(1);

@@ -10,32 +10,32 @@ use weft_kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
 use weft_kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use weft_kafka_wire::{ApiKey, ErrorCode, Request, decode_response, encode_request};
 use weft_sdk::Io;
-use weft_sim::workload::dial;
 
 use super::history::Operation;
-use super::workload::{GROUP, KafkaWorkload, TOPIC, now};
+use super::{GROUP, KafkaWorkload, TOPIC, now};
+use crate::workload::dial;
 
 /// Much shorter than in real clients, because the simulated TCP never retransmits what a network partition dropped.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKOFF: Duration = Duration::from_millis(100);
 
 /// The broker that a client connects to.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Route {
+pub enum Route {
     /// The next node in turn, as behind a load balancer.
     AnyNode,
     Leader(i32),
     Coordinator,
 }
 
-pub(crate) struct Connection {
+pub struct Connection {
     io: Box<dyn Io>,
     correlation_id: i32,
 }
 
 impl Connection {
-    pub(crate) async fn open(address: String) -> Result<Self> {
+    pub async fn open(address: String) -> Result<Self> {
         Ok(Self { io: Box::new(dial(address).await?), correlation_id: 0 })
     }
 
@@ -44,7 +44,7 @@ impl Connection {
         self.exchange_as(R::KEY.newest_version_with_names(), requests, responses).await
     }
 
-    pub(super) async fn exchange_as<R: Request>(
+    pub async fn exchange_as<R: Request>(
         &mut self,
         version: i16,
         requests: &[R],
@@ -65,15 +65,15 @@ impl Connection {
         Ok(())
     }
 
-    pub(crate) async fn call<R: Request>(&mut self, request: R) -> Result<R::Response> {
+    pub async fn call<R: Request>(&mut self, request: R) -> Result<R::Response> {
         let mut responses = Vec::new();
         self.exchange(&[request], &mut responses).await?;
         Ok(responses.remove(0))
     }
 }
 
-pub(super) struct KafkaClient {
-    pub(super) workload: Rc<KafkaWorkload>,
+pub struct KafkaClient {
+    pub workload: Rc<KafkaWorkload>,
     route: Route,
     /// The node that the next lookup goes to.
     next_node: usize,
@@ -81,13 +81,13 @@ pub(super) struct KafkaClient {
 }
 
 impl KafkaClient {
-    pub(super) fn new(workload: &Rc<KafkaWorkload>, route: Route) -> Self {
+    pub fn new(workload: &Rc<KafkaWorkload>, route: Route) -> Self {
         let next_node = workload.random(0..workload.addresses.len() as u64) as usize;
         Self { workload: workload.clone(), route, next_node, connection: None }
     }
 
     /// Returns the address of the client's broker. Retries until a node reports one.
-    pub(super) async fn find_broker(&mut self) -> String {
+    pub async fn find_broker(&mut self) -> String {
         loop {
             self.next_node = (self.next_node + 1) % self.workload.addresses.len();
             let node = self.workload.addresses[self.next_node].clone();
@@ -100,7 +100,7 @@ impl KafkaClient {
     }
 
     /// Opens the connection if there is none, so that the time of the next request is the time at which it is sent.
-    pub(super) async fn connect(&mut self) {
+    pub async fn connect(&mut self) {
         while self.connection.is_none() {
             let address = self.find_broker().await;
             match timeout(CONNECT_TIMEOUT, Connection::open(address.clone())).await {
@@ -112,7 +112,7 @@ impl KafkaClient {
     }
 
     /// Sends pipelined requests, and returns the responses that arrive before the timeout or a connection failure.
-    pub(super) async fn pipeline<R: Request>(&mut self, requests: &[R], limit: Duration) -> Vec<R::Response> {
+    pub async fn pipeline<R: Request>(&mut self, requests: &[R], limit: Duration) -> Vec<R::Response> {
         self.connect().await;
         // If this future is dropped, the connection is closed with it, so no later request reads a stale response.
         let mut connection = self.connection.take().expect("the client is connected");
@@ -128,12 +128,12 @@ impl KafkaClient {
         responses
     }
 
-    pub(super) async fn call<R: Request>(&mut self, request: R) -> Option<R::Response> {
+    pub async fn call<R: Request>(&mut self, request: R) -> Option<R::Response> {
         self.pipeline(&[request], REQUEST_TIMEOUT).await.pop()
     }
 
     /// Returns whether `code` is a success. After an error, the client backs off and looks up its broker again.
-    pub(super) async fn succeeded(&mut self, api: ApiKey, code: ErrorCode) -> bool {
+    pub async fn succeeded(&mut self, api: ApiKey, code: ErrorCode) -> bool {
         if !code.is_error() {
             return true;
         }
@@ -146,7 +146,7 @@ impl KafkaClient {
         false
     }
 
-    pub(super) fn disconnect(&mut self) {
+    pub fn disconnect(&mut self) {
         self.connection = None;
     }
 }

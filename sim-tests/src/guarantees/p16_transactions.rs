@@ -4,42 +4,42 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Identifies a record: the index of its attempt, and its position in that attempt.
-pub(super) type RecordId = (u32, u32);
+pub type RecordId = (u32, u32);
 
 /// One transaction, as its producer experienced it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Attempt {
-    pub(super) writer: usize,
+pub struct Attempt {
+    pub writer: usize,
     /// The offset that it commits: one more than the writer's previous committed transaction.
-    pub(super) step: i64,
+    pub step: i64,
     /// The number of its acknowledged records.
-    pub(super) records: u32,
-    pub(super) commit_sent: Option<Duration>,
-    pub(super) commit_acknowledged: Option<Duration>,
+    pub records: u32,
+    pub commit_sent: Option<Duration>,
+    pub commit_acknowledged: Option<Duration>,
 }
 
 /// A key lookup of a writer's latest attempt.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Lookup {
-    pub(super) writer: usize,
-    pub(super) began: Duration,
-    pub(super) found: Option<u32>,
+pub struct Lookup {
+    pub writer: usize,
+    pub began: Duration,
+    pub found: Option<u32>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct TransactionHistory {
-    pub(super) attempts: Vec<Attempt>,
+pub struct TransactionHistory {
+    pub attempts: Vec<Attempt>,
     /// For each reader, when it first saw each record.
-    pub(super) seen: BTreeMap<&'static str, BTreeMap<RecordId, Duration>>,
-    pub(super) lookups: Vec<Lookup>,
+    pub seen: BTreeMap<&'static str, BTreeMap<RecordId, Duration>>,
+    pub lookups: Vec<Lookup>,
     /// All records that a `read_committed` consumer finds at the end, with any duplicates.
-    pub(super) log: Vec<RecordId>,
+    pub log: Vec<RecordId>,
     /// Each writer's committed offset at the end.
-    pub(super) offsets: Vec<i64>,
+    pub offsets: Vec<i64>,
 }
 
 impl TransactionHistory {
-    pub(super) fn violations(&self) -> Vec<String> {
+    pub fn violations(&self) -> Vec<String> {
         let mut visible = BTreeMap::<u32, Vec<u32>>::new();
         for (attempt, position) in &self.log {
             visible.entry(*attempt).or_default().push(*position);
@@ -104,7 +104,7 @@ impl TransactionHistory {
     }
 
     /// Whether a reader has seen all of `records`.
-    pub(super) fn has_seen(&self, reader: &str, records: &BTreeSet<RecordId>) -> bool {
+    pub fn has_seen(&self, reader: &str, records: &BTreeSet<RecordId>) -> bool {
         self.seen.get(reader).is_some_and(|seen| records.iter().all(|record| seen.contains_key(record)))
     }
 }

@@ -17,9 +17,9 @@ use weft_kafka_wire::{ApiKey, ErrorCode};
 
 use super::client::{KafkaClient, REQUEST_TIMEOUT, Route};
 use super::history::{CommitOutcome, Operation};
-use super::workload::{GROUP, KafkaWorkload, PARTITIONS, TOPIC, now};
+use super::{GROUP, KafkaWorkload, PARTITIONS, TOPIC, now};
 
-pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+pub const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(5);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::violations;
-use crate::kafka::history::{CommitOutcome, Entry, KafkaHistory, Operation, RecordId};
-use crate::scenarios::ms;
+use crate::workload::kafka::history::{CommitOutcome, Entry, KafkaHistory, Operation, RecordId};
+use crate::workload::ms;
 
 fn id(sequence: i32) -> RecordId {
     RecordId { producer: 0, sequence }

@@ -1,0 +1,40 @@
+//! Clients that compete for a lock. `guarantees::p13_key_expiry` checks their history.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use weft_sdk::KeyValue;
+
+use super::{Phase, WorkloadContext, ms};
+use crate::history::HistoryEvent;
+
+/// The lock's key.
+pub(super) const KEY: &str = "leader";
+/// The lock's time to live.
+pub const TTL: Duration = ms(2_000);
+/// Longer than the time to live, so that a holder depends on renewals.
+const HOLDS: Duration = ms(5_000);
+
+/// Takes the lock repeatedly until the storm ends. Returns how often it was lost.
+pub async fn compete(shared: &WorkloadContext, store: KeyValue, name: String) -> u64 {
+    let mut losses = 0;
+    loop {
+        let lock = tokio::select! {
+            biased;
+            () = shared.reached(Phase::Drain) => return losses,
+            lock = store.lock(KEY).holder(name.clone()).acquire() => lock.expect("acquiring waits through failures"),
+        };
+        let acquired = Instant::now();
+        while lock.is_held() && acquired.elapsed() < HOLDS {
+            shared.history.add(&name, HistoryEvent::LockHeld { token: lock.token() });
+            sleep(ms(20)).await;
+        }
+        if !lock.is_held() {
+            timeout(ms(10), lock.lost()).await.expect("the loss is signalled");
+            losses += 1;
+        }
+        // After a failure, the lock expires.
+        let _ = lock.release().await;
+        sleep(ms(300)).await;
+    }
+}
