@@ -65,6 +65,12 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     tokio::task::spawn_blocking(work).await.expect("the work does not panic, and is never aborted")
 }
 
+/// Runs work that hashes `bytes`. Small objects are hashed in place, which keeps simulated backups deterministic.
+async fn run_hashing<T: Send + 'static>(bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
+    const IN_PLACE_BYTES_MAX: usize = 1 << 20;
+    if bytes <= IN_PLACE_BYTES_MAX { work() } else { run_blocking(work).await }
+}
+
 /// Lists the backups in a location, oldest first.
 ///
 /// # Errors

@@ -83,7 +83,7 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
 /// Collects batches into an object.
 #[derive(Default)]
 pub(crate) struct ObjectWriter {
-    bytes: BytesMut,
+    pub(crate) bytes: BytesMut,
     first: u64,
     events: u64,
     last: Option<Header>,

@@ -10,7 +10,7 @@ use crate::export::Pending;
 use crate::manifest::Partition;
 use crate::object::{Object, ObjectWriter, chain};
 use crate::retention_hold::RetentionHold;
-use crate::{BackupLocation, Progress, WaitNotice, location, run_blocking};
+use crate::{BackupLocation, Progress, WaitNotice, location, run_hashing};
 
 /// The backup of one partition.
 pub(crate) struct PartitionBackup {
@@ -226,7 +226,7 @@ impl PartitionBackup {
     ) -> Result<Option<Object>, Error> {
         let mut full = std::mem::take(writer);
         writer.omits_events = full.omits_events;
-        let Some((object, bytes)) = run_blocking(move || full.finish()).await else { return Ok(None) };
+        let Some((object, bytes)) = run_hashing(full.bytes.len(), move || full.finish()).await else { return Ok(None) };
         self.written += object.bytes;
         self.location.put(&location::object(&directory, self.partition as usize, &object), bytes).await?;
         Ok(Some(object))

@@ -5,7 +5,7 @@ use weft_batch::{Batch, RESTORE_BATCHES_MAX};
 
 use crate::error::Error;
 use crate::object::{Object, batches};
-use crate::{BackupLocation, location, run_blocking};
+use crate::{BackupLocation, location, run_hashing};
 
 /// The size of a request, unless a single batch is larger.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -22,7 +22,7 @@ pub(super) async fn read_object(
         |why: String| Error::Damaged(format!("{path}: {why}; `weft backup verify` lists all corrupt objects"));
     let bytes = location.get(&path).await?.ok_or_else(|| damaged("it is missing".to_owned()))?;
     let object = object.clone();
-    run_blocking(move || object.check(&bytes).and_then(|()| batches(bytes))).await.map_err(damaged)
+    run_hashing(bytes.len(), move || object.check(&bytes).and_then(|()| batches(bytes))).await.map_err(damaged)
 }
 
 /// Returns the batches of an object without the events below `start`. After a truncation, that can be within a batch.
