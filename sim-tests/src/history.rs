@@ -7,7 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::Serialize;
 
+use crate::guarantees::p16_transactions::TransactionHistory;
+use crate::mix::Activity;
+use crate::plan::Expectation;
 use crate::trace;
+use crate::workload::kafka::history::KafkaHistory;
 
 /// One observation in the history.
 #[derive(Clone, Debug, Serialize)]
@@ -34,6 +38,27 @@ pub type DeliveryOrder = (u32, u32);
 pub enum HistoryEvent {
     /// A fault began or ended, or a process started or exited.
     Fault { text: String },
+    /// The plan's expectation applies from here on.
+    Expecting { expects: Expectation },
+    /// An operator completed an action.
+    Operated { action: Activity, subject: String },
+    /// An operator is about to add partitions to a topic, which moves its keys.
+    AddingPartitions { topic: String },
+    /// A client got an error that no other entry records, and that it did not provoke.
+    ClientError { error: String },
+    /// The history of the Kafka producers and their group.
+    KafkaGroups {
+        #[serde(skip)]
+        history: Arc<KafkaHistory>,
+    },
+    /// The history of the Kafka transactions.
+    Transactions {
+        #[serde(skip)]
+        history: Arc<TransactionHistory>,
+    },
+    /// A backup that began at `began_us` was restored. `contents` describes the copy as other entries describe the cluster at the end,
+    /// with an `AckOk` for each event that the group has passed.
+    Restored { backup: usize, began_us: u64, has_warnings: bool, contents: Vec<HistoryEvent> },
     /// A publish was sent for the first time.
     PublishInvoke { id: u64, key: String, idempotent: bool },
     /// The publish has a receipt.
@@ -163,6 +188,12 @@ impl History {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Whether a matching observation was recorded at or after `since_us`.
+    pub(crate) fn has_since(&self, since_us: u64, is_wanted: impl Fn(&HistoryEvent) -> bool) -> bool {
+        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.iter().any(|entry| entry.at_us >= since_us && is_wanted(&entry.what))
+    }
+
     /// Writes all entries as JSON lines.
     pub fn write(&self, path: &Path) -> std::io::Result<()> {
         let mut file = std::io::BufWriter::new(std::fs::File::create(path)?);
@@ -181,4 +212,13 @@ pub fn final_log(entries: &[Entry]) -> BTreeMap<LogPosition, u64> {
         _ => None,
     });
     finals.collect()
+}
+
+/// Returns the topics whose keys may have moved. A key has no order between its old and its new partition.
+pub fn grown_topics(entries: &[Entry]) -> Vec<&str> {
+    let topics = entries.iter().filter_map(|entry| match &entry.what {
+        HistoryEvent::AddingPartitions { topic } => Some(topic.as_str()),
+        _ => None,
+    });
+    topics.collect()
 }

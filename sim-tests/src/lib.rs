@@ -9,6 +9,8 @@
 //! 3. Drain: the faults are healed, and the consumer group catches up.
 //! 4. Read: the final log is read from the shard leaders, and then from each node's disk.
 //!
+//! [`mix`] derives the plan of a random seed, with a subset of all workloads and operator actions.
+//!
 //! Clients record every request and result in a [`history::History`]. The checkers in [`guarantees`] examine it
 //! afterwards.
 //!
@@ -25,6 +27,7 @@ mod file_faults;
 pub mod guarantees;
 pub mod history;
 pub mod host;
+pub mod mix;
 pub mod net;
 mod network;
 mod node;

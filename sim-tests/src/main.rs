@@ -7,18 +7,21 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use clap::{Parser, Subcommand};
-use weft_sim::guarantees::p18_zone_loss;
+use clap::{Parser, Subcommand, ValueEnum};
+use tracing_subscriber::fmt::format::Writer;
+use weft_sim::guarantees::coverage::{Counts, Coverage, LONG_RUN_SEEDS};
+use weft_sim::mix::{self, Activity};
 use weft_sim::plan::Plan;
 use weft_sim::run::{Outputs, RunReport, run};
-use weft_sim::zones;
 
-/// A run takes seconds, so one that has used this much CPU time is stuck in a loop. Its output is too small to fill the
+/// A run takes about a minute, so one that has used this much CPU time is stuck in a loop. Its output is too small to fill the
 /// pipes, which are read only after it exits.
-const WORK_MAX: Duration = Duration::from_secs(120);
+const WORK_MAX: Duration = Duration::from_secs(600);
 /// A run that has used no CPU time for this long is deadlocked. Even on a loaded machine, a runnable process is
 /// scheduled sooner.
 const IDLE_MAX: Duration = Duration::from_secs(60);
+/// A run with this time limit counts as long, however few seeds it completes.
+const LONG_RUN_MINUTES: u64 = 15;
 /// Clock ticks per second in /proc: the same on every Linux.
 const TICKS_PER_S: f64 = 100.0;
 
@@ -33,7 +36,7 @@ struct Args {
 enum Action {
     /// Runs one seed, or a range of them.
     Run(RunArgs),
-    /// Runs one seed twice, in separate processes, and compares the hashes of their traffic.
+    /// Runs one seed twice, in separate processes. Both must pass, with the same hash of their traffic.
     Meta {
         /// The seed to run.
         #[arg(long, default_value_t = 1)]
@@ -55,9 +58,12 @@ struct RunArgs {
     /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Injects no faults.
+    /// Runs only the basic workload, without faults.
     #[arg(long)]
     calm: bool,
+    /// Omits these workloads and operator actions, to narrow down a failure.
+    #[arg(long, value_delimiter = ',', value_name = "ACTIVITIES")]
+    without: Vec<Activity>,
     /// Writes the history of one seed here, as JSON lines.
     #[arg(long)]
     history: Option<PathBuf>,
@@ -89,28 +95,35 @@ fn run_seed(seed: u64, args: &RunArgs) -> Result<ExitCode> {
     eprintln!("seed {seed}: rerun with `cargo xtask sim --seed {seed}`");
     if let Some(filter) = &args.log {
         let filter = tracing_subscriber::EnvFilter::try_new(filter).context("--log")?;
+        let time: fn(&mut Writer<'_>) -> std::fmt::Result =
+            |writer| write!(writer, "{:?}", turmoil::sim_elapsed().unwrap_or_default());
         tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_writer(std::io::stderr)
-            .without_time()
+            .with_timer(time)
             .with_ansi(false)
             .init();
     }
-    let is_outage = !args.calm && zones::is_outage_seed(seed);
-    let plan = match (args.calm, is_outage) {
-        (true, _) => Plan::calm(seed),
-        (_, true) => zones::outage_plan(seed),
-        _ => Plan::of(seed),
-    };
-    let mut verdict = run(&plan, &Outputs { history: args.history.clone(), trace: args.trace.clone() })?;
-    if is_outage {
-        verdict.broken.extend(p18_zone_loss::check(&verdict.history));
-    }
+    let plan = if args.calm { Plan::calm(seed) } else { mix::plan(seed, &args.without) };
+    eprintln!("{} nodes, expecting {:?}, with {}", plan.nodes, plan.expects, names(&plan.activities));
+    let verdict = run(&plan, &Outputs { history: args.history.clone(), trace: args.trace.clone() })?;
     if !verdict.broken.is_empty() {
         plan.settings.iter().for_each(|(key, value)| eprintln!("setting: {key} = {value}"));
     }
     println!("{}", serde_json::to_string(&verdict)?);
     Ok(exit_code(&verdict))
+}
+
+/// Returns activities as `--without` takes them.
+fn names<'a>(activities: impl IntoIterator<Item = &'a Activity>) -> String {
+    let values = activities.into_iter().filter_map(Activity::to_possible_value);
+    values.map(|value| value.get_name().to_owned()).collect::<Vec<_>>().join(",")
+}
+
+/// Returns the counts in a seed's line of JSON. A seed that crashed has none.
+fn counts_of(line: &str) -> Counts {
+    let report: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
+    serde_json::from_value(report["checked"].clone()).unwrap_or_default()
 }
 
 fn exit_code(verdict: &RunReport) -> ExitCode {
@@ -127,11 +140,14 @@ fn cpu_time(process: u32) -> Option<Duration> {
 }
 
 /// Runs one seed in a child process. Returns whether it passed, and its line of JSON or its error output.
-fn run_in_child(seed: u64, calm: bool) -> Result<(bool, String)> {
+fn run_in_child(seed: u64, calm: bool, without: &[Activity]) -> Result<(bool, String)> {
     let mut command = Command::new(std::env::current_exe().context("find this executable")?);
     command.args(["run", "--seed", &seed.to_string()]).stdin(Stdio::null()).stderr(Stdio::piped());
     if calm {
         command.arg("--calm");
+    }
+    if !without.is_empty() {
+        command.args(["--without", &names(without)]);
     }
     let mut process = command.stdout(Stdio::piped()).spawn().context("start a run")?;
     let mut worked = Duration::ZERO;
@@ -162,6 +178,7 @@ fn run_seeds(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
     let next = AtomicU64::new(seeds.start);
     let passed = AtomicUsize::new(0);
     let failed: Mutex<Vec<u64>> = Mutex::new(Vec::new());
+    let coverage = Mutex::new(Coverage::default());
     std::thread::scope(|scope| {
         for _ in 0..args.jobs.max(1) {
             scope.spawn(|| {
@@ -172,7 +189,11 @@ fn run_seeds(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
                     if seed >= seeds.end || is_out_of_time {
                         return;
                     }
-                    match run_in_child(seed, args.calm) {
+                    let outcome = run_in_child(seed, args.calm, &args.without);
+                    if let Ok((_, line)) = &outcome {
+                        coverage.lock().expect("no thread panics").add(counts_of(line));
+                    }
+                    match outcome {
                         Ok((true, line)) => {
                             println!("{line}");
                             passed.fetch_add(1, Ordering::Relaxed);
@@ -193,13 +214,22 @@ fn run_seeds(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
     let mut failed = failed.into_inner().expect("no thread panics");
     failed.sort_unstable();
     let seconds = started.elapsed().as_secs_f64();
-    println!("sim: {} seeds passed, {} failed {failed:?} in {seconds:.1} s", passed.into_inner(), failed.len());
+    let passed = passed.into_inner();
+    let coverage = coverage.into_inner().expect("no thread panics");
+    println!("{coverage}sim: {passed} seeds passed, {} failed {failed:?} in {seconds:.1} s", failed.len());
+
+    let is_long = passed + failed.len() >= LONG_RUN_SEEDS || args.minutes >= Some(LONG_RUN_MINUTES);
+    if is_long && !args.calm && args.without.is_empty() {
+        let gaps = coverage.gaps();
+        ensure!(gaps.is_empty(), "no seed had any of these, so repair their workloads or run more seeds: {gaps:?}");
+    }
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn meta(seed: u64) -> Result<ExitCode> {
     let hash = || -> Result<serde_json::Value> {
-        let (_, line) = run_in_child(seed, false)?;
+        let (passed, line) = run_in_child(seed, false, &[])?;
+        ensure!(passed, "seed {seed} failed: {line}");
         let verdict: serde_json::Value = serde_json::from_str(&line).with_context(|| format!("read `{line}`"))?;
         Ok(serde_json::json!([verdict["hash"], verdict["messages"], verdict["stored"]]))
     };

@@ -1,15 +1,17 @@
 //! The plan of a run: the cluster size, the workload options and the fault schedule, all derived from a seed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 use weft_cluster_registry::registry::limits::FEATURE_LEVEL;
 
+use crate::mix::Activity;
 use crate::settings::{self, Setting};
 
 /// The minimum duration of the fault phase.
-const STORM: Duration = Duration::from_secs(15);
+pub(crate) const STORM: Duration = Duration::from_secs(15);
 
 /// How long the node that a `Fault::Challenge` kills stays down. Writes must resume without it.
 pub const CHALLENGE_DOWNTIME: Duration = Duration::from_secs(5);
@@ -80,6 +82,24 @@ pub struct Plan {
     pub accept_timeout: Option<Duration>,
     /// Further configuration of all nodes.
     pub settings: Vec<Setting>,
+    /// The optional workloads and operator actions. Set them with [`Plan::with_activities`].
+    pub activities: BTreeSet<Activity>,
+    /// Multiplies the pauses of the basic publishers and callers, which leaves CPU time for other workloads.
+    pub slowdown: u32,
+    /// What clients may expect, beyond the guarantees that hold under all faults.
+    pub expects: Expectation,
+}
+
+/// The availability that a plan requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Expectation {
+    /// Any request may fail during the storm.
+    Recovery,
+    /// Only a zone fails, so writes must continue (P17).
+    ZoneTolerance,
+    /// All disruptions are planned, so no client may get an error (P10).
+    NoErrors,
 }
 
 /// How consumers of the group behave while the storm lasts.
@@ -252,6 +272,9 @@ impl Plan {
             in_flight_max: if seed % 3 == 1 { [4, 2, 8][(seed / 3 % 3) as usize] } else { 1 },
             accept_timeout: None,
             settings: Vec::new(),
+            activities: BTreeSet::new(),
+            slowdown: 1,
+            expects: Expectation::Recovery,
         };
         plan.draw_faults(&mut rng);
         // Each of these has its own generator, so that adding one does not change the other faults of a seed.
@@ -316,6 +339,9 @@ impl Plan {
             in_flight_max: 1,
             accept_timeout: None,
             settings: Vec::new(),
+            activities: BTreeSet::new(),
+            slowdown: 1,
+            expects: Expectation::Recovery,
         }
     }
 
@@ -458,7 +484,7 @@ impl Plan {
             Fault::Clock { node, .. } => Some(*node),
             _ => None,
         });
-        jumped.collect::<std::collections::BTreeSet<_>>().len() <= 1
+        jumped.collect::<BTreeSet<_>>().len() <= 1
     }
 
     /// Returns the number of nodes that bootstrap the cluster.

@@ -3,13 +3,15 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use serde::Serialize;
 
 use crate::cluster::{CLIENTS, Cluster};
 use crate::file_faults::FileFaults;
+use crate::guarantees::coverage::{self, Counts};
 use crate::history::{Entry, History, HistoryEvent};
-use crate::plan::Plan;
+use crate::mix::Activity;
+use crate::plan::{Expectation, Plan};
 use crate::workload::{self, Phase, WorkloadContext};
 use crate::{entropy, guarantees, trace};
 
@@ -17,6 +19,8 @@ use crate::{entropy, guarantees, trace};
 const BOOTSTRAP_MAX: Duration = Duration::from_secs(60);
 /// The simulated time allowed after the storm for delivering and reading all events.
 const DRAIN_MAX: Duration = Duration::from_secs(120);
+/// The simulated time by which restarts and a drain may prolong the storm.
+const MAINTENANCE_MAX: Duration = Duration::from_secs(90);
 /// How long the cluster idles before the disks are compared.
 const REST: Duration = Duration::from_secs(4);
 /// The idle time if the plan requires repairs: a scrub must find the corruption, and the replicas are rebuilt one by
@@ -43,6 +47,8 @@ pub struct RunReport {
     pub simulated_s: f64,
     /// Wall-clock seconds.
     pub seconds: f64,
+    /// How much each checker had to check.
+    pub checked: Counts,
     /// The violations of guarantees, or the reason why the run did not finish.
     pub broken: Vec<String>,
     /// The full history.
@@ -91,6 +97,7 @@ pub fn run(plan: &Plan, outputs: &Outputs) -> Result<RunReport> {
         faults: count(|entry| matches!(entry.what, HistoryEvent::Fault { .. })),
         simulated_s,
         seconds: (started.elapsed().as_secs_f64() * 10.0).round() / 10.0,
+        checked: coverage::count(&entries),
         broken: shortened(broken),
         history: entries,
     })
@@ -110,11 +117,13 @@ fn run_phases(plan: &Plan, cluster: &mut Cluster<'_>, history: &History) -> Resu
     let shared = WorkloadContext::new(plan, cluster.client_addresses(), cluster.instance_addresses(), history.clone());
     let clients = shared.clone();
     let partitions = plan.partitions;
-    cluster.sim.client(CLIENTS, async move { Ok(workload::run_clients(clients, partitions).await?) });
+    cluster.sim.client(CLIENTS, async move {
+        Ok(workload::run_clients(clients, partitions).await.map_err(|error| format!("{error:#}"))?)
+    });
 
     run_until_phase(cluster, &shared, Phase::Storm, BOOTSTRAP_MAX, false)?;
     cluster.begin();
-    run_storm(plan, cluster, history)?;
+    run_storm(plan, cluster, &shared)?;
     cluster.heal();
     shared.phase.send_replace(Phase::Drain);
     cluster.sim.client("drain", {
@@ -130,18 +139,34 @@ fn run_phases(plan: &Plan, cluster: &mut Cluster<'_>, history: &History) -> Resu
     crate::ondisk::read(plan, cluster, history)
 }
 
-fn run_storm(plan: &Plan, cluster: &mut Cluster<'_>, history: &History) -> Result<()> {
-    if !plan.damages_files {
-        return run_for(cluster, plan.storm, true);
-    }
-    let mut faults = FileFaults::new(plan, cluster, history);
+fn run_storm(plan: &Plan, cluster: &mut Cluster<'_>, shared: &WorkloadContext) -> Result<()> {
+    let mut files = plan.damages_files.then(|| FileFaults::new(plan, cluster, &shared.history));
     let end = cluster.sim.elapsed() + plan.storm;
-    while cluster.sim.elapsed() < end {
-        cluster.tick(true)?;
-        faults.tick(cluster.sim.elapsed());
+    while cluster.sim.elapsed() < end || is_in_maintenance(plan, shared) {
+        tick(cluster, shared, true)?;
+        if let Some(files) = &mut files {
+            files.tick(cluster.sim.elapsed());
+        }
+        ensure!(cluster.sim.elapsed() < end + MAINTENANCE_MAX, "stuck: a restart or a drain does not finish");
     }
-    faults.reveal();
+    if let Some(files) = files {
+        files.reveal();
+    }
     Ok(())
+}
+
+/// Whether the clients must keep running, so that P10 is checked to the end of the restarts and the drain.
+fn is_in_maintenance(plan: &Plan, shared: &WorkloadContext) -> bool {
+    let disruptions = [Activity::RestartNodes, Activity::RestartInstances, Activity::Drain];
+    plan.expects == Expectation::NoErrors && disruptions.iter().any(|it| shared.operations().unfinished.contains(it))
+}
+
+/// Advances the simulation, and carries out the operator's stops.
+fn tick(cluster: &mut Cluster<'_>, shared: &WorkloadContext, storm: bool) -> Result<()> {
+    for fault in shared.operations().requested.drain(..) {
+        cluster.inject(fault);
+    }
+    cluster.tick(storm).map(drop)
 }
 
 fn run_until_phase(
@@ -153,9 +178,11 @@ fn run_until_phase(
 ) -> Result<()> {
     let deadline = cluster.sim.elapsed() + timeout;
     while *shared.phase.borrow() < phase {
-        cluster.tick(storm)?;
+        tick(cluster, shared, storm)?;
         if cluster.sim.elapsed() > deadline {
-            bail!("stuck: still in phase {:?} after {timeout:?} of simulated time", *shared.phase.borrow());
+            let phase = *shared.phase.borrow();
+            let unfinished = &shared.operations().unfinished;
+            bail!("stuck: still in phase {phase:?} after {timeout:?} of simulated time; unfinished: {unfinished:?}");
         }
     }
     Ok(())

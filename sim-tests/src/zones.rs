@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 
-use crate::plan::{Fault, Plan};
+use crate::plan::{Expectation, Fault, Plan};
 
 /// A node's zone is its number modulo this.
 const ZONES: usize = 3;
@@ -20,7 +20,7 @@ pub fn is_outage_seed(seed: u64) -> bool {
     seed % 11 == 8
 }
 
-/// Derives a plan with one long outage from a seed. `guarantees::p18_zone_loss` applies to it.
+/// Derives a plan with one long outage from a seed. `guarantees::p17_zone_loss` applies to it.
 pub fn outage_plan(seed: u64) -> Plan {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x20E5);
     let ms = Duration::from_millis;
@@ -73,6 +73,7 @@ pub fn outage_plan(seed: u64) -> Plan {
         storm,
         forget_after,
         settings,
+        expects: Expectation::ZoneTolerance,
         ..Plan::calm(seed)
     }
 }

@@ -1,14 +1,17 @@
 //! One checker per guarantee. Each reads the history and returns the violations.
 
+pub mod coverage;
 pub mod handled;
 pub mod kafka;
+pub mod p10_graceful;
 pub mod p11_owned_keys;
 pub mod p12_outputs;
 pub mod p13_key_expiry;
 pub mod p14_keyed_calls;
 pub mod p15_queued_calls;
 pub mod p16_transactions;
-pub mod p18_zone_loss;
+pub mod p17_zone_loss;
+pub mod p18_backups;
 pub mod p1_durable;
 pub mod p2_identical;
 pub mod p3_once_in;
@@ -21,34 +24,124 @@ pub mod p9_no_silent_corruption;
 pub mod repair;
 pub mod tolerance;
 
-use crate::history::Entry;
+use crate::history::{Entry, HistoryEvent};
+use crate::plan::Expectation;
+
+/// A guarantee's checker.
+struct Checker {
+    guarantee: &'static str,
+    check: fn(&[Entry]) -> Vec<String>,
+    /// Each kind of thing that it checks, with a function that counts those in a history.
+    subjects: &'static [(&'static str, fn(&[Entry]) -> usize)],
+}
+
+/// Expands to a function that counts the entries that match a pattern.
+macro_rules! count {
+    ($pattern:pat $(if $guard:expr)?) => {
+        |entries| entries.iter().filter(|entry| matches!(&entry.what, $pattern $(if $guard)?)).count()
+    };
+}
+
+const CHECKERS: &[Checker] = {
+    use HistoryEvent::*;
+    &[
+        Checker { guarantee: "repair", check: repair::check, subjects: &[("damaged files", repair::damaged_files)] },
+        Checker { guarantee: "P1", check: p1_durable::check, subjects: &[("receipts", count!(PublishOk { .. }))] },
+        Checker {
+            guarantee: "P2",
+            check: p2_identical::check,
+            subjects: &[("events on disks", count!(OnDisk { .. }))],
+        },
+        Checker {
+            guarantee: "P3",
+            check: p3_once_in::check,
+            subjects: &[("resent events", count!(PublishOk { duplicate: true, .. }))],
+        },
+        Checker {
+            guarantee: "P4",
+            check: p4_at_least_once_out::check,
+            subjects: &[("acks", count!(AckOk { .. })), ("dead letters", count!(Parked { .. }))],
+        },
+        Checker { guarantee: "P4", check: handled::check, subjects: &[("handled receipts", count!(Handled { .. }))] },
+        Checker { guarantee: "P5", check: p5_ordered::check, subjects: &[("deliveries", count!(Delivered { .. }))] },
+        Checker {
+            guarantee: "P6",
+            check: p6_one_owner::check,
+            subjects: &[("later epochs", count!(Owner { epoch: 2.., .. }))],
+        },
+        Checker { guarantee: "P7", check: p7_registry::check, subjects: &[("writes", count!(RegistryOk { .. }))] },
+        Checker { guarantee: "P8", check: p8_call_outcomes::check, subjects: &[("runs", count!(CallRan { .. }))] },
+        Checker {
+            guarantee: "P9",
+            check: p9_no_silent_corruption::check,
+            subjects: &[("events after corruption", p9_no_silent_corruption::exposed_events)],
+        },
+        Checker {
+            guarantee: "P10",
+            check: p10_graceful::check,
+            subjects: &[("planned actions", p10_graceful::actions)],
+        },
+        Checker { guarantee: "P11", check: p11_owned_keys::check, subjects: &[("runs", count!(KeyBegan { .. }))] },
+        Checker { guarantee: "P12", check: p12_outputs::check, subjects: &[("outputs", count!(OutputStored { .. }))] },
+        Checker {
+            guarantee: "P13",
+            check: p13_key_expiry::check,
+            subjects: &[("values", count!(ValueWritten { .. })), ("lock checks", count!(LockHeld { .. }))],
+        },
+        Checker {
+            guarantee: "P14",
+            check: p14_keyed_calls::check,
+            subjects: &[("responses", count!(KeyedOutcome { run: Some(_), .. }))],
+        },
+        Checker {
+            guarantee: "P15",
+            check: p15_queued_calls::check,
+            subjects: &[("completed calls", count!(QueuedEnded { run: Some(_), .. }))],
+        },
+        Checker {
+            guarantee: "P16",
+            check: p16_transactions::check,
+            subjects: &[("committed records", p16_transactions::records)],
+        },
+        Checker {
+            guarantee: "P17",
+            check: p17_zone_loss::check,
+            subjects: &[("outages", count!(Expecting { expects: Expectation::ZoneTolerance }))],
+        },
+        Checker {
+            guarantee: "P18",
+            check: p18_backups::check,
+            subjects: &[
+                ("backups with outputs", p18_backups::with_outputs),
+                ("backups with transactions", p18_backups::with_transactions),
+            ],
+        },
+        Checker {
+            guarantee: "Kafka",
+            check: kafka::check,
+            subjects: &[("groups", count!(KafkaGroups { history } if !history.entries.is_empty()))],
+        },
+        Checker {
+            guarantee: "health",
+            check: tolerance::check,
+            subjects: &[("challenges", |entries| tolerance::challenges(entries).len())],
+        },
+    ]
+};
 
 /// Runs all checkers. Each returned line names a guarantee and describes a violation.
 pub fn check(entries: &[Entry]) -> Vec<String> {
-    type Checker = fn(&[Entry]) -> Vec<String>;
-    let checkers: &[(&str, Checker)] = &[
-        ("repair", repair::check),
-        ("P1", p1_durable::check),
-        ("P2", p2_identical::check),
-        ("P3", p3_once_in::check),
-        ("P4", p4_at_least_once_out::check),
-        ("P4", handled::check),
-        ("P5", p5_ordered::check),
-        ("P6", p6_one_owner::check),
-        ("P7", p7_registry::check),
-        ("P8", p8_call_outcomes::check),
-        ("P9", p9_no_silent_corruption::check),
-        ("P11", p11_owned_keys::check),
-        ("P12", p12_outputs::check),
-        ("P13", p13_key_expiry::check),
-        ("P14", p14_keyed_calls::check),
-        ("P15", p15_queued_calls::check),
-        ("health", tolerance::check),
-    ];
-    let broken = checkers.iter().flat_map(|(guarantee, checker)| {
-        checker(entries).into_iter().map(move |violation| format!("{guarantee}: {violation}"))
+    let broken = CHECKERS.iter().flat_map(|Checker { guarantee, check, .. }| {
+        check(entries).into_iter().map(move |violation| format!("{guarantee}: {violation}"))
     });
     broken.collect()
+}
+
+/// Returns the part of a history to which an expectation applies.
+fn expecting(entries: &[Entry], wanted: Expectation) -> &[Entry] {
+    let start =
+        entries.iter().position(|entry| matches!(entry.what, HistoryEvent::Expecting { expects } if expects == wanted));
+    &entries[start.unwrap_or(entries.len())..]
 }
 
 /// Builds histories for the checkers' own tests.

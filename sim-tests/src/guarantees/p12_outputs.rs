@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Entry, HistoryEvent};
+use crate::history::{Entry, HistoryEvent, grown_topics};
 
 /// A topic, a partition and an offset.
 type Input<'a> = (&'a str, u32, u64);
@@ -24,6 +24,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
     let mut effective: BTreeMap<Input<'_>, Vec<u64>> = BTreeMap::new();
     // The offset of the input and the index of the last output, by the input's partition and the output's topic and key.
     let mut last = BTreeMap::new();
+    let grown = grown_topics(entries);
     for entry in entries {
         match entry.what {
             HistoryEvent::OutputsInvoke { ack, ref topic, partition, offset, outputs } => {
@@ -39,14 +40,15 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
             HistoryEvent::InputAcked { ref topic, partition, offset } => {
                 effective.entry((topic.as_str(), partition, offset)).or_default();
             }
-            HistoryEvent::OutputStored { ack: number, index, ref topic, ref key, .. } => {
+            HistoryEvent::OutputStored { ack: number, index, ref topic, partition: destination, ref key } => {
                 let Some(ack) = acks.get_mut(&number) else {
                     broken.push(format!("an output of ack {number} is stored, but that was never sent"));
                     continue;
                 };
                 ack.stored.push(index);
                 let (source, partition, offset) = ack.input;
-                if last.insert((source, partition, topic, key), (offset, index)) > Some((offset, index)) {
+                let destination = grown.contains(&topic.as_str()).then_some(destination);
+                if last.insert((source, partition, topic, destination, key), (offset, index)) > Some((offset, index)) {
                     broken.push(format!("output {index} of {:?} follows a later one with key {key}", ack.input));
                 }
             }

@@ -3,6 +3,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::history::{Entry, HistoryEvent};
+
+/// Returns the violations in a history.
+pub fn check(entries: &[Entry]) -> Vec<String> {
+    let violations = entries.iter().flat_map(|entry| match &entry.what {
+        HistoryEvent::Transactions { history } => history.violations(),
+        _ => Vec::new(),
+    });
+    violations.collect()
+}
+
+/// Counts the committed records.
+pub(super) fn records(entries: &[Entry]) -> usize {
+    let counts = entries.iter().map(|entry| match &entry.what {
+        HistoryEvent::Transactions { history } => history.log.len(),
+        _ => 0,
+    });
+    counts.sum()
+}
+
 /// Identifies a record: the index of its attempt, and its position in that attempt.
 pub type RecordId = (u32, u32);
 

@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Entry, HistoryEvent};
+use crate::history::{Entry, HistoryEvent, grown_topics};
+use crate::workload::TOPIC;
 
 /// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
@@ -48,11 +49,14 @@ fn stored_in_order(entries: &[Entry], broken: &mut Vec<String>) {
             sender.insert(*id, &entry.who);
         }
     }
-    let mut newest: BTreeMap<(&str, &str), u64> = BTreeMap::new();
+    let has_grown = grown_topics(entries).contains(&TOPIC);
+    let mut newest = BTreeMap::new();
     for entry in entries {
         let HistoryEvent::Final { id, key, partition, offset, .. } = &entry.what else { continue };
         let Some(who) = sender.get(id) else { continue };
-        if let Some(before) = newest.insert((who, key), *id).filter(|before| before > id) {
+        if let Some(before) =
+            newest.insert((who, key, has_grown.then_some(partition)), *id).filter(|before| before > id)
+        {
             broken.push(format!("{partition}/{offset}: {who} sent event {id} of key {key} before event {before}"));
         }
     }

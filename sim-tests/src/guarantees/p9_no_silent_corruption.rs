@@ -1,6 +1,6 @@
 //! P9: every event that is served equals the published one bit for bit, even after disk corruption.
 
-use crate::history::{Entry, HistoryEvent};
+use crate::history::{Entry, HistoryEvent, final_log};
 
 /// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
@@ -13,6 +13,12 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
         _ => None,
     });
     bad.collect()
+}
+
+/// Counts the events of the final log, if a bit has flipped on any disk.
+pub(super) fn exposed_events(entries: &[Entry]) -> usize {
+    let is_flip = |entry: &Entry| matches!(&entry.what, HistoryEvent::Fault { text } if text.contains("flipped"));
+    if entries.iter().any(is_flip) { final_log(entries).len() } else { 0 }
 }
 
 #[cfg(test)]

@@ -35,3 +35,8 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
     }
     broken
 }
+
+/// Counts the file faults.
+pub(super) fn damaged_files(entries: &[Entry]) -> usize {
+    entries.iter().filter(|entry| entry.who == AUTHOR).count()
+}

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 const WORK_MS_MAX: u64 = 30;
 /// The work time of calls that are meant to time out or be cancelled.
 pub const LONG_WORK_MS: u64 = 5_000;
+/// The work times of slow calls, which outlast a leadership transfer or the move of an instance.
+pub(super) const SLOW_WORK_MS: Range<u64> = 1_000..4_000;
 pub(super) const CALL_ID: &str = "call-id";
 pub(super) const WORK_MS: &str = "work-ms";
 
@@ -129,7 +132,7 @@ impl Caller {
     pub async fn call(&self, call: Call) -> Outcome {
         match tokio::time::timeout(TIMEOUT, self.exchange(call)).await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(error)) if is_untouched(&error) => Outcome::NotRun(format!("{error:#}")),
+            Ok(Err(error)) if is_untouched(&error) => Outcome::NotRun(format!("{error:#}; {RECONNECT}")),
             Ok(Err(error)) => Outcome::Unknown(format!("{error:#}")),
             Err(_) => Outcome::Unknown("no response".into()),
         }
@@ -184,6 +187,9 @@ impl Caller {
 
 /// The error context for a failure before any byte of the call was sent.
 pub const NOT_SENT: &str = "the connection accepts no more calls";
+
+/// Ends the error text of a call that a closing connection did not take.
+pub const RECONNECT: &str = "the client must reconnect";
 
 /// Returns whether no node processed the call: it was not sent, its stream was refused, or a GOAWAY excluded it.
 fn is_untouched(error: &anyhow::Error) -> bool {
@@ -245,10 +251,25 @@ pub(super) async fn caller(shared: WorkloadContext, number: usize) {
             if !is_usable {
                 break;
             }
-            tokio::time::sleep(Duration::from_millis(rng.random_range(0..60))).await;
+            shared.pause(rng.random_range(0..60)).await;
         }
     }
     std::future::pending().await
+}
+
+/// Starts a slow call through each node in turn until the storm ends, and waits for their outcomes.
+pub(super) async fn slow_caller(shared: WorkloadContext) {
+    let mut rng = shared.rng(46);
+    let mut calls = tokio::task::JoinSet::new();
+    for server in shared.servers.iter().cycle().take_while(|_| shared.phase() == Phase::Storm) {
+        if let Ok(Ok(caller)) = tokio::time::timeout(Duration::from_secs(1), Caller::connect(server)).await {
+            let call = Call { id: shared.next_id(), work_ms: rng.random_range(SLOW_WORK_MS), ..Call::default() };
+            let history = shared.history.clone();
+            calls.spawn(async move { record(&history, "slow-caller", &caller, call).await });
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    calls.join_all().await;
 }
 
 /// Makes a call and records it. Returns false if the connection may be broken.
@@ -281,9 +302,10 @@ pub(super) async fn record(history: &History, who: &str, caller: &Caller, call: 
 /// `one_home`.
 pub(super) async fn register(shared: WorkloadContext, instances: Vec<IpAddr>) {
     for (number, instance) in instances.into_iter().enumerate() {
-        let client = shared.connect_with_retry(if shared.one_home { 0 } else { number }).await;
+        let client = shared.connect_with_retry(if shared.plan.one_home { 0 } else { number }).await;
         let address = format!("{instance}:{PORT}");
         let builder = client.services().instance(SERVICE, &address).ttl(Duration::ZERO);
+        shared.deployed(number, SERVICE, &address, &builder);
         while let Err(error) = builder.register_once().await {
             tracing::warn!(%error, "register an instance again");
             tokio::time::sleep(RETRY_DELAY).await;

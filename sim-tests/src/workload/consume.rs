@@ -8,6 +8,7 @@ use weft_sdk::{Client, Delivery, ErrorCode, StartAt};
 use super::selective::{self, Kind};
 use super::{Phase, RETRY_DELAY, TOPIC, WorkloadContext, identify};
 use crate::history::{HistoryEvent, LogPosition};
+use crate::mix::Activity;
 
 /// The group's name.
 pub(super) const GROUP: &str = "workers";
@@ -17,7 +18,7 @@ pub(super) const GROUP: &str = "workers";
 pub(super) async fn consumer(shared: WorkloadContext, number: usize) {
     let who = format!("consumer-{number}");
     let mut rng = shared.rng(20 + number as u64);
-    let habits = shared.consumer_behaviour;
+    let habits = shared.plan.group;
     let forgets = habits.forgets_per_mille;
     let nacks = forgets + habits.nacks_per_mille;
     let leaves = nacks + habits.leaves_per_mille;
@@ -25,7 +26,8 @@ pub(super) async fn consumer(shared: WorkloadContext, number: usize) {
     loop {
         let client = shared.connect_with_retry(number).await;
         let subscriber = client.subscriber(TOPIC).start(StartAt::Earliest).ack_deadline(habits.ack_deadline).credit(64);
-        let Ok(mut consumer) = subscriber.group(GROUP).await else {
+        let Ok(mut consumer) = subscriber.group(GROUP).await.inspect_err(|error| shared.client_error(&who, error))
+        else {
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
@@ -33,17 +35,18 @@ pub(super) async fn consumer(shared: WorkloadContext, number: usize) {
             // A stalled consumer holds its prefetched events and never reads them.
             std::future::pending::<()>().await;
         }
-        while let Ok(delivery) = consumer.next().await {
+        while let Ok(delivery) = consumer.next().await.inspect_err(|error| shared.client_error(&who, error)) {
             let clumsy = shared.phase() == Phase::Storm;
             if !delivery.handle.is_valid() {
                 continue;
             }
             note(&shared, &who, &delivery);
-            if shared.selective && Kind::of(identify(&delivery.event).0) == Kind::Failing {
+            if shared.plan.selective && Kind::of(identify(&delivery.event).0) == Kind::Failing {
                 selective::refuse(&shared, &who, &delivery);
                 continue;
             }
-            let work = Duration::from_millis(rng.random_range(0..15));
+            let is_slow = clumsy && shared.plan.has(Activity::SlowHandlers) && rng.random_bool(0.04);
+            let work = Duration::from_millis(rng.random_range(if is_slow { 500..4_000 } else { 0..15 }));
             match rng.random_range(0..1000u32) {
                 rng if clumsy && rng < forgets => continue,
                 rng if clumsy && rng < nacks => delivery.handle.nack(work),
@@ -109,7 +112,7 @@ pub(super) async fn observer(shared: WorkloadContext, number: usize) {
     loop {
         let client = shared.connect_with_retry(number + 1).await;
         if let Ok(mut observer) = client.subscriber(TOPIC).start(StartAt::Earliest).observe().await {
-            while let Ok(Some(observed)) = observer.next().await {
+            while let Ok(Some(observed)) = observer.next().await.inspect_err(|error| shared.client_error(&who, error)) {
                 let Ok(event) = observed.event() else { continue };
                 let (id, _, intact) = identify(&event);
                 let partition = observed.partition;

@@ -6,10 +6,10 @@ use futures::future::join_all;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use weft_sdk::key_value::KeyWatch;
-use weft_sdk::{Client, Error, KeyValue, Retention};
+use weft_sdk::{Client, Error, ErrorCode, KeyValue, Retention};
 
 use super::queries::{create_topic, eventually};
-use super::{Phase, WorkloadContext, ms, now_us};
+use super::{Phase, WorkloadContext, locks, ms, now_us};
 use crate::history::{History, HistoryEvent};
 
 pub(super) const TOPIC: &str = "state";
@@ -56,15 +56,17 @@ async fn write_and_read(shared: &WorkloadContext, store: KeyValue, number: u64) 
             0 => store.create(key.clone(), "created").await,
             _ => store.put(key.clone(), "set").await,
         };
-        if let Ok(offset) = written {
-            let ttl_us = TTL.as_micros() as u64;
-            history.add(&key, HistoryEvent::ValueWritten { key: key.clone(), offset, ttl_us, sent_us });
+        let ttl_us = TTL.as_micros() as u64;
+        match written {
+            Ok(offset) => history.add(&key, HistoryEvent::ValueWritten { key: key.clone(), offset, ttl_us, sent_us }),
+            Err(error) if error.code() == ErrorCode::ConditionFailed => {}
+            Err(error) => shared.client_error(&key, error),
         }
         let next = Instant::now() + ms(850 + round * 70 % 400);
         while Instant::now() < next {
             let began_us = now_us();
             if number.is_multiple_of(2)
-                && let Ok(entry) = store.get(key.clone()).await
+                && let Ok(entry) = store.get(key.clone()).await.inspect_err(|error| shared.client_error(&key, error))
             {
                 let offset = entry.map(|entry| entry.offset);
                 history.add(&key, HistoryEvent::ValueRead { key: key.clone(), offset, began_us });
@@ -77,6 +79,9 @@ async fn write_and_read(shared: &WorkloadContext, store: KeyValue, number: u64) 
 async fn record_changes(mut watch: KeyWatch, history: History) {
     loop {
         let entry = watch.next().await.expect("the watch resumes after failures");
+        if entry.key == locks::KEY {
+            continue;
+        }
         let is_deleted = entry.is_deleted();
         assert_eq!(entry.event.headers.get(weft_batch::EXPIRED).map(String::as_str), is_deleted.then_some("ttl"));
         let key = String::from_utf8_lossy(&entry.key).into_owned();

@@ -8,6 +8,8 @@ use weft_sdk::KeyValue;
 use super::{Phase, WorkloadContext, ms};
 use crate::history::HistoryEvent;
 
+/// The lock's topic, unless it shares that of the expiring values.
+pub(super) const TOPIC: &str = "locks";
 /// The lock's key.
 pub(super) const KEY: &str = "leader";
 /// The lock's time to live.
@@ -31,10 +33,13 @@ pub async fn compete(shared: &WorkloadContext, store: KeyValue, name: String) ->
         }
         if !lock.is_held() {
             timeout(ms(10), lock.lost()).await.expect("the loss is signalled");
+            shared.client_error(&name, "lost the lock");
             losses += 1;
         }
         // After a failure, the lock expires.
-        let _ = lock.release().await;
+        if let Err(error) = lock.release().await {
+            shared.client_error(&name, error);
+        }
         sleep(ms(300)).await;
     }
 }

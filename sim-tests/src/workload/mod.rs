@@ -11,6 +11,8 @@ pub mod expiry;
 mod gauges;
 pub mod kafka;
 pub mod locks;
+mod mixed;
+mod operator;
 pub mod pipeline;
 mod publish;
 pub mod queries;
@@ -21,8 +23,8 @@ mod work;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -31,10 +33,12 @@ use rand::{RngExt as _, SeedableRng};
 use tokio::sync::watch;
 use weft_sdk::{Builder, Client, Connector, Event, StartAt, Token};
 
+use self::mixed::MixedWorkloads;
+use self::operator::Operations;
 use crate::guarantees;
 use crate::history::{History, HistoryEvent, LogPosition};
 use crate::node::ADMIN_TOKEN;
-use crate::plan::{ConsumerBehaviour, Plan};
+use crate::plan::{Expectation, Plan};
 
 /// The topic of the events.
 pub const TOPIC: &str = "events";
@@ -42,6 +46,9 @@ pub const TOPIC: &str = "events";
 const KEYS: u64 = 12;
 /// The delay between retries of an operation that must eventually succeed.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The SDK's default request timeout.
+const SDK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Longer than any run.
 const DEDUP_WINDOW: Duration = Duration::from_secs(3_600);
@@ -83,64 +90,36 @@ pub struct WorkloadContext {
     /// Each node's client address.
     pub servers: Vec<String>,
     instances: Vec<IpAddr>,
-    one_home: bool,
-    producers: u64,
-    gauges: bool,
-    work: bool,
-    selective: bool,
-    thrift: bool,
-    counter_callers: usize,
-    seed: u64,
+    plan: Arc<Plan>,
     /// Set if the nodes enforce access control.
     token: Option<Token>,
-    consumer_behaviour: ConsumerBehaviour,
     next_id: Arc<AtomicU64>,
     /// The number of publishes and calls that have no outcome yet.
     open: Arc<AtomicU64>,
+    operations: Arc<Mutex<Operations>>,
 }
 
 impl WorkloadContext {
     /// Creates the context for a run of `plan`, with nodes at `servers` and service instances at `instances`.
     pub fn new(plan: &Plan, servers: Vec<String>, instances: Vec<IpAddr>, history: History) -> WorkloadContext {
         let phase = watch::Sender::new(Phase::Bootstrap);
-        let Plan {
-            seed,
-            group: consumer_behaviour,
-            one_home,
-            producers,
-            gauges,
-            work,
-            selective,
-            thrift,
-            enforces_access,
-            ..
-        } = *plan;
-        let token = enforces_access.then(|| Token::new(ADMIN_TOKEN).expect("the admin token is well formed"));
-        let next_id = Arc::default();
-        let open = Arc::default();
+        let token = plan.enforces_access.then(|| Token::new(ADMIN_TOKEN).expect("the admin token is well formed"));
         WorkloadContext {
             history,
             phase,
             servers,
             instances,
-            one_home,
-            producers,
-            gauges,
-            work,
-            selective,
-            thrift,
-            counter_callers: plan.counter_callers,
-            seed,
+            plan: Arc::new(plan.clone()),
             token,
-            consumer_behaviour,
-            next_id,
-            open,
+            next_id: Arc::default(),
+            open: Arc::default(),
+            operations: Arc::default(),
         }
     }
 
     /// Returns the seed of the run.
     pub fn seed(&self) -> u64 {
-        self.seed
+        self.plan.seed
     }
 
     fn phase(&self) -> Phase {
@@ -162,13 +141,28 @@ impl WorkloadContext {
         self.phase.subscribe().wait_for(|current| *current >= phase).await.expect("the context holds the sender");
     }
 
+    /// Returns the state that the operator shares with the clients and the harness.
+    pub(crate) fn operations(&self) -> MutexGuard<'_, Operations> {
+        self.operations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records an error that is allowed only under faults.
+    fn client_error(&self, who: &str, error: impl std::fmt::Display) {
+        self.history.add(who, HistoryEvent::ClientError { error: error.to_string() });
+    }
+
+    /// Waits between two requests of a basic publisher or caller.
+    async fn pause(&self, pause_ms: u64) {
+        tokio::time::sleep(ms(pause_ms) * self.plan.slowdown).await;
+    }
+
     fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
     /// The random generator of one client.
     fn rng(&self, client: u64) -> StdRng {
-        StdRng::seed_from_u64(self.seed.wrapping_mul(1000) + client)
+        StdRng::seed_from_u64(self.plan.seed.wrapping_mul(1000) + client)
     }
 
     /// Connects to node `first`. Unless `pinned`, the client fails over to other nodes.
@@ -181,7 +175,7 @@ impl WorkloadContext {
         builder
             .servers(servers)
             .connector(connector)
-            .seed(self.seed ^ first as u64)
+            .seed(self.plan.seed ^ first as u64)
             .clock(|| turmoil::since_epoch().unwrap_or_default().as_millis() as i64)
             .timeout(timeout)
             .keep_alive(Duration::from_secs(1))
@@ -210,8 +204,10 @@ impl WorkloadContext {
 
     /// Connects to any node, starting with `first`, and retries until that succeeds.
     pub async fn connect_with_retry(&self, first: usize) -> Client {
+        // A short timeout keeps clients active under faults. P10 assumes the SDK's default.
+        let timeout = if self.plan.expects == Expectation::NoErrors { SDK_TIMEOUT } else { Duration::from_secs(2) };
         for turn in 0.. {
-            if let Ok(client) = self.connect(first + turn, false, Duration::from_secs(2)).await {
+            if let Ok(client) = self.connect(first + turn, false, timeout).await {
                 return client;
             }
             tokio::time::sleep(RETRY_DELAY).await;
@@ -250,28 +246,34 @@ fn identify(event: &Event) -> (u64, String, bool) {
 }
 
 /// Runs all clients through all phases. The harness advances the phase from `Storm` to `Drain`.
-pub async fn run_clients(shared: WorkloadContext, partitions: u32) -> Result<()> {
+pub async fn run_clients(mut shared: WorkloadContext, partitions: u32) -> Result<()> {
     let client = shared.connect_with_retry(0).await;
-    let window = if shared.work { DEDUP_WINDOW } else { Duration::ZERO };
+    let window = if shared.plan.work { DEDUP_WINDOW } else { Duration::ZERO };
     while let Err(error) = client.topics().create_with(TOPIC, partitions, 0, window).await {
         if error.code() == weft_sdk::ErrorCode::TopicExists {
             break;
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    if shared.selective {
+    if shared.plan.selective {
         selective::create_group(&shared, &client).await;
     }
+    let has_activities = !shared.plan.activities.is_empty() || shared.plan.expects != Expectation::Recovery;
+    let mixed = match has_activities {
+        true => Some(MixedWorkloads::start(&mut shared).await.context("start the optional workloads")?),
+        false => None,
+    };
+
     shared.phase.send_replace(Phase::Storm);
     let mut tasks = tokio::task::JoinSet::new();
-    for number in 0..shared.producers {
+    for number in 0..shared.plan.producers {
         tasks.spawn(publish::idempotent(shared.clone(), number as usize));
     }
-    match shared.selective {
+    match shared.plan.selective {
         true => tasks.spawn(selective::publisher(shared.clone())),
         false => tasks.spawn(publish::plain(shared.clone(), 2)),
     };
-    if shared.work {
+    if shared.plan.work {
         tasks.spawn(work::waiting(shared.clone(), 0));
         tasks.spawn(work::repeating(shared.clone()));
     }
@@ -286,32 +288,38 @@ pub async fn run_clients(shared: WorkloadContext, partitions: u32) -> Result<()>
     for number in 0..2 {
         tasks.spawn(calls::caller(shared.clone(), number));
     }
-    if shared.counter_callers > 0 {
+    if shared.plan.counter_callers > 0 {
         tasks.spawn(counter::run(shared.clone()));
     }
-    if shared.thrift {
+    if shared.plan.thrift {
         tasks.spawn(thrift::register(shared.clone(), shared.instances.clone()));
         tasks.spawn(thrift::caller(shared.clone()));
     }
     for node in 0..shared.servers.len() {
         tasks.spawn(audit::auditor(shared.clone(), node));
-        if shared.gauges {
+        if shared.plan.gauges {
             tasks.spawn(gauges::watcher(shared.clone(), node));
         }
     }
-    let mut phase = shared.phase.subscribe();
-    phase.wait_for(|phase| *phase >= Phase::Read).await.context("the harness has stopped")?;
+
+    shared.reached(Phase::Read).await;
     tasks.shutdown().await;
     drop(client);
     read_final(&shared).await?;
+    if let Some(mixed) = mixed {
+        mixed.finish().await;
+    }
     shared.phase.send_replace(Phase::Done);
     Ok(())
 }
 
-/// Waits until every publish has an outcome and the group has acked every stored event, then advances to `Read`. It
+/// Waits until all clients have finished and the group has acked every stored event, then advances to `Read`. It
 /// uses the leaders' cursors, because an ack may be committed even if its consumer got an error.
 pub async fn drained(shared: WorkloadContext) {
-    while shared.open.load(Ordering::Relaxed) > 0 || !matches!(group_is_done(&shared).await, Ok(true)) {
+    while shared.open.load(Ordering::Relaxed) > 0
+        || !shared.operations().unfinished.is_empty()
+        || !matches!(group_is_done(&shared).await, Ok(true))
+    {
         tokio::time::sleep(RETRY_DELAY * 5).await;
     }
     shared.phase.send_replace(Phase::Read);
@@ -352,7 +360,7 @@ async fn read_final(shared: &WorkloadContext) -> Result<()> {
         shared.history.add("reader", HistoryEvent::Final { partition, offset, epoch, id, key, intact });
     }
     read_parked(shared).await;
-    if shared.selective {
+    if shared.plan.selective {
         selective::read_spared(shared).await;
     }
     Ok(())

@@ -44,7 +44,7 @@ pub(super) async fn idempotent(shared: WorkloadContext, number: usize) {
                 Err(error) => record_result(&shared, &who, id, Err(error)),
             }
         }
-        tokio::time::sleep(Duration::from_millis(rng.random_range(5..80))).await;
+        shared.pause(rng.random_range(5..80)).await;
     }
     let _ = producer.close().await;
     std::future::pending().await
@@ -69,7 +69,7 @@ pub(super) async fn plain(shared: WorkloadContext, number: usize) {
             Ok(results) => ids.iter().zip(results).for_each(|(id, result)| record_result(&shared, &who, *id, result)),
             Err(error) => ids.iter().for_each(|id| record_result(&shared, &who, *id, Err(error.clone()))),
         }
-        tokio::time::sleep(Duration::from_millis(rng.random_range(10..120))).await;
+        shared.pause(rng.random_range(10..120)).await;
     }
     std::future::pending().await
 }

@@ -50,7 +50,7 @@ impl Kind {
 
 pub(super) async fn create_group(shared: &WorkloadContext, client: &Client) {
     let settings = GroupSettings {
-        ack_deadline_ms: Some(shared.consumer_behaviour.ack_deadline.as_millis() as u32),
+        ack_deadline_ms: Some(shared.plan.group.ack_deadline.as_millis() as u32),
         max_deliveries: Some(MAX_DELIVERIES),
         filter: Some("type = wanted".into()),
         ..GroupSettings::default()

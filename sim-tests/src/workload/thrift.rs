@@ -192,7 +192,12 @@ pub(super) async fn caller(shared: WorkloadContext) {
             if !is_usable {
                 break;
             }
-            tokio::time::sleep(Duration::from_millis(rng.random_range(0..60))).await;
+            tokio::select! {
+                biased;
+                // A stopping node closes idle connections.
+                _ = reading.next(&mut io) => break,
+                () = shared.pause(rng.random_range(0..60)) => {}
+            }
         }
     }
     std::future::pending().await
@@ -206,10 +211,11 @@ pub(super) async fn register(shared: WorkloadContext, instances: Vec<IpAddr>) {
         ..ThriftInstance::default()
     };
     for (number, instance) in instances.into_iter().enumerate() {
-        let client = shared.connect_with_retry(if shared.one_home { 0 } else { number }).await;
+        let client = shared.connect_with_retry(if shared.plan.one_home { 0 } else { number }).await;
         let service = format!("thrift:{SERVICE}");
         let address = format!("{instance}:{PORT}");
         let builder = client.services().instance(&service, &address).thrift(wire_format.clone()).ttl(Duration::ZERO);
+        shared.deployed(number, &service, &address, &builder);
         while let Err(error) = builder.register_once().await {
             tracing::warn!(%error, "register a Thrift instance again");
             tokio::time::sleep(RETRY_DELAY).await;

@@ -49,7 +49,7 @@ pub(super) async fn waiting(shared: WorkloadContext, number: usize) {
             }
             Err(error) => record_result(&shared, &who, id, Err(error)),
         }
-        tokio::time::sleep(Duration::from_millis(rng.random_range(20..150))).await;
+        shared.pause(rng.random_range(20..150)).await;
     }
     let _ = producer.close().await;
     std::future::pending().await
@@ -79,7 +79,7 @@ pub(super) async fn repeating(shared: WorkloadContext) {
             let again = publish_with_retry(&shared, &event, rng.random_range(0..7)).await;
             shared.history.add(WHO, result_entry(WHO, id, Ok(again)));
         }
-        tokio::time::sleep(Duration::from_millis(rng.random_range(10..100))).await;
+        shared.pause(rng.random_range(10..100)).await;
     }
     std::future::pending().await
 }

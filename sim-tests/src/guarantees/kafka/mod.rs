@@ -5,6 +5,7 @@ mod records;
 #[cfg(test)]
 mod tests;
 
+use crate::history::{Entry, HistoryEvent};
 use crate::workload::kafka::history::{KafkaHistory, Operation};
 
 type Check = fn(&KafkaHistory) -> Vec<String>;
@@ -21,6 +22,15 @@ const CHECKS: [(&str, Check); 10] = [
     ("rebalance", groups::forced_rebalances),
     ("fatal error", fatal_errors),
 ];
+
+/// Returns the violations in a run's history.
+pub fn check(entries: &[Entry]) -> Vec<String> {
+    let found = entries.iter().flat_map(|entry| match &entry.what {
+        HistoryEvent::KafkaGroups { history } => violations(history),
+        _ => Vec::new(),
+    });
+    found.map(|(check, text)| format!("{check}: {text}")).collect()
+}
 
 /// Returns each violation with the name of its check.
 pub fn violations(history: &KafkaHistory) -> Vec<(&'static str, String)> {

@@ -16,6 +16,7 @@ pub use server::{CounterServer, CounterStore};
 
 use super::calls::{Call, Caller, Outcome, record};
 use super::{Phase, RETRY_DELAY, WorkloadContext};
+use crate::mix::Activity;
 
 const SERVICE: &str = "sim.Counter";
 const TOPIC: &str = "increments";
@@ -34,7 +35,7 @@ const HANDOFF_INTERVAL: Duration = Duration::from_millis(2_500);
 pub(super) async fn run(shared: WorkloadContext) {
     shared.open.fetch_add(1, Ordering::Relaxed);
     create(&shared).await;
-    let callers = join_all((0..shared.counter_callers).map(|number| call(&shared, number)));
+    let callers = join_all((0..shared.plan.counter_callers).map(|number| call(&shared, number)));
     tokio::join!(callers, publish(&shared), hand_off(&shared));
     increment_every_key(&shared).await;
     shared.open.fetch_sub(1, Ordering::Relaxed);
@@ -79,6 +80,7 @@ async fn register(shared: &WorkloadContext, instance: usize) {
     let client = shared.connect_with_retry(instance).await;
     let check = HealthCheck { kind: Some(health_check::Kind::Tcp(true)), interval_ms: 500, ..HealthCheck::default() };
     let builder = client.services().instance(SERVICE, &address(shared, instance)).check(check).ttl(Duration::ZERO);
+    shared.deployed(instance, SERVICE, &address(shared, instance), &builder);
     until_done(|| builder.register_once()).await;
 }
 
@@ -86,7 +88,8 @@ async fn register(shared: &WorkloadContext, instance: usize) {
 async fn hand_off(shared: &WorkloadContext) {
     for instance in (0..shared.instances.len()).cycle() {
         sleep(HANDOFF_INTERVAL).await;
-        if shared.phase() != Phase::Storm {
+        // With two operators, both instances could be away at once.
+        if shared.phase() != Phase::Storm || shared.plan.has(Activity::RestartInstances) {
             return;
         }
         let client = shared.connect_with_retry(2).await;
@@ -137,7 +140,7 @@ async fn call(shared: &WorkloadContext, number: usize) {
         if !matches!(record(&shared.history, &who, &caller, call).await, Outcome::Answered(_)) {
             caller = connect(shared, number).await;
         }
-        sleep(Duration::from_millis(rng.random_range(0..60))).await;
+        shared.pause(rng.random_range(0..60)).await;
     }
 }
 
@@ -151,9 +154,9 @@ async fn publish(shared: &WorkloadContext) {
             event
         });
         if let Err(error) = client.publish(TOPIC, events.collect::<Vec<_>>(), Ack::Committed).await {
-            tracing::warn!(%error, "cannot publish increments");
+            shared.client_error("increments", error);
         }
-        sleep(Duration::from_millis(rng.random_range(100..500))).await;
+        shared.pause(rng.random_range(100..500)).await;
     }
 }
 

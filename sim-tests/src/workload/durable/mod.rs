@@ -12,8 +12,10 @@ use weft_sdk::calls::CallState;
 use weft_sdk::{DurableCalls, ErrorCode};
 
 use self::service::{HOUR_MS, Transfer};
+use super::calls::SLOW_WORK_MS;
 use super::{Phase, WorkloadContext, ms};
 use crate::history::HistoryEvent;
+use crate::mix::Activity;
 
 /// How long the last calls may take to end after the storm.
 const DRAIN: Duration = ms(120_000);
@@ -25,10 +27,11 @@ pub fn for_an_hour() -> DurableCalls {
     DurableCalls { idempotency_window_ms: HOUR_MS, ..DurableCalls::default() }
 }
 
-fn random_transfer(key: u64, rng: &mut StdRng) -> Transfer {
+fn random_transfer(shared: &WorkloadContext, key: u64, rng: &mut StdRng) -> Transfer {
+    let is_slow = shared.plan.has(Activity::SlowCalls) && rng.random_bool(0.1);
     Transfer {
         key,
-        work_ms: rng.random_range(0..120),
+        work_ms: rng.random_range(if is_slow { SLOW_WORK_MS } else { 0..120 }),
         aborts: rng.random_bool(0.03),
         idempotent: rng.random_bool(0.25),
         ready_at_ms: 0,
@@ -40,7 +43,14 @@ async fn request(shared: &WorkloadContext, transfer: Transfer, node: usize, pati
     let request = shared.next_id();
     let Transfer { key, idempotent, .. } = transfer;
     shared.history.add("client", HistoryEvent::KeyedInvoke { request, key, idempotent });
-    let run = match service::call(&shared.servers[node % shared.servers.len()], transfer, None, patience).await {
+    let result = service::call(&shared.servers[node % shared.servers.len()], transfer, None, patience).await;
+    if let Ok(Err(error)) = &result
+        && !transfer.aborts
+        && error.code() != ErrorCode::CallInProgress
+    {
+        shared.client_error("keyed-caller", format!("key {key}: {:?}: {}", error.code(), error.message));
+    }
+    let run = match result {
         Ok(Ok(run)) => Some(run),
         Ok(Err(error)) if error.code() == ErrorCode::OutcomeUnknown => None,
         Ok(Err(error)) => {
@@ -58,7 +68,7 @@ pub async fn keyed_client(shared: WorkloadContext, number: u64) {
     let mut rng = StdRng::seed_from_u64(shared.seed() * 100 + number);
     let mut retries = Vec::new();
     for key in (number..).step_by(CLIENTS as usize).take_while(|_| shared.phase() == Phase::Storm) {
-        let transfer = random_transfer(key, &mut rng);
+        let transfer = random_transfer(&shared, key, &mut rng);
         let node = rng.random_range(0..shared.servers.len());
         let impatient = request(&shared, transfer, node + 1, ms(rng.random_range(10..150)));
         join(request(&shared, transfer, node, ms(600)), impatient).await;
@@ -86,11 +96,11 @@ pub async fn queue_client(shared: WorkloadContext, order: u64) -> usize {
     let calls = shared.connect_with_retry(order as usize).await.calls();
     let mut accepted = Vec::new();
     for key in (order..).step_by(CLIENTS as usize).take_while(|_| shared.phase() == Phase::Storm) {
-        let transfer = random_transfer(key, &mut rng);
+        let transfer = random_transfer(&shared, key, &mut rng);
         let id = loop {
             match calls.submit_request(transfer.queued(order)).await {
                 Ok(queued) => break queued.id,
-                Err(error) => assert_ne!(error.retry(), weft_sdk::Retry::Never, "{error}"),
+                Err(error) => record_retriable(&shared, &error),
             }
             sleep(ms(100)).await;
         };
@@ -99,25 +109,33 @@ pub async fn queue_client(shared: WorkloadContext, order: u64) -> usize {
             // The final state shows whether it was in time.
             let _ = calls.cancel(&id).await;
         }
-        accepted.push((key, id));
+        accepted.push((transfer, id));
         sleep(ms(rng.random_range(0..500))).await;
     }
 
     let deadline = Instant::now() + DRAIN;
     let mut completed = 0;
-    for (key, id) in accepted {
+    for (Transfer { key, aborts, .. }, id) in accepted {
         let call = loop {
             match calls.get(&id).await {
                 Ok(call) if !matches!(call.state(), CallState::Queued | CallState::Running) => break call,
                 Ok(call) if Instant::now() > deadline => break call,
                 Ok(_) => {}
-                Err(error) => assert_ne!(error.retry(), weft_sdk::Retry::Never, "{error}"),
+                Err(error) => record_retriable(&shared, &error),
             }
             sleep(ms(1_000)).await;
         };
+        if !aborts && !matches!(call.state(), CallState::Completed | CallState::Cancelled) {
+            shared.client_error("queue-client", format!("{call:?}"));
+        }
         completed += usize::from(call.state() == CallState::Completed);
         let state = format!("{:?}", call.state());
         shared.history.add("client", HistoryEvent::QueuedEnded { key, state, run: service::run_of(&call) });
     }
     completed
+}
+
+fn record_retriable(shared: &WorkloadContext, error: &weft_sdk::Error) {
+    assert_ne!(error.retry(), weft_sdk::Retry::Never, "{error}");
+    shared.client_error("queue-client", error);
 }

@@ -108,7 +108,9 @@ pub async fn start(shared: &WorkloadContext, durable: DurableCalls) -> Result<Cl
 pub async fn register(shared: &WorkloadContext) {
     for (node, port) in PORTS.into_iter().enumerate() {
         let services = shared.connect_with_retry(node).await.services();
-        let instance = services.instance(SERVICE, &format!("{}:{port}", turmoil::lookup(CLIENTS))).ttl(Duration::ZERO);
+        let address = format!("{}:{port}", turmoil::lookup(CLIENTS));
+        let instance = services.instance(SERVICE, &address).ttl(Duration::ZERO);
+        shared.deployed(node, SERVICE, &address, &instance);
         while instance.register_once().await.is_err() {
             sleep(ms(100)).await;
         }

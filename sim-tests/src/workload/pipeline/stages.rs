@@ -52,9 +52,13 @@ impl Stage {
     pub async fn consume(self, client: Client) {
         loop {
             if let Ok(mut consumer) = client.subscriber(&self.source).credit(16).group(GROUP).await {
-                while let Ok(delivery) = consumer.next().await {
-                    tokio::spawn(self.clone().ack(delivery));
-                }
+                let error = loop {
+                    match consumer.next().await {
+                        Ok(delivery) => drop(tokio::spawn(self.clone().ack(delivery))),
+                        Err(error) => break error.to_string(),
+                    }
+                };
+                self.history.add(&self.source, HistoryEvent::ClientError { error });
             }
             sleep(ms(100)).await;
         }
