@@ -32,6 +32,7 @@ mod key_expiry;
 mod key_value;
 mod lagging;
 mod loops;
+mod mixed;
 mod observers;
 mod old_disks;
 mod outputs;
