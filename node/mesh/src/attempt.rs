@@ -15,7 +15,6 @@ use super::call::CallSpec;
 use super::failure::CallError;
 use super::response_gate::{HeldResponse, ResponseGate};
 use super::selection::{Choice, Selection};
-use super::trusted::TrustedHeaders;
 use super::upload::UploadProgress;
 use super::verdict::{ResponseProgress, Verdict, is_at_deadline};
 use super::{CallProxy, CallRouter, Head, Protocol};
@@ -107,10 +106,7 @@ impl<P: Protocol> CallProxy<P> {
             let sending = pin!(async {
                 match (request.time_left(start.at), member) {
                     (Err(late), _) => Err(late),
-                    (Ok(_), Some(member)) if member.is_direct => {
-                        self.local(&member.instance, TrustedHeaders::of(caller), request, &mut gate).await
-                    }
-                    (Ok(_), Some(member)) => Box::pin(self.remote(member, caller, request, &mut gate)).await,
+                    (Ok(_), Some(member)) => self.send_to(member, caller, request, &mut gate).await,
                     (Ok(_), None) => {
                         Box::pin(self.call_owner(context.call, context.upload.began(), request, &mut gate, instance))
                             .await

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use weft_call_stats::{CallStats, ServiceMeter};
 use weft_cluster_base::ids::{InstanceId, NodeId};
-use weft_cluster_registry::registry::{Service, names};
+use weft_cluster_registry::registry::Service;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::{self, Budget, Subsets};
 
@@ -16,6 +16,7 @@ use weft_proto::v1::Error;
 
 use super::call::CallSpec;
 use super::config::CallsConfig;
+use super::direct::Reach;
 use super::ejection::Ejections;
 use super::instance_stats::InstanceStats;
 use super::metrics::{CallDurations, MeshMetrics};
@@ -41,8 +42,7 @@ pub(super) struct ServiceState {
 pub(super) struct Member {
     pub(super) instance: Arc<InstanceRecord>,
     pub(super) home: NodeId,
-    /// Whether this node dials it. A TCP connection would otherwise end with the restart of either of two nodes.
-    pub(super) is_direct: bool,
+    pub(super) reach: Reach,
     pub(super) hash: u64,
     pub(super) stats: Arc<InstanceStats>,
 }
@@ -115,7 +115,7 @@ impl BalancerPools {
         let member = |instance: &Arc<InstanceRecord>| Member {
             instance: instance.clone(),
             home: NodeId(instance.home),
-            is_direct: instance.home == view.me.0 || instance.service.starts_with(names::TCP),
+            reach: Reach::of(view, instance, self.config.direct),
             hash: route::key_hash(instance.address.as_bytes()),
             stats: seen.entry(InstanceId(instance.id)).or_insert_with(|| new_stats(instance)).clone(),
         };

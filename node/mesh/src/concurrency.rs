@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use weft_host::capacity;
@@ -16,6 +17,9 @@ use super::failure::CallError;
 /// A body of unknown length that is still open after this long is a stream.
 pub(super) const STREAM_AFTER: Duration = Duration::from_secs(1);
 
+/// The room for a burst that each calling node asks for.
+const SPARE_CALLS: usize = 8;
+
 /// Limits the calls in flight to one instance. Further calls wait.
 pub(super) struct ConcurrencyLimit {
     /// The configuration key that sets `max`, for error messages.
@@ -23,12 +27,55 @@ pub(super) struct ConcurrencyLimit {
     max: usize,
     permits: Arc<Semaphore>,
     waiting: AtomicUsize,
+    /// This node's part of `max`.
+    part: AtomicUsize,
+    /// The permits that exist. It exceeds `part` until enough calls have ended.
+    size: AtomicUsize,
+    resizing: Mutex<()>,
+    /// The most permits that were recently in use.
+    peak: AtomicUsize,
 }
 
 impl ConcurrencyLimit {
     /// Creates a limit of `max` calls, set by the configuration key `limit`.
     pub(super) fn new(limit: &'static str, max: usize) -> ConcurrencyLimit {
-        ConcurrencyLimit { limit, max, permits: Arc::new(Semaphore::new(max)), waiting: AtomicUsize::new(0) }
+        ConcurrencyLimit {
+            limit,
+            max,
+            permits: Arc::new(Semaphore::new(max)),
+            waiting: AtomicUsize::new(0),
+            part: AtomicUsize::new(max),
+            size: AtomicUsize::new(max),
+            resizing: Mutex::new(()),
+            peak: AtomicUsize::new(0),
+        }
+    }
+
+    fn used(&self) -> usize {
+        self.size.load(Ordering::Relaxed).saturating_sub(self.permits.available_permits())
+    }
+
+    /// See `DivisibleLimit::demand`.
+    pub(super) fn demand(&self) -> usize {
+        let peak = self.peak.load(Ordering::Relaxed) + self.waiting.load(Ordering::Relaxed);
+        peak + peak / 4 + SPARE_CALLS
+    }
+
+    /// Lets the demand follow a falling load. Called periodically.
+    pub(super) fn decay(&self) {
+        self.peak.store(self.used().max(self.peak.load(Ordering::Relaxed) / 2), Ordering::Relaxed);
+    }
+
+    /// See `DivisibleLimit::resize`.
+    pub(super) fn resize(&self, part: usize) -> usize {
+        let _resizing = self.resizing.lock();
+        let size = self.size.load(Ordering::Relaxed);
+        let missing = part.saturating_sub(size);
+        let size = size + missing - self.permits.forget_permits(size.saturating_sub(part));
+        self.part.store(part, Ordering::Relaxed);
+        self.size.store(size, Ordering::Relaxed);
+        self.permits.add_permits(missing);
+        size
     }
 
     /// Waits for a permit for one call.
@@ -41,7 +88,16 @@ impl ConcurrencyLimit {
         endpoint: &InstanceEndpoint,
     ) -> Result<OwnedSemaphorePermit, CallError> {
         if let Ok(permit) = self.permits.clone().try_acquire_owned() {
-            return Ok(permit);
+            let used = self.used();
+            if used > self.peak.load(Ordering::Relaxed) {
+                self.peak.store(used, Ordering::Relaxed);
+            }
+            if !shared.is_borrower || used <= self.part.load(Ordering::Relaxed) {
+                return Ok(permit);
+            }
+        }
+        if shared.is_borrower {
+            return Err(CallError::over_loan());
         }
         let config = &shared.config;
         let overloaded = |limit: &str, max: usize, message: String| {

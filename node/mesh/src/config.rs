@@ -12,10 +12,25 @@ pub(super) const HOPS_MOST: u32 = 99;
 /// Upper bound for `header_bytes_max`.
 pub(super) const HEADER_BYTES_MOST: u64 = 128 << 10;
 
+/// Which gRPC and HTTP calls go straight to their instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DirectCalls {
+    /// Those that this exposes on no further network path.
+    Secure,
+    /// Also those in plaintext.
+    All,
+    /// Only those of instances whose home is this node.
+    Off,
+}
+
 /// Limits and timeouts for proxying calls to instances.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CallsConfig {
+    /// Which gRPC and HTTP instances this node calls without their home node. `secure`: those with TLS or an agent, and all in
+    /// a cluster on loopback. `all`: also the others, in plaintext instead of over an encrypted link. `off`: none.
+    pub direct: DirectCalls,
     /// Time limit for connecting to an instance (DNS, TCP, TLS and the first HTTP/2 response), and for waiting for a peer
     /// connection to its home node. The call itself is limited by the client's deadline or the service's timeout.
     #[serde(with = "humantime_serde")]
@@ -25,7 +40,7 @@ pub struct CallsConfig {
     /// Maximum number of connections per instance on which it has stopped reading requests. They do not count towards
     /// `calls.connections_max`. At the limit, the requests that have waited longest are aborted.
     pub stalled_connections_max: usize,
-    /// Maximum number of connections to all instances whose home is this node. A call that needs another one waits for up to
+    /// Maximum number of connections from this node to all instances. A call that needs another one waits for up to
     /// `calls.room_timeout`. Reduced if `ulimit -n` is too low.
     pub connections_total_max: u32,
     /// Maximum number of connections per Thrift instance. Each carries one call at a time, and further calls wait.
@@ -96,6 +111,7 @@ pub struct CallsConfig {
 impl Default for CallsConfig {
     fn default() -> Self {
         CallsConfig {
+            direct: DirectCalls::Secure,
             connect_timeout: Duration::from_secs(1),
             connections_max: 16,
             stalled_connections_max: 256,

@@ -40,6 +40,11 @@ impl CallError {
         })
     }
 
+    /// This node's part of the instance's connection limit is in use. The call goes to the home node instead.
+    pub(super) fn over_loan() -> CallError {
+        CallError::refused(ErrorCode::Overloaded, "this node has no free connection to the instance")
+    }
+
     /// The instance is unreachable, and no byte was sent.
     pub(super) fn unreachable(message: impl Into<String>) -> CallError {
         let error = error(ErrorCode::Unreachable, message);

@@ -1,7 +1,7 @@
 //! The service mesh: load balancing, retries and connection pools for gRPC, Thrift and HTTP calls.
 //!
-//! The client's node selects an instance and retries the call if that is safe (P8). It reaches an instance whose home
-//! is this node over a pooled connection, and any other over the link to its home node, which never forwards the call
+//! The client's node selects an instance and retries the call if that is safe (P8). It reaches the instance over a pooled
+//! connection if it is the home node or has a direct path. Otherwise it uses the link to the home node, which never forwards the call
 //! again. gRPC and HTTP bodies are opaque and are streamed with backpressure. Thrift messages are buffered whole and
 //! translated if necessary.
 //!
@@ -30,6 +30,7 @@ mod call_checks;
 mod commit_index;
 mod concurrency;
 mod config;
+mod direct;
 mod ejection;
 mod failure;
 mod frames;
@@ -99,7 +100,7 @@ pub use body::{BodyPart, BodySink, BodySource, CallClient};
 pub use buffered::BufferedResponse;
 pub use call::CallSpec;
 pub use commit_index::CommitIndexSource;
-pub use config::CallsConfig;
+pub use config::{CallsConfig, DirectCalls};
 pub use failure::CallError;
 pub use http1::bodies::{HttpBodySource, HttpResponseSink, PendingResponse, start_response};
 #[cfg(any(test, feature = "testing"))]
@@ -166,6 +167,7 @@ pub struct CallProxy<P: Protocol> {
     router: Arc<CallRouter>,
     /// The connection pools of the instances whose home is this node.
     pools: Arc<Mutex<BTreeMap<InstanceId, Arc<P>>>>,
+    direct: Arc<direct::DirectState<P>>,
 }
 
 /// The load-balancing state and limits that all protocols share.
@@ -200,7 +202,10 @@ pub struct CallRouter {
 }
 
 /// The dependencies and limits that all connection pools share.
+#[derive(Clone)]
 pub struct PoolContext {
+    /// Whether the pools' limits are loans. A call that exceeds one is rejected at once, so that it waits at the home node.
+    is_borrower: bool,
     dialer: Dialer,
     tasks: Tasks,
     config: CallsConfig,
@@ -247,6 +252,7 @@ impl CallRouter {
             .named("calls.unread_bytes_max");
         let connection_permits = Arc::new(Semaphore::new(config.connections_total_max as usize));
         let shared = Arc::new(PoolContext {
+            is_borrower: false,
             dialer,
             tasks: tasks.clone(),
             config,
@@ -307,7 +313,7 @@ impl CallRouter {
 
 impl<P: Protocol> Clone for CallProxy<P> {
     fn clone(&self) -> Self {
-        CallProxy { router: self.router.clone(), pools: self.pools.clone() }
+        CallProxy { router: self.router.clone(), pools: self.pools.clone(), direct: self.direct.clone() }
     }
 }
 
@@ -315,7 +321,11 @@ impl<P: Protocol> CallProxy<P> {
     /// Creates a proxy, and starts the task that closes its idle connections.
     pub fn start(router: Arc<CallRouter>) -> CallProxy<P> {
         let tasks = router.shared.tasks.clone();
-        let calls = CallProxy { router, pools: Arc::default() };
+        let direct = Arc::new(direct::DirectState::new(&router.shared));
+        let calls = CallProxy { router, pools: Arc::default(), direct };
+        if let Some(protocol) = P::DIRECT {
+            tasks.spawn("calls loans", calls.clone().renew_loans(protocol));
+        }
         tasks.spawn("calls sweep", calls.clone().sweep());
         calls
     }
@@ -390,6 +400,7 @@ impl<P: Protocol> CallProxy<P> {
             sweeps.tick().await;
             let view = self.router.view.borrow().clone();
             self.router.balancer_pools.sweep(&view, self.router.now_us());
+            self.sweep_direct(&view);
             let mut pools = self.pools.lock();
             pools.retain(|id, _| view.registry.instance(*id).is_some_and(|it| NodeId(it.home) == view.me));
             for (id, pool) in pools.iter() {

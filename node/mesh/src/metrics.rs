@@ -99,6 +99,8 @@ pub struct MeshMetrics {
     pub open: Gauge,
     /// Calls waiting for an instance of their service to become reachable.
     pub waiting: Gauge,
+    /// Attempts that bypassed their home node.
+    pub direct: Counter,
     /// Calls proxied on behalf of other nodes.
     pub served: Counter,
     /// Calls in flight on behalf of other nodes.
@@ -145,6 +147,7 @@ impl MeshMetrics {
             broken: Counter::default(),
             open: Gauge::default(),
             waiting: Gauge::default(),
+            direct: Counter::default(),
             served: Counter::default(),
             served_open: Gauge::default(),
             continued: Counter::default(),
@@ -219,6 +222,11 @@ impl MeshMetrics {
             "weft_calls_broken",
             "Number of responses from instances that failed after part of the body was forwarded",
             self.broken.clone(),
+        );
+        registry.register(
+            "weft_calls_direct",
+            "Number of gRPC and HTTP calls that this node completed without their instance's home node",
+            self.direct.clone(),
         );
         registry.register("weft_calls_open", "Number of calls in flight from clients of this node", self.open.clone());
         registry.register(

@@ -21,7 +21,7 @@ use super::balancer::{BalancerPool, Member};
 use super::body::{BodyPart, BodySink, BodySource, CallClient, ReplayableRequest};
 use super::buffered::Body;
 use super::protocol::{Fields, Head};
-use super::{CallError, CallProxy, CallSpec, Protocol, ThriftClientInfo, TrustedHeaders};
+use super::{CallError, CallProxy, CallSpec, Protocol, ThriftClientInfo};
 
 /// Maximum number of copies in flight on one node. Each holds a request of at most 64 KiB.
 pub(super) const MIRRORS_MAX: usize = 256;
@@ -109,10 +109,7 @@ impl<P: Protocol> CallProxy<P> {
         let mut client = DiscardingClient { request: head, responded: None, status: None };
         let attempt = Box::pin(async {
             request.gather()?;
-            match member.home == self.router.me {
-                true => self.local(&member.instance, TrustedHeaders::of(caller), &mut request, &mut client).await,
-                false => self.remote(member, caller, &mut request, &mut client).await,
-            }
+            self.send_to(member, caller, &mut request, &mut client).await
         });
         let is_complete = matches!(timeout_at(deadline, attempt).await, Ok(Ok(())));
 

@@ -20,6 +20,14 @@ pub trait Protocol: Sized + Send + Sync + 'static {
     /// The trailers that can follow a body.
     type Trailers: Head + Clone;
 
+    /// The protocol's name in requests for loans, if nodes other than the home node may call its instances.
+    const DIRECT: Option<CallProtocol> = None;
+
+    /// Returns the pool's connection limit, if `DIRECT` is set.
+    fn limit(&self) -> Option<&dyn DivisibleLimit> {
+        None
+    }
+
     /// Creates an empty pool. Connections are opened on demand.
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Self>;
 
@@ -41,6 +49,26 @@ pub trait Protocol: Sized + Send + Sync + 'static {
     /// Called periodically. Closes idle connections, or all of them if the instance is not `healthy`,
     /// because it may come back as another process.
     fn sweep(self: &Arc<Self>, healthy: bool);
+}
+
+/// A limit on the connections to an instance, of which each calling node holds a part.
+pub trait DivisibleLimit: Sync {
+    /// Returns the configured limit.
+    fn total(&self) -> usize;
+
+    /// Returns the part that this node's recent calls need, with room to grow.
+    fn demand(&self) -> usize;
+
+    /// Sets this node's part. Returns its size, which is larger while more connections are in use.
+    fn resize(&self, part: usize) -> usize;
+
+    /// Returns whether the instance seems to serve one connection at a time, so that one node's idle connection would block the others.
+    fn seems_serial(&self) -> bool {
+        false
+    }
+
+    /// Records that a new connection to the instance was slow to respond.
+    fn suspect_serial(&self) {}
 }
 
 /// The headers or trailers of a message, which links carry in the fields of call.proto.

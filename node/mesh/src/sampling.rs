@@ -14,6 +14,7 @@ use weft_proto::v1::Balance;
 use super::CallRouter;
 use super::balancer::{BalancerPool, Member};
 use super::call::CallSpec;
+use super::direct::Reach;
 use super::selection::Choice;
 
 /// Minimum time between two recorded choices of one service.
@@ -54,7 +55,9 @@ impl CallRouter {
             (count, Balance::Weighted) => format!("selected from {count} instances at random by weight"),
             (count, _) => format!("the less loaded of two picked at random from {count} instances"),
         };
-        let text = format!("sends a call to {} via {}: {why}", member.instance.address, view.name_of(member.home));
+        let direct = if matches!(member.reach, Reach::Direct { .. }) { "directly or " } else { "" };
+        let text =
+            format!("sends a call to {} {direct}via {}: {why}", member.instance.address, view.name_of(member.home));
         self.note(&view, call, text);
     }
 

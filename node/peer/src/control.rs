@@ -9,8 +9,9 @@ use weft_link::FrameParts;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::{
-    ControlRequest, ControlResponse, DecisionsAnswer, DiskSpaceAnswer, Done, FeedMembersAnswer, HandlerStatsAnswer,
-    PartitionRef, PartitionStatsAnswer, ReadIndexAnswer, ReleaseLeaseAnswer, SettleAnswer, TransferAnswer,
+    CallProtocol, ControlRequest, ControlResponse, DecisionsAnswer, DiskSpaceAnswer, Done, FeedMembersAnswer,
+    HandlerStatsAnswer, PartitionRef, PartitionStatsAnswer, ReadIndexAnswer, ReleaseLeaseAnswer, SettleAnswer,
+    TransferAnswer,
 };
 use weft_proto::v1::{self, ErrorCode};
 
@@ -80,6 +81,10 @@ async fn dispatch(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -
             let is_shared = instances.release_here(InstanceId(lease.instance), holder).await;
             Response::ReleaseLease(ReleaseLeaseAnswer { is_shared })
         }
+        Request::Loans(request) => Response::Loans(match request.protocol() {
+            CallProtocol::Http => dispatcher.calls.http.lend(from, &request),
+            _ => dispatcher.calls.grpc.lend(from, &request),
+        }),
         Request::Settle(settle) => {
             let caller = Caller::from_wire(settle.caller.clone());
             Response::Settle(SettleAnswer { events: shards.settle(&caller, settle).await? })
@@ -176,6 +181,16 @@ mod tests {
         weft_fuzz::golden("control-requests-handlers", &encoded.concat());
         let encoded = requests.map(|request| ControlRequest { request: Some(request) }.encode_to_vec());
         weft_fuzz::golden("control-requests", &encoded.concat());
+    }
+
+    #[test]
+    fn loan_messages_do_not_change() {
+        use weft_proto::internal::v1::{LoanDemand, LoansRequest, LoansResponse};
+        let demands = vec![LoanDemand { instance: 3, wanted: 9, held: 8, seems_serial: true }];
+        let request = Some(Request::Loans(LoansRequest { protocol: CallProtocol::Http.into(), demands }));
+        assert_eq!(ControlRequest { request }.encode_to_vec(), [130, 25, 12, 8, 2, 18, 8, 8, 3, 16, 9, 24, 8, 32, 1]);
+        let response = Some(Response::Loans(LoansResponse { granted: vec![9] }));
+        assert_eq!(ControlResponse { response }.encode_to_vec(), [130, 25, 3, 10, 1, 9]);
     }
 
     #[test]

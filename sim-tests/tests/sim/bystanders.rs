@@ -1,5 +1,6 @@
 //! Services with random policies, each with one misbehaving party. The calls of well-behaved bystanders must succeed, without delay.
 
+mod direct;
 mod keys;
 mod retries;
 mod service;

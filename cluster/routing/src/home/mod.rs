@@ -7,6 +7,7 @@
 mod holders;
 mod leases;
 mod listeners;
+mod loans;
 mod rehoming;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,7 @@ use holders::Holders;
 pub use holders::{HOLDERS_MAX, Holder};
 use leases::Leases;
 pub use listeners::node_listener_at;
+pub use loans::{LOAN_TERM, Loans};
 pub use rehoming::{Homes, displaced, home_anywhere, home_of, rehome};
 
 /// Maximum number of health changes in one registry command.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HeaderMap, TRANSFER_ENCODING};
-use http::{Request, Response};
+use http::{Request, Response, Version};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -27,6 +27,10 @@ use super::keep_alive;
 use super::pool::Http1Pool;
 use super::request_body::RequestBody;
 use crate::idle::ConnectionAge;
+use crate::protocol::DivisibleLimit;
+
+/// A new connection that has no response after this long may be waiting for another node to close an idle one.
+const BLOCKED_AFTER: Duration = Duration::from_millis(400);
 
 /// An established connection.
 pub(super) struct Connection {
@@ -106,11 +110,13 @@ pub(super) struct Lease {
     /// Whether the connection must be closed after this response, because trailing bytes could be mistaken for the next
     /// one.
     is_last: bool,
+    /// When the connection was opened, unless it has responded promptly.
+    opened: Option<Instant>,
 }
 
 impl Lease {
-    pub(super) fn new(connection: Connection, pool: Arc<Http1Pool>) -> Lease {
-        Lease { connection: Some(connection), pool, is_last: false }
+    pub(super) fn new(connection: Connection, pool: Arc<Http1Pool>, opened: Option<Instant>) -> Lease {
+        Lease { connection: Some(connection), pool, is_last: false, opened }
     }
 
     /// Sends a request and waits for its response headers.
@@ -123,6 +129,12 @@ impl Lease {
         connection.rewriter.prepare(&request);
         let pending = connection.requests.send_request(request);
         let response = self.drive(pending).await?;
+        // A server that closes each connection leaves none idle.
+        let closes = || {
+            response.version() < Version::HTTP_11
+                || response.headers().get(CONNECTION).is_some_and(|word| word == "close")
+        };
+        self.opened.take_if(|opened| opened.elapsed() < BLOCKED_AFTER || closes());
         self.is_last |= response.body().is_end_stream() && announces_body(response.headers());
         if let Some(connection) = &mut self.connection {
             connection.idle_timeout = keep_alive::idle_timeout(response.headers());
@@ -149,6 +161,9 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
+        if self.opened.is_some_and(|opened| opened.elapsed() >= BLOCKED_AFTER) {
+            self.pool.suspect_serial();
+        }
         let Some(mut connection) = self.connection.take().filter(|_| !self.is_last) else { return };
         // After a response without a body, hyper has not been polled since it ended. `is_quiet` does that.
         if connection.is_quiet() {

@@ -2,13 +2,14 @@
 
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::names;
 
 use http::{HeaderMap, Response};
 use tokio::time::{Instant, timeout};
 use weft_net::endpoint::{AppProtocol, InstanceEndpoint, OpenConnection};
-use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::internal::v1::{CallProtocol, InstanceRecord};
 use weft_telemetry::GaugeGuard;
 
 use super::connection::{Connection, Lease};
@@ -18,6 +19,7 @@ use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::concurrency::ConcurrencyLimit;
 use crate::failure::CallError;
 use crate::idle::{ConnectionAge, Probe};
+use crate::protocol::DivisibleLimit;
 use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
@@ -31,12 +33,22 @@ pub struct Http1Pool {
     pub(super) concurrency: ConcurrencyLimit,
     /// The idle connections, most recently used last.
     idle: Mutex<Vec<Connection>>,
+    /// Whether a new connection has been slow to respond, as if it waited for another to close.
+    may_be_serial: AtomicBool,
+    /// Whether two connections that the instance had served were open at once.
+    is_concurrent: AtomicBool,
 }
 
 impl Protocol for Http1Pool {
     type Request = HttpRequest;
     type Response = Response<()>;
     type Trailers = HeaderMap;
+
+    const DIRECT: Option<CallProtocol> = Some(CallProtocol::Http);
+
+    fn limit(&self) -> Option<&dyn DivisibleLimit> {
+        Some(self)
+    }
 
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Http1Pool> {
         let concurrency = ConcurrencyLimit::new("calls.http_connections_max", shared.config.http_connections_max);
@@ -48,6 +60,8 @@ impl Protocol for Http1Pool {
             shared,
             concurrency,
             idle: Mutex::default(),
+            may_be_serial: AtomicBool::new(false),
+            is_concurrent: AtomicBool::new(false),
         })
     }
 
@@ -65,8 +79,34 @@ impl Protocol for Http1Pool {
     }
 
     fn sweep(self: &Arc<Self>, healthy: bool) {
+        self.concurrency.decay();
         let now = Instant::now();
         self.idle.lock().retain_mut(|it| healthy && !it.is_expired(now) && it.is_quiet());
+    }
+}
+
+impl DivisibleLimit for Http1Pool {
+    fn total(&self) -> usize {
+        self.shared.config.http_connections_max
+    }
+
+    fn demand(&self) -> usize {
+        self.concurrency.demand()
+    }
+
+    fn resize(&self, part: usize) -> usize {
+        let mut idle = self.idle.lock();
+        let excess = idle.len().saturating_sub(part);
+        idle.drain(..excess);
+        self.concurrency.resize(part)
+    }
+
+    fn seems_serial(&self) -> bool {
+        self.may_be_serial.load(Ordering::Relaxed) && !self.is_concurrent.load(Ordering::Relaxed)
+    }
+
+    fn suspect_serial(&self) {
+        self.may_be_serial.store(true, Ordering::Relaxed);
     }
 }
 
@@ -76,17 +116,21 @@ impl Http1Pool {
     /// # Errors
     /// `UNREACHABLE` if none can be opened. Nothing has been sent then.
     pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, CallError> {
-        let connection = match self.take_idle() {
-            Some(connection) => connection,
-            // Boxed, so that it does not enlarge the future of calls that reuse a connection.
-            None => Box::pin(self.open()).await.map_err(CallError::unreachable)?,
-        };
-        Ok(Lease::new(connection, self.clone()))
+        if let Some(connection) = self.take_idle() {
+            return Ok(Lease::new(connection, self.clone(), None));
+        }
+        // Boxed, so that it does not enlarge the future of calls that reuse a connection.
+        let connection = Box::pin(self.open()).await.map_err(CallError::unreachable)?;
+        Ok(Lease::new(connection, self.clone(), Some(Instant::now())))
     }
 
     /// Returns a connection to the pool.
     pub(super) fn keep(&self, connection: Connection) {
-        self.idle.lock().push(connection);
+        let mut idle = self.idle.lock();
+        if !self.is_concurrent.load(Ordering::Relaxed) && idle.last_mut().is_some_and(Connection::is_quiet) {
+            self.is_concurrent.store(true, Ordering::Relaxed);
+        }
+        idle.push(connection);
     }
 
     /// Starts the liveness probe for a request that is about to be sent.

@@ -41,14 +41,13 @@ impl Connections {
     }
 
     /// Whether another connection may be opened. At the limit of stalled connections, sheds the one stalled longest.
-    pub(super) fn may_grow(&mut self, config: &CallsConfig, metrics: &MeshMetrics) -> bool {
-        if self.0.len() < config.connections_max {
+    pub(super) fn may_grow(&mut self, max: usize, config: &CallsConfig, metrics: &MeshMetrics) -> bool {
+        if self.0.len() < max {
             return true;
         }
         let now = Instant::now();
         let stalled = self.0.iter().filter(|it| it.stalled_for(now) >= STALLED_MIN).count();
-        self.0.len() - stalled < config.connections_max
-            && (stalled < config.stalled_connections_max || self.shed_longest(now, metrics))
+        self.0.len() - stalled < max && (stalled < config.stalled_connections_max || self.shed_longest(now, metrics))
     }
 
     /// Removes the connection that has been stalled longest, and aborts its unread requests. Returns false if none has
@@ -64,6 +63,21 @@ impl Connections {
     /// Drops the connections that have had no call for `timeout`.
     pub(super) fn close_idle(&mut self, now: Instant, timeout: Duration) {
         self.0.retain(|connection| !connection.is_idle(now, timeout));
+    }
+
+    /// Drops connections without calls while there are more than `max`.
+    pub(super) fn trim(&mut self, max: usize) {
+        self.0.retain(|connection| !connection.is_closed());
+        while self.0.len() > max
+            && let Some(at) = self.0.iter().rposition(|it| it.calls() == 0)
+        {
+            self.0.remove(at);
+        }
+    }
+
+    /// Returns the number of connections with calls.
+    pub(super) fn in_use(&self) -> usize {
+        self.0.iter().filter(|it| it.calls() > 0).count()
     }
 
     /// Stops using the connections whose address is not in `addresses`.

@@ -18,7 +18,7 @@ use weft_net::budget::MemoryBudget;
 use weft_net::endpoint::InstanceEndpoint;
 use weft_net::http2::headers::sent_bytes;
 use weft_net::http2::{SendBody, SendWindow};
-use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::internal::v1::{CallProtocol, InstanceRecord};
 use weft_proto::v1::ErrorCode;
 use weft_telemetry::GaugeGuard;
 
@@ -27,6 +27,7 @@ use super::connections::Connections;
 use super::{connect, exchange};
 use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::failure::CallError;
+use crate::protocol::DivisibleLimit;
 use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
@@ -50,6 +51,10 @@ struct State {
     opening: Option<watch::Receiver<Option<Result<(), String>>>>,
     /// When the instance's host name was last resolved.
     looked_up: Instant,
+    /// This node's part of `calls.connections_max`.
+    part: usize,
+    /// The connections that recent calls needed.
+    demand: usize,
 }
 
 /// A call's slot on a connection.
@@ -73,12 +78,25 @@ impl Protocol for Http2Pool {
     type Response = Response<()>;
     type Trailers = HeaderMap;
 
+    const DIRECT: Option<CallProtocol> = Some(CallProtocol::Unspecified);
+
+    fn limit(&self) -> Option<&dyn DivisibleLimit> {
+        Some(self)
+    }
+
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Http2Pool> {
+        let part = shared.config.connections_max;
         Arc::new(Http2Pool {
             id: InstanceId(instance.id),
             endpoint: InstanceEndpoint::of(instance),
             shared,
-            state: Mutex::new(State { connections: Connections::default(), opening: None, looked_up: Instant::now() }),
+            state: Mutex::new(State {
+                connections: Connections::default(),
+                opening: None,
+                looked_up: Instant::now(),
+                part,
+                demand: 1,
+            }),
             freed: Notify::new(),
             waiting: AtomicUsize::new(0),
         })
@@ -103,6 +121,25 @@ impl Protocol for Http2Pool {
             true => self.refresh_dns(Instant::now()),
             false => self.state().connections.close(),
         }
+    }
+}
+
+impl DivisibleLimit for Http2Pool {
+    fn total(&self) -> usize {
+        self.shared.config.connections_max
+    }
+
+    fn demand(&self) -> usize {
+        let state = self.state();
+        let is_full = state.opening.is_none() && self.waiting.load(Ordering::Relaxed) > 0;
+        if is_full { self.total() } else { state.demand }
+    }
+
+    fn resize(&self, part: usize) -> usize {
+        let mut state = self.state();
+        state.part = part;
+        state.connections.trim(part);
+        part.max(state.connections.len() + usize::from(state.opening.is_some()))
     }
 }
 
@@ -135,6 +172,7 @@ impl Http2Pool {
                     // The task that opens the connection was cancelled.
                     Err(_) => return Err(CallError::refused(ErrorCode::NotReady, "the node is stopping")),
                 },
+                SlotAttempt::Full if self.shared.is_borrower => return Err(CallError::over_loan()),
                 // An instance that has stopped reading causes no notification, so check again periodically.
                 SlotAttempt::Full => drop(tokio::time::timeout(RECHECK_INTERVAL, freed).await),
             }
@@ -146,9 +184,18 @@ impl Http2Pool {
         let mut state = self.state();
         let least = state.connections.least_loaded();
         let busy = least.as_ref().is_none_or(|least| least.calls() >= config.connection_calls);
+        if busy {
+            state.demand = state.demand.max(state.connections.len() + 1);
+        }
+        let part = state.part;
+        if self.shared.is_borrower && state.connections.len() > part {
+            // Shared connections become idle only if they get no more calls.
+            return SlotAttempt::Full;
+        }
         if busy
             && state.opening.is_none()
-            && state.connections.may_grow(config, &self.shared.metrics)
+            && (!self.shared.is_borrower || state.connections.len() < part)
+            && state.connections.may_grow(part, config, &self.shared.metrics)
             && let Ok(permit) = self.shared.connection_permits.clone().try_acquire_owned()
         {
             state.opening = Some(self.open(permit));
@@ -278,6 +325,7 @@ impl Http2Pool {
     /// and sheds one stalled connection.
     fn close_idle(&self, now: Instant) {
         let mut state = self.state();
+        state.demand = state.connections.in_use().max(state.demand - 1).max(1);
         let shared = &self.shared;
         if shared.connection_permits.available_permits() > 0 {
             return state.connections.close_idle(now, shared.config.idle_timeout);
