@@ -567,6 +567,11 @@ impl Links {
         Some(self.inner.slot(node)?.current()?.peer.protocol)
     }
 
+    /// Returns the shortest round-trip time on the link to a peer, which load does not inflate.
+    pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
+        Some(self.inner.slot(node)?.current()?.connection.stats().path.min_rtt)
+    }
+
     /// Returns the peers whose dials have been failing for at least `least`, each with the last error.
     pub fn unreachable_peers(&self, least: Duration) -> Vec<(NodeId, String)> {
         let slots: Vec<_> = self.inner.table().slots.values().cloned().collect();

@@ -20,7 +20,7 @@ pub struct RaftGroupConfig {
     /// How long a commit notification may wait to be merged into the next append. Followers apply entries only once
     /// notified.
     pub commit_linger: Duration,
-    /// The maximum number of appends in flight to one follower, at least 1.
+    /// The maximum number of appends in flight to one follower, or 0 to derive it from the round-trip time.
     pub in_flight_max: usize,
     /// Whether the group becomes quiescent while it is idle.
     pub quiesces: bool,

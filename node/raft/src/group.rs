@@ -28,6 +28,7 @@ use super::log::{Log, UnsyncedBytes};
 use super::machine::Machine;
 use super::metrics::FencedGroups;
 use super::network::Network;
+use super::pipeline::PipelineDepth;
 use super::snapshots::ResumeIndexes;
 use super::types::{Command, LogId, Raft, TypeConfig};
 use super::voting::VotingSteps;
@@ -116,7 +117,7 @@ impl RaftReplica {
             resume_indexes: ResumeIndexes::default(),
             kept_from: Arc::default(),
             commit_linger: config.commit_linger,
-            in_flight_max: config.in_flight_max,
+            depth: Arc::new(PipelineDepth::new(config.in_flight_max)),
         };
         let entries = Log::new(log.clone(), network.acked.clone(), network.voting.clone(), config.append_bytes);
         let unwritten = entries.unwritten.clone();
@@ -171,7 +172,7 @@ impl RaftReplica {
 
     /// The maximum number of proposals in flight, which equals the number of appends in flight to a follower.
     pub fn in_flight_max(&self) -> usize {
-        self.inner.config.in_flight_max
+        self.inner.network.depth.deepest()
     }
 
     /// Whether more than `append_bytes` of this replica's entries are queued in the journal. The followers can commit

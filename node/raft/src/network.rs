@@ -28,7 +28,7 @@ use super::commits::CommitCoalescer;
 use super::confirmations::Confirmations;
 use super::convert;
 use super::machine::{Machine, Snapshot};
-use super::pipeline::pipeline;
+use super::pipeline::{PipelineDepth, pipeline};
 use super::probe::Probes;
 use super::snapshots::{ResumeIndexes, SnapshotSender, SnapshotTransfers};
 use super::types::{Append, Committed, LogId, ReplicaAddress, TypeConfig, Vote};
@@ -124,7 +124,7 @@ pub(super) struct Network {
     /// The first index that the log must keep. Earlier entries are due to be purged.
     pub(super) kept_from: Arc<AtomicU64>,
     pub(super) commit_linger: Duration,
-    pub(super) in_flight_max: usize,
+    pub(super) depth: Arc<PipelineDepth>,
 }
 
 /// Sends one group's messages to one replica.
@@ -321,9 +321,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let term_at = move |index| log.term_at(index).filter(|_| is_current());
             client.probes.append(append, term_at, move |append| client.append(append, timeout))
         };
-        let results = pipeline(appends, self.network.in_flight_max, send);
+        let depth = move || client.network.depth.for_follower(client.network.lane.links.round_trip(client.node));
         // Polling `input` reads entries, possibly from disk, so it must not begin for a node that cannot receive them.
-        let results = self.wait_while_dead().map_ok(|()| results).try_flatten_stream();
+        let results = self.wait_while_dead().map_ok(move |()| pipeline(appends, depth(), send)).try_flatten_stream();
         Box::pin(std::future::ready(Ok(results.boxed())))
     }
 

@@ -1,5 +1,8 @@
 //! Pipelines appends to one follower: each is sent without waiting for the previous response.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt, stream};
@@ -7,6 +10,35 @@ use openraft::raft::{AppendEntriesResponse, StreamAppendResult};
 
 use super::network::{Failure, unexpected};
 use super::types::{Append, TypeConfig};
+
+/// Each multiple of this round-trip time adds an append in flight. Between nearer nodes, smaller rounds only cost CPU time.
+const ROUND_TRIP_PER_APPEND: Duration = Duration::from_millis(5);
+const DERIVED_DEPTH_MAX: usize = 4;
+
+/// The number of appends that one group has in flight to each follower.
+pub(super) struct PipelineDepth {
+    /// `raft.in_flight_max`.
+    configured: usize,
+    deepest: AtomicUsize,
+}
+
+impl PipelineDepth {
+    pub(super) fn new(configured: usize) -> PipelineDepth {
+        PipelineDepth { configured, deepest: AtomicUsize::new(configured.max(1)) }
+    }
+
+    pub(super) fn for_follower(&self, round_trip: Option<Duration>) -> usize {
+        let extra = round_trip.unwrap_or_default().div_duration_f64(ROUND_TRIP_PER_APPEND) as usize;
+        let depth = if self.configured > 0 { self.configured } else { DERIVED_DEPTH_MAX.min(1 + extra) };
+        self.deepest.fetch_max(depth, Ordering::Relaxed);
+        depth
+    }
+
+    /// Returns the largest depth that any follower has had.
+    pub(super) fn deepest(&self) -> usize {
+        self.deepest.load(Ordering::Relaxed)
+    }
+}
 
 /// Sends `appends` in order, at most `in_flight_max` at a time, and yields their results in the same order. The stream
 /// ends after the first append that the follower does not accept.
@@ -115,5 +147,14 @@ pub(crate) mod tests {
             }
             assert_eq!(results.next().now_or_never(), Some(None), "the stream ends after a failure");
         }
+    }
+
+    #[test]
+    fn the_depth_grows_with_the_round_trip_unless_it_is_configured() {
+        let [derived, configured] = [0, 2].map(PipelineDepth::new);
+        let round_trips = [None, Some(2), Some(30), Some(7)].map(|ms| ms.map(Duration::from_millis));
+        assert_eq!(round_trips.map(|time| derived.for_follower(time)), [1, 1, 4, 2]);
+        assert_eq!(derived.deepest(), 4);
+        assert_eq!(round_trips.map(|time| configured.for_follower(time)), [2; 4]);
     }
 }

@@ -45,7 +45,7 @@ pub struct RaftConfig {
     pub bytes_kept: bytesize::ByteSize,
     /// Maximum bytes of an append message. A leader that is further ahead of its own disk waits before it proposes again.
     pub append_bytes: bytesize::ByteSize,
-    /// Maximum in-flight proposals per shard, 1 to 8.
+    /// Maximum in-flight proposals per shard, 1 to 8, or 0 to derive it from the round-trip time.
     pub in_flight_max: usize,
     /// Whether idle shards become quiescent, without heartbeats or timers of their own.
     pub quiesce: bool,
@@ -67,7 +67,7 @@ impl Default for RaftConfig {
             entries_kept: 64,
             bytes_kept: bytesize::ByteSize::mib(8),
             append_bytes: bytesize::ByteSize::mib(4),
-            in_flight_max: 1,
+            in_flight_max: 0,
             quiesce: true,
         }
     }
@@ -95,10 +95,13 @@ impl RaftConfig {
         if self.append_bytes.as_u64() < 64 << 10 || self.append_bytes.as_u64() > APPEND_BYTES_MAX {
             return Err(InvalidSetting::new("raft.append_bytes", "must be 64 KiB to 12 MiB"));
         }
-        if !(1..=IN_FLIGHT_MAX).contains(&self.in_flight_max) {
+        if self.in_flight_max > IN_FLIGHT_MAX {
             return Err(InvalidSetting::new(
                 "raft.in_flight_max",
-                format!("is {}: use 1 to {IN_FLIGHT_MAX}", self.in_flight_max),
+                format!(
+                    "is {}: use 1 to {IN_FLIGHT_MAX}, or 0 to derive it from the round-trip time",
+                    self.in_flight_max
+                ),
             ));
         }
         if self.accept_timeout < ACCEPT_TIMEOUT_MIN {
