@@ -139,7 +139,9 @@ pub fn is_grpc(service: &str) -> bool {
 pub fn http_route(host: &str, path: &str) -> String {
     let host = if host.is_empty() { ANY_HOST } else { host };
     let slash = if path.is_empty() || path.starts_with('/') { "" } else { "/" };
-    format!("http://{}{slash}{}", host.to_ascii_lowercase(), path.trim_end_matches('/'))
+    let mut route = ["http://", host, slash, path.trim_end_matches('/')].concat();
+    route[.."http://".len() + host.len()].make_ascii_lowercase();
+    route
 }
 
 /// Whether a path is reserved for the node. A service can use it only under its own host name.

@@ -54,15 +54,15 @@ where
     fn release(&mut self, _: usize) {}
 }
 
-/// A part of a response for the client.
-enum Piece {
-    Head(Response<()>),
-    Frame(Frame<Bytes>),
+/// What the call has produced and the reader has not taken. With room for both, a small response needs one poll of the call.
+#[derive(Default)]
+struct Pieces {
+    head: Option<Response<()>>,
+    frame: Option<Frame<Bytes>>,
 }
 
-/// Holds the piece that the call has produced and the reader has not taken. The reader itself polls the call, so no
-/// waker is needed.
-type PieceSlot = Arc<Mutex<Option<Piece>>>;
+/// The reader itself polls the call, so no waker is needed.
+type PieceSlot = Arc<Mutex<Pieces>>;
 
 /// Runs the call `work` until its response headers arrive. Reading the returned body drives the call, and dropping it cancels
 /// the call.
@@ -76,9 +76,9 @@ where
     let slot = PieceSlot::default();
     let work = Box::pin(work(HttpResponseSink { slot: slot.clone(), answered: false, interim: None }));
     let mut answering = PendingResponse { work: Some(work), slot, failure: None, has_yielded: false };
-    match poll_fn(|cx| answering.poll_piece(cx)).await {
-        Some(Piece::Head(head)) => Ok(head.map(|()| answering)),
-        _ => Err(answering.failure.take().unwrap_or(CallError::Gone)),
+    match poll_fn(|cx| answering.poll_piece(cx, |pieces| pieces.head.take())).await {
+        Some(head) => Ok(head.map(|()| answering)),
+        None => Err(answering.failure.take().unwrap_or(CallError::Gone)),
     }
 }
 
@@ -95,15 +95,15 @@ impl HttpResponseSink {
         self.interim = Some(queue);
     }
 
-    /// Puts a piece into the slot, waiting until the previous one has been read.
-    async fn send(&self, piece: Piece) -> Result<(), CallError> {
-        let mut piece = Some(piece);
+    /// Puts a frame into the slot, waiting until the previous one has been read.
+    async fn send(&self, frame: Frame<Bytes>) -> Result<(), CallError> {
+        let mut frame = Some(frame);
         poll_fn(|_| {
             let mut slot = self.slot.lock();
-            if slot.is_some() {
+            if slot.frame.is_some() {
                 return Poll::Pending;
             }
-            *slot = piece.take();
+            slot.frame = frame.take();
             Poll::Ready(Ok(()))
         })
         .await
@@ -114,8 +114,8 @@ impl<P: Protocol<Trailers = HeaderMap>> BodySink<P> for HttpResponseSink {
     async fn put(&mut self, part: BodyPart<P>) -> Result<(), CallError> {
         match part {
             BodyPart::Data(data, _) if data.is_empty() => Ok(()),
-            BodyPart::Data(data, _) => self.send(Piece::Frame(Frame::data(data))).await,
-            BodyPart::Trailers(trailers) => self.send(Piece::Frame(Frame::trailers(trailers))).await,
+            BodyPart::Data(data, _) => self.send(Frame::data(data)).await,
+            BodyPart::Trailers(trailers) => self.send(Frame::trailers(trailers)).await,
             BodyPart::End => Ok(()),
         }
     }
@@ -129,7 +129,8 @@ impl<P: Protocol<Trailers = HeaderMap>> BodySink<P> for HttpResponseSink {
 impl<P: Protocol<Response = Response<()>, Trailers = HeaderMap>> CallClient<P> for HttpResponseSink {
     async fn head(&mut self, head: Response<()>, _: bool) -> Result<(), CallError> {
         self.answered = true;
-        self.send(Piece::Head(head)).await
+        self.slot.lock().head = Some(head);
+        Ok(())
     }
 
     async fn interim(&mut self, mut head: Response<()>) -> Result<(), CallError> {
@@ -157,14 +158,14 @@ pub struct PendingResponse {
 }
 
 impl PendingResponse {
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
+    fn poll_piece<T>(&mut self, cx: &mut Context<'_>, take: fn(&mut Pieces) -> Option<T>) -> Poll<Option<T>> {
         if let Some(work) = &mut self.work
             && let Poll::Ready(ended) = work.as_mut().poll(cx)
         {
             self.failure = ended.err();
             self.work = None;
         }
-        match self.slot.lock().take() {
+        match take(&mut self.slot.lock()) {
             None if self.work.is_some() => Poll::Pending,
             piece => Poll::Ready(piece),
         }
@@ -176,9 +177,8 @@ impl Body for PendingResponse {
     type Error = &'static str;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, &'static str>>> {
-        Poll::Ready(match ready!(self.poll_piece(cx)) {
-            Some(Piece::Frame(frame)) => Some(Ok(frame)),
-            Some(Piece::Head(_)) => None,
+        Poll::Ready(match ready!(self.poll_piece(cx, |pieces| pieces.frame.take())) {
+            Some(frame) => Some(Ok(frame)),
             // Yield once, because hyper discards unwritten data when a body fails.
             None if self.failure.is_some() && !self.has_yielded => {
                 self.has_yielded = true;

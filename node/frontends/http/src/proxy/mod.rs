@@ -230,6 +230,12 @@ struct ProxyOptions {
 
 impl ProxyOptions {
     fn read(headers: &HeaderMap, method: &Method) -> Result<ProxyOptions, Error> {
+        // RFC 9110 §9.2.2.
+        let is_idempotent = [Method::GET, Method::HEAD, Method::OPTIONS, Method::PUT, Method::DELETE].contains(method);
+        // One pass over the names is cheaper than a lookup for each option.
+        if !headers.keys().any(|name| name.as_str().starts_with("weft-")) {
+            return Ok(ProxyOptions { deadline: None, idempotent: is_idempotent, hops: 0, client: String::new() });
+        }
         let invalid = |message| error(ErrorCode::InvalidArgument, message);
         let deadline = match text(headers, &HTTP_TIMEOUT) {
             "" => None,
@@ -239,8 +245,6 @@ impl ProxyOptions {
                 Instant::now().checked_add(humantime::parse_duration(time).map_err(wrong)?)
             }
         };
-        // RFC 9110 §9.2.2.
-        let is_idempotent = [Method::GET, Method::HEAD, Method::OPTIONS, Method::PUT, Method::DELETE].contains(method);
         let idempotent = is_idempotent || text(headers, &IDEMPOTENT) == "true";
         let client = text(headers, &CALLER).to_owned();
         let hops = hops::read(headers).map_err(|wrong| invalid(wrong.to_string()))?;
