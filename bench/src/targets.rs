@@ -40,6 +40,9 @@ const TARGETS: &[Target] = &[
     target("bulk 1 KiB, 128 KiB, Kafka", WITH_SYNC, RATE_RATIO, AtLeast(1.6)),
     target("proxy 1 KiB, 64 connections, HAProxy", "", CPU_RATIO, AtMost(1.9)),
     target("unary 100 B, 64 in flight, HAProxy", "", CPU_RATIO, AtMost(1.4)),
+    target("proxy 1 KiB, 64 connections, Weft, other node", "", "cpu_to_haproxy", AtMost(1.7)),
+    target("unary 100 B, 64 in flight, Weft, other node", "", "cpu_to_haproxy", AtMost(1.2)),
+    target("equal groups", WITH_SYNC, RATE_RATIO, AtLeast(1.5)),
     target("kill", "", "p50_ms", AtMost(200.0)),
     target("keyed call over gRPC", "", "events_per_s", AtLeast(2_000.0)),
 ];

@@ -103,8 +103,8 @@ async fn operations(parts: &mut Parts, time: Duration, count: Count<'_>) -> Resu
     for (name, node, in_flight) in [
         ("call 100 B, one hop, alone", 0, 1),
         ("call 100 B, one hop, 64 in flight", 0, 64),
-        ("call 100 B, two hops, alone", 1, 1),
-        ("call 100 B, two hops, 64 in flight", 1, 64),
+        ("call 100 B, other node, alone", 1, 1),
+        ("call 100 B, other node, 64 in flight", 1, 64),
     ] {
         let address = &cluster.addresses()[node];
         let clients = async || calls::callers(address, in_flight.min(4), in_flight, 100).await;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use self::load::Load;
-use self::routes::{DIRECT, HAPROXY, ONE_HOP, Route, Routes, TWO_ENVOYS, TWO_HOPS};
+use self::routes::{DIRECT, HAPROXY, ONE_HOP, OTHER_NODE, Route, Routes, TWO_ENVOYS, TWO_HOPS};
 use crate::figure::Figure;
 use crate::parts::{Parts, waits_for, with_timeout};
 use crate::process::Cpu;
@@ -174,7 +174,7 @@ async fn compare(name: &str, load: Load, routes: &[Route], rounds: u32, time: Du
     let rounds_of = |name: &str| routes.iter().position(|route| route.name == name).map(|index| &measured[index]);
     let summary = |name: &str| {
         let weft = match name {
-            ONE_HOP | TWO_HOPS => None,
+            ONE_HOP | OTHER_NODE | TWO_HOPS => None,
             TWO_ENVOYS => rounds_of(TWO_HOPS),
             _ => rounds_of(ONE_HOP),
         };

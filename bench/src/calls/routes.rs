@@ -24,6 +24,8 @@ pub(super) const DIRECT: &str = "direct";
 pub(super) const TWO_ENVOYS: &str = "two Envoys";
 /// The route through the echo server's home node.
 pub(super) const ONE_HOP: &str = "Weft, one hop";
+/// The route through another node, which calls the echo server directly.
+pub(super) const OTHER_NODE: &str = "Weft, other node";
 /// The route through another node and then the home node.
 pub(super) const TWO_HOPS: &str = "Weft, two hops";
 
@@ -37,19 +39,21 @@ pub(super) struct Route {
 /// All routes, and the processes that must stay alive for them.
 pub(super) struct Routes {
     pub(super) all: Vec<Route>,
-    _cluster: Cluster,
+    _clusters: [Cluster; 2],
     _processes: Vec<Process>,
     _directory: TempDir,
 }
 
 impl Routes {
-    /// Starts the echo server and three nodes, of which the first is its home node. Also starts these proxies if they
+    /// Starts the echo server and two clusters, whose first node is its home node. Also starts these proxies if they
     /// are installed: HAProxy, nginx (except for Thrift) and Envoy (only for gRPC).
     pub(super) async fn open(protocol: Protocol) -> Result<Routes> {
         let directory = TempDir::with_prefix("weft-bench-calls-").context("create a directory for configurations")?;
         let (echo, address) = start_echo(protocol)?;
         let cluster = Cluster::start(3).await?;
         register(&cluster.addresses()[0], &address, protocol)?;
+        let forwarding = Cluster::start_with(3, &[("WEFT_CALLS__DIRECT", "off")]).await?;
+        register(&forwarding.addresses()[0], &address, protocol)?;
         let mut processes = vec![echo];
         let mut all = vec![Route { name: DIRECT, address: address.clone(), processes: Vec::new() }];
         let mut proxies = Vec::new();
@@ -76,17 +80,18 @@ impl Routes {
                 Err(error) => eprintln!("skipping {name}: {error:#}"),
             }
         }
-        let listeners = match protocol {
-            Protocol::Grpc | Protocol::Http => cluster.addresses(),
-            Protocol::Thrift => cluster.thrift_addresses(),
-        };
-        for (name, listener) in [(ONE_HOP, &listeners[0]), (TWO_HOPS, &listeners[1])] {
-            all.push(Route { name, address: listener.clone(), processes: cluster.pids() });
+        for (name, cluster, node) in [(ONE_HOP, &cluster, 0), (OTHER_NODE, &cluster, 1), (TWO_HOPS, &forwarding, 1)] {
+            let mut listeners = match protocol {
+                Protocol::Grpc | Protocol::Http => cluster.addresses(),
+                Protocol::Thrift if name == OTHER_NODE => continue,
+                Protocol::Thrift => cluster.thrift_addresses(),
+            };
+            all.push(Route { name, address: listeners.swap_remove(node), processes: cluster.pids() });
         }
         for route in &all {
             wait_until_ready(&route.address, protocol).await.with_context(|| format!("route {}", route.name))?;
         }
-        Ok(Routes { all, _cluster: cluster, _processes: processes, _directory: directory })
+        Ok(Routes { all, _clusters: [cluster, forwarding], _processes: processes, _directory: directory })
     }
 }
 

@@ -38,18 +38,27 @@ enum Row {
     Idle,
     OneAtATime,
     EndToEnd,
-    Single { event_bytes: usize, publishers: Publishers },
-    Bulk { event_bytes: usize },
+    Single {
+        event_bytes: usize,
+        publishers: Publishers,
+    },
+    /// Separate clients, with this many partitions or streams.
+    EqualGroups(u32),
+    Bulk {
+        event_bytes: usize,
+    },
 }
 
 /// Workloads that leave the disk busy come last.
-const ROWS: [Row; 10] = [
+const ROWS: [Row; 12] = [
     Row::Idle,
     Row::OneAtATime,
     Row::EndToEnd,
     Row::Single { event_bytes: 128, publishers: Publishers::ONE },
     Row::Single { event_bytes: 128, publishers: Publishers::SHARED },
     Row::Single { event_bytes: 128, publishers: Publishers::SEPARATE },
+    Row::EqualGroups(1),
+    Row::EqualGroups(8),
     Row::Single { event_bytes: 1 << 10, publishers: Publishers::ONE },
     Row::Single { event_bytes: 16 << 10, publishers: Publishers::ONE },
     Row::Bulk { event_bytes: 128 },
@@ -64,6 +73,7 @@ impl Row {
             Row::OneAtATime => latency::STREAM.to_owned(),
             Row::EndToEnd => latency::END_TO_END.to_owned(),
             Row::Single { event_bytes, publishers } => single::name(event_bytes, publishers),
+            Row::EqualGroups(groups) => format!("equal groups: {groups}, 128 B, 64 clients"),
             Row::Bulk { event_bytes } => bulk::name(event_bytes, BATCH_BYTES),
         }
     }
@@ -94,7 +104,7 @@ pub(crate) struct Args {
     /// Rounds for each row. Every round measures Weft and each peer in turn.
     #[arg(long, default_value_t = 3)]
     rounds: u32,
-    /// Run only the rows whose name starts with this prefix. Events: idle, "one at", end, single, bulk. Calls: unary,
+    /// Run only the rows whose name starts with this prefix. Events: idle, "one at", end, single, equal, bulk. Calls: unary,
     /// "one call", 2,000, 64.
     #[arg(long, default_value = "")]
     only: String,
@@ -202,6 +212,7 @@ async fn measure_weft(cluster: &Cluster, row: Row, time: Duration) -> Result<Fig
         Row::OneAtATime => latency::stream(cluster, &connect().await?, time).await,
         Row::EndToEnd => latency::end_to_end(cluster, &connect().await?, time).await,
         Row::Single { event_bytes, publishers } => single::single(cluster, event_bytes, publishers, time).await,
+        Row::EqualGroups(groups) => single::in_groups(cluster, 128, groups, time).await,
         Row::Bulk { event_bytes } => bulk::bulk(cluster, &connect().await?, event_bytes, BATCH_BYTES, time).await,
     }
 }
@@ -212,10 +223,13 @@ async fn measure_nats(nats: &Nats, row: Row, time: Duration) -> Result<Figure> {
             nats.stream("idle").await?;
             idle::at_rest(&nats.pids(), time).await
         }
-        Row::OneAtATime => nats.single(latency::EVENT_BYTES, (1, 1), time).await,
+        Row::OneAtATime => nats.single(latency::EVENT_BYTES, 1, (1, 1), time).await,
         Row::EndToEnd => nats.end_to_end(time).await,
         Row::Single { event_bytes, publishers } => {
-            nats.single(event_bytes, (publishers.clients, single::IN_FLIGHT), time).await
+            nats.single(event_bytes, 1, (publishers.clients, single::IN_FLIGHT), time).await
+        }
+        Row::EqualGroups(streams) => {
+            nats.single(128, streams, (Publishers::SEPARATE.clients, single::IN_FLIGHT), time).await
         }
         Row::Bulk { .. } => bail!("NATS has no batches"),
     }

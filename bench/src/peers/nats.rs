@@ -106,24 +106,32 @@ impl Nats {
     }
 
     /// Keeps `in_flight` individually acknowledged publishes in flight over all connections. Warms up first for a fifth
-    /// of `time`.
+    /// of `time`. Like a producer of Weft, each connection publishes to all `streams`.
     pub(super) async fn single(
         &self,
         event_bytes: usize,
+        streams: u32,
         (connections, in_flight): (usize, usize),
         time: Duration,
     ) -> Result<Figure> {
         let stream = unique_name("single");
-        let leader = self.stream(&stream).await?;
+        let subjects: Vec<String> = (0..streams).map(|index| format!("{stream}-{index}")).collect();
+        let mut leaders = Vec::new();
+        for subject in &subjects {
+            leaders.push(self.stream(subject).await?);
+        }
         quiet_disk().await?;
         waits_for("receipts of NATS");
         let run = async |round: &str, time| {
             let inboxes: Vec<String> = (0..connections).map(|index| format!("{stream}-{round}-{index}")).collect();
-            let all = try_join_all(inboxes.iter().map(|inbox| Connection::open(leader, inbox))).await?;
+            let all = try_join_all(
+                inboxes.iter().zip(leaders.iter().cycle()).map(|(inbox, leader)| Connection::open(leader, inbox)),
+            )
+            .await?;
             let mut tasks = JoinSet::new();
             for (connection, inbox) in all.into_iter().zip(&inboxes) {
-                let event = publish(&stream, inbox, &vec![b'x'; event_bytes]);
-                tasks.spawn(keep_in_flight(connection, event, in_flight / connections, time));
+                let events = subjects.iter().map(|subject| publish(subject, inbox, &vec![b'x'; event_bytes])).collect();
+                tasks.spawn(keep_in_flight(connection, events, in_flight / connections, time));
             }
             gather(tasks).await
         };
@@ -183,19 +191,22 @@ impl Nats {
 /// in microseconds.
 async fn keep_in_flight(
     mut connection: Connection,
-    event: Vec<u8>,
+    events: Vec<Vec<u8>>,
     in_flight: usize,
     time: Duration,
 ) -> Result<Histogram<u64>> {
-    let events = event.repeat(in_flight);
+    let mut events = events.iter().cycle();
+    let mut output = Vec::new();
     let end = Instant::now() + time;
-    // A stream acknowledges a connection's publishes in order.
+    // A stream acknowledges a connection's publishes in order. With several streams, the percentiles are approximate.
     let mut histogram = micros()?;
     let mut sent = VecDeque::new();
     loop {
         let now = Instant::now();
         if now < end {
-            connection.send(&events[sent.len() * event.len()..]).await?;
+            output.clear();
+            events.by_ref().take(in_flight - sent.len()).for_each(|event| output.extend_from_slice(event));
+            connection.send(&output).await?;
             sent.resize(in_flight, now);
         } else if sent.is_empty() {
             return Ok(histogram);

@@ -1,9 +1,10 @@
 //! Throughput of single publishes: many are in flight, and each has its own receipt.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use hdrhistogram::Histogram;
@@ -19,6 +20,8 @@ use crate::parts::waits_for;
 
 /// Publishes in flight, over all publishers.
 pub(crate) const IN_FLIGHT: usize = 1_000;
+/// Partitions are placed by hash, so two can share a shard.
+const TOPICS_TRIED_MAX: usize = 30;
 
 /// The producers of a workload, and the clients over which they are spread. Each client has one connection.
 #[derive(Clone, Copy)]
@@ -48,17 +51,42 @@ pub(crate) async fn single(
     publishers: Publishers,
     time: Duration,
 ) -> Result<Figure> {
+    let topic = topic(&Client::connect(cluster.addresses()).await?, &unique_name("single")).await?;
+    to_topic(cluster, &topic, event_bytes, publishers, time).await
+}
+
+/// Like [`single`] with separate clients, for a topic whose partitions are in `groups` different Raft groups.
+pub(crate) async fn in_groups(cluster: &Cluster, event_bytes: usize, groups: u32, time: Duration) -> Result<Figure> {
+    let client = Client::connect(cluster.addresses()).await?;
+    for _ in 0..TOPICS_TRIED_MAX {
+        let topic = unique_name("groups");
+        client.topics().create(&topic, groups).await?;
+        let shards: BTreeSet<_> =
+            client.topics().describe(&topic).await?.partitions.iter().map(|it| it.shard).collect();
+        if shards.len() == groups as usize {
+            return to_topic(cluster, &topic, event_bytes, Publishers::SEPARATE, time).await;
+        }
+    }
+    bail!("no topic has its partitions in {groups} different shards")
+}
+
+async fn to_topic(
+    cluster: &Cluster,
+    topic: &str,
+    event_bytes: usize,
+    publishers: Publishers,
+    time: Duration,
+) -> Result<Figure> {
     quiet_disk().await?;
     waits_for("receipts");
     let mut clients = Vec::new();
     for _ in 0..publishers.clients {
         clients.push(Client::connect(cluster.addresses()).await?);
     }
-    let topic = topic(&clients[0], &unique_name("single")).await?;
     let events = Arc::new(Events::of(event_bytes));
     let mut producers = Vec::new();
     for client in clients.iter().cycle().take(publishers.producers) {
-        producers.push(client.producer(&topic).open().await?);
+        producers.push(client.producer(topic).open().await?);
     }
     let begin = Instant::now() + time / 5;
     let mut running = JoinSet::new();
