@@ -74,7 +74,7 @@ def registered(args, service, port):
         return json.loads(weft(node, "describe", service, "--json"))["service"]["instances_healthy"] == 1
 
     nodes, address = args.nodes.split(","), f"127.0.0.1:{port}"
-    weft(nodes[1], "register", service, "--address", address)
+    weft(nodes[1], "register", service, "--address", address, "--metadata", "weft-direct=off")
     wait_for(f"a healthy {service}", lambda: all(map(is_healthy, nodes)))
     try:
         yield

@@ -58,7 +58,7 @@ async fn check(
     let unusual = python.start("proxy_server.py", "unusual", directory, fault, &[])?;
     let gunicorn = python.start("proxy_gunicorn.py", "gunicorn", directory, fault, &[])?;
     for (service, server) in [("http:unusual", &unusual), ("http:gunicorn", &gunicorn)] {
-        register(&nodes[1], service, server, &[])?;
+        register(&nodes[1], service, server, &["--metadata", "weft-direct=off"])?;
         callable(&nodes, service, 1).await?;
     }
     for service in ["http:shop", "http:cart"] {

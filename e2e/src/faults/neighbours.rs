@@ -57,8 +57,11 @@ pub(super) async fn check_many() -> Result<Value> {
 
 async fn run(plan: Plan) -> Result<Value> {
     // The connection with a thousand unread requests needs one more stream.
-    let cluster =
-        Cluster::start_with(2, &[&[("WEFT_API__STREAMS_MAX", "1001")][..], &SMALL_DATA_DIRS[..]].concat()).await?;
+    let cluster = Cluster::start_with(
+        2,
+        &[&[("WEFT_API__STREAMS_MAX", "1001"), ("WEFT_CALLS__DIRECT", "off")][..], &SMALL_DATA_DIRS[..]].concat(),
+    )
+    .await?;
     let nodes = cluster.addresses();
     let mut builder = h2::server::Builder::new();
     builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEADER_BYTES_MAX);

@@ -60,7 +60,8 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
     let collector = Collector::default();
     let address = collector.start().await?;
     let endpoint = if args.how.is_some() { String::new() } else { format!("http://{address}") };
-    let cluster = Cluster::start_with(3, &[("WEFT_TELEMETRY__OTLP_ENDPOINT", &endpoint)]).await?;
+    let cluster =
+        Cluster::start_with(3, &[("WEFT_TELEMETRY__OTLP_ENDPOINT", &endpoint), ("WEFT_CALLS__DIRECT", "off")]).await?;
     let check = async |cluster: &mut Cluster, report: &mut Report| {
         let nodes = cluster.addresses();
         // The services' home is node 2, while clients connect to node 1.
