@@ -10,13 +10,11 @@ use weft_cluster_registry::registry::{HttpKey, Service};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::v1::Error;
 
+use crate::route::affinity::{AFFINITY_COOKIE, session_key};
 use crate::route::{self, ambiguous_key};
 
 /// The header with the request's key.
 const KEY: HeaderName = HeaderName::from_static("weft-key");
-
-/// The cookie that Weft generates if it is a service's key.
-pub const AFFINITY_COOKIE: &str = "weft-affinity";
 
 /// The key of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,9 +57,17 @@ pub fn read(
             })
         }
     };
-    let key = headers.get(KEY).map(|key| Cow::from(key.as_bytes()));
-    let key = key.or_else(|| service.http_keys().filter_map(at).find(|key| !key.is_empty()));
-    Ok(key.map(|key| RequestKey { hash: route::key_hash(&key), is_contradicted: false }))
+    let hash_at = |source| {
+        let key = at(source).filter(|key| !key.is_empty())?;
+        Some(if source == HttpKey::Cookie(AFFINITY_COOKIE) {
+            session_key(view, service, &key)
+        } else {
+            route::key_hash(&key)
+        })
+    };
+    let hash = headers.get(KEY).map(|key| route::key_hash(key.as_bytes()));
+    let hash = hash.or_else(|| service.http_keys().find_map(hash_at));
+    Ok(hash.map(|hash| RequestKey { hash, is_contradicted: false }))
 }
 
 fn read_strictly<'a>(
@@ -90,14 +96,6 @@ fn read_strictly<'a>(
 fn cookies<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [u8]> {
     let pairs = headers.get_all(COOKIE).iter().flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
     pairs.filter_map(move |pair| pair.trim_ascii().strip_prefix(name.as_bytes())?.strip_prefix(b"="))
-}
-
-/// Returns a key for a new visitor, and the `Set-Cookie` value that keeps it.
-pub fn new_affinity(random: u64, is_encrypted: bool) -> (u64, HeaderValue) {
-    let value = format!("{random:016x}");
-    let secure = if is_encrypted { "; Secure" } else { "" };
-    let cookie = HeaderValue::try_from(format!("{AFFINITY_COOKIE}={value}; Path=/; HttpOnly; SameSite=Lax{secure}"));
-    (route::key_hash(value.as_bytes()), cookie.expect("it is ASCII"))
 }
 
 /// Servers take the first of several values, or the last, or join them. CGI and WSGI also read `x_user` as `x-user`.

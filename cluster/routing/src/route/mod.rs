@@ -2,6 +2,7 @@
 //!
 //! Everything here is a function of the cluster view, the counters, the time and a random number.
 
+pub mod affinity;
 mod balance;
 mod blame;
 mod breaker;

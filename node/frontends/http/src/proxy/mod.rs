@@ -17,7 +17,7 @@ use axum::response::{IntoResponse, Response};
 use futures::future::Either;
 use http::header::{RETRY_AFTER, SET_COOKIE};
 use http::uri::Scheme;
-use http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
@@ -25,7 +25,7 @@ use tower::ServiceExt;
 use weft_api::{Problem, error};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::registry::names;
-use weft_cluster_routing::route::{PUBLIC_ROUTES, http_key, unknown_alias};
+use weft_cluster_routing::route::{PUBLIC_ROUTES, affinity, unknown_alias};
 use weft_durable::{DurableCalls, may_be_durable};
 use weft_host::{BoxFuture, Tasks};
 use weft_mesh::{CallError, CallProxy, CallSpec, HTTP_TIMEOUT, Http1Pool, HttpBodySource, HttpResponseSink};
@@ -78,6 +78,13 @@ impl Proxy {
         }
     }
 
+    /// Returns the key and the cookie of a new sticky session.
+    fn new_session(&self, found: &HttpRoute, is_encrypted: bool) -> Option<(u64, HeaderValue)> {
+        let view = self.calls.view();
+        let service = view.registry.service(&found.namespace, &found.service)?;
+        Some(affinity::new_session(&view, service, self.calls.random_id(), is_encrypted))
+    }
+
     async fn forward(
         &self,
         found: HttpRoute,
@@ -88,7 +95,8 @@ impl Proxy {
         head::check_host(head.version, &head.headers)?;
         let key = found.key.clone().map_err(|ambiguous| *ambiguous)?.map(|key| key.apply(&mut head.headers));
         let affinity = (key.is_none() && found.has_affinity_cookie)
-            .then(|| http_key::new_affinity(self.calls.random_id(), head.extensions.get() == Some(&Scheme::HTTPS)));
+            .then(|| self.new_session(&found, head.extensions.get() == Some(&Scheme::HTTPS)))
+            .flatten();
         let key = key.or(affinity.as_ref().map(|(key, _)| *key));
         head.headers.remove(DESTINATION);
         let options = ProxyOptions::read(&head.headers, &head.method)?;

@@ -4,7 +4,8 @@ use http::header::HOST;
 use http::{HeaderMap, HeaderName, Method, Uri};
 use weft_cluster_registry::registry::{HttpKey, names};
 use weft_cluster_registry::view::ClusterView;
-use weft_cluster_routing::route::http_key::{self, AFFINITY_COOKIE, RequestKey};
+use weft_cluster_routing::route::affinity::AFFINITY_COOKIE;
+use weft_cluster_routing::route::http_key::{self, RequestKey};
 use weft_cluster_routing::route::{self, PUBLIC_ROUTES};
 use weft_proto::v1::Error;
 
