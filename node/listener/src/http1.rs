@@ -20,7 +20,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use weft_api::Problem;
 use weft_host::{Subtask, hang_up};
@@ -34,6 +34,7 @@ use super::http1_errors::ProblemRewriter;
 use super::http1_io::ClientIo;
 use super::http1_normalize::{HeadChanges, RequestNormalizer};
 use super::metrics::CloseReason;
+use super::origin::Origin;
 use super::request::RequestGuard;
 use super::{ApiConfig, ListenerState};
 
@@ -41,6 +42,9 @@ use super::{ApiConfig, ListenerState};
 const BUFFER_BYTES_MIN: usize = 8 << 10;
 /// The response to a request whose headers time out.
 const TIMEOUT_RESPONSE: &[u8] = b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+/// How long a stopping node keeps the connections of agents and visitors open, so that their next response can announce the close.
+/// Closing at once would fail a request that is on its way, which such clients do not retry.
+const LAST_REQUEST_WAIT: Duration = Duration::from_secs(2);
 
 /// Serves a connection until either side closes it. After an upgrade, waits until the handler drops it.
 pub(super) async fn serve(
@@ -51,6 +55,7 @@ pub(super) async fn serve(
 ) {
     let DetectedConnection { io, peer, first, .. } = client;
     let remote = peer.remote;
+    let awaits_last_request = !matches!(peer.origin, Origin::ClientPort);
     let _grant = share.without_window();
     let dropped = CancellationToken::new();
     let wire = MeteredIo::new(io).after(first.bytes()).until(&dropped);
@@ -84,7 +89,14 @@ pub(super) async fn serve(
     let mut checks = interval(watch.period());
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut leaving = false;
-    let mut stopped = pin!(stop.cancelled());
+    let mut stopped = Box::pin(async {
+        stop.cancelled().await;
+        if awaits_last_request {
+            state.is_closing.store(true, Ordering::Relaxed);
+            let _delays_shutdown = listener.budget.take(0).map(|grant| RequestGuard::new(listener.clone(), grant));
+            sleep(LAST_REQUEST_WAIT).await;
+        }
+    });
     // hyper passes bodies and proxied requests through channels that have both ends in this task. Outside a subtask, every message
     // would reschedule the task and wake another worker.
     let mut exchanges = Subtask::default();
@@ -118,7 +130,7 @@ pub(super) async fn serve(
         // A graceful shutdown takes effect at the connection's next poll, but does not wake it.
         exchanges = Subtask::default();
     };
-    drop(serving);
+    drop((serving, stopped));
     match verdict {
         Verdict::HeadTimeout => {
             listener.metrics.refused(super::RejectReason::Handshake);
@@ -158,6 +170,8 @@ pub(super) struct Http1State {
     /// The total number of requests received.
     requests: AtomicU64,
     upgraded: AtomicBool,
+    /// The node is stopping, so the next response is the last.
+    is_closing: AtomicBool,
     /// Whether the last request's body was dropped before its end.
     unread: AtomicBool,
 }
@@ -172,6 +186,7 @@ impl Http1State {
             open: AtomicU32::default(),
             requests: AtomicU64::default(),
             upgraded: AtomicBool::default(),
+            is_closing: AtomicBool::default(),
             unread: AtomicBool::default(),
         }
     }
@@ -218,8 +233,12 @@ impl Http1State {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             self.upgraded.store(true, Ordering::Relaxed);
             self.normalizer.lock().pass_through();
-        } else if encoding.is_some() || changes.dropped_header || self.unread.load(Ordering::Relaxed) {
-            // The following bytes may belong to this request's body, so they must not be read as a request.
+        } else if encoding.is_some()
+            || changes.dropped_header
+            || self.unread.load(Ordering::Relaxed)
+            || self.is_closing.load(Ordering::Relaxed)
+        {
+            // The node is stopping, or the following bytes may belong to this request's body and must not be read as a request.
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response.map(|body| ResponseBody { body, _open: open, _busy: busy })
