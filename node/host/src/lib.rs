@@ -17,6 +17,7 @@
 //! - Running out of file descriptors is a retryable error, not a disk failure (`descriptors`).
 //! - The wall clock may jump.
 
+use std::any::Any;
 use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -47,6 +48,7 @@ mod yield_once;
 pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, ConnectionPermit};
 pub use bundle::Bundle;
 pub use hang_up::hang_up;
+pub use production::reset;
 pub use setting::{ConnectionSettings, InvalidSetting};
 pub use stage::Stage;
 pub use subtask::{Subtask, Unordered};
@@ -62,7 +64,7 @@ use weft_cluster_base::ids::Millis;
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A byte stream to a client or a server: TCP in production, turmoil's TCP in simulation.
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + Any {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
 /// A boxed byte stream with the address of its other end.

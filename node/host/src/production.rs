@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this module implements the I/O abstraction")]
 
+use std::any::Any;
 use std::io;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -16,7 +17,7 @@ use tokio::runtime::Handle;
 use weft_cluster_base::ids::Millis;
 
 use super::threads::{Runtimes, Threads};
-use super::{BlockingWork, BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Stage, Workers};
+use super::{BlockingWork, BoxFuture, Connection, Disk, Host, Io, Listener, SocketBuffers, Stage, Workers};
 
 /// The host of a real process.
 pub struct Production {
@@ -77,6 +78,15 @@ fn tune(stream: &TcpStream, keepalive: &TcpKeepalive) -> io::Result<()> {
     // If keepalive is unavailable, dead connections just stay open for longer.
     let _ = SockRef::from(stream).set_tcp_keepalive(keepalive);
     stream.set_nodelay(true)
+}
+
+/// Closes a plain TCP socket with a reset, so that the other end does not take the data so far for complete. Drops any other stream.
+pub fn reset(io: Box<dyn Io>) {
+    let io: Box<dyn Any> = io;
+    if let Some(stream) = io.downcast_ref::<TcpStream>() {
+        // This fails only if the connection has already ended.
+        let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
+    }
 }
 
 impl Host for Production {
