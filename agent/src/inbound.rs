@@ -11,13 +11,17 @@ use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 use rustls::{RootCertStore, ServerConfig};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
-use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::io::InspectWriter;
 use weft_host::{Connection, ConnectionPermit, Host, Io};
 use weft_tls::{Authority, ClientAuth, Credentials, IssuedCertificate, PkiError};
-use weft_tunnel::AGENT_DOMAIN;
+use weft_tunnel::{AGENT_DOMAIN, WORKLOAD_CONNECTED};
 
 use crate::ServedPort;
+use crate::socket::{self, PlainSocket};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -25,10 +29,16 @@ pub(crate) struct InboundRelay {
     host: Arc<dyn Host>,
     pub(crate) ca_pem: String,
     certificate: IssuedCertificate,
-    /// The workload's addresses, by the TLS name with which a node selects one.
-    ports: BTreeMap<String, SocketAddr>,
+    /// The workload's ports, by the TLS name with which a node selects one.
+    ports: BTreeMap<String, WorkloadPort>,
     /// `None` until the cluster's CAs are known.
     config: watch::Sender<Option<Arc<ServerConfig>>>,
+}
+
+struct WorkloadPort {
+    address: SocketAddr,
+    /// Whether the service is a TCP service. The other protocols detect truncation themselves.
+    is_tcp: bool,
 }
 
 /// Returns the TLS name of the port at `index`.
@@ -38,8 +48,13 @@ pub(crate) fn tls_name(index: usize) -> String {
 
 impl InboundRelay {
     pub(crate) fn new(host: Arc<dyn Host>, ports: &[ServedPort]) -> Result<InboundRelay, PkiError> {
-        let ports: BTreeMap<_, _> =
-            ports.iter().enumerate().map(|(index, port)| (tls_name(index), port.address)).collect();
+        let ports: BTreeMap<_, _> = ports
+            .iter()
+            .enumerate()
+            .map(|(index, port)| {
+                (tls_name(index), WorkloadPort { address: port.address, is_tcp: port.service.starts_with("tcp:") })
+            })
+            .collect();
         let authority = Authority::create(&*host, "agent")?;
         let certificate = authority.issue(&*host, "agent", &Vec::from_iter(ports.keys().cloned()), &[])?;
         Ok(InboundRelay {
@@ -85,7 +100,7 @@ impl InboundRelay {
 
     pub(crate) async fn relay(self: Arc<Self>, connection: Connection, permit: ConnectionPermit) {
         let ended = match permit.handshake(HANDSHAKE_TIMEOUT, Box::pin(self.accept(connection.io))).await {
-            Some(Ok((node, workload))) => weft_tunnel::relay(node, workload).await,
+            Some(Ok(node)) => self.relay_to_workload(node).await,
             Some(Err(error)) => Err(error),
             None => Err(io::ErrorKind::TimedOut.into()),
         };
@@ -94,13 +109,23 @@ impl InboundRelay {
         }
     }
 
-    /// Connects to the workload before it completes TLS. If the workload is down, health checks then fail, and a node knows that its
-    /// call was not sent.
-    async fn accept(&self, io: Box<dyn Io>) -> io::Result<(Box<dyn Io>, Box<dyn Io>)> {
-        let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), io).await?;
-        let address = start.client_hello().server_name().and_then(|name| self.ports.get(name)).copied();
-        let workload = self.host.connect(address.ok_or_else(|| io::Error::other("unknown TLS server name"))?).await?;
-        let node = start.into_stream(self.ready().await).await?;
-        Ok((Box::new(node), workload.io))
+    async fn accept(&self, io: Box<dyn Io>) -> io::Result<Box<TlsStream<Box<dyn Io>>>> {
+        TlsAcceptor::from(self.ready().await).accept(socket::for_tls(io)).await.map(Box::new)
+    }
+
+    /// The node sends nothing before the confirmation. If the workload is down, health checks therefore fail, and calls are retried.
+    async fn relay_to_workload(&self, mut node: Box<TlsStream<Box<dyn Io>>>) -> io::Result<()> {
+        let port = node.get_ref().1.server_name().and_then(|name| self.ports.get(name));
+        let port = port.ok_or_else(|| io::Error::other("unknown TLS server name"))?;
+        let io = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.host.connect(port.address)).await??.io;
+        node.write_u8(WORKLOAD_CONNECTED).await?;
+        node.flush().await?;
+
+        // A health check sends nothing, and a reset after each would fill the server's log.
+        let mut workload = PlainSocket { io, resets_on_drop: false };
+        let PlainSocket { io, resets_on_drop } = &mut workload;
+        weft_tunnel::relay(node, InspectWriter::new(io, |_| *resets_on_drop = port.is_tcp)).await?;
+        workload.close();
+        Ok(())
     }
 }

@@ -4,10 +4,12 @@
 //! connections from nodes only, and `registration` keeps the workload's instances in the registry. All sockets come from a [`Host`], so
 //! the simulator runs the same code.
 
+mod captured;
 mod inbound;
 mod nodes;
 mod outbound;
 mod registration;
+mod socket;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,6 +25,7 @@ use weft_sdk::{Client, HealthCheck, Tls};
 pub use outbound::Destination;
 pub use weft_tunnel::OWN_API;
 
+use captured::CaptureRouter;
 use inbound::InboundRelay;
 use nodes::NodeDialer;
 
@@ -61,6 +64,11 @@ pub struct Offer {
     pub metadata: Vec<(String, String)>,
     /// The workload's ports.
     pub ports: Vec<ServedPort>,
+    /// The instances are registered while this is true. As long as it has a sender, a denied registration is retried, because the
+    /// permission may be granted later.
+    pub serving: watch::Receiver<bool>,
+    /// Set while all instances are registered.
+    pub registered: watch::Sender<bool>,
 }
 
 /// A port of the workload.
@@ -104,11 +112,16 @@ impl Agent {
     ) -> Result<(), AgentError> {
         let nodes = Arc::new(NodeDialer::new(host.clone(), &self)?);
         listeners.tasks.spawn("nodes", nodes.clone().refresh_periodically());
+        listeners.tasks.spawn("token renewals", nodes.clone().renew_tokens());
+        let router = Arc::new(CaptureRouter::new(nodes.clone(), self.servers));
         for (listener, destination) in self.upstreams {
-            let nodes = nodes.clone();
-            listeners.serve(listener, move |connection, permit| {
-                outbound::relay(nodes.clone(), destination.clone(), connection, permit)
+            let upstream = Arc::new(outbound::Upstream {
+                nodes: nodes.clone(),
+                router: router.clone(),
+                address: listener.local_addr(),
+                destination,
             });
+            listeners.serve(listener, move |connection, permit| upstream.clone().relay(connection, permit));
         }
 
         let mut registrations = Vec::new();
@@ -117,8 +130,7 @@ impl Agent {
             listeners.tasks.spawn("node CAs", inbound.clone().trust(nodes.node_cas.subscribe()));
             let relay = inbound.clone();
             listeners.serve(listener, move |connection, permit| relay.clone().relay(connection, permit));
-            let registering = registration::register_all(offer, &inbound, &self.zone);
-            registrations = stop.run_until_cancelled(registering).await.transpose()?.unwrap_or_default();
+            registrations = registration::follow(&offer, &inbound, &self.zone, &stop).await?;
         }
         stop.cancelled().await;
 

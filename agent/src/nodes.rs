@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -17,7 +20,7 @@ use weft_host::{Host, Io};
 use weft_sdk::{ErrorCode, Tls};
 use weft_tunnel::{TunnelRequest, TunnelResponse};
 
-use crate::Agent;
+use crate::{Agent, Destination, socket};
 
 /// The timeout for connecting to a node, including TLS.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,6 +32,10 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of nodes that one tunnel tries in the agent's zone, in the other zones, and among the configured servers.
 const ATTEMPTS_PER_RANK: usize = 3;
+/// How often a new token is sent to each address, at doubling intervals from 1 s. A load balancer may choose another node each time.
+const RENEWAL_ROUNDS: u32 = 10;
+/// A destination that no service can have.
+const NO_ALIAS: &str = "0.0.0.0:0";
 
 /// The reason why there is no tunnel. The workload's bytes have not been sent.
 #[derive(Debug, thiserror::Error)]
@@ -39,19 +46,38 @@ pub(crate) enum TunnelError {
     /// Another node would respond in the same way.
     #[error("{0}")]
     Rejected(String),
+    /// The node works, but cannot call the service. Another node may be able to.
+    #[error("{0}")]
+    ServiceFailed(String),
     /// Another node may work.
     #[error("{0}")]
     NodeFailed(String),
+}
+
+pub(crate) struct Tunnel {
+    pub(crate) io: Box<dyn Io>,
+    pub(crate) is_tcp_service: bool,
 }
 
 pub(crate) struct NodeDialer {
     pub(crate) host: Arc<dyn Host>,
     pub(crate) token: watch::Receiver<String>,
     pub(crate) node_cas: watch::Sender<Vec<CertificateDer<'static>>>,
-    namespace: String,
+    pub(crate) destinations: Mutex<KnownDestinations>,
+    /// Set while no node can tell whether an address is an alias, so that connections out of the mesh do not each wait for them.
+    pub(crate) is_cut_off: AtomicBool,
+    /// The fields that all requests share.
+    template: TunnelRequest,
     tls_files: Option<Tls>,
     tls: Mutex<Option<Arc<ClientConfig>>>,
     nodes: Mutex<NodeList>,
+}
+
+/// The destinations of redirected connections, as a node last described them.
+#[derive(Default)]
+pub(crate) struct KnownDestinations {
+    pub(crate) aliases: BTreeSet<SocketAddr>,
+    pub(crate) own_ports: BTreeMap<u32, String>,
 }
 
 #[derive(Default)]
@@ -62,6 +88,8 @@ struct NodeList {
     members: BTreeMap<String, String>,
     /// These come last until a probe succeeds, so that the workload waits for each only once.
     failed: BTreeSet<String>,
+    /// The addresses at which tunnels may be open.
+    used: BTreeSet<String>,
 }
 
 impl NodeList {
@@ -91,11 +119,20 @@ impl NodeList {
 
 impl NodeDialer {
     pub(crate) fn new(host: Arc<dyn Host>, agent: &Agent) -> Result<NodeDialer, weft_sdk::Error> {
+        let mut agent_id = vec![0; 16];
+        host.entropy(&mut agent_id);
         Ok(NodeDialer {
             host,
             token: agent.token.clone(),
             node_cas: watch::Sender::default(),
-            namespace: agent.namespace.clone(),
+            destinations: Mutex::default(),
+            is_cut_off: AtomicBool::new(false),
+            template: TunnelRequest {
+                namespace: agent.namespace.clone(),
+                agent_id: agent_id.into(),
+                captures: agent.upstreams.iter().any(|(_, to)| matches!(to, Destination::Original)),
+                ..TunnelRequest::default()
+            },
             tls_files: agent.tls.clone(),
             tls: Mutex::new(agent.tls.as_ref().map(|files| files.config(&[])).transpose()?),
             nodes: Mutex::new(NodeList {
@@ -106,40 +143,69 @@ impl NodeDialer {
         })
     }
 
-    /// Opens a tunnel at the first node that works.
-    pub(crate) async fn open(&self, destination: &str) -> Result<(Box<dyn Io>, TunnelResponse), TunnelError> {
+    /// Returns the client addresses of the usable nodes.
+    pub(crate) fn members(&self) -> Vec<String> {
+        self.nodes.lock().members.keys().cloned().collect()
+    }
+
+    /// Opens a tunnel. A Kafka client is told to open its further connections to `broker_address`.
+    pub(crate) async fn open(&self, destination: &str, broker_address: &str) -> Result<Tunnel, TunnelError> {
+        let request = TunnelRequest {
+            destination: destination.to_owned(),
+            broker_address: broker_address.to_owned(),
+            ..self.template.clone()
+        };
+        self.open_at_any(&request).await.map(|(io, response)| Tunnel { io, is_tcp_service: response.is_tcp_service })
+    }
+
+    async fn open_at_any(&self, request: &TunnelRequest) -> Result<(Box<dyn Io>, TunnelResponse), TunnelError> {
         let candidates = self.nodes.lock().candidates(self.host.random_id());
         let mut failures = Vec::new();
+        let mut service_failure = None;
         for address in candidates {
-            match self.open_at(&address, destination).await {
+            match self.open_at(&address, request).await {
                 Err(TunnelError::NodeFailed(reason)) => failures.push(reason),
+                // If two nodes cannot call the service, more attempts would only add to its load.
+                Err(error @ TunnelError::ServiceFailed(_)) if service_failure.is_none() => {
+                    service_failure = Some(error)
+                }
                 result => return result,
             }
         }
-        Err(TunnelError::NodeFailed(failures.join("; ")))
+        Err(service_failure.unwrap_or_else(|| TunnelError::NodeFailed(failures.join("; "))))
     }
 
-    async fn open_at(&self, address: &str, destination: &str) -> Result<(Box<dyn Io>, TunnelResponse), TunnelError> {
+    async fn open_at(
+        &self,
+        address: &str,
+        request: &TunnelRequest,
+    ) -> Result<(Box<dyn Io>, TunnelResponse), TunnelError> {
         let failed = |reason: String| {
             self.nodes.lock().failed.insert(address.to_owned());
             TunnelError::NodeFailed(reason)
         };
         let (io, mut response) =
-            self.request(address, destination).await.map_err(|error| failed(weft_sdk::explain(address, &error)))?;
+            self.request(address, request).await.map_err(|error| failed(weft_sdk::explain(address, &error)))?;
         self.nodes.lock().failed.remove(address);
 
-        let Some(error) = response.error.take() else { return Ok((io, response)) };
+        let Some(error) = response.error.take() else {
+            if !request.destination.is_empty() {
+                self.nodes.lock().used.insert(address.to_owned());
+            }
+            return Ok((io, response));
+        };
         Err(match error.code() {
             ErrorCode::UnknownService => TunnelError::UnknownDestination(error.message),
             ErrorCode::PermissionDenied | ErrorCode::NoInstance => TunnelError::Rejected(error.message),
+            _ if response.is_tcp_service => TunnelError::ServiceFailed(error.message),
             _ => failed(format!("{address}: {}", error.message)),
         })
     }
 
-    async fn request(&self, address: &str, destination: &str) -> io::Result<(Box<dyn Io>, TunnelResponse)> {
+    async fn request(&self, address: &str, request: &TunnelRequest) -> io::Result<(Box<dyn Io>, TunnelResponse)> {
         let mut io = timeout(CONNECT_TIMEOUT, self.connect(address)).await??;
         let token = self.token.borrow().clone();
-        let request = TunnelRequest { token, namespace: self.namespace.clone(), destination: destination.to_owned() };
+        let request = TunnelRequest { token, ..request.clone() };
         let response = timeout(RESPONSE_TIMEOUT, weft_tunnel::open(&mut io, &request)).await??;
         Ok((io, response))
     }
@@ -148,7 +214,29 @@ impl NodeDialer {
         let io = self.host.connect_to(address).await.map_err(io::Error::other)?.io;
         let Some(config) = self.tls.lock().clone() else { return Ok(io) };
         let name = ServerName::try_from(host_without_port(address).to_owned()).map_err(io::Error::other)?;
-        Ok(Box::new(TlsConnector::from(config).connect(name, io).await?))
+        Ok(Box::new(TlsConnector::from(config).connect(name, socket::for_tls(io)).await?))
+    }
+
+    /// Sends each new token to the nodes on connections of its own, because a half-closed or blocked tunnel cannot carry it.
+    pub(crate) async fn renew_tokens(self: Arc<Self>) {
+        let mut token = self.token.clone();
+        let request = TunnelRequest { captures: false, ..self.template.clone() };
+        let mut round = RENEWAL_ROUNDS;
+        loop {
+            tokio::select! {
+                biased;
+                Ok(()) = token.changed() => round = 0,
+                () = sleep(Duration::from_secs(1 << round)), if round + 1 < RENEWAL_ROUNDS => round += 1,
+                else => return,
+            }
+            let used = self.nodes.lock().used.clone();
+            let results = join_all(used.iter().map(|address| self.request(address, &request))).await;
+            for (address, result) in used.iter().zip(results) {
+                if result.is_err() && round + 1 == RENEWAL_ROUNDS {
+                    self.nodes.lock().used.remove(address);
+                }
+            }
+        }
     }
 
     /// Follows the cluster's nodes and CAs, and probes the nodes that have failed. Never returns.
@@ -163,23 +251,30 @@ impl NodeDialer {
             }
             sleep(RETRY_INTERVAL).await;
 
+            if self.is_cut_off.load(Ordering::Relaxed)
+                && !matches!(self.open(NO_ALIAS, "").await, Err(TunnelError::NodeFailed(_)))
+            {
+                self.is_cut_off.store(false, Ordering::Relaxed);
+            }
             let probed = self.nodes.lock().next_probe(self.host.random_id());
             if let Some(address) = probed
-                && let Err(error) = self.open_at(&address, "").await
+                && let Err(error) = self.open_at(&address, &self.template).await
             {
                 tracing::debug!(%error, "a node is still unavailable");
             }
         }
     }
 
-    async fn refresh(&self) -> Result<(), TunnelError> {
+    pub(crate) async fn refresh(&self) -> Result<(), TunnelError> {
         if let Some(files) = self.tls_files.clone() {
             match self.host.run_blocking(move || files.config(&[])).await {
                 Ok(config) => *self.tls.lock() = Some(config),
                 Err(error) => tracing::warn!(%error, "keeping the previous TLS certificates"),
             }
         }
-        let (_, cluster) = self.open("").await?;
+        let (_, cluster) = self.open_at_any(&self.template).await?;
+        let aliases = cluster.captured_aliases.iter().filter_map(|alias| alias.parse().ok()).collect();
+        *self.destinations.lock() = KnownDestinations { aliases, own_ports: cluster.own_ports };
         self.nodes.lock().members = cluster.zones;
         self.node_cas.send_replace(cluster.node_cas.iter().map(|ca| ca.to_vec().into()).collect());
         Ok(())

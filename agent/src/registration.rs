@@ -1,8 +1,10 @@
 //! Keeps the workload's instances registered. Their home nodes decide from health checks whether they get calls.
 
+use std::future::pending;
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use tokio_util::sync::CancellationToken;
 use weft_sdk::{Error, ErrorCode, InstanceBuilder, Registration};
 
 use crate::Offer;
@@ -10,8 +12,40 @@ use crate::inbound::{InboundRelay, tls_name};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Follows [`Offer::serving`] until `stop`. Returns the registrations that the caller must then close.
+pub(crate) async fn follow(
+    offer: &Offer,
+    inbound: &InboundRelay,
+    zone: &str,
+    stop: &CancellationToken,
+) -> Result<Vec<Registration>, Error> {
+    while stop.run_until_cancelled(wait_for_serving(offer, true)).await.is_some() {
+        let registrations = tokio::select! {
+            biased;
+            registrations = register_all(offer, inbound, zone) => registrations?,
+            _ = stop.run_until_cancelled(wait_for_serving(offer, false)) => continue,
+        };
+        offer.registered.send_replace(true);
+
+        if stop.run_until_cancelled(wait_for_serving(offer, false)).await.is_none() {
+            offer.registered.send_replace(false);
+            return Ok(registrations);
+        }
+        close_all(registrations).await;
+        offer.registered.send_replace(false);
+    }
+    Ok(Vec::new())
+}
+
+async fn wait_for_serving(offer: &Offer, wanted: bool) {
+    let is_final = offer.serving.clone().wait_for(|serving| *serving == wanted).await.is_err();
+    if is_final {
+        pending().await
+    }
+}
+
 /// Registers all ports, and retries while the cluster is unavailable.
-pub(crate) async fn register_all(offer: Offer, inbound: &InboundRelay, zone: &str) -> Result<Vec<Registration>, Error> {
+async fn register_all(offer: &Offer, inbound: &InboundRelay, zone: &str) -> Result<Vec<Registration>, Error> {
     inbound.ready().await;
     let mut registering = Vec::new();
     for (index, port) in offer.ports.iter().enumerate() {
@@ -20,19 +54,20 @@ pub(crate) async fn register_all(offer: Offer, inbound: &InboundRelay, zone: &st
             instance = instance.metadata(name, value);
         }
         let instance = instance.tls(&inbound.ca_pem, tls_name(index)).zone(zone).check(port.check.clone());
-        registering.push(register(instance, &port.service));
+        registering.push(register(offer, instance, &port.service));
     }
     try_join_all(registering).await
 }
 
-async fn register(instance: InstanceBuilder, service: &str) -> Result<Registration, Error> {
+async fn register(offer: &Offer, instance: InstanceBuilder, service: &str) -> Result<Registration, Error> {
     loop {
         match instance.clone().register().await {
             Ok(registration) => {
                 tracing::info!(service, instance = registration.instance(), "registered the workload");
                 return Ok(registration);
             }
-            Err(error) if matches!(error.code(), ErrorCode::InvalidArgument | ErrorCode::PermissionDenied) => {
+            Err(error) if error.code() == ErrorCode::InvalidArgument => return Err(error),
+            Err(error) if error.code() == ErrorCode::PermissionDenied && offer.serving.has_changed().is_err() => {
                 return Err(error);
             }
             Err(error) => tracing::warn!(service, %error, "cannot register the workload; retrying"),

@@ -7,6 +7,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
+use parking_lot::Mutex;
 use weft_proto::internal::v1 as wire;
 
 use crate::connections::ConnectionHandle;
@@ -47,7 +48,33 @@ pub struct Claims {
     pub groups: Vec<String>,
     /// When the claims expire.
     pub until: Millis,
+    /// Set if the claims stand for the renewable Weft token of a connection.
+    pub session_token: SessionToken,
 }
+
+/// The ID of a connection's current Weft token, for work that outlives the connection. Clones follow each renewal.
+#[derive(Clone, Debug, Default)]
+pub struct SessionToken(Arc<Mutex<Option<Arc<str>>>>);
+
+impl SessionToken {
+    /// Returns the ID, unless the connection has another kind of credential.
+    pub fn id(&self) -> Option<Arc<str>> {
+        self.0.lock().clone()
+    }
+
+    /// Records the connection's current credential.
+    pub fn set(&self, credential: &Credential) {
+        *self.0.lock() = if let Credential::Token(id) = credential { Some(id.clone()) } else { None };
+    }
+}
+
+impl PartialEq for SessionToken {
+    fn eq(&self, other: &SessionToken) -> bool {
+        self.id() == other.id()
+    }
+}
+
+impl Eq for SessionToken {}
 
 /// The identity and trace context of a request. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]

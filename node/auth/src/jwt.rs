@@ -244,7 +244,7 @@ fn validate_claims(claims: &Map<String, Value>, config: &JwtConfig, now: Millis)
     let subject = text("sub").unwrap_or_default();
     check_principal(subject)
         .map_err(|wrong| TokenRejection(RejectReason::Subject, format!("`sub`: {}", wrong.message)))?;
-    let claims = Claims { groups: groups(claims, &config.groups_claim), until };
+    let claims = Claims { groups: groups(claims, &config.groups_claim), until, ..Claims::default() };
     Ok(Caller::authenticated(subject, Credential::Claims(claims.into())))
 }
 

@@ -49,6 +49,7 @@ pub use audit::{AuditLog, AuditRecord, is_refusal};
 use config::JwtConfig;
 pub use jwt::{claimed_audiences, claimed_subject, unverified_claim};
 pub use provider::IdentityProvider;
+pub use session::AgentIdentity;
 
 /// An alternative header for the token, for calls to services that use `authorization` themselves.
 pub const TOKEN: &str = "weft-token";

@@ -4,12 +4,21 @@ use std::future::pending;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use weft_cluster_base::caller::{Caller, Claims, Credential};
+use weft_cluster_base::caller::{Caller, Claims, Credential, SessionToken};
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::access;
 use weft_proto::v1::Error;
 
 use crate::Authenticator;
+
+/// The identity that an agent gives to all requests of a connection.
+#[derive(Clone, Debug)]
+pub struct AgentIdentity {
+    /// From [`Authenticator::session_caller`].
+    pub caller: Caller,
+    /// The namespace in which the requests' names are resolved. Never empty.
+    pub namespace: Arc<str>,
+}
 
 impl Authenticator {
     /// Returns `caller` with a credential that does not expire. Its connection must end with [`Authenticator::session_ended`].
@@ -18,13 +27,20 @@ impl Authenticator {
             return caller.clone();
         }
         let groups = access::identity(&self.view.borrow(), caller).into_iter().skip(1).collect();
-        let credential = Credential::Claims(Arc::new(Claims { groups, until: Millis(i64::MAX) }));
+        let session_token = SessionToken::default();
+        session_token.set(&caller.credential);
+        let credential = Credential::Claims(Arc::new(Claims { groups, until: Millis(i64::MAX), session_token }));
         Caller { credential, ..caller.clone() }
     }
 
     /// Resolves when the caller's token has expired or was revoked, unless `renewal` has a valid one with the same principal and
-    /// groups.
-    pub async fn session_ended(&self, mut caller: Caller, renewal: &mut watch::Receiver<String>) -> Error {
+    /// groups. `session` is the result of [`Authenticator::session_caller`].
+    pub async fn session_ended(
+        &self,
+        mut caller: Caller,
+        session: Caller,
+        mut renewal: watch::Receiver<String>,
+    ) -> Error {
         let mut views = self.view.clone();
         let identity = access::identity(&views.borrow(), &caller);
         let mut offered: Option<String> = None;
@@ -34,6 +50,9 @@ impl Authenticator {
                 && access::check_credential(&views.borrow(), &renewed).is_ok()
                 && access::identity(&views.borrow(), &renewed) == identity
             {
+                if let Credential::Claims(claims) = &session.credential {
+                    claims.session_token.set(&renewed.credential);
+                }
                 caller = renewed;
                 offered = None;
             }

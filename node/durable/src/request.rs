@@ -96,7 +96,10 @@ impl BufferedCall {
         let mut stored = StoredCall { head, ..self.options.clone() };
         match &self.caller.credential {
             Credential::Token(id) => stored.token = id.to_string(),
-            Credential::Claims(claims) => stored.groups.clone_from(&claims.groups),
+            Credential::Claims(claims) => match claims.session_token.id() {
+                Some(id) => stored.token = id.to_string(),
+                None => stored.groups.clone_from(&claims.groups),
+            },
             Credential::None | Credential::Node | Credential::Certificate | Credential::User(_) => {}
         }
         stored
@@ -108,7 +111,11 @@ impl BufferedCall {
         caller.credential = match options.token.as_str() {
             "" if &*caller.principal == ANONYMOUS => Credential::None,
             // An identity provider's token expires within minutes, which must not fail a call that was accepted.
-            "" => Credential::Claims(Arc::new(Claims { groups: options.groups.clone(), until: Millis(i64::MAX) })),
+            "" => Credential::Claims(Arc::new(Claims {
+                groups: options.groups.clone(),
+                until: Millis(i64::MAX),
+                ..Claims::default()
+            })),
             id => Credential::Token(id.into()),
         };
         BufferedCall { head, options, caller, _memory: None }

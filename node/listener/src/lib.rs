@@ -39,6 +39,7 @@ mod metrics;
 mod origin;
 mod query_token;
 mod reject;
+mod renewals;
 mod request;
 mod sniff;
 mod split;
@@ -69,7 +70,7 @@ use weft_tls::ServerTls;
 
 pub use config::ApiConfig;
 pub use metrics::ListenerMetrics;
-pub use tunnel::{TcpCall, TunnelBackend};
+pub use tunnel::{TcpCall, TunnelBackend, TunnelFrontend, TunnelRejection, TunnelTarget};
 
 use budget::ConnectionBudget;
 use handshake::{DetectedConnection, HandshakeError, detect_protocol};
@@ -145,6 +146,7 @@ struct ListenerState {
     tls_warning_logged: AtomicBool,
     access: Authenticator,
     tunnels: Option<Arc<dyn TunnelBackend>>,
+    renewals: renewals::TokenRenewals,
 }
 
 impl ClientListener {
@@ -173,6 +175,7 @@ impl ClientListener {
             tls_warning_logged: AtomicBool::new(false),
             access: routes.access,
             tunnels: routes.tunnels,
+            renewals: renewals::TokenRenewals::default(),
             config,
         };
         ClientListener { inner: Arc::new(inner) }
@@ -289,7 +292,7 @@ impl ClientListener {
             Protocol::Http2 | Protocol::Http1 => self.serve_client(client, stop).await,
             Protocol::Tls => self.reject_tls(client).await,
             Protocol::Tunnel if client.peer.origin.reaches_own_api() => {
-                Box::pin(self.serve_tunnel(client, lacks_tls, stop)).await
+                Box::pin(self.serve_tunnel(client, permit, lacks_tls, stop)).await
             }
             Protocol::Tunnel | Protocol::Unknown => {
                 let mut io = client.io;

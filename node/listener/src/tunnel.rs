@@ -1,5 +1,7 @@
 //! Serves an agent's tunnel as a connection with a fixed caller and destination.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
-use weft_host::{BoxFuture, Io, capacity, hang_up};
+use weft_host::{BoxFuture, Connection, ConnectionPermit, Io, Subtask, capacity, hang_up};
 use weft_net::budget::MemoryGrant;
 use weft_proto::v1::{Error, ErrorCode};
 use weft_tls::PrefixedIo;
@@ -30,13 +32,40 @@ const FIRST_REQUEST_WAIT: Duration = Duration::from_millis(500);
 /// Resolves the destinations of tunnels.
 pub trait TunnelBackend: Send + Sync {
     /// Returns the nodes and their CAs.
-    fn describe(&self) -> BoxFuture<'_, Result<TunnelResponse, Error>>;
-    /// Connects to a TCP service. Returns `None` for an HTTP or gRPC service, whose requests are routed one by one.
+    fn describe<'a>(&'a self, request: &'a TunnelRequest) -> BoxFuture<'a, Result<TunnelResponse, Error>>;
+    /// Finds the destination, and connects to it if it is a TCP service.
     fn connect<'a>(
         &'a self,
         caller: Caller,
         request: &'a TunnelRequest,
-    ) -> BoxFuture<'a, Result<Option<TcpCall>, Error>>;
+    ) -> BoxFuture<'a, Result<TunnelTarget, TunnelRejection>>;
+}
+
+/// Serves a connection in another protocol than HTTP.
+pub type TunnelFrontend = Box<dyn for<'a> FnOnce(Connection, &'a ConnectionPermit) -> BoxFuture<'a, ()> + Send>;
+
+/// The receiver of a tunnel's bytes.
+pub enum TunnelTarget {
+    /// This listener, which routes HTTP and gRPC requests one by one.
+    Requests,
+    /// An instance of a TCP service.
+    Tcp(TcpCall),
+    /// The Kafka or Thrift frontend.
+    Frontend(TunnelFrontend),
+}
+
+/// The reason why a tunnel does not reach its destination.
+pub struct TunnelRejection {
+    /// The error for the agent.
+    pub error: Error,
+    /// Whether the destination is a TCP service, which the error then concerns.
+    pub is_tcp_service: bool,
+}
+
+impl From<Error> for TunnelRejection {
+    fn from(error: Error) -> TunnelRejection {
+        TunnelRejection { error, is_tcp_service: false }
+    }
 }
 
 /// A connection to an instance of a TCP service.
@@ -57,7 +86,13 @@ struct AdmittedTunnel {
 }
 
 impl ClientListener {
-    pub(super) async fn serve_tunnel(&self, client: DetectedConnection, lacks_tls: bool, stop: CancellationToken) {
+    pub(super) async fn serve_tunnel(
+        &self,
+        client: DetectedConnection,
+        permit: &ConnectionPermit,
+        lacks_tls: bool,
+        stop: CancellationToken,
+    ) {
         let listener = &self.inner;
         let DetectedConnection { io, peer, first, .. } = client;
         let mut io = PrefixedIo::new(Bytes::copy_from_slice(first.bytes()), io);
@@ -69,36 +104,52 @@ impl ClientListener {
             listener.metrics.refused(RejectReason::Plain);
             return finish(io, Err(error(ErrorCode::FailedPrecondition, PLAINTEXT_MESSAGE))).await;
         }
+        // Open tunnels are renewed even if the node has no capacity for another.
+        if request.destination.is_empty() {
+            listener.renewals.offer(&request);
+        }
         let tunnel = match self.admit_tunnel(&request, &peer).await {
             Ok(tunnel) => tunnel,
             Err(rejection) => return finish(io, Err(rejection)).await,
         };
 
         let connected = listener.access.connected();
-        let call = match &*request.destination {
-            "" => return finish(io, backend.describe().await).await,
-            OWN_API => Ok(None),
+        let target = match &*request.destination {
+            "" => return finish(io, backend.describe(&request).await).await,
+            OWN_API => Ok(TunnelTarget::Requests),
             _ => backend.connect(Caller { via: connected.via(), ..tunnel.workload.caller.clone() }, &request).await,
         };
-        let call = match call {
-            Ok(call) => call,
-            Err(rejection) => return finish(io, Err(rejection)).await,
+        let target = match target {
+            Ok(target) => target,
+            Err(TunnelRejection { error, is_tcp_service }) => {
+                return finish(io, Ok(TunnelResponse { error: Some(error), is_tcp_service, ..Default::default() }))
+                    .await;
+            }
         };
-        if weft_tunnel::respond(&mut io, &TunnelResponse::default()).await.is_err() {
+        let response = TunnelResponse { is_tcp_service: matches!(target, TunnelTarget::Tcp(_)), ..Default::default() };
+        if weft_tunnel::respond(&mut io, &response).await.is_err() {
             return;
         }
 
-        let (io, mut control) = TunnelIo::new(io);
-        let session_ended = listener.access.session_ended(tunnel.caller.clone(), &mut control.token);
+        let (io, control) = TunnelIo::new(io);
+        let io = Box::new(io);
+        let _renewable = listener.renewals.add(&request, control.token.clone());
+        let session = tunnel.workload.caller.clone();
+        let mut ended = pin!(listener.access.session_ended(tunnel.caller.clone(), session, control.token.subscribe()));
         let serving = async {
-            match call {
-                Some(call) => self.relay_tunnel(Box::new(io), call, tunnel).await,
-                None => self.serve_tunnel_requests(Box::new(io), peer, tunnel, stop).await,
+            match target {
+                TunnelTarget::Requests => self.serve_tunnel_requests(io, peer, tunnel, stop).await,
+                TunnelTarget::Tcp(call) => self.relay_tunnel(io, call, tunnel).await,
+                TunnelTarget::Frontend(serve) => serve(Connection { io, remote: peer.remote }, permit).await,
             }
         };
+        // Polling the cluster's view takes a lock that all connections share.
+        let mut supervision = Subtask::default();
         tokio::select! {
             biased;
-            reason = session_ended => tracing::debug!(reason = reason.message, "closed an agent's tunnel"),
+            reason = poll_fn(|cx| supervision.poll(cx, |cx| ended.as_mut().poll(cx))) => {
+                tracing::debug!(reason = reason.message, "closed an agent's tunnel");
+            }
             () = serving => {}
         }
     }

@@ -49,6 +49,7 @@ pub(super) fn open(
     api: AdminApi,
 ) -> (weft_listener::ClientListener, weft_frontend_thrift::ThriftListener, KafkaListener) {
     let NodeContext { config, host, tasks, reload, stopping, metrics, .. } = context;
+    let own_ports = super::tunnels::own_ports(&ports);
     let Ports { addresses, tls } = ports;
     let routes = own_services(context, peers, planes, &api);
     let state = http_state(context, peers, planes, &api, routes.clone());
@@ -61,7 +62,18 @@ pub(super) fn open(
     let kafka = super::kafka::start(context, addresses.kafka, tls.kafka, state.memory.clone(), peers, planes, &api);
     let json = weft_frontend_http::call_router(state.clone());
     let admin_token_registered = api.admin_token_registered.clone();
-    let frontend = client_listener(context, planes, &api, routes, state, tls.api);
+    let access = api.access.clone();
+    let thrift = thrift_listener(context, planes, api, json, tls.thrift);
+    let tunnels = MeshTunnels {
+        calls: planes.calls.http.clone(),
+        host: host.clone(),
+        ca_file: config.tls.ca.clone(),
+        own_ports,
+        kafka: kafka.clone(),
+        thrift: thrift.clone(),
+        stop: stopping.listeners.clone(),
+    };
+    let frontend = client_listener(context, planes, access, tunnels, routes, state, tls.api);
     frontend.serve(addresses.client, stopping.listeners.clone());
     if let Some(socket) = addresses.public {
         if let Some(tls) = tls.public.clone() {
@@ -71,7 +83,6 @@ pub(super) fn open(
         }
         frontend.serve_public(socket, tls.public, stopping.listeners.clone());
     }
-    let thrift = thrift_listener(context, planes, api, json, tls.thrift);
     for (listener, service) in addresses.thrift {
         thrift.serve(listener, service, stopping.listeners.clone());
     }
@@ -194,7 +205,8 @@ fn open_console(
 fn client_listener(
     context: NodeContext<'_>,
     planes: &DataPlanes,
-    api: &AdminApi,
+    access: weft_auth::Authenticator,
+    tunnels: MeshTunnels,
     routes: Routes,
     state: weft_frontend_http::HttpState,
     tls: Option<Arc<ServerTls>>,
@@ -210,16 +222,8 @@ fn client_listener(
     let matcher = router.clone();
     let http_matcher: weft_listener::HttpRouteMatcher = Arc::new(move |uri, headers| matcher.matches(uri, headers));
     let http: weft_listener::HttpHandler = Arc::new(move |request, forwarding| router.handle(request, forwarding));
-    let tunnels =
-        MeshTunnels { calls: planes.calls.http.clone(), host: context.host.clone(), ca_file: config.tls.ca.clone() };
-    let serves = weft_listener::ClientRoutes {
-        routes,
-        calls,
-        http,
-        http_matcher,
-        access: api.access.clone(),
-        tunnels: Some(Arc::new(tunnels)),
-    };
+    let serves =
+        weft_listener::ClientRoutes { routes, calls, http, http_matcher, access, tunnels: Some(Arc::new(tunnels)) };
     let frontend = weft_listener::ClientListener::new(serves, memory, config.api.clone(), tls, tasks.for_clients());
     frontend.watch_certificate(reload.clone());
     metrics.register(|registry| frontend.register(registry));

@@ -1,30 +1,96 @@
-//! Connects agents' tunnels to the mesh.
+//! Connects agents' tunnels to the mesh, and to the Kafka and Thrift frontends.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use tokio_util::sync::CancellationToken;
 use weft_api::error;
+use weft_auth::AgentIdentity;
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::registry::names;
+use weft_cluster_registry::registry::{State, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route;
+use weft_frontend_kafka::KafkaListener;
+use weft_frontend_thrift::{ThriftListener, ThriftTunnel};
 use weft_host::{BoxFuture, Host};
-use weft_listener::{TcpCall, TunnelBackend};
+use weft_listener::{TcpCall, TunnelBackend, TunnelRejection, TunnelTarget};
 use weft_mesh::{CallProxy, Http1Pool};
 use weft_proto::v1::{Error, ErrorCode};
-use weft_tunnel::{TunnelRequest, TunnelResponse};
+use weft_tunnel::{KAFKA_API, OWN_API, THRIFT_API, TunnelRequest, TunnelResponse};
+
+use super::local::Ports;
 
 pub(super) struct MeshTunnels {
     pub(super) calls: CallProxy<Http1Pool>,
     pub(super) host: Arc<dyn Host>,
     /// `tls.ca`. It is read for each request, so that agents follow a rotation.
     pub(super) ca_file: PathBuf,
+    pub(super) own_ports: BTreeMap<u32, String>,
+    pub(super) kafka: KafkaListener,
+    pub(super) thrift: ThriftListener,
+    pub(super) stop: CancellationToken,
+}
+
+/// Returns the destination that stands for each of the node's client ports.
+pub(super) fn own_ports(Ports { addresses, .. }: &Ports) -> BTreeMap<u32, String> {
+    let kafka = addresses.kafka.listeners.iter().map(|(socket, _)| (socket, KAFKA_API.to_owned()));
+    let thrift = addresses.thrift.iter().map(|(socket, service)| (socket, format!("{THRIFT_API}/{service}")));
+    let all = kafka.chain(thrift).chain([(&addresses.client, OWN_API.to_owned())]);
+    all.map(|(socket, destination)| (socket.local_addr().port().into(), destination)).collect()
+}
+
+/// Returns the aliases that a redirected connection from `namespace` can match.
+fn captured_aliases(registry: &State, namespace: &str) -> Vec<String> {
+    let aliases = registry.services_all().flat_map(|service| &service.record().policies).flat_map(|it| &it.aliases);
+    let addresses = aliases.filter(|alias| alias.parse::<SocketAddr>().is_ok());
+    addresses.filter(|alias| registry.service_at(namespace, alias).is_some()).cloned().collect()
+}
+
+impl MeshTunnels {
+    fn kafka_target(&self, agent: AgentIdentity, address: String) -> TunnelTarget {
+        let kafka = self.kafka.clone();
+        TunnelTarget::Frontend(Box::new(move |connection, permit| {
+            Box::pin(async move { kafka.serve_tunnel(connection, permit, agent, &address).await })
+        }))
+    }
+
+    fn thrift_target(&self, tunnel: ThriftTunnel) -> TunnelTarget {
+        let thrift = self.thrift.clone();
+        let stop = self.stop.clone();
+        TunnelTarget::Frontend(Box::new(move |connection, permit| {
+            Box::pin(async move { thrift.serve_tunnel(connection, permit, tunnel, stop).await })
+        }))
+    }
+
+    async fn alias_target(&self, agent: AgentIdentity, alias: &str) -> Result<TunnelTarget, TunnelRejection> {
+        let find = |view: &ClusterView| view.registry.service_at(&agent.namespace, alias).cloned();
+        let mut service = find(&self.calls.view());
+        if service.is_none() {
+            service = self.calls.find_newest(find).await?;
+        }
+        let service = service.ok_or_else(|| route::unknown_alias("service", &agent.namespace, alias))?;
+
+        let record = service.record();
+        if let Some(name) = record.name.strip_prefix(names::THRIFT) {
+            let agent = AgentIdentity { namespace: record.namespace.as_str().into(), ..agent };
+            return Ok(self.thrift_target(ThriftTunnel { agent, service: name.to_owned(), is_alias: true }));
+        }
+        if !record.name.starts_with(names::TCP) {
+            return Ok(TunnelTarget::Requests);
+        }
+        match self.calls.connect_tcp(agent.caller, service).await {
+            Ok((io, ended)) => Ok(TunnelTarget::Tcp(TcpCall { io, ended })),
+            Err(error) => Err(TunnelRejection { error, is_tcp_service: true }),
+        }
+    }
 }
 
 impl TunnelBackend for MeshTunnels {
-    fn describe(&self) -> BoxFuture<'_, Result<TunnelResponse, Error>> {
+    fn describe<'a>(&'a self, request: &'a TunnelRequest) -> BoxFuture<'a, Result<TunnelResponse, Error>> {
         Box::pin(async move {
             let view = self.calls.view().clone();
             if !view.registry.supports(Feature::Workloads) {
@@ -39,7 +105,14 @@ impl TunnelBackend for MeshTunnels {
             let file = self.ca_file.clone();
             let cas = self.host.run_blocking(move || weft_tls::read_certificates(&*disk, &file)).await;
             let cas = cas.map_err(|failure| error(ErrorCode::NotReady, failure.to_string()))?;
-            Ok(TunnelResponse { error: None, zones, node_cas: cas.iter().map(|ca| ca.to_vec().into()).collect() })
+            let aliases = request.captures.then(|| captured_aliases(&view.registry, &request.namespace));
+            Ok(TunnelResponse {
+                zones,
+                node_cas: cas.iter().map(|ca| ca.to_vec().into()).collect(),
+                captured_aliases: aliases.unwrap_or_default(),
+                own_ports: self.own_ports.clone(),
+                ..TunnelResponse::default()
+            })
         })
     }
 
@@ -47,20 +120,19 @@ impl TunnelBackend for MeshTunnels {
         &'a self,
         caller: Caller,
         request: &'a TunnelRequest,
-    ) -> BoxFuture<'a, Result<Option<TcpCall>, Error>> {
+    ) -> BoxFuture<'a, Result<TunnelTarget, TunnelRejection>> {
         Box::pin(async move {
-            let TunnelRequest { namespace, destination, .. } = request;
-            let find = |view: &ClusterView| view.registry.service_at(namespace, destination).cloned();
-            let mut service = find(&self.calls.view());
-            if service.is_none() {
-                service = self.calls.find_newest(find).await?;
+            let namespace = names::namespace_or_default(&request.namespace);
+            names::check("namespace", namespace)
+                .map_err(|reason| error(ErrorCode::InvalidArgument, reason.to_string()))?;
+            let agent = AgentIdentity { caller, namespace: namespace.into() };
+            match request.destination.split_once('/').unwrap_or((&request.destination, "")) {
+                (KAFKA_API, "") => Ok(self.kafka_target(agent, request.broker_address.clone())),
+                (THRIFT_API, service) => {
+                    Ok(self.thrift_target(ThriftTunnel { agent, service: service.to_owned(), is_alias: false }))
+                }
+                _ => self.alias_target(agent, &request.destination).await,
             }
-            let service = service.ok_or_else(|| route::unknown_alias("service", namespace, destination))?;
-            if !service.record().name.starts_with(names::TCP) {
-                return Ok(None);
-            }
-            let (io, ended) = self.calls.connect_tcp(caller, service).await?;
-            Ok(Some(TcpCall { io, ended }))
         })
     }
 }

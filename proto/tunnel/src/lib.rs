@@ -22,6 +22,12 @@ pub use weft_proto::internal::v1::{TunnelRequest, TunnelResponse};
 pub const PREFACE: [u8; 4] = *b"\xf7WT\x01";
 /// The destination of clients that use Weft's own API.
 pub const OWN_API: &str = "weft";
+/// The destination of Kafka clients.
+pub const KAFKA_API: &str = "weft-kafka";
+/// The destination of clients of the Thrift listener. `/NAME` after it sets the service of calls that name none.
+pub const THRIFT_API: &str = "weft-thrift";
+/// The byte that an agent sends to a node after TLS, once it has verified the node and connected to its workload.
+pub const WORKLOAD_CONNECTED: u8 = 1;
 /// The end of the names in agents' certificates. A node presents its cluster certificate to an instance with such a name.
 pub const AGENT_DOMAIN: &str = ".agent.weft.invalid";
 
@@ -29,7 +35,7 @@ const MESSAGE: u8 = 0;
 const DATA: u8 = 1;
 const HEADER_BYTES: usize = 4;
 const REQUEST_BYTES_MAX: usize = 20 << 10;
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = (1 << 24) - 1;
 
 /// Sends the preface and `request`, and returns the node's response.
 ///

@@ -27,7 +27,7 @@ pub struct TunnelIo<T> {
 /// Receives a tunnel's tokens. Dropping it makes all reads and writes fail, whichever task has the connection.
 pub struct TunnelControl {
     /// The latest token that the agent has sent since its request.
-    pub token: watch::Receiver<String>,
+    pub token: watch::Sender<String>,
     closure: Arc<Closure>,
 }
 
@@ -47,9 +47,9 @@ impl Drop for TunnelControl {
 impl<T: Unpin> TunnelIo<T> {
     /// Wraps a connection whose request has been read.
     pub fn new(io: T) -> (TunnelIo<T>, TunnelControl) {
-        let (tokens, token) = watch::channel(String::new());
+        let tokens = watch::Sender::new(String::new());
         let closure = Arc::<Closure>::default();
-        let control = TunnelControl { token, closure: closure.clone() };
+        let control = TunnelControl { token: tokens.clone(), closure: closure.clone() };
         (TunnelIo { io, partial: Vec::new(), data_bytes: 0, tokens, closure }, control)
     }
 

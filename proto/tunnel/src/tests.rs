@@ -24,7 +24,8 @@ fn decode(mut input: &[u8]) -> io::Result<(TunnelRequest, Vec<u8>, String)> {
 
 #[test]
 fn frames_keep_their_bytes() {
-    let request = TunnelRequest { token: "t".into(), namespace: "n".into(), destination: "d:1".into() };
+    let request =
+        TunnelRequest { token: "t".into(), namespace: "n".into(), destination: "d:1".into(), ..Default::default() };
     assert_eq!(decode(GOLDEN).expect("it is valid"), (request, b"hi!".to_vec(), "u".into()));
     let complete: Vec<usize> = (0..GOLDEN.len()).filter(|length| decode(&GOLDEN[..*length]).is_ok()).collect();
     assert_eq!(complete, [19, 25, 32], "a tunnel can end only between frames");
@@ -32,6 +33,20 @@ fn frames_keep_their_bytes() {
         let oversized = decode(&[start, &header(MESSAGE, REQUEST_BYTES_MAX + 1)].concat());
         assert_eq!(oversized.expect_err("it is rejected").kind(), io::ErrorKind::InvalidData);
     }
+}
+
+#[test]
+fn descriptions_keep_their_bytes() {
+    let request =
+        TunnelRequest { agent_id: "i".into(), broker_address: "b".into(), captures: true, ..Default::default() };
+    assert_eq!(request.encode_to_vec(), b"\x22\x01i\x2a\x01b\x30\x01");
+    let response = TunnelResponse {
+        is_tcp_service: true,
+        captured_aliases: vec!["a".into()],
+        own_ports: [(7, "w".into())].into(),
+        ..Default::default()
+    };
+    assert_eq!(response.encode_to_vec(), b"\x20\x01\x2a\x01a\x32\x05\x08\x07\x12\x01w");
 }
 
 #[test]

@@ -22,15 +22,21 @@ const ALIAS: &str = "echo:7";
 const SERVER_PORT: u16 = 9000;
 const INBOUND_PORT: u16 = 9001;
 const UPSTREAM_PORT: u16 = 9002;
+const LAST_BYTE: u8 = 9;
 
 fn address(port: u16) -> SocketAddr {
     SocketAddr::new(turmoil::lookup(CLIENTS), port)
 }
 
+/// Returns each byte. Long after the end of the input, it sends [`LAST_BYTE`].
 async fn echo(mut listener: Box<dyn Listener>) {
     while let Ok(connection) = listener.accept().await {
         let (mut from, mut to) = tokio::io::split(connection.io);
-        tokio::spawn(async move { tokio::io::copy(&mut from, &mut to).await });
+        tokio::spawn(async move {
+            tokio::io::copy(&mut from, &mut to).await?;
+            sleep(ms(6_000)).await;
+            to.write_u8(LAST_BYTE).await
+        });
     }
 }
 
@@ -69,8 +75,14 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
     tokio::spawn(echo(listen(SERVER_PORT).await?));
     let (tokens, token) = watch::channel(token(&admin, "shop", 600_000).await?);
     let ports = vec![ServedPort { service: SERVICE.into(), address: address(SERVER_PORT), check: Default::default() }];
-    let offer =
-        Offer { client: admin.clone(), address: address(INBOUND_PORT).to_string(), metadata: Vec::new(), ports };
+    let offer = Offer {
+        client: admin.clone(),
+        address: address(INBOUND_PORT).to_string(),
+        metadata: Vec::new(),
+        ports,
+        serving: watch::channel(true).1,
+        registered: watch::Sender::new(false),
+    };
     let agent = Agent {
         servers: vec![shared.servers[0].clone()],
         tls: None,
@@ -119,9 +131,13 @@ fn only_a_token_of_the_same_principal_extends_a_connection() {
             tokens.send_replace(token(&admin, "shop", 3_000).await?);
             let mut connection = host.connect(address(UPSTREAM_PORT)).await?;
             assert!(echoes(&mut connection).await);
+            let mut half_closed = host.connect(address(UPSTREAM_PORT)).await?;
+            assert!(echoes(&mut half_closed).await);
+            half_closed.io.shutdown().await?;
             tokens.send_replace(token(&admin, successor, 600_000).await?);
             sleep(ms(5_000)).await;
             assert_eq!(echoes(&mut connection).await, survives, "{successor}");
+            assert_eq!(half_closed.io.read_u8().await.ok(), survives.then_some(LAST_BYTE), "{successor}");
         }
 
         let mut connection = host.connect(address(UPSTREAM_PORT)).await?;

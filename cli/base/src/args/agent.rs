@@ -15,7 +15,7 @@ use super::service::parse_pair;
 #[command(group = ArgGroup::new("work").args(["upstreams", "ports", "capture"]).required(true).multiple(true))]
 pub struct Agent {
     /// Loopback port that leads to a service's alias, such as 6379=redis:6379 or 127.0.1.2:9080=reviews:9080. The
-    /// destination `weft` is Weft's own API. Repeatable.
+    /// destinations `weft`, `weft-kafka` and `weft-thrift` are Weft's own APIs. Repeatable.
     #[arg(long = "upstream", value_name = "[IP:]PORT=ALIAS", value_parser = parse_upstream)]
     pub upstreams: Vec<(SocketAddr, String)>,
     /// Service that the application offers on a loopback port, such as tcp:redis=6379 or http:reviews=9080,http:/health.
@@ -57,7 +57,9 @@ pub struct AgentPort {
 }
 
 fn parse_upstream(text: &str) -> Result<(SocketAddr, String), String> {
-    let parts = text.split_once('=').filter(|(_, alias)| *alias == "weft" || host_and_port(alias).is_some());
+    let parts = text
+        .split_once('=')
+        .filter(|(_, alias)| ["weft", "weft-kafka", "weft-thrift"].contains(alias) || host_and_port(alias).is_some());
     let (local, alias) = parts.ok_or("use [IP:]PORT=HOST:PORT, such as 6379=redis:6379")?;
     Ok((parse_loopback(local)?, alias.to_owned()))
 }

@@ -61,7 +61,14 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         let ports = args.ports.into_iter().map(served_port).collect();
         inbound = Some((
             listener,
-            Offer { client: target.lazy_client(REQUEST_TIMEOUT)?, address, metadata: args.metadata, ports },
+            Offer {
+                client: target.lazy_client(REQUEST_TIMEOUT)?,
+                address,
+                metadata: args.metadata,
+                ports,
+                serving: watch::channel(true).1,
+                registered: watch::Sender::new(false),
+            },
         ));
     }
 

@@ -167,7 +167,7 @@ fn handlers_reply_where_they_are_allowed_to() {
     };
     assert!(may("orders", "answers") && !may("orders", "payments") && !may("clicks", "answers"));
     // An identity provider can give its groups any name.
-    let claims = Claims { groups: vec!["handler:default/orders".into()], until: Millis(i64::MAX) };
+    let claims = Claims { groups: vec!["handler:default/orders".into()], until: Millis(i64::MAX), ..Claims::default() };
     let claimant = Caller::authenticated("mallory", Credential::Claims(claims.into()));
     let refusal =
         check(&view, &claimant, Permission::Publish, Resource::Topic("default", "answers")).expect_err("no role");
@@ -207,7 +207,10 @@ fn a_token_is_valid_until_it_expires() {
 fn provider_claims_grant_group_roles_until_they_expire() {
     let mut view = view(vec![], &[("admin", "group:ops")]);
     let of = |groups: &[&str]| {
-        Caller::authenticated("erin", Credential::Claims(Arc::new(Claims { groups: texts(groups), until: Millis(10) })))
+        Caller::authenticated(
+            "erin",
+            Credential::Claims(Arc::new(Claims { groups: texts(groups), until: Millis(10), ..Claims::default() })),
+        )
     };
     view.as_of = Millis(9);
     assert_eq!(check(&view, &of(&["staff", "ops"]), Permission::Admin, Resource::Cluster), Ok(()));

@@ -7,7 +7,8 @@ use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use weft_host::{Acceptor, Listener};
+use weft_auth::AgentIdentity;
+use weft_host::{Acceptor, BoxFuture, Connection, ConnectionPermit, Listener};
 use weft_tls::{CertificateMetrics, ServerTls};
 
 use crate::connection::{self, PortState};
@@ -24,7 +25,7 @@ pub struct KafkaSockets {
 }
 
 /// The certificates of the Kafka ports.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct KafkaTls {
     /// From `kafka.tls`.
     pub shared: Option<Arc<ServerTls>>,
@@ -32,7 +33,8 @@ pub struct KafkaTls {
     pub load_balancer: Option<Arc<ServerTls>>,
 }
 
-/// The listener for Kafka clients.
+/// The listener for Kafka clients. Cheap to clone.
+#[derive(Clone)]
 pub struct KafkaListener {
     pub(crate) frontend: Arc<Frontend>,
     tls: KafkaTls,
@@ -67,6 +69,7 @@ impl KafkaListener {
             tls: if port.has_own_tls { self.tls.load_balancer.clone() } else { self.tls.shared.clone() },
             advertised: advertised.into(),
             load_balancer: port.is_load_balanced.then(|| config.load_balancer.as_str().into()),
+            agent: None,
             level_warning: Mutex::new(None),
         });
 
@@ -83,6 +86,28 @@ impl KafkaListener {
             }
         });
         backends.tasks.spawn("kafka accept", accepting);
+    }
+
+    /// Serves a client in an agent's tunnel. It sees one broker at `address`, so that all its connections go through the agent.
+    pub fn serve_tunnel<'a>(
+        &'a self,
+        connection: Connection,
+        permit: &'a ConnectionPermit,
+        agent: AgentIdentity,
+        address: &str,
+    ) -> BoxFuture<'a, ()> {
+        let port = PortState {
+            frontend: self.frontend.clone(),
+            tls: None,
+            advertised: address.into(),
+            load_balancer: Some(address.into()),
+            agent: Some(agent),
+            level_warning: Mutex::new(None),
+        };
+        Box::pin(async move {
+            let _open = self.connections.subscribe();
+            connection::serve(&port, connection, permit, &self.frontend.stop).await;
+        })
     }
 
     /// Registers the `weft_kafka_*` metrics, if the listener is enabled.

@@ -25,12 +25,12 @@ use weft_thrift_wire::{
     self as wire, Envelope, Message, MessageDecoder, MessageHeader, MessageType, Opening, Protocol, Transport,
 };
 
-use super::ListenerState;
 use super::api;
 use super::client::{AHEAD_BYTES_MAX, Arguments, ResponseCollector};
 use super::errors;
 use super::metrics::CloseReason;
 use super::route::RoutedCall;
+use super::{ListenerState, ThriftTunnel};
 
 /// A connection's fixed memory cost: its task and its read-ahead buffer.
 const CONNECTION_BYTES: u64 = (16 << 10) + AHEAD_BYTES_MAX as u64;
@@ -43,6 +43,7 @@ pub(super) async fn serve(
     connection: Connection,
     permit: &ConnectionPermit,
     service: &str,
+    tunnel: Option<&ThriftTunnel>,
     stop: CancellationToken,
 ) {
     let Connection { mut io, remote } = connection;
@@ -50,7 +51,7 @@ pub(super) async fn serve(
     let outcome = match frontend.budget.take(CONNECTION_BYTES) {
         Some(grant) => {
             let buffer = BytesMut::new();
-            let is_encrypted = false;
+            let is_encrypted = tunnel.is_some();
             let certified = None;
             let api_session = None;
             let shutdown = stop.clone();
@@ -64,6 +65,7 @@ pub(super) async fn serve(
                 connected,
                 id: None,
                 service,
+                tunnel,
                 buffer,
                 grant,
                 api_session,
@@ -94,7 +96,7 @@ pub(super) async fn serve(
 pub(super) struct ThriftConnection<'a> {
     pub(super) frontend: &'a ListenerState,
     pub(super) io: Box<dyn Io>,
-    /// Whether the TLS handshake has completed.
+    /// Whether the TLS handshake has completed, or is left to a tunnel.
     is_encrypted: bool,
     /// The name in the client's certificate, if it presented one.
     certified: Option<Arc<str>>,
@@ -104,6 +106,7 @@ pub(super) struct ThriftConnection<'a> {
     id: Option<u64>,
     /// The port's default service, for calls that do not name one.
     pub(super) service: &'a str,
+    tunnel: Option<&'a ThriftTunnel>,
     /// Received bytes that have not yet been parsed as a message.
     pub(super) buffer: BytesMut,
     /// The connection's memory reservation.
@@ -266,7 +269,14 @@ impl ThriftConnection<'_> {
         let _open = (frontend.open.subscribe(), GaugeGuard::new(&frontend.metrics.open));
         let mut routed = match self.tls_error() {
             Some(rejection) => Err(rejection),
-            None => RoutedCall::read(&head, &envelope, self.service, Instant::now(), frontend.config.call_timeout),
+            None => RoutedCall::read(
+                &head,
+                &envelope,
+                self.service,
+                self.tunnel,
+                Instant::now(),
+                frontend.config.call_timeout,
+            ),
         };
         if let Ok(routed) = &mut routed {
             // Go clients send oneway calls with message type CALL.
@@ -333,7 +343,10 @@ impl ThriftConnection<'_> {
     /// Authenticates a call's caller.
     fn caller(&self, routed: &RoutedCall) -> Result<Caller, Error> {
         let access = &self.frontend.access;
-        let caller = access.caller(routed.token.as_deref(), self.certified.as_ref(), self.remote)?;
+        let caller = match self.tunnel {
+            Some(tunnel) => tunnel.agent.caller.clone(),
+            None => access.caller(routed.token.as_deref(), self.certified.as_ref(), self.remote)?,
+        };
         if routed.is_builtin() {
             access.check_method(&caller, routed.method())?;
         }

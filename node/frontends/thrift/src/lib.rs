@@ -31,8 +31,8 @@ use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use weft_auth::Authenticator;
-use weft_host::{AcceptMetrics, Acceptor, Listener, Tasks};
+use weft_auth::{AgentIdentity, Authenticator};
+use weft_host::{AcceptMetrics, Acceptor, BoxFuture, Connection, ConnectionPermit, Listener, Tasks};
 use weft_mesh::{CallProxy, ThriftPool};
 use weft_net::budget::MemoryBudget;
 use weft_thrift_wire::Limits;
@@ -47,6 +47,16 @@ use metrics::Metrics;
 #[derive(Clone)]
 pub struct ThriftListener {
     inner: Arc<ListenerState>,
+}
+
+/// The caller and destination of the calls in an agent's tunnel.
+pub struct ThriftTunnel {
+    /// The caller, and the namespace of the destination.
+    pub agent: AgentIdentity,
+    /// The service of calls that name none, without `thrift:`. If empty, Weft's own API.
+    pub service: String,
+    /// Whether the client has dialled an alias of `service`, and so knows nothing of Weft.
+    pub is_alias: bool,
 }
 
 struct ListenerState {
@@ -138,9 +148,22 @@ impl ThriftListener {
         let serving = acceptor.serve(tasks.clone(), "thrift connection", move |connection, permit, stop| {
             let shared = frontend.clone();
             let service = service.clone();
-            async move { connection::serve(&shared, connection, &permit, &service, stop).await }
+            async move { connection::serve(&shared, connection, &permit, &service, None, stop).await }
         });
         tasks.spawn("thrift accept", serving);
+    }
+
+    /// Serves a client in an agent's tunnel.
+    pub fn serve_tunnel<'a>(
+        &'a self,
+        connection: Connection,
+        permit: &'a ConnectionPermit,
+        tunnel: ThriftTunnel,
+        stop: CancellationToken,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            connection::serve(&self.inner, connection, permit, &tunnel.service, Some(&tunnel), stop).await;
+        })
     }
 
     /// After the stop, waits until all calls have finished or until `deadline`. Returns the number of unfinished calls.

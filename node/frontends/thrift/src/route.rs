@@ -15,6 +15,8 @@ use weft_proto::v1::{Error, ErrorCode};
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
 use weft_thrift_wire::{Envelope, Headers, MessageHeader, MessageType};
 
+use crate::ThriftTunnel;
+
 /// The service that is Weft's own API.
 const OWN: &str = "Weft";
 
@@ -59,7 +61,7 @@ impl RoutedCall {
     /// Parses a message's destination and options. `service` is the port's default service.
     ///
     /// The service is the first of: the prefix of a multiplexed call, the THeader header `service`, the path of an HTTP
-    /// request, the port's default, and Weft's own API.
+    /// request, the port's default, and Weft's own API. At an alias, the header and the path belong to the application.
     ///
     /// # Errors
     /// Fails if the message is not a call, or its headers are invalid or too large.
@@ -67,6 +69,7 @@ impl RoutedCall {
         head: &MessageHeader<'_>,
         envelope: &Envelope,
         service: &str,
+        tunnel: Option<&ThriftTunnel>,
         now: Instant,
         timeout: Duration,
     ) -> Result<RoutedCall, Error> {
@@ -98,6 +101,9 @@ impl RoutedCall {
             path,
             service,
         ];
+        let is_alias = tunnel.is_some_and(|tunnel| tunnel.is_alias);
+        let named = if is_alias { [prefix, "", "", service] } else { named };
+        let namespace = header(NAMESPACE).filter(|_| !is_alias).or(tunnel.map(|tunnel| &*tunnel.agent.namespace));
         let service = named.into_iter().find(|name| !name.is_empty()).unwrap_or(OWN);
         let number = |name: &str| header(name).map(|text| text.parse::<u32>()).transpose();
         let wrong = |name: &'static str| {
@@ -111,7 +117,7 @@ impl RoutedCall {
         request.info.push((HOPS.into(), hops.saturating_add(1).to_string().into()));
         Ok(RoutedCall {
             service: format!("{THRIFT}{service}"),
-            namespace: header(NAMESPACE).unwrap_or_default().to_owned(),
+            namespace: namespace.unwrap_or_default().to_owned(),
             method: method.to_owned(),
             deadline: now + timeout,
             has_client_deadline: timeout_ms.is_some(),
@@ -198,7 +204,7 @@ mod tests {
 
     fn read(name: &str, envelope: &Envelope, port: &str) -> Result<(String, String), ErrorCode> {
         let head = MessageHeader { protocol: Protocol::Binary, kind: MessageType::Call, name, seqid: 1 };
-        let routed = RoutedCall::read(&head, envelope, port, Instant::now(), Duration::from_secs(1));
+        let routed = RoutedCall::read(&head, envelope, port, None, Instant::now(), Duration::from_secs(1));
         routed.map(|routed| (routed.service, routed.method)).map_err(|error| error.code())
     }
 
@@ -230,7 +236,8 @@ mod tests {
         let expected: Headers = vec![info[1].clone(), (HOPS.into(), "1".into())];
         let envelope = Envelope::Header(Header { info, ..Header::default() });
         let head = MessageHeader { protocol: Protocol::Binary, kind: MessageType::Call, name: "Cart:get", seqid: 1 };
-        let call = RoutedCall::read(&head, &envelope, "", Instant::now(), Duration::from_secs(1)).expect("a call");
+        let call =
+            RoutedCall::read(&head, &envelope, "", None, Instant::now(), Duration::from_secs(1)).expect("a call");
         assert_eq!(call.request.info, expected);
     }
 
@@ -248,7 +255,8 @@ mod tests {
         let info = vec![(CALLER.into(), "shop.Orders".into())];
         let envelope = Envelope::Header(Header { info, ..Header::default() });
         let head = MessageHeader { protocol: Protocol::Binary, kind: MessageType::Call, name: "Cart:get", seqid: 1 };
-        let routed = RoutedCall::read(&head, &envelope, "", Instant::now(), Duration::from_secs(1)).expect("a call");
+        let routed =
+            RoutedCall::read(&head, &envelope, "", None, Instant::now(), Duration::from_secs(1)).expect("a call");
         assert_eq!(routed.spec(Caller::anonymous()).client, "shop.Orders");
     }
 }

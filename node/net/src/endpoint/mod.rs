@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
+use tokio::io::AsyncReadExt;
 use tokio_rustls::TlsConnector;
 use weft_cluster_registry::registry::names;
 use weft_host::{BoxFuture, Connection, Host, Io};
@@ -202,7 +203,17 @@ impl Dialer {
         }
         let name = endpoint.server_name().map_err(DialError)?;
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, io);
-        Ok(Box::new(connecting.await.map_err(|error| DialError(format!("TLS: {error}")))?))
+        let mut io = connecting.await.map_err(|error| DialError(format!("TLS: {error}")))?;
+        if endpoint.is_agent() {
+            match io.read_u8().await {
+                Ok(weft_tunnel::WORKLOAD_CONNECTED) => {}
+                Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                    return Err(DialError(format!("the agent rejects this node's certificate: {error}")));
+                }
+                _ => return Err(DialError("the agent cannot connect to its application".into())),
+            }
+        }
+        Ok(Box::new(io))
     }
 
     /// Returns the CAs trusted for an instance: those it was registered with, or else those of `calls.tls_ca`.

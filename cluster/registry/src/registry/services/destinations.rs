@@ -112,10 +112,6 @@ pub(super) fn check(record: &ServiceRecord) -> Result<(), Error> {
     let problems = [
         (has(|it| it.public) && !is(names::HTTP), "public: only HTTP services can have public routes"),
         (
-            is(names::THRIFT) && has(|it| !it.aliases.is_empty()),
-            "aliases: a Thrift service cannot have any: register its instances as a TCP service too",
-        ),
-        (
             has(|it| !it.method.is_empty() && (it.external || !it.aliases.is_empty())),
             "aliases and external apply only to a whole service: omit the method",
         ),

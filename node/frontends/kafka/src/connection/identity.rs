@@ -1,4 +1,4 @@
-//! The identity of a connection's client: from its certificate or from SASL, until its token or user is no longer valid.
+//! The identity of a connection's client: from its agent, its certificate or SASL, until its token or user is no longer valid.
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -14,6 +14,7 @@ use weft_cluster_registry::registry::names;
 use weft_host::ConnectionPermit;
 use weft_proto::v1::{Error, ErrorCode, ScramMechanism};
 
+use super::PortState;
 use super::close::CloseReason;
 use crate::context::Frontend;
 use crate::sasl::{Mechanism, SaslCredentials, TokenMechanism};
@@ -53,16 +54,22 @@ pub(super) struct Identity<'a> {
 impl<'a> Identity<'a> {
     /// Creates the identity of a new connection. `certified` is the name in its client certificate.
     pub(super) fn new(
-        frontend: &'a Frontend,
+        port: &'a PortState,
         remote: SocketAddr,
         certified: Option<&Arc<str>>,
         admitted: &'a watch::Sender<Option<Caller>>,
     ) -> Identity<'a> {
+        let frontend = &*port.frontend;
         let access = &frontend.backends.access;
         let connection = access.connected();
-        let caller = access.caller(None, certified, remote).unwrap_or_else(|_| Caller::anonymous().at(remote));
+        let (caller, namespace) = match port.agent.clone() {
+            Some(agent) => (agent.caller, agent.namespace),
+            None => (
+                access.caller(None, certified, remote).unwrap_or_else(|_| Caller::anonymous().at(remote)),
+                frontend.config.namespace.as_str().into(),
+            ),
+        };
         let caller = Caller { via: connection.via(), ..caller };
-        let namespace = frontend.config.namespace.as_str().into();
         Identity { frontend, remote, connection, caller, namespace, is_fixed: false, admitted }
     }
 

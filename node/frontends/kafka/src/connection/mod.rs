@@ -48,6 +48,8 @@ pub(crate) struct PortState {
     /// The `host:port` at which clients reach this node.
     pub(crate) advertised: Arc<str>,
     pub(crate) load_balancer: Option<Arc<str>>,
+    /// Set for a connection that arrives through an agent.
+    pub(crate) agent: Option<weft_auth::AgentIdentity>,
     /// The time of the last warning about the cluster's feature level.
     pub(crate) level_warning: Mutex<Option<Instant>>,
 }
@@ -108,7 +110,7 @@ async fn run(
     let binding = Arc::new(ConnectionBinding::new(&backends.view.borrow()));
     let reader = RequestReader {
         port,
-        identity: Identity::new(frontend, remote, certified.as_ref(), admitted),
+        identity: Identity::new(port, remote, certified.as_ref(), admitted),
         sasl: SaslState::Idle,
         producer: ProduceSession::default(),
         binding: binding.clone(),

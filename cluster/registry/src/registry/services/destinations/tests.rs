@@ -67,7 +67,6 @@ fn an_alias_resolves_only_in_the_namespaces_that_its_caller_can_mean() {
 fn rejects_settings_that_could_not_work() {
     let aliases = ["db", "DB:1", "db.:1", "db:01", "db:0", "*.x:1", "http://db:1", "[FD00::7]:1"];
     let others = [
-        with_aliases("", "thrift:Cart", "cart:1"),
         public("shop.Cart", ""),
         ConfigureService { balance: Balance::Owned.into(), ..with_aliases("", "tcp:db", "") },
     ];
