@@ -60,6 +60,8 @@ enum Bench {
     Calls(calls::Args),
     /// Call a Thrift echo server directly, through one and two nodes, and through HAProxy in TCP mode.
     Thrift(calls::Args),
+    /// Compare calls through agent, node and agent with two Envoys over mutual TLS, and measure an idle agent's memory.
+    Agents(calls::agents::Args),
     /// Measure events, calls and files over HTTP, format conversion, and HTTP/1.1 proxying.
     Http(http::Args),
     /// Break down the cost of one publish or call: CPU by stage and thread, memory, and system calls.
@@ -97,6 +99,7 @@ async fn main() -> Result<ExitCode> {
         Bench::Work(args) => work::run(args).await,
         Bench::Calls(args) => calls::run(args, Protocol::Grpc).await,
         Bench::Thrift(args) => calls::run(args, Protocol::Thrift).await,
+        Bench::Agents(args) => calls::agents::run(args).await,
         Bench::Http(args) => http::run(args).await,
         Bench::Budget(args) => budget::run(args).await,
         Bench::Access(args) => access::run(args).await,

@@ -43,6 +43,10 @@ const TARGETS: &[Target] = &[
     target("proxy 1 KiB, 64 connections, Weft, other node", "", "cpu_to_haproxy", AtMost(1.7)),
     target("unary 100 B, 64 in flight, Weft, other node", "", "cpu_to_haproxy", AtMost(1.2)),
     target("equal groups", WITH_SYNC, RATE_RATIO, AtLeast(1.5)),
+    target("secured gRPC", "two Envoys", CPU_RATIO, AtMost(0.6)),
+    target("secured HTTP/1.1", "two Envoys", CPU_RATIO, AtMost(0.9)),
+    target("secured", "two Envoys", "p50_us_ratio", AtMost(1.0)),
+    target("secured", "idle agent", "private_mib", AtMost(8.0)),
     target("kill", "", "p50_ms", AtMost(200.0)),
     target("keyed call over gRPC", "", "events_per_s", AtLeast(2_000.0)),
 ];

@@ -1,5 +1,6 @@
 //! Call benchmarks: an echo server is called directly, through one node, through two nodes, and through other proxies.
 
+pub(crate) mod agents;
 mod envoy;
 mod grpc;
 mod load;

@@ -63,7 +63,7 @@ impl Routes {
         proxies.push((HAPROXY, start_haproxy(directory.path(), &address, protocol)));
         if protocol == Protocol::Grpc {
             proxies.push(("Envoy", envoy::start_one(directory.path(), &address)));
-            proxies.push((TWO_ENVOYS, envoy::start_two(directory.path(), &address)));
+            proxies.push((TWO_ENVOYS, envoy::start_two(directory.path(), &address, protocol)));
         }
         for (name, started) in proxies {
             let answering = async {
@@ -125,7 +125,7 @@ pub(crate) async fn start_echo_behind(cluster: &Cluster, protocol: Protocol) -> 
 }
 
 /// Waits until a call to `address` succeeds.
-async fn wait_until_ready(address: &str, protocol: Protocol) -> Result<()> {
+pub(super) async fn wait_until_ready(address: &str, protocol: Protocol) -> Result<()> {
     waits_for("a response from the echo server");
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {
