@@ -3,6 +3,7 @@
 use super::{INSTALLED, PLAIN, Page, ROOT, RUNS};
 
 const ORDERS: &str = "weft topic create orders --partitions 4";
+const HOSTS: &str = "needs several hosts; covered by `e2e agents`";
 const BILLING: &str = "weft topic create orders; weft group create orders billing";
 
 pub(super) const PAGES: &[Page] = &[
@@ -45,6 +46,18 @@ parked=$(grep -oE '[0-9]+/[0-9]+' parked | sed 1q)"#,
     Page {
         name: "services/agent",
         skipped: &[("agent --token-file", "needs fixed ports; covered by `e2e agents`"), ("sudo nft", ROOT)],
+        ..PLAIN
+    },
+    Page {
+        name: "tutorials/agents",
+        skipped: &[
+            ("weft start", RUNS),
+            ("weft health", RUNS),
+            ("https://10.0.0.10", HOSTS),
+            ("weft agent", HOSTS),
+            ("$(hostname)", HOSTS),
+            ("emojivoto-web", HOSTS),
+        ],
         ..PLAIN
     },
     Page { name: "events/retention", placeholders: &[("1000", "0")], ..PLAIN },
