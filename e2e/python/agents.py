@@ -4,8 +4,10 @@ import contextlib
 import hashlib
 import json
 import os
+import signal
 import socket
 import ssl
+import struct
 import subprocess
 import sys
 import threading
@@ -16,8 +18,10 @@ from pathlib import Path
 
 import agents_site as site
 import grpc
+import thriftpy2
 from agents_site import NODES, admin, healthy, ip, run, start, stop, until
 from cases import run_cases
+from thriftpy2.rpc import client_context
 from websockets.sync.client import connect
 
 SECRET = "card-4111-1111"
@@ -25,11 +29,15 @@ SECRET = "card-4111-1111"
 VIRTUAL = "192.0.2.200"
 APPS = ["app0", "app1"]
 APP = f"{sys.executable} -B {Path(__file__).with_name('agents_app.py')}"
-PORTS = {"http:web": 8080, "rpc": 8081, "http:chat": 8082, "tcp:digest": 8083, "tcp:redis": 6379, "tcp:pg": 5432}
-APP_FLAGS = "--serve http:web=8080 --serve rpc=8081 --serve http:chat=8082"
-DB_FLAGS = "--serve tcp:digest=8083 --serve tcp:redis=6379 --serve tcp:pg=5432 --serve other-rpc=8081"
-FRONT_FLAGS = "--zone n0 --capture 7411 --upstream 7400=weft --upstream 9081=other:8081"
-ROGUE_FLAGS = f"--upstream 1080={VIRTUAL}:8080 --upstream 1379={VIRTUAL}:6379"
+PORTS = {"http:web": 8080, "rpc": 8081, "http:chat": 8082, "tcp:digest": 8083, "tcp:redis": 6379, "tcp:pg": 5432, "thrift:Hello": 8084}
+APP_FLAGS = "--serve http:web=8080,http:/health --serve rpc=8081 --serve http:chat=8082"
+DB_FLAGS = "--serve tcp:digest=8083 --serve tcp:redis=6379 --serve tcp:pg=5432 --serve other-rpc=8081 --serve thrift:Hello=8084"
+FRONT_FLAGS = "--zone n0 --capture 7411 --upstream 7400=weft --upstream 9081=other:8081 --upstream 9092=weft-kafka --upstream 7402=weft-thrift"
+ROGUE_FLAGS = f"--upstream 1080={VIRTUAL}:8080 --upstream 1379={VIRTUAL}:6379 --upstream 1084={VIRTUAL}:8084 --upstream 1092=weft-kafka"
+ROOT = Path(__file__).parents[2]
+KCAT = f"{ROOT}/e2e/kafka/ci.sh kcat -m 60"
+HELLO = thriftpy2.load(str(ROOT / "e2e/python/hello.thrift")).Hello
+API = thriftpy2.load(str(ROOT / "proto/thrift/weft.thrift"))
 
 
 class Shop:
@@ -45,10 +53,13 @@ class Shop:
         for service, port in PORTS.items():
             admin(f"service configure {service} --create --alias {VIRTUAL}:{port}")
         admin("service configure other-rpc --create --alias other:8081")
+        for service in "http:web", "rpc":
+            admin(f"service configure {service} --timeout 60s")
+        admin("topic create payments --retention 1h")
         roles = {
             "app": "--allow serve --service 'http:*' --service rpc",
-            "db": "--allow serve --service 'tcp:*' --service other-rpc",
-            "front": "--allow call --allow publish",
+            "db": "--allow serve --service 'tcp:*' --service other-rpc --service thrift:Hello",
+            "front": "--allow call --allow publish --allow subscribe",
             "rogue": "--allow call --service http:elsewhere",
         }
         for name, flags in roles.items():
@@ -60,7 +71,7 @@ class Shop:
             site.install_rules(host, flags + (" --permissive" if fault == "permissive" else ""))
             self.agents[host] = site.start_agent(host, host.rstrip("01"), flags)
         site.start_agent("front", "rogue", ROGUE_FLAGS)
-        until(lambda: [healthy(service) for service in [*PORTS, "other-rpc"]] == [2, 2, 2, 1, 1, 1, 1])
+        until(lambda: [healthy(service) for service in [*PORTS, "other-rpc"]] == [2, 2, 2, 1, 1, 1, 1, 1])
 
 
 def start_databases():
@@ -99,6 +110,51 @@ def fails(host, command):
     return subprocess.run(site.command_at(host, command), capture_output=True, timeout=60, check=False).returncode != 0
 
 
+def say(host: str, port: int) -> str:
+    with client_context(HELLO, host, port, socket_timeout=60_000) as client:
+        try:
+            return client.say("1", SECRET)
+        except thriftpy2.thrift.TApplicationException as error:
+            return error.message
+
+
+def exchange(request: bytes, pause: float = 0) -> bytes:
+    """Sends raw HTTP, and reads until the connection ends."""
+    with socket.create_connection((VIRTUAL, 8080), 60) as server, server.makefile("rb") as reader:
+        server.sendall(request)
+        time.sleep(pause)
+        return reader.read()
+
+
+def is_reset(server: socket.socket) -> bool:
+    try:
+        server.recv(99)
+    except ConnectionResetError:
+        return True
+    return False
+
+
+def has_received(outcome: bytes) -> bool:
+    with socket.create_connection((VIRTUAL, 8083), 60) as server:
+        return outcome in server.recv(99)
+
+
+def publish_and_consume() -> None:
+    """Uses Weft's own ports in plaintext: as listed upstreams, and at a node's address."""
+    for host in "127.0.0.1", ip("n1"):
+        run("front", f"{KCAT} -b {host}:9092 -P -t payments", SECRET)
+        run("front", f"env -i ./weft --server {host}:7400 --namespace shop publish payments --data {SECRET}")
+        with client_context(API.Weft, host, 7402, socket_timeout=60_000) as client:
+            client.publish("payments", API.Event(data=SECRET.encode()))
+    for host in "127.0.0.1", ip("n2"):
+        assert run("front", f"{KCAT} -b {host}:9092 -G at-{host} -X auto.offset.reset=earliest -e payments").split() == [SECRET] * 6
+
+
+def the_deployment_passes_its_check(_: Shop) -> None:
+    for node in NODES:
+        run(node, "./weft --token-file admin.token check --admin-listen 127.0.0.1:7403")
+
+
 def every_protocol_works_without_plaintext(_):
     capture = start("switch", "capture", "tcpdump -i any -Z root --immediate-mode -U -w packets")
     until(lambda: "listening" in Path("switch-capture.log").read_text())
@@ -111,6 +167,8 @@ def every_protocol_works_without_plaintext(_):
         assert chat.recv(60) == SECRET
     assert SECRET in run("front", f"redis-cli -h {VIRTUAL} echo {SECRET}")
     assert SECRET in run("front", f"psql -h {VIRTUAL} -U shop postgres", f"select '{SECRET}'")
+    assert say(VIRTUAL, 8084) == SECRET
+    publish_and_consume()
 
     # A destination outside the mesh is dialled directly, which also proves that the capture works.
     assert page(host=ip("outside"), body="not-a-secret")["instance"] == "outside"
@@ -129,6 +187,8 @@ def requests_have_the_identity_of_their_agent(_):
     plain = "env -i ./weft --server 127.0.0.1:7400 --namespace shop"
     run("front", f"{plain} publish orders --data tea")
     assert fails("front", f"{plain} topic delete orders")
+    # A client with TLS keeps its own identity.
+    run("front", "./weft --namespace shop --token-file admin.token topic delete orders")
 
     admin("service configure http:web --external on")
     until(lambda: not {"weft-principal", "weft-namespace", "forwarded", "x-forwarded-for"} & set(page()))
@@ -138,11 +198,23 @@ def forbidden_callers_are_denied(_):
     assert post(HTTPConnection("127.0.0.1", 1080, timeout=60))[0].status == 403
     with socket.create_connection(("127.0.0.1", 1379), 60) as redis:
         assert not answers(redis)
+    assert "rogue may not call" in say("127.0.0.1", 1084)
+    assert "authorization failed" in run("front", f"{KCAT} -b 127.0.0.1:1092 -L -t payments")
     assert fails("outside", f"redis-cli -h {ip('db')} ping"), "a direct connection was accepted"
-    at_agent = f"redis-cli -h {ip('db')} -p 7410 --tls --insecure --sni port1.agent.weft.invalid"
-    assert "PONG" in run("outside", f"{at_agent} --cert cluster/n0.pem --key cluster/n0.key ping")
-    assert fails("outside", f"{at_agent} ping")
-    assert fails("outside", f"{at_agent} --cert ports/n0.pem --key ports/n0.key ping")
+    for host, port in ("app0", 8080), ("app0", 8081), ("app1", 8082), ("db", 5432):
+        assert fails("outside", f"bash -c ': < /dev/tcp/{ip(host)}/{port}'"), "a direct connection was accepted"
+
+    def is_admitted(certificate: str) -> bool:
+        context = ssl.create_default_context()
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        if certificate:
+            context.load_cert_chain(f"{certificate}.pem", f"{certificate}.key")
+        plain = socket.create_connection((ip("db"), 7410), 60)
+        with contextlib.suppress(OSError), context.wrap_socket(plain, server_hostname="port1.agent.weft.invalid") as agent:
+            return agent.recv(1) == b"\x01" and answers(agent)
+        return False
+
+    assert [is_admitted(certificate) for certificate in ("cluster/n0", "ports/n0", "")] == [True, False, False]
 
     address = f"--address {ip('outside')}:8080"
     for change in "configure http:web --attempts 1", f"register tcp:pg {address}", f"register http:web {address} --host bank.example":
@@ -161,12 +233,41 @@ def half_closes_and_slow_readers_lose_nothing(_):
         server.sendall(b"later\n")
         assert reader.read() == b"latest \n"
         server.sendall(data)
+    until(lambda: has_received(digest))
 
-    def has_arrived():
-        with socket.create_connection((VIRTUAL, 8083), 60) as server:
-            return digest in server.recv(99)
 
-    until(has_arrived)
+def an_aborted_connection_does_not_look_complete(_: Shop) -> None:
+    for host in VIRTUAL, ip("outside"):
+        with socket.create_connection((host, 8083), 60) as server:
+            server.recv(99)
+            server.sendall(b"abort\n")
+            assert is_reset(server), host
+    with socket.create_connection((VIRTUAL, 8083), 60) as server:
+        server.recv(99)
+        server.sendall(b"wait\n")
+        assert server.recv(99) == b"waiting\n"
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    until(lambda: has_received(b"reset"))
+
+
+def unusual_http_clients_work(_: Shop) -> None:
+    assert exchange(b"GET /large HTTP/1.0\r\n\r\n", pause=3).count(0) == 8 << 20
+    assert page(headers={"connection": "Upgrade, HTTP2-Settings", "upgrade": "h2c", "http2-settings": ""})["text"] == SECRET
+    with ThreadPoolExecutor() as pool:
+        assert [len(it["text"]) for it in pool.map(lambda size: page(body="x" * size), [20 << 20] * 2)] == [20 << 20] * 2
+
+
+def sessions_stay_when_an_instance_joins(shop: Shop) -> None:
+    admin("service configure http:web --balance keyed --key http:web=cookie:weft-affinity")
+    stop(shop.agents["app1"])
+    cookies = [post(HTTPConnection(VIRTUAL, 8080, timeout=60), "/a/b")[0].headers["set-cookie"] for _ in range(30)]
+    shop.agents["app1"] = site.start_agent("app1", "app", APP_FLAGS)
+    until(lambda: page()["instance"] == "app1")
+
+    assert all("; Path=/;" in cookie for cookie in cookies)
+    instances = [page(headers={"cookie": cookie.split(";")[0]})["instance"] for cookie in cookies]
+    assert instances.count("app1") <= 1, instances
+    assert len({page(headers={"cookie": "weft-affinity=invalid"})["instance"] for _ in range(10)}) == 1
 
 
 def browsers_reach_only_public_routes(_):
@@ -198,8 +299,16 @@ def rolling_restarts_fail_no_call(shop):
             call()
         return None
 
+    # This client reconnects only if a response announces the close.
+    persistent = HTTPConnection(VIRTUAL, 8080, timeout=60)
+
+    def keep_alive() -> None:
+        time.sleep(0.3)
+        persistent.request("POST", "/", SECRET)
+        assert json.load(persistent.getresponse())["text"] == SECRET
+
     with grpc.insecure_channel(f"{VIRTUAL}:8081") as channel, ThreadPoolExecutor() as pool:
-        loads = [pool.submit(repeat, call) for call in (page, lambda: page("/slow"), lambda: rpc(channel))]
+        loads = [pool.submit(repeat, call) for call in (page, keep_alive, lambda: page("/slow"), lambda: rpc(channel))]
         try:
             for host in APPS:
                 stop(shop.agents[host])
@@ -215,6 +324,53 @@ def rolling_restarts_fail_no_call(shop):
         finally:
             done.set()
         assert all(load.result() for load in loads)
+    persistent.close()
+
+
+def only_the_mesh_depends_on_the_nodes(shop: Shop) -> None:
+    # This instance accepts plaintext, so the agent's fallback must not dial it.
+    admin(f"service configure tcp:legacy --create --alias {ip('outside')}:8083")
+    admin(f"service register tcp:legacy --address {ip('outside')}:8083")
+    stop(shop.agents["front"])
+    shop.agents["front"] = site.start_agent("front", "front", FRONT_FLAGS)
+    until(lambda: not fails("front", f"redis-cli -h {VIRTUAL} ping"))
+    try:
+        for node in NODES:
+            shop.nodes[node].send_signal(signal.SIGSTOP)
+        assert page(host=ip("outside"))["instance"] == "outside"
+        with socket.create_connection((ip("outside"), 8083), 60) as server:
+            assert is_reset(server), "a service was dialled in plaintext"
+    finally:
+        for node in NODES:
+            shop.nodes[node].send_signal(signal.SIGCONT)
+    until(lambda: not fails("front", f"redis-cli -h {VIRTUAL} ping") and healthy("http:web") == len(APPS))
+
+
+def a_queued_call_needs_its_token(_: Shop) -> None:
+    admin("service configure http:later --create --alias later:80 --idempotency-window 1h")
+    admin("role set batch --allow call --service http:later")
+    first = site.issue_token("batch")
+    site.start_agent("front", "batch", "--upstream 2080=later:80")
+    until(lambda: "listening" in Path("front-batch.log").read_text())
+    with contextlib.closing(HTTPConnection("127.0.0.1", 2080, timeout=60)) as connection:
+
+        def submit() -> str:
+            connection.request("POST", "/", SECRET, {"prefer": "respond-async"})
+            response = connection.getresponse()
+            assert response.status == 202, response.read()
+            response.read()
+            return response.headers["location"]
+
+        before = submit()
+        site.issue_token("batch")
+        until(lambda: "the token has changed" in Path("front-batch.log").read_text())
+        admin(f"token revoke {first}")
+        after = submit()
+        admin(f"service register http:later --address {ip('outside')}:8080")
+        for location, state in (before, "FAILED"), (after, "COMPLETED"):
+            connection.request("GET", f"{location}?waitMs=50000")
+            report = json.load(connection.getresponse())
+            assert report["state"].endswith(state), report
 
 
 def a_dead_application_is_unhealthy(shop):
@@ -239,12 +395,18 @@ def connections_survive_a_renewal_but_not_a_revocation(shop):
 
 
 CASES = [
+    the_deployment_passes_its_check,
     every_protocol_works_without_plaintext,
     requests_have_the_identity_of_their_agent,
     forbidden_callers_are_denied,
     half_closes_and_slow_readers_lose_nothing,
+    an_aborted_connection_does_not_look_complete,
+    unusual_http_clients_work,
+    a_queued_call_needs_its_token,
     browsers_reach_only_public_routes,
+    sessions_stay_when_an_instance_joins,
     rolling_restarts_fail_no_call,
+    only_the_mesh_depends_on_the_nodes,
     a_dead_application_is_unhealthy,
     connections_survive_a_renewal_but_not_a_revocation,
 ]

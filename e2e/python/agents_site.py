@@ -77,6 +77,7 @@ def create_credentials():
     for node in NODES:
         for directory in "cluster", "ports":
             run("front", f"./weft ca issue {node} --ip {ip(node)} --dir {directory}")
+    Path("cluster/ca.key").unlink()
     Path("ca.pem").write_text(Path("ports/ca.pem").read_text())
     Path("admin.token").write_text(run("front", "./weft token generate"))
     servers = ",".join(f"https://{ip(node)}:7400" for node in NODES)
@@ -86,7 +87,8 @@ def create_credentials():
 def start_node(node):
     settings = ["access.mode=enforce", "access.admin_token_file=admin.token", f"api.public_listen={ip(node)}:8443"]
     settings += ["raft.shards=2", "storage.journal_slot_bytes=4MiB", "storage.ballast_bytes=0", "node.stop_timeout=60s"]
-    for table in "api.tls", "api.public_tls":
+    settings += [f"kafka.listen={ip(node)}:9092", f"thrift.listen={ip(node)}:7402", "handlers.webhook_local=false"]
+    for table in "api.tls", "api.public_tls", "kafka.tls", "thrift.tls":
         settings += [f"{table}.cert=ports/{node}.pem", f"{table}.key=ports/{node}.key"]
     flags = [f"--set {setting}" for setting in settings] + [f"--seed {ip(seed)}:7401" for seed in NODES]
     flags += [f"--listen {ip(node)}:7400 --peer-listen {ip(node)}:7401 --admin-listen 127.0.0.1:7403 --bootstrap-expect 3"]

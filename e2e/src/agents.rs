@@ -4,14 +4,14 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use tempfile::TempDir;
 use weft_e2e::cluster::binary;
 
 use crate::report::Report;
 use crate::{harness, python_harness};
 
-const CASES: usize = 8;
+const CASES: usize = 14;
 const UNSHARE: [&str; 6] = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"];
 const TOOLS: &str = "which ip tcpdump redis-server psql && ls /usr/lib/postgresql/*/bin/initdb && nft list tables";
 
@@ -39,6 +39,8 @@ pub(crate) fn run(args: &Args) -> Report {
 
 fn check(args: &Args, report: &mut Report) -> Result<()> {
     let Some(python) = python_harness::find_python(report)? else { return Ok(()) };
+    let installer = concat!(env!("CARGO_MANIFEST_DIR"), "/kafka/ci.sh");
+    ensure!(Command::new(installer).arg("prepare").status()?.success(), "cannot install the Kafka clients");
     // Agents run as another user, who may not be able to read the checkout.
     let mut directory = TempDir::with_prefix_in("weft-e2e-agents-", "/tmp")?;
     fs::set_permissions(&directory, Permissions::from_mode(0o755))?;

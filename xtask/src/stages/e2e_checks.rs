@@ -115,7 +115,7 @@ pub(super) const CHECKS: [Check; 29] = [
         ],
     ),
     Check::new("durable-calls", Heavy, &[("key", "was applied twice")]).in_module("durable_calls"),
-    Check::new("agents", Heavy, &[("permissive", "a direct connection was accepted")]),
+    Check::new("agents", Heavy, &[("permissive", "a direct connection was accepted")]).reading(&["e2e/kafka/ci.sh"]),
     Check::new("access", Light, &[("open", "an unauthenticated publish: None")]),
     Check::new("observe", Light, &[("silent", "there is no span")]).reading(&["deploy"]),
     Check::new("full", Light, &[("stay", "no disk is full")]),
