@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_agent::{Agent, Destination, Offer, ServedPort};
-use weft_host::{Connection, Host, Listener};
+use weft_host::{BoxFuture, Connection, Host, Listener};
 use weft_sdk::{Client, ConfigureServiceRequest, Permission, Policy, Role};
 use weft_sim::cluster::CLIENTS;
 use weft_sim::host::{NodeControl, SimHost};
@@ -22,10 +22,34 @@ const ALIAS: &str = "echo:7";
 const SERVER_PORT: u16 = 9000;
 const INBOUND_PORT: u16 = 9001;
 const UPSTREAM_PORT: u16 = 9002;
+/// A second server, whose address is an alias of the service.
+const ALIASED_PORT: u16 = 9003;
+/// These receive connections as if they had been redirected from `ALIASED_PORT` and from `SERVER_PORT`.
+const CAPTURED_ALIAS_PORT: u16 = 9004;
+const CAPTURED_OTHER_PORT: u16 = 9005;
 const LAST_BYTE: u8 = 9;
 
 fn address(port: u16) -> SocketAddr {
     SocketAddr::new(turmoil::lookup(CLIENTS), port)
+}
+
+struct RedirectedListener {
+    socket: Box<dyn Listener>,
+    original: SocketAddr,
+}
+
+impl Listener for RedirectedListener {
+    fn local_addr(&self) -> SocketAddr {
+        self.socket.local_addr()
+    }
+
+    fn accept(&mut self) -> BoxFuture<'_, std::io::Result<Connection>> {
+        Box::pin(async move { Ok(Connection { io: self.socket.accept().await?.io, remote: self.original }) })
+    }
+}
+
+fn redirected(socket: Box<dyn Listener>, port: u16) -> (Box<dyn Listener>, Destination) {
+    (Box::new(RedirectedListener { socket, original: address(port) }), Destination::Original)
 }
 
 /// Returns each byte. Long after the end of the input, it sends [`LAST_BYTE`].
@@ -60,7 +84,7 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
     while admin.access().set_role(role.clone()).await.is_err() {
         sleep(ms(100)).await;
     }
-    let policies = vec![Policy { aliases: vec![ALIAS.into()], ..Policy::default() }];
+    let policies = vec![Policy { aliases: vec![ALIAS.into(), address(ALIASED_PORT).to_string()], ..Policy::default() }];
     let service = ConfigureServiceRequest {
         service: SERVICE.into(),
         policies,
@@ -73,6 +97,7 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
     let host: Arc<dyn Host> = SimHost::new(NodeControl::new(CLIENTS, 1));
     let listen = |port| host.listen(SocketAddr::from(([0; 4], port)));
     tokio::spawn(echo(listen(SERVER_PORT).await?));
+    tokio::spawn(echo(listen(ALIASED_PORT).await?));
     let (tokens, token) = watch::channel(token(&admin, "shop", 600_000).await?);
     let ports = vec![ServedPort { service: SERVICE.into(), address: address(SERVER_PORT), check: Default::default() }];
     let offer = Offer {
@@ -89,7 +114,11 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
         token,
         namespace: String::new(),
         zone: "z0".into(),
-        upstreams: vec![(listen(UPSTREAM_PORT).await?, Destination::Fixed(ALIAS.into()))],
+        upstreams: vec![
+            (listen(UPSTREAM_PORT).await?, Destination::Fixed(ALIAS.into())),
+            redirected(listen(CAPTURED_ALIAS_PORT).await?, ALIASED_PORT),
+            redirected(listen(CAPTURED_OTHER_PORT).await?, SERVER_PORT),
+        ],
         inbound: Some((listen(INBOUND_PORT).await?, offer)),
         drain_timeout: ms(1_000),
     };
@@ -147,4 +176,22 @@ fn only_a_token_of_the_same_principal_extends_a_connection() {
         assert!(!echoes(&mut connection).await, "the connection outlived its role");
         Ok(())
     });
+}
+
+#[test]
+fn connections_out_of_the_mesh_need_neither_nodes_nor_a_quorum() {
+    for (seed, first_killed) in [(756, 0), (757, 1)] {
+        let faults = (first_killed..3).map(|node| (ms(3_000), Fault::Kill { node, away: ms(40_000) })).collect();
+        run_scenario(Plan { enforces_access: true, ..plan(seed, ms(60_000), faults) }, move |shared| async move {
+            let (_admin, host, _tokens) = start(&shared).await?;
+            sleep(ms(10_000)).await;
+            for _ in 0..5 {
+                assert!(echoes(&mut host.connect(address(CAPTURED_OTHER_PORT)).await?).await);
+            }
+            if first_killed == 0 {
+                assert!(!echoes(&mut host.connect(address(CAPTURED_ALIAS_PORT)).await?).await, "it bypassed the mesh");
+            }
+            Ok(())
+        });
+    }
 }
