@@ -62,6 +62,7 @@ mod level;
 mod meta;
 mod metrics;
 mod open;
+mod read_buffer;
 mod recovery;
 mod replacement;
 mod retired;

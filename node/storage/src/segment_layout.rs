@@ -23,6 +23,7 @@ use super::envelope::u64_at;
 use super::files::Files;
 use super::index_file::IndexContents;
 use super::meta::BodiesRecord;
+use super::read_buffer;
 use super::segment::{SCAN_BYTES, damaged};
 use super::split_entry::Placement;
 use weft_host::DiskFile;
@@ -206,22 +207,19 @@ impl SegmentLayout {
         at: u64,
     ) -> io::Result<Bytes> {
         let file = open(path)?;
-        let Some(body_file) = self.body_file() else { return file.read_exact_at(bytes, at) };
+        let Some(body_file) = self.body_file() else {
+            return read_buffer::fill(bytes, |rest, filled| file.read_at(rest, at + filled));
+        };
         let bodies = open(&body_file.path)?;
-        let mut buffer = vec![0; bytes];
-        let mut filled = 0;
-        while filled < bytes {
-            let Some(piece) = self.piece_at(at + filled as u64, bytes - filled) else {
+        read_buffer::fill(bytes, |rest, filled| {
+            loop {
+                if let Some(piece) = self.piece_at(at + filled, rest.len()) {
+                    let source = if piece.is_body { &bodies } else { &file };
+                    return source.read_at(&mut rest[..piece.bytes], piece.position);
+                }
                 self.load(path, &*file, indexes)?;
-                continue;
-            };
-            let source = if piece.is_body { &bodies } else { &file };
-            match source.read_at(&mut buffer[filled..filled + piece.bytes], piece.position)? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                count => filled += count,
             }
-        }
-        Ok(buffer.into())
+        })
     }
 
     /// Returns the run of at most `bytes_max` bytes that starts at segment position `at`, if the references are loaded.
