@@ -1,11 +1,13 @@
 //! Parses, validates and reads a packed batch.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use weft_proto::v1::{Compression, Event};
 
+use crate::compact_table::{self, CompactTable};
 use crate::compression::{compress, decompress};
 use crate::{
     BATCH_BYTES_MAX, BatchError, ENVELOPE_BYTES, EVENT_BYTES_MAX, Envelope, HEADER_BYTES, Header, Producer, Stamp,
@@ -29,6 +31,8 @@ struct Sizes {
     records: usize,
     /// Bytes of the largest record.
     record_max: u32,
+    /// Bytes of the table if it is compact, otherwise 0.
+    compact_table: u32,
 }
 
 impl Batch {
@@ -81,8 +85,8 @@ impl Batch {
         self.check_body()?;
         let records = HEADER_BYTES + self.header.table_bytes();
         let mut bytes = BytesMut::zeroed(self.plain_len());
-        bytes[HEADER_BYTES..records].copy_from_slice(&self.bytes[HEADER_BYTES..records]);
-        decompress(self.header.compression, &self.bytes[records..], &mut bytes[records..])?;
+        bytes[HEADER_BYTES..records].copy_from_slice(&self.standard_table());
+        decompress(self.header.compression, self.block(), &mut bytes[records..])?;
         let header = Header {
             len: u32::try_from(bytes.len()).expect("at most BATCH_BYTES_MAX"),
             body_crc: crc32c::crc32c(&bytes[HEADER_BYTES..]),
@@ -90,7 +94,71 @@ impl Batch {
             ..self.header
         };
         bytes[..HEADER_BYTES].copy_from_slice(&header.write());
-        Ok(Batch { header, bytes: bytes.freeze(), sizes: self.sizes })
+        Ok(Batch { header, bytes: bytes.freeze(), sizes: Sizes { compact_table: 0, ..self.sizes } })
+    }
+
+    /// Whether the batch has the compact envelope table, which only nodes use.
+    pub fn has_compact_table(&self) -> bool {
+        self.sizes.compact_table > 0
+    }
+
+    /// The ID of the codec that a Kafka producer used, or 0 if none is recorded.
+    pub fn origin_codec(&self) -> u8 {
+        self.compact_table().map_or(0, |table| table.origin())
+    }
+
+    /// Returns the batch as nodes store it from feature level 5 on, with `origin_codec` recorded.
+    ///
+    /// An uncompressed or corrupt batch is returned unchanged, as is one that would gain nothing.
+    pub fn with_compact_table(&self, origin_codec: u8) -> Batch {
+        if self.header.compression == Compression::None || self.has_compact_table() || self.check_body().is_err() {
+            return self.clone();
+        }
+        let table = compact_table::encode(self.envelopes(), origin_codec);
+        let len_max = if origin_codec == 0 { self.bytes.len() } else { self.plain_len() };
+        if HEADER_BYTES + table.len() + self.block().len() >= len_max {
+            return self.clone();
+        }
+        self.with_table(&table, Sizes { compact_table: table.len() as u32, ..self.sizes })
+    }
+
+    /// Reverses [`Batch::with_compact_table`], byte for byte.
+    ///
+    /// # Errors
+    /// `BodyCrc` if the body is corrupt.
+    pub fn with_standard_table(&self) -> Result<Batch, BatchError> {
+        if !self.has_compact_table() {
+            return Ok(self.clone());
+        }
+        self.check_body()?;
+        Ok(self.with_table(&self.standard_table(), Sizes { compact_table: 0, ..self.sizes }))
+    }
+
+    fn with_table(&self, table: &[u8], sizes: Sizes) -> Batch {
+        let mut bytes = [&[0; HEADER_BYTES][..], table, self.block()].concat();
+        let len = u32::try_from(bytes.len()).expect("at most BATCH_BYTES_MAX");
+        let header = Header { len, body_crc: crc32c::crc32c(&bytes[HEADER_BYTES..]), ..self.header };
+        bytes[..HEADER_BYTES].copy_from_slice(&header.write());
+        Batch { header, bytes: bytes.into(), sizes }
+    }
+
+    fn compact_table(&self) -> Option<CompactTable<'_>> {
+        let read = || CompactTable::read(&self.bytes[HEADER_BYTES..], self.count()).expect("it was parsed before").0;
+        self.has_compact_table().then(read)
+    }
+
+    fn standard_table(&self) -> Cow<'_, [u8]> {
+        match self.has_compact_table() {
+            true => self.envelopes().map(|envelope| envelope.write()).collect::<Vec<_>>().into_flattened().into(),
+            false => self.bytes[HEADER_BYTES..HEADER_BYTES + self.header.table_bytes()].into(),
+        }
+    }
+
+    /// The records as they are stored.
+    fn block(&self) -> &[u8] {
+        let table =
+            if self.has_compact_table() { self.sizes.compact_table as usize } else { self.header.table_bytes() };
+        &self.bytes[HEADER_BYTES + table..]
     }
 
     /// Bytes of the largest record.
@@ -109,8 +177,11 @@ impl Batch {
 
     /// The envelopes, in order.
     pub fn envelopes(&self) -> Envelopes<'_> {
+        if self.has_compact_table() {
+            return Envelopes { rows: [].iter(), compact: self.compact_table() };
+        }
         let table = &self.bytes[HEADER_BYTES..HEADER_BYTES + self.header.table_bytes()];
-        Envelopes { rows: table.as_chunks().0.iter() }
+        Envelopes { rows: table.as_chunks().0.iter(), compact: None }
     }
 
     /// The records (encoded `weft.v1.Event`s) with their index in the batch, in order; shared, not copied, unless they were
@@ -125,7 +196,7 @@ impl Batch {
 
     /// Borrows the records, in order. Returns `None` if they are compressed.
     pub fn record_slices(&self) -> Option<impl Iterator<Item = &[u8]>> {
-        let mut rest = &self.bytes[HEADER_BYTES + self.header.table_bytes()..];
+        let mut rest = self.block();
         let records = self.envelopes().map_while(move |envelope| rest.split_off(..envelope.len as usize));
         (self.header.compression == Compression::None).then_some(records)
     }
@@ -150,6 +221,10 @@ impl Batch {
     /// # Errors
     /// See [`Batch::plain`].
     pub fn parts(&self, runs: &[Range<u32>]) -> Result<Vec<Bytes>, BatchError> {
+        if self.has_compact_table() {
+            let compact = |part: Bytes| Ok(Batch::parse(part)?.with_compact_table(self.origin_codec()).bytes);
+            return self.with_standard_table()?.parts(runs)?.into_iter().map(compact).collect();
+        }
         let plain = self.plain()?.bytes;
         let mut at = HEADER_BYTES + self.header.table_bytes();
         // Record boundaries are computed once, because there may be one run for every two events.
@@ -206,6 +281,11 @@ pub fn check(bytes: &[u8]) -> Result<Header, BatchError> {
     Ok(header)
 }
 
+/// Like [`Batch::has_compact_table`], for the bytes of a batch with this header. It does not read the table.
+pub fn has_compact_table(header: &Header, bytes: &[u8]) -> bool {
+    header.compression != Compression::None && bytes.get(HEADER_BYTES..).is_some_and(compact_table::is_marked)
+}
+
 fn check_crc(header: &Header, bytes: &[u8]) -> Result<(), BatchError> {
     let computed = crc32c::crc32c(&bytes[HEADER_BYTES..]);
     if computed == header.body_crc { Ok(()) } else { Err(BatchError::BodyCrc { stated: header.body_crc, computed }) }
@@ -215,47 +295,68 @@ fn check_table(header: &Header, bytes: &[u8]) -> Result<Sizes, BatchError> {
     if bytes.len() != header.len as usize {
         return Err(BatchError::Length { stated: header.len as usize, have: bytes.len() });
     }
-    let (table, records) = bytes[HEADER_BYTES..].split_at(header.table_bytes());
+    let body = &bytes[HEADER_BYTES..];
     let mut sum = 0u64;
     let mut largest = 0u32;
-    for row in table.as_chunks::<ENVELOPE_BYTES>().0 {
-        let len = Envelope::read(row).len;
-        sum += u64::from(len);
-        largest = largest.max(len);
-    }
+    let mut add = |envelope: Envelope| {
+        sum += u64::from(envelope.len);
+        largest = largest.max(envelope.len);
+    };
+    let is_compact = has_compact_table(header, bytes);
+    let table_bytes = if is_compact {
+        let (mut table, table_bytes) = CompactTable::read(body, header.count)?;
+        for _ in 0..header.count {
+            add(table.next_after(0).ok_or(BatchError::Range("key_hash"))?);
+        }
+        table_bytes
+    } else {
+        let truncated = BatchError::Truncated { needed: HEADER_BYTES + header.table_bytes(), have: bytes.len() };
+        let table = body.get(..header.table_bytes()).ok_or(truncated)?;
+        table.as_chunks().0.iter().map(Envelope::read).for_each(add);
+        table.len()
+    };
+
+    let stored = (body.len() - table_bytes) as u64;
     if largest as usize > EVENT_BYTES_MAX + TIME_BYTES_MAX + crate::parked::OVERHEAD_BYTES_MAX {
         return Err(BatchError::EventTooLarge { bytes: largest as usize, max: EVENT_BYTES_MAX });
     }
-    if header.compression == Compression::None && sum != records.len() as u64 {
-        return Err(BatchError::Table { stated: sum, have: records.len() as u64 });
+    if header.compression == Compression::None && sum != stored {
+        return Err(BatchError::Table { stated: sum, have: stored });
     }
     // Decompression allocates this many bytes, so they must be bounded.
-    let plain = (HEADER_BYTES + table.len()) as u64 + sum;
+    let plain = (HEADER_BYTES + header.table_bytes()) as u64 + sum.max(stored);
     if plain > BATCH_BYTES_MAX as u64 {
         return Err(BatchError::TooLarge { bytes: plain as usize, max: BATCH_BYTES_MAX });
     }
-    Ok(Sizes { records: sum as usize, record_max: largest })
+    Ok(Sizes {
+        records: sum as usize,
+        record_max: largest,
+        compact_table: if is_compact { table_bytes as u32 } else { 0 },
+    })
 }
 
 /// The envelopes of a batch, in order.
 #[derive(Clone, Debug)]
 pub struct Envelopes<'a> {
     rows: std::slice::Iter<'a, [u8; ENVELOPE_BYTES]>,
+    /// If it is present, `rows` is empty.
+    compact: Option<CompactTable<'a>>,
 }
 
 impl Iterator for Envelopes<'_> {
     type Item = Envelope;
 
     fn next(&mut self) -> Option<Envelope> {
-        self.rows.next().map(Envelope::read)
+        self.rows.next().map(Envelope::read).or_else(|| self.compact.as_mut()?.next_after(0))
     }
 
     fn nth(&mut self, n: usize) -> Option<Envelope> {
-        self.rows.nth(n).map(Envelope::read)
+        self.rows.nth(n).map(Envelope::read).or_else(|| self.compact.as_mut()?.next_after(n))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        self.rows.size_hint()
+        let remaining = self.compact.as_ref().map_or(self.rows.len(), CompactTable::remaining);
+        (remaining, Some(remaining))
     }
 }
 

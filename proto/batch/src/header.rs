@@ -107,6 +107,11 @@ impl Header {
         Ok(header)
     }
 
+    /// Whether `bytes` claim to be a compressed batch. Cheaper than [`Header::read`], because nothing is verified.
+    pub fn is_compressed(bytes: &[u8]) -> bool {
+        bytes.get(13).is_some_and(|attributes| attributes & COMPRESSION_BITS != 0)
+    }
+
     /// Encodes the header and computes its CRC.
     pub fn write(&self) -> [u8; HEADER_BYTES] {
         let mut raw = [0; HEADER_BYTES];
@@ -182,7 +187,8 @@ impl Header {
         if len > BATCH_BYTES_MAX {
             return Err(BatchError::TooLarge { bytes: len, max: BATCH_BYTES_MAX });
         }
-        let needed = HEADER_BYTES + self.table_bytes();
+        // A compressed batch can have a compact table, whose rows take at least one byte.
+        let needed = HEADER_BYTES + if self.compression == Compression::None { self.table_bytes() } else { count };
         if len < needed {
             return Err(BatchError::Truncated { needed, have: len });
         }

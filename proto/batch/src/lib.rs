@@ -12,6 +12,7 @@
 mod bare;
 mod batch;
 pub mod codes;
+mod compact_table;
 mod compression;
 mod envelope;
 mod error;
@@ -25,7 +26,7 @@ mod record;
 mod reply;
 
 pub use bare::BareEvent;
-pub use batch::{Batch, Envelopes, Records, check};
+pub use batch::{Batch, Envelopes, Records, check, has_compact_table};
 pub use compression::COMPRESSIONS;
 pub use envelope::{ENVELOPE_BYTES, Envelope, key_hash, type_hash};
 pub use error::BatchError;
