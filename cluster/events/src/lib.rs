@@ -5,6 +5,7 @@
 //! - [`delivery`] assigns a group's events to its consumers.
 //! - [`outputs`] packs the events that acks publish, and decides which of them the shard leader sends.
 //! - [`observer_start`] and [`last_events`] resolve where an observer begins to read, and [`range_piece`] cuts the batches of a repair.
+//! - [`read_replica`] chooses the follower that serves the readers of a zone.
 //! - [`key_index`] finds the latest event of a key, [`schedule`] computes ticks, and [`outbox`] routes dead letters.
 //! - [`flow`] and [`stalls`] report on progress, and [`rejections`] builds the errors of these paths.
 //!
@@ -21,6 +22,7 @@ pub mod observer_start;
 pub mod outbox;
 pub mod outputs;
 pub mod range_piece;
+pub mod read_replica;
 pub mod rejections;
 pub mod schedule;
 pub mod shard;

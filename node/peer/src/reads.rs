@@ -1,4 +1,4 @@
-//! Serves stateless reads of partitions that this node leads. Each has its own stream, so that the peer can cancel it.
+//! Serves stateless reads of partitions on this node. Each has its own stream, so that the peer can cancel it.
 
 use prost::Message;
 use weft_cluster_base::ids::NodeId;
@@ -38,7 +38,8 @@ mod tests {
         let partition =
             PartitionQuery { topic: 1, partition: 2, offset: 3, bytes_max: 4, time_ms: Some(5), ..Default::default() };
         let requests = [ReadMode::Batches, ReadMode::Wait, ReadMode::Offsets].map(|mode| {
-            let query = ReadQuery { mode: mode.into(), partitions: vec![partition], bytes_max: 6 };
+            let query =
+                ReadQuery { mode: mode.into(), partitions: vec![partition], bytes_max: 6, allows_follower: false };
             DeliverRequest { frame: Some(Frame::Read(query)) }.encode_to_vec()
         });
         let read = PartitionRead {
@@ -53,6 +54,18 @@ mod tests {
         };
         let response = ReadResponse { partitions: vec![read] }.encode_to_vec();
         weft_fuzz::golden("deliver-read", &[requests.concat(), response].concat());
+    }
+
+    #[test]
+    fn follower_reads_do_not_change() {
+        use weft_proto::internal::v1::{AppendResponse, DeliverOpen, DeliverResponse, deliver_response};
+
+        assert_eq!(ReadQuery { allows_follower: true, ..ReadQuery::default() }.encode_to_vec(), [0x20, 1]);
+        let open = DeliverOpen { is_registration: true, applied_index_min: Some(7), ..DeliverOpen::default() };
+        assert_eq!(open.encode_to_vec(), [0xf0, 0x10, 1, 0xf8, 0x10, 7]);
+        let frame = Some(deliver_response::Frame::AppliedIndex(7));
+        assert_eq!(DeliverResponse { frame }.encode_to_vec(), [0xf0, 0x10, 7]);
+        assert_eq!(AppendResponse { result: None, has_readers: true }.encode_to_vec(), [0x28, 1]);
     }
 
     #[test]

@@ -5,6 +5,8 @@
 //! behind it would wait for its response.
 
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -19,14 +21,15 @@ use super::types::Append;
 pub(super) struct CommitCoalescer<S> {
     appends: Fuse<S>,
     linger: Duration,
+    has_readers: Arc<AtomicBool>,
     waiting: Option<Append>,
     due: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S: Stream<Item = Append> + Unpin> CommitCoalescer<S> {
-    /// If `linger` is zero, no append is held.
-    pub(super) fn new(appends: S, linger: Duration) -> CommitCoalescer<S> {
-        CommitCoalescer { appends: appends.fuse(), linger, waiting: None, due: None }
+    /// If `linger` is zero, or while the follower has readers, no append is held.
+    pub(super) fn new(appends: S, linger: Duration, has_readers: Arc<AtomicBool>) -> CommitCoalescer<S> {
+        CommitCoalescer { appends: appends.fuse(), linger, has_readers, waiting: None, due: None }
     }
 }
 
@@ -51,6 +54,10 @@ impl<S: Stream<Item = Append> + Unpin> Stream for CommitCoalescer<S> {
                 Poll::Pending if this.waiting.is_none() => {
                     assert!(this.due.is_none(), "the timer runs only while an append is held");
                     return Poll::Pending;
+                }
+                Poll::Pending if this.has_readers.load(Ordering::Relaxed) => {
+                    this.due = None;
+                    return Poll::Ready(this.waiting.take());
                 }
                 Poll::Pending => {
                     let linger = this.linger;
@@ -80,7 +87,7 @@ mod tests {
     #[tokio::test]
     async fn a_commit_travels_with_the_entries_that_come_soon() {
         let (appends, input) = unbounded();
-        let mut commits = CommitCoalescer::new(input, LONG);
+        let mut commits = CommitCoalescer::new(input, LONG, Arc::default());
         appends.unbounded_send(append(1, 1, 1)).expect("it is open");
         assert_eq!(seen(commits.next().await), Some((1, Some(1))), "entries are not delayed");
         appends.unbounded_send(append(2, 0, 2)).expect("it is open");
@@ -93,7 +100,7 @@ mod tests {
     #[tokio::test]
     async fn sends_commit_alone_after_linger() {
         let (appends, input) = unbounded();
-        let mut commits = CommitCoalescer::new(input, Duration::from_millis(1));
+        let mut commits = CommitCoalescer::new(input, Duration::from_millis(1), Arc::default());
         for commit in [2, 3] {
             appends.unbounded_send(append(3, 0, commit)).expect("it is open");
         }
@@ -103,11 +110,11 @@ mod tests {
 
     #[tokio::test]
     async fn heartbeats_and_groups_that_do_not_linger_are_not_held_up() {
-        let mut heartbeat = CommitCoalescer::new(stream::iter([append(3, 0, 3)]), LONG);
+        let mut heartbeat = CommitCoalescer::new(stream::iter([append(3, 0, 3)]), LONG, Arc::default());
         assert_eq!(seen(heartbeat.next().now_or_never().flatten()), Some((0, Some(3))));
         assert!(heartbeat.next().await.is_none());
         let (appends, input) = unbounded();
-        let mut prompt = CommitCoalescer::new(input, Duration::ZERO);
+        let mut prompt = CommitCoalescer::new(input, Duration::ZERO, Arc::default());
         appends.unbounded_send(append(3, 0, 3)).expect("it is open");
         assert_eq!(seen(prompt.next().now_or_never().flatten()), Some((0, Some(3))));
     }

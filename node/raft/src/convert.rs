@@ -248,7 +248,7 @@ pub(super) fn appended_to_wire(response: &AppendEntriesResponse<TypeConfig>) -> 
         AppendEntriesResponse::Conflict => Some(Outcome::Conflict(wire::Empty {})),
         AppendEntriesResponse::HigherVote(vote) => Some(Outcome::HigherVote(vote_to_wire(vote))),
     };
-    wire::AppendResponse { result }
+    wire::AppendResponse { result, has_readers: false }
 }
 
 pub(super) fn appended_from_wire(response: wire::AppendResponse) -> io::Result<AppendEntriesResponse<TypeConfig>> {

@@ -63,6 +63,7 @@ pub(super) struct Inner {
     pub(super) config: RaftGroupConfig,
     pub(super) leadership: watch::Sender<Leadership>,
     pub(super) quiescence: Mutex<Quiescence>,
+    pub(super) readers: super::readers::FollowerReaders,
     /// Index of the newest durable checkpoint.
     checkpointed: watch::Sender<Option<u64>>,
     /// Held while a snapshot is being received.
@@ -133,6 +134,7 @@ impl RaftReplica {
                 log,
                 unwritten,
                 leadership: watch::Sender::default(),
+                readers: Default::default(),
                 checkpointed: watch::Sender::default(),
                 // The same duration as openraft's lease after a heartbeat.
                 quiescence: Mutex::new(Quiescence::new(2 * config.election)),

@@ -59,6 +59,7 @@ mod pipeline;
 mod probe;
 mod progress;
 mod quiescence;
+mod readers;
 mod serve;
 mod snapshots;
 pub mod testing;

@@ -3,7 +3,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -133,13 +133,22 @@ pub(super) struct Client {
     to: u64,
     node: NodeId,
     probes: Probes,
+    /// From the follower's last response.
+    has_readers: Arc<AtomicBool>,
     /// Set once this client has tried to send a snapshot.
     snapshot_sender: Option<SnapshotSender>,
 }
 
 impl Network {
     pub(super) fn client(&self, to: u64, node: NodeId) -> Client {
-        Client { network: self.clone(), to, node, probes: Probes::new(), snapshot_sender: None }
+        Client {
+            network: self.clone(),
+            to,
+            node,
+            probes: Probes::new(),
+            has_readers: Arc::default(),
+            snapshot_sender: None,
+        }
     }
 }
 
@@ -195,7 +204,10 @@ impl Client {
         let parts = convert::append_to_parts(&envelope, &request);
         let number = self.network.confirmations.next_number();
         let response = match self.network.lane.request(self.node, parts, timeout).await? {
-            Response::Append(response) => convert::appended_from_wire(response).map_err(invalid)?,
+            Response::Append(response) => {
+                self.has_readers.store(response.has_readers, Ordering::Relaxed);
+                convert::appended_from_wire(response).map_err(invalid)?
+            }
             _ => return Err(unexpected("unexpected response to an append request")),
         };
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
@@ -309,7 +321,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     where
         S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
-        let appends = CommitCoalescer::new(input, self.network.commit_linger);
+        let appends = CommitCoalescer::new(input, self.network.commit_linger, self.has_readers.clone());
         let client = &*self;
         let timeout = option.soft_ttl();
         let send = move |append: Append| {

@@ -68,7 +68,10 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
                 group.record_leader_contact(term);
                 group.mark_active();
             }
-            Ok(Response::Append(convert::appended_to_wire(&response)))
+            Ok(Response::Append(wire::AppendResponse {
+                has_readers: group.has_readers(),
+                ..convert::appended_to_wire(&response)
+            }))
         }
         Request::Vote(vote) => {
             let mut vote = convert::vote_request_from_wire(vote).map_err(|e| text(&e))?;

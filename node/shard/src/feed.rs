@@ -19,6 +19,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{Error, ErrorCode, PackedFrame};
 
+use super::follower_read::FollowerRead;
 use super::repair::unreadable;
 use super::replica::{Reader, ShardReplica};
 use super::stable::StableRead;
@@ -34,7 +35,31 @@ struct Cursor {
     /// For a watch, the first offset at which it must not miss a tombstone.
     deletions_from: Option<u64>,
     _reader: Reader,
-    registration: ObserverRegistration,
+    /// `None` on a follower, because the leader lists the observer.
+    registration: Option<ObserverRegistration>,
+}
+
+impl Cursor {
+    fn advance(&mut self, next: u64) {
+        self.next = next;
+        if let Some(registration) = &self.registration {
+            registration.next.store(next, Ordering::Relaxed);
+        }
+    }
+
+    /// Reads the next batches. Also returns whether the cursor has skipped deleted events before them.
+    async fn read(
+        &mut self,
+        replica: &Arc<ShardReplica>,
+        bytes_max: usize,
+        shared: bool,
+    ) -> Result<(StableRead, bool), Error> {
+        let stable = replica.read_stable(self.partition, self.next, bytes_max).await;
+        let stable = stable.map_err(|error| unreadable(self.partition, &error))?;
+        check_deletions(replica, self, &stable.batches)?;
+        let skipped = skip_deleted(replica, self, &stable, shared)? || std::mem::take(&mut self.starts_later);
+        Ok((stable, skipped))
+    }
 }
 
 /// The observers that a shard serves, by partition.
@@ -112,8 +137,17 @@ pub(super) async fn serve(
     let address = open.address.clone();
     let name = open.name.clone();
     let member = GroupMember { consumer: open.consumer, node: from.0, address, principal, name };
+    let follower = match open.applied_index_min {
+        Some(index) => Some(FollowerRead::begin_at(&replica, index).await?),
+        None => None,
+    };
     let mut cursors = cursors(&replica, &open, &notify, &member)?;
-    let epoch = replica.acting()?.epoch;
+    let epoch = replica.leadership().epoch;
+    if open.is_registration {
+        // The stream has no credit, so it stays idle until the leadership or the observer ends.
+        let frame = Some(deliver_response::Frame::AppliedIndex(replica.applied_index()));
+        responses.send(DeliverResponse { frame }).await.map_err(|_| rejections::elsewhere(None))?;
+    }
     let Some(mut leadership) = replica.leaderships() else { return Err(rejections::elsewhere(None)) };
     let filter = Filter::parse_any(&open.filter).map_err(|error| rejections::invalid(error.to_string()))?;
     let mut credit = i64::try_from(open.credit).unwrap_or(i64::MAX);
@@ -122,22 +156,21 @@ pub(super) async fn serve(
         while let Ok(request) = requests.try_recv() {
             add_credit(&mut credit, &request);
         }
-        if replica.acting()?.epoch != epoch {
+        if follower.is_none() && replica.acting()?.epoch != epoch {
             return Err(rejections::elsewhere(None));
         }
         let mut read = false;
         for cursor in &mut cursors {
             let Some(bytes_max) = usize::try_from(credit).ok().filter(|credit| *credit > 0) else { break };
-            let bytes_max = bytes_max.min(READ_BYTES_MAX);
-            let stable = replica.read_stable(cursor.partition, cursor.next, bytes_max).await;
-            let mut stable = stable.map_err(|error| unreadable(cursor.partition, &error))?;
-            check_deletions(&replica, cursor, &stable.batches)?;
-            let mut skipped =
-                skip_deleted(&replica, cursor, &stable, open.shared)? || std::mem::take(&mut cursor.starts_later);
+            let reading = cursor.read(&replica, bytes_max.min(READ_BYTES_MAX), open.shared);
+            let (mut stable, mut skipped) = match follower {
+                Some(follower) => follower.run(&replica, reading).await?,
+                None => reading.await?,
+            };
             for packed in std::mem::take(&mut stable.batches) {
                 let (header, places) = inspect_batch(&packed, filter.as_ref())?;
-                let from_offset = std::mem::replace(&mut cursor.next, header.end_offset());
-                cursor.registration.next.store(cursor.next, Ordering::Relaxed);
+                let from_offset = cursor.next;
+                cursor.advance(header.end_offset());
                 read = true;
                 skipped = (filter.is_some() && places.is_empty()) || stable.is_aborted(header.base_offset);
                 if skipped {
@@ -169,6 +202,7 @@ pub(super) async fn serve(
                 None => return Ok(()),
             },
             () = notify.notified(), if credit > 0 => {}
+            () = replica.until_unreadable(), if follower.is_some() => return Err(rejections::elsewhere(None)),
             () = replica.gone.cancelled() => return Err(rejections::elsewhere(None)),
         }
     }
@@ -225,8 +259,7 @@ fn skip_deleted(replica: &ShardReplica, cursor: &mut Cursor, read: &StableRead, 
     }
     // A gap from compaction is not a loss, because newer events have the same keys.
     let trimmed = cursor.next < replica.start(cursor.partition);
-    cursor.next = start_offset(cursor.partition, cursor.next, begins, shared || !trimmed)?;
-    cursor.registration.next.store(cursor.next, Ordering::Relaxed);
+    cursor.advance(start_offset(cursor.partition, cursor.next, begins, shared || !trimmed)?);
     Ok(true)
 }
 
@@ -255,7 +288,7 @@ fn cursors(
     let cursor = |(index, requested): (&u32, &u64)| {
         let partition = PartitionId { topic: TopicId(open.topic), index: *index };
         let next = start_offset(partition, *requested, replica.start(partition), open.shared)?;
-        let registration = ObserverRegistration::new(replica, partition, next, member.clone(), open.shared);
+        let register = || ObserverRegistration::new(replica, partition, next, member.clone(), open.shared);
         // This replica may still hold superseded values that the leader at the start of the watch did not.
         let rewritten = || replica.state().shard.partition(partition).map_or(0, |it| it.compaction().rewritten.0);
         Ok(Cursor {
@@ -264,7 +297,7 @@ fn cursors(
             next,
             starts_later: next > *requested,
             _reader: replica.listen(partition, notify),
-            registration,
+            registration: open.applied_index_min.is_none().then(register),
         })
     };
     open.partitions.iter().zip(&open.offsets).map(cursor).collect()

@@ -69,6 +69,7 @@ mod backup;
 mod dispatch;
 mod feed;
 pub mod fetch;
+mod follower_read;
 mod handled;
 mod kafka_groups;
 mod outbox;
@@ -432,7 +433,7 @@ impl ShardManager {
     }
 
     /// Returns the replica that serves a deliver stream, if all its partitions are in one shard and this node leads
-    /// that shard.
+    /// that shard or need not.
     fn replica_for_stream(&self, open: &DeliverOpen) -> Result<Arc<ShardReplica>, v1::Error> {
         let view = self.inner.shared.view();
         let topic = TopicId(open.topic);
@@ -447,7 +448,9 @@ impl ShardManager {
             ));
         }
         let replica = self.replica(shard).ok_or_else(|| weft_cluster_events::rejections::elsewhere(None))?;
-        replica.acting()?;
+        if open.group != 0 || open.applied_index_min.is_none() {
+            replica.acting()?;
+        }
         Ok(replica)
     }
 

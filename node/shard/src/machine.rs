@@ -269,6 +269,8 @@ impl StateMachine for Machine {
             let ReceivedSnapshot { staging, state: received, bytes } = staged;
             // A checkpoint now would pair the old state with the new files. That remains so after a failure.
             self.replica.state().installing = true;
+            // Cached batches can belong to aborted transactions that the new state has forgotten.
+            self.replica.reload();
             staging.commit(at, bytes).await?;
             {
                 let mut state = self.replica.state();
@@ -327,7 +329,7 @@ impl Checkpointed for Checkpoints {
     }
 
     fn is_read(&self) -> bool {
-        self.0.leadership().acting
+        self.0.leadership().acting || self.0.group().is_some_and(|group| group.has_readers())
     }
 }
 

@@ -21,7 +21,11 @@ impl Forwarder {
     /// # Errors
     ///
     /// The leader's error, or `NO_OWNER` if no leader responds within `timeout`.
-    pub async fn restore(&self, command: RestoreCommand, timeout: Duration) -> Result<RestoreProgress, Error> {
+    pub async fn restore(&self, mut command: RestoreCommand, timeout: Duration) -> Result<RestoreProgress, Error> {
+        if let Some(chunk) = &mut command.chunk {
+            chunk.batches.iter().chain(&chunk.delayed).try_for_each(|packed| super::check_standard_table(packed))?;
+            chunk.batches = chunk.batches.drain(..).map(|packed| self.compacted(packed)).collect();
+        }
         let partition = PartitionId { topic: TopicId(command.topic), index: command.partition };
         let request = DeliverReply { restore: Some(command), ..DeliverReply::default() };
         let attempt = |owner, until| self.backup_request(owner, request.clone(), until).boxed();

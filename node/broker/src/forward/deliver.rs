@@ -1,6 +1,7 @@
 //! Delivery streams: one to the leader of each shard that holds partitions of a topic, reopened when the leader changes.
 
 mod follow;
+mod near;
 
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, del
 use weft_proto::v1::{AckAnswer, AckRefusal, Delivery, Error, ErrorCode, PackedFrame};
 
 use super::{Forwarder, buffered};
+pub(super) use near::FollowerObservers;
 
 /// Maximum number of frames queued for a subscriber, across all its shards.
 const FRAMES_WAITING_MAX: usize = 64;
@@ -298,6 +300,7 @@ impl Leg {
     async fn run(mut self, mut requests: Requests) {
         let mut pauses = 0u32;
         let mut hint = None;
+        let mut follower_from = tokio::time::Instant::now();
         // A closed and drained request channel means that the subscriber has left.
         while !(requests.is_closed() && requests.is_empty()) {
             if let Some(feed) = self.shared_feed() {
@@ -309,10 +312,23 @@ impl Leg {
                 self.spec.live_from = Some(feed.ends());
                 continue;
             }
+            if tokio::time::Instant::now() >= follower_from
+                && let Some((leader, follower)) = self.near_route()
+            {
+                // Boxed, so that consumers of groups do not pay for its size.
+                follower_from = Box::pin(self.run_at_follower(leader, follower, &mut requests)).await;
+                hint = None;
+                continue;
+            }
             let node = hint.take().or_else(|| self.owner());
             if let Some(node) = node {
                 let began = tokio::time::Instant::now();
-                hint = self.run_stream(node, &mut requests).await;
+                let gone = tokio::select! {
+                    biased;
+                    () = self.until_near_route(follower_from), if self.may_use_follower() => continue,
+                    gone = self.run_stream(node, self.open(), &mut requests) => gone,
+                };
+                hint = self.handle_end(node, gone).await;
                 if self.may_share() {
                     continue;
                 }
@@ -337,13 +353,10 @@ impl Leg {
         self.view.borrow().owner_of(partition).map(|owner| owner.node)
     }
 
-    /// Opens a stream to `node` and relays it until it ends. Returns the leader that the final frame redirects to, if
-    /// any.
-    async fn run_stream(&self, node: NodeId, requests: &mut Requests) -> Option<NodeId> {
+    /// Opens a stream to `node` and relays it until it ends. Returns the error in the final frame, if any.
+    async fn run_stream(&self, node: NodeId, open: DeliverOpen, requests: &mut Requests) -> Option<Error> {
         self.forward.inner.metrics.deliver_opens.inc();
-        let open = self.open();
-        let view = self.forward.view();
-        let gone: Option<Error> = if node == view.me {
+        if node == self.forward.view().me {
             let (to_owner, from_here) = mpsc::channel(LOCAL_FRAMES_MAX);
             let (to_here, mut from_owner) = mpsc::channel(LOCAL_FRAMES_MAX);
             tokio::select! {
@@ -357,15 +370,7 @@ impl Leg {
                 () = self.request_local(requests, to_owner) => None,
             }
         } else {
-            let Ok(LinkStream { mut send, mut receive }) = self.forward.inner.links.open(node, Lane::Deliver).await
-            else {
-                return None;
-            };
-            let open = DeliverOpen { caller: self.spec.caller.to_wire(), ..open };
-            let open = DeliverRequest { frame: Some(deliver_request::Frame::Open(open)) }.encode_to_vec();
-            if send.send(vec![open.into()]).await.is_err() {
-                return None;
-            }
+            let LinkStream { mut send, mut receive } = self.open_at(node, open).await?;
             let relay = async {
                 while let Ok(Some(frame)) = receive.next().await {
                     let response = DeliverResponse::decode(frame).unwrap_or_default();
@@ -391,7 +396,19 @@ impl Leg {
                 }
             };
             tokio::select! { biased; gone = relay => gone, () = request => None, () = self.lost(node) => None }
-        };
+        }
+    }
+
+    async fn open_at(&self, node: NodeId, open: DeliverOpen) -> Option<LinkStream> {
+        let mut stream = self.forward.inner.links.open(node, Lane::Deliver).await.ok()?;
+        let open = DeliverOpen { caller: self.spec.caller.to_wire(), ..open };
+        let open = DeliverRequest { frame: Some(deliver_request::Frame::Open(open)) }.encode_to_vec();
+        stream.send.send(vec![open.into()]).await.ok()?;
+        Some(stream)
+    }
+
+    /// Passes a permanent error of the leader `node` to the subscriber. Returns the leader that `gone` redirects to, if any.
+    async fn handle_end(&self, node: NodeId, gone: Option<Error>) -> Option<NodeId> {
         if let Some(error) =
             gone.as_ref().filter(|error| error.code() == ErrorCode::OffsetTrimmed || rejections::is_lost(error))
         {
@@ -400,7 +417,7 @@ impl Leg {
             let _ = self.frames.send((self.index, deliver_response::Frame::Gone(error.clone()))).await;
         }
         let owner = gone.map_or(0, |error: Error| error.owner);
-        (owner != 0).then_some(NodeId(owner)).filter(|owner| *owner != node && view.usable(*owner))
+        (owner != 0).then_some(NodeId(owner)).filter(|owner| *owner != node && self.forward.view().usable(*owner))
     }
 
     /// Resolves when `node` is declared dead or a newer leader is announced. Without this, a stream to a silent node
@@ -503,6 +520,8 @@ impl Leg {
             shared: self.spec.shared,
             deletions_from: self.spec.deletions_from.clone(),
             name: self.spec.name.clone(),
+            is_registration: false,
+            applied_index_min: None,
         }
     }
 

@@ -99,11 +99,11 @@ impl Forwarder {
         Some(shared)
     }
 
-    /// Returns the observers that read a topic through this node's shared feeds.
+    /// Returns the observers that read a topic through this node's shared feeds, or from a follower.
     pub fn feed_members(&self, topic: TopicId) -> Vec<FeedMember> {
         let feeds: Vec<Arc<SharedFeed>> =
             self.inner.shared_feeds.running.lock().values().filter_map(Weak::upgrade).collect();
-        let mut all = Vec::new();
+        let mut all = self.inner.follower_observers.of(topic);
         for shared in feeds.into_iter().filter(|shared| shared.topic == topic) {
             for Member { member, since_ms, next } in shared.members.lock().values() {
                 all.extend(next.iter().map(|(partition, next)| {

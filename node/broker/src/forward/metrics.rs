@@ -16,6 +16,10 @@ pub struct ForwardMetrics {
     pub retries: Counter,
     /// Deliver streams opened to owners, again after each failover.
     pub deliver_opens: Counter,
+    /// Observer streams that a follower serves.
+    pub follower_feeds: Gauge,
+    /// Reads and observer streams that went to the leader after a follower failed.
+    pub follower_fallbacks: Counter,
     /// Deliver streams that wait for an owner.
     pub deliver_waiting: Gauge,
     /// Feeds that observers of this node share.
@@ -55,6 +59,16 @@ impl ForwardMetrics {
             "weft_forward_deliver_opens",
             "Number of delivery streams opened to shard leaders",
             self.deliver_opens.clone(),
+        );
+        registry.register(
+            "weft_forward_follower_feeds",
+            "Number of observer streams that read from a follower in this zone",
+            self.follower_feeds.clone(),
+        );
+        registry.register(
+            "weft_forward_follower_fallbacks",
+            "Number of reads repeated at the shard leader because a follower could not serve them",
+            self.follower_fallbacks.clone(),
         );
         registry.register(
             "weft_forward_deliver_waiting",

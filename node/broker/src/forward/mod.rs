@@ -3,6 +3,7 @@
 mod attempt;
 mod backup;
 mod buffered;
+mod compact;
 mod config;
 mod deliver;
 mod fanout;
@@ -29,10 +30,12 @@ use weft_shard::ShardManager;
 use weft_telemetry::Tracer;
 
 pub(crate) use attempt::AppendOptions;
+pub(crate) use compact::check_standard_table;
 pub use config::ForwardConfig;
 pub use deliver::{DeliverySpec, DeliveryStreams, allowance_cost, end_of};
 pub use metrics::ForwardMetrics;
 pub use publish::BatchPublisher;
+pub use read_query::ReadSource;
 pub use weft_shard::{READ_BYTES_MAX, TransactionClient};
 
 use fanout::SharedFeeds;
@@ -56,6 +59,7 @@ struct Inner {
     /// Limits the queries for HANDLED results that are in flight to other nodes.
     handled_queries: Semaphore,
     shared_feeds: SharedFeeds,
+    follower_observers: deliver::FollowerObservers,
     frames: FrameQueue,
     coordinator_windows: CoordinatorWindows,
 }
@@ -95,6 +99,7 @@ impl Forwarder {
             tasks,
             handled_queries,
             shared_feeds,
+            follower_observers: Default::default(),
             frames,
             coordinator_windows,
         };

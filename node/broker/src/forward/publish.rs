@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_stream::wrappers::WatchStream;
+use weft_batch::Header;
 use weft_cluster_base::caller::{Caller, Trace};
 use weft_cluster_base::ids::PartitionId;
 use weft_cluster_events::forward::{Batch, Effect, Input, Window};
@@ -127,6 +128,8 @@ impl<T> BatchPublisher<T> {
     pub fn push(&mut self, partition: PartitionId, packed: Bytes, ack: Ack, deadline: Instant, mut tag: T) {
         let skipped = self.options_of.and_then(|options_of| options_of(&mut tag)?.skipped.as_deref());
         let span = skipped.map(|skipped| (skipped.producer(), skipped.span));
+        let may_compact = Header::is_compressed(&packed) && Header::read(&packed).is_ok_and(|it| it.log_time_ms == 0);
+        let packed = if may_compact { self.forward.compacted(packed) } else { packed };
         let batch = Batch { packed, span, ack, deadline: deadline.into_std(), tag };
         let window = self.windows.entry(partition).or_default();
         window.handle(Instant::now().into_std(), Input::Publish(batch), &mut self.effects);

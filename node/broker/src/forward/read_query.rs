@@ -1,4 +1,4 @@
-//! Forwards stateless reads to shard leaders. They require feature level 3.
+//! Forwards stateless reads to shard leaders, or to followers in this zone. They require feature level 3.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use futures::future::{BoxFuture, join_all, select_all};
 use prost::Message;
 use tokio::time::{sleep, timeout};
 use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
+use weft_cluster_events::read_replica::near_follower;
 use weft_cluster_events::rejections::no_owner;
 use weft_cluster_registry::view::ClusterView;
 use weft_link::{Lane, LinkStream};
@@ -26,25 +27,53 @@ const REMOTE_POLLS_MAX: i64 = 1_024;
 /// Replaces a wait that cannot be placed at a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The partitions of a query that one node leads.
-struct LeaderQuery {
-    leader: NodeId,
+/// Selects the replicas that serve a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadSource {
+    Leader,
+    /// An in-sync replica in this node's zone, or else the leader. Its start and end offsets can be behind the leader's.
+    Nearest,
+}
+
+/// The partitions of a query that one node serves.
+struct NodeQuery {
+    node: NodeId,
+    source: ReadSource,
+    allows_follower: bool,
     /// The partitions' positions in the whole query.
     positions: Vec<usize>,
     partitions: Vec<PartitionQuery>,
 }
 
 impl Forwarder {
-    /// Reads committed batches from each partition's offset on, and returns one result for each partition. Does not retry.
+    /// Reads committed batches from each partition's offset on, and returns one result for each partition. The leader serves
+    /// what a follower fails to. Nothing else is retried.
     ///
-    /// The leaders share `bytes_max` (uncompressed, at most [`READ_BYTES_MAX`]), and each serves its partitions in order. A leader's
+    /// The nodes share `bytes_max` (uncompressed, at most [`READ_BYTES_MAX`]), and each serves its partitions in order. A node's
     /// first batch may exceed the limits.
     pub async fn read_batches(
         &self,
         partitions: &[PartitionQuery],
         bytes_max: u64,
+        source: ReadSource,
     ) -> Vec<Result<PartitionRead, Error>> {
-        self.query_leaders(ReadMode::Batches, partitions, bytes_max.min(READ_BYTES_MAX)).await
+        let bytes_max = bytes_max.min(READ_BYTES_MAX);
+        let queries = by_node(&self.view(), partitions, source);
+        let mut reads = self.query_nodes(ReadMode::Batches, partitions, &queries, bytes_max).await;
+
+        let at_followers = queries.iter().filter(|query| query.allows_follower).flat_map(|query| &query.positions);
+        let failed: Vec<usize> = at_followers.copied().filter(|position| reads[*position].is_err()).collect();
+        if !failed.is_empty() {
+            self.inner.metrics.follower_fallbacks.inc();
+            let again: Vec<PartitionQuery> = failed.iter().map(|position| partitions[*position]).collect();
+            let queries = by_node(&self.view(), &again, ReadSource::Leader);
+            let share = bytes_max * again.len() as u64 / partitions.len() as u64;
+            let results = self.query_nodes(ReadMode::Batches, &again, &queries, share).await;
+            for (position, read) in failed.into_iter().zip(results) {
+                reads[position] = read;
+            }
+        }
+        reads
     }
 
     /// Returns each partition's start and end offsets, and the event that its `time_ms` selects. The results reflect all commits
@@ -53,13 +82,16 @@ impl Forwarder {
         &'a self,
         partitions: &'a [PartitionQuery],
     ) -> BoxFuture<'a, Vec<Result<PartitionRead, Error>>> {
-        Box::pin(async move { self.query_leaders(ReadMode::Offsets, partitions, 0).await })
+        Box::pin(async move {
+            let queries = by_node(&self.view(), partitions, ReadSource::Leader);
+            self.query_nodes(ReadMode::Offsets, partitions, &queries, 0).await
+        })
     }
 
     /// Resolves when a partition has events from its offset on, is deleted, or changes its leader. It can also resolve early, but
     /// not in a busy loop. Dropping the future cancels the wait on all nodes.
-    pub async fn wait_for_events(&self, partitions: &[PartitionQuery]) {
-        let queries = by_leader(&self.view(), partitions);
+    pub async fn wait_for_events(&self, partitions: &[PartitionQuery], source: ReadSource) {
+        let queries = by_node(&self.view(), partitions, source);
         let has_all_leaders = queries.iter().map(|query| query.partitions.len()).sum::<usize>() == partitions.len();
         let mut waits: Vec<_> = queries.iter().map(|query| self.wait_at(query).boxed()).collect();
         if waits.is_empty() || !has_all_leaders {
@@ -68,32 +100,32 @@ impl Forwarder {
         select_all(waits).await;
     }
 
-    async fn wait_at(&self, query: &LeaderQuery) {
+    async fn wait_at(&self, query: &NodeQuery) {
         let polls = &self.inner.metrics.remote_polls;
-        let is_remote = query.leader != self.inner.links.me().id;
+        let is_remote = query.node != self.inner.links.me().id;
         if is_remote && polls.get() >= REMOTE_POLLS_MAX {
             return sleep(POLL_INTERVAL).await;
         }
         let counted = is_remote.then(|| GaugeGuard::new(polls));
-        let response = self.query_leader(query, ReadMode::Wait, 0).await;
+        let response = self.query_node(query, ReadMode::Wait, 0).await;
         drop(counted);
-        if response.is_none() && query.is_current(&self.view()) {
+        if response.is_none_or(|response| !response.partitions.is_empty()) && query.is_current(&self.view()) {
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn query_leaders<'a>(
+    fn query_nodes<'a>(
         &'a self,
         mode: ReadMode,
         partitions: &'a [PartitionQuery],
+        queries: &'a [NodeQuery],
         bytes_max: u64,
     ) -> BoxFuture<'a, Vec<Result<PartitionRead, Error>>> {
         Box::pin(async move {
-            let queries = by_leader(&self.view(), partitions);
             let mut attempts = Vec::with_capacity(queries.len());
-            for query in &queries {
+            for query in queries {
                 let share = bytes_max * query.partitions.len() as u64 / partitions.len() as u64;
-                attempts.push(timeout(READ_TIMEOUT, self.query_leader(query, mode, share)));
+                attempts.push(timeout(READ_TIMEOUT, self.query_node(query, mode, share)));
             }
             let responses = join_all(attempts).await;
 
@@ -112,17 +144,22 @@ impl Forwarder {
         })
     }
 
-    /// Returns `None` if the leader cannot be reached or is replaced.
-    async fn query_leader(&self, query: &LeaderQuery, mode: ReadMode, bytes_max: u64) -> Option<ReadResponse> {
-        let request = ReadQuery { mode: mode.into(), partitions: query.partitions.clone(), bytes_max };
-        let response = match query.leader == self.inner.links.me().id {
+    /// Returns `None` if the node cannot be reached or is replaced.
+    async fn query_node(&self, query: &NodeQuery, mode: ReadMode, bytes_max: u64) -> Option<ReadResponse> {
+        let request = ReadQuery {
+            mode: mode.into(),
+            partitions: query.partitions.clone(),
+            bytes_max,
+            allows_follower: query.allows_follower,
+        };
+        let response = match query.node == self.inner.links.me().id {
             true => self.inner.shards.read(request).map(Some).boxed(),
-            false => self.query_peer(query.leader, request).boxed(),
+            false => self.query_peer(query.node, request).boxed(),
         };
         // A read reports a single shard that has moved as an error of its partitions, and still serves the others.
         let is_obsolete = |view: &ClusterView| match mode {
             ReadMode::Wait => !query.is_current(view),
-            _ => !view.usable(query.leader),
+            _ => !view.usable(query.node),
         };
         let mut view = self.inner.view.clone();
         let obsolete = async { view.wait_for(|view| is_obsolete(view)).await.is_ok() };
@@ -143,32 +180,41 @@ impl Forwarder {
     }
 }
 
-impl LeaderQuery {
+impl NodeQuery {
     fn is_current(&self, view: &ClusterView) -> bool {
-        self.partitions.iter().all(|query| leader_of(view, query) == Some(self.leader))
+        self.partitions
+            .iter()
+            .all(|query| node_for(view, query, self.source) == Some((self.node, self.allows_follower)))
     }
 }
 
-/// Splits a query by leader, in order. Omits partitions that have no leader.
-fn by_leader(view: &ClusterView, partitions: &[PartitionQuery]) -> Vec<LeaderQuery> {
-    let mut positions = BTreeMap::<NodeId, Vec<usize>>::new();
+/// Splits a query by node, in order. Omits partitions that have no leader.
+fn by_node(view: &ClusterView, partitions: &[PartitionQuery], source: ReadSource) -> Vec<NodeQuery> {
+    let mut positions = BTreeMap::<(NodeId, bool), Vec<usize>>::new();
     for (position, query) in partitions.iter().enumerate() {
-        if let Some(leader) = leader_of(view, query) {
-            positions.entry(leader).or_default().push(position);
+        if let Some(target) = node_for(view, query, source) {
+            positions.entry(target).or_default().push(position);
         }
     }
     let mut queries = Vec::new();
-    for (leader, positions) in positions {
+    for ((node, allows_follower), positions) in positions {
         for positions in positions.chunks(READ_PARTITIONS_MAX) {
             let partitions = positions.iter().map(|position| partitions[*position]).collect();
-            queries.push(LeaderQuery { leader, positions: positions.to_vec(), partitions });
+            queries.push(NodeQuery { node, source, allows_follower, positions: positions.to_vec(), partitions });
         }
     }
     queries
 }
 
-fn leader_of(view: &ClusterView, query: &PartitionQuery) -> Option<NodeId> {
-    view.owner_of(partition_id(query)).map(|owner| owner.node)
+/// Returns the node that serves a partition, and whether it is a follower.
+fn node_for(view: &ClusterView, query: &PartitionQuery, source: ReadSource) -> Option<(NodeId, bool)> {
+    let shard = view.shard_of(partition_id(query))?;
+    if source == ReadSource::Nearest
+        && let Some(follower) = near_follower(view, shard)
+    {
+        return Some((follower, true));
+    }
+    view.owner_of_shard(shard).map(|owner| (owner.node, false))
 }
 
 fn partition_id(query: &PartitionQuery) -> PartitionId {

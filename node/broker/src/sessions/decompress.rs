@@ -16,7 +16,15 @@ pub(super) struct PlainBatches {
 }
 
 /// Identifies a batch: topic, partition, base offset and the CRC of the stored body.
-type BatchKey = (u32, u32, u64, u32);
+type BatchKey = (u32, u32, u64, u32, Expansion);
+
+/// The part of a stored batch that an observer cannot read as it is.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Expansion {
+    /// The compact envelope table. The records stay compressed.
+    Table,
+    Whole,
+}
 
 struct Plain {
     bytes: Bytes,
@@ -47,15 +55,16 @@ impl PlainBatches {
     ///
     /// # Errors
     /// As for [`Batch::plain`].
-    pub(super) fn decompress(&self, packed: &Bytes) -> Result<Bytes, BatchError> {
-        let batch = Batch::parse(packed.clone())?;
-        let Header { topic, partition, base_offset, body_crc, .. } = *batch.header();
-        let key = (topic, partition, base_offset, body_crc);
+    pub(super) fn decompress(&self, packed: &Bytes, expansion: Expansion) -> Result<Bytes, BatchError> {
+        let Header { topic, partition, base_offset, body_crc, .. } = Header::read(packed)?;
+        let key = (topic, partition, base_offset, body_crc, expansion);
         if let Some(known) = self.known.lock().get(&key).and_then(Weak::upgrade) {
             return Ok(Bytes::from_owner(SharedPlain(known)));
         }
         // Decompress outside the lock. Concurrent callers may then each get their own copy.
-        let bytes = batch.plain()?.bytes().clone();
+        let batch = Batch::parse(packed.clone())?;
+        let expanded = if expansion == Expansion::Table { batch.with_standard_table() } else { batch.plain() };
+        let bytes = expanded?.bytes().clone();
         self.held.inc_by(bytes.len() as i64);
         let plain = Arc::new(Plain { bytes, held: self.held.clone() });
         let mut known = self.known.lock();
@@ -80,7 +89,7 @@ mod tests {
         let held = Gauge::default();
         let stored = packed.len();
         let batches = PlainBatches::new(held.clone());
-        let plain = || batches.decompress(&packed).expect("the batch is valid");
+        let plain = || batches.decompress(&packed, Expansion::Whole).expect("the batch is valid");
         let one = plain();
         let other = plain();
         assert!(stored < 1_000 && one.len() > 10_000 && one.as_ptr() == other.as_ptr());

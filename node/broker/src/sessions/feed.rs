@@ -14,6 +14,7 @@ use weft_telemetry::GaugeGuard;
 
 use super::SessionManager;
 use super::credit::CreditSplit;
+use super::decompress::Expansion;
 use crate::forward::{DeliverySpec, DeliveryStreams, end_of};
 
 /// How long a client may read nothing before its feed pauses.
@@ -123,8 +124,8 @@ impl ObserverFeed {
     }
 
     /// Decompresses a batch. On failure, returns it unchanged, so that the client reports the error.
-    pub(super) fn plain(&self, packed: Bytes) -> Bytes {
-        self.sessions.inner.plain.decompress(&packed).unwrap_or(packed)
+    pub(super) fn expand(&self, packed: Bytes, expansion: Expansion) -> Bytes {
+        self.sessions.inner.plain.decompress(&packed, expansion).unwrap_or(packed)
     }
 
     /// Advances the observer's position past a batch.

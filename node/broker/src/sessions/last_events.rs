@@ -8,7 +8,7 @@ use weft_cluster_base::Feature;
 use weft_cluster_events::last_events::{LastEventsSearch, SEARCH_READ_BYTES};
 use weft_proto::internal::v1::{PartitionStat, TopicRecord};
 
-use crate::forward::Forwarder;
+use crate::forward::{Forwarder, ReadSource};
 
 /// After this time, the observer starts with the events that were found. It is below the timeouts of all clients.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,7 +33,10 @@ pub(super) async fn find(
 async fn search(forward: &Forwarder, stat: &PartitionStat, count: u64, deadline: Instant) -> (u32, u64) {
     let mut search = LastEventsSearch::new(stat, count);
     while let Some(query) = search.query().filter(|_| Instant::now() < deadline) {
-        match timeout_at(deadline, forward.read_batches(&[query], SEARCH_READ_BYTES)).await.as_deref() {
+        match timeout_at(deadline, forward.read_batches(&[query], SEARCH_READ_BYTES, ReadSource::Leader))
+            .await
+            .as_deref()
+        {
             Ok([Ok(read)]) if read.is_out_of_range || read.next_offset > query.offset => search.receive(read),
             _ => sleep(RETRY_AFTER).await,
         }

@@ -2,14 +2,13 @@
 
 use std::io;
 
-use bytes::Bytes;
 use weft_batch::Batch;
 use weft_cluster_base::errors::error;
 use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{PartitionQuery, PartitionRead, ReadQuery};
 use weft_proto::v1::{Error, ErrorCode};
 
-use super::{LedPartition, OffsetBounds, READ_BYTES_MAX, confirm_shards};
+use super::{OffsetBounds, READ_BYTES_MAX, ServedPartition, confirm_shards};
 use crate::ShardManager;
 use crate::stable::StableRead;
 
@@ -24,7 +23,8 @@ struct ResponseSpace {
 impl ShardManager {
     /// Reads the partitions in order, until the query's limit is reached.
     pub(super) async fn read_batches(&self, query: &ReadQuery) -> Vec<Result<PartitionRead, Error>> {
-        let partitions: Vec<_> = query.partitions.iter().map(|query| self.led_partition(query)).collect();
+        let partitions: Vec<_> =
+            query.partitions.iter().map(|it| self.served_partition(it, query.allows_follower)).collect();
 
         // A deposed leader can have a stale end offset, and a client discards a position that is out of range. Offsets within the
         // range need no confirmation, because applied events are committed.
@@ -42,6 +42,9 @@ impl ShardManager {
         let mut results = Vec::with_capacity(partitions.len());
         for (partition, query) in partitions.into_iter().zip(&query.partitions) {
             results.push(match partition {
+                Ok(ref partition @ ServedPartition { follower: Some(follower), .. }) => {
+                    follower.run(&partition.replica, partition.read(query, false, &mut space)).await
+                }
                 Ok(partition) => partition.read(query, confirmed.contains(&partition.replica.shard), &mut space).await,
                 Err(error) => Err(error),
             });
@@ -56,7 +59,7 @@ impl OffsetBounds {
     }
 }
 
-impl LedPartition {
+impl ServedPartition {
     async fn read(
         &self,
         query: &PartitionQuery,
@@ -147,7 +150,18 @@ impl LedPartition {
         if stored.is_empty() && bounds.whole_from < end {
             return Err(corrupt(format!("events {from} to {} are missing", end - 1)));
         }
-        let parse = |bytes: Bytes| Batch::parse(bytes).map_err(|cause| corrupt(cause.to_string()));
-        Ok((stored.into_iter().map(parse).collect::<Result<_, _>>()?, read))
+
+        // The limit counts uncompressed bytes, so it can be reached after a fraction of the batches.
+        let mut batches = Vec::with_capacity(stored.len());
+        let mut plain_bytes = 0;
+        for bytes in stored {
+            let batch = Batch::parse(bytes).map_err(|cause| corrupt(cause.to_string()))?;
+            plain_bytes += batch.plain_len();
+            batches.push(batch);
+            if plain_bytes > bytes_max {
+                break;
+            }
+        }
+        Ok((batches, read))
     }
 }

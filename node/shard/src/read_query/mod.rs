@@ -1,4 +1,4 @@
-//! Stateless reads at the shard leader, for clients that keep their own position: batches, waits for new events, and offsets.
+//! Stateless reads, for clients that keep their own position: batches, waits for new events, and offsets.
 
 mod batches;
 mod offsets;
@@ -17,6 +17,7 @@ use weft_proto::internal::v1::{PartitionQuery, PartitionRead, ReadMode, ReadQuer
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::ShardManager;
+use super::follower_read::FollowerRead;
 use super::replica::ShardReplica;
 
 /// Maximum uncompressed bytes of the batches in one response, unless it has a single batch.
@@ -39,24 +40,25 @@ struct OffsetBounds {
     whole_from: u64,
 }
 
-/// A partition of a query, in a shard that this node leads.
-struct LedPartition {
+/// A partition of a query, in a shard that this node leads or may serve as a follower.
+struct ServedPartition {
     replica: Arc<ShardReplica>,
     id: PartitionId,
+    follower: Option<FollowerRead>,
 }
 
 impl ShardManager {
-    /// Runs a query as the leader of its partitions. Each partition succeeds or fails separately, with `NOT_OWNER`, `NOT_READY`,
+    /// Runs a query. Each partition succeeds or fails separately, with `NOT_OWNER`, `NOT_READY`,
     /// `UNKNOWN_TOPIC` or `CORRUPT`. Dropping the future releases everything that the query holds.
     pub fn read(&self, query: ReadQuery) -> BoxFuture<'_, ReadResponse> {
         Box::pin(async move {
             let results = match query.mode() {
                 ReadMode::Batches => self.read_batches(&query).await,
                 ReadMode::Offsets => self.read_offsets(&query.partitions).await,
-                ReadMode::Wait => {
-                    self.wait_for_events(&query.partitions).await;
-                    Vec::new()
-                }
+                ReadMode::Wait => match self.wait_for_events(&query.partitions, query.allows_follower).await {
+                    None if query.allows_follower => vec![Err(rejections::elsewhere(None))],
+                    _ => Vec::new(),
+                },
                 ReadMode::Unspecified => {
                     vec![Err(rejections::invalid("the mode of a read query is unknown")); query.partitions.len()]
                 }
@@ -68,20 +70,24 @@ impl ShardManager {
 
     /// Resolves when a partition has events from its offset on, is deleted, or changes its leader. Involves no other replica, so
     /// quiescent shards stay quiescent.
-    async fn wait_for_events(&self, queries: &[PartitionQuery]) -> Option<()> {
+    async fn wait_for_events(&self, queries: &[PartitionQuery], allows_follower: bool) -> Option<()> {
         let notify = Arc::new(Notify::new());
         let mut partitions = Vec::with_capacity(queries.len());
         let mut shards = BTreeMap::new();
         for query in queries {
-            let partition = self.led_partition(query).ok()?;
+            let partition = self.served_partition(query, allows_follower).ok()?;
             // Listening allocates state for the partition, so it must exist.
             partition.bounds().ok()?;
             let reader = partition.replica.listen(partition.id, &notify);
-            shards.entry(partition.replica.shard).or_insert_with(|| partition.replica.clone().deposed().boxed());
+            let replica = partition.replica.clone();
+            shards.entry(replica.shard).or_insert_with(|| match partition.follower {
+                Some(_) => async move { replica.until_unreadable().await }.boxed(),
+                None => replica.deposed().boxed(),
+            });
             partitions.push((partition, *query, reader));
         }
 
-        let has_news = |(partition, query, _): &(LedPartition, PartitionQuery, _)| {
+        let has_news = |(partition, query, _): &(ServedPartition, PartitionQuery, _)| {
             partition.readable_end(query) > query.offset || partition.bounds().is_err()
         };
         let news = async {
@@ -93,11 +99,15 @@ impl ShardManager {
         Some(())
     }
 
-    fn led_partition(&self, query: &PartitionQuery) -> Result<LedPartition, Error> {
+    fn served_partition(&self, query: &PartitionQuery, allows_follower: bool) -> Result<ServedPartition, Error> {
         let id = PartitionId { topic: TopicId(query.topic), index: query.partition };
         let replica = self.replica_of(id)?;
-        replica.acting()?;
-        Ok(LedPartition { replica, id })
+        let follower = match replica.acting() {
+            Ok(_) => None,
+            Err(_) if allows_follower => Some(FollowerRead::begin(&replica)?),
+            Err(error) => return Err(error),
+        };
+        Ok(ServedPartition { replica, id, follower })
     }
 }
 
@@ -110,7 +120,7 @@ impl ShardReplica {
     }
 }
 
-impl LedPartition {
+impl ServedPartition {
     fn bounds(&self) -> Result<OffsetBounds, Error> {
         let id = self.id;
         let state = self.replica.state();
@@ -141,8 +151,8 @@ impl LedPartition {
 }
 
 /// Confirms the leadership of the partitions' shards concurrently, once per shard. Returns the shards that a quorum confirmed.
-async fn confirm_shards(partitions: Vec<&LedPartition>) -> BTreeSet<ShardId> {
-    let replicas: BTreeMap<_, _> = partitions.iter().map(|led| (led.replica.shard, led.replica.clone())).collect();
+async fn confirm_shards(partitions: Vec<&ServedPartition>) -> BTreeSet<ShardId> {
+    let replicas: BTreeMap<_, _> = partitions.iter().map(|it| (it.replica.shard, it.replica.clone())).collect();
     let confirm = |replica: Arc<ShardReplica>| async move { replica.confirm().await.ok().map(|_| replica.shard) };
     let confirmations: Vec<_> = replicas.into_values().map(confirm).collect();
     join_all(confirmations).await.into_iter().flatten().collect()

@@ -12,7 +12,7 @@ use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{EventPosition, PartitionQuery, PartitionRead};
 use weft_proto::v1::{Error, ErrorCode, Event};
 
-use super::{LedPartition, OffsetBounds, confirm_shards};
+use super::{OffsetBounds, ServedPartition, confirm_shards};
 use crate::ShardManager;
 
 /// How long all searches by time of one query may take. They are slow only while segments are indexed after a restart, and a retry
@@ -23,7 +23,7 @@ const SEARCH_READ_BYTES: u64 = 64 << 10;
 
 impl ShardManager {
     pub(super) async fn read_offsets(&self, queries: &[PartitionQuery]) -> Vec<Result<PartitionRead, Error>> {
-        let partitions: Vec<_> = queries.iter().map(|query| self.led_partition(query)).collect();
+        let partitions: Vec<_> = queries.iter().map(|query| self.served_partition(query, false)).collect();
         let confirmed = confirm_shards(partitions.iter().flatten().collect()).await;
 
         let deadline = Instant::now() + SEARCH_TIMEOUT;
@@ -41,7 +41,7 @@ impl ShardManager {
     }
 }
 
-impl LedPartition {
+impl ServedPartition {
     async fn offsets(&self, query: &PartitionQuery, deadline: Instant) -> Result<PartitionRead, Error> {
         let bounds = self.bounds()?;
         let mut read = PartitionRead {

@@ -83,7 +83,7 @@ impl Leg {
     }
 
     /// Describes the subscriber for observer listings.
-    fn member(&self) -> GroupMember {
+    pub(super) fn member(&self) -> GroupMember {
         let caller = &self.spec.caller;
         let node = self.forward.inner.links.me().id.0;
         let address = caller.remote.map(|remote| remote.to_string()).unwrap_or_default();

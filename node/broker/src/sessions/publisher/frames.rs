@@ -95,6 +95,7 @@ impl PublishStream<'_> {
         let batch = Batch::parse(batch.packed.clone()).map_err(bad_batch)?;
         if batch.header().compression != Compression::None {
             self.sessions.inner.forward.view().registry.require(Feature::Compression)?;
+            crate::forward::check_standard_table(batch.bytes())?;
             // Decompression takes as long as many small frames, so it ends the turn.
             self.turn_events = EVENTS_PER_TURN;
         }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use weft_batch::{Compression, Header};
+use weft_batch::{Compression, Header, has_compact_table};
 use weft_proto::v1::{Error, PackedFrame, subscribe_response};
 
 use super::{ObserverFeed, PlainEvents, Subscription};
+use crate::sessions::decompress::Expansion;
 
 impl Subscription {
     /// Queues one frame at a time, because a pausing feed cannot drop the frames in the outbox.
@@ -46,14 +47,15 @@ impl Subscription {
         Ok(())
     }
 
-    /// Decompresses a batch unless the client supports its codec.
+    /// Returns a stored batch with the standard table, and decompressed unless the client supports its codec.
     fn readable(&self, packed: Bytes) -> Bytes {
-        let reads = |header: Header| {
-            header.compression == Compression::None || self.compressions.contains(&header.compression.into())
-        };
-        match &self.feed {
-            Some(feed) if !Header::read(&packed).is_ok_and(reads) => feed.plain(packed),
-            _ => packed,
+        let (Some(feed), Ok(header)) = (&self.feed, Header::read(&packed)) else { return packed };
+        if header.compression != Compression::None && !self.compressions.contains(&header.compression.into()) {
+            feed.expand(packed, Expansion::Whole)
+        } else if has_compact_table(&header, &packed) {
+            feed.expand(packed, Expansion::Table)
+        } else {
+            packed
         }
     }
 

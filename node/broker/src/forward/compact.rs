@@ -1,0 +1,33 @@
+//! Gives Zstandard batches a compact envelope table before they are replicated.
+
+use bytes::Bytes;
+use weft_batch::{Batch, Compression, Header, has_compact_table};
+use weft_cluster_base::Feature;
+use weft_cluster_events::rejections::invalid;
+use weft_proto::v1::Error;
+
+use super::Forwarder;
+
+impl Forwarder {
+    /// Returns a batch as it is to be stored. An invalid one is unchanged, and its shard rejects it.
+    ///
+    /// Delayed batches must keep their table, because backups export them as they are stored.
+    pub(super) fn compacted(&self, packed: Bytes) -> Bytes {
+        let is_eligible =
+            |header: Header| header.compression == Compression::Zstd && !has_compact_table(&header, &packed);
+        if !Header::read(&packed).is_ok_and(is_eligible) || !self.view().registry.supports(Feature::ZstdBatches) {
+            return packed;
+        }
+        Batch::parse(packed.clone()).map_or(packed, |batch| batch.with_compact_table(0).bytes().clone())
+    }
+}
+
+/// Rejects a client's batch that has a compact table, which nodes of earlier releases cannot read.
+pub(crate) fn check_standard_table(packed: &[u8]) -> Result<(), Error> {
+    if Header::read(packed).is_ok_and(|header| has_compact_table(&header, packed)) {
+        return Err(invalid(
+            "the batch has a compact envelope table, which only nodes write; send 24 bytes per envelope",
+        ));
+    }
+    Ok(())
+}
