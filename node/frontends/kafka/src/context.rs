@@ -15,6 +15,8 @@ use weft_host::{Host, Tasks};
 use weft_net::budget::MemoryBudget;
 
 use crate::KafkaConfig;
+use crate::codecs::ClientCodecs;
+use crate::fetch::ConversionCache;
 use crate::metrics::KafkaMetrics;
 use crate::transactions::ConnectionBinding;
 
@@ -41,6 +43,7 @@ pub(crate) struct Frontend {
     pub(crate) backends: KafkaBackends,
     pub(crate) config: KafkaConfig,
     pub(crate) metrics: KafkaMetrics,
+    pub(crate) conversions: ConversionCache,
     /// Cancelled at shutdown. Long polls return early.
     pub(crate) stop: CancellationToken,
 }
@@ -53,6 +56,7 @@ pub(crate) struct RequestContext {
     /// Never empty.
     pub(crate) namespace: Arc<str>,
     pub(crate) client_id: Arc<str>,
+    pub(crate) codecs: ClientCodecs,
     /// The request's API version.
     pub(crate) version: i16,
     /// The `host:port` of the load balancer that the client connected through. If set, it is the only broker.

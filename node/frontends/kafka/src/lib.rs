@@ -17,6 +17,7 @@
 mod acls;
 mod admin;
 mod brokers;
+mod codecs;
 mod config;
 mod connection;
 mod context;

@@ -53,7 +53,13 @@ impl KafkaListener {
         tls: KafkaTls,
         stop: CancellationToken,
     ) -> KafkaListener {
-        let frontend = Arc::new(Frontend { backends, config, metrics: KafkaMetrics::default(), stop });
+        let frontend = Arc::new(Frontend {
+            backends,
+            config,
+            metrics: KafkaMetrics::default(),
+            conversions: Default::default(),
+            stop,
+        });
         let listener = KafkaListener { frontend: frontend.clone(), tls, connections: watch::Sender::new(()) };
         for (socket, port) in sockets.listeners {
             listener.accept(socket, port, &sockets.advertised);

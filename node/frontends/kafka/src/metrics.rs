@@ -36,6 +36,8 @@ pub(crate) struct KafkaMetrics {
     pub(crate) sent_bytes: Counter,
     pub(crate) fetches_waiting: Gauge,
     pub(crate) fetch_memory_shortages: Counter,
+    pub(crate) conversions_shared: Counter,
+    pub(crate) conversion_cache_bytes: Gauge,
     pub(crate) accept: AcceptMetrics,
     pub(crate) certificate: CertificateMetrics,
     pub(crate) load_balancer_certificate: CertificateMetrics,
@@ -84,6 +86,16 @@ impl KafkaMetrics {
             "weft_kafka_fetch_memory_shortages",
             "Number of times that a Kafka Fetch request was limited by api.memory_max",
             self.fetch_memory_shortages.clone(),
+        );
+        registry.register(
+            "weft_kafka_conversions_shared",
+            "Number of fetched batches that were already converted for another Fetch request",
+            self.conversions_shared.clone(),
+        );
+        registry.register(
+            "weft_kafka_conversion_cache_bytes",
+            "Bytes of converted batches that are kept for other Kafka consumers, at most 16 MiB",
+            self.conversion_cache_bytes.clone(),
         );
     }
 }

@@ -119,6 +119,7 @@ impl TestServer {
             caller: Caller::anonymous().at(ADDRESS),
             namespace: "default".into(),
             client_id: "test".into(),
+            codecs: Default::default(),
             version,
             load_balancer: None,
             binding: Default::default(),

@@ -1,9 +1,10 @@
-//! Bounded decompression. Every codec writes directly into one output buffer, which is also its window, so no size that the
+//! Compression, and bounded decompression. Every decoder writes directly into one output buffer, which is also its window, so no size that the
 //! input claims causes an allocation above the limit.
 
 use std::fmt;
-use std::io::Read;
+use std::io::{self, Read, Write};
 
+use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 use zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
 use zstd::zstd_safe::{self, DCtx};
 
@@ -12,9 +13,14 @@ use super::{RecordsError, lz4};
 /// The start of the stream format of snappy-java. Two 32-bit version numbers follow it.
 const SNAPPY_JAVA_MAGIC: &[u8] = b"\x82SNAPPY\0";
 const SNAPPY_JAVA_VERSIONS_BYTES: usize = 8;
+/// The block size of snappy-java.
+const SNAPPY_BLOCK_BYTES: usize = 32 << 10;
+/// Below the default of 6, because a consumer waits for the result.
+const GZIP_LEVEL: u32 = 3;
+const ZSTD_LEVEL: i32 = 3;
 
 /// A compression codec of record batches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Codec {
     Gzip = 1,
     Snappy = 2,
@@ -31,7 +37,7 @@ pub(super) enum DecompressError {
 
 impl Codec {
     /// Returns `None` for ID 0, which means no compression.
-    pub(super) fn from_id(id: u8) -> Result<Option<Codec>, RecordsError> {
+    pub fn from_id(id: u8) -> Result<Option<Codec>, RecordsError> {
         match id {
             0 => Ok(None),
             1 => Ok(Some(Codec::Gzip)),
@@ -40,6 +46,37 @@ impl Codec {
             4 => Ok(Some(Codec::Zstd)),
             _ => Err(RecordsError::UnknownCodec(id)),
         }
+    }
+
+    /// Appends `input` in the framing that the Java producer writes, which every consumer reads.
+    pub(super) fn compress(self, input: &[u8], output: &mut Vec<u8>) -> io::Result<()> {
+        match self {
+            Codec::Gzip => {
+                let mut encoder = flate2::write::GzEncoder::new(output, flate2::Compression::new(GZIP_LEVEL));
+                encoder.write_all(input)?;
+                encoder.finish()?;
+            }
+            Codec::Snappy => {
+                output.extend_from_slice(SNAPPY_JAVA_MAGIC);
+                output.extend_from_slice(&[0, 0, 0, 1, 0, 0, 0, 1]);
+                let mut encoder = snap::raw::Encoder::new();
+                for chunk in input.chunks(SNAPPY_BLOCK_BYTES) {
+                    let block = encoder.compress_vec(chunk)?;
+                    output.extend_from_slice(&(block.len() as u32).to_be_bytes());
+                    output.extend_from_slice(&block);
+                }
+            }
+            Codec::Lz4 => {
+                // The blocks are independent by default. Java rejects linked ones.
+                let mut encoder =
+                    FrameEncoder::with_frame_info(FrameInfo::new().block_size(BlockSize::Max64KB), output);
+                encoder.write_all(input)?;
+                encoder.finish()?;
+            }
+            // Unlike a stream, this frame states its size. Several clients guess too low otherwise.
+            Codec::Zstd => output.extend_from_slice(&zstd::bulk::compress(input, ZSTD_LEVEL)?),
+        }
+        Ok(())
     }
 
     pub(super) fn decompress(self, input: &[u8], bytes_max: usize) -> Result<Vec<u8>, RecordsError> {

@@ -15,7 +15,8 @@ pub use batch::{BatchProducer, RecordBatch, RecordBlock};
 pub use codec::Codec;
 pub use record::{Record, RecordHeader, RecordHeaders, Records};
 pub use writer::{
-    BatchWriter, append_commit_marker, append_empty_batch, mark_append_time, set_base_offset, set_leader_epoch,
+    BatchWriter, append_commit_marker, append_empty_batch, compress_batch, mark_append_time, set_base_offset,
+    set_leader_epoch,
 };
 
 /// The size of a batch's header in bytes.

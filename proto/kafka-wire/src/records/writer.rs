@@ -1,9 +1,9 @@
-//! Writes an uncompressed record batch.
+//! Writes a record batch.
 
 use bytes::BytesMut;
 
 use super::batch::{APPEND_TIME_BIT, CONTROL_BIT, TRANSACTIONAL_BIT};
-use super::{BATCH_HEADER_BYTES, BatchProducer, MAGIC, RecordHeader, RecordHeaders, at, varint};
+use super::{BATCH_HEADER_BYTES, BatchProducer, Codec, MAGIC, RecordHeader, RecordHeaders, at, varint};
 
 const NO_PRODUCER: BatchProducer = BatchProducer { id: -1, epoch: -1, base_sequence: -1 };
 const NO_LEADER_EPOCH: i32 = -1;
@@ -34,6 +34,23 @@ pub fn mark_append_time(mut batches: &mut [u8]) {
         batch[at::CRC..at::ATTRIBUTES].copy_from_slice(&crc.to_be_bytes());
         batches = rest;
     }
+}
+
+/// Compresses one finished, uncompressed batch. Returns `None` if that does not make it smaller.
+pub fn compress_batch(batch: &[u8], codec: Codec) -> Option<Vec<u8>> {
+    let (header, records) = batch.split_at_checked(BATCH_HEADER_BYTES)?;
+    let mut compressed = header.to_vec();
+    codec.compress(records, &mut compressed).ok()?;
+    if compressed.len() >= batch.len() {
+        return None;
+    }
+
+    let length = (compressed.len() - at::LEADER_EPOCH) as u32;
+    compressed[at::LENGTH..at::LEADER_EPOCH].copy_from_slice(&length.to_be_bytes());
+    compressed[at::ATTRIBUTES + 1] |= codec as u8;
+    let crc = crc32c::crc32c(&compressed[at::ATTRIBUTES..]);
+    compressed[at::CRC..at::ATTRIBUTES].copy_from_slice(&crc.to_be_bytes());
+    Some(compressed)
 }
 
 /// Replaces the base offset of a finished batch, which its CRC does not cover. Does nothing if `batch` is empty.

@@ -111,6 +111,7 @@ async fn run(
     let reader = RequestReader {
         port,
         identity: Identity::new(port, remote, certified.as_ref(), admitted),
+        codecs: Default::default(),
         sasl: SaslState::Idle,
         producer: ProduceSession::default(),
         binding: binding.clone(),

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use weft_kafka_wire::messages::api_versions::ApiVersionsResponse;
+use weft_kafka_wire::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
 use weft_kafka_wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use weft_kafka_wire::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use weft_kafka_wire::{ApiKey, ErrorCode, Frame, Message, Reader, RequestHeader, encode_response};
@@ -25,6 +25,7 @@ use super::frames::{FrameLimit, FrameReader};
 use super::identity::{Identity, SaslReply, SaslStep};
 use super::memory::reserve;
 use super::responses::{QueuedRequest, Response};
+use crate::codecs::ClientCodecs;
 use crate::context::RequestContext;
 use crate::produce::ProduceSession;
 use crate::sasl::offered_mechanisms;
@@ -60,6 +61,7 @@ pub(super) enum SaslState {
 pub(super) struct RequestReader<'a> {
     pub(super) port: &'a PortState,
     pub(super) identity: Identity<'a>,
+    pub(super) codecs: ClientCodecs,
     pub(super) sasl: SaslState,
     pub(super) producer: ProduceSession,
     pub(super) binding: Arc<ConnectionBinding>,
@@ -120,6 +122,9 @@ impl RequestReader<'_> {
         frontend.metrics.count_request(api);
         match api {
             ApiKey::ApiVersions => {
+                if let Ok(request) = ApiVersionsRequest::decode(&mut body, version) {
+                    self.codecs = ClientCodecs::of_software(&request.client_software_name);
+                }
                 let mut response = crate::transactions::api_versions(&frontend.backends.view.borrow());
                 withhold_id_versions(&mut response, frontend.backends.view.borrow().registry.level());
                 return self.respond(api, encode_response(correlation_id, version, &response)).await;
@@ -147,6 +152,7 @@ impl RequestReader<'_> {
             caller: self.identity.caller.clone(),
             namespace: self.identity.namespace.clone(),
             client_id: Arc::from(header.client_id.unwrap_or_default()),
+            codecs: self.codecs,
             version,
             load_balancer,
             binding: self.binding.clone(),

@@ -1,9 +1,10 @@
-//! Fetch: reads partitions from their shard leaders, converts the batches, and waits for new events.
+//! Fetch: reads partitions from their shard leaders or from a replica in the client's rack, converts the batches, and waits for new events.
 //!
 //! A fetch keeps no state between requests. It alternates between reading all partitions and waiting, until it has `min_bytes`, a
 //! partition has more than fits or has failed, or `max_wait_ms` has elapsed.
 
 mod allocator;
+mod conversions;
 mod partition;
 mod space;
 #[cfg(test)]
@@ -14,7 +15,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
-use weft_broker::forward::READ_BYTES_MAX;
+use weft_broker::forward::{READ_BYTES_MAX, ReadSource};
+use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_events::read_replica::preferred_broker;
 use weft_cluster_registry::access::Resource;
 use weft_kafka_wire::messages::fetch::{FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse};
 use weft_kafka_wire::{ErrorCode, Uuid};
@@ -25,6 +28,7 @@ use weft_telemetry::GaugeGuard;
 
 use crate::context::RequestContext;
 use crate::topic_ids::TopicIdResolver;
+pub(crate) use conversions::ConversionCache;
 use partition::{PartitionFetch, PartitionStatus};
 use space::ResponseSpace;
 use topics::{ResolvedTopic, TopicResolver, UNAVAILABLE, read_error_code};
@@ -51,6 +55,7 @@ struct PendingFetch<'a> {
     /// In the order of the request. Clients rotate that order, so that every partition gets its turn at the response's limit.
     topics: Vec<TopicFetch>,
     space: ResponseSpace,
+    source: ReadSource,
 }
 
 /// Serves a Fetch request. The grant covers the response's records.
@@ -70,7 +75,12 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> (F
     if request.isolation_level == READ_COMMITTED {
         topics.iter_mut().flat_map(|topic| &mut topic.partitions).for_each(|it| it.query.is_committed_only = true);
     }
-    let mut fetch = PendingFetch { context, topics, space: ResponseSpace::new(grant, bytes_max) };
+    // A client without a rack expects the leader's offsets, for example to read up to a record that it has just produced.
+    let source = if request.rack_id.is_empty() { ReadSource::Leader } else { ReadSource::Nearest };
+    if source == ReadSource::Nearest && context.load_balancer.is_none() {
+        redirect(context, &request.rack_id, &mut topics);
+    }
+    let mut fetch = PendingFetch { context, topics, source, space: ResponseSpace::new(grant, bytes_max) };
     loop {
         fetch.read().await;
         if fetch.is_complete(unsigned(request.min_bytes)) || Instant::now() >= deadline {
@@ -121,6 +131,17 @@ async fn resolve(context: &RequestContext, requested: Vec<FetchTopic>) -> Vec<To
     topics
 }
 
+/// Marks the partitions that have an in-sync replica in the client's rack (KIP-392).
+fn redirect(context: &RequestContext, rack: &str, topics: &mut [TopicFetch]) {
+    let view = context.view();
+    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        let id = PartitionId { topic: TopicId(partition.query.topic), index: partition.query.partition };
+        if let Some(broker) = view.shard_of(id).and_then(|shard| preferred_broker(&view, shard, rack)) {
+            partition.prefer(broker);
+        }
+    }
+}
+
 /// Also counts the connection toward the namespace's quota.
 fn authorize(context: &RequestContext, topic: &str) -> Result<(), ErrorCode> {
     let sessions = &context.frontend.backends.sessions;
@@ -144,11 +165,11 @@ impl PendingFetch<'_> {
         let wanted: u64 = queries.iter().map(|query| query.bytes_max).sum();
 
         if let Some(bytes_max) = self.space.reserve_read(wanted.min(READ_BYTES_MAX)) {
-            let reads = frontend.backends.forward.read_batches(&queries, bytes_max).await;
+            let reads = frontend.backends.forward.read_batches(&queries, bytes_max, self.source).await;
             let stored_bytes: usize = reads.iter().flatten().flat_map(|read| &read.batches).map(|it| it.len()).sum();
             for (partition, read) in partitions.iter_mut().zip(reads) {
                 match read {
-                    Ok(read) => partition.collect(read, stored_bytes as u64, &mut self.space).await,
+                    Ok(read) => partition.collect(self.context, read, stored_bytes as u64, &mut self.space).await,
                     Err(error) => partition.fail(read_error_code(&error)),
                 }
             }
@@ -165,7 +186,7 @@ impl PendingFetch<'_> {
     fn is_complete(&self, min_bytes: u64) -> bool {
         let ends_wait = |partition: &PartitionFetch| match partition.status {
             PartitionStatus::AtEnd | PartitionStatus::Unavailable => false,
-            PartitionStatus::Limited => true,
+            PartitionStatus::Limited | PartitionStatus::Redirected(_) => true,
             // Sending the records releases their memory.
             PartitionStatus::OutOfMemory => self.space.bytes() > 0,
             // A client would repeat the request at once, for example while it is over its connection quota.
@@ -181,7 +202,7 @@ impl PendingFetch<'_> {
         let needs_retry = self.partitions().any(|it| it.status != PartitionStatus::AtEnd && !it.has_failed());
         tokio::select! {
             biased;
-            () = self.context.frontend.backends.forward.wait_for_events(&queries) => {}
+            () = self.context.frontend.backends.forward.wait_for_events(&queries, self.source) => {}
             () = sleep(RETRY_INTERVAL), if needs_retry => {}
         }
     }

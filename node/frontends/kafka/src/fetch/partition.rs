@@ -6,14 +6,14 @@ use weft_cluster_base::kafka_offsets::KafkaNumbering;
 use weft_cluster_events::key_index::is_retention_batch;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::fetch::{FetchPartition, PartitionData};
-use weft_kafka_wire::records::{
-    append_commit_marker, append_empty_batch, mark_append_time, set_base_offset, set_leader_epoch,
-};
+use weft_kafka_wire::records::{append_commit_marker, append_empty_batch, set_base_offset, set_leader_epoch};
 use weft_proto::internal::v1::{PartitionQuery, PartitionRead};
 
+use super::conversions::{self, BatchForm};
 use super::space::ResponseSpace;
 use super::topics::{ResolvedTopic, UNAVAILABLE};
-use crate::convert::append_record_batch;
+use crate::codecs::TopicCompression;
+use crate::context::RequestContext;
 
 /// Bytes to convert before other connections on the same thread get a turn.
 const YIELD_BYTES: usize = 256 << 10;
@@ -29,6 +29,8 @@ pub(super) enum PartitionStatus {
     Unavailable,
     /// The memory budget cannot take the next batch.
     OutOfMemory,
+    /// The client is to fetch from the broker with this ID.
+    Redirected(u32),
     /// Waiting would not help.
     Failed(ErrorCode),
 }
@@ -43,6 +45,9 @@ pub(super) struct PartitionFetch {
     stable_offset: u64,
     records: BytesMut,
     uses_append_time: bool,
+    compression: TopicCompression,
+    /// The broker in the client's rack, if it should serve the partition.
+    preferred_broker: Option<u32>,
     /// Translates the offsets above, which are Weft's, for the response.
     numbering: KafkaNumbering,
     has_epochs: bool,
@@ -79,7 +84,16 @@ impl PartitionFetch {
             stable_offset: 0,
             records: BytesMut::new(),
             uses_append_time: topic.is_ok_and(|topic| topic.uses_append_time),
+            compression: topic.map(|topic| topic.compression).unwrap_or_default(),
+            preferred_broker: None,
         }
+    }
+
+    /// Sends the client to another broker, once a read has shown that its offset is in range. Clients return to the leader after an
+    /// out-of-range error, and would otherwise be sent back for ever.
+    pub(super) fn prefer(&mut self, broker: u32) {
+        self.preferred_broker = Some(broker);
+        self.query.bytes_max = 0;
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -97,15 +111,25 @@ impl PartitionFetch {
     }
 
     /// Converts as much of a read as the limits allow. `stored_bytes` is the size of all reads that are held meanwhile.
-    pub(super) async fn collect(&mut self, read: PartitionRead, stored_bytes: u64, space: &mut ResponseSpace) {
+    pub(super) async fn collect(
+        &mut self,
+        context: &RequestContext,
+        read: PartitionRead,
+        stored_bytes: u64,
+        space: &mut ResponseSpace,
+    ) {
         if read.is_out_of_range {
             return self.fail(ErrorCode::OFFSET_OUT_OF_RANGE);
         }
         self.start_offset = read.start_offset;
         self.end_offset = read.end_offset;
         self.stable_offset = read.stable_offset.unwrap_or(read.end_offset);
+        if let Some(broker) = self.preferred_broker {
+            self.status = PartitionStatus::Redirected(broker);
+            return;
+        }
         let readable_end = if self.query.is_committed_only { self.stable_offset } else { self.end_offset };
-        self.status = match self.convert(read, stored_bytes, space).await {
+        self.status = match self.convert(context, read, stored_bytes, space).await {
             Ok(()) if self.query.offset < readable_end => PartitionStatus::Limited,
             Ok(()) => PartitionStatus::AtEnd,
             Err(status) => status,
@@ -114,14 +138,18 @@ impl PartitionFetch {
 
     async fn convert(
         &mut self,
+        context: &RequestContext,
         read: PartitionRead,
         stored_bytes: u64,
         space: &mut ResponseSpace,
     ) -> Result<(), PartitionStatus> {
         let batches: Result<Vec<_>, _> = read.batches.into_iter().map(Batch::parse).collect();
         let batches = batches.map_err(|error| self.unreadable(&error))?;
-        let mut expected_bytes: usize = batches.iter().map(Batch::plain_len).sum();
-        let mut yielded_at = self.records.len();
+        let codecs = context.codecs.in_version(context.version);
+        let compression = self.compression;
+        let uncompressed = batches.iter().filter(|batch| compression.fetched(batch, codecs).is_none());
+        let mut expected_bytes: usize = uncompressed.map(Batch::plain_len).sum();
+        let mut turn_bytes = 0;
 
         for batch in batches {
             // Kafka's retention writes no tombstones, and a sink would delete its own copies of those keys.
@@ -132,24 +160,27 @@ impl PartitionFetch {
             if !space.fits(batch.plain_len() as u64, self.query.bytes_max) {
                 return Err(PartitionStatus::Limited);
             }
-            if !space.reserve_conversion(&batch, stored_bytes) {
+            let form = BatchForm {
+                from_offset: self.query.offset.max(batch.header().base_offset),
+                codec: compression.fetched(&batch, codecs),
+                // A batch with several times is from another protocol, or older than the setting. Marking it would change them.
+                has_append_time: self.uses_append_time && batch.header().min_time_ms == batch.header().max_time_ms,
+            };
+            if !space.reserve_conversion(&batch, form.codec.is_some(), stored_bytes) {
                 return Err(PartitionStatus::OutOfMemory);
             }
             self.records.reserve(std::mem::take(&mut expected_bytes));
             let before = self.records.len();
-            if let Err(error) = append_record_batch(&batch, self.query.offset, &mut self.records) {
+            if let Err(error) = conversions::append(&context.frontend, &batch, form, &mut self.records).await {
                 self.records.truncate(before);
                 return Err(self.unreadable(&error));
             }
-            let base_offset = self.numbering.to_kafka(self.query.offset.max(batch.header().base_offset));
+            let base_offset = self.numbering.to_kafka(form.from_offset);
             set_base_offset(&mut self.records[before..], base_offset.cast_signed());
-            // A batch with several times is from another protocol, or older than the setting. Marking it would change them.
-            if self.uses_append_time && batch.header().min_time_ms == batch.header().max_time_ms {
-                mark_append_time(&mut self.records[before..]);
-            }
             self.accept(before, batch.header().end_offset(), space)?;
-            if self.records.len() - yielded_at >= YIELD_BYTES {
-                yielded_at = self.records.len();
+            turn_bytes += batch.plain_len();
+            if turn_bytes >= YIELD_BYTES {
+                turn_bytes = 0;
                 tokio::task::yield_now().await;
             }
         }
@@ -203,7 +234,7 @@ impl PartitionFetch {
         let error_code = match self.status {
             // The client meets the error with its next request, if it persists.
             _ if !self.records.is_empty() => ErrorCode::NONE,
-            PartitionStatus::AtEnd | PartitionStatus::Limited => ErrorCode::NONE,
+            PartitionStatus::AtEnd | PartitionStatus::Limited | PartitionStatus::Redirected(_) => ErrorCode::NONE,
             PartitionStatus::Unavailable | PartitionStatus::OutOfMemory => UNAVAILABLE,
             PartitionStatus::Failed(code) => code,
         };
@@ -217,6 +248,10 @@ impl PartitionFetch {
             // No aborted transactions are listed, because a `read_committed` response does not have their records.
             last_stable_offset: offset(self.stable_offset),
             log_start_offset: offset(self.start_offset),
+            preferred_read_replica: match self.status {
+                PartitionStatus::Redirected(broker) => broker.cast_signed(),
+                _ => -1,
+            },
             records: Some(self.records.freeze()),
             ..PartitionData::default()
         }

@@ -52,9 +52,10 @@ impl ResponseSpace {
     }
 
     /// Reserves memory to convert a batch while `stored_bytes` of batches are held. Returns whether it is available.
-    pub(super) fn reserve_conversion(&mut self, batch: &Batch, stored_bytes: u64) -> bool {
+    pub(super) fn reserve_conversion(&mut self, batch: &Batch, is_compressing: bool, stored_bytes: u64) -> bool {
         let plain = batch.plain_len() as u64;
-        let decompressed = if batch.plain_len() == batch.bytes().len() { 0 } else { plain };
+        // The compressed records take the place of the decompressed batch.
+        let decompressed = if batch.plain_len() == batch.bytes().len() && !is_compressing { 0 } else { plain };
         let converted = plain + u64::from(batch.count()) * EVENT_GROWTH_BYTES_MAX;
         let peak = self.bytes + stored_bytes + decompressed + converted;
         peak <= self.grant.bytes() || self.grant.resize(peak)

@@ -1,5 +1,6 @@
 //! Fetch and ListOffsets against a single-node cluster.
 
+mod compression;
 mod limits;
 mod offsets;
 mod waiting;
@@ -121,7 +122,7 @@ fn offsets(partition: &PartitionData) -> Vec<i64> {
     let mut bytes = partition.records.as_deref().unwrap();
     let mut offsets = Vec::new();
     while !bytes.is_empty() {
-        let block = RecordBatch::read(&mut bytes).unwrap().decompress(usize::MAX).unwrap();
+        let block = RecordBatch::read(&mut bytes).unwrap().decompress(weft_batch::BATCH_BYTES_MAX).unwrap();
         offsets.extend(block.records().map(|record| record.unwrap().offset));
     }
     offsets
@@ -212,7 +213,9 @@ async fn an_empty_batch_spans_a_gap_at_the_end() {
     let mut partition =
         PartitionFetch::new(topic.as_ref().map_err(|code| *code), &request(&[(0, 4)]).topics[0].partitions[0], true);
     let mut space = ResponseSpace::new(context.frontend.backends.memory.grant(), 1 << 20);
-    partition.collect(PartitionRead { end_offset: 9, next_offset: 9, ..PartitionRead::default() }, 0, &mut space).await;
+    partition
+        .collect(&context, PartitionRead { end_offset: 9, next_offset: 9, ..PartitionRead::default() }, 0, &mut space)
+        .await;
 
     let records = partition.into_response().records.unwrap();
     let batch = RecordBatch::read(&mut &records[..]).unwrap();

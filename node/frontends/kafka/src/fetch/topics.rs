@@ -9,6 +9,7 @@ use weft_proto::internal::v1::{PartitionQuery, TopicRecord};
 use weft_proto::v1::{Error, OffsetHistory};
 
 use crate::admin::uses_append_time;
+use crate::codecs::TopicCompression;
 use crate::context::RequestContext;
 use crate::errors::kafka_code;
 
@@ -30,6 +31,7 @@ pub(crate) struct ResolvedTopic {
     partitions: u32,
     histories: Vec<OffsetHistory>,
     pub(super) uses_append_time: bool,
+    pub(super) compression: TopicCompression,
 }
 
 impl TopicResolver<'_> {
@@ -60,6 +62,7 @@ impl From<&TopicRecord> for ResolvedTopic {
             partitions: topic.partitions,
             histories: topic.histories.clone(),
             uses_append_time: uses_append_time(topic),
+            compression: TopicCompression::of(topic),
         }
     }
 }

@@ -1,13 +1,15 @@
 //! Checks one record batch of a Produce request, and packs it within the memory budget.
 
 use bytes::Bytes;
-use weft_batch::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, Compression, Producer};
+use weft_batch::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, Batch, Producer};
 use weft_broker::sessions::{BatchMemory, BatchPipeline};
+use weft_cluster_base::Feature;
 use weft_kafka_wire::ErrorCode;
-use weft_kafka_wire::records::{BatchProducer, RecordBatch, RecordsError};
+use weft_kafka_wire::records::{BatchProducer, Codec, RecordBatch, RecordsError};
 use weft_proto::internal::v1::TopicRecord;
 
 use super::errors::ProduceError;
+use crate::codecs::TopicCompression;
 use crate::convert::{PackError, PackOptions, pack_records};
 
 /// The compression ratio that the first attempt to pack a batch allows for.
@@ -85,10 +87,8 @@ impl<'a> ProducedBatch<'a> {
             return Err(ProduceError::new(ErrorCode::MESSAGE_TOO_LARGE, message));
         }
         let is_compressed = self.records.codec.is_some();
-        let compression = match pipeline.compression() {
-            Compression::None if is_compressed => Compression::Lz4,
-            configured => configured,
-        };
+        let is_compact = level >= Feature::ZstdBatches.level();
+        let compression = TopicCompression::of(topic).stored(self.records.codec, pipeline.compression(), is_compact);
         // Headers may be stored twice: as a map and as a raw list.
         let ratio = if is_compressed { EXPECTED_RATIO } else { 2 };
         let expected_bytes = self.records.payload.len() * ratio + count * RECORD_GROWTH_BYTES;
@@ -104,6 +104,10 @@ impl<'a> ProducedBatch<'a> {
             match packed {
                 Ok(packed) => {
                     let violations = pipeline.schema_violations(topic, &packed).await;
+                    let packed = match self.records.codec.filter(|_| is_compact) {
+                        Some(codec) => with_origin(packed, codec),
+                        None => packed,
+                    };
                     return ProduceError::of_records(violations).map_or(Ok((packed, memory)), Err);
                 }
                 Err(PackError::TooLarge) if bytes_max < BATCH_BYTES_MAX => bytes_max = BATCH_BYTES_MAX,
@@ -122,6 +126,11 @@ impl<'a> ProducedBatch<'a> {
             }
         }
     }
+}
+
+/// Records the producer's codec, which needs the compact table.
+fn with_origin(packed: Bytes, codec: Codec) -> Bytes {
+    Batch::parse(packed.clone()).map_or(packed, |batch| batch.with_compact_table(codec as u8).bytes().clone())
 }
 
 fn to_producer(producer: BatchProducer) -> Option<Producer> {
