@@ -61,7 +61,6 @@ mod stalls;
 mod state_gauges;
 mod tickets;
 mod timer;
-mod topic_metrics;
 mod truncation;
 
 mod backlog;

@@ -22,6 +22,7 @@ mod log_targets;
 mod process;
 mod resource;
 mod span_queue;
+pub mod topic_metrics;
 mod trace;
 mod version;
 
