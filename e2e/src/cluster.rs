@@ -24,6 +24,8 @@ pub const SMALL_DATA_DIRS: [(&str, &str); 2] =
 
 /// Gives each node a Kafka listener, as does any other `WEFT_KAFKA__` variable.
 pub const KAFKA_LISTENER: (&str, &str) = ("WEFT_KAFKA__NAMESPACE", "default");
+/// A wrapper that derives a node's zone from its name, which is the fourth word of its command line.
+pub const WITH_ZONE: [&str; 4] = ["sh", "-c", r#"exec "$@" --zone "zone-$((${4#n} % 3))""#, "sh"];
 
 /// The node processes and their directories. Dropping it kills the nodes, and removes the directories unless `keep` was
 /// called.

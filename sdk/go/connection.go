@@ -117,8 +117,8 @@ func explainDialError(failure *Error) *Error {
 	return failure
 }
 
-// monitor passes on member lists until the node fails, drains or goes silent, and returns the reason.
-func (c *connection) monitor(onMembers func([]*weftv1.Member)) *Error {
+// monitor passes on member lists until the node fails, drains, goes silent or should be left, and returns the reason.
+func (c *connection) monitor(onMembers func([]*weftv1.Member), shouldLeave func(address string) bool) *Error {
 	var silentTicks atomic.Int32
 	ended := make(chan *Error, 1)
 	go func() {
@@ -131,6 +131,11 @@ func (c *connection) monitor(onMembers func([]*weftv1.Member)) *Error {
 			silentTicks.Store(0)
 			if !response.Heartbeat {
 				onMembers(response.Members)
+			}
+			if shouldLeave(c.address) {
+				c.cancel()
+				ended <- errOtherZone
+				return
 			}
 		}
 	}()

@@ -38,6 +38,7 @@ type connector struct {
 	learned []string
 	// learnedDown has the members that are suspect or down. They may be the first to return.
 	learnedDown []string
+	zone        zonePreference
 }
 
 func startConnector(ctx context.Context, config *clientConfig, token *tokenSource, metrics *clientMetrics) *connector {
@@ -131,7 +132,7 @@ func (m *connector) serve(conn *connection, isFirst bool) {
 	m.state.set(StateConnected, nil)
 	m.setState(conn, nil)
 
-	reason := conn.monitor(m.learn)
+	reason := conn.monitor(m.learn, m.shouldLeave)
 	m.setState(nil, nil)
 	close(conn.retired)
 	m.metrics.disconnected()
@@ -163,6 +164,10 @@ func (m *connector) tryNodes(lost *connection, timeout time.Duration) (*connecti
 			conn, members, failure := m.dial(dialer, timeout)
 			if failure == nil {
 				m.learn(members)
+				if m.shouldLeave(address) {
+					conn.close()
+					return m.tryNodes(lost, timeout)
+				}
 				return conn, nil
 			}
 			failures = append(failures, dialFailure{failure, slices.Contains(m.config.seeds, address)})
@@ -209,11 +214,11 @@ func explainRound(failures []dialFailure, hasConnected bool) *Error {
 }
 
 // candidates lists the seeds and then the learned members, each in random order, which spreads clients over the
-// nodes. The node that failed last goes to the end.
+// nodes. Nodes in the client's zone go to the front, and the node that failed last to the end.
 func (m *connector) candidates(lost *connection) []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	addresses := slices.Concat(shuffled(m.config.seeds), shuffled(m.learned), shuffled(m.learnedDown))
+	addresses := m.zone.order(slices.Concat(shuffled(m.config.seeds), shuffled(m.learned), shuffled(m.learnedDown)))
 	if lost == nil {
 		return addresses
 	}
@@ -226,6 +231,12 @@ func (m *connector) isRecoverable(failure *Error) bool {
 		return m.config.credentialsCanChange()
 	}
 	return failure.Retry != RetryNever || failure.isFromConnector
+}
+
+func (m *connector) shouldLeave(address string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.zone.shouldLeave(address)
 }
 
 func (m *connector) learn(members []*weftv1.Member) {
@@ -247,6 +258,7 @@ func (m *connector) learn(members []*weftv1.Member) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.zone.learn(m.config.zone, members)
 	m.learned = alive[:min(len(alive), learnedMembersMax)]
 	m.learnedDown = down[:min(len(down), learnedMembersMax-len(m.learned))]
 }

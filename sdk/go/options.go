@@ -21,6 +21,7 @@ type Option func(*clientConfig)
 type clientConfig struct {
 	servers        []string
 	seedsOnly      bool
+	zone           string
 	namespace      string
 	token          string
 	tokenFile      string
@@ -49,6 +50,10 @@ func WithServers(addresses ...string) Option {
 
 // WithSeedsOnly disables member discovery. Use it if the addresses that nodes advertise are unreachable.
 func WithSeedsOnly() Option { return func(c *clientConfig) { c.seedsOnly = true } }
+
+// WithZone prefers the nodes in a zone, so that reads do not cross zones. It has no effect with [WithSeedsOnly].
+// Defaults to WEFT_ZONE.
+func WithZone(zone string) Option { return func(c *clientConfig) { c.zone = zone } }
 
 // WithNamespace sets the namespace of topics and services. Defaults to "default".
 func WithNamespace(name string) Option { return func(c *clientConfig) { c.namespace = name } }
@@ -107,6 +112,7 @@ func WithDialOptions(options ...grpc.DialOption) Option {
 
 func newClientConfig(options []Option) (*clientConfig, *Error) {
 	config := &clientConfig{
+		zone:           os.Getenv("WEFT_ZONE"),
 		token:          os.Getenv("WEFT_TOKEN"),
 		tokenFile:      os.Getenv("WEFT_TOKEN_FILE"),
 		caFile:         os.Getenv("WEFT_TLS_CA"),

@@ -5,14 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, WITH_ZONE, weft};
 use weft_sdk::{Client, Shard};
 
 use super::eventually;
 use super::load::Load;
 
-/// Derives a node's zone from its name, which is the fourth word of its command line.
-const WITH_ZONE: [&str; 4] = ["sh", "-c", r#"exec "$@" --zone "zone-$((${4#n} % 3))""#, "sh"];
 const LOST_ZONE: [usize; 3] = [2, 5, 8];
 const PARTITIONS: u32 = 64;
 const SETTINGS: [(&str, &str); 4] = [

@@ -17,6 +17,7 @@ mod recovery;
 mod relay;
 mod services;
 mod topics;
+mod zones;
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,7 @@ use anyhow::{Context, Result};
 use futures::future::join_all;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, weft};
+use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS, WITH_ZONE, weft};
 use weft_sdk::{Client, Token};
 
 use self::driver::{Driver, DriverClient, Language};
@@ -63,6 +64,8 @@ enum Part {
     DeadLetters,
     /// Implies `--nginx`.
     Proxies,
+    /// Runs only if it is selected, and without nginx.
+    Zones,
     LostResponse,
     Kill,
     Pause,
@@ -195,7 +198,7 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         ("WEFT_API__TLS__CLIENT_OPTIONAL", "true"),
         ("WEFT_API__TLS__PLAIN", "true"),
     ];
-    let cluster = Cluster::start_with(3, &[&variables[..], &SMALL_DATA_DIRS].concat()).await?;
+    let cluster = Cluster::start_wrapped(3, &[&variables[..], &SMALL_DATA_DIRS].concat(), &WITH_ZONE).await?;
 
     let nodes = cluster.addresses();
     let admin = Client::builder().servers(nodes.iter().rev()).token(Token::read(&token_file)?).connect().await?;
@@ -290,6 +293,9 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
         suite.each("members", report, proxies::lost_member_stream).await;
         suite.each("silent", report, proxies::silent_streams).await;
         suite.each("retired", report, proxies::retired_connections).await;
+    }
+    if args.only.contains(&Part::Zones) {
+        zones::check(suite, cluster, report).await.context("zones")?;
     }
     let faults = [
         (Part::LostResponse, Fault::LostResponse),

@@ -130,6 +130,7 @@ async fn connect(command: Command, changes: StateChanges) -> Result<Client> {
     if command.compression {
         builder = builder.compression(Compression::Lz4);
     }
+    builder = builder.zone(&command.zone);
     if command.seeds_only {
         builder = builder.seeds_only();
     }

@@ -67,6 +67,7 @@ class Driver:
             command.get("servers"),
             compression="gzip" if command.get("compression") else "none",
             on_state_change=lambda state, _: changes.append(state),
+            **present(command, "zone"),
             **present(command, "seeds_only", "token", "token_file", "namespace", "tls_ca", "tls_cert", "tls_key"),
         )
         self.state_changes[name] = changes

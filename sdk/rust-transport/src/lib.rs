@@ -1,13 +1,16 @@
 //! The Rust SDK's wrappers of sockets and HTTP/2 bodies, and its rotation of addresses. They know none of Weft's messages.
 //! Applications use `weft-sdk`.
 
+mod causes;
 mod greeting;
 mod liveness;
 mod nodes;
 mod peeked_body;
 mod stream_monitor;
 mod tcp;
+mod zone;
 
+pub use causes::{chain, is_refused_stream, root_cause, transport_message};
 pub use greeting::{Greeting, GreetingReader};
 pub use liveness::{Liveness, WatchedIo};
 pub use nodes::Nodes;

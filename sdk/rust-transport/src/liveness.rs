@@ -18,6 +18,7 @@ pub struct Liveness {
     has_heartbeats: AtomicBool,
     has_received: AtomicBool,
     is_aborted: AtomicBool,
+    is_retired: AtomicBool,
     waker: AtomicWaker,
 }
 
@@ -42,6 +43,16 @@ impl Liveness {
     /// Any bytes count, because on a slow network a heartbeat can wait behind a large event.
     pub fn take_activity(&self) -> bool {
         self.has_received.swap(false, Ordering::Relaxed)
+    }
+
+    /// Records that the client has moved to a nearer node. The channel's calls continue.
+    pub fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether streams that can resume elsewhere should do so.
+    pub fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Relaxed)
     }
 
     /// Fails the socket, and every later one of this channel.

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use weft_common::rng::SeededRng;
 
+use crate::zone::ZonePreference;
+
 /// At most this many learned addresses are kept.
 const LEARNED_MAX: usize = 256;
 
@@ -18,17 +20,58 @@ pub struct Nodes {
     next: usize,
     /// How many were tried since the last success.
     tried: usize,
+    zone: String,
+    preference: ZonePreference,
+    /// Addresses in the zone, which are tried before the rotation continues.
+    first_choices: Vec<String>,
 }
 
 impl Nodes {
     /// `seeds` must not be empty. With `seeds_only`, no address is learned.
     pub fn new(mut seeds: Vec<String>, seeds_only: bool, mut rng: Option<SeededRng>) -> Nodes {
         shuffle(&mut seeds, &mut rng);
-        Nodes { seeds, learned: Vec::new(), seeds_only, rng, next: 0, tried: 0 }
+        Nodes {
+            seeds,
+            learned: Vec::new(),
+            seeds_only,
+            rng,
+            next: 0,
+            tried: 0,
+            zone: String::new(),
+            preference: ZonePreference::default(),
+            first_choices: Vec::new(),
+        }
+    }
+
+    /// Prefers the nodes in `zone`, unless it is empty.
+    pub fn in_zone(self, zone: String) -> Nodes {
+        Nodes { zone, ..self }
+    }
+
+    /// Whether the nodes of a zone are preferred.
+    pub fn has_zone(&self) -> bool {
+        !self.zone.is_empty() && !self.seeds_only
+    }
+
+    /// Replaces the live nodes, each given by its zone and address.
+    pub fn learn_zones<'a>(&mut self, live: impl Iterator<Item = (&'a String, &'a String)>, rng: &mut SeededRng) {
+        let near = live.filter(|(zone, address)| self.has_zone() && **zone == self.zone && !address.is_empty());
+        let mut addresses: Vec<String> = near.take(LEARNED_MAX).map(|(_, address)| address.clone()).collect();
+        addresses.sort_by_cached_key(|_| rng.draw());
+        self.preference.addresses = addresses;
+    }
+
+    /// Counts a message of the member stream from `address`, and returns whether to leave that node for the client's zone.
+    pub fn should_leave(&mut self, address: &str) -> bool {
+        self.first_choices = self.preference.first_choices(address);
+        self.preference.should_leave(address)
     }
 
     /// Returns the address to try next.
     pub fn next_address(&mut self) -> String {
+        if let Some(address) = self.first_choices.pop() {
+            return address;
+        }
         let count = self.seeds.len() + self.learned.len();
         let index = self.next % count;
         self.next = index + 1;

@@ -19,6 +19,7 @@ impl Builder {
     /// Returns a builder with the settings in the environment. Empty variables are ignored.
     ///
     /// - `WEFT_SERVER`: comma-separated node addresses, which are [shuffled](Builder::shuffle). Defaults to `127.0.0.1:7400`.
+    /// - `WEFT_ZONE`: the client's [zone](Builder::zone).
     /// - `WEFT_TOKEN`, or else `WEFT_TOKEN_FILE`, which is [followed](Token::follow).
     /// - `WEFT_TLS_CA`, `WEFT_TLS_CERT` and `WEFT_TLS_KEY`: paths of PEM files.
     ///
@@ -30,6 +31,7 @@ impl Builder {
         let servers = variable("WEFT_SERVER").unwrap_or_else(|| SERVER_DEFAULT.to_owned());
         let mut builder =
             Client::builder().shuffle().servers(servers.split(',').filter(|server| !server.trim().is_empty()));
+        builder = builder.zone(variable("WEFT_ZONE").unwrap_or_default());
 
         if let Some(token) = variable("WEFT_TOKEN") {
             builder = builder.token(Token::new(&token)?);

@@ -10,7 +10,7 @@ use weft_common::Backoff;
 use weft_common::rng::SeededRng;
 use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::{Member, MemberState, WatchMembersRequest, WatchMembersResponse};
-use weft_sdk_transport::Nodes;
+use weft_sdk_transport::{Liveness, Nodes};
 
 use crate::connect::{self, Connector, Timing};
 use crate::connection_state::StateReporter;
@@ -113,8 +113,9 @@ impl ConnectionManager {
     async fn run(mut self) {
         while !self.failed.is_closed() {
             let address = self.nodes.next_address();
-            let error = match self.connect(&address).await {
-                Ok((channel, watch)) => match self.hold(address, channel, watch).await {
+            let error = match self.connect_in_zone(&address).await {
+                Ok(None) => continue,
+                Ok(Some((channel, watch))) => match self.hold(address, channel, watch).await {
                     Error::Closed => return,
                     error => {
                         self.publish.send_replace(Link::Down(Some(error.clone())));
@@ -151,6 +152,33 @@ impl ConnectionManager {
         });
         self.refused = true;
         tokio::time::sleep(pause).await;
+    }
+
+    /// Returns `None` if the node has named another that is in the client's zone.
+    async fn connect_in_zone(&mut self, address: &str) -> Result<Option<(Channel, Watch)>, Error> {
+        let (channel, mut watch) = self.connect(address).await?;
+        if self.nodes.has_zone()
+            && let Ok(Ok(Some(update))) = tokio::time::timeout(self.timeout.connect, next(&mut watch)).await
+        {
+            self.learn(&update, &channel.liveness);
+            self.nodes.reset_round();
+            if self.nodes.should_leave(address) {
+                return Ok(None);
+            }
+        }
+        Ok(Some((channel, watch)))
+    }
+
+    fn learn(&mut self, update: &WatchMembersResponse, liveness: &Liveness) {
+        if update.heartbeat {
+            return;
+        }
+        if update.heartbeat_ms > 0 {
+            liveness.expect_heartbeats();
+        }
+        self.nodes.learn(client_addresses(&update.members));
+        let live = update.members.iter().filter(|member| member.state() == MemberState::Alive);
+        self.nodes.learn_zones(live.map(|member| (&member.zone, &member.client_address)), &mut self.rng);
     }
 
     /// Connects and waits for the response to one request, because a hung process still accepts connections.
@@ -213,12 +241,12 @@ impl ConnectionManager {
                     None => return Error::Closed,
                 },
                 members = next(&mut watch) => match members {
-                    Ok(Some(update)) if update.heartbeat => {}
                     Ok(Some(update)) => {
-                        if update.heartbeat_ms > 0 {
-                            liveness.expect_heartbeats();
+                        self.learn(&update, &liveness);
+                        if self.nodes.should_leave(&address) {
+                            liveness.retire();
+                            return Error::Lost(format!("{address}: the client is returning to its zone").into());
                         }
-                        self.nodes.learn(client_addresses(&update.members));
                     }
                     Ok(None) => return Error::Lost(format!("{address}: the node is closing the connection").into()),
                     Err(status) => return Error::Lost(format!("{address}: {}", Error::from(status).cause()).into()),

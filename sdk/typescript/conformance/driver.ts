@@ -28,11 +28,11 @@ function failIfRequested({ attempt, headers }: Delivery): void {
 }
 
 async function connectClient(command: Command): Promise<void> {
-    const { servers, seeds_only: seedsOnly, token, token_file: tokenFile, namespace } = command;
+    const { servers, seeds_only: seedsOnly, zone, token, token_file: tokenFile, namespace } = command;
     const { tls_ca: ca, tls_cert: cert, tls_key: key } = command;
     const changes: ConnectionState[] = [];
     const client = await connect({
-        ...{ servers, seedsOnly, token, tokenFile, namespace },
+        ...{ servers, seedsOnly, zone, token, tokenFile, namespace },
         tls: ca ? { ca, cert, key } : undefined,
         compression: command.compression ? "gzip" : "none",
         onStateChange: (state) => changes.push(state),

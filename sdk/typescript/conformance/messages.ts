@@ -27,6 +27,7 @@ export interface Command {
     client: string;
     servers?: string[];
     seeds_only?: boolean;
+    zone?: string;
     token?: string;
     token_file?: string;
     namespace?: string;

@@ -140,6 +140,7 @@ func (d *driver) execute(ctx context.Context, cmd *command) (object, error) {
 
 func (d *driver) connect(ctx context.Context, cmd *command) error {
 	options := []weft.Option{weft.WithServers(cmd.Servers...), weft.WithNamespace(cmd.Namespace)}
+	options = append(options, weft.WithZone(cmd.Zone))
 	if cmd.SeedsOnly {
 		options = append(options, weft.WithSeedsOnly())
 	}

@@ -18,6 +18,7 @@ type command struct {
 	Target int64
 
 	Servers     []string
+	Zone        string
 	SeedsOnly   bool `json:"seeds_only"`
 	Token       string
 	TokenFile   string `json:"token_file"`

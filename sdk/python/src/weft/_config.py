@@ -27,6 +27,8 @@ class ConnectOptions(TypedDict, total=False):
     """The namespace of all topics and services. Defaults to "default"."""
     seeds_only: bool
     """Uses only the given servers, for clients that cannot reach the addresses that nodes advertise."""
+    zone: str | None
+    """Prefers the nodes in this zone, unless `seeds_only` is set. Defaults to WEFT_ZONE."""
     token: str | None
     """The authentication token. Defaults to WEFT_TOKEN."""
     token_file: str | os.PathLike[str] | None
@@ -81,6 +83,8 @@ class Config:
             raise invalid("servers is empty: pass at least one host:port")
         self.seeds = list(dict.fromkeys(address for address, _ in parsed))
         self.seeds_only = options.get("seeds_only", False)
+        zone = options.get("zone")
+        self.zone = os.environ.get("WEFT_ZONE", "") if zone is None else zone
         self.timeout = positive("timeout", options.get("timeout", 10.0))
         self.tls = _tls_source({tls for _, tls in parsed}, options)
         self.compresses = is_compressed(options.get("compression", "none"))

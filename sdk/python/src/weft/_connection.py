@@ -18,6 +18,7 @@ from ._node import Node, Response, Stream
 from ._tasks import Signal, backoff, log, spawn, wait_for
 from ._token import Metadata
 from ._transport.dial import Endpoint, resolve
+from ._zone import ZonePreference
 from .v1 import cluster_pb2
 
 HEARTBEAT_MS = 500
@@ -43,6 +44,7 @@ class Connection:
         # The error of the last round of attempts, if waiting calls fail with it. Each round has its own object.
         self._rejection: WeftError | None = None
         self._members: list[str] = []
+        self._zone = ZonePreference()
         self._failed: Endpoint | None = None
         self._open_nodes: list[Node] = []
         self._member_stream: MemberStream | None = None
@@ -147,7 +149,8 @@ class Connection:
     async def _try_nodes(self, timeout: float) -> bool:
         """Follows the first node that responds until it fails. Returns whether that took over a second."""
         seeds = random.sample(self.config.seeds, len(self.config.seeds))
-        addresses = list(dict.fromkeys(seeds + random.sample(self._members, len(self._members))))
+        members = random.sample(self._members, len(self._members))
+        addresses = list(dict.fromkeys(self._zone.first_choices() + seeds + members))
         addresses.sort(key=lambda address: self._failed is not None and address == self._failed.address)
         errors = []
         for address in addresses:
@@ -164,6 +167,9 @@ class Connection:
                     self.last_error = error
                     errors.append(error)
                     continue
+                if self._zone.should_leave(address):
+                    stream.node.close()
+                    return await self._try_nodes(timeout)
                 connected_at = time.monotonic()
                 await self._follow(stream)
                 return time.monotonic() - connected_at > 1.0
@@ -220,6 +226,8 @@ class Connection:
             while True:
                 self._silent_ticks = 0
                 self._learn(await stream.read())
+                if self._zone.should_leave(node.address):
+                    stream.call.end(unreachable("the client is returning to its zone"))
         except WeftError as error:
             self.node = None
             self.last_error = error
@@ -246,11 +254,15 @@ class Connection:
         if response.heartbeat or self.config.seeds_only:
             return
         self._members = []
+        self._zone.addresses = []
         for member in response.members[:MEMBERS_MAX]:
             try:
                 self._members.append(parse_address(member.client_address)[0])
             except WeftError as error:
                 log.debug("ignoring the member %r: %s", member.name, error)
+                continue
+            if self.config.zone and member.zone == self.config.zone and member.state == cluster_pb2.MEMBER_STATE_ALIVE:
+                self._zone.addresses.append(self._members[-1])
 
     def _disconnect(self) -> None:
         self.node = None

@@ -25,6 +25,7 @@ pub struct Builder {
     servers: Vec<String>,
     seeds_only: bool,
     shuffle: bool,
+    zone: String,
     namespace: String,
     connector: Connector,
     tls: Tls,
@@ -45,6 +46,7 @@ impl Builder {
             servers: Vec::new(),
             seeds_only: false,
             shuffle: false,
+            zone: String::new(),
             namespace: "default".into(),
             connector: Connector::tcp(),
             tls: Tls::default(),
@@ -78,6 +80,12 @@ impl Builder {
     /// Connects only to the given servers, never to discovered nodes. Use it behind a load balancer or port forwarding.
     pub fn seeds_only(mut self) -> Self {
         self.seeds_only = true;
+        self
+    }
+
+    /// Prefers the nodes in this zone, so that reads do not cross zones. It has no effect with [`Builder::seeds_only`].
+    pub fn zone(mut self, zone: impl Into<String>) -> Self {
+        self.zone = zone.into();
         self
     }
 
@@ -212,7 +220,7 @@ impl Builder {
         let reporter = StateReporter::new(self.on_state_change, metrics.clone());
         let state = reporter.subscribe();
         let rng = SeededRng::new(seed.wrapping_add(1));
-        let (link, failed) = manager::spawn(nodes, (connector, self.token), timeout, rng, reporter);
+        let (link, failed) = manager::spawn(nodes.in_zone(self.zone), (connector, self.token), timeout, rng, reporter);
         let inner = Inner {
             namespace: self.namespace,
             timeout: self.timeout,

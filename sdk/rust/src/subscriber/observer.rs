@@ -274,6 +274,10 @@ impl Observer {
     /// Validates a batch, advances the position and returns credit.
     fn received(&mut self, feed: u64, frame: PackedFrame) -> Result<Option<ObservedBatch>, Error> {
         let Some(state) = self.open.get_mut(&feed) else { return Ok(None) };
+        if state.connection.channel.liveness.is_retired() && !self.template.until_end {
+            self.positions.entry(frame.partition).or_insert(frame.from_offset);
+            return Err(Error::Lost("the client has returned to its zone".into()));
+        }
         state.used += frame.packed.len() as u64;
         if state.used >= self.template.credit / 4
             && state.requests.try_send(request(Request::Credit(state.used))).is_ok()

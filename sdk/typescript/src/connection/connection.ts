@@ -8,6 +8,7 @@ import { tryParseAddress } from "./address.js";
 import { type Endpoint, proxyVariable, resolveEndpoints, shuffled } from "./endpoints.js";
 import { NodeChannel } from "./node.js";
 import type { ConnectionSettings, ConnectionState } from "./options.js";
+import { ZonePreference } from "./zone.js";
 
 const HEARTBEAT_MS = 500;
 /** The watchdog counts ticks and not elapsed time, so that a blocked event loop does not blame the node. */
@@ -20,6 +21,7 @@ const WARNING_ROUNDS = 30;
 const TLS_FAILURE = /certificate|SSL routines|ERR_TLS|ERR_SSL|tlsv1/i;
 /** grpc-js gives no reason if a proxy rejects a connection or is unreachable. */
 const PROXY_FAILURE = /Last error: undefined/;
+const OTHER_ZONE = "the client is returning to its zone";
 
 /** How the use of one endpoint ended. */
 interface Attempt {
@@ -41,6 +43,7 @@ export class Connection {
     private readonly stopping = sharedController();
     private readonly channels = new Set<NodeChannel>();
     private readonly waiters = new Set<Deferred<NodeChannel>>();
+    private readonly zone = new ZonePreference();
     private members: string[] = [];
     private lastFailed: Endpoint | undefined;
     private lastProblem = "no response";
@@ -129,7 +132,7 @@ export class Connection {
     /** Tries each endpoint once, and returns their errors. Returns undefined if one was connected and has failed. */
     private async tryCandidates(connectTicks: number): Promise<WeftError[] | undefined> {
         const failed = this.lastFailed;
-        const known = [...new Set([...shuffled(this.settings.seeds), ...this.members])];
+        const known = [...new Set([...this.zone.firstChoices(), ...shuffled(this.settings.seeds), ...this.members])];
         const errors: WeftError[] = [];
         for (const address of known.sort((a, b) => Number(a === failed?.address) - Number(b === failed?.address))) {
             const endpoints = await resolveEndpoints(address, this.closed).catch((thrown: unknown) => {
@@ -139,6 +142,7 @@ export class Connection {
             for (const endpoint of shuffled(endpoints, ({ ip }) => ip === failed?.ip)) {
                 if (this.failure) return undefined;
                 const { wasConnected, error } = await this.hold(endpoint, connectTicks).catch(failedAttempt);
+                if (!wasConnected && error.message.includes(OTHER_ZONE)) return this.tryCandidates(connectTicks);
                 errors.push(this.explain(address, error));
                 if (!wasConnected) continue;
                 this.lastFailed = endpoint;
@@ -182,6 +186,7 @@ export class Connection {
             const response = fromBinary(pb.WatchMembersResponseSchema, message);
             ticksLeft = SILENT_TICKS_MAX;
             if (!response.heartbeat) this.learn(response.members);
+            if (this.zone.shouldLeave(address)) throw connectionLost(OTHER_ZONE);
             if (wasConnected) return;
             if (response.heartbeatMs === 0) {
                 throw new WeftError("FEATURE_LEVEL", `node ${address} is too old for this SDK; upgrade the cluster`);
@@ -238,6 +243,7 @@ export class Connection {
 
     private learn(members: pb.Member[]): void {
         if (this.settings.seedsOnly || members.length === 0) return;
+        this.zone.learn(this.settings.zone, members);
         const present = members.filter((member) => member.state !== pb.MemberState.LEFT);
         this.members = shuffled(present, (member) => member.state !== pb.MemberState.ALIVE)
             .flatMap((member) => tryParseAddress(member.clientAddress)?.target ?? [])

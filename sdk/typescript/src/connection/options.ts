@@ -16,6 +16,8 @@ export interface ConnectOptions {
     servers?: string | readonly string[];
     /** Never connects to discovered members. Set it if their addresses are unreachable, as behind a load balancer. */
     seedsOnly?: boolean;
+    /** Prefers the nodes in this zone, unless `seedsOnly` is set. Defaults to `WEFT_ZONE`. */
+    zone?: string;
     /** Namespace of all topics and services. Defaults to `default`. */
     namespace?: string;
     /** Authentication token. Defaults to `WEFT_TOKEN`. */
@@ -47,6 +49,7 @@ export interface ConnectOptions {
 export interface ConnectionSettings {
     seeds: string[];
     seedsOnly: boolean;
+    zone: string;
     namespace: string;
     tokens: TokenSource;
     /** Undefined without TLS. */
@@ -87,6 +90,7 @@ export function resolveOptions(options: ConnectOptions, env = process.env): Conn
     return {
         seeds: [...new Set(servers.map((server) => server.target))],
         seedsOnly: options.seedsOnly ?? false,
+        zone: options.zone ?? env.WEFT_ZONE ?? "",
         namespace,
         tokens: resolveTokens(options, env, warn),
         tls: usesTls ? new TlsSource(tls, warn) : undefined,

@@ -138,6 +138,7 @@ impl ProofPlan<'_> {
         self.stages.extend(sdks::SDKS.map(|sdk| self.on_distribution(sdks::proof(sdk, BUILD_BINARIES))));
         let proxied = self.variant("sdk behind nginx", "sdk --nginx");
         self.stages.push(Stage { load: Exclusive, ..proxied }.timeout_minutes(LONG_MINUTES));
+        self.stages.push(Stage { load: Exclusive, ..self.variant("sdk in zones", "sdk --only zones") });
         let opentelemetry = xtask("opentelemetry feature", Heavy, &["step", "opentelemetry"]).after(BUILD_BINARIES);
         self.stages.push(opentelemetry.inputs(Inputs::new(&["weft-sdk"], &[])));
     }

@@ -220,6 +220,7 @@ public final class Driver {
         WeftClient.builder()
             .servers(command.texts("servers"))
             .seedsOnly(command.flag("seeds_only"))
+            .zone(command.text("zone"))
             .namespace(command.text("namespace"));
     if (command.has("token")) {
       builder.token(command.text("token"));

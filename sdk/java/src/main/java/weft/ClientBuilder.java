@@ -20,6 +20,7 @@ public final class ClientBuilder {
   private final Map<String, String> environment;
   private List<String> servers = List.of();
   private boolean seedsOnly;
+  private String zone;
   private String namespace = "";
   private String token;
   private Path tokenFile;
@@ -55,6 +56,12 @@ public final class ClientBuilder {
   /** Disables member discovery. Use it if the nodes' own addresses are not reachable. */
   public ClientBuilder seedsOnly(boolean seedsOnly) {
     this.seedsOnly = seedsOnly;
+    return this;
+  }
+
+  /** Prefers the nodes in a zone, unless {@link #seedsOnly} is set. Defaults to WEFT_ZONE. */
+  public ClientBuilder zone(String zone) {
+    this.zone = zone;
     return this;
   }
 
@@ -167,6 +174,7 @@ public final class ClientBuilder {
     return new ClientSettings(
         seeds.stream().map(ServerAddress::withoutScheme).distinct().toList(),
         seedsOnly,
+        zone == null ? variable("WEFT_ZONE") : zone,
         resolver,
         credentials,
         tokens,

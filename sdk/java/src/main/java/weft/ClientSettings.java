@@ -9,6 +9,7 @@ import java.util.function.Supplier;
 record ClientSettings(
     List<ServerAddress> seeds,
     boolean seedsOnly,
+    String zone,
     Endpoint.Resolver resolver,
     Supplier<ChannelCredentials> credentials,
     TokenSource tokens,

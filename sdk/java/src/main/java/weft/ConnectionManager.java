@@ -48,6 +48,7 @@ final class ConnectionManager {
 
   private final Set<CompletableFuture<NodeConnection>> waiters = new LinkedHashSet<>();
   private final Set<ManagedChannel> draining = new HashSet<>();
+  private final ZonePreference zone = new ZonePreference();
   private List<ServerAddress> learned = List.of();
   private ConnectionRound round;
   private Endpoint lost;
@@ -147,8 +148,13 @@ final class ConnectionManager {
   }
 
   private void startRound() {
-    round = new ConnectionRound(settings.seeds(), learned, lost);
+    planRound();
     tryNextNode();
+  }
+
+  private void planRound() {
+    round = new ConnectionRound(settings.seeds(), learned, lost);
+    zone.firstChoices().forEach(round::prefer);
   }
 
   private void tryNextNode() {
@@ -259,11 +265,17 @@ final class ConnectionManager {
 
   private void learn(List<Member> members) {
     List<ServerAddress> addresses = new ArrayList<>();
+    zone.addresses.clear();
     for (Member member : members) {
       // A node that is cut off lists its peers as down, but this client may still reach them.
       if (member.getState() != MemberState.MEMBER_STATE_LEFT && addresses.size() < MEMBERS_MAX) {
         try {
-          addresses.add(ServerAddress.parse(member.getClientAddress()));
+          ServerAddress address = ServerAddress.parse(member.getClientAddress());
+          addresses.add(address);
+          boolean isNear = !settings.zone().isEmpty() && settings.zone().equals(member.getZone());
+          if (isNear && member.getState() == MemberState.MEMBER_STATE_ALIVE) {
+            zone.addresses.add(address);
+          }
         } catch (WeftException invalid) {
           EventLoop.LOG.log(Level.DEBUG, "a member has no usable client address", invalid);
         }
@@ -318,6 +330,11 @@ final class ConnectionManager {
       call.request(1);
       if (!response.getHeartbeat() && !settings.seedsOnly()) {
         learn(response.getMembersList());
+      }
+      if (zone.shouldLeave(connection.endpoint().address())) {
+        planRound();
+        end(Errors.unreachable("the client is returning to its zone"));
+        return;
       }
       if (current == null) {
         current = connection;

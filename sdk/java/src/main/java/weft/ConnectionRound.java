@@ -39,6 +39,14 @@ final class ConnectionRound {
     untried.addAll(order);
   }
 
+  /** Moves an address to the front, unless its connection was the last to fail. */
+  void prefer(ServerAddress address) {
+    if (lost == null || !lost.address().equals(address)) {
+      untried.remove(address);
+      untried.addFirst(address);
+    }
+  }
+
   void onResolved(List<Endpoint> endpoints) {
     untriedEndpoints.addAll(endpoints);
     if (untriedEndpoints.remove(lost)) {
