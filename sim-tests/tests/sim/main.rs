@@ -19,6 +19,7 @@ mod event_batches;
 mod failing_instances;
 mod feeds;
 mod filters;
+mod follower_reads;
 mod groups;
 mod handlers;
 mod health;
