@@ -6,17 +6,21 @@
 
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.Random;
 import java.util.concurrent.ExecutionException;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
+import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.InvalidReplicationFactorException;
 import org.apache.kafka.common.errors.RetriableException;
+import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 import org.apache.kafka.tools.ConsumerPerformance;
 import org.apache.kafka.tools.ProducerPerformance;
@@ -43,6 +47,8 @@ public class Driver {
                     "--producer-props", "bootstrap.servers=" + servers, "acks=all"});
                 case "consume" -> ConsumerPerformance.main(new String[] {
                     "--bootstrap-server", servers, "--topic", topic, "--messages", words[3], "--timeout", "60000"});
+                case "logs" -> result = produceLogs(servers, topic, Integer.parseInt(words[3]), Integer.parseInt(words[4]));
+                case "read" -> result = readInRack(servers, topic, Integer.parseInt(words[3]), words[4]);
                 case "kill" -> result = killLeader(servers, topic, words[3].split(","));
                 default -> throw new IllegalArgumentException("unknown command " + words[0]);
             }
@@ -86,6 +92,58 @@ public class Driver {
             process.destroyForcibly();
             producer.send(record).get();
             return position + " " + (System.nanoTime() - start) / 1e6;
+        }
+    }
+
+    // Produces the same JSON log lines each time, with zstd and up to `keys` keys, in batches of 500. Returns the bytes of one replica.
+    static String produceLogs(String servers, String topic, int records, int keys) throws Exception {
+        var settings = Map.<String, Object>of(
+            "bootstrap.servers", servers, "compression.type", "zstd", "linger.ms", 60_000, "batch.size", 1 << 18);
+        var random = new Random(1);
+        long start = System.currentTimeMillis() - records;
+        try (var producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer())) {
+            for (int index = 0; index < records; index++) {
+                var line = "{\"time\":" + (start + index) + ",\"level\":\"INFO\",\"service\":\"checkout\",\"host\":\"web-"
+                    + random.nextInt(20) + "\",\"path\":\"/api/orders/" + random.nextInt(1_000_000) + "\",\"ms\":"
+                    + random.nextInt(900) + ",\"message\":\"request completed\"}";
+                var key = keys == 0 ? null : "key-" + random.nextInt(keys);
+                producer.send(new ProducerRecord<>(topic, 0, start + index, key, line));
+                if (index % 500 == 499) producer.flush();
+            }
+        }
+        try (var admin = Admin.create(Map.<String, Object>of("bootstrap.servers", servers))) {
+            var brokers = admin.describeCluster().nodes().get().stream().map(node -> node.id()).toList();
+            long bytes = 0;
+            for (var directories : admin.describeLogDirs(brokers).allDescriptions().get().values()) {
+                for (var directory : directories.values()) {
+                    var replica = directory.replicaInfos().get(new TopicPartition(topic, 0));
+                    if (replica != null) bytes = Math.max(bytes, replica.size());
+                }
+            }
+            return Long.toString(bytes);
+        }
+    }
+
+    // Reads a topic with `client.rack`. Returns the bytes received from all brokers, and those from brokers in other racks.
+    static String readInRack(String servers, String topic, int records, String rack) throws Exception {
+        var settings = Map.<String, Object>of("bootstrap.servers", servers, "client.rack", rack, "auto.offset.reset", "earliest");
+        try (var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer())) {
+            var partitions = consumer.partitionsFor(topic);
+            consumer.assign(partitions.stream().map(info -> new TopicPartition(topic, info.partition())).toList());
+            for (int count = 0; count < records; ) count += consumer.poll(Duration.ofSeconds(1)).count();
+
+            var replicas = List.of(partitions.get(0).replicas());
+            var near = replicas.stream().filter(node -> rack.equals(node.rack())).map(node -> "node-" + node.id()).toList();
+            long all = 0;
+            long far = 0;
+            for (var metric : consumer.metrics().values()) {
+                var node = metric.metricName().tags().get("node-id");
+                if (node == null || !metric.metricName().name().equals("incoming-byte-total")) continue;
+                long bytes = ((Number) metric.metricValue()).longValue();
+                all += bytes;
+                if (!near.contains(node)) far += bytes;
+            }
+            return all + " " + far;
         }
     }
 

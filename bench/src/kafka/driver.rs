@@ -19,6 +19,12 @@ pub(super) struct BenchTopic {
     pub(super) name: String,
 }
 
+/// The bytes of all responses to a consumer.
+pub(super) struct ReceivedBytes {
+    pub(super) all: u64,
+    pub(super) from_other_racks: u64,
+}
+
 /// The client side of the benchmark.
 pub(super) struct KafkaDriver(JavaProgram);
 
@@ -52,6 +58,18 @@ impl KafkaDriver {
     pub(super) async fn consume(&mut self, topic: &BenchTopic, records: u64) -> Result<f64> {
         let (output, _) = self.run("consume", topic, &records.to_string()).await?;
         fetch_rate(&output, records).with_context(|| format!("ConsumerPerformance printed {output:#?}"))
+    }
+
+    /// Produces log lines with zstd to one partition, and returns the bytes that a replica stores.
+    pub(super) async fn produce_logs(&mut self, topic: &BenchTopic, records: u64, keys: u32) -> Result<u64> {
+        Ok(self.run("logs", topic, &format!("{records} {keys}")).await?.1.parse()?)
+    }
+
+    /// Reads a topic as a consumer in `rack`, and counts the bytes that it receives.
+    pub(super) async fn read_in_rack(&mut self, topic: &BenchTopic, records: u64, rack: &str) -> Result<ReceivedBytes> {
+        let (_, result) = self.run("read", topic, &format!("{records} {rack}")).await?;
+        let (all, far) = result.split_once(' ').context("the result of a read")?;
+        Ok(ReceivedBytes { all: all.parse()?, from_other_racks: far.parse()? })
     }
 
     /// Kills a partition's leader. Returns its index in `pids`, and the milliseconds until the next acknowledgement.

@@ -3,6 +3,7 @@
 //! Both clusters run throughout, and take turns in each round, so that a change in the machine's load affects both.
 
 pub(crate) mod brokers;
+mod bytes;
 mod driver;
 pub(crate) mod program;
 mod report;
@@ -34,6 +35,9 @@ pub(crate) struct Args {
     /// Measure only a transactional producer that commits every 100 ms.
     #[arg(long, conflicts_with = "kills")]
     transactions: bool,
+    /// Only count bytes: those of zstd logs when stored and fetched, and those that readers move across zones.
+    #[arg(long, conflicts_with_all = ["kills", "transactions", "records", "rounds"])]
+    bytes: bool,
     /// Records of 128 bytes per run. Runs with 1 KiB use a fifth. Default: 3,000,000, or 750,000 with --quick.
     #[arg(long, value_parser = clap::value_parser!(u64).range(5..))]
     records: Option<u64>,
@@ -98,6 +102,9 @@ struct KafkaBench {
 /// Runs the benchmark. Prints a line of JSON for each figure to stdout, and progress and a table to stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
     brokers::find(&args.kafka)?;
+    if args.bytes {
+        return bytes::run(&args.kafka).await;
+    }
     let weft = settled_cluster(3, &[KAFKA_LISTENER]).await?;
     let kafka = KafkaBrokers::start(&args.kafka)?;
     let driver = KafkaDriver::start(&args.kafka)?;
