@@ -335,7 +335,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
         };
         let depth = move || client.network.depth.for_follower(client.network.lane.links.round_trip(client.node));
         // Polling `input` reads entries, possibly from disk, so it must not begin for a node that cannot receive them.
-        let results = self.wait_while_dead().map_ok(move |()| pipeline(appends, depth(), send)).try_flatten_stream();
+        let results = self
+            .wait_while_dead()
+            .map_ok(move |()| pipeline(appends, depth(), client.has_readers.clone(), send))
+            .try_flatten_stream();
         Box::pin(std::future::ready(Ok(results.boxed())))
     }
 

@@ -1,11 +1,12 @@
 //! Pipelines appends to one follower: each is sent without waiting for the previous response.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt, stream};
+use futures::{FutureExt, Stream, StreamExt, stream};
 use openraft::raft::{AppendEntriesResponse, StreamAppendResult};
 
 use super::network::{Failure, unexpected};
@@ -42,20 +43,31 @@ impl PipelineDepth {
 
 /// Sends `appends` in order, at most `in_flight_max` at a time, and yields their results in the same order. The stream
 /// ends after the first append that the follower does not accept.
+///
+/// A follower with readers gets one more, so that its commit notifications do not delay entries.
 pub(super) fn pipeline<F: Future<Output = Result<AppendEntriesResponse<TypeConfig>, Failure>>>(
-    appends: impl Stream<Item = Append> + Unpin,
+    mut appends: impl Stream<Item = Append> + Unpin,
     in_flight_max: usize,
+    has_readers: Arc<AtomicBool>,
     send: impl Fn(Append) -> F,
 ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Failure>> {
     // Each append in flight holds a clone, so the reference count is their number plus one.
     let unanswered = Arc::new(());
-    let sent = appends.map(move |append| {
+    // Likewise until its result is yielded. The stream is polled again after that, so a full pipeline needs no waker.
+    let slots = Arc::new(());
+    let admitted = stream::poll_fn(move |cx| {
+        if Arc::strong_count(&slots) > in_flight_max + usize::from(has_readers.load(Ordering::Relaxed)) {
+            return Poll::Pending;
+        }
+        appends.poll_next_unpin(cx).map(|append| append.map(|append| (append, slots.clone())))
+    });
+    let sent = admitted.map(move |(append, slot)| {
         let prev = append.prev_log_id;
         let last = append.entries.last().map(|entry| entry.log_id);
         let follows = Arc::strong_count(&unanswered) > 1;
         let held = unanswered.clone();
         let answer = send(append);
-        async move {
+        let result = async move {
             let response = answer.await?;
             drop(held);
             match response {
@@ -67,11 +79,12 @@ pub(super) fn pipeline<F: Future<Output = Result<AppendEntriesResponse<TypeConfi
                 }
                 response => Ok(response.into_stream_result(prev, last.or(prev))),
             }
-        }
+        };
+        result.map(move |result| (result, slot))
     });
-    stream::unfold(Some(sent.buffered(in_flight_max)), |results| async {
+    stream::unfold(Some(sent.buffered(in_flight_max + 1)), |results| async {
         let mut results = results?;
-        let result = results.next().await?;
+        let (result, _) = results.next().await?;
         let accepted = matches!(result, Ok(Ok(_)));
         Some((result, accepted.then_some(results)))
     })
@@ -79,7 +92,6 @@ pub(super) fn pipeline<F: Future<Output = Result<AppendEntriesResponse<TypeConfi
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use futures::FutureExt;
     use futures::channel::{mpsc, oneshot};
     use openraft::EntryPayload;
     use openraft::impls::leader_id_std::LeaderId;
@@ -105,21 +117,29 @@ pub(crate) mod tests {
 
     /// Pipelines four appends of one entry each. Returns their results (the matched index, `None` for a conflict, or an
     /// error) and a function that returns the reply channels of the appends sent so far.
-    fn four(in_flight_max: usize) -> (impl Stream<Item = Result<Option<u64>, ()>>, impl FnMut() -> Vec<Reply>) {
+    fn four(
+        in_flight_max: usize,
+        has_readers: bool,
+    ) -> (impl Stream<Item = Result<Option<u64>, ()>>, impl FnMut() -> Vec<Reply>) {
         let (sent, mut arrived) = mpsc::unbounded();
         let send = move |_| {
             let (reply, answer) = oneshot::channel();
             sent.unbounded_send(reply).expect("it is open");
             answer.map(|answer| Ok(answer.expect("it is answered")))
         };
-        let results = pipeline(stream::iter((1..5).map(|prev| append(prev, 1, 1))), in_flight_max, send);
+        let results = pipeline(
+            stream::iter((1..5).map(|prev| append(prev, 1, 1))),
+            in_flight_max,
+            Arc::new(has_readers.into()),
+            send,
+        );
         let results = results.map(|result| result.map(|it| it.ok().flatten().map(|id| id.index)).map_err(drop));
         (results, move || std::iter::from_fn(|| arrived.next().now_or_never().flatten()).collect())
     }
 
     #[test]
     fn pipelines_appends_and_yields_results_in_order() {
-        let (results, mut arrived) = four(2);
+        let (results, mut arrived) = four(2, false);
         let mut results = Box::pin(results);
         assert_eq!(results.next().now_or_never(), None);
         let [first, second] = <[Reply; 2]>::try_from(arrived()).expect("two are in flight");
@@ -133,9 +153,15 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn a_follower_with_readers_gets_one_more_append() {
+        let (results, mut arrived) = four(1, true);
+        assert_eq!((Box::pin(results).next().now_or_never(), arrived().len()), (None, 2));
+    }
+
+    #[test]
     fn only_an_append_that_was_alone_can_conflict() {
         for (in_flight_max, second_result) in [(1, Ok(None)), (2, Err(()))] {
-            let (results, mut arrived) = four(in_flight_max);
+            let (results, mut arrived) = four(in_flight_max, false);
             let mut results = Box::pin(results);
             let mut answers = [AppendEntriesResponse::Success, AppendEntriesResponse::Conflict].into_iter();
             for expected in [Ok(Some(2)), second_result] {
