@@ -6,7 +6,7 @@ use weft_cluster_base::caller::{ANONYMOUS, Caller, Credential};
 use weft_cluster_base::errors::error;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
-use super::{Resource, allows, authentication_required, groups, may_see_topic, roles};
+use super::{Resource, SERVICE_ACCOUNTS, allows, authentication_required, groups, may_see_topic, roles};
 use crate::view::ClusterView;
 
 /// How much metadata a caller may read. Each scope includes the previous ones.
@@ -61,7 +61,10 @@ pub fn metadata_scope(view: &ClusterView, caller: &Caller) -> Result<MetadataSco
     if has_own_role {
         return Ok(MetadataScope::Everything);
     }
-    public().map(MetadataScope::of_public_role).max().ok_or_else(|| denial(caller, "read anything"))
+    // A pod that only serves, or only dials destinations outside the mesh, has no role. Its agent still needs the nodes.
+    let of_agent =
+        groups(view, caller)?.iter().any(|group| group == SERVICE_ACCOUNTS).then_some(MetadataScope::OwnTopics);
+    public().map(MetadataScope::of_public_role).chain(of_agent).max().ok_or_else(|| denial(caller, "read anything"))
 }
 
 /// Checks that a caller may read the metadata of a scope.

@@ -31,6 +31,10 @@ use crate::view::ClusterView;
 
 /// The prefix of a group's name in a grant.
 pub const GROUP: &str = "group:";
+/// The prefix of a Kubernetes ServiceAccount's principal. `NAMESPACE:NAME` follows.
+pub const SERVICE_ACCOUNT: &str = "system:serviceaccount:";
+/// The group of all Kubernetes ServiceAccounts.
+pub const SERVICE_ACCOUNTS: &str = "system:serviceaccounts";
 
 /// The resource that a request accesses. An empty namespace stands for "default".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,6 +140,7 @@ fn suggest_grant(registry: &State, who: &str, on: Resource<'_>, permits: impl Fn
 /// Whether a principal or one of its groups has a role that allows a request.
 pub(crate) fn may(registry: &State, principal: &str, groups: &[String], wants: Permission, on: Resource<'_>) -> bool {
     roles(registry, principal, groups).any(|role| allows(role, wants, on))
+        || (wants == Permission::Serve && services::is_declared_server(registry, principal, on))
 }
 
 /// Whether a role is for administrators of the cluster.

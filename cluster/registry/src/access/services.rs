@@ -13,6 +13,13 @@ fn is_exposed(service: &Service) -> bool {
     service.record().policies.iter().any(|policy| policy.public)
 }
 
+/// Returns whether service discovery has named `principal` as a server of the resource.
+pub(super) fn is_declared_server(registry: &State, principal: &str, on: Resource<'_>) -> bool {
+    let Resource::Service(namespace, name) = on else { return false };
+    let declaration = registry.service(namespace, name).and_then(|service| service.record().declaration.as_ref());
+    declaration.is_some_and(|declaration| declaration.servers.iter().any(|server| server == principal))
+}
+
 /// Returns what a checked registration requires.
 pub fn to_register<'a>(registry: &State, put: &'a PutInstance) -> (Permission, Resource<'a>) {
     let known = registry.service(&put.namespace, &put.service);

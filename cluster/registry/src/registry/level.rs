@@ -172,7 +172,10 @@ fn has_workload_settings(command: &Command) -> bool {
     };
     match command {
         Command::PutInstance(put) => is_new(&put.service, &put.grpc_services),
-        Command::DeclareService(declare) => declare.declaration.iter().any(|it| is_new(&declare.service, &it.routes)),
+        Command::DeclareService(declare) => declare
+            .declaration
+            .iter()
+            .any(|it| is_new(&declare.service, &it.routes) || !it.aliases.is_empty() || !it.servers.is_empty()),
         Command::ConfigureService(change) => {
             is_new(&change.service, &change.routes)
                 || change.call_keys.iter().any(|key| key.contains("=cookie:"))

@@ -89,6 +89,8 @@ pub struct State {
     level: u32,
     shards_total: u32,
     replication: u32,
+    /// 0 if it was below 5.
+    bootstrap_level: u32,
     next_replica_id: u64,
     next_topic_id: u32,
     next_group_id: u32,
@@ -163,6 +165,11 @@ impl State {
     /// The target number of replicas per shard, if there are enough nodes.
     pub fn replication(&self) -> u32 {
         self.replication
+    }
+
+    /// Returns whether the cluster has had a feature of level 5 or later since its bootstrap, so that nothing relies on older defaults.
+    pub fn was_bootstrapped_with(&self, feature: weft_cluster_base::Feature) -> bool {
+        self.bootstrap_level >= feature.level()
     }
 
     /// The position of the last applied entry, or `None` for a new replica.

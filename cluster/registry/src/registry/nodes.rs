@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Generation, NodeId, Start};
 use weft_proto::internal::v1::{
@@ -31,6 +32,9 @@ impl State {
             command.nodes.iter().map(|node| check_node(node, command.level)).collect::<Result<_, _>>()?;
         self.cluster_id = command.cluster_id;
         self.level = command.level;
+        if self.supports(Feature::Workloads) {
+            self.bootstrap_level = command.level;
+        }
         self.shards_total = command.shards;
         self.replication = command.replication;
         self.next_replica_id = nodes.iter().map(|node| node.registry_replica_id).max().unwrap_or(0) + 1;

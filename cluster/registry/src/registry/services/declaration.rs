@@ -1,6 +1,7 @@
 //! Declared services. Service discovery keeps a service and its routes while it has no instances, so that its requests fail instead
 //! of reaching another service with a shorter prefix.
 
+use imbl::{OrdMap, OrdSet};
 use weft_proto::internal::v1::{DeclareService, ServiceDeclaration, ServiceRecord};
 use weft_proto::v1::Error;
 
@@ -13,6 +14,37 @@ use crate::registry::{State, names};
 const ORIGINS_MAX: usize = 256;
 /// The maximum number of settings that a declaration names.
 const SETTINGS_MAX: usize = 64;
+/// The maximum number of aliases and servers in a declaration.
+const NAMES_MAX: usize = 8 * ORIGINS_MAX;
+
+/// The namespaces and names of the services that declare each alias.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct DeclaredAliases(OrdMap<String, OrdSet<(String, String)>>);
+
+impl DeclaredAliases {
+    pub(super) fn update(&mut self, previous: Option<&ServiceRecord>, record: &ServiceRecord) {
+        let key = (record.namespace.clone(), record.name.clone());
+        for alias in previous.iter().flat_map(|it| &it.declaration).flat_map(|it| &it.aliases) {
+            let others = self.0.remove(alias).unwrap_or_default().without(&key);
+            if !others.is_empty() {
+                self.0.insert(alias.clone(), others);
+            }
+        }
+        for alias in record.declaration.iter().flat_map(|it| &it.aliases) {
+            self.0.entry(alias.clone()).or_default().insert(key.clone());
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the service that a caller in `namespace` reaches. The platform keeps IP addresses and qualified names unique, so
+    /// those resolve in every namespace.
+    pub(super) fn holder(&self, namespace: &str, alias: &str) -> Option<&(String, String)> {
+        self.0.get(alias)?.iter().find(|(own, _)| own == namespace || alias.contains(['.', '[']))
+    }
+}
 
 impl State {
     pub(in crate::registry) fn declare_service(&mut self, command: &DeclareService) -> CommandResult {
@@ -53,7 +85,14 @@ impl State {
 fn check_declaration(namespace: &str, service: &str, declaration: &ServiceDeclaration) -> Result<(), Error> {
     names::check("namespace", namespace).map_err(invalid)?;
     names::check_service("service", service).map_err(invalid)?;
-    let ServiceDeclaration { origins, routes, settings } = declaration;
+    let ServiceDeclaration { origins, routes, settings, aliases, servers } = declaration;
+    if aliases.len() + servers.len() > NAMES_MAX
+        || aliases.iter().chain(servers).any(|name| name.len() > NODE_TEXT_BYTES_MAX)
+    {
+        return Err(invalid(format!(
+            "a service can declare {NAMES_MAX} aliases and servers of {NODE_TEXT_BYTES_MAX} bytes each"
+        )));
+    }
     if settings.len() > SETTINGS_MAX || settings.iter().any(|setting| setting.len() > NODE_TEXT_BYTES_MAX) {
         return Err(invalid(format!(
             "a service can declare {SETTINGS_MAX} settings of {NODE_TEXT_BYTES_MAX} bytes each"
@@ -78,3 +117,6 @@ fn merged_routes(record: &ServiceRecord, declaration: &ServiceDeclaration) -> Re
     let kept = record.grpc_services.iter().filter(|route| !previous.contains(route));
     Ok(kept.chain(&declaration.routes).cloned().collect())
 }
+
+#[cfg(test)]
+mod tests;

@@ -273,7 +273,7 @@ fn service_declarations_keep_their_bytes() {
     let with_settings = ServiceDeclaration { settings: vec!["timeout".into()], ..ServiceDeclaration::default() };
     golden("registry-declared-settings", &with_settings.encode_to_vec());
     let routes = vec!["http://*/cart".into()];
-    let declaration = Some(ServiceDeclaration { origins: vec!["shop/cart".into()], routes, settings: Vec::new() });
+    let declaration = Some(ServiceDeclaration { origins: vec!["shop/cart".into()], routes, ..Default::default() });
     let record = ServiceRecord { declaration: declaration.clone(), ..ServiceRecord::default() };
     let declare = DeclareService { namespace: "default".into(), service: "http:cart".into(), declaration };
     assert_eq!(crate::registry::command(Command::DeclareService(declare.clone())).level, 3);
