@@ -5,6 +5,7 @@ use weft_proto::internal::v1::ServiceRecord;
 use weft_proto::v1::{Balance, Error, Policy};
 
 use super::Service;
+use super::declaration::DeclaredAliases;
 use crate::policy::{CallTarget, MethodPattern};
 use crate::registry::apply::{failed_precondition, invalid};
 use crate::registry::limits::{NAMESPACE_DEFAULT, SERVICE_CHARS_MAX};
@@ -18,6 +19,7 @@ const ALIASES_MAX: usize = 32;
 pub(in crate::registry) struct DestinationIndex {
     /// By alias and namespace: the service's name.
     aliases: OrdMap<String, OrdMap<String, String>>,
+    declared: DeclaredAliases,
     /// The namespaces and names of the services with a public route.
     public: OrdSet<(String, String)>,
 }
@@ -29,6 +31,7 @@ fn aliases(record: &ServiceRecord) -> impl Iterator<Item = &String> {
 impl DestinationIndex {
     /// Replaces a service's entries. A service with policies is never removed, so nothing else changes the index.
     pub(super) fn update(&mut self, previous: Option<&ServiceRecord>, record: &ServiceRecord) {
+        self.declared.update(previous, record);
         for alias in previous.into_iter().flat_map(aliases) {
             let others = self.aliases.remove(alias).unwrap_or_default().without(&record.namespace);
             if !others.is_empty() {
@@ -69,14 +72,23 @@ impl State {
     /// A name with a dot and an IP address can also be in `default`, and `NAME.NAMESPACE...` in that namespace. No other namespace is
     /// searched, so staging never falls back to production, and one tenant cannot capture the calls of another.
     pub fn service_at(&self, namespace: &str, address: &str) -> Option<&Service> {
-        if self.destinations.aliases.is_empty() {
+        if self.destinations.aliases.is_empty() && self.destinations.declared.is_empty() {
             return None;
         }
         let (host, port) = address.rsplit_once(':').filter(|_| !address.ends_with(']')).unwrap_or((address, "80"));
         let host = host.trim_end_matches('.').to_ascii_lowercase();
-        let holders = self.destinations.aliases.get(&format!("{host}:{port}"))?;
+        let alias = format!("{host}:{port}");
+        let holders = self.destinations.aliases.get(&alias);
+        let own = names::namespace_or_default(namespace);
+        if !holders.is_some_and(|holders| holders.contains_key(own))
+            && let Some((namespace, name)) = self.destinations.declared.holder(own, &alias)
+        {
+            return self.service(namespace, name);
+        }
+
+        let holders = holders?;
         let shared = host.contains(['.', ':']).then_some(NAMESPACE_DEFAULT);
-        let searched = [Some(names::namespace_or_default(namespace)), shared, host.split('.').nth(1)];
+        let searched = [Some(own), shared, host.split('.').nth(1)];
         searched.into_iter().flatten().find_map(|namespace| self.service(namespace, holders.get(namespace)?))
     }
 
