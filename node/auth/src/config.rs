@@ -35,6 +35,8 @@ pub struct JwtConfig {
     pub keys_age_max: Duration,
     /// PEM file of the CAs trusted for the JWKS URL. If empty, the system's trust store is used.
     pub tls_ca: PathBuf,
+    /// Text that is put before the subjects and groups of this issuer's tokens, such as `partner:`.
+    pub prefix: String,
 }
 
 impl Default for JwtConfig {
@@ -48,6 +50,7 @@ impl Default for JwtConfig {
             leeway: Duration::from_secs(30),
             keys_age_max: Duration::from_secs(12 * 3_600),
             tls_ca: PathBuf::new(),
+            prefix: String::new(),
         }
     }
 }
@@ -58,11 +61,11 @@ impl JwtConfig {
         self.jwks.contains("://").then(|| self.jwks.parse().ok()).flatten()
     }
 
-    /// Validates the settings.
+    /// Validates the settings of the table with the key `table`.
     ///
     /// # Errors
     /// Returns the first invalid key and how to fix it.
-    pub fn check(&self) -> Result<(), InvalidSetting> {
+    pub(crate) fn check(&self, table: &str) -> Result<(), InvalidSetting> {
         let is_on = !self.jwks.is_empty();
         for (key, value, remedy) in [
             ("issuer", &self.issuer, "the value of the tokens' `iss` claim"),
@@ -74,20 +77,20 @@ impl JwtConfig {
         ] {
             if is_on && value.is_empty() {
                 return Err(InvalidSetting::new(
-                    format!("access.jwt.{key}"),
-                    format!("is empty, but access.jwt.jwks is set: set it to {remedy}"),
+                    format!("{table}.{key}"),
+                    format!("is empty, but {table}.jwks is set: set it to {remedy}"),
                 ));
             }
             if !is_on && !value.is_empty() {
                 return Err(InvalidSetting::new(
-                    format!("access.jwt.{key}"),
-                    "is set, but access.jwt.jwks is empty: set it to the file or URL of the issuer's keys",
+                    format!("{table}.{key}"),
+                    format!("is set, but {table}.jwks is empty: set it to the file or URL of the issuer's keys"),
                 ));
             }
         }
         if self.jwks.contains("://") && !self.url().is_some_and(|url| is_safe(&url)) {
             return Err(InvalidSetting::new(
-                "access.jwt.jwks",
+                format!("{table}.jwks"),
                 format!(
                     "is {:?}: use a file or https://HOST/PATH; over plain HTTP an attacker could substitute the keys",
                     redact_url(&self.jwks)
@@ -95,11 +98,14 @@ impl JwtConfig {
             ));
         }
         if self.leeway > LEEWAY_MAX {
-            return Err(InvalidSetting::new("access.jwt.leeway", format!("is {:?}; use at most 5m", self.leeway)));
+            return Err(InvalidSetting::new(
+                format!("{table}.leeway"),
+                format!("is {:?}; use at most 5m", self.leeway),
+            ));
         }
         if self.keys_age_max < KEYS_AGE_MIN {
             return Err(InvalidSetting::new(
-                "access.jwt.keys_age_max",
+                format!("{table}.keys_age_max"),
                 format!("is {:?}; use at least 10m", self.keys_age_max),
             ));
         }
@@ -129,7 +135,7 @@ mod tests {
             audience: "weft".into(),
             ..JwtConfig::default()
         };
-        assert_eq!((good.check(), JwtConfig::default().check()), (Ok(()), Ok(())));
+        assert_eq!((good.check("access.jwt"), JwtConfig::default().check("access.jwt")), (Ok(()), Ok(())));
         for (wrong, part) in [
             (JwtConfig { issuer: String::new(), ..good.clone() }, "access.jwt.issuer is empty"),
             (JwtConfig { audience: String::new(), ..good.clone() }, "access.jwt.audience is empty"),
@@ -138,10 +144,10 @@ mod tests {
             (JwtConfig { leeway: Duration::from_secs(3_600), ..good.clone() }, "access.jwt.leeway"),
             (JwtConfig { keys_age_max: Duration::from_secs(1), ..good.clone() }, "access.jwt.keys_age_max"),
         ] {
-            let refused = wrong.check().expect_err(part).to_string();
+            let refused = wrong.check("access.jwt").expect_err(part).to_string();
             assert!(refused.contains(part) && !refused.contains("5ec2e7"), "{refused}");
         }
         let local = JwtConfig { jwks: "http://127.0.0.1:8080/keys".into(), ..good };
-        assert_eq!(local.check(), Ok(()));
+        assert_eq!(local.check("access.jwt"), Ok(()));
     }
 }

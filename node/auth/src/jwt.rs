@@ -113,6 +113,11 @@ pub(super) fn claims_issuer(token: &str, issuer: &str) -> bool {
     Parts::read(token).is_some_and(|parts| parts.claims.get("iss").and_then(Value::as_str) == Some(issuer))
 }
 
+/// Returns a token's `iss` claim. The signature is not verified.
+pub(super) fn claimed_issuer(token: &str) -> Option<String> {
+    Some(Parts::read(token)?.claims.get("iss")?.as_str()?.to_owned())
+}
+
 /// Whether `token` claims to be meant for `audience`. The signature is not verified.
 pub(super) fn claims_audience(token: &str, audience: &str) -> bool {
     Parts::read(token).is_some_and(|parts| has_audience(&parts.claims, audience))

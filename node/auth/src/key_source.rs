@@ -20,7 +20,7 @@ use super::config::JwtConfig;
 /// The maximum size of a key set.
 pub(super) const BYTES_MAX: usize = 1 << 20;
 /// Maximum size of `access.jwt.jwks_token_file`.
-const TOKEN_BYTES_MAX: u64 = 64 << 10;
+pub(super) const TOKEN_BYTES_MAX: u64 = 64 << 10;
 /// Kubernetes offers only the first type, and most other providers only the second.
 const MEDIA_TYPES: &str = "application/jwk-set+json, application/json";
 /// The timeout for fetching a key set, from DNS resolution to the last byte.
@@ -60,7 +60,7 @@ pub(super) fn authorization(disk: &dyn Disk, file: &Path) -> Result<Option<Heade
     if file.as_os_str().is_empty() {
         return Ok(None);
     }
-    let unusable = |reason: String| format!("access.jwt.jwks_token_file: {}: {reason}", file.display());
+    let unusable = |reason: String| format!("jwks_token_file: {}: {reason}", file.display());
     let bytes = file_text(disk, file, TOKEN_BYTES_MAX).map_err(unusable)?;
     let text = weft_common::text::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
     let token = Some(text.trim()).filter(|token| !token.is_empty());
@@ -94,7 +94,7 @@ async fn get(host: &Arc<dyn Host>, url: &Uri, config: &JwtConfig) -> Result<Byte
         let response = server.send_request(request).await.map_err(text)?;
         if response.status() != StatusCode::OK {
             let is_denied = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status());
-            let hint = if is_denied { "; check access.jwt.jwks_token_file" } else { "" };
+            let hint = if is_denied { "; check jwks_token_file" } else { "" };
             return Err(format!("the response status is {}, not 200{hint}", response.status()));
         }
         let body = Limited::new(response.into_body(), BYTES_MAX).collect().await;
@@ -108,7 +108,7 @@ async fn roots(host: &Arc<dyn Host>, tls_ca: PathBuf) -> Result<RootCertStore, S
     let disk = host.disk();
     host.run_blocking(move || match tls_ca.as_os_str().is_empty() {
         true => weft_tls::system_roots().map_err(|error| error.to_string()),
-        false => weft_tls::roots(&*disk, &tls_ca).map_err(|error| format!("access.jwt.tls_ca: {error}")),
+        false => weft_tls::roots(&*disk, &tls_ca).map_err(|error| format!("tls_ca: {error}")),
     })
     .await
 }

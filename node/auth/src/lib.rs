@@ -1,7 +1,7 @@
 //! Authentication by Weft token, client certificate, JSON Web Token or [`scram`].
 //!
 //! Frontends pass a request's credentials to [`Authenticator`], which returns the `Caller`. Weft tokens are looked up
-//! in the `ClusterView`, and JSON Web Tokens are delegated to [`IdentityProvider`]. [`AuditLog`] records denials and
+//! in the `ClusterView`, and JSON Web Tokens are delegated to [`IdentityProviders`]. [`AuditLog`] records denials and
 //! administrative changes. Authorization is in `weft_cluster_registry::access`.
 //!
 //! Authentication is synchronous and does no I/O, so it runs on the request's thread. One task refreshes the identity
@@ -19,6 +19,7 @@
 
 mod audit;
 mod config;
+mod issuers;
 mod jwks;
 mod jwt;
 mod key_source;
@@ -47,8 +48,8 @@ use weft_proto::v1::{Error, ErrorCode};
 
 pub use audit::{AuditLog, AuditRecord, is_refusal};
 use config::JwtConfig;
+pub use issuers::IdentityProviders;
 pub use jwt::{claimed_audiences, claimed_subject, unverified_claim};
-pub use provider::IdentityProvider;
 pub use session::AgentIdentity;
 
 /// An alternative header for the token, for calls to services that use `authorization` themselves.
@@ -70,6 +71,10 @@ pub struct AccessConfig {
     /// Topic in the `default` namespace for the audit log: denied requests and administrative changes. Clients cannot publish
     /// to it. If empty, there is no audit log.
     pub audit_topic: String,
+    /// Whether pods of the Kubernetes cluster that this node runs in can authenticate with ServiceAccount tokens for the audience `weft`.
+    pub service_accounts: bool,
+    /// Further identity providers.
+    pub issuers: Vec<JwtConfig>,
     /// JSON Web Tokens of an identity provider.
     pub jwt: JwtConfig,
 }
@@ -90,7 +95,8 @@ impl AccessConfig {
                 ));
             }
         }
-        self.jwt.check()
+        self.jwt.check("access.jwt")?;
+        self.check_issuers()
     }
 }
 
@@ -126,21 +132,22 @@ pub fn read_admin_token(disk: &dyn Disk, file: &Path) -> Result<Option<TokenReco
     Ok(Some(token.ok_or_else(none)?.record(ADMIN.to_owned(), Vec::new())))
 }
 
-/// Validates the key set in `access.jwt.jwks` if it is a file, or else the token file. Does nothing if access control is off.
+/// Validates each issuer's key set if it is a file, or else the token file. Does nothing if access control is off.
 ///
 /// # Errors
 /// Returns a message that names the file if it is unreadable or has no usable key or token.
 pub fn check_keys(disk: &dyn Disk, config: &AccessConfig) -> Result<(), AccessFileError> {
-    let jwks = &config.jwt.jwks;
-    if jwks.is_empty() || config.mode == AccessMode::Off {
-        return Ok(());
+    for (table, issuer) in config.configured_issuers().filter(|_| config.mode == AccessMode::Enforce) {
+        if issuer.url().is_some() {
+            let checked = key_source::authorization(disk, &issuer.jwks_token_file);
+            checked.map_err(|why| AccessFileError(format!("{table}.{why}")))?;
+        } else {
+            let set = key_source::file_text(disk, Path::new(&issuer.jwks), key_source::BYTES_MAX as u64);
+            let checked = set.and_then(|set| jwks::check_usable(&jwks::read(&set)?));
+            checked.map_err(|why| AccessFileError(format!("{table}.jwks: {}: {why}", issuer.jwks)))?;
+        }
     }
-    if config.jwt.url().is_some() {
-        return key_source::authorization(disk, &config.jwt.jwks_token_file).map(drop).map_err(AccessFileError);
-    }
-    let set = key_source::file_text(disk, Path::new(jwks), key_source::BYTES_MAX as u64);
-    let checked = set.and_then(|set| jwks::check_usable(&jwks::read(&set)?));
-    checked.map_err(|why| AccessFileError(format!("access.jwt.jwks: {jwks}: {why}")))
+    Ok(())
 }
 
 /// Returns the token of an `Authorization: Bearer` header.
@@ -154,7 +161,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 pub struct Authenticator {
     view: watch::Receiver<Arc<ClusterView>>,
     is_enforced: bool,
-    provider: Option<Arc<IdentityProvider>>,
+    providers: IdentityProviders,
     audit: AuditLog,
     connections: Connections,
 }
@@ -164,12 +171,18 @@ impl Authenticator {
     pub fn new(view: watch::Receiver<Arc<ClusterView>>) -> Authenticator {
         let is_enforced = view.borrow().enforces_access;
         let connections = Connections::default();
-        Authenticator { view, is_enforced, provider: None, audit: AuditLog::default(), connections }
+        Authenticator {
+            view,
+            is_enforced,
+            providers: IdentityProviders::default(),
+            audit: AuditLog::default(),
+            connections,
+        }
     }
 
-    /// Also accepts the tokens of `provider`, and records failed authentication in `audit`.
-    pub fn with(self, provider: Option<Arc<IdentityProvider>>, audit: AuditLog) -> Authenticator {
-        Authenticator { provider, audit, ..self }
+    /// Also accepts the tokens of `providers`, and records failed authentication in `audit`.
+    pub fn with(self, providers: IdentityProviders, audit: AuditLog) -> Authenticator {
+        Authenticator { providers, audit, ..self }
     }
 
     /// Creates a test authenticator with access control off.
@@ -200,20 +213,23 @@ impl Authenticator {
     /// The future resolves when the identity provider's keys have been refreshed, or after a few seconds. Without it, such a
     /// token gets `NOT_READY`.
     pub fn key_refresh(&self, token: Option<&str>) -> Option<BoxFuture<'static, ()>> {
-        self.provider.as_ref().filter(|_| self.is_enforced)?.refresh_for(token?)
+        let token = token.filter(|_| self.is_enforced)?;
+        self.providers.of(token)?.refresh_for(token)
     }
 
     /// Like [`Authenticator::key_refresh`], for the token that [`Authenticator::authenticate_request`] will use.
     pub fn key_refresh_for_request(&self, headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
-        let provider = self.provider.as_ref().filter(|_| self.is_enforced)?;
-        match headers.get(TOKEN_HEADER) {
-            Some(token) => provider.refresh_for(token.to_str().ok()?),
-            None => {
-                let token = bearer_token(headers)
-                    .filter(|token| provider.lacks_key(token) && provider.is_claimed_issuer(token))?;
-                provider.refresh_for(token)
-            }
+        if !self.is_enforced || self.providers.0.is_empty() {
+            return None;
         }
+        if let Some(token) = headers.get(TOKEN_HEADER) {
+            return self.key_refresh(token.to_str().ok());
+        }
+        let token = bearer_token(headers)?;
+        self.providers
+            .of(token)
+            .filter(|provider| provider.lacks_key(token) && provider.is_claimed_issuer(token))?
+            .refresh_for(token)
     }
 
     /// Authenticates an HTTP or gRPC request. `certified` is the name in the connection's client certificate.
@@ -247,7 +263,7 @@ impl Authenticator {
 
     /// Whether this node must verify a bearer token, instead of leaving it for the called service.
     fn is_jwt_for_node(&self, token: &str, certified: Option<&Arc<str>>) -> bool {
-        let Some(provider) = self.provider.as_ref().filter(|provider| provider.is_claimed_issuer(token)) else {
+        let Some(provider) = self.providers.of(token).filter(|provider| provider.is_claimed_issuer(token)) else {
             return false;
         };
         // A caller without any role is denied either way, and the wrong audience is the more useful reason.
@@ -266,7 +282,7 @@ impl Authenticator {
 
     /// Returns whether `token` is a valid token of the identity provider for any audience, even if access control is off.
     pub fn verifies(&self, token: &str) -> bool {
-        self.provider.as_ref().is_some_and(|provider| provider.verifies(token))
+        self.providers.of(token).is_some_and(|provider| provider.verifies(token))
     }
 
     /// Records a failed authentication in the audit log.
@@ -290,7 +306,9 @@ impl Authenticator {
         if !self.is_enforced {
             return Ok(Caller::anonymous());
         }
-        if let Some((provider, token)) = self.provider.as_ref().zip(token.filter(|token| !is_token(token))) {
+        if let Some(token) = token.filter(|token| !is_token(token))
+            && let Some(provider) = self.providers.of(token)
+        {
             return provider.caller(token);
         }
         if let Some(token) = token {
@@ -403,16 +421,17 @@ mod tests {
         let host = weft_host::testing::TestHost::new(weft_host::testing::MemoryDisk::default(), 1);
         let exp = weft_host::Host::wall(&*host).0 / 1_000 + 100;
         let issuer = Issuer::new(1);
-        let provider = IdentityProvider::new(host, config(), Arc::new(|_| {}));
+        let provider = provider::IdentityProvider::new(host, config(), Arc::new(|_| {}));
         provider.set_keys(issuer.keys(), tokio::time::Instant::now());
         let own = Token::write(1, &[7; 32]);
-        let access = Authenticator::for_alice(&own).with(Some(Arc::new(provider)), AuditLog::default());
+        let access =
+            Authenticator::for_alice(&own).with(IdentityProviders([Arc::new(provider)].into()), AuditLog::default());
         let who = |headers: &mut HeaderMap| {
             access.authenticate_request(headers, None, FROM).map(|caller| caller.principal.to_string())
         };
         let token = |changes| format!("Bearer {}", issuer.token(&claims(changes)));
         let good = token(serde_json::json!({"sub": "erin", "exp": exp}));
-        let open = Authenticator::off().with(access.provider.clone(), AuditLog::default());
+        let open = Authenticator::off().with(access.providers.clone(), AuditLog::default());
         let expired = token(serde_json::json!({"exp": exp - 1_000}));
         let for_service = token(serde_json::json!({"aud": "bank", "exp": exp}));
         let verified = [&good, &for_service, &expired].map(|it| open.verifies(it.trim_start_matches("Bearer ")));

@@ -17,14 +17,14 @@ use weft_api::error;
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::ids::Millis;
 use weft_common::address::redact_url;
-use weft_host::{BoxFuture, Host, Tasks};
+use weft_host::{BoxFuture, Host};
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::config::JwtConfig;
+use super::issuers::IssuerNames;
 use super::jwks::{self, Key};
 use super::jwt::{self, RejectReason, TokenRejection};
 use super::key_source;
-use super::{AccessConfig, AccessMode};
 
 /// The interval between refreshes, and the shorter one after a failure.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
@@ -48,8 +48,14 @@ struct RejectLabels {
     reason: RejectReason,
 }
 
+#[derive(Clone, Default)]
+pub(crate) struct ProviderMetrics {
+    refused: Family<RejectLabels, Counter>,
+    failed: Counter,
+}
+
 /// Verifies JSON Web Tokens with the issuer's keys.
-pub struct IdentityProvider {
+pub(crate) struct IdentityProvider {
     host: Arc<dyn Host>,
     config: JwtConfig,
     on_expiry: CredentialExpiry,
@@ -60,8 +66,10 @@ pub struct IdentityProvider {
     /// The number of finished refreshes, including failed ones. Each receiver is a waiting request.
     refreshes_finished: watch::Sender<u64>,
     last_logged_ms: AtomicI64,
-    refused: Family<RejectLabels, Counter>,
-    failed: Counter,
+    metrics: ProviderMetrics,
+    /// The configuration key of `config`, for messages.
+    table: String,
+    names: IssuerNames,
 }
 
 /// The most recently loaded keys.
@@ -74,32 +82,6 @@ struct CachedKeySet {
 }
 
 impl IdentityProvider {
-    /// Starts refreshing the keys, every minute and on each `reload`. Returns `None` if no provider is configured.
-    ///
-    /// # Errors
-    /// Returns a message if access control is on and the key file is unreadable or has no usable key. An unreachable URL is not
-    /// an error: tokens are rejected until it responds.
-    pub async fn start(
-        host: &Arc<dyn Host>,
-        config: &AccessConfig,
-        on_expiry: CredentialExpiry,
-        reload: Arc<Notify>,
-        tasks: &Tasks,
-    ) -> Result<Option<Arc<IdentityProvider>>, String> {
-        let AccessConfig { mode, jwt: config, .. } = config;
-        if config.jwks.is_empty() {
-            return Ok(None);
-        }
-        let provider = Arc::new(IdentityProvider::new(host.clone(), config.clone(), on_expiry));
-        if config.url().is_none() && *mode == AccessMode::Enforce {
-            let keys = provider.load().await?;
-            jwks::check_usable(&keys).map_err(|reason| provider.failure(&reason))?;
-            provider.set_keys(keys, Instant::now());
-        }
-        tasks.spawn("keys of JSON Web Tokens", provider.clone().refresh_loop(reload));
-        Ok(Some(provider))
-    }
-
     pub(super) fn new(host: Arc<dyn Host>, config: JwtConfig, on_expiry: CredentialExpiry) -> IdentityProvider {
         IdentityProvider {
             host,
@@ -110,26 +92,46 @@ impl IdentityProvider {
             refreshes_started: AtomicU64::new(0),
             refreshes_finished: watch::Sender::new(0),
             last_logged_ms: AtomicI64::new(0),
-            refused: Family::default(),
-            failed: Counter::default(),
+            metrics: ProviderMetrics::default(),
+            table: "access.jwt".into(),
+            names: IssuerNames::Except(Vec::new()),
         }
     }
 
+    /// Makes this one of a node's providers.
+    pub(super) fn among_others(self, table: String, names: IssuerNames, metrics: ProviderMetrics) -> IdentityProvider {
+        IdentityProvider { metrics, table, names, ..self }
+    }
+
+    pub(super) fn issuer(&self) -> &str {
+        &self.config.issuer
+    }
+
+    /// Loads the keys if they are in a file, which must have a usable one.
+    pub(super) async fn load_file(&self) -> Result<(), String> {
+        if self.config.url().is_none() {
+            let keys = self.load().await?;
+            jwks::check_usable(&keys).map_err(|reason| self.failure(&reason))?;
+            self.set_keys(keys, Instant::now());
+        }
+        Ok(())
+    }
+
     /// Registers the metrics.
-    pub fn register(&self, registry: &mut Registry) {
+    pub(super) fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_access_jwt_refused",
             "Number of JSON Web Tokens rejected, by reason",
-            self.refused.clone(),
+            self.metrics.refused.clone(),
         );
         registry.register(
             "weft_access_jwks_failures",
             "Number of failed attempts to load the key set in access.jwt.jwks",
-            self.failed.clone(),
+            self.metrics.failed.clone(),
         );
     }
 
-    async fn refresh_loop(self: Arc<Self>, reload: Arc<Notify>) {
+    pub(super) async fn refresh_loop(self: Arc<Self>, reload: Arc<Notify>) {
         loop {
             let number = self.refreshes_started.fetch_add(1, Ordering::SeqCst) + 1;
             let pause = match self.load().await {
@@ -141,7 +143,7 @@ impl IdentityProvider {
                     REFRESH_INTERVAL
                 }
                 Err(why) => {
-                    self.failed.inc();
+                    self.metrics.failed.inc();
                     tracing::warn!(why, "cannot refresh the JSON Web Key Set; keeping the previous keys");
                     RETRY_INTERVAL
                 }
@@ -166,7 +168,7 @@ impl IdentityProvider {
     }
 
     fn failure(&self, reason: &str) -> String {
-        format!("access.jwt.jwks: {}: {reason}", redact_url(&self.config.jwks))
+        format!("{}.jwks: {}: {reason}", self.table, redact_url(&self.config.jwks))
     }
 
     /// The keys, unless they are older than `keys_age_max`.
@@ -225,7 +227,8 @@ impl IdentityProvider {
     /// `UNAUTHENTICATED` if the token is invalid. `NOT_READY` if the keys are missing or too old.
     pub(super) fn caller(&self, token: &str) -> Result<Caller, Error> {
         let known = self.current().ok_or_else(|| {
-            let message = "the token cannot be verified: this node cannot load the issuer's keys (access.jwt.jwks)";
+            let message =
+                format!("the token cannot be verified: this node cannot load the issuer's keys ({}.jwks)", self.table);
             error(ErrorCode::NotReady, message)
         })?;
         let hash: [u8; 32] = Sha256::digest(token.as_bytes()).into();
@@ -234,13 +237,17 @@ impl IdentityProvider {
         if let Some(caller) = known.callers.lock().get(&hash).filter(is_good) {
             return Ok(caller.clone());
         }
-        let caller = match jwt::verify(token, &known.keys, &self.config, now) {
+        let verified = jwt::verify(token, &known.keys, &self.config, now);
+        let caller = match verified.and_then(|caller| self.names.apply(&self.config.prefix, caller)) {
             Ok(caller) => caller,
             // Clients discard a token after `UNAUTHENTICATED`, so only a fresh key set may reject it.
             Err(TokenRejection(RejectReason::Key, _)) if known.at.elapsed() >= REFRESH_INTERVAL_MIN => {
                 self.missed.notify_one();
-                let message = "the token cannot be verified yet: its signing key is unknown, and this node has not \
-                               been able to refresh the issuer's keys (access.jwt.jwks)";
+                let message = format!(
+                    "the token cannot be verified yet: its signing key is unknown, and this node has not \
+                               been able to refresh the issuer's keys ({}.jwks)",
+                    self.table
+                );
                 return Err(error(ErrorCode::NotReady, message));
             }
             Err(refused) => return Err(self.reject(refused, now)),
@@ -257,14 +264,18 @@ impl IdentityProvider {
     }
 
     fn reject(&self, TokenRejection(fault, why): TokenRejection, Millis(now): Millis) -> Error {
-        self.refused.get_or_create(&RejectLabels { reason: fault }).inc();
+        self.metrics.refused.get_or_create(&RejectLabels { reason: fault }).inc();
         if fault == RejectReason::Key {
             self.missed.notify_one();
         }
         let last_logged = self.last_logged_ms.load(Ordering::Relaxed);
         if now.abs_diff(last_logged) >= LOG_INTERVAL_MS {
             self.last_logged_ms.store(now, Ordering::Relaxed);
-            tracing::warn!(why, "rejected a JSON Web Token; at most one rejection per second is logged");
+            tracing::warn!(
+                why,
+                issuer = self.table,
+                "rejected a JSON Web Token; at most one rejection per second is logged"
+            );
         }
         error(ErrorCode::Unauthenticated, format!("the token was rejected: {}", fault.text()))
     }
@@ -280,6 +291,7 @@ mod tests {
 
     use super::super::jwt::tests::{Issuer, claims, config};
     use super::*;
+    use crate::{AccessConfig, AccessMode, IdentityProviders};
 
     #[tokio::test(start_paused = true)]
     async fn cached_keys_are_valid_until_keys_age_max() {
@@ -312,7 +324,7 @@ mod tests {
         let issuer = Issuer::new(1);
         provider.set_keys(issuer.keys(), Instant::now());
         let access = crate::Authenticator::for_alice(&crate::Token::write(1, &[7; 32]));
-        let access = access.with(Some(Arc::new(provider)), crate::AuditLog::default());
+        let access = access.with(IdentityProviders([Arc::new(provider)].into()), crate::AuditLog::default());
         let authenticate = |audience, certified: &str| {
             let token = issuer.token(&claims(json!({"exp": exp, "sub": "customer", "aud": audience})));
             let value = format!("Bearer {token}").parse().expect("a valid header");
@@ -339,8 +351,8 @@ mod tests {
     async fn missing_key_file_fails_startup() {
         let host: Arc<dyn Host> = TestHost::new(MemoryDisk::default(), 1);
         let config = AccessConfig { mode: AccessMode::Enforce, jwt: config(), ..AccessConfig::default() };
-        let tasks = Tasks::new(host.clone());
-        let started = IdentityProvider::start(&host, &config, Arc::new(|_| {}), Arc::default(), &tasks).await;
+        let tasks = weft_host::Tasks::new(host.clone());
+        let started = IdentityProviders::start(&host, &config, Arc::new(|_| {}), Arc::default(), &tasks).await;
         let why = started.map(drop).expect_err("there is no file");
         assert!(why.starts_with("access.jwt.jwks: keys.json: "), "{why}");
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use tokio::sync::mpsc::Receiver;
-use weft_auth::{AuditLog, AuditRecord, Authenticator, IdentityProvider};
+use weft_auth::{AuditLog, AuditRecord, Authenticator, IdentityProviders};
 
 use super::NodeContext;
 use super::peers::Peers;
@@ -30,10 +30,10 @@ impl AuthComponents {
         let audit = audit.unwrap_or_default();
         let registry = peers.registry.clone();
         let on_expiry = Arc::new(move |end| registry.recheck_access_at(end));
-        let provider = IdentityProvider::start(host, &config.access, on_expiry, reload.clone(), tasks).await;
-        let provider = provider.map_err(anyhow::Error::msg)?;
-        metrics.register(|registry| provider.iter().for_each(|provider| provider.register(registry)));
-        let access = Authenticator::new(peers.view.clone()).with(provider, audit.clone());
+        let providers = IdentityProviders::start(host, &config.access, on_expiry, reload.clone(), tasks).await;
+        let providers = providers.map_err(anyhow::Error::msg)?;
+        metrics.register(|registry| providers.register(registry));
+        let access = Authenticator::new(peers.view.clone()).with(providers, audit.clone());
         Ok(AuthComponents { access, audit, audit_records })
     }
 }
