@@ -120,7 +120,7 @@ async fn labels_and_settings(api: &MockApi, cluster: &mut Cluster) -> Result<()>
     cluster.start_node(0)?;
     responds(node, "/web", "200 green").await.context("a removed split")?;
     has_faults(cluster, 2.0).await.context("forbidden pods")?;
-    let exported = weft(&["--server", node, "export", "services"])?;
+    let exported = weft(&["--server", node, "--namespace", "shop", "export", "services"])?;
     ensure!(!exported.contains("split"), "the split outlives its annotation: {exported}");
     annotate(Some("version=v1:100"));
     always_responds(node, "200 green").await.context("labels that were registered before pods were forbidden")
@@ -186,7 +186,9 @@ async fn responds(node: &str, path: &str, expected: &str) -> Result<()> {
 
 async fn responds_now(node: &str, path: &str, expected: &str) -> Result<()> {
     let mut stream = TcpStream::connect(node).await?;
-    let request = format!("POST {path} HTTP/1.1\r\nhost: shop\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+    let request = format!(
+        "POST {path} HTTP/1.1\r\nhost: shop\r\nweft-namespace: shop\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+    );
     stream.write_all(request.as_bytes()).await?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await?;
@@ -200,6 +202,7 @@ async fn responds_now(node: &str, path: &str, expected: &str) -> Result<()> {
 async fn grpc_status(node: &str, path: &str) -> Result<String> {
     let request = http::Request::post(format!("http://{node}{path}")).header("content-type", "application/grpc");
     let mut client = http2::connect(node).await?.ready().await?;
-    let (response, _) = client.send_request(request.header("te", "trailers").body(())?, true)?;
+    let (response, _) =
+        client.send_request(request.header("te", "trailers").header("weft-namespace", "shop").body(())?, true)?;
     Ok(response.await?.headers().get("grpc-status").context("a gRPC status")?.to_str()?.to_owned())
 }

@@ -280,7 +280,7 @@ fn values(replicas: usize) -> Value {
         "services": [{"name": "shop.Declared", "timeout": "2s"}],
         "roles": [{"name": "declared", "allows": ["publish"]}],
     });
-    json!({"replicas": replicas, "config": {"kubernetes": {"services": true}}, "kafka": {"enabled": true}, "apply": {"objects": objects}})
+    json!({"replicas": replicas, "config": {"kubernetes": {"services": true, "namespace_mapping": "shared"}}, "kafka": {"enabled": true}, "apply": {"objects": objects}})
 }
 
 fn set_path() -> String {

@@ -69,6 +69,11 @@ impl ServiceSettings {
         }
     }
 
+    /// Returns whether the service has aliases or public routes.
+    pub fn attracts_traffic(&self) -> bool {
+        self.methods.values().chain([&self.policy]).any(|policy| policy.public || !policy.aliases.is_empty())
+    }
+
     /// Removes the entries that begin with the name of one of the services `others`.
     pub fn exclude(&mut self, others: &[&str]) {
         let is_kept = |entry: &String| !entry.split_once(['/', '=']).is_some_and(|(name, _)| others.contains(&name));

@@ -20,11 +20,30 @@ pub struct KubernetesConfig {
     pub namespaces: Vec<String>,
     /// Whether the labels of pods become instance metadata.
     pub pod_labels: bool,
+    /// The Weft namespace of a discovered Service.
+    pub namespace_mapping: NamespaceMapping,
+}
+
+/// How Kubernetes namespaces map to Weft's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum NamespaceMapping {
+    /// `Separate`, unless the cluster was bootstrapped below feature level 5.
+    Auto,
+    /// Each has the Weft namespace of the same name.
+    Separate,
+    /// All share `default`, and a Service can name any other.
+    Shared,
 }
 
 impl Default for KubernetesConfig {
     fn default() -> KubernetesConfig {
-        KubernetesConfig { services: false, namespaces: Vec::new(), pod_labels: true }
+        KubernetesConfig {
+            services: false,
+            namespaces: Vec::new(),
+            pod_labels: true,
+            namespace_mapping: NamespaceMapping::Auto,
+        }
     }
 }
 

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use check::{ConfigError, default_of, defaults, keys};
 pub use descriptors::DescriptorShares;
-pub use kubernetes::KubernetesConfig;
+pub use kubernetes::{KubernetesConfig, NamespaceMapping};
 pub use layer::OTHER_VARIABLES;
 pub use load::{Sources, load, load_collecting_errors};
 pub use sections::{NodeConfig, Role};

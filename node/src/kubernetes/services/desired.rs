@@ -6,20 +6,24 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::{
     ConfigureService, DeclareService, InstanceRecord, PutInstance, ServiceDeclaration, ServiceRecord,
 };
 
-use super::labels::{PodLabels, add_labels};
+use super::labels::{Labels, PodLabels, add_labels};
 use super::offer::{PREFIX, ServiceOffer};
 use super::settings::AnnotatedSettings;
+use super::tenancy::Tenancy;
 use crate::config::ServiceConfig;
 
 /// The metadata key that marks an instance as coming from Kubernetes. Its value names the Service. Such an instance is
 /// deregistered when its endpoint disappears.
 pub(super) const ORIGIN: &str = "weft.dev/kubernetes";
+/// The label of pods that have an agent.
+const AGENT_LABEL: &str = "weft.dev/agent";
 /// The label by which a slice names its Service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The zone of an endpoint that has none. It matches the default of `node.zone`.
@@ -43,6 +47,8 @@ pub(super) struct DesiredState {
     /// The errors of Services with invalid annotations, by `namespace/name`. Their existing registrations are left
     /// unchanged.
     pub(super) faults: BTreeMap<String, String>,
+    /// Problems that do not keep instances from being updated, by subject.
+    pub(super) warnings: BTreeMap<String, String>,
     /// The services that exist even without a ready endpoint, by namespace and name.
     pub(super) services: BTreeMap<ServiceKey, ServiceDeclaration>,
     /// Kubernetes namespaces that have not been read yet. Their existing registrations are left unchanged.
@@ -56,14 +62,24 @@ pub(super) struct InstanceChanges {
     pub(super) put: Vec<PutInstance>,
 }
 
-/// Whether a Service has any Weft annotation.
+/// Whether a Service has any annotation for discovery.
 pub(super) fn is_annotated(service: &Service) -> bool {
-    service.metadata.annotations.iter().flatten().any(|(key, _)| key.starts_with(PREFIX))
+    service
+        .metadata
+        .annotations
+        .iter()
+        .flatten()
+        .any(|(key, _)| key.strip_prefix(PREFIX).is_some_and(|key| key != "inject"))
 }
 
 impl DesiredState {
     /// Reads all Services, and the endpoints of those that are annotated.
-    pub(super) fn of(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], pods: PodLabels<'_>) -> DesiredState {
+    pub(super) fn of(
+        services: &[Arc<Service>],
+        slices: &[Arc<EndpointSlice>],
+        pods: PodLabels<'_>,
+        tenancy: Tenancy<'_>,
+    ) -> DesiredState {
         let mut by_service: BTreeMap<(&str, &str), Vec<&EndpointSlice>> = BTreeMap::new();
         for slice in slices {
             let name = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SERVICE_NAME));
@@ -76,37 +92,69 @@ impl DesiredState {
             let name = text(&service.metadata.name);
             let slices = by_service.get(&(namespace, name)).map(Vec::as_slice).unwrap_or_default();
             let origin = format!("{namespace}/{name}");
-            if let Err(fault) = wanted.add(&origin, service, slices, pods) {
+            let added = ServiceOffer::of(service).and_then(|offers| {
+                offers.into_iter().try_for_each(|offer| wanted.add(offer, service, slices, pods, tenancy))
+            });
+            if let Err(fault) = added {
                 wanted.faults.insert(origin, fault);
             }
         }
-        // Services arrive in no particular order.
-        for ServiceDeclaration { origins, routes, .. } in wanted.services.values_mut() {
-            for list in [origins, routes] {
+
+        let routed = routed_hosts(tenancy.registered);
+        for ((namespace, name), declaration) in &mut wanted.services {
+            let ServiceDeclaration { origins, routes, aliases, servers, .. } = declaration;
+            // An alias would override the routes that divide a DNS name among services.
+            aliases.retain(|alias| {
+                let host = alias.split(':').next().unwrap_or_default();
+                alias.parse::<SocketAddr>().is_ok() || !routed.contains(&(namespace.as_str(), host))
+            });
+            // Services arrive in no particular order.
+            for list in [origins, routes, aliases, servers] {
                 list.sort();
                 list.dedup();
+            }
+            if let Some(warning) = tenancy.merge_warning(declaration) {
+                wanted.warnings.insert(format!("the service {namespace}/{name}"), warning);
             }
         }
         wanted
     }
 
-    /// Adds the services and instances of one Service.
+    /// Adds the services and instances of one port of a Service.
     ///
     /// # Errors
     /// Names the invalid annotation and its valid values.
     fn add(
         &mut self,
-        origin: &str,
+        mut offer: ServiceOffer<'_>,
         service: &Service,
         slices: &[&EndpointSlice],
         pods: PodLabels<'_>,
+        tenancy: Tenancy<'_>,
     ) -> Result<(), String> {
-        let offer = ServiceOffer::of(service)?;
+        let namespace = text(&service.metadata.namespace);
+        if !offer.servers.is_empty() {
+            tenancy.registered.require(Feature::Workloads).map_err(|error| error.message)?;
+        }
+        let origin = &format!("{namespace}/{}", text(&service.metadata.name));
+        if let Err(denial) = tenancy.place(namespace, &mut offer) {
+            // A fault would keep the instances that the Service already has there.
+            self.warnings.insert(origin.clone(), denial);
+            return Ok(());
+        }
+        if let Some(warning) = tenancy.pin_public_routes(&mut offer) {
+            self.warnings.insert(format!("the routes of {origin}"), warning);
+        }
+
         let templates = offer.templates()?;
         for (mut put, pod) in instances(&offer, service, slices)? {
             let instance = put.instance.get_or_insert_default();
             let key = (put.namespace.clone(), put.service.clone(), instance.address.clone());
-            match pod.map(|pod| pods(text(&service.metadata.namespace), pod)) {
+            let labels = pod.map(|pod| pods(namespace, pod));
+            if !offer.servers.is_empty() && labels.as_ref().is_some_and(|labels| may_have_agent(labels.as_ref())) {
+                continue;
+            }
+            match labels {
                 Some(Some(labels)) => {
                     let omitted = add_labels(&mut instance.metadata, labels);
                     self.truncated.extend((omitted > 0).then(|| origin.to_owned()));
@@ -128,6 +176,8 @@ impl DesiredState {
             let declaration = self.services.entry((put.namespace, put.service)).or_default();
             declaration.origins.push(origin.to_owned());
             declaration.routes.extend(routes);
+            declaration.aliases.extend(tenancy.aliases(namespace, &offer));
+            declaration.servers.extend(offer.servers.iter().cloned());
         }
         Ok(())
     }
@@ -211,6 +261,22 @@ impl DesiredState {
         changes.put = missing.into_values().collect();
         changes
     }
+}
+
+/// An agent registers its pod itself, which must never get plaintext calls as well. A selected pod has at least one label, so
+/// none means that they are unknown.
+fn may_have_agent(labels: Option<&Labels>) -> bool {
+    labels.is_none_or(|labels| labels.is_empty() || labels.contains_key(AGENT_LABEL))
+}
+
+/// Returns the namespaces and hosts of all HTTP routes.
+fn routed_hosts(registered: &State) -> BTreeSet<(&str, &str)> {
+    let mut hosts = BTreeSet::new();
+    for service in registered.services_all() {
+        let routes = service.http_routes().iter();
+        hosts.extend(routes.filter_map(|route| Some((&*service.record().namespace, route.split('/').nth(2)?))));
+    }
+    hosts
 }
 
 /// Whether `instance` has the desired settings, and its service has all the names and routes in `put`.

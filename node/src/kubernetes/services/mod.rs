@@ -5,6 +5,7 @@ mod desired;
 mod labels;
 mod offer;
 mod settings;
+mod tenancy;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -21,8 +22,9 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_registry::RegistryHandle;
 
 use super::Metrics;
-use crate::config::KubernetesConfig;
+use crate::config::{KubernetesConfig, NamespaceMapping};
 use desired::{DesiredState, InstanceChanges};
+use tenancy::Tenancy;
 use watch::ClusterWatch;
 
 /// Changes from the watches are batched and applied at this interval.
@@ -58,7 +60,7 @@ pub(crate) async fn run_discovery(
                         metrics: &metrics,
                         faults: BTreeMap::new(),
                     }
-                    .run(cluster)
+                    .run(cluster, config.namespace_mapping)
                     .await;
                 }
                 Err(error) if error != logged_error => {
@@ -84,7 +86,7 @@ struct Reconciler<'a> {
 
 impl Reconciler<'_> {
     /// Runs until another node leads the registry.
-    async fn run(mut self, mut cluster: ClusterWatch) {
+    async fn run(mut self, mut cluster: ClusterWatch, mapping: NamespaceMapping) {
         tracing::info!("watching Kubernetes Services annotated with weft.dev/service");
         let mut ticks = interval(BATCH_INTERVAL);
         let mut changed = true;
@@ -93,7 +95,8 @@ impl Reconciler<'_> {
             tokio::select! {
                 Some(()) = cluster.changes.next() => changed = true,
                 _ = ticks.tick() => if changed || compared.elapsed() >= RESYNC_INTERVAL {
-                    if let Some(wanted) = cluster.wanted() {
+                    let wanted = cluster.wanted(Tenancy { registered: &self.registry.state(), mapping });
+                    if let Some(wanted) = wanted {
                         self.reconcile(wanted, cluster.pod_faults().collect()).await;
                     }
                     changed = false;
@@ -149,6 +152,7 @@ impl Reconciler<'_> {
             (format!("the pod labels of {origin}"), problem)
         });
         let mut faults = wanted.faults;
+        faults.extend(wanted.warnings);
         faults.extend(undeclared.into_iter().chain(unconfigured).chain(rejected).chain(truncated).chain(pod_faults));
         for (subject, why) in faults.iter().filter(|(subject, why)| self.faults.get(*subject) != Some(why)) {
             tracing::warn!("{subject}, from Kubernetes: {why}");

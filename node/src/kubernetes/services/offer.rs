@@ -1,8 +1,10 @@
 //! Parses the annotations that make a Kubernetes Service one or more Weft services.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
+use weft_cluster_registry::access::SERVICE_ACCOUNT;
 use weft_cluster_registry::registry::names;
 use weft_declarative::nearest_key;
 use weft_proto::internal::v1::PutInstance;
@@ -13,12 +15,14 @@ use crate::config::ServiceConfig;
 
 /// The prefix of Weft's annotations.
 pub(super) const PREFIX: &str = "weft.dev/";
-/// The annotations that define services and their instances. `service` is required.
-const KEYS: [&str; 8] = ["service", "namespace", "port", "protocol", "check", "tls", "host", "path"];
+/// The annotations that define services and their instances. `service` or `ports` is required.
+const KEYS: [&str; 11] =
+    ["service", "namespace", "port", "protocol", "check", "tls", "host", "path", "ports", "agents", "inject"];
 /// The protocols, with the prefixes of their services' names.
-const PROTOCOLS: [(&str, &str); 3] = [("thrift", names::THRIFT), ("http", names::HTTP), ("grpc", "")];
+const PROTOCOLS: [(&str, &str); 4] =
+    [("thrift", names::THRIFT), ("http", names::HTTP), ("tcp", names::TCP), ("grpc", "")];
 
-/// The services that a Kubernetes Service offers.
+/// The services that a Kubernetes Service offers on one port.
 pub(super) struct ServiceOffer<'a> {
     /// The names of the services that its pods serve.
     pub(super) names: Vec<String>,
@@ -26,6 +30,10 @@ pub(super) struct ServiceOffer<'a> {
     pub(super) port: String,
     /// The part of the registration that all its instances share.
     pub(super) instance: ServiceConfig,
+    /// The addresses at which Kubernetes offers the port, unless they cannot select one service.
+    pub(super) aliases: Vec<String>,
+    /// The principals of the pods' agents.
+    pub(super) servers: Vec<String>,
     /// The annotations that are service settings, or misspellings of those, without the prefix.
     settings: Vec<(&'a str, &'a str)>,
 }
@@ -33,7 +41,7 @@ pub(super) struct ServiceOffer<'a> {
 impl<'a> ServiceOffer<'a> {
     /// # Errors
     /// Names the invalid annotation and its valid values. Errors in settings are left to [`Self::settings`].
-    pub(super) fn of(service: &'a Service) -> Result<ServiceOffer<'a>, String> {
+    pub(super) fn of(service: &'a Service) -> Result<Vec<ServiceOffer<'a>>, String> {
         let metadata = &service.metadata;
         let annotations: BTreeMap<&str, &str> = metadata
             .annotations
@@ -49,9 +57,8 @@ impl<'a> ServiceOffer<'a> {
             settings.push((*key, *value));
         }
         let value = |key: &str| annotations.get(key).copied().unwrap_or_default();
-        let names = value("service").split(',').map(str::trim).filter(|name| !name.is_empty());
-        let names: Vec<String> = names.map(str::to_owned).collect();
-        if names.is_empty() {
+        let names: Vec<String> = items(value("service")).map(str::to_owned).collect();
+        if names.is_empty() && value("ports").is_empty() {
             let message = "names no service: use its full gRPC name, such as shop.Cart, or http:NAME for HTTP";
             return Err(format!("{PREFIX}service {message}"));
         }
@@ -65,17 +72,43 @@ impl<'a> ServiceOffer<'a> {
         let name = text(&metadata.name);
         let instance = ServiceConfig {
             namespace: value("namespace").to_owned(),
-            grpc_services: routes(&names, value("host"), value("path"))?,
             tls,
             // Certificates do not contain pod addresses, so verify the Service's DNS name.
             tls_name: if tls { format!("{name}.{namespace}.svc") } else { String::new() },
-            check: value("check").to_owned(),
             metadata: [(ORIGIN.to_owned(), format!("{namespace}/{name}"))].into(),
             ..ServiceConfig::default()
         };
         let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
-        let port = port(ports, value("port"))?.to_owned();
-        Ok(ServiceOffer { names, port, instance, settings })
+        let offer = |names: Vec<String>, port: &ServicePort| {
+            // An alias selects one service, and nodes must be able to read what clients send to it.
+            let is_aliased = names.len() == 1 && !tls;
+            ServiceOffer {
+                names,
+                port: text(&port.name).to_owned(),
+                instance: instance.clone(),
+                aliases: if is_aliased { addresses(service, port) } else { Vec::new() },
+                servers: items(value("agents"))
+                    .map(|account| format!("{SERVICE_ACCOUNT}{namespace}:{account}"))
+                    .collect(),
+                settings: Vec::new(),
+            }
+        };
+
+        let mut offers = Vec::new();
+        if !names.is_empty() {
+            offers.push(offer(names, port(ports, value("port"))?));
+        }
+        for entry in items(value("ports")) {
+            let invalid = || format!("{PREFIX}ports has `{entry}`: use PORT=SERVICE with a port of this Service");
+            let (selector, name) = entry.split_once('=').ok_or_else(invalid)?;
+            offers.push(offer(vec![name.trim().to_owned()], port(ports, selector.trim()).map_err(|_| invalid())?));
+        }
+        if let Some(first) = offers.first_mut() {
+            first.instance.grpc_services = routes(&first.names, value("host"), value("path"))?;
+            value("check").clone_into(&mut first.instance.check);
+            first.settings = settings;
+        }
+        Ok(offers)
     }
 
     /// Returns the settings of one of the services.
@@ -97,6 +130,21 @@ impl<'a> ServiceOffer<'a> {
         };
         self.names.iter().map(template).collect()
     }
+}
+
+/// Splits a comma-separated list.
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// Returns a port's DNS names and ClusterIPs. `externalIPs` are omitted, because a Service can claim any address there.
+fn addresses(service: &Service, port: &ServicePort) -> Vec<String> {
+    let name = text(&service.metadata.name);
+    let qualified = format!("{name}.{}", text(&service.metadata.namespace));
+    let hosts = [name.to_owned(), format!("{qualified}.svc"), format!("{qualified}.svc.cluster.local"), qualified];
+    let ips = service.spec.iter().flat_map(|spec| spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip));
+    let ips = ips.filter_map(|ip| Some(SocketAddr::new(ip.parse().ok()?, port.port.try_into().ok()?).to_string()));
+    hosts.iter().map(|host| format!("{host}:{}", port.port)).chain(ips).collect()
 }
 
 /// Returns the annotation that an unknown one is probably meant to be.
@@ -121,7 +169,7 @@ fn check_protocol(protocol: &str, services: &[String]) -> Result<(), String> {
         return Ok(());
     }
     if !PROTOCOLS.iter().any(|(name, _)| *name == protocol) {
-        return Err(format!("{PREFIX}protocol is `{protocol}`: use grpc, thrift or http, or omit it"));
+        return Err(format!("{PREFIX}protocol is `{protocol}`: use grpc, thrift, http or tcp, or omit it"));
     }
     match services.iter().find(|service| of(service) != Some(protocol)) {
         None => Ok(()),
@@ -148,18 +196,21 @@ fn routes(services: &[String], hosts: &str, path: &str) -> Result<Vec<String>, S
     }
 }
 
-/// Returns the name of the port that `selector` identifies by name or number. An empty selector requires the Service to
+/// Returns the port that `selector` identifies by name or number. An empty selector requires the Service to
 /// have exactly one port.
-fn port<'a>(ports: &'a [ServicePort], selector: &str) -> Result<&'a str, String> {
+fn port<'a>(ports: &'a [ServicePort], selector: &str) -> Result<&'a ServicePort, String> {
     let found = match (selector, ports) {
         ("", [only]) => Some(only),
         ("", _) => None,
-        (selector, _) => ports.iter().find(|port| text(&port.name) == selector || port.port.to_string() == selector),
+        (selector, _) => ports
+            .iter()
+            .filter(|port| text(&port.protocol) != "UDP")
+            .find(|port| text(&port.name) == selector || port.port.to_string() == selector),
     };
     let available =
         || ports.iter().map(|port| format!("{} ({})", text(&port.name), port.port)).collect::<Vec<_>>().join(", ");
     match (found, selector) {
-        (Some(port), _) => Ok(text(&port.name)),
+        (Some(port), _) => Ok(port),
         (None, "") => {
             Err(format!("the Service does not have exactly one port: {}; name one with {PREFIX}port", available()))
         }

@@ -68,6 +68,11 @@ impl AnnotatedSettings {
         let mut values: BTreeMap<_, _> = entries.iter().map(|(key, _)| (key.clone(), None)).collect();
         let mut settings: ServiceSettings =
             read_section(&Value::Table(entries).into()).map_err(|error| describe(&error))?;
+        if settings.attracts_traffic() || values.contains_key("public") || values.contains_key("aliases") {
+            return Err(format!(
+                "{PREFIX}public and {PREFIX}aliases require the permission admin, also inside {PREFIX}methods: use `weft service configure`"
+            ));
+        }
         settings.exclude(others);
         values.extend(write_section(&settings).into_iter().map(|(key, setting)| (key, Some(setting))));
         Ok(AnnotatedSettings(values))

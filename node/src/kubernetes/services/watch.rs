@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 
 use super::desired::{DesiredState, is_annotated};
 use super::labels::Labels;
+use super::tenancy::Tenancy;
 use crate::config::KubernetesConfig;
 use crate::kubernetes::Metrics;
 
@@ -104,14 +105,14 @@ impl ClusterWatch {
 
     /// Returns the desired state of the namespaces that have been read, or `None` while a watch of all namespaces has
     /// not been read.
-    pub(super) fn wanted(&self) -> Option<DesiredState> {
+    pub(super) fn wanted(&self, tenancy: Tenancy<'_>) -> Option<DesiredState> {
         let (read, unread): (Vec<&Scope>, Vec<&Scope>) = self.scopes.iter().partition(|scope| scope.is_read());
         let unread = unread.into_iter().map(|scope| scope.namespace.clone()).collect::<Option<_>>()?;
         let services: Vec<Arc<Service>> = read.iter().flat_map(|scope| scope.services.store.state()).collect();
         let slices: Vec<Arc<EndpointSlice>> = read.iter().flat_map(|scope| scope.slices.store.state()).collect();
         Some(DesiredState {
             unread,
-            ..DesiredState::of(&services, &slices, &|namespace, pod| self.labels(namespace, pod))
+            ..DesiredState::of(&services, &slices, &|namespace, pod| self.labels(namespace, pod), tenancy)
         })
     }
 

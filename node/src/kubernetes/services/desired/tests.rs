@@ -7,8 +7,10 @@ use weft_proto::internal::v1::{NodeRecord, RegistryEntry, RegistryState, Service
 use weft_proto::v1::health_check::Kind;
 
 use super::*;
+use crate::config::NamespaceMapping;
 
 mod metadata_and_settings;
+mod tenants;
 
 fn service(name: &str, annotations: Value, ports: Value) -> Arc<Service> {
     let service = json!({
@@ -28,7 +30,11 @@ fn slice(name: &str, family: &str, endpoints: Value) -> Arc<EndpointSlice> {
 }
 
 fn unlabelled(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>]) -> DesiredState {
-    DesiredState::of(services, slices, &|_, _| None)
+    DesiredState::of(services, slices, &|_, _| None, tenancy(&registry(&[])))
+}
+
+fn tenancy(registered: &State) -> Tenancy<'_> {
+    Tenancy { registered, mapping: NamespaceMapping::Auto }
 }
 
 fn ports() -> Value {

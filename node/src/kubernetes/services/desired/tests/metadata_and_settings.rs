@@ -4,7 +4,6 @@ use weft_cluster_registry::registry::check_put;
 use weft_declarative::{ServiceSettings, rehearse, write_section};
 
 use super::*;
-use crate::kubernetes::services::labels::Labels;
 
 fn labels(pairs: &[(&str, &str)]) -> Labels {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
@@ -21,10 +20,15 @@ fn cart(name: &str, annotations: &[(&str, &str)]) -> Arc<Service> {
 
 fn with_pod(services: &[Arc<Service>], pod_labels: Option<Labels>) -> DesiredState {
     let endpoints = json!([{"addresses": ["10.1.0.1"], "targetRef": {"kind": "Pod", "name": "cart-0"}}]);
-    DesiredState::of(services, &[slice("cart", "IPv4", endpoints)], &|namespace, pod| {
-        assert_eq!((namespace, pod), ("shop", "cart-0"));
-        pod_labels.clone()
-    })
+    DesiredState::of(
+        services,
+        &[slice("cart", "IPv4", endpoints)],
+        &|namespace, pod| {
+            assert_eq!((namespace, pod), ("shop", "cart-0"));
+            pod_labels.clone()
+        },
+        tenancy(&registry(&[])),
+    )
 }
 
 fn metadata(put: &PutInstance) -> &Labels {
@@ -118,6 +122,9 @@ fn an_invalid_setting_is_reported_and_affects_neither_other_settings_nor_instanc
         (vec![("retry", "{ attempts_max = ")], "weft.dev/retry: invalid TOML"),
         (vec![("retry", "{ backoff = '1s' }"), ("retry.backoff", "2s")], "weft.dev/retry.backoff: two annotations"),
         (vec![("split", "version=v1:80 version=v2:10")], "90"),
+        (vec![("aliases", "bank.example:80")], "require the permission admin"),
+        (vec![("public", "true")], "require the permission admin"),
+        (vec![("methods.Get.public", "true")], "require the permission admin"),
     ];
     let mut state = registry(&[]);
     reconcile(&[cart("cart", &[("timeout", "2s")])], &mut state);
