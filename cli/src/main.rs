@@ -28,6 +28,7 @@ use weft_cli_client::{
 use weft_cli_events::{
     backup, event, file, flow, get, group, handler, lock, publish, request, schedule, subscribe, topic, transaction,
 };
+use weft_cli_kubernetes::inject;
 use weft_cli_node::{agent, bundle, ca, config, dev, pre_stop, recover, shard, start};
 use weft_host::threads;
 
@@ -50,7 +51,7 @@ fn main() -> ExitCode {
     };
     let json = !cli.json.is_empty();
     // The errors of these commands name the keys of files.
-    let reads_settings = is_node || matches!(cli.command, Command::Apply(_) | Command::Config(_));
+    let reads_settings = is_node || matches!(cli.command, Command::Apply(_) | Command::Inject(_) | Command::Config(_));
     let outcome = runtime.block_on(run(cli));
     // Reads of stdin cannot be cancelled; they must not hold up the exit.
     runtime.shutdown_background();
@@ -171,6 +172,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Thrift(command) => thrift::run(command, &target, &mut output).await?,
         Command::Cluster(command) => cluster::run(command, &target, &mut output).await?,
         Command::Agent(args) => agent::run(*args, &target, &mut output).await?,
+        Command::Inject(args) => inject::run(args, &target, &mut output)?,
         Command::Tap(tap) => tap::run(tap, &target, &mut output).await?,
         Command::Top(top) => top::run(top, &target, &mut output).await?,
         Command::SupportBundle(args) => bundle::run(*args, &target, &mut output).await?,

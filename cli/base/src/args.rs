@@ -17,6 +17,7 @@ mod health;
 mod kafka_group;
 mod lock;
 mod namespace;
+mod pod;
 mod publish;
 mod schedule;
 mod schema;
@@ -56,6 +57,7 @@ pub use health::Health;
 pub use kafka_group::{KafkaGroup, SeekKafkaGroup};
 pub use lock::Lock;
 pub use namespace::{Namespace, Quota};
+pub use pod::{Inject, PodFlags};
 pub use publish::{AckLevel, Compression, Publish, Request, RequestAck};
 pub use schedule::{CreateSchedule, Event, Schedule, TicketCommand};
 pub use schema::{CompatibilityRule, Schema, SchemaFile, SchemaType};
@@ -227,6 +229,11 @@ pub enum Command {
     /// Runs beside the application until SIGTERM. It carries the application's connections to a node, with the identity
     /// of --token-file, and accepts incoming connections only from nodes.
     Agent(Box<Agent>),
+    /// Add the agent to Kubernetes manifests.
+    ///
+    /// Prints the changed manifests for `kubectl apply`, and contacts no cluster. Pass workloads together with their
+    /// Services. The agents trust the CA certificates of --tls-ca.
+    Inject(Inject),
     /// Print a summary of each call to a service, from all nodes.
     ///
     /// Shows no bodies, headers or query strings. Requires the `tap` permission.

@@ -26,7 +26,7 @@ pub const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
             "file",
         ],
     ),
-    ("Services", &["service", "call", "thrift", "agent"]),
+    ("Services", &["service", "call", "thrift", "agent", "inject"]),
     ("Operations", &["cluster", "apply", "export", "backup", "recover", "pre-stop"]),
     ("Monitoring and troubleshooting", &["health", "check", "top", "tap", "flow", "why", "shard", "support-bundle"]),
     ("Security", &["token", "user", "role", "grant", "namespace", "ca"]),

@@ -1,0 +1,47 @@
+//! The flags of `weft inject`, and those that it passes to `weft agent`.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::parse_server;
+
+#[derive(Debug, Args)]
+pub struct Inject {
+    /// YAML or JSON files, directories of them, or - for stdin.
+    #[arg(value_name = "FILE", required = true)]
+    pub files: Vec<PathBuf>,
+    /// Weft's container image. Default: `weft`, tagged with this binary's version.
+    #[arg(long, env = "WEFT_AGENT_IMAGE")]
+    pub image: Option<String>,
+    /// Address at which pods reach the nodes.
+    #[arg(long, value_name = "ADDR", env = "WEFT_AGENT_SERVER", value_parser = parse_server)]
+    #[arg(default_value = "https://weft.bus.svc:7400")]
+    pub agent_server: String,
+    /// Keep accepting direct connections, for clients that have no agent yet.
+    #[arg(long)]
+    pub permissive: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct PodFlags {
+    /// Install the rules of --print-rules for this user without the nft program, and exit. Requires NET_ADMIN.
+    #[arg(long, value_name = "UID", conflicts_with = "print_rules")]
+    pub install_rules: Option<u32>,
+    /// Port of --serve that the rules leave open for direct connections. Repeatable.
+    #[arg(long = "open", value_name = "PORT")]
+    pub open_ports: Vec<u16>,
+    /// Destination port whose outgoing connections the rules do not redirect. Repeatable.
+    #[arg(long = "bypass", value_name = "PORT")]
+    pub bypass_ports: Vec<u16>,
+    /// Address of the agent's Kubernetes pod. It replaces the IP address of --listen, and serves probes on port 7412.
+    #[arg(long, value_name = "IP", env = "WEFT_POD_IP")]
+    pub pod_ip: Option<IpAddr>,
+    /// Kubernetes probe to run for each request to /NAME on port 7412. Repeatable.
+    #[arg(long = "probe", value_name = "NAME=JSON", requires = "pod_ip")]
+    pub probes: Vec<String>,
+    /// Make the running agent of this pod deregister, and exit.
+    #[arg(long, requires = "pod_ip")]
+    pub deregister: bool,
+}

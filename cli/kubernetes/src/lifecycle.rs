@@ -1,0 +1,227 @@
+//! Ties an agent's registration to its pod's life.
+//!
+//! The pod is registered while its readiness probes pass, and is ready only once it is registered. A rollout therefore never
+//! stops an old pod before the new one gets calls.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, ConnectionPermit, Listener, Tasks};
+
+use crate::probe::Probe;
+
+/// The port on which an agent responds to the kubelet.
+pub const PROBE_PORT: u16 = 7412;
+const LIMITS: ConnectionLimits = ConnectionLimits { connections_max: 512, handshakes_max: 256 };
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval between attempts to connect to a starting application.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the first open port waits for the others. A Service may list ports that the application never opens.
+const OTHER_PORTS_WAIT: Duration = Duration::from_secs(5);
+
+/// The state of an agent's pod.
+pub struct PodLifecycle {
+    ip: IpAddr,
+    probes: BTreeMap<String, Probe>,
+    state: Mutex<PodState>,
+    serving: watch::Sender<bool>,
+    registered: watch::Receiver<bool>,
+}
+
+#[derive(Default)]
+struct PodState {
+    is_listening: bool,
+    is_terminating: bool,
+    /// By the name of the readiness probe.
+    containers: BTreeMap<String, ContainerReadiness>,
+}
+
+#[derive(Default)]
+struct ContainerReadiness {
+    is_ready: bool,
+    /// The number of results in a row that contradict `is_ready`.
+    streak: u32,
+}
+
+impl ContainerReadiness {
+    fn record(&mut self, has_passed: bool, threshold: u32) {
+        self.streak = if has_passed == self.is_ready { 0 } else { self.streak + 1 };
+        if self.streak >= threshold {
+            *self = ContainerReadiness { is_ready: has_passed, streak: 0 };
+        }
+    }
+}
+
+impl PodLifecycle {
+    /// Takes the values of `--probe`, and whether the agent has registered the pod.
+    ///
+    /// # Errors
+    /// A probe is invalid.
+    pub fn new(ip: IpAddr, flags: &[String], registered: watch::Receiver<bool>) -> Result<Arc<PodLifecycle>> {
+        let mut probes = BTreeMap::new();
+        let mut state = PodState::default();
+        for flag in flags {
+            let (name, probe) = flag.split_once('=').context("--probe must be NAME=JSON")?;
+            probes.insert(name.to_owned(), serde_json::from_str(probe).with_context(|| format!("--probe {name}"))?);
+            if name.ends_with("/readinessProbe") {
+                state.containers.insert(name.to_owned(), ContainerReadiness::default());
+            }
+        }
+        Ok(Arc::new(PodLifecycle {
+            ip,
+            probes,
+            state: Mutex::new(state),
+            serving: watch::Sender::new(false),
+            registered,
+        }))
+    }
+
+    /// Serves probes until the process exits. Returns whether the application, which listens on `ports`, should get calls.
+    pub fn start(
+        self: Arc<Self>,
+        tasks: &Tasks,
+        listener: Box<dyn Listener>,
+        ports: Vec<SocketAddr>,
+    ) -> watch::Receiver<bool> {
+        let serving = self.serving.subscribe();
+        tasks.spawn("application ports", self.clone().await_ports(ports));
+        let acceptor = Acceptor::new("probes", listener, LIMITS, AcceptMetrics::default(), tasks.stopping().clone());
+        let serve = move |connection, permit, _| self.clone().serve(connection, permit);
+        tasks.spawn("accept probes", acceptor.serve(tasks.clone(), "probe", serve));
+        serving
+    }
+
+    fn update(&self, change: impl FnOnce(&mut PodState)) {
+        let mut state = self.state.lock();
+        change(&mut state);
+        let is_serving = state.is_listening && !state.is_terminating && state.containers.values().all(|it| it.is_ready);
+        self.serving.send_replace(is_serving);
+    }
+
+    async fn await_ports(self: Arc<Self>, mut closed: Vec<SocketAddr>) {
+        let mut first_opened: Option<Instant> = None;
+        while !closed.is_empty() && first_opened.is_none_or(|opened| opened.elapsed() < OTHER_PORTS_WAIT) {
+            sleep(POLL_INTERVAL).await;
+            for port in std::mem::take(&mut closed) {
+                match TcpStream::connect(port).await {
+                    Ok(_) => first_opened = first_opened.or(Some(Instant::now())),
+                    Err(_) => closed.push(port),
+                }
+            }
+        }
+        self.update(|state| state.is_listening = true);
+    }
+
+    async fn serve(self: Arc<Self>, Connection { io, remote }: Connection, permit: ConnectionPermit) {
+        // Until its first byte, a connection can be displaced, so idle ones cannot lock the kubelet out.
+        let mut io = BufReader::new(io);
+        if permit.handshake(REQUEST_TIMEOUT, Box::pin(io.fill_buf())).await.is_none() {
+            return;
+        }
+        let service = service_fn(|request: Request<Incoming>| {
+            let pod = self.clone();
+            async move {
+                let mut response = Response::new(String::new());
+                if let Err(error) = pod.handle(request.uri().path(), remote.ip()).await {
+                    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+                    *response.body_mut() = format!("{error:#}\n");
+                }
+                Ok::<_, Infallible>(response)
+            }
+        });
+
+        let mut server = http1::Builder::new();
+        server.keep_alive(false).max_buf_size(16 << 10).timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);
+        // A probe that the kubelet has abandoned must still finish, and count as a failure.
+        let _ = server.half_close(true).serve_connection(TokioIo::new(io), service).await;
+    }
+
+    /// Anyone can reach this port, so nothing of a request is passed to the application, and only its status is returned.
+    async fn handle(&self, path: &str, from: IpAddr) -> Result<()> {
+        match path.trim_start_matches('/') {
+            "started" => {}
+            "ready" => {
+                ensure!(self.state.lock().is_listening, "the application accepts no connections on 127.0.0.1");
+                ensure!(*self.serving.borrow(), "the application is not ready");
+                ensure!(*self.registered.borrow(), "the pod is not registered; see the agent's log");
+            }
+            "deregister" => {
+                ensure!(from == self.ip, "only the pod itself can deregister");
+                self.update(|state| state.is_terminating = true);
+            }
+            name => {
+                let probe = self.probes.get(name).context("there is no such probe")?;
+                let result = probe.run(self.ip).await;
+                self.update(|state| {
+                    if let Some(container) = state.containers.get_mut(name) {
+                        container.record(result.is_ok(), probe.threshold(result.is_ok()));
+                    }
+                });
+                result?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Makes the agent of this pod deregister. A sidecar gets SIGTERM only after the application has exited, which is too late.
+///
+/// # Errors
+/// The agent does not respond.
+pub async fn deregister(ip: IpAddr) -> Result<()> {
+    let request =
+        json!({"httpGet": {"port": PROBE_PORT, "path": "/deregister"}, "timeoutSeconds": REQUEST_TIMEOUT.as_secs()});
+    serde_json::from_value::<Probe>(request)?.run(ip).await.context("cannot reach the pod's agent")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_pod_gets_calls_while_its_probe_passes_and_it_is_not_terminating() {
+        let application = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = application.local_addr().unwrap();
+        let kubelet = IpAddr::from([192, 0, 2, 1]);
+        let probe = json!({"tcpSocket": {"port": address.port()}, "failureThreshold": 2, "timeoutSeconds": 60});
+        let registered = watch::Sender::new(false);
+        let [pod, deleted] = [(); 2].map(|()| {
+            PodLifecycle::new(address.ip(), &[format!("a/readinessProbe={probe}")], registered.subscribe()).unwrap()
+        });
+        for pod in [&pod, &deleted] {
+            pod.clone().await_ports(vec![address]).await;
+            assert!(!*pod.serving.borrow());
+            pod.handle("/a/readinessProbe", kubelet).await.unwrap();
+            assert!(*pod.serving.borrow());
+            pod.handle("/ready", kubelet).await.unwrap_err();
+        }
+
+        registered.send_replace(true);
+        pod.handle("/deregister", kubelet).await.unwrap_err();
+        pod.handle("/ready", kubelet).await.unwrap();
+        deleted.handle("/deregister", address.ip()).await.unwrap();
+        deleted.handle("/a/readinessProbe", kubelet).await.unwrap();
+        assert!(!*deleted.serving.borrow());
+
+        drop(application);
+        for is_serving in [true, false] {
+            pod.handle("/a/readinessProbe", kubelet).await.unwrap_err();
+            assert_eq!(*pod.serving.borrow(), is_serving);
+        }
+    }
+}
