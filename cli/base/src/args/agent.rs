@@ -12,7 +12,7 @@ use super::parse_time;
 use super::service::parse_pair;
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("work").args(["upstreams", "ports", "capture"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("work").args(["upstreams", "ports", "capture", "deregister"]).required(true).multiple(true))]
 pub struct Agent {
     /// Loopback port that leads to a service's alias, such as 6379=redis:6379 or 127.0.1.2:9080=reviews:9080. The
     /// destinations `weft`, `weft-kafka` and `weft-thrift` are Weft's own APIs. Repeatable.
@@ -46,6 +46,8 @@ pub struct Agent {
     /// Time for which open connections can delay the exit after SIGTERM.
     #[arg(long, value_name = "TIME", default_value = "25s", value_parser = parse_time)]
     pub drain_timeout: Duration,
+    #[command(flatten)]
+    pub pod: super::PodFlags,
 }
 
 /// A value of `--serve`.

@@ -1,6 +1,8 @@
 //! `weft agent`: binds the agent's ports, and runs it until a shutdown signal.
 
 mod capture;
+mod pod;
+mod rules;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -29,8 +31,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Result<(), Failure> {
     check_ports(&args)?;
     if let Some(user) = args.print_rules {
-        return capture::rules(&args, user).iter().try_for_each(|rule| output.line(format_args!("{rule}")));
+        return rules::commands(&args, user).iter().try_for_each(|rule| output.line(format_args!("{rule}")));
     }
+    if let Some(user) = args.pod.install_rules {
+        return rules::install(&args, user);
+    }
+    if let Some(ip) = args.pod.pod_ip.filter(|_| args.pod.deregister) {
+        return pod::deregister(ip).await;
+    }
+
     let stop = stop_on_signal()?;
     let mut log = LogConfig::default();
     log.filter = std::env::var("WEFT_LOG__FILTER").unwrap_or(log.filter);
@@ -53,7 +62,8 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
     }
     let mut inbound = None;
     if !args.ports.is_empty() {
-        let listener = listen(&*host, args.listen).await?;
+        let local = args.pod.pod_ip.map_or(args.listen, |ip| SocketAddr::new(ip, args.listen.port()));
+        let listener = listen(&*host, local).await?;
         let address = match args.advertise {
             Some(address) => address,
             None => reachable_address(&*host, listener.local_addr(), &servers).await?.to_string(),
@@ -72,7 +82,7 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         ));
     }
 
-    let agent = Agent {
+    let mut agent = Agent {
         servers,
         tls,
         token: follow_token(target.token()?),
@@ -82,6 +92,7 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         inbound,
         drain_timeout: args.drain_timeout,
     };
+    pod::attach(&mut agent, &args.pod, &host).await?;
     tracing::info!(namespace = agent.namespace, tls = agent.tls.is_some(), "the agent is listening");
     agent.run(host, stop).await.map_err(|error| match error {
         AgentError::Client(error) => error.into(),
