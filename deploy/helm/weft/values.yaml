@@ -61,6 +61,29 @@ access:
   # once and keeps it, even after an uninstall.
   tokenSecret: ""
 
+# Pods from `weft inject`; see docs/deploy/sidecar-injection.md.
+agents:
+  # Enable service discovery, accept ServiceAccount tokens, and admit these pods from all namespaces. Requires tls.secretName
+  # and access.enforce.
+  enabled: false
+  # Namespaces whose pods may call the services of their own namespace. Each gets the role `workloads-NAMESPACE`.
+  namespaces: []
+
+# The listener for browsers, which serves only public routes. Adds a Service that the NetworkPolicy does not restrict.
+public:
+  enabled: false
+  tls:
+    # Name of a kubernetes.io/tls Secret. With it the Service has port 443, and without it port 80, in plaintext.
+    secretName: ""
+  # The port of the pods.
+  port: 8443
+  # As for `service`.
+  type: LoadBalancer
+  loadBalancerClass: ""
+  externalTrafficPolicy: ""
+  sourceRanges: []
+  annotations: {}
+
 # Objects that a Job creates with `weft apply` after each install and upgrade. The entries have the keys in
 # docs/operations/configuration-as-code.md. For example:
 #   apply:

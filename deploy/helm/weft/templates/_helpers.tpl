@@ -139,6 +139,12 @@ volumeMounts:
 {{- if ((.Values.kafka).external).address -}}
 {{- $instead = merge $instead (dict "kafka.load_balancer_tls.cert" "kafka.external.tls.secretName" "kafka.load_balancer_tls.key" "kafka.external.tls.secretName") -}}
 {{- end -}}
+{{- if (.Values.agents).enabled -}}
+{{- $instead = merge $instead (dict "access.service_accounts" "agents.enabled") -}}
+{{- end -}}
+{{- if (.Values.public).enabled -}}
+{{- $instead = merge $instead (dict "api.public_listen" "public.port" "api.public_tls.cert" "public.tls" "api.public_tls.key" "public.tls") -}}
+{{- end -}}
 {{- if hasKey $instead .key -}}
 {{- fail (printf "config.%s is set by the chart: remove it and use the value %s" .key (get $instead .key)) -}}
 {{- else if has .key (list "node.name" "node.dir" "node.listen" "node.peer_listen" "node.admin_listen" "node.advertise" "node.seeds") -}}
@@ -172,6 +178,20 @@ rejects an environment variable that is listed twice. */}}
 {{- end -}}
 {{- range $key, $value := $defaults }}{{ if not (hasKey $config $key) }}{{ $_ := set $config $key $value }}{{ end }}{{ end -}}
 
+{{- if (.Values.agents).enabled -}}
+{{- if not (and .Values.tls.secretName .Values.access.enforce) -}}
+{{- fail "agents.enabled admits pods from all namespaces, but TLS or access control is off: set tls.secretName and access.enforce" -}}
+{{- end -}}
+{{- $_ := set $config "access.service_accounts" true -}}
+{{- $_ := set $config "kubernetes.services" true -}}
+{{- else if (.Values.agents).namespaces -}}
+{{- fail "agents.namespaces has no effect without agents.enabled: set both or neither" -}}
+{{- end -}}
+{{- if include "weft.publicSecret" . -}}
+{{- $_ := set $config "api.public_tls.cert" "/public/tls.crt" -}}
+{{- $_ := set $config "api.public_tls.key" "/public/tls.key" -}}
+{{- end -}}
+
 {{- /* The external port has its own TLS settings, so that it never inherits `plain`. */ -}}
 {{- if include "weft.kafkaExternalPort" . -}}
 {{- if and (get $config "kafka.load_balancer_tls.plain") (not (get $config "api.insecure")) -}}
@@ -188,6 +208,16 @@ rejects an environment variable that is listed twice. */}}
 {{- end -}}
 {{- end -}}
 {{- toJson $config -}}
+{{- end -}}
+
+{{/* The port of the public listener, or nothing if it is disabled. */}}
+{{- define "weft.publicPort" -}}
+{{- if (.Values.public).enabled }}{{ int (default 8443 .Values.public.port) }}{{ end -}}
+{{- end -}}
+
+{{/* The Secret with that port's certificate, or nothing if there is none. */}}
+{{- define "weft.publicSecret" -}}
+{{- if (.Values.public).enabled }}{{ default "" (.Values.public.tls).secretName }}{{ end -}}
 {{- end -}}
 
 {{/* The Kafka port, or nothing if the listener is disabled. With `--reuse-values`, `kafka` and its keys may be absent. */}}

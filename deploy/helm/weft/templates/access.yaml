@@ -26,7 +26,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace | quote }}}
 {{- $asked := default dict .Values.config.kubernetes }}
-{{- if $asked.services }}
+{{- if or $asked.services (.Values.agents).enabled }}
 {{- /* One ClusterRole for all namespaces, or one Role in each listed namespace. */}}
 {{- $namespaces := splitList "," (default "" $asked.namespaces) }}
 {{- range $namespace := $namespaces }}

@@ -3,7 +3,15 @@
 {{- if and $apply.deleteTopics (not $apply.prune) }}
 {{- fail "apply.deleteTopics has no effect without apply.prune: set both or neither" }}
 {{- end }}
-{{- if or $apply.objects $apply.files }}
+{{- $objects := deepCopy (default dict $apply.objects) }}
+{{- if and $apply.prune (.Values.agents).namespaces (not (hasKey $objects "roles")) }}
+{{- fail "agents.namespaces creates roles, so apply.prune would delete all others: list those in apply.objects.roles, or set it to []" }}
+{{- end }}
+{{- range (.Values.agents).namespaces }}
+{{- $role := dict "name" (print "workloads-" .) "allows" (list "call") "namespaces" (list .) "granted_to" (list (print "group:system:serviceaccounts:" .)) }}
+{{- $_ := set $objects "roles" (append (default list $objects.roles) $role) }}
+{{- end }}
+{{- if or $objects $apply.files }}
 {{- $name := printf "%s-apply" (include "weft.fullname" .) }}
 {{- $waitSeconds := int (default 240 $apply.waitSeconds) }}
 apiVersion: v1
@@ -12,7 +20,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "weft.labels" . | nindent 4 }}
 data:
-  values.json: {{ default dict $apply.objects | toJson | quote }}
+  values.json: {{ $objects | toJson | quote }}
   {{- with $apply.files }}
   {{- toYaml . | nindent 2 }}
   {{- end }}

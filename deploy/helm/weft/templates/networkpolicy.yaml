@@ -45,6 +45,19 @@ spec:
     - ports:
         - {port: kafka-external, protocol: TCP}
     {{- end }}
+    {{- if (.Values.agents).enabled }}
+    - ports:
+        - {port: clients, protocol: TCP}
+      from:
+        - namespaceSelector: {}
+          podSelector:
+            matchLabels:
+              weft.dev/agent: "true"
+    {{- end }}
+    {{- if (.Values.public).enabled }}
+    - ports:
+        - {port: public, protocol: TCP}
+    {{- end }}
     {{- with .Values.networkPolicy.operators }}
     - ports:
         - {port: admin, protocol: TCP}

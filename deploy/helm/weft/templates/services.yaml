@@ -75,3 +75,28 @@ spec:
       nodePort: {{ . }}
       {{- end }}
 {{- end }}
+{{- if (.Values.public).enabled }}
+{{- $thriftPort := ternary (toString (int .Values.thrift.port)) "" .Values.thrift.enabled }}
+{{- if has (include "weft.publicPort" .) (list $thriftPort (include "weft.kafkaPort" .) (include "weft.kafkaExternalPort" .)) }}
+{{- fail "public.port is also a Kafka or Thrift port: change one of them" }}
+{{- end }}
+---
+# Service for browsers: it leads only to public routes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "weft.fullname" . }}-public
+  labels: {{- include "weft.labels" . | nindent 4 }}
+  {{- with .Values.public.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  {{- include "weft.serviceExposure" (dict "name" "public" "type" (default "LoadBalancer" .Values.public.type) "values" .Values.public) | nindent 2 }}
+  selector: {{- include "weft.selector" . | nindent 4 }}
+  ports:
+    {{- if include "weft.publicSecret" . }}
+    - {name: https, port: 443, targetPort: public}
+    {{- else }}
+    - {name: http, port: 80, targetPort: public}
+    {{- end }}
+{{- end }}

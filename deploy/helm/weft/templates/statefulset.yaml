@@ -123,6 +123,9 @@ spec:
             {{- end }}
             - {name: WEFT_THRIFT__LISTEN, value: "{{ $any }}:{{ int .Values.thrift.port }}"}
             {{- end }}
+            {{- with include "weft.publicPort" . }}
+            - {name: WEFT_API__PUBLIC_LISTEN, value: "{{ $any }}:{{ . }}"}
+            {{- end }}
             {{- if $kafkaPort }}
             - {name: WEFT_KAFKA__LISTEN, value: "{{ $any }}:{{ $kafkaPort }}"}
             {{- end }}
@@ -167,6 +170,9 @@ spec:
             {{- with $kafkaExternalPort }}
             - {name: kafka-external, containerPort: {{ . }}}
             {{- end }}
+            {{- with include "weft.publicPort" . }}
+            - {name: public, containerPort: {{ . }}}
+            {{- end }}
             - {name: admin, containerPort: 7403}
           # The node reads its disk before it opens the port. Probes never need TLS. Without their own grace period, a hung node
           # would be killed only after the time allowed for draining.
@@ -208,6 +214,9 @@ spec:
             {{- if include "weft.kafkaExternalSecret" . }}
             - {name: kafka-external, mountPath: /kafka-external, readOnly: true}
             {{- end }}
+            {{- if include "weft.publicSecret" . }}
+            - {name: public, mountPath: /public, readOnly: true}
+            {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -226,6 +235,10 @@ spec:
             items:
               - {key: tls.crt, path: tls.crt}
               - {key: tls.key, path: tls.key}
+        {{- end }}
+        {{- with include "weft.publicSecret" . }}
+        - name: public
+          secret: {secretName: {{ . | quote }}, defaultMode: 0440}
         {{- end }}
         - name: ca
           secret:
