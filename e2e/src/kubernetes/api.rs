@@ -1,13 +1,14 @@
-//! A small client of the Kubernetes API: JSON over HTTP/1.1 with TLS, a connection for each request.
+//! A small client of the Kubernetes API: JSON over HTTP/1.1 with TLS.
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use http::{Method, Request, header};
 use http_body_util::{BodyExt, Full};
+use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -22,6 +23,8 @@ pub(super) struct Api {
     address: SocketAddr,
     tls: TlsConnector,
     token: Arc<str>,
+    /// The stub kubelet polls, and a handshake for each request would cost more than the pods.
+    idle: Arc<Mutex<Vec<SendRequest<Full<Bytes>>>>>,
 }
 
 /// The patch type that merges some lists by a key, such as conditions by their type.
@@ -34,7 +37,7 @@ impl Api {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let config = config.with_root_certificates(roots).with_no_client_auth();
-        Ok(Api { address, tls: TlsConnector::from(Arc::new(config)), token: token.into() })
+        Ok(Api { address, tls: TlsConnector::from(Arc::new(config)), token: token.into(), idle: Arc::default() })
     }
 
     /// Gets an object or a list. Returns `None` if it does not exist.
@@ -82,13 +85,24 @@ impl Api {
         }
     }
 
-    /// Sends a request, and returns the response's status and body.
-    pub(super) async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
+    async fn connection(&self) -> Result<SendRequest<Full<Bytes>>> {
+        let idle = self.idle.lock().expect("no holder panics").pop();
+        if let Some(mut sender) = idle
+            && sender.ready().await.is_ok()
+        {
+            return Ok(sender);
+        }
         let tcp = TcpStream::connect(self.address).await.context("connect to the API server")?;
         let name = ServerName::from(self.address.ip());
         let tls = self.tls.connect(name, tcp).await.context("TLS handshake with the API server")?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await?;
+        let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await?;
         tokio::spawn(connection);
+        Ok(sender)
+    }
+
+    /// Sends a request, and returns the response's status and body.
+    pub(super) async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<(u16, Value)> {
+        let mut sender = self.connection().await?;
         let kind = if method == Method::PATCH { STRATEGIC_MERGE } else { "application/json" };
         let request = Request::builder()
             .method(method)
@@ -100,6 +114,7 @@ impl Api {
         let response = sender.send_request(request.body(Full::new(Bytes::from(body)))?).await?;
         let status = response.status().as_u16();
         let bytes = response.into_body().collect().await?.to_bytes();
+        self.idle.lock().expect("no holder panics").push(sender);
         // Health pages are text.
         Ok((status, serde_json::from_slice(&bytes).unwrap_or_default()))
     }

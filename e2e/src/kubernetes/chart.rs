@@ -74,6 +74,7 @@ fn check(helm: &Path, python: &Python, report: &mut Report) -> Result<()> {
     };
     accepts_valid_values(&render, python, report)?;
     exposes_kafka_as_configured(&render, python, report)?;
+    serves_agents_and_browsers(&render, python, report)?;
     rejects_invalid_values(&render, report)?;
     accepts_unusual_names_and_versions(helm, &chart, python, report)?;
     accepts_manual_commands(helm, &chart, report)
@@ -317,6 +318,27 @@ fn exposes_kafka_as_configured(render: Render<'_>, python: &Python, report: &mut
     Ok(())
 }
 
+fn serves_agents_and_browsers(render: Render<'_>, python: &Python, report: &mut Report) -> Result<()> {
+    let output = render(&json!({
+        "agents": {"enabled": true, "namespaces": ["shop"]}, "public": {"enabled": true, "tls": {"secretName": "site"}},
+        "tls": {"secretName": "ports"}, "access": {"enforce": true},
+    }))?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    for part in [
+        "WEFT_ACCESS__SERVICE_ACCOUNTS",
+        "[endpointslices]",
+        "weft.dev/agent: ",
+        "group:system:serviceaccounts:shop",
+        "WEFT_API__PUBLIC_TLS__CERT",
+        "port: 443, targetPort: public",
+        "{port: public, protocol: TCP}",
+    ] {
+        report.check(text.contains(part), || format!("agents and the public listener lead to no `{part}`"));
+    }
+    python.manifests(&text, KUBERNETES)?.1.into_iter().for_each(|fault| report.fail(fault));
+    Ok(())
+}
+
 fn rejects_invalid_values(render: Render<'_>, report: &mut Report) -> Result<()> {
     let exposed = |external: Value, kafka: Value| {
         json!({
@@ -332,6 +354,8 @@ fn rejects_invalid_values(render: Render<'_>, report: &mut Report) -> Result<()>
         (json!({"service": {"externalTrafficPolicy": "Local"}}), "does not apply to the type ClusterIP"),
         (json!({"apply": {"objects": {"topic": []}}}), "topic"),
         (json!({"apply": {"deleteTopics": true}}), "apply.prune"),
+        (json!({"agents": {"enabled": true}}), "tls.secretName and access.enforce"),
+        (json!({"public": {"enabled": true, "port": 9092}, "kafka": {"enabled": true}}), "public.port"),
         (json!({"replicas": 0}), "replicas"),
         (json!({"replica": 3}), "replica"),
         (json!({"config": {"lnk": {"mtu": 1400}}}), "lnk"),

@@ -11,6 +11,9 @@ use tokio::process::{Child, Command};
 
 use super::network::API_SERVICE;
 
+/// The image of applications. Their arguments are a command of this machine, which runs in the pod's network.
+const HOST_IMAGE: &str = "host";
+
 /// The network, volumes and files that a pod's containers share.
 pub(super) struct Sandbox {
     /// The name of the pod's network namespace.
@@ -53,23 +56,21 @@ shift
 exec chroot --userspec="$user" --groups="$groups" "$root" /weft "$@"
 "#;
 
-/// Runs a command in a running container, such as its preStop hook. The process has the same settings as the
-/// container's first one.
+/// Starts a container's preStop hook, if it has one. A command has the same settings as the container's first process.
 ///
 /// # Errors
 /// The same as for `start`.
-pub(super) fn execute(
-    pod: &Value,
-    container: &Value,
-    command: &Value,
-    sandbox: &Sandbox,
-    program: &Path,
-) -> Result<Child> {
+pub(super) fn pre_stop(pod: &Value, container: &Value, sandbox: &Sandbox, program: &Path) -> Result<Option<Child>> {
+    let Some(hook) = container.pointer("/lifecycle/preStop") else { return Ok(None) };
+    if let Some(seconds) = hook.pointer("/sleep/seconds") {
+        return Ok(Some(Command::new("sleep").arg(seconds.to_string()).kill_on_drop(true).spawn()?));
+    }
+    let command = &hook["exec"]["command"];
     let (first, arguments) = command.as_array().and_then(|words| words.split_first()).context("a command has words")?;
     ensure!(*first == "weft", "the image has one program, weft, and no {first}");
     let mut process = container.clone();
     process["args"] = arguments.into();
-    start(pod, &process, sandbox, program)
+    start(pod, &process, sandbox, program).map(Some)
 }
 
 /// Starts a container.
@@ -81,14 +82,31 @@ pub(super) fn start(pod: &Value, container: &Value, sandbox: &Sandbox, program: 
     ensure!(container["command"].is_null(), "{name}: the image has one program, and that is its entrypoint");
     ensure!(container["envFrom"].is_null(), "{name}: envFrom is not known here");
     let variables = variables(pod, container, sandbox)?;
-    let security = &pod["spec"]["securityContext"];
-    let id = |key: &str| security[key].as_u64().unwrap_or(0);
-    ensure!(security["runAsNonRoot"] == true && id("runAsUser") != 0, "{name}: runs as root");
-    let writable = if container["securityContext"]["readOnlyRootFilesystem"] == true { "no" } else { "yes" };
-
     let log = OpenOptions::new().create(true).append(true).open(&sandbox.log)?;
     let mut command = Command::new("ip");
-    command.args(["netns", "exec", &sandbox.network, "unshare", "--mount", "sh", "-c", ENTER, "sh"]);
+    command.args(["netns", "exec", &sandbox.network]);
+    if container["image"] != HOST_IMAGE {
+        enter_image(&mut command, pod, container, sandbox, program)?;
+    }
+    for argument in container["args"].as_array().into_iter().flatten() {
+        command.arg(expand(argument.as_str().context("arguments are strings")?, &variables));
+    }
+    // `ip` and the shell need a path.
+    command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").envs(variables);
+    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
+    command.spawn().with_context(|| format!("start {name}"))
+}
+
+/// Adds the arguments that run Weft's image, with the container's user and volumes.
+fn enter_image(command: &mut Command, pod: &Value, container: &Value, sandbox: &Sandbox, program: &Path) -> Result<()> {
+    let name = &container["name"];
+    let security = |key: &str| container["securityContext"].get(key).unwrap_or(&pod["spec"]["securityContext"][key]);
+    let id = |key: &str| security(key).as_u64().unwrap_or(0);
+    let needs_root = security("capabilities")["add"].is_array();
+    ensure!(*security("runAsNonRoot") == !needs_root && (id("runAsUser") == 0) == needs_root, "{name}: wrong user");
+    let writable = if *security("readOnlyRootFilesystem") == true { "no" } else { "yes" };
+
+    command.args(["unshare", "--mount", "sh", "-c", ENTER, "sh"]);
     command.arg(sandbox.directory.join("root")).arg(&sandbox.hosts).arg(program);
     command.args([format!("{}:{}", id("runAsUser"), id("runAsGroup")), id("fsGroup").to_string(), writable.into()]);
     for mount in container["volumeMounts"].as_array().into_iter().flatten() {
@@ -98,13 +116,7 @@ pub(super) fn start(pod: &Value, container: &Value, sandbox: &Sandbox, program: 
         command.arg(directory).args([at, if mount["readOnly"] == true { "ro" } else { "rw" }]);
     }
     command.arg("--");
-    for argument in container["args"].as_array().into_iter().flatten() {
-        command.arg(expand(argument.as_str().context("arguments are strings")?, &variables));
-    }
-    // `ip` and the shell need a path.
-    command.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").envs(variables);
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
-    command.spawn().with_context(|| format!("start {name}"))
+    Ok(())
 }
 
 fn variables(pod: &Value, container: &Value, sandbox: &Sandbox) -> Result<Vec<(String, String)>> {
@@ -126,16 +138,20 @@ fn variables(pod: &Value, container: &Value, sandbox: &Sandbox) -> Result<Vec<(S
     Ok(known)
 }
 
-/// Resolves a field of the downward API. A missing label is empty.
+/// Resolves a field of the downward API.
 fn field(pod: &Value, sandbox: &Sandbox, path: &str) -> Result<String> {
-    if let Some(label) = path.strip_prefix("metadata.labels['").and_then(|rest| rest.strip_suffix("']")) {
-        return Ok(pod["metadata"]["labels"][label].as_str().unwrap_or_default().to_owned());
-    }
     if path == "status.podIP" {
         return Ok(sandbox.address.to_string());
     }
-    let found = pod.pointer(&format!("/{}", path.replace('.', "/"))).and_then(Value::as_str);
-    Ok(found.with_context(|| format!("the pod has no {path}"))?.to_owned())
+    Ok(pod_field(pod, path).with_context(|| format!("the pod has no {path}"))?.to_owned())
+}
+
+/// Resolves a field of the Pod object. A missing label or annotation is empty.
+pub(super) fn pod_field<'a>(pod: &'a Value, path: &str) -> Option<&'a str> {
+    match path.strip_prefix("metadata.").and_then(|rest| rest.strip_suffix("']")?.split_once("['")) {
+        Some((map, key)) => Some(pod["metadata"][map][key].as_str().unwrap_or_default()),
+        None => pod.pointer(&format!("/{}", path.replace('.', "/")))?.as_str(),
+    }
 }
 
 /// Replaces each `$(NAME)` with the variable's value. Unknown names are left unchanged.

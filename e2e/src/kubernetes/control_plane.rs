@@ -17,11 +17,12 @@ use super::programs::Programs;
 
 const TOKEN: &str = "administrator";
 const START_MAX: Duration = Duration::from_secs(60);
-/// The controllers that the chart needs; all of them would cost more than the nodes.
+/// The controllers that the check needs; all of them would cost more than the nodes.
 const CONTROLLERS: &str = "disruption-controller,endpointslice-controller,garbage-collector-controller,job-controller,\
     node-lifecycle-controller,persistentvolume-binder-controller,persistentvolume-protection-controller,\
     persistentvolumeclaim-protection-controller,pod-garbage-collector-controller,\
-    root-ca-certificate-publisher-controller,serviceaccount-controller,statefulset-controller";
+    root-ca-certificate-publisher-controller,serviceaccount-controller,statefulset-controller,\
+    deployment-controller,replicaset-controller";
 
 /// The control plane's processes. Dropping it kills them.
 pub(super) struct ControlPlane {
@@ -40,7 +41,19 @@ impl ControlPlane {
         let at = |name: &str| directory.join(name).display().to_string();
         weft(&["ca", "init", "--dir", &at(""), "--cluster", "kubernetes"])?;
         let service = API_SERVICE.ip().to_string();
-        weft(&["ca", "issue", "server", "--dir", &at(""), "--ip", "127.0.0.1", "--ip", &service])?;
+        weft(&[
+            "ca",
+            "issue",
+            "server",
+            "--dir",
+            &at(""),
+            "--ip",
+            "127.0.0.1",
+            "--ip",
+            &service,
+            "--dns",
+            "kubernetes.default.svc",
+        ])?;
         let accounts = rcgen::KeyPair::generate().context("create a key for service accounts")?;
         fs::write(directory.join("accounts.key"), accounts.serialize_pem())?;
         fs::write(directory.join("accounts.pub"), accounts.public_key_pem())?;

@@ -8,6 +8,7 @@ pub(crate) mod chart;
 mod container;
 mod control_plane;
 mod discovered_service;
+mod inject;
 mod kubelet;
 mod network;
 mod pod;
@@ -15,6 +16,7 @@ mod probes;
 pub(crate) mod programs;
 mod release;
 mod services;
+mod sidecar;
 mod volumes;
 
 use std::path::{Path, PathBuf};
@@ -43,6 +45,8 @@ use release::Release;
 pub(crate) enum Break {
     /// Two of three volumes are lost at once.
     Volumes,
+    /// The injected pods keep accepting direct connections.
+    Permissive,
 }
 
 /// The steps of the check, in order.
@@ -65,6 +69,8 @@ enum Step {
     Again,
     /// A second release in the same namespace, with all options.
     Other,
+    /// An application is secured with `weft inject`, on a release of its own.
+    Inject,
 }
 
 impl Step {
@@ -130,8 +136,17 @@ async fn run_with_control_plane(
     let next = next_version(args, report)?;
     let machines = Machines::new(plane.api.clone(), network, directory.path().to_owned(), next)?;
     let mut running = tokio::spawn(machines.clone().run());
+    let checking = async {
+        if args.only != [Step::Inject] && args.frame.how != Some(Break::Permissive) {
+            Box::pin(check(&plane, &machines, python, args, report)).await?;
+        }
+        if args.only.is_empty() || args.only.contains(&Step::Inject) {
+            inject::check(parts, python, directory.path(), &args.frame.fault_name(), report).await?;
+        }
+        anyhow::Ok(())
+    };
     let checked = tokio::select! {
-        checked = check(&plane, &machines, python, args, report) => checked,
+        checked = checking => checked,
         ended = &mut running => ended?.context("run the machines"),
     };
     running.abort();
@@ -173,7 +188,8 @@ async fn check(
     load.wait_for_progress().await?;
 
     let steps = Step::value_variants().iter().filter(|step| args.only.is_empty() || args.only.contains(step));
-    let (quiet, disruptive): (Vec<Step>, Vec<Step>) = steps.partition(|step| step.is_graceful());
+    let (quiet, disruptive): (Vec<Step>, Vec<Step>) =
+        steps.filter(|step| **step != Step::Inject).partition(|step| step.is_graceful());
     let client_sees = [release.ip().await?];
     if !quiet.is_empty() {
         steady_load::load(python, &client_sees, None, report, async |report: &mut Report| {
@@ -224,8 +240,8 @@ async fn timed(step: Step, load: &Load, report: &mut Report, taken: impl Future<
 /// Runs one step, and waits until the cluster is healthy.
 async fn run_step(step: Step, release: &Release<'_>, how: Option<Break>) -> Result<()> {
     match step {
-        // The caller runs this step, because it needs more than the release.
-        Step::Services => {}
+        // The caller runs these steps, because they need more than the release.
+        Step::Services | Step::Inject => {}
         Step::Kill => release.kill("weft-1")?,
         Step::Evict => {
             let id = release.id("weft-0").await?;

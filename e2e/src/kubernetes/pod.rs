@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::container::{self, Sandbox};
 use super::kubelet::Machines;
 use super::probes::{self, ProbeEvent};
+use super::sidecar::Sidecar;
 use super::volumes;
 
 /// The delay before a failed mount or container is retried. A real kubelet backs off for 10 s or more.
@@ -31,6 +32,7 @@ pub(super) struct Pod {
     /// The grace period in seconds, once the pod is being deleted.
     termination: watch::Receiver<Option<u64>>,
     state: PodStatus,
+    sidecar: Option<Sidecar>,
 }
 
 /// The values reported in the pod's status.
@@ -64,7 +66,7 @@ impl Pod {
             restarts: 0,
             exit: None,
         };
-        Pod { machines, object, path, termination, state }
+        Pod { machines, object, path, termination, state, sidecar: None }
     }
 
     /// Runs the pod until it completes or is deleted, then removes its network.
@@ -77,7 +79,7 @@ impl Pod {
         let log = machines.directory.join(format!("{name}.log"));
         let hosts = machines.network.hosts.clone();
         let mut sandbox = Sandbox { network, address, volumes: Vec::new(), directory, hosts, log };
-        let result = self.run(&mut sandbox).await;
+        let result = self.run(&mut sandbox).await.and(self.stop_sidecar().await);
         machines.processes.lock().expect("no holder panics").remove(&name);
         if self.termination.borrow().is_some() {
             self.state.ready = false;
@@ -90,6 +92,11 @@ impl Pod {
         sleep(RETRY_DELAY).await;
         machines.network.remove(&sandbox.network).await?;
         result.with_context(|| format!("the pod {name}"))
+    }
+
+    async fn stop_sidecar(&mut self) -> Result<()> {
+        let Some(sidecar) = self.sidecar.take() else { return Ok(()) };
+        sidecar.stop().await
     }
 
     fn name(&self) -> &str {
@@ -106,6 +113,12 @@ impl Pod {
         }
         let spec = self.object["spec"].clone();
         for container in spec["initContainers"].as_array().into_iter().flatten() {
+            if container["restartPolicy"] == "Always" {
+                ensure!(self.sidecar.is_none(), "only one sidecar is supported");
+                let program = self.machines.program(container)?;
+                self.sidecar = Some(Sidecar::start(&self.object, container.clone(), sandbox, program).await?);
+                continue;
+            }
             while let ContainerExit::Exited(code) = self.run_container(container, sandbox, false).await? {
                 if code == 0 {
                     break;
@@ -131,6 +144,7 @@ impl Pod {
             (self.state.started, self.state.ready, self.state.exit) = (false, false, Some(code));
             let restarts = spec["restartPolicy"] == "Always" || (spec["restartPolicy"] == "OnFailure" && code != 0);
             if !restarts {
+                self.stop_sidecar().await?;
                 self.state.phase = if code == 0 { "Succeeded" } else { "Failed" };
                 return self.report_status().await;
             }
@@ -160,13 +174,16 @@ impl Pod {
             tokio::select! {
                 status = process.wait() => break ContainerExit::Exited(status?.code().unwrap_or(137)),
                 grace_seconds = wait_for_termination(&mut self.termination) => {
-                    let hook = &container["lifecycle"]["preStop"]["exec"]["command"];
-                    let hook = match hook {
-                        Value::Null => None,
-                        command => Some(container::execute(&self.object, container, command, sandbox, &program)?),
-                    };
+                    if let Some(sidecar) = &mut self.sidecar {
+                        sidecar.pre_stop(&self.object, sandbox)?;
+                    }
+                    let hook = container::pre_stop(&self.object, container, sandbox, &program)?;
                     self.stop(&mut process, hook, grace_seconds).await?;
                     break ContainerExit::Terminated;
+                }
+                changed = Sidecar::changed(self.sidecar.as_mut()) => {
+                    changed?;
+                    self.report_status().await?;
                 }
                 Some(event) = events.recv() => match event {
                     ProbeEvent::Started => {
@@ -230,6 +247,7 @@ impl Pod {
 
     async fn report_status(&self) -> Result<()> {
         let PodStatus { address, phase, initialized, started, ready, restarts, exit } = &self.state;
+        let all_ready = *ready && self.sidecar.as_ref().is_none_or(|sidecar| sidecar.is_ready);
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
         let condition = |kind: &str, holds: bool| {
             let status = if holds { "True" } else { "False" };
@@ -254,7 +272,7 @@ impl Pod {
             "startTime": now, "containerStatuses": containers.collect::<Value>(),
             "conditions": [
                 condition("PodReadyToStartContainers", true), condition("Initialized", *initialized),
-                condition("ContainersReady", *ready), condition("Ready", *ready),
+                condition("ContainersReady", all_ready), condition("Ready", all_ready),
             ],
         }});
         self.machines.api.patch(&format!("{}/status", self.path), &status).await.map(drop)

@@ -21,6 +21,7 @@ pub(super) struct Programs {
     pub(super) api_server: PathBuf,
     pub(super) controllers: PathBuf,
     pub(super) scheduler: PathBuf,
+    pub(super) kubectl: PathBuf,
     pub(super) helm: PathBuf,
 }
 
@@ -37,9 +38,10 @@ impl Programs {
             api_server: kubernetes.join("kube-apiserver"),
             controllers: kubernetes.join("kube-controller-manager"),
             scheduler: kubernetes.join("kube-scheduler"),
+            kubectl: kubernetes.join("kubectl"),
             helm: helm_in(&cache),
         };
-        for program in [&parts.api_server, &parts.controllers, &parts.scheduler] {
+        for program in [&parts.api_server, &parts.controllers, &parts.scheduler, &parts.kubectl] {
             build(program, || kubernetes_source(program))?;
         }
         let etcd = "go.etcd.io/etcd/server/v3";

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::container::Sandbox;
+use super::container::{Sandbox, pod_field};
 use super::kubelet::Machines;
 
 /// The default storage class.
@@ -31,7 +31,8 @@ pub(super) async fn mount(machines: &Machines, pod: &Value, sandbox: &mut Sandbo
             let path = format!("/api/v1/namespaces/{namespace}/secrets/{secret}");
             let found = machines.api.get(&path).await?.with_context(|| format!("there is no Secret {secret}"))?;
             fs::create_dir_all(&directory)?;
-            for item in volume["secret"]["items"].as_array().context("a Secret's items are named")? {
+            let all = found["data"].as_object().into_iter().flatten().map(|(key, _)| json!({"key": key, "path": key}));
+            for item in volume["secret"]["items"].as_array().cloned().unwrap_or_else(|| all.collect()) {
                 let key = item["key"].as_str().unwrap_or_default();
                 let file = item["path"].as_str().unwrap_or_default();
                 let data = found["data"][key].as_str().with_context(|| format!("{secret} has no {key}"))?;
@@ -67,7 +68,7 @@ pub(super) async fn mount(machines: &Machines, pod: &Value, sandbox: &mut Sandbo
     Ok(())
 }
 
-/// Writes one source of the projected service account volume: the token, the CA certificate or the namespace.
+/// Writes one source of a projected volume: a token, a ConfigMap or fields of the pod.
 async fn project(machines: &Machines, pod: &Value, source: &Value, directory: &Path, group: Option<u32>) -> Result<()> {
     let namespace = pod["metadata"]["namespace"].as_str().context("a pod has a namespace")?;
     if source["serviceAccountToken"].is_object() {
@@ -75,15 +76,16 @@ async fn project(machines: &Machines, pod: &Value, source: &Value, directory: &P
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token");
         let owner =
             json!({"apiVersion": "v1", "kind": "Pod", "name": pod["metadata"]["name"], "uid": pod["metadata"]["uid"]});
-        let request = json!({
+        let mut request = json!({
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
             "spec": {"expirationSeconds": source["serviceAccountToken"]["expirationSeconds"], "boundObjectRef": owner},
         });
+        request["spec"]["audiences"] = source["serviceAccountToken"]["audience"].as_str().into_iter().collect();
         let (status, response) = machines.api.request(Method::POST, &path, Some(&request)).await?;
         let token =
             response["status"]["token"].as_str().with_context(|| format!("no token for {account}: {status}"))?;
         let file = source["serviceAccountToken"]["path"].as_str().context("a token has a path")?;
-        return write_file(&directory.join(file), token.as_bytes(), 0o640, group);
+        return write_file(&directory.join(file), token.as_bytes(), if group.is_some() { 0o640 } else { 0o644 }, group);
     }
     let (items, found) = match source["configMap"]["name"].as_str() {
         Some(name) => {
@@ -96,7 +98,7 @@ async fn project(machines: &Machines, pod: &Value, source: &Value, directory: &P
     for item in items.as_array().context("unsupported projected volume source")? {
         let value = match &found {
             Some(found) => found["data"][item["key"].as_str().unwrap_or_default()].as_str(),
-            None => Some(namespace).filter(|_| item["fieldRef"]["fieldPath"] == "metadata.namespace"),
+            None => pod_field(pod, item["fieldRef"]["fieldPath"].as_str().unwrap_or_default()),
         };
         let value = value.with_context(|| format!("there is no {item}"))?;
         write_file(&directory.join(item["path"].as_str().unwrap_or_default()), value.as_bytes(), 0o644, group)?;

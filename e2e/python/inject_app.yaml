@@ -1,0 +1,83 @@
+# An application that knows nothing of Weft. inject.py fills in the variables.
+apiVersion: v1
+kind: List
+items:
+  - {apiVersion: v1, kind: ServiceAccount, metadata: {name: web}}
+  - {apiVersion: v1, kind: ServiceAccount, metadata: {name: db}}
+  - {apiVersion: v1, kind: ServiceAccount, metadata: {name: front}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: web}
+spec:
+  replicas: 1
+  selector: {matchLabels: &web {app: web}}
+  template:
+    metadata: {labels: *web}
+    spec:
+      serviceAccountName: web
+      automountServiceAccountToken: no
+      securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000}
+      containers:
+        - name: app
+          image: host
+          args: [$PYTHON, -B, $APP, serve]
+          ports: [{name: site, containerPort: 8080}]
+          startupProbe: {httpGet: {port: 8443, scheme: HTTPS}, periodSeconds: 1, timeoutSeconds: 9, failureThreshold: 120}
+          livenessProbe: {grpc: {port: 8081, service: app}, timeoutSeconds: 9}
+          readinessProbe:
+            httpGet: {port: site, path: "ready?deep=1", httpHeaders: [{name: Host, value: probe.example}]}
+            periodSeconds: 1
+            timeoutSeconds: 9
+          lifecycle: {postStart: {httpGet: {port: site}}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web, annotations: {weft.dev/host: mesh-public.mesh.svc}}
+spec:
+  selector: {app: web}
+  ports:
+    - {name: http, port: 80, targetPort: site}
+    - {name: grpc, port: 8081}
+    - {name: http-chat, port: 8082}
+    - {name: https, port: 8443}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: redis, labels: {tier: cache}}
+spec:
+  selector: {matchLabels: {app: redis}}
+  template:
+    metadata: {labels: {app: redis}}
+    spec:
+      serviceAccountName: db
+      containers:
+        - name: redis
+          image: host
+          args: [$REDIS, --save, "", --protected-mode, "no"]
+          readinessProbe: {tcpSocket: {port: 6379}, periodSeconds: 1, timeoutSeconds: 9}
+---
+{apiVersion: v1, kind: Service, metadata: {name: redis}, spec: {selector: {app: redis}, ports: [{port: 6379}]}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: pg}
+spec:
+  selector: {matchLabels: {app: pg}}
+  template:
+    metadata: {labels: {app: pg}}
+    spec:
+      serviceAccountName: db
+      containers:
+        - name: postgres
+          image: host
+          args: [setpriv, --reuid=65534, $POSTGRES/postgres, -D, /run/pg, -h, 0.0.0.0, -k, "", -F]
+---
+{apiVersion: v1, kind: Service, metadata: {name: pg}, spec: {selector: {app: pg}, ports: [{port: 5432}]}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: front, labels: {app: front}}
+spec:
+  serviceAccountName: front
+  containers: [{name: idle, image: host, args: [sleep, 1h]}]
