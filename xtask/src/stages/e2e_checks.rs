@@ -184,9 +184,9 @@ pub(super) const LONG_CHECKS: [Check; 4] = [
         "node/mesh/src/http2",
         "node/net",
     ]),
-    Check::new("kubernetes", Exclusive, &[("volumes", "volume: ")])
+    Check::new("kubernetes", Exclusive, &[("volumes", "volume: "), ("permissive", "a direct connection was accepted")])
         .reading(&["deploy"])
-        .covering(&["node/src", "cli/node"]),
+        .covering(&["node/src", "node/auth", "cli/node", "cli/kubernetes", "agent"]),
     Check::new("containers", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["deploy"]).covering(&["cli/node"]),
     UPGRADE,
 ];
