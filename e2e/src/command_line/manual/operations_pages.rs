@@ -47,6 +47,7 @@ pub(super) const PAGES: &[Page] = &[
         ],
         ..PLAIN
     },
+    Page { name: "deploy/sidecar-injection", skipped: &[("kubectl ", KUBERNETES)], ..PLAIN },
     Page { name: "deploy/kubernetes", skipped: &[("helm ", KUBERNETES), ("kubectl ", KUBERNETES)], ..PLAIN },
     Page {
         name: "security/tls",
