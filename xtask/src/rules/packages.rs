@@ -54,8 +54,16 @@ const FOUNDATION: &[&str] =
     &["node/host", "node/link", "node/raft", "node/storage", "node/tls", "node/api", "node/net", "node/telemetry"];
 
 /// What a frontend may depend on. This applies to every crate in `node/frontends/`, so frontends cannot depend on each other.
-const BELOW_FRONTENDS: &[&str] =
-    &["weft-auth", "weft-broker", "weft-control", "weft-durable", "weft-files", "weft-listener", "weft-mesh"];
+const BELOW_FRONTENDS: &[&str] = &[
+    "weft-auth",
+    "weft-broker",
+    "weft-control",
+    "weft-durable",
+    "weft-files",
+    "weft-kafka-mapping",
+    "weft-listener",
+    "weft-mesh",
+];
 
 /// The other node crates that each one may depend on. The mesh and the broker are independent.
 const NODE_LAYERS: &[(&str, &[&str])] = &[

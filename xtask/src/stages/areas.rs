@@ -158,7 +158,7 @@ pub(super) const AREAS: &[Area] = &[
         ..NONE
     },
     Area {
-        paths: &["node/frontends/kafka", "proto/kafka-wire", "cluster/kafka"],
+        paths: &["node/frontends/kafka", "node/kafka-mapping", "proto/kafka-wire", "cluster/kafka"],
         scenarios: "kafka",
         checks: &["kafka", "behaviour --only kafka/"],
         ..NONE

@@ -22,7 +22,6 @@ mod config;
 mod connection;
 mod context;
 mod convert;
-mod errors;
 mod fetch;
 mod groups;
 mod leader_epochs;
@@ -36,6 +35,8 @@ mod sasl;
 mod tests;
 mod topic_ids;
 mod transactions;
+
+use weft_kafka_mapping::errors;
 
 pub use config::{KafkaConfig, KafkaPort};
 pub use context::KafkaBackends;

@@ -5,9 +5,7 @@ mod create_partitions;
 mod delete_records;
 mod describe_configs;
 mod log_dirs;
-mod rejection;
 mod replica_lists;
-mod topic_config;
 mod topics;
 mod users;
 
@@ -17,6 +15,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
+use weft_kafka_mapping::{rejection, topic_config};
 use weft_kafka_wire::ErrorCode;
 
 pub(crate) use alter_configs::{alter_configs, incremental_alter_configs};

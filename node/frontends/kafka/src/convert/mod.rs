@@ -2,12 +2,12 @@
 //!
 //! A record with only a key, a value and a timestamp is converted without allocating.
 
-mod headers;
 mod inbound;
 mod outbound;
-mod raw_headers;
 #[cfg(test)]
 mod tests;
+
+use weft_kafka_mapping::headers;
 
 pub(crate) use inbound::{PackError, PackOptions, pack_records};
 pub(crate) use outbound::append_record_batch;

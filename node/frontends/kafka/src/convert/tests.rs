@@ -7,11 +7,11 @@ use weft_batch::{
     parked,
 };
 use weft_cluster_base::retention::compaction::is_tombstone;
+use weft_kafka_mapping::PACKED_HEADERS;
 use weft_kafka_wire::records::{BatchWriter, Record, RecordBatch, RecordHeader, RecordHeaders};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Event, Retention};
 
-use super::raw_headers::PACKED_HEADERS;
 use super::*;
 
 const TIME_MS: i64 = 1_700_000_000_000;

@@ -8,26 +8,26 @@ use crate::errors::kafka_code;
 
 /// A Kafka error code, and the sentence that clients show with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Rejection {
-    pub(super) code: ErrorCode,
-    pub(super) message: String,
+pub struct Rejection {
+    pub code: ErrorCode,
+    pub message: String,
 }
 
 impl Rejection {
-    pub(super) fn new(code: ErrorCode, message: impl Into<String>) -> Rejection {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Rejection {
         Rejection { code, message: message.into() }
     }
 
-    pub(super) fn invalid_config(message: impl Into<String>) -> Rejection {
+    pub fn invalid_config(message: impl Into<String>) -> Rejection {
         Rejection::new(ErrorCode::INVALID_CONFIG, message)
     }
 
-    pub(super) fn unknown_topic(namespace: &str, name: &str) -> Rejection {
+    pub fn unknown_topic(namespace: &str, name: &str) -> Rejection {
         Rejection::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no topic {namespace}/{name}"))
     }
 
     /// Returns the error code and message of a response entry.
-    pub(super) fn fields<T>(result: Result<T, Rejection>) -> (ErrorCode, Option<String>) {
+    pub fn fields<T>(result: Result<T, Rejection>) -> (ErrorCode, Option<String>) {
         match result {
             Ok(_) => (ErrorCode::NONE, None),
             Err(rejection) => (rejection.code, Some(rejection.message)),
@@ -51,6 +51,6 @@ impl From<Error> for Rejection {
 }
 
 /// Checks the syntax of a topic's name.
-pub(super) fn check_topic_name(name: &str) -> Result<(), Rejection> {
+pub fn check_topic_name(name: &str) -> Result<(), Rejection> {
     names::check_topic("topic", name).map_err(|message| Rejection::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
 }

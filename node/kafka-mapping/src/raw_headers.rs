@@ -8,7 +8,7 @@ use weft_kafka_wire::records::{RecordHeader, RecordHeaders};
 use weft_proto::v1::RawHeader;
 
 /// The name of the entry that holds the remaining headers.
-pub(super) const PACKED_HEADERS: &str = "weft-packed-headers";
+pub const PACKED_HEADERS: &str = "weft-packed-headers";
 
 /// Converts headers to at most `entries_max` entries.
 pub(super) fn to_entries(mut headers: RecordHeaders<'_>, entries_max: usize) -> Vec<RawHeader> {

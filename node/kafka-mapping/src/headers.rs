@@ -11,7 +11,6 @@ use weft_cluster_base::retention::compaction::is_tombstone;
 use weft_formats::cloudevents::{OPAQUE_DATA, is_extension, time_attribute};
 use weft_kafka_wire::records::{RecordHeader, RecordHeaders};
 use weft_proto::v1::{Event, RawHeader};
-use weft_telemetry::{TRACEPARENT, TRACESTATE};
 
 use super::raw_headers::{split_packed, to_entries};
 
@@ -23,20 +22,22 @@ const TYPE: &str = "ce_type";
 const SUBJECT: &str = "ce_subject";
 const TIME: &str = "ce_time";
 const CONTENT_TYPE: &str = "content-type";
+const TRACEPARENT: &str = "traceparent";
+const TRACESTATE: &str = "tracestate";
 const VERSION_1: &str = "1.0";
 const ATTRIBUTES: [&str; 7] = [SPEC_VERSION, ID, SOURCE, TYPE, SUBJECT, TIME, CONTENT_TYPE];
 
 /// The headers of the record that an event converts to.
-pub(super) struct OutboundHeaders<'a> {
+pub struct OutboundHeaders<'a> {
     raw: &'a [RawHeader],
     /// Follow `raw`.
-    pub(super) packed: RecordHeaders<'a>,
+    pub packed: RecordHeaders<'a>,
     /// From the attributes and the header map.
     derived: Vec<(Cow<'a, str>, Cow<'a, str>)>,
 }
 
 impl<'a> OutboundHeaders<'a> {
-    pub(super) fn of(event: &'a Event) -> OutboundHeaders<'a> {
+    pub fn of(event: &'a Event) -> OutboundHeaders<'a> {
         let (raw, packed) = split_packed(&event.raw_headers);
         let mut headers = OutboundHeaders { raw, packed, derived: Vec::new() };
         let last_raw = headers.last_raw_values(event);
@@ -78,13 +79,13 @@ impl<'a> OutboundHeaders<'a> {
     }
 
     /// Returns the headers that precede the packed ones.
-    pub(super) fn raw(&self) -> impl Iterator<Item = RecordHeader<'a>> + use<'a> {
+    pub fn raw(&self) -> impl Iterator<Item = RecordHeader<'a>> + use<'a> {
         let raw: &'a [RawHeader] = self.raw;
         raw.iter().map(|raw| RecordHeader { name: &raw.name, value: raw.value.as_deref() })
     }
 
     /// Returns the headers that follow the packed ones.
-    pub(super) fn derived(&self) -> impl Iterator<Item = RecordHeader<'_>> {
+    pub fn derived(&self) -> impl Iterator<Item = RecordHeader<'_>> {
         self.derived.iter().map(|(name, value)| RecordHeader { name, value: Some(value.as_bytes()) })
     }
 

@@ -6,7 +6,7 @@ use weft_proto::v1::{Error, ErrorCode as WeftCode};
 /// Returns the code for an error of an operation on a topic or partition.
 ///
 /// Transient errors become codes that all clients retry. A code never implies that a write failed if it may have succeeded.
-pub(crate) fn kafka_code(error: &Error) -> ErrorCode {
+pub fn kafka_code(error: &Error) -> ErrorCode {
     match error.code() {
         WeftCode::UnknownTopic | WeftCode::UnknownPartition | WeftCode::NotFound => {
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION

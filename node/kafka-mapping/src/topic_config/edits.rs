@@ -13,22 +13,22 @@ use super::definitions::{
     self, Allowed, CLEANUP_POLICY, MAX_COMPACTION_LAG_MS, MAX_MESSAGE_BYTES, MIN_COMPACTION_LAG_MS, PARTITIONER,
     RETENTION_BYTES, RETENTION_MS, items,
 };
-use crate::admin::rejection::Rejection;
+use crate::rejection::Rejection;
 
 /// Ends the client ID with which MirrorMaker creates and configures its copies of topics.
 const MIRROR_MAKER_CLIENT: &str = "replication-target-admin";
 
 /// A change to one setting.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::admin) struct ConfigEdit<'a> {
-    pub(in crate::admin) name: &'a str,
-    pub(in crate::admin) operation: ConfigOperation,
-    pub(in crate::admin) value: Option<&'a str>,
+pub struct ConfigEdit<'a> {
+    pub name: &'a str,
+    pub operation: ConfigOperation,
+    pub value: Option<&'a str>,
 }
 
 /// The operation that a `ConfigEdit` applies to its setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::admin) enum ConfigOperation {
+pub enum ConfigOperation {
     Set,
     /// Restores the default.
     Delete,
@@ -39,14 +39,14 @@ pub(in crate::admin) enum ConfigOperation {
 }
 
 impl<'a> ConfigEdit<'a> {
-    pub(in crate::admin) fn set(name: &'a str, value: Option<&'a str>) -> ConfigEdit<'a> {
+    pub fn set(name: &'a str, value: Option<&'a str>) -> ConfigEdit<'a> {
         ConfigEdit { name, operation: ConfigOperation::Set, value }
     }
 }
 
 /// The circumstances that determine which edits are accepted.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::admin) struct EditRules {
+pub struct EditRules {
     /// The cluster's replication factor.
     pub(super) replication: u32,
     /// Whether the cluster's feature level allows storing the settings.
@@ -56,7 +56,7 @@ pub(in crate::admin) struct EditRules {
 }
 
 impl EditRules {
-    pub(in crate::admin) fn new(registry: &State, client_id: &str) -> EditRules {
+    pub fn new(registry: &State, client_id: &str) -> EditRules {
         EditRules {
             replication: registry.replication(),
             can_store: registry.supports(Feature::TopicChanges),
@@ -67,17 +67,13 @@ impl EditRules {
 
 impl TopicConfig {
     /// Returns the defaults, except for the settings that cannot return to theirs.
-    pub(in crate::admin) fn reset(mut self, rules: EditRules) -> TopicConfig {
+    pub fn reset(mut self, rules: EditRules) -> TopicConfig {
         self.overrides.retain(|name, _| name == PARTITIONER || (name == MAX_MESSAGE_BYTES && !rules.can_store));
         self
     }
 
     /// Applies the edits of one request.
-    pub(in crate::admin) fn edited(
-        mut self,
-        edits: &[ConfigEdit<'_>],
-        rules: EditRules,
-    ) -> Result<TopicConfig, Rejection> {
+    pub fn edited(mut self, edits: &[ConfigEdit<'_>], rules: EditRules) -> Result<TopicConfig, Rejection> {
         let mut names = BTreeSet::new();
         for edit in edits {
             if !names.insert(edit.name) {

@@ -6,7 +6,7 @@
 use weft_cluster_registry::registry::limits::EVENT_BYTES_MAX;
 use weft_cluster_registry::registry::names::shown;
 
-use crate::admin::rejection::Rejection;
+use crate::rejection::Rejection;
 
 pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
 pub(super) const RETENTION_MS: &str = "retention.ms";
@@ -25,7 +25,7 @@ const UNCHECKED: &str = "Weft does not validate timestamps, so remove the settin
 
 /// Kafka's codes for the type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::admin) enum ValueType {
+pub enum ValueType {
     Boolean = 1,
     String = 2,
     Int = 3,

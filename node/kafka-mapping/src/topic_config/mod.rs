@@ -15,20 +15,20 @@ use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{ConfigureTopicRequest, CreateTopicRequest, Partitioner, Retention};
 
 use super::rejection::Rejection;
-pub(super) use definitions::ValueType;
+pub use definitions::ValueType;
 use definitions::{
     CLEANUP_POLICY, DEFINITIONS, DELETE_RETENTION_MS, Definition, LOG_APPEND_TIME, MAX_COMPACTION_LAG_MS,
     MAX_MESSAGE_BYTES, MIN_COMPACTION_LAG_MS, MIN_INSYNC_REPLICAS, PARTITIONER, RETENTION_BYTES, RETENTION_MS,
     TIMESTAMP_TYPE, UNLIMITED,
 };
-pub(super) use edits::{ConfigEdit, ConfigOperation, EditRules};
+pub use edits::{ConfigEdit, ConfigOperation, EditRules};
 
 /// The longest time for which compaction waits for more data by default: one day.
 const COMPACTION_WAIT_MS: u64 = 86_400_000;
 
 /// Kafka's codes for the origin of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ValueSource {
+pub enum ValueSource {
     Topic = 1,
     ClusterDefault = 3,
     StaticBroker = 4,
@@ -37,22 +37,22 @@ pub(super) enum ValueSource {
 
 /// A setting as it is reported to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct DescribedSetting {
-    pub(super) name: String,
-    pub(super) value: String,
-    pub(super) value_type: ValueType,
-    pub(super) source: ValueSource,
-    pub(super) is_read_only: bool,
+pub struct DescribedSetting {
+    pub name: String,
+    pub value: String,
+    pub value_type: ValueType,
+    pub source: ValueSource,
+    pub is_read_only: bool,
 }
 
 /// Returns whether a topic replaces the timestamps of Kafka producers with the time at which it receives their records.
-pub(crate) fn uses_append_time(topic: &TopicRecord) -> bool {
+pub fn uses_append_time(topic: &TopicRecord) -> bool {
     topic.kafka_settings.get(TIMESTAMP_TYPE).is_some_and(|value| value == LOG_APPEND_TIME)
 }
 
 /// A topic's settings in Kafka's terms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct TopicConfig {
+pub struct TopicConfig {
     /// The settings that the topic sets itself, even if to their defaults.
     overrides: BTreeMap<String, String>,
     /// The value of `retention.ms` without an override, if it is not unlimited.
@@ -61,7 +61,7 @@ pub(super) struct TopicConfig {
 
 impl TopicConfig {
     /// Returns the settings of a new topic.
-    pub(super) fn new(default_retention_ms: Option<u64>) -> TopicConfig {
+    pub fn new(default_retention_ms: Option<u64>) -> TopicConfig {
         TopicConfig { overrides: BTreeMap::new(), default_retention_ms: default_retention_ms.map(|ms| ms.to_string()) }
     }
 
@@ -69,7 +69,7 @@ impl TopicConfig {
     ///
     /// A retention that equals the default is not reported as an override, which tools would keep trying to delete. A topic that
     /// keeps its records without any override is older than the default, and does not get it.
-    pub(super) fn with_default(topic: &TopicRecord, default_retention_ms: Option<u64>) -> TopicConfig {
+    pub fn with_default(topic: &TopicRecord, default_retention_ms: Option<u64>) -> TopicConfig {
         let mut config = TopicConfig::of(topic);
         if config.overrides.contains_key(RETENTION_MS) || config.is_only_compacted() {
             config.default_retention_ms = default_retention_ms.map(|ms| ms.to_string());
@@ -83,7 +83,7 @@ impl TopicConfig {
     }
 
     /// Returns a topic's current settings.
-    pub(super) fn of(topic: &TopicRecord) -> TopicConfig {
+    pub fn of(topic: &TopicRecord) -> TopicConfig {
         let mut config = TopicConfig { overrides: topic.kafka_settings.clone(), default_retention_ms: None };
         let actual = topic.retention.unwrap_or_default();
         let has_limit = actual.age_ms() > 0 || actual.partition_bytes() > 0;
@@ -123,12 +123,12 @@ impl TopicConfig {
     }
 
     /// Whether only compaction may delete the topic's records.
-    pub(super) fn is_only_compacted(&self) -> bool {
+    pub fn is_only_compacted(&self) -> bool {
         self.has_policy("compact") && !self.has_policy("delete")
     }
 
     /// Returns all settings. `majority` is the number of replicas that have an acknowledged record.
-    pub(super) fn describe(&self, majority: u32) -> Vec<DescribedSetting> {
+    pub fn describe(&self, majority: u32) -> Vec<DescribedSetting> {
         let known = DEFINITIONS.iter().filter_map(|definition| self.describe_known(definition, majority));
         let unknown = self.overrides.iter().filter(|(name, _)| definitions::find(name).is_none());
         let unknown = unknown.map(|(name, value)| DescribedSetting {
@@ -162,7 +162,7 @@ impl TopicConfig {
     }
 
     /// Returns the request that creates a topic with these settings, and otherwise like `base`.
-    pub(super) fn create_request(&self, base: CreateTopicRequest, rules: EditRules) -> CreateTopicRequest {
+    pub fn create_request(&self, base: CreateTopicRequest, rules: EditRules) -> CreateTopicRequest {
         CreateTopicRequest {
             event_bytes_max: self.event_bytes_max(),
             retention: Some(self.storable_retention(rules)),
@@ -174,11 +174,7 @@ impl TopicConfig {
 
     /// Returns the request that gives a topic these settings. It has only those that differ, so that it does not undo a concurrent
     /// change to the others.
-    pub(super) fn configure_request(
-        &self,
-        topic: &TopicRecord,
-        rules: EditRules,
-    ) -> Result<ConfigureTopicRequest, Rejection> {
+    pub fn configure_request(&self, topic: &TopicRecord, rules: EditRules) -> Result<ConfigureTopicRequest, Rejection> {
         if (self.partitioner() == Partitioner::Murmur2) != (topic.partitioner() == Partitioner::Murmur2) {
             let message = format!("{PARTITIONER} cannot be changed, because keys would move; create a new topic");
             return Err(Rejection::invalid_config(message));
