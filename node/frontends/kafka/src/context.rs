@@ -62,6 +62,8 @@ pub(crate) struct RequestContext {
     /// The `host:port` of the load balancer that the client connected through. If set, it is the only broker.
     pub(crate) load_balancer: Option<Arc<str>>,
     pub(crate) binding: Arc<ConnectionBinding>,
+    /// The client needs [`crate::epoch_reminders`].
+    pub(crate) forgets_epochs: bool,
 }
 
 impl RequestContext {

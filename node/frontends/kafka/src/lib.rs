@@ -22,6 +22,7 @@ mod config;
 mod connection;
 mod context;
 mod convert;
+mod epoch_reminders;
 mod fetch;
 mod groups;
 mod leader_epochs;

@@ -2,6 +2,7 @@
 
 mod authentication;
 mod bad_input;
+mod epoch_reminders;
 mod pipelining;
 mod scram;
 mod tls;
@@ -123,6 +124,7 @@ impl TestServer {
             version,
             load_balancer: None,
             binding: Default::default(),
+            forgets_epochs: false,
         }
     }
 

@@ -23,6 +23,8 @@ pub struct BatchProducer {
 pub struct RecordBatch<'a> {
     pub base_offset: i64,
     pub last_offset_delta: i32,
+    /// The epoch of the leader that stored the batch, or -1.
+    pub leader_epoch: i32,
     pub base_timestamp: i64,
     pub max_timestamp: i64,
     /// Absent unless the producer is idempotent.
@@ -73,6 +75,7 @@ impl<'a> RecordBatch<'a> {
         let batch = RecordBatch {
             base_offset: i64::from_be_bytes(field(header, at::BASE_OFFSET)),
             last_offset_delta: i32::from_be_bytes(field(header, at::LAST_OFFSET_DELTA)),
+            leader_epoch: i32::from_be_bytes(field(header, at::LEADER_EPOCH)),
             base_timestamp: i64::from_be_bytes(field(header, at::BASE_TIMESTAMP)),
             max_timestamp: i64::from_be_bytes(field(header, at::MAX_TIMESTAMP)),
             producer: (producer.id >= 0).then_some(producer),

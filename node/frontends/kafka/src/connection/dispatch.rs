@@ -10,6 +10,7 @@ use weft_kafka_wire::{ApiKey, DecodeError, Message, Reader, encode_response};
 
 use super::responses::Response;
 use crate::context::RequestContext;
+use crate::epoch_reminders::EpochReminders;
 use crate::produce::ProduceSession;
 use crate::{acls, admin, fetch, groups, list_offsets, metadata, produce, transactions};
 
@@ -56,7 +57,9 @@ fn defer(
         ApiKey::Fetch => {
             let request = FetchRequest::decode(body, version)?;
             Box::pin(async move {
-                let (response, grant) = fetch::fetch(&context, request).await;
+                let reminders = EpochReminders::new(&context, &request);
+                let (mut response, grant) = fetch::fetch(&context, request).await;
+                reminders.add_to(&mut response);
                 Response::Frame(encode_response(correlation_id, version, &response), Some(grant))
             })
         }

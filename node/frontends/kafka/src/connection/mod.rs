@@ -115,6 +115,7 @@ async fn run(
         sasl: SaslState::Idle,
         producer: ProduceSession::default(),
         binding: binding.clone(),
+        forgets_epochs: false,
         queue,
         queue_bytes: &queue_bytes,
     };

@@ -27,6 +27,7 @@ use super::memory::reserve;
 use super::responses::{QueuedRequest, Response};
 use crate::codecs::ClientCodecs;
 use crate::context::RequestContext;
+use crate::epoch_reminders::forgets_epochs;
 use crate::produce::ProduceSession;
 use crate::sasl::offered_mechanisms;
 use crate::topic_ids::withhold_id_versions;
@@ -65,6 +66,7 @@ pub(super) struct RequestReader<'a> {
     pub(super) sasl: SaslState,
     pub(super) producer: ProduceSession,
     pub(super) binding: Arc<ConnectionBinding>,
+    pub(super) forgets_epochs: bool,
     pub(super) queue: mpsc::Sender<QueuedRequest<'a>>,
     /// Has one permit for each byte of `QUEUED_BYTES_MAX`.
     pub(super) queue_bytes: &'a Semaphore,
@@ -124,6 +126,7 @@ impl RequestReader<'_> {
             ApiKey::ApiVersions => {
                 if let Ok(request) = ApiVersionsRequest::decode(&mut body, version) {
                     self.codecs = ClientCodecs::of_software(&request.client_software_name);
+                    self.forgets_epochs = forgets_epochs(&request);
                 }
                 let mut response = crate::transactions::api_versions(&frontend.backends.view.borrow());
                 withhold_id_versions(&mut response, frontend.backends.view.borrow().registry.level());
@@ -156,6 +159,7 @@ impl RequestReader<'_> {
             version,
             load_balancer,
             binding: self.binding.clone(),
+            forgets_epochs: self.forgets_epochs,
         };
 
         let response = dispatch(api, correlation_id, &mut body, context, &mut self.producer).await?;
