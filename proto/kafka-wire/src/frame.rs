@@ -129,7 +129,7 @@ pub fn encode_request<R: Request>(correlation_id: i32, client_id: &str, version:
 
 /// Decodes a frame without its size prefix into the correlation ID and the response, as a client does.
 pub fn decode_response<M: Message>(frame: Bytes, version: i16) -> Result<(i32, M), DecodeError> {
-    let mut reader = Reader::new(frame);
+    let mut reader = Reader::of_response(frame);
     let correlation_id = i32::read(&mut reader, version)?;
     reader.flexible = has_flexible_response_header(M::API, version);
     reader.skip_tagged_fields()?;

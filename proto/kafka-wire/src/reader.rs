@@ -38,6 +38,11 @@ impl Reader {
         Self { input, flexible: false, elements_left: ELEMENTS_MAX, text_bytes_left: TEXT_BYTES_MAX }
     }
 
+    /// Like [`Reader::new`], with space for the metadata of a large cluster: about 250,000 partitions with three replicas.
+    pub(crate) fn of_response(input: Bytes) -> Self {
+        Self { elements_left: 20 * ELEMENTS_MAX, ..Self::new(input) }
+    }
+
     /// Returns the number of unread bytes. Like Kafka, the decoders ignore bytes that follow a message.
     pub fn remaining(&self) -> usize {
         self.input.len()

@@ -67,6 +67,15 @@ impl Connector {
         })
     }
 
+    /// Opens a byte stream to `host:port`.
+    ///
+    /// # Errors
+    ///
+    /// The transport's error.
+    pub async fn open(&self, address: &str) -> io::Result<Box<dyn Io>> {
+        (self.connect)(address.to_owned()).await
+    }
+
     /// Wraps this connector's streams in TLS.
     pub(crate) fn with_tls(self, tls: TlsDialer) -> Connector {
         let connect = move |address: String| -> Connecting {

@@ -5,6 +5,7 @@
 
 mod definitions;
 mod edits;
+mod mirrored;
 
 use std::collections::BTreeMap;
 
