@@ -15,6 +15,7 @@ mod endpoint;
 mod failover;
 mod franz_go;
 mod jobs;
+mod mirror;
 mod mirror_maker;
 mod node_kill;
 mod policies;
@@ -58,6 +59,10 @@ enum PartName {
     Failover,
     /// Runs only if it is named.
     MirrorMaker,
+    /// Runs only if it is named.
+    Migration,
+    /// Runs only if it is named.
+    MirrorFaults,
     /// Runs only if it is named.
     ConsumerProtocol,
     /// Runs only if it is named.
@@ -114,6 +119,8 @@ pub(crate) enum Break {
     Guarantee,
     /// Spring runs without transactions.
     Rollback,
+    /// The mirror omits the changelog of a Streams application.
+    Changelog,
 }
 
 /// The command line of the check.
@@ -150,6 +157,7 @@ impl Args {
             Some(Break::Skip) => vec![PartName::Sarama],
             Some(Break::Guarantee) => vec![PartName::ExactlyOnceStreams],
             Some(Break::Rollback) => vec![PartName::SpringTransactions],
+            Some(Break::Changelog) => vec![PartName::Migration],
             None => {
                 PartName::value_variants().iter().copied().take_while(|part| *part != FIRST_OPTIONAL_PART).collect()
             }
@@ -238,6 +246,8 @@ async fn check_weft(jobs: &JobRunner, cluster: &mut Cluster, args: &Args, report
         let part: Part<'_> = match name {
             PartName::Failover => Box::pin(failover::check(&kafka, cluster, fault)),
             PartName::MirrorMaker => Box::pin(mirror_maker::check(&kafka, cluster)),
+            PartName::Migration => Box::pin(mirror::migration::check(&kafka, &server, fault)),
+            PartName::MirrorFaults => Box::pin(mirror::faults::check(&kafka, &server)),
             PartName::ConsumerProtocol => Box::pin(consumer_protocol::check(&kafka, cluster, fault)),
             PartName::Streams => Box::pin(streams::check(&kafka, cluster, fault)),
             PartName::Spring => Box::pin(spring::check(&kafka, cluster, fault)),

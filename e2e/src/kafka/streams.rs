@@ -91,7 +91,7 @@ async fn read_counts(kafka: &Endpoint<'_>, application: &Job, topic: &str) -> Re
 }
 
 /// Returns the `earliest` or `latest` offset of each partition.
-async fn offsets(kafka: &Endpoint<'_>, topic: &str, time: &str) -> Result<Vec<u64>> {
+pub(super) async fn offsets(kafka: &Endpoint<'_>, topic: &str, time: &str) -> Result<Vec<u64>> {
     let output = kafka.run_tool("get-offsets", &["--topic", topic, "--time", time]).await?;
     Ok(output.lines().filter_map(|line| line.rsplit(':').next()?.parse().ok()).collect())
 }
