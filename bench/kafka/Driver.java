@@ -41,6 +41,9 @@ public class Driver {
                 case "produce" -> ProducerPerformance.main(new String[] {
                     "--topic", topic, "--num-records", words[3], "--record-size", words[4], "--throughput", "-1",
                     "--producer-props", "bootstrap.servers=" + servers, "acks=all"});
+                case "pace" -> ProducerPerformance.main(new String[] {
+                    "--topic", topic, "--num-records", words[3], "--record-size", words[4], "--throughput", words[5],
+                    "--producer-props", "bootstrap.servers=" + servers, "acks=all"});
                 case "transact" -> ProducerPerformance.main(new String[] {
                     "--topic", topic, "--num-records", words[3], "--record-size", words[4], "--throughput", "-1",
                     "--transactional-id", topic, "--transaction-duration-ms", "100",

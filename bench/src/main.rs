@@ -78,6 +78,8 @@ enum Bench {
     Peers(peers::Args),
     /// Run Kafka's performance tools against Weft and Kafka: produce, fetch and failover.
     Kafka(kafka::Args),
+    /// Compare `weft mirror` with MirrorMaker 2, and measure its memory and the age of its last cut.
+    Mirror(kafka::mirror::Args),
     /// Compare the Python, TypeScript, Go and Java SDKs with the NATS client for each language.
     Sdk(peers::sdks::Args),
     /// Count the instructions of hot code paths with Valgrind, and compare them with the baseline.
@@ -108,6 +110,7 @@ async fn main() -> Result<ExitCode> {
         Bench::Storage(args) => storage::run(args).await,
         Bench::Peers(args) => peers::run(args).await,
         Bench::Kafka(args) => kafka::run(args).await,
+        Bench::Mirror(args) => kafka::mirror::run(args).await,
         Bench::Sdk(args) => peers::sdks::run(args).await,
         Bench::Check(args) => return check::run(&args),
         Bench::Counts(args) => return counts::run(args).await,

@@ -54,6 +54,18 @@ impl KafkaDriver {
         produce_rate(&output, records).with_context(|| format!("ProducerPerformance printed {output:#?}"))
     }
 
+    /// Produces at a fixed rate, and returns the rate that it achieved.
+    pub(super) async fn pace(
+        &mut self,
+        topic: &BenchTopic,
+        records: u64,
+        record_bytes: usize,
+        records_per_s: u64,
+    ) -> Result<f64> {
+        let (output, _) = self.run("pace", topic, &format!("{records} {record_bytes} {records_per_s}")).await?;
+        produce_rate(&output, records).with_context(|| format!("ProducerPerformance printed {output:#?}"))
+    }
+
     /// Runs `ConsumerPerformance`, and returns its records per second without the time to join the group.
     pub(super) async fn consume(&mut self, topic: &BenchTopic, records: u64) -> Result<f64> {
         let (output, _) = self.run("consume", topic, &records.to_string()).await?;

@@ -5,6 +5,7 @@
 pub(crate) mod brokers;
 mod bytes;
 mod driver;
+pub(crate) mod mirror;
 pub(crate) mod program;
 mod report;
 
