@@ -75,7 +75,7 @@ pub fn plan(seed: u64, without: &[Activity]) -> Plan {
     let mut chosen: BTreeSet<_> =
         Activity::value_variants().iter().copied().filter(|_| rng.random_bool(probability)).collect();
 
-    let plan = if zones::is_outage_seed(seed) {
+    let mut plan = if zones::is_outage_seed(seed) {
         zones::outage_plan(seed)
     } else if matches!(seed % 9, 2 | 7) {
         // P10 needs a disruption.
@@ -87,6 +87,15 @@ pub fn plan(seed: u64, without: &[Activity]) -> Plan {
         with_faults(seed)
     };
     remove_conflicts(&plan, &mut chosen, &mut rng);
+
+    // Simulated instances have no TLS, so by default all calls pass through their home nodes.
+    if rng.random_bool(0.5) {
+        plan.settings.push(("calls.direct".to_owned(), "all".to_owned()));
+    }
+    // The default, which follows the round-trip time.
+    if plan.in_flight_max == 1 && rng.random_bool(0.75) {
+        plan.in_flight_max = 0;
+    }
     plan.with_activities(chosen.into_iter().filter(|activity| !without.contains(activity)))
 }
 
