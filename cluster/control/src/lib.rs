@@ -11,5 +11,6 @@
 pub mod decisions;
 pub mod edge;
 pub mod health;
+pub mod mirrors;
 pub mod planner;
 pub mod reconcile;

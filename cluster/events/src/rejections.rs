@@ -4,8 +4,10 @@ use weft_batch::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, BatchError};
 pub use weft_cluster_base::errors::outcome_unknown;
 use weft_cluster_base::errors::{error, not_owner, over};
 use weft_cluster_base::ids::{NodeId, PartitionId, ShardId};
+use weft_cluster_registry::registry::{SWITCHED_MESSAGE, mirrored_topic};
 use weft_cluster_registry::view::ClusterView;
-use weft_proto::v1::{Error, ErrorCode, Retry};
+use weft_proto::internal::v1::TopicRecord;
+use weft_proto::v1::{Ack, Error, ErrorCode, MirrorPhase, Retry, WriteMode};
 
 /// Returns the error for a shard that this node does not own, with the owner if it is known. Nothing was proposed.
 pub fn elsewhere(owner: Option<NodeId>) -> Error {
@@ -45,6 +47,36 @@ pub fn disk_full(view: &ClusterView, shard: ShardId) -> Error {
     let message =
         format!("publishes are rejected until there is free space on the disk of {nodes} (storage.free_bytes_min)");
     error(ErrorCode::DiskFull, message)
+}
+
+/// Rejects a publish before it is proposed, if a mirror or a switch makes its topic read-only. `FAILED_PRECONDITION` cannot be
+/// used, because producers take it for the receipt of a duplicate.
+///
+/// # Errors
+/// `PERMISSION_DENIED` on a standby, and `NOT_READY` during a switch.
+pub fn check_writable(
+    view: &ClusterView,
+    topic: &TopicRecord,
+    batch: &weft_batch::Header,
+    ack: Ack,
+) -> Result<(), Error> {
+    let is_from_shard = || batch.producer.is_some_and(crate::shard::is_shard);
+    if let Some(mirror) = view.registry.mirror_of(topic) {
+        let is_final = mirror.phase() == MirrorPhase::Following && !is_from_shard();
+        return Err(mirrored_topic(if is_final { ErrorCode::PermissionDenied } else { ErrorCode::NotReady }, topic));
+    }
+    // Until the cluster is sealed, the shard decides, so that a resent batch gets its receipt.
+    let rejected_from = if ack == Ack::Accepted { WriteMode::ReadOnly } else { WriteMode::Sealed };
+    if view.registry.write_mode().mode >= rejected_from as i32 && !is_from_shard() {
+        return Err(error(ErrorCode::NotReady, SWITCHED_MESSAGE));
+    }
+    Ok(())
+}
+
+/// Returns `FAILED_PRECONDITION` for an administrative change to the events of a read-only partition.
+pub fn read_only(partition: PartitionId) -> Error {
+    let message = format!("partition {} is read-only because of a mirror; see `weft cluster status`", partition.index);
+    error(ErrorCode::FailedPrecondition, message)
 }
 
 /// Returns `INVALID_ARGUMENT` with the given message.

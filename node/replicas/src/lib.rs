@@ -146,6 +146,11 @@ impl ReplicaManager {
         self.context.health.lock().loads()
     }
 
+    /// Returns the time by this node's clock.
+    pub fn now(&self) -> weft_cluster_base::ids::Millis {
+        self.context.host.wall()
+    }
+
     /// The free bytes on this node's disk.
     pub fn free_bytes(&self) -> u64 {
         u64::try_from(self.context.storage.metrics().free_bytes.get()).unwrap_or(0)

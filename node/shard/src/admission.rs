@@ -9,7 +9,7 @@ use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_base::retention::compaction::Keyed;
 use weft_cluster_events::rejections::{
-    bad_batch, delay_too_long, delay_with_handled, disk_full, invalid, keyless, overloaded,
+    bad_batch, check_writable, delay_too_long, delay_with_handled, disk_full, invalid, keyless, overloaded,
 };
 use weft_cluster_events::shard::{Appended, DELAY_MS_MAX, SkippedEvents, is_output_producer, is_shard};
 use weft_cluster_registry::view::ClusterView;
@@ -141,6 +141,7 @@ fn check(
     if header.topic != 0 && (header.topic, header.partition) != (append.topic, append.partition) {
         return Err(invalid(format!("the batch was packed for partition t{}/{}", header.topic, header.partition)));
     }
+    check_writable(view, topic, header, append.ack())?;
     check_times(view, replica, &batch)?;
     check_ids(topic, &batch)?;
     check_keys(view, topic, &batch)?;

@@ -166,7 +166,7 @@ impl StateMachine for Machine {
         let concerns_groups = trims || !entry.put_groups.is_empty() || !entry.outbox_sent.is_empty();
         let concerns_groups = concerns_groups || entry.acks.iter().any(|ack| !ack.redrive.is_empty());
         let has_outputs = entry.acks.iter().any(|ack| !ack.outputs.is_empty());
-        let has_settings = !entry.put_partitions.is_empty();
+        let has_settings = !entry.put_partitions.is_empty() || entry.write_mode.is_some();
         let accepts_loss = entry.trims.iter().any(|trim| trim.lost.is_some());
         let mut outcome = Outcome::default();
         let replica = self.replica.clone();
@@ -177,7 +177,7 @@ impl StateMachine for Machine {
         for id in &outcome.transactional {
             replica.mark_transactional(*id);
             // Publishing the unchanged end wakes the readers that wait at the stable offset.
-            self.ends.extend(state.shard.partition(*id).map(|partition| (*id, partition.end())));
+            self.ends.extend(state.shard.partition(*id).map(|partition| (*id, partition.visible_end())));
         }
         let is_compacted = |id: &PartitionId| state.shard.partition(*id).is_some_and(|it| it.retention().compacted());
         let has_keys = state.shard.partitions_with_retention().next().is_some() && self.ends.keys().any(is_compacted);
@@ -194,7 +194,8 @@ impl StateMachine for Machine {
         if !outcome.transactions.is_empty() {
             replica.transactions_changed.notify_one();
         }
-        if timed || outcome.appends.iter().any(|append| matches!(append, AppendResult::Delayed { .. })) {
+        if timed || has_settings || outcome.appends.iter().any(|append| matches!(append, AppendResult::Delayed { .. }))
+        {
             replica.timers.send_replace(());
         }
         if parks {
@@ -363,7 +364,7 @@ pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionS
         topic: id.topic.0,
         partition: id.index,
         start_offset: partition.first_offset().0,
-        end_offset: partition.end().0,
+        end_offset: partition.visible_end().0,
         stable_offset: partition.reported_stable_offset(),
         gaps: partition.gaps(),
         bytes,

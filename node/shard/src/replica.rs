@@ -211,7 +211,7 @@ impl ShardReplica {
             transactional.for_each(|(id, _)| self.mark_transactional(id));
             self.transactions_changed.notify_one();
             let tails = self.tails();
-            let ends = state.shard.partitions().map(|(id, partition)| (id, partition.end()));
+            let ends = state.shard.partitions().map(|(id, partition)| (id, partition.visible_end()));
             // Allocate no tail for partitions that were never written or read. There may be hundreds of thousands.
             ends.filter(|(id, end)| *end > Offset(0) || tails.contains_key(id)).collect()
         };

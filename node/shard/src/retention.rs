@@ -87,6 +87,9 @@ async fn due_trims(
         }
         let Some(mut held) = replica.state().shard.retention_input(id, segments) else { continue };
         let mut start = retention::start(&retention, now, &held);
+        if !replica.state().shard.is_writable(id) {
+            start = held.start;
+        }
         if start > held.start && retention.compacted() {
             let subject = format!("deletions of old keys in partition {id}");
             match delete_old_keys(replica, id, &retention, now, &mut held).await {

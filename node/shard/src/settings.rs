@@ -8,6 +8,7 @@ use weft_cluster_registry::registry::{self, schedule_partition};
 use weft_proto::internal::v1::{
     DropGroup, DropTopic, GroupRecord, PutGroup, PutPartition, PutSchedule, ShardEntry, TopicRecord,
 };
+use weft_proto::v1::WriteMode;
 
 /// The maximum number of settings per proposal. The rest go into the next one.
 pub(super) const SETTINGS_MAX: usize = 1024;
@@ -31,8 +32,11 @@ pub(super) fn add(
             + entry.drop_topics.len()
             + entry.drop_groups.len()
             + schedules
+            + usize::from(entry.write_mode.is_some())
     };
     let before = count(entry);
+    entry.write_mode = Some(registry.write_mode()).filter(|mode| mode.index > state.write_mode().index);
+    let synced = synced.filter(|synced| synced.write_mode() == registry.write_mode());
     // A previous leader may have added a topic that was created and deleted between the two registry states. That case
     // needs a full scan.
     let topics = match synced.filter(|synced| !registry.has_forgotten_since(synced)) {
@@ -61,6 +65,7 @@ pub(super) fn add(
 fn add_topic(entry: &mut ShardEntry, registry: &registry::State, shard: ShardId, state: &State, id: TopicId) {
     let Some(record) = registry.topic_by_id(id) else { return };
     let topic = id.0;
+    let is_mirrored = record.mirror.is_some();
     let ours: Vec<PartitionId> = registry.partitions_of_topic(shard, id).collect();
     for partition in &ours {
         let known = state.partition(*partition);
@@ -71,16 +76,28 @@ fn add_topic(entry: &mut ShardEntry, registry: &registry::State, shard: ShardId,
             event_bytes_max != 0 && known.event_bytes_max() != event_bytes_max
                 || known.dedup_window_ms() != dedup_window_ms
                 || *known.retention() != retention.unwrap_or_default()
+                || known.is_mirrored() && !is_mirrored
         };
         if known.is_none_or(differs) {
             let partition = partition.index;
-            let put = PutPartition { topic, partition, event_bytes_max, dedup_window_ms, retention, offset_floor };
+            let put = PutPartition {
+                topic,
+                partition,
+                event_bytes_max,
+                dedup_window_ms,
+                retention,
+                offset_floor,
+                is_mirrored,
+            };
             entry.put_partitions.push(put);
         }
     }
     // An added partition gets its groups in the entry that creates it, so even those that start at "now" miss none of its events.
     for group in registry.groups_of(id) {
-        let settings = group.settings.clone().unwrap_or_default();
+        let mut settings = group.settings.clone().unwrap_or_default();
+        if is_mirrored || registry.write_mode().mode() >= WriteMode::Draining {
+            settings.paused = Some(true);
+        }
         let has = |partition: &PartitionId| state.partition(*partition)?.group(GroupId(group.id));
         if ours.iter().any(|partition| has(partition).is_none_or(|known| known.settings != settings)) {
             let GroupRecord { id, start, ack_deadline_ms, .. } = *group;

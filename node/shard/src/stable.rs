@@ -42,6 +42,11 @@ impl ShardReplica {
         }
     }
 
+    /// Whether a mirror's promotion may have discarded events from an offset on.
+    pub(super) fn has_discarded_from(&self, id: PartitionId, from: u64) -> bool {
+        self.readable_end(id).1 && self.state().shard.partition(id).is_some_and(|it| from < it.discarded_below().0)
+    }
+
     /// Like [`ShardReplica::read`], up to the stable offset.
     pub(super) async fn read_stable(
         self: &Arc<Self>,

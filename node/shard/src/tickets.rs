@@ -34,7 +34,10 @@ impl ShardManager {
         tracing::info!(%caller, partition = %id, ticket = request.ticket, "cancelling a delayed event");
         timer::commit(&replica, TimedCommands { cancel_tickets: vec![request.ticket], ..TimedCommands::default() })
             .await?;
-        lookup().map(ticket_to_proto)
+        match lookup()? {
+            Ticket::Waiting(_) => Err(rejections::read_only(id)),
+            ended => Ok(ticket_to_proto(ended)),
+        }
     }
 }
 

@@ -74,6 +74,9 @@ impl ShardManager {
         }
         let start = lock.map_or(start, |lock| lock.0);
         if start > before.start {
+            if !replica.state().shard.is_writable(id) {
+                return Err(rejections::read_only(id));
+            }
             delete_keys_below(&replica, id, Offset(start)).await?;
             let trim = TrimPartition {
                 topic: request.topic,

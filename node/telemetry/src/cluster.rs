@@ -2,7 +2,7 @@
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use weft_proto::v1::ClusterStatus;
+use weft_proto::v1::{ClusterStatus, MirrorPhase, WriteMode};
 
 /// Gauges of cluster health. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +19,10 @@ pub struct ClusterMetrics {
     shards_failures_max: Gauge,
     replicas_behind: Gauge,
     reached_limits: Gauge,
+    read_only: Gauge,
+    mirrors: Gauge,
+    mirrors_stopped: Gauge,
+    mirror_lag_seconds: Gauge,
 }
 
 impl ClusterMetrics {
@@ -61,6 +65,18 @@ impl ClusterMetrics {
             "Number of capacity limits that any node has reached in the last 10 minutes",
             &self.reached_limits,
         );
+        gauge("weft_cluster_read_only", "1 if a switch to a standby restricts writes, otherwise 0", &self.read_only);
+        gauge("weft_cluster_mirrors", "Number of mirrors into the cluster that are not promoted", &self.mirrors);
+        gauge(
+            "weft_cluster_mirrors_stopped",
+            "Number of unpromoted mirrors without a running process",
+            &self.mirrors_stopped,
+        );
+        gauge(
+            "weft_cluster_mirror_lag_seconds",
+            "Age of the last copied cut, for the mirror that is furthest behind",
+            &self.mirror_lag_seconds,
+        );
     }
 
     /// Updates the gauges from `status`.
@@ -77,5 +93,11 @@ impl ClusterMetrics {
         self.shards_failures_max.set(status.shards_failures_max.into());
         self.replicas_behind.set(status.replicas_behind.into());
         self.reached_limits.set(i64::try_from(status.limits_reached.len()).unwrap_or(i64::MAX));
+
+        let mirrors = || status.mirrors.iter().filter(|mirror| mirror.phase() != MirrorPhase::Promoted);
+        self.read_only.set((status.write_mode() != WriteMode::Unspecified).into());
+        self.mirrors.set(mirrors().count() as i64);
+        self.mirrors_stopped.set(mirrors().filter(|mirror| !mirror.running).count() as i64);
+        self.mirror_lag_seconds.set(mirrors().map(|mirror| (mirror.lag_ms / 1_000).cast_signed()).max().unwrap_or(0));
     }
 }

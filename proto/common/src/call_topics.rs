@@ -4,6 +4,8 @@
 pub const KEYS_PREFIX: &str = "_weft.calls.";
 /// The start of the name of a topic with queued requests.
 pub const QUEUE_PREFIX: &str = "_weft.queue.";
+/// The start of the name of a topic with a mirror's checkpoints, which hold credentials and the delayed events of all topics.
+pub const CHECKPOINTS_PREFIX: &str = "_weft.mirror.";
 
 /// Returns whether a topic's name is reserved for durable calls.
 pub fn is_call_topic(name: &str) -> bool {
@@ -11,9 +13,9 @@ pub fn is_call_topic(name: &str) -> bool {
     matches!(rest.and_then(|rest| rest.split_once('.')), Some(("grpc" | "http" | "thrift", _)))
 }
 
-/// Returns whether a topic stores durable calls, or is a copy of such a topic that was restored with a prefix.
+/// Returns whether a topic stores durable calls or checkpoints, or is a copy of such a topic that was restored with a prefix.
 pub fn holds_calls(name: &str) -> bool {
-    name.match_indices('_').any(|(at, _)| is_call_topic(&name[at..]))
+    name.match_indices('_').any(|(at, _)| is_call_topic(&name[at..]) || name[at..].starts_with(CHECKPOINTS_PREFIX))
 }
 
 #[cfg(test)]
@@ -27,6 +29,7 @@ mod tests {
             ("_weft.calls.grpc.shop.Cart", (true, true)),
             ("last_monday._weft.calls.thrift.Cart", (false, true)),
             ("_weft.queue.orders", (false, false)),
+            ("_weft.mirror.default", (false, true)),
             ("orders", (false, false)),
         ] {
             assert_eq!((is_call_topic(name), holds_calls(name)), expected, "{name}");

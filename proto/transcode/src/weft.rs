@@ -126,6 +126,9 @@ pub const UNROUTED_METHODS: &[(&str, &str)] = &[
     ("Backups/RestoreHistories", "a step of a restore: use `weft backup`"),
     ("Backups/RestoreTopic", "a step of a restore: use `weft backup`"),
     ("Backups/RestorePartition", "it takes packed batches: use `weft backup`"),
+    ("Backups/ChangeMirror", "a step of a mirror: use `weft mirror`"),
+    ("Backups/MirrorPartition", "it takes packed batches: use `weft mirror`"),
+    ("Backups/SetWriteMode", "a step of a planned switch: use `weft mirror`"),
     ("EventHandler/Handle", "it is implemented by handlers, not by nodes"),
     ("EventHandler/HandleBatch", "it is implemented by handlers, not by nodes"),
 ];

@@ -20,6 +20,7 @@ pub fn partition_export(state: &State, query: &ExportQuery) -> Result<PartitionE
     let mut export = PartitionExport {
         end_offset: partition.stable_offset().0,
         compacted_below: partition.compaction().below.0,
+        tombstones_below: partition.compaction().tombstones_below.0,
         ..PartitionExport::default()
     };
 

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use weft_proto::internal::v1::OutboxRecord;
-use weft_proto::v1::{AckedRange, CutCursor, CutKafkaOffset, CutPage, CutPartition, CutTickets, GroupCursor};
+use weft_proto::v1::{
+    AckedRange, CutCursor, CutKafkaOffset, CutPage, CutPartition, CutSchedule, CutTickets, GroupCursor, RestoredTicks,
+};
 
 use super::export::redeliveries;
 use crate::shard::State;
@@ -25,6 +27,7 @@ impl CutPages {
     }
 
     pub(super) fn add_cursors(&mut self, state: &State, unsent: &[&OutboxRecord]) {
+        self.last.is_sealed = state.is_sealed();
         let mut unsent_offsets = BTreeMap::<(u32, u32), Vec<u64>>::new();
         for record in unsent {
             unsent_offsets.entry((record.group, record.partition)).or_default().push(record.offset);
@@ -77,11 +80,23 @@ impl CutPages {
                 topic: id.topic.0,
                 partition: id.index,
                 start_offset: partition.first_offset().0,
-                end_offset: partition.end().0,
+                end_offset: partition.visible_end().0,
+                deleted_below: partition.start().0,
+                offset_floor: if partition.next_offset() > partition.end() { partition.next_offset().0 } else { 0 },
                 open_transactions: open.filter_map(|open| Some((open.producer?.id, open.first_offset?))).collect(),
                 delayed: (count > 0).then_some(CutTickets { count, next, last_ended }),
             };
             self.page_for(partition.encoded_len()).partitions.push(partition);
+        }
+        for (id, progress) in state.schedules().iter() {
+            let schedule = CutSchedule {
+                id: id.0,
+                topic: progress.partition.topic.0,
+                partition: progress.partition.index,
+                ticks: Some(RestoredTicks { schedule: String::new(), ticks: progress.ticks, last_ms: progress.last.0 }),
+                since_ms: 0,
+            };
+            self.page_for(schedule.encoded_len()).schedules.push(schedule);
         }
     }
 

@@ -16,7 +16,7 @@ pub struct ClientEpochs {
 impl ClientEpochs {
     /// Returns the translation for a topic's current history.
     pub fn of(topic: &TopicRecord) -> ClientEpochs {
-        ClientEpochs { first: history::first_epoch(topic.offset_floor).into() }
+        ClientEpochs { first: history::first_epoch(topic.offset_floor).max(topic.first_epoch).into() }
     }
 
     /// Replaces the epochs in a client's frame with terms. An epoch of an earlier history wraps around, so it matches no term, and

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use weft_batch::{Batch, BatchError, Producer, Stamp};
 use weft_cluster_base::ids::{Epoch, GroupId, LogPosition, Millis, Offset, PartitionId, TopicId};
 use weft_proto::internal::v1::{Append, ConditionVerdict, Sequencing, Skipped};
-use weft_proto::v1::ErrorCode;
+use weft_proto::v1::{ErrorCode, WriteMode};
 
 use super::outbox::is_shard;
 use super::outputs::is_output_producer;
@@ -138,6 +138,16 @@ impl State {
                 ticket: original.ticket,
                 skipped: original.skipped.clone(),
             });
+        }
+        if partition.is_mirrored() {
+            return Err(Refusal::new(
+                ErrorCode::NotReady,
+                format!("partition {id} is read-only until its mirror is promoted"),
+            ));
+        }
+        // Outputs and dead letters belong to earlier acks, and an accepted batch has its receipt.
+        if self.write_mode.mode != 0 && !append.span().is_some_and(|(producer, _)| is_shard(producer)) {
+            self.reject_from(if append.accepted { WriteMode::Sealed } else { WriteMode::ReadOnly })?;
         }
         let Some(batch) = &append.batch else {
             let skipped = append.skipped.clone().expect("an append without a batch skips its events");

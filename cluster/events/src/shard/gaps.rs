@@ -50,7 +50,9 @@ impl Partition {
 
     /// Returns the first retained offset that is not in a gap, or the end if there is none.
     pub fn first_offset(&self) -> Offset {
-        self.sparse.gaps.first().filter(|gap| gap.start <= self.start.0).map_or(self.start, |gap| Offset(gap.end))
+        let leading =
+            self.sparse.gaps.first().filter(|gap| gap.start <= self.start.0 && gap.end <= self.visible_end().0);
+        leading.map_or(self.start, |gap| Offset(gap.end))
     }
 
     /// Returns the gaps in order, including the one that the next event will leave.
@@ -62,9 +64,10 @@ impl Partition {
         (self.sparse.offset_floor > 0).then(|| OffsetGap { start: self.end.0, end: self.next_offset().0 })
     }
 
-    /// Whether the loss of the last event was accepted.
+    /// Whether the loss of the last event was accepted, or a mirror had no event for the last offset.
     pub(super) fn ends_with_loss(&self) -> bool {
         self.sparse.lost.last().is_some_and(|lost| lost.end == self.end.0)
+            || self.end > Offset(0) && self.sparse.holes_below == self.end
     }
 
     /// Moves the end to the next event's offset. Returns whether offsets without events precede it.

@@ -51,6 +51,7 @@ mod awaited;
 mod cursor;
 mod delayed;
 mod gaps;
+mod mirror;
 mod outbox;
 mod outcome;
 mod outputs;
@@ -76,8 +77,9 @@ use weft_cluster_base::ids::{Epoch, GroupId, LogPosition, Millis, PartitionId, T
 use weft_cluster_kafka::group::GroupStore;
 use weft_proto::internal::v1::{
     AckCommand, DropGroup, OutboxRecord, PutGroup, PutPartition, RestoreState, ShardEntry, StoredMembership,
+    WriteModeRecord,
 };
-use weft_proto::v1::ErrorCode;
+use weft_proto::v1::{ErrorCode, WriteMode};
 
 pub use append::ApplyError;
 pub use awaited::{
@@ -132,6 +134,7 @@ pub struct State {
     seen: SeenIds,
     kafka_groups: GroupStore,
     transactions: ShardTransactions,
+    write_mode: WriteModeRecord,
 }
 
 impl State {
@@ -153,6 +156,9 @@ impl State {
         if entry.recovered_offset_floor > 0 {
             self.begin_recovered_history(entry.recovered_offset_floor);
         }
+        if let Some(mode) = entry.write_mode.filter(|mode| mode.index > self.write_mode.index) {
+            self.write_mode = mode;
+        }
         for put in &entry.put_partitions {
             self.put_partition(put, out);
         }
@@ -160,7 +166,11 @@ impl State {
             self.put_group(put);
         }
         for restore in &restores {
-            out.restores.push(self.restore(at, restore));
+            let result = match &restore.mirror {
+                Some(step) => self.mirror(at, restore, step, out),
+                None => self.restore(at, restore),
+            };
+            out.restores.push(result);
         }
         for append in &batches {
             out.appends.push(self.append(at, append));
@@ -309,6 +319,11 @@ impl State {
             new.insert(Box::default());
             out.created.push(id);
             self.begin_history(id, put.offset_floor);
+            if put.is_mirrored {
+                self.begin_mirroring(id);
+            }
+        } else if !put.is_mirrored && self.partition_mut(id).is_mirrored() {
+            self.end_mirroring(id);
         }
         let partition = self.partition_mut(id);
         partition.set_event_bytes_max(put.event_bytes_max);
@@ -369,6 +384,7 @@ impl State {
             let now = Epoch(at.term);
             return Err(Refusal::new(ErrorCode::StaleEpoch, format!("delivered under {given}, the epoch is {now}")));
         }
+        self.reject_from(WriteMode::Sealed)?;
         self.check_output_inputs(id, &ack)?;
         let redrives = self.split_redrives(id, &mut ack)?;
         let partition = self.partitions.get_mut(&id).ok_or_else(|| Refusal::unknown_partition(id))?;

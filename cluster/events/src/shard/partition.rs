@@ -158,7 +158,7 @@ impl Partition {
     /// Returns the offset from which the log has no gaps.
     pub fn contiguous_from(&self) -> Offset {
         let after_gaps = Offset(self.sparse.gaps.last().map_or(0, |gap| gap.end));
-        let after_losses = Offset(self.sparse.lost.last().map_or(0, |lost| lost.end));
+        let after_losses = Offset(self.sparse.lost.last().map_or(0, |lost| lost.end)).max(self.sparse.holes_below);
         self.start.max(self.sparse.compaction.below).max(after_gaps).max(after_losses).max(self.purgeable_below())
     }
 

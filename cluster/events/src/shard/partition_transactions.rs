@@ -10,7 +10,7 @@ use weft_cluster_base::ids::{Offset, ProducerId};
 use weft_proto::internal::v1::{
     AbortedRange, OpenTransactionState, PartitionProducer, PartitionTransactionsState, TransactionalProducer,
 };
-use weft_proto::v1::ErrorCode;
+use weft_proto::v1::{ErrorCode, OffsetGap};
 
 use super::{Partition, Refusal};
 use crate::key_index::WritingTransaction;
@@ -22,6 +22,9 @@ const _: () = assert!(OPEN_TRANSACTIONS_MAX < super::PRODUCERS_PER_PARTITION_MAX
 /// After this many aborts a partition begins a new segment, so that replicas can delete the aborted batches and forget their ranges.
 pub const ABORTS_PER_SEGMENT: u32 = 1_000;
 
+/// Stands for all batches in the range that a promotion has discarded. No producer has this ID.
+const ANY_PRODUCER: u64 = 0;
+
 /// The offset ranges in which the batches of a producer are aborted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AbortedRanges {
@@ -32,7 +35,9 @@ pub struct AbortedRanges {
 impl AbortedRanges {
     /// Whether a stored batch is aborted.
     pub fn contains(&self, batch: &Header) -> bool {
-        batch.producer.is_some_and(|producer| self.covers(producer.id, Offset(batch.base_offset)))
+        let discarded = self.ends.first_key_value().filter(|((producer_id, _), _)| *producer_id == ANY_PRODUCER);
+        discarded.is_some_and(|((_, start), end)| (*start..*end).contains(&batch.base_offset))
+            || batch.producer.is_some_and(|producer| self.covers(producer.id, Offset(batch.base_offset)))
     }
 
     /// Whether a producer's event at an offset is aborted.
@@ -100,6 +105,13 @@ impl PartitionTransactions {
         is_due
     }
 
+    /// Aborts all batches in `later`, and those of each producer in `open` from its offset to there.
+    pub(super) fn discard(&mut self, open: &BTreeMap<u64, u64>, later: OffsetGap) {
+        self.aborted.ends.extend(open.iter().map(|(producer_id, start)| ((*producer_id, *start), later.start)));
+        self.aborted.ends.insert((ANY_PRODUCER, later.start), later.end);
+        self.aborted_below = Offset(later.end);
+    }
+
     /// Forgets the ranges that retention has deleted.
     pub(super) fn trim(&mut self, start: Offset) {
         self.aborted.ends.retain(|_, end| *end > start.0);
@@ -139,7 +151,9 @@ impl Partition {
     /// Returns the offset below which every event is decided. It never decreases.
     pub fn stable_offset(&self) -> Offset {
         let open = self.transactions.iter().flat_map(|transactions| transactions.open.values());
-        open.filter_map(|open| open.first_offset).min().map_or(self.end, |first| Offset(first).max(self.start))
+        open.filter_map(|open| open.first_offset)
+            .min()
+            .map_or(self.visible_end(), |first| Offset(first).max(self.start))
     }
 
     /// Returns the stable offset, unless no transaction has ever used the partition.

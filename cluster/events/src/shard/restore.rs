@@ -8,7 +8,7 @@ use weft_batch::{Batch, Header};
 use weft_cluster_base::history::GAP_OFFSETS_MIN;
 use weft_cluster_base::ids::{Epoch, LogPosition, Millis, Offset, PartitionId, TopicId};
 use weft_proto::internal::v1::{RestoreCommand, RestoreState, ScheduleProgress};
-use weft_proto::v1::{ErrorCode, OffsetGap, RestoreChunk, RestoreProgress, Retention};
+use weft_proto::v1::{ErrorCode, MirrorStep, OffsetGap, RestoreChunk, RestoreProgress, Retention, WriteMode};
 
 use super::append::{read, stored};
 use super::outbox::is_shard;
@@ -17,6 +17,8 @@ use crate::delivery::REDRIVE_OFFSETS_FROM;
 
 /// The highest offset that a restore or an offset floor may reach. New events then cannot reach the offsets of redrives.
 pub(super) const OFFSET_MAX: u64 = REDRIVE_OFFSETS_FROM / 2;
+/// Mirrored events of up to this age, in milliseconds, fill segments like published ones.
+const CURRENT_MS_MAX: i64 = 3_600_000;
 
 /// The effect of one restore command.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,11 +37,12 @@ pub struct RestoreOutcome {
 
 /// A command whose batches have valid checksums.
 pub(super) struct CheckedRestore {
-    partition: PartitionId,
+    pub(super) partition: PartitionId,
     chunk: RestoreChunk,
-    batches: Vec<Batch>,
-    delayed: Vec<Batch>,
-    schedule: Option<ScheduleProgress>,
+    pub(super) batches: Vec<Batch>,
+    pub(super) delayed: Vec<Batch>,
+    pub(super) schedule: Option<ScheduleProgress>,
+    pub(super) mirror: Option<MirrorStep>,
     /// 0 below feature level 4.
     offset_floor: u64,
 }
@@ -63,6 +66,7 @@ pub(super) fn check_all(commands: Vec<RestoreCommand>) -> Result<Vec<CheckedRest
             batches,
             delayed,
             schedule: command.schedule,
+            mirror: command.mirror,
             offset_floor: command.offset_floor,
         })
     };
@@ -75,7 +79,9 @@ impl State {
         let CheckedRestore { partition: id, chunk, .. } = command;
         let id = *id;
         let partition = self.partition(id).ok_or_else(|| Refusal::unknown_partition(id))?;
+        self.reject_from(WriteMode::ReadOnly)?;
         let before = match self.restored.get(&id) {
+            _ if partition.is_mirrored() => return Err(foreign_events(id)),
             Some(state) if state.source == chunk.source => *state,
             None if partition.end == Offset(0) => RestoreState { source: chunk.source, ..RestoreState::default() },
             _ => return Err(foreign_events(id)),
@@ -106,18 +112,21 @@ impl State {
             self.restored.insert(id, state);
             self.update_retention_index(id);
         }
-        let progress = RestoreProgress { end_offset: state.end_offset, delayed: state.delayed };
+        let progress = RestoreProgress { end_offset: state.end_offset, delayed: state.delayed, mirrored: None };
         Ok(RestoreOutcome { partition: id, end: self.partition_mut(id).end, stored, delayed, progress })
     }
 
-    fn check_restored(&self, id: PartitionId, start: u64, batches: &[Batch]) -> Result<(), Refusal> {
+    pub(super) fn check_restored(&self, id: PartitionId, start: u64, batches: &[Batch]) -> Result<(), Refusal> {
         let mut end = start;
         for batch in batches {
             let base = batch.header().base_offset;
             if base < end {
                 return Err(invalid(format!("a restored batch starts at offset {base}, below {end}")));
             }
-            self.admit(id, batch)?;
+            // A Kafka broker limits the size of compressed batches, not that of records.
+            if !self.partition(id).is_some_and(|partition| partition.is_mirrored()) {
+                self.admit(id, batch)?;
+            }
             end = batch.header().end_offset();
         }
         if end > OFFSET_MAX {
@@ -126,7 +135,7 @@ impl State {
         Ok(())
     }
 
-    fn check_restored_delayed(&self, id: PartitionId, first: u64, batches: &[Batch]) -> Result<(), Refusal> {
+    pub(super) fn check_restored_delayed(&self, id: PartitionId, first: u64, batches: &[Batch]) -> Result<(), Refusal> {
         let mut next = first;
         for batch in batches {
             let base = batch.header().base_offset;
@@ -147,7 +156,7 @@ impl State {
         partition.groups.values_mut().for_each(|group| group.cursor.ack(0, start.0 - 1));
     }
 
-    fn store_restored(
+    pub(super) fn store_restored(
         &mut self,
         at: LogPosition,
         id: PartitionId,
@@ -174,17 +183,20 @@ impl State {
             self.seen.remember_stored(id, key, base_offset, epoch, log_time);
         }
 
+        let is_mirrored = command.mirror.is_some();
+        let is_current = is_mirrored && self.log_time.0 - log_time.0 < CURRENT_MS_MAX;
         let partition = self.partition_mut(id);
         let follows_gap = base_offset > partition.end;
         if command.offset_floor > 0 && base_offset.0 - partition.end.0 >= GAP_OFFSETS_MIN {
             partition.add_gap(OffsetGap { start: partition.end.0, end: base_offset.0 });
-        } else if follows_gap {
+        } else if follows_gap && !is_mirrored {
             // Readers accept gaps only below this offset.
             partition.sparse.compaction.below = Offset(state.end_offset);
         }
         partition.end = Offset(state.end_offset);
-        // Compaction is ignored here: it would start a segment for each minute of the topic's history.
-        let limits = Retention { compacted: None, ..chunk.retention.unwrap_or_default() };
+        // Compaction is ignored for old events: it would start a segment for each minute of the topic's history.
+        let limits = chunk.retention.unwrap_or_default();
+        let limits = Retention { compacted: limits.compacted.filter(|_| is_current), ..limits };
         let begins_segment = partition.filling.add(&limits, log_time, u64::from(original.len));
 
         let header = Header {
@@ -192,8 +204,8 @@ impl State {
             partition: id.index,
             raft_index: at.index,
             log_time_ms: log_time.0,
-            // In this cluster, the ID can belong to another producer.
-            producer: None,
+            // In this cluster, the ID can belong to another producer. A promotion needs it to discard open transactions.
+            producer: original.producer.filter(|_| is_mirrored),
             ..*original
         };
         let header = Bytes::copy_from_slice(&header.write());
@@ -209,7 +221,7 @@ impl State {
         }
     }
 
-    fn delay_restored(
+    pub(super) fn delay_restored(
         &mut self,
         at: LogPosition,
         id: PartitionId,
@@ -223,7 +235,7 @@ impl State {
 }
 
 /// Skips the leading batches that end at or below `offset`: an earlier command stored them.
-fn from_offset(batches: &[Batch], offset: u64) -> &[Batch] {
+pub(super) fn from_offset(batches: &[Batch], offset: u64) -> &[Batch] {
     let known = batches.iter().take_while(|batch| batch.header().end_offset() <= offset).count();
     &batches[known..]
 }
@@ -233,6 +245,6 @@ fn foreign_events(id: PartitionId) -> Refusal {
     Refusal::new(ErrorCode::FailedPrecondition, message)
 }
 
-fn invalid(message: String) -> Refusal {
+pub(super) fn invalid(message: String) -> Refusal {
     Refusal::new(ErrorCode::InvalidArgument, message)
 }

@@ -86,6 +86,13 @@ impl SeenIds {
         self.by_age.retain(|(_, id, ..), _| id.topic != topic);
     }
 
+    /// Forgets the IDs of a partition's events from an offset on.
+    pub(super) fn forget_from(&mut self, id: PartitionId, from: Offset) {
+        for (_, seen) in self.first.extract_if((id, 0)..=(id, u128::MAX), |_, seen| seen.offset >= from) {
+            self.by_age.remove(&seen.age(id));
+        }
+    }
+
     /// An ID that is repeated after its window starts a new window.
     fn put(&mut self, id: PartitionId, key: u128, seen: FirstAppend) {
         if let Some(before) = self.first.insert((id, key), seen) {

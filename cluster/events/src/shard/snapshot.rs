@@ -44,6 +44,7 @@ impl State {
             seen_ids: self.seen.to_proto(),
             kafka_groups: self.kafka_groups.to_proto(),
             transactions: self.transactions.to_proto(),
+            write_mode: Some(self.write_mode).filter(|record| record.index > 0),
         }
     }
 
@@ -90,6 +91,7 @@ impl State {
             seen: SeenIds::from_proto(state.seen_ids),
             kafka_groups: GroupStore::from_proto(state.kafka_groups),
             transactions,
+            write_mode: state.write_mode.unwrap_or_default(),
         })
     }
 }
@@ -119,6 +121,9 @@ fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&R
         offset_floor: partition.sparse.offset_floor,
         gaps: partition.sparse.gaps.clone(),
         lost: partition.sparse.lost.clone(),
+        mirror: partition.sparse.mirror,
+        holes_below: partition.sparse.holes_below.0,
+        discarded_below: partition.sparse.discarded_below.0,
         event_bytes_max: partition.event_bytes_max,
         dedup_window_ms: partition.dedup_window_ms,
         retention: partition.retention.as_deref().copied(),
@@ -189,6 +194,9 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
             offset_floor: state.offset_floor,
             gaps: state.gaps,
             lost: state.lost,
+            mirror: state.mirror,
+            holes_below: Offset(state.holes_below),
+            discarded_below: Offset(state.discarded_below),
             compaction: Compaction {
                 below: Offset(state.compacted_below),
                 tombstones_below: Offset(state.tombstones_below),

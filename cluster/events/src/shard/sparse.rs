@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 
 use weft_cluster_base::ids::{Millis, Offset};
-use weft_proto::v1::OffsetGap;
+use weft_proto::v1::{MirroredPartition, OffsetGap};
 
 use super::Compaction;
 
@@ -17,6 +17,11 @@ pub(super) struct SparseState {
     pub(super) gaps: Vec<OffsetGap>,
     /// The retained offsets whose loss an operator has accepted, in order. No two ranges touch.
     pub(super) lost: Vec<OffsetGap>,
+    /// Set while a mirror writes the partition.
+    pub(super) mirror: Option<MirroredPartition>,
+    /// The end of the last range of offsets for which a mirror had no events.
+    pub(super) holes_below: Offset,
+    pub(super) discarded_below: Offset,
 }
 
 static DENSE: SparseState = SparseState {
@@ -31,6 +36,9 @@ static DENSE: SparseState = SparseState {
     offset_floor: 0,
     gaps: Vec::new(),
     lost: Vec::new(),
+    mirror: None,
+    holes_below: Offset(0),
+    discarded_below: Offset(0),
 };
 
 /// A [`SparseState`] that takes one word while it has its default value.

@@ -30,7 +30,10 @@ pub(super) fn check(commands: TimedCommands) -> Result<CheckedTimers, ApplyError
 
 impl State {
     pub(super) fn run_timed(&mut self, at: LogPosition, checked: CheckedTimers, out: &mut Outcome) {
-        let CheckedTimers { commands, fires, ticks } = checked;
+        let CheckedTimers { mut commands, fires, ticks } = checked;
+        if self.is_sealed() {
+            commands.cancel_tickets.clear();
+        }
         for ticket in &commands.cancel_tickets {
             self.delayed.end(*ticket, TicketEnd::Cancelled);
         }
@@ -54,7 +57,10 @@ impl State {
     /// leader then checks again.
     fn fire(&mut self, at: LogPosition, fire: &Fire, batch: &Batch, out: &mut Outcome) {
         let partition = PartitionId { topic: TopicId(fire.topic), index: fire.partition };
-        if fire.tickets.len() != batch.count() as usize || !self.delayed.may_fire(fire, partition) {
+        if fire.tickets.len() != batch.count() as usize
+            || !self.delayed.may_fire(fire, partition)
+            || !self.is_writable(partition)
+        {
             return;
         }
         let Some(stored) = self.store(at, partition, batch) else { return };
@@ -65,7 +71,9 @@ impl State {
     }
 
     fn tick(&mut self, at: LogPosition, tick: &Tick, batch: &Batch, out: &mut Outcome) {
-        let Some(partition) = self.schedules.accepts(tick) else { return };
+        let Some(partition) = self.schedules.accepts(tick).filter(|partition| self.is_writable(*partition)) else {
+            return;
+        };
         let Some(stored) = self.store(at, partition, batch) else { return };
         self.schedules.advance(tick);
         out.timed.push(stored);

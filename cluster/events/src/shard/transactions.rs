@@ -10,8 +10,9 @@ use weft_cluster_kafka::transaction::{
 use weft_proto::internal::v1::transaction_command::Command;
 use weft_proto::internal::v1::{
     CloseTransaction, KafkaGroupCommand, KafkaGroupError, OpenTransaction, OpenTransactionState, TransactionCommand,
-    TransactionError, TransactionParticipant, TransactionResult, TransactionsState,
+    TransactionError, TransactionParticipant, TransactionResult, TransactionsState, kafka_group_command,
 };
+use weft_proto::v1::WriteMode;
 
 use super::partition_transactions::OPEN_TRANSACTIONS_MAX;
 use super::{AbortedRanges, Outcome, Partition, Refusal, State};
@@ -94,6 +95,9 @@ impl State {
         term: Epoch,
         command: KafkaGroupCommand,
     ) -> Result<KafkaGroupError, Refusal> {
+        if matches!(command.command, Some(kafka_group_command::Command::Commit(_))) {
+            self.reject_from(WriteMode::Sealed)?;
+        }
         let deletion = command.deletes_pending.then(|| command.clone());
         let result = self.kafka_groups.apply(term, self.log_time, command)?;
         if let Some(deletion) = deletion
@@ -117,6 +121,7 @@ impl State {
                 self.close_participants(command, close, out);
                 TransactionResult::default()
             }
+            Some(Command::End(end)) if end.commit && self.is_sealed() => result_with(TransactionError::NotReady),
             _ => self.transactions.coordinator.apply(now, command),
         }
     }
@@ -141,6 +146,9 @@ impl State {
                 }
                 return Err(TransactionError::NotReady);
             };
+            if partition.is_mirrored() {
+                return Err(TransactionError::NotReady);
+            }
             let current = partition.transactions().and_then(|transactions| transactions.get(producer_id(command)));
             if compare_with_open(command, current).is_le() {
                 continue;

@@ -58,10 +58,15 @@ impl State {
         let start = Offset(trim.start);
         let is_needed = self.outbox.first_of(id).is_some_and(|needed| needed < start);
         let Some(partition) = self.partitions.get_mut(&id) else { return };
-        let is_allowed = trim.is_requested || partition.allows_trim(start);
+        let is_allowed = !partition.is_mirrored() && (trim.is_requested || partition.allows_trim(start));
         if start <= partition.start() || start > partition.stable_offset() || is_needed || !is_allowed {
             return;
         }
+        self.advance_start(id, start, out);
+    }
+
+    pub(super) fn advance_start(&mut self, id: PartitionId, start: Offset, out: &mut Outcome) {
+        let partition = self.partition_mut(id);
         let events = history::count(partition.start().0..start.0, &partition.sparse.gaps);
         let missed = partition.trim(start);
         let groups: Vec<GroupId> = partition.groups().map(|(group, _)| group).collect();
@@ -80,10 +85,10 @@ impl State {
         Some(partition.start().0).filter(|start| offset < *start).or(lost.map(|lost| lost.end))
     }
 
-    /// Whether the retained offsets `from..end` end with an accepted loss. A read that finds no batch in them can continue at `end`.
+    /// Whether the retained offsets `from..end` end with an accepted loss or a mirror's hole. A read that finds no batch in them can continue at `end`.
     pub fn ends_with_loss(&self, id: PartitionId, from: u64, end: u64) -> bool {
-        self.partition(id).is_some_and(|it| (it.start().0..end).contains(&from))
-            && self.deleted_end(id, end - 1).is_some()
+        let partition = self.partition(id).filter(|it| (it.start().0..end).contains(&from));
+        partition.is_some_and(|it| end <= it.sparse.holes_below.0 || self.deleted_end(id, end - 1).is_some())
     }
 
     /// Whether the segments of a partition or delay log may end before the offset of its next batch.

@@ -3,6 +3,7 @@
 use weft_cluster_base::ids::{NodeId, TopicId};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{AlterUser, DeleteUser, DrainNode, RemoveNode};
+use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{GroupSettings, Permission};
 
 use super::Resource;
@@ -56,6 +57,8 @@ pub fn required_permission<'a>(registry: &'a State, command: &'a Command) -> Opt
         | Command::ObserversSeen(_)
         | Command::MarkTopic(_)
         | Command::RestoreTokens(_)
+        | Command::ChangeMirror(_)
+        | Command::SetWriteMode(_)
         | Command::BytesStored(_)
         | Command::AlterUser(_)
         | Command::DeleteUser(_)
@@ -129,6 +132,10 @@ pub fn audit_action(command: &Command) -> &'static str {
         Command::GrantRole(it) if it.undo => "take role",
         Command::GrantRole(_) => "grant role",
         Command::RestoreTokens(_) => "restore tokens",
+        Command::ChangeMirror(it) if matches!(it.change, Some(Change::Promote(_))) => "promote mirror",
+        Command::ChangeMirror(it) if matches!(it.change, Some(Change::Delete(_))) => "delete mirror",
+        Command::ChangeMirror(_) => "change mirror",
+        Command::SetWriteMode(_) => "set write mode",
         Command::PutToken(_) => "create token",
         Command::RevokeToken(_) => "revoke token",
         Command::SetQuota(_) => "set quota",
@@ -169,6 +176,8 @@ pub fn audit_object(registry: &State, command: &Command) -> String {
         Command::DrainNode(DrainNode { id, .. }) | Command::RemoveNode(RemoveNode { id, .. }) => {
             format!("node {}", registry.node(NodeId(*id)).map_or("", |node| node.name.as_str()))
         }
+        Command::ChangeMirror(it) => format!("mirror {}", it.name),
+        Command::SetWriteMode(it) => it.mode().as_str_name().to_owned(),
         Command::PreferLeader(it) => format!("shard {}", it.shard),
         Command::SetQuota(it) => {
             format!("namespace {}", it.quota.as_ref().map_or("", |quota| quota.namespace.as_str()))

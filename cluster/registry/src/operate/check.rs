@@ -95,8 +95,7 @@ fn shard_count(status: &ClusterStatus, members: &[Member]) -> Option<Finding> {
     let replication = status.placement.map_or(VOTERS_MIN, |settings| settings.replication() as usize);
     (nodes > replication && shards < nodes * SHARDS_PER_NODE_MIN).then(|| {
         let enough = (2 * nodes * SHARDS_PER_NODE_MIN).next_power_of_two().min(SHARDS_MAX as usize);
-        let remedy =
-            format!("use fewer, larger nodes, or restore a backup into a new cluster with raft.shards = {enough}");
+        let remedy = format!("use fewer, larger nodes, or mirror into a new cluster with raft.shards = {enough}");
         finding("shard count", Verdict::Warn, format!("{shards} shards are too few to balance {nodes} nodes"), remedy)
     })
 }

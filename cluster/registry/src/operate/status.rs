@@ -221,6 +221,8 @@ pub fn summary(
         replicas_behind: reports::replicas_behind(view),
         limits_reached: reports::limits_reached(view),
         blocked_queues: Vec::new(),
+        mirrors: view.registry.mirrors().cloned().collect(),
+        write_mode: view.registry.write_mode().mode,
         moves: view.move_progress(),
         placement: Some(view.registry.placement_settings()),
     }

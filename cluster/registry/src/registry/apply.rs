@@ -120,6 +120,7 @@ impl State {
             self.check_feature_rules(command)?;
             self.check_call_topics(command)?;
         }
+        self.check_writable(command)?;
         match command {
             Command::Bootstrap(_) => Err(failed_precondition("the cluster is already bootstrapped")),
             Command::Recover(command) => self.recover(command),
@@ -132,6 +133,8 @@ impl State {
             Command::ConfigureTopic(command) => self.configure_topic(command),
             Command::MarkTopic(command) => self.mark_topic(command),
             Command::RestoreTokens(command) => self.restore_tokens(command),
+            Command::ChangeMirror(command) => self.change_mirror(command),
+            Command::SetWriteMode(command) => self.set_write_mode(command.mode()),
             Command::DeleteTopic(command) => self.delete_topic(command),
             Command::OpenProducer(command) => self.open_producer(command),
             Command::CreateGroup(command) => self.create_group(command),

@@ -24,7 +24,7 @@ const RESTORED_ID_MAX: u32 = u32::MAX / 2;
 /// The epochs of each named producer that a recovery skips, because the lost entries may have assigned them.
 const PRODUCER_EPOCHS_SKIPPED: u32 = 1 << 20;
 /// The number of histories whose gaps a topic can hide from Kafka clients.
-const HISTORIES_MAX: usize = 64;
+pub(super) const HISTORIES_MAX: usize = 64;
 /// The highest floor that a shard adopts unchanged.
 const FLOOR_MAX: u64 = 1 << 51;
 
@@ -159,8 +159,16 @@ pub(super) fn restore_histories(topic: &mut TopicRecord, restored: &RestoredHist
     let floor = topic.offset_floor.max(used.saturating_add(GAP_OFFSETS_MIN));
     let histories = [&earlier[..], &[OffsetHistory { floor, ends: ends.clone() }]].concat();
 
+    check_histories(&histories, topic.partitions)?;
+    topic.offset_floor = floor;
+    topic.histories = histories;
+    Ok(())
+}
+
+pub(super) fn check_histories(histories: &[OffsetHistory], partitions: u32) -> Result<(), Error> {
+    let floor = histories.last().map_or(0, |history| history.floor);
     let is_valid = |history: &OffsetHistory| {
-        history.ends.len() <= topic.partitions as usize && history.ends.iter().all(|end| *end < history.floor)
+        history.ends.len() <= partitions as usize && history.ends.iter().all(|end| *end < history.floor)
     };
     let is_ordered = histories.is_sorted_by(|one, next| one.floor < next.floor);
     if histories.len() > HISTORIES_MAX || floor > FLOOR_MAX || !is_ordered || !histories.iter().all(is_valid) {
@@ -168,8 +176,6 @@ pub(super) fn restore_histories(topic: &mut TopicRecord, restored: &RestoredHist
             "a topic can have {HISTORIES_MAX} histories, with ascending floors up to {FLOOR_MAX} and one lower end per partition"
         )));
     }
-    topic.offset_floor = floor;
-    topic.histories = histories;
     Ok(())
 }
 

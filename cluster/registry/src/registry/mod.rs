@@ -28,6 +28,7 @@ mod history;
 mod kafka_brokers;
 mod level;
 pub mod limits;
+mod mirrors;
 pub mod names;
 mod nodes;
 mod observers;
@@ -66,6 +67,7 @@ pub use features::TopicFeature;
 pub use groups::dead_letter_topic;
 pub use handlers::{HANDLE, HANDLE_BATCH, HandlerError, check_handler};
 pub use level::command;
+pub use mirrors::{SWITCHED_MESSAGE, mirrored_topic};
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
 pub use release_1::{effective_ack_deadline_ms, migrate_group, stored_group_settings};
 pub use schedules::schedule_partition;
@@ -129,6 +131,8 @@ pub struct State {
     kafka_brokers: OrdMap<String, Arc<KafkaBrokerRecord>>,
     recent_outcomes: recent_outcomes::RecentOutcomes,
     history: history::History,
+    mirrors: OrdMap<String, Arc<weft_proto::v1::MirrorStatus>>,
+    write_mode: weft_proto::internal::v1::WriteModeRecord,
     // Derived from the tables above, and rebuilt with them.
     node_names: OrdMap<String, NodeId>,
     topic_names: OrdMap<String, OrdMap<String, TopicId>>,

@@ -92,6 +92,8 @@ impl State {
             offset_floor,
             histories: self.histories_of_new_topic(command, offset_floor),
             holds_files: false,
+            mirror: None,
+            first_epoch: 0,
             has_misplaced_keys: false,
             has_key_lookups: false,
             earlier_partitions: command.earlier_partitions.clone(),
@@ -141,7 +143,7 @@ impl State {
         record.has_key_lookups |= command.has_key_lookups;
         record.holds_files |= command.holds_files;
         record.has_misplaced_keys |= command.has_misplaced_keys;
-        if command.restored && record.offset_floor == 0 {
+        if command.restored && record.offset_floor == 0 && record.mirror.is_none() {
             record.offset_floor = self.begin_restored_history();
         }
         if let Some(restored) = &command.histories {

@@ -96,7 +96,8 @@ impl Users {
         }
 
         for user in &saved.users {
-            if !deleted.contains(&user.id) && !restored.by_name.contains_key(&user.name) {
+            let is_free = restored.by_name.get(&user.name).is_none_or(|known| saved.replaces && known.id == user.id);
+            if !deleted.contains(&user.id) && is_free {
                 restored.put(user.clone(), &command.decoy_key)?;
             }
         }
@@ -122,7 +123,7 @@ impl Users {
 
     fn saved(&self) -> SavedUsers {
         let users = self.by_name.values().map(|user| SavedUser::clone(user)).collect();
-        SavedUsers { users, deleted: self.deleted.iter().copied().collect() }
+        SavedUsers { users, deleted: self.deleted.iter().copied().collect(), replaces: false }
     }
 
     fn put(&mut self, user: SavedUser, decoy_key: &[u8]) -> CommandResult {

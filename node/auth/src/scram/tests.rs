@@ -12,7 +12,7 @@ const PASSWORD: &str = "a,b=c \u{2168}";
 
 fn registry(name: &str, credential: ScramCredential) -> State {
     let user = SavedUser { id: 1, name: name.into(), credentials: vec![credential], ..SavedUser::default() };
-    let saved = Some(SavedUsers { users: vec![user], deleted: Vec::new() });
+    let saved = Some(SavedUsers { users: vec![user], ..SavedUsers::default() });
     let users = Some(UserTable { saved, decoy_key: format!("key of {name}").into() });
     State::from_proto(RegistryState { users, ..RegistryState::default() }).unwrap()
 }

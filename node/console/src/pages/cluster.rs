@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use weft_cluster_registry::operate::describe_moves;
 use weft_cluster_registry::registry::names::ALL_NAMESPACES;
-use weft_proto::v1::{Member, MemberState};
+use weft_proto::v1::{Member, MemberState, MirrorPhase, MirrorStatus};
 
 use super::{Page, facts, plain, problems, services, why};
 use crate::history::SeriesKey;
@@ -48,6 +48,10 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
             h2 { "Replica moves" }
             p { (describe_moves(moves)) }
         }
+        @if !status.mirrors.is_empty() {
+            h2 { "Mirrors" }
+            (mirrors(query, status.mirrors.clone()))
+        }
         h2 { "Problems" }
         (problems::list(found))
         (services::omissions(&report))
@@ -66,6 +70,27 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
         (links(query, &metrics))
     };
     Ok(Page::new("Cluster", body))
+}
+
+fn mirrors(query: &Query, mirrors: Vec<MirrorStatus>) -> Markup {
+    Table::new("Mirrors")
+        .text("mirror", |mirror: &MirrorStatus| mirror.name.clone(), |mirror| plain(&mirror.name))
+        .text("source", |mirror| mirror.source.clone(), |mirror| plain(&mirror.source))
+        .plain("state", mirror_state)
+        .number("lag", |mirror| Some(mirror.lag_ms as f64 / 1e3), show::seconds)
+        .render(query, mirrors)
+}
+
+fn mirror_state(mirror: &MirrorStatus) -> Markup {
+    match mirror.phase() {
+        MirrorPhase::Promoted => state(State::Quiet, "promoted"),
+        MirrorPhase::Promoting => state(State::Warning, "promoting"),
+        _ if !mirror.running => state(State::Bad, "not running"),
+        _ if !mirror.problem.is_empty() => state(State::Bad, "failing"),
+        MirrorPhase::Switching => state(State::Warning, "switching"),
+        _ if mirror.checkpoint.is_none() => state(State::Warning, "first copy"),
+        _ => state(State::Good, "following"),
+    }
 }
 
 fn or_none(name: &str) -> &str {

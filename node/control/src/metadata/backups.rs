@@ -2,6 +2,7 @@
 
 mod cuts;
 mod histories;
+mod mirrors;
 
 use std::sync::Arc;
 
@@ -58,7 +59,12 @@ impl BackupAdmin {
             }
             let query = ExportQuery { topic: topic.id, partition, from_ticket, since_cut };
             let export = self.forward.export(query, CHANGE_TIMEOUT).await?;
-            Ok(v1::PartitionExport { former_topic_ids: topic.former_ids, histories: topic.histories, ..export })
+            Ok(v1::PartitionExport {
+                former_topic_ids: topic.former_ids,
+                histories: topic.histories,
+                offset_floor: topic.offset_floor,
+                ..export
+            })
         })
     }
 
@@ -116,7 +122,8 @@ impl BackupAdmin {
                 None => None,
             };
             let partition = schedule.as_ref().map_or(partition, |schedule| schedule.partition);
-            let command = RestoreCommand { topic: topic.id, partition, chunk: Some(chunk), schedule, offset_floor };
+            let command =
+                RestoreCommand { topic: topic.id, partition, chunk: Some(chunk), schedule, offset_floor, mirror: None };
             self.forward.restore(command, CHANGE_TIMEOUT).await
         })
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::Stream;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_base::ids::{Epoch, NodeId, RaftGroup, ShardId};
+use weft_cluster_base::ids::{Epoch, Millis, NodeId, RaftGroup, ShardId};
 use weft_cluster_control::decisions::{DecisionQuery, EventAddress};
 pub use weft_cluster_control::health::ClusterLoad;
 use weft_cluster_control::planner;
@@ -36,6 +36,8 @@ pub trait ClusterBackend: Send + Sync + 'static {
     fn leader_of(&self, shard: ShardId) -> Leader;
     /// Returns the sizes and traffic that the nodes have reported.
     fn loads(&self) -> ClusterLoad;
+    /// Returns the time by this node's clock.
+    fn now(&self) -> Millis;
     /// Transfers a shard's leadership and returns the new epoch.
     fn transfer<'a>(
         &'a self,
@@ -51,6 +53,10 @@ pub trait ClusterBackend: Send + Sync + 'static {
 }
 
 impl ClusterBackend for ReplicaManager {
+    fn now(&self) -> Millis {
+        ReplicaManager::now(self)
+    }
+
     fn loads(&self) -> ClusterLoad {
         ReplicaManager::loads(self)
     }
@@ -134,6 +140,7 @@ impl ClusterAdmin {
                 false => status.problems.push(stall),
             }
         }
+        weft_cluster_control::mirrors::complete(&mut status, self.backend.now());
         status.healthy = status.problems.is_empty();
         status
     }

@@ -57,6 +57,18 @@ impl backups_server::Backups for BackupsService {
         self.0.restore_tokens(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
+    async fn change_mirror(&self, request: Request<v1::ChangeMirrorRequest>) -> RpcResult<v1::ChangeMirrorResponse> {
+        self.0.change_mirror(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn mirror_partition(&self, request: Request<v1::MirrorPartitionRequest>) -> RpcResult<v1::RestoreProgress> {
+        self.0.mirror_partition(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn set_write_mode(&self, request: Request<v1::SetWriteModeRequest>) -> RpcResult<v1::SetWriteModeResponse> {
+        self.0.set_write_mode(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
     async fn restore_topic(&self, request: Request<v1::RestoreTopicRequest>) -> RpcResult<v1::RestoreTopicResponse> {
         self.0.restore_topic(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }

@@ -28,14 +28,14 @@ impl ShardManager {
         let replica = self.replica_of(id)?;
         replica.acting()?;
         let view = replica.shared.view();
-        if replica.shared.storage.full() || !view.majority_has_disk_space(replica.shard) {
+        let bytes = check(&command)?;
+        if bytes > 0 && (replica.shared.storage.full() || !view.majority_has_disk_space(replica.shard)) {
             replica.shared.metrics.disk_full.inc();
             return Err(disk_full(&view, replica.shard));
         }
         if view.registry.topic_by_id(id.topic).is_none() {
             return Err(error(ErrorCode::NotReady, format!("this node does not know topic {}", id.topic)));
         }
-        let bytes = check(&command)?;
 
         let (reply, outcome) = oneshot::channel();
         // Dropping the slot would remove the command from the queue.

@@ -107,6 +107,9 @@ impl ShardReplica {
         loop {
             let (event, position) = self.latest_event(partition, KeyDigest::of(&key)).await?;
             let Some(offset) = self.expired_offset(&position) else { return Ok((event, position)) };
+            if !self.state().shard.is_writable(partition) {
+                return Ok((None, KeyPosition { latest: None, expires: None, ..position }));
+            }
             let deleted =
                 self.delete_keys(partition, vec![StoredKey { key: key.clone(), offset }], ExpiryCause::Ttl).await;
             deleted.map_err(|cause| match cause.code() {
@@ -167,9 +170,9 @@ impl ShardReplica {
         Ok(PartitionBounds {
             retained: RetainedEvents { start: partition.start(), compacted_below: compaction.rewritten },
             end: partition.stable_offset(),
-            unstable_end: partition.end(),
+            unstable_end: partition.visible_end(),
             tombstones_below: compaction.tombstones_below,
-            whole_from: partition.contiguous_from(),
+            whole_from: partition.contiguous_from().min(partition.visible_end()),
         })
     }
 }

@@ -92,6 +92,7 @@ async fn sweep_all(
     let compacted: Vec<_> = {
         let state = replica.state();
         let compacted = state.shard.partitions_with_retention().filter(|(_, it)| it.retention().compacted());
+        let compacted = compacted.filter(|(id, _)| state.shard.is_writable(*id));
         compacted.map(|(id, it)| (id, it.start().max(it.compaction().keys_checked_below), it.end())).collect()
     };
     let mut earlier = std::mem::take(sweeps);
@@ -181,6 +182,7 @@ impl PartitionSweep {
         let read = replica.read_stable_keys(id, self.scanned.0).await;
         let read = read.map_err(|error| unreadable(id, &error))?;
         if read.batches.is_empty() {
+            self.scanned = self.scanned.max(Offset(read.stable_offset.unwrap_or(0)));
             return Ok(false);
         }
         let found = replica.shared.host.run_blocking(move || inspect(&topic, id.index, &read)).await;

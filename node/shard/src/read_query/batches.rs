@@ -134,7 +134,7 @@ impl ServedPartition {
         bytes_max: u64,
     ) -> Result<(Vec<Batch>, StableRead), Error> {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        let stored = match query.is_committed_only {
+        let stored = match query.is_committed_only || self.replica.has_discarded_from(self.id, from) {
             true => self.replica.read_stable(self.id, from, bytes_max).await,
             false => self.replica.read(self.id, from, bytes_max).await.map(StableRead::unfiltered),
         };

@@ -128,7 +128,7 @@ impl ServedPartition {
             Some(partition) => Ok(OffsetBounds {
                 start: partition.start().0,
                 first: partition.first_offset().0,
-                end: partition.end().0,
+                end: partition.visible_end().0,
                 stable: partition.reported_stable_offset(),
                 next: partition.next_offset().0,
                 whole_from: partition.contiguous_from().0,

@@ -91,6 +91,10 @@ async fn turn(
         let due: Vec<DueEvent> = readable().take_while(|due| due.at <= now).take(EVENTS_PER_TURN).collect();
         let next_event = readable().nth(due.len()).map(|next| next.at);
         let schedules: Vec<_> = state.shard.schedules().iter().map(|(id, progress)| (id, *progress)).collect();
+        let mut targets = due.iter().map(|due| due.partition).chain(schedules.iter().map(|(_, it)| it.partition));
+        if targets.any(|id| !state.shard.is_writable(id)) {
+            return None;
+        }
         (now, due, next_event, schedules)
     };
     let (ticks, next_tick) = plans.ticks(registry, &schedules, now);

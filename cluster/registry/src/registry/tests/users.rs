@@ -97,7 +97,7 @@ fn a_full_table_still_accepts_a_new_password() {
     let mut log = at_level_5();
     let user =
         |id: u64| SavedUser { id, name: id.to_string(), credentials: vec![credential(1, "a")], ..Default::default() };
-    let saved = SavedUsers { users: (1..=limits::USERS_MAX as u64).map(user).collect(), deleted: Vec::new() };
+    let saved = SavedUsers { users: (1..=limits::USERS_MAX as u64).map(user).collect(), ..SavedUsers::default() };
     log.refused_with(restore(saved.clone()), ErrorCode::InvalidArgument, "split it");
     let mut state = log.state.to_proto();
     state.users.get_or_insert_default().saved = Some(saved);
@@ -110,7 +110,7 @@ fn a_full_table_still_accepts_a_new_password() {
 fn commands_and_state_need_level_5_and_do_not_change() {
     let user =
         SavedUser { id: 8, name: "b".into(), kafka_namespace: "shop".into(), credentials: vec![credential(1, "s")] };
-    let saved = SavedUsers { users: vec![user], deleted: vec![9] };
+    let saved = SavedUsers { users: vec![user], deleted: vec![9], replaces: false };
     let mut log = at_level_5();
     let mut encoded = Vec::new();
     for change in

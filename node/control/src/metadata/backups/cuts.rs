@@ -7,8 +7,9 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_base::ids::{NodeId, ShardId};
+use weft_cluster_base::ids::{NodeId, ScheduleId, ShardId};
 use weft_cluster_events::cut::HOLD_MS_MAX;
+use weft_cluster_registry::registry::State;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::CutRequest;
 use weft_proto::internal::v1::cut_request::Step;
@@ -50,7 +51,10 @@ impl BackupAdmin {
                 join_all(leaders.iter().map(|leader| self.step(*leader, id, Step::Release(false), STEP_TIMEOUT))).await;
                 return Err(error);
             }
-            Ok(v1::Cut { id, shards, group_id_max: registry.groups_all().map(|group| group.id).max().unwrap_or(0) })
+            let group_id_max = registry.groups_all().map(|group| group.id).max().unwrap_or(0);
+            let registry_index =
+                self.store.read().await.ok().and_then(|latest| latest.applied()).map_or(0, |at| at.index);
+            Ok(v1::Cut { id, shards, group_id_max, registry_index, cluster_id: registry.cluster_id() })
         })
     }
 
@@ -65,8 +69,19 @@ impl BackupAdmin {
     ) -> BoxFuture<'a, Result<v1::CutPage, v1::Error>> {
         Box::pin(async move {
             self.check_level_5_admin(caller).await?;
-            self.step(self.leader(request.shard)?, request.id, Step::ReadPage(request.page), super::CHANGE_TIMEOUT)
-                .await
+            let leader = self.leader(request.shard)?;
+            let mut page = self.step(leader, request.id, Step::ReadPage(request.page), super::CHANGE_TIMEOUT).await?;
+
+            let knows =
+                |registry: &State| page.schedules.iter().all(|it| registry.schedule_by_id(ScheduleId(it.id)).is_some());
+            let registry = self.store.with(knows).await?;
+            for saved in &mut page.schedules {
+                let Some(record) = registry.schedule_by_id(ScheduleId(saved.id)) else { continue };
+                saved.since_ms = record.since_ms;
+                saved.ticks.get_or_insert_default().schedule =
+                    record.schedule.as_ref().map(|it| it.name.clone()).unwrap_or_default();
+            }
+            Ok(page)
         })
     }
 

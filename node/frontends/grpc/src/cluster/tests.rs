@@ -35,6 +35,10 @@ struct Fake {
 }
 
 impl backend::ClusterBackend for Fake {
+    fn now(&self) -> weft_cluster_base::ids::Millis {
+        Default::default()
+    }
+
     fn loads(&self) -> backend::ClusterLoad {
         backend::ClusterLoad::default()
     }

@@ -64,6 +64,10 @@ impl services::InstanceBackend for StubBackend {
 }
 
 impl cluster::ClusterBackend for StubBackend {
+    fn now(&self) -> weft_cluster_base::ids::Millis {
+        Default::default()
+    }
+
     fn loads(&self) -> cluster::ClusterLoad {
         cluster::ClusterLoad::default()
     }

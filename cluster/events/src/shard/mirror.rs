@@ -1,0 +1,217 @@
+//! Mirrored partitions, and the write mode with which a planned switch stops a mirror's source.
+//!
+//! A mirror's events are hidden until a checkpoint covers them. A promotion discards the others like aborted records.
+
+use weft_batch::Batch;
+use weft_cluster_base::history::{self, GAP_OFFSETS_MIN};
+use weft_cluster_base::ids::{LogPosition, Offset, PartitionId};
+use weft_cluster_registry::registry::SWITCHED_MESSAGE;
+use weft_proto::internal::v1::{RestoreState, WriteModeRecord};
+use weft_proto::v1::{
+    ErrorCode, MirrorBounds, MirrorStep, MirroredEvent, MirroredPartition, OffsetGap, RestoreProgress, WriteMode,
+};
+
+use super::restore::{CheckedRestore, OFFSET_MAX, from_offset, invalid};
+use super::{Outcome, Partition, Refusal, RestoreOutcome, State, StoredBatch};
+
+impl Partition {
+    /// Whether a mirror writes the partition.
+    pub fn is_mirrored(&self) -> bool {
+        self.sparse.mirror.is_some()
+    }
+
+    /// Returns the end without the events that no checkpoint of a mirror covers yet.
+    pub fn visible_end(&self) -> Offset {
+        self.sparse.mirror.as_ref().map_or(self.end, |mirror| Offset(mirror.visible_below))
+    }
+
+    /// Returns the offset below which all readers must skip aborted batches, because a promotion has discarded them.
+    pub fn discarded_below(&self) -> Offset {
+        self.sparse.discarded_below
+    }
+
+    /// Records that the offsets from the end to `next` have no events.
+    fn skip_to(&mut self, next: u64) {
+        if next <= self.end.0 {
+            return;
+        }
+        if next - self.end.0 >= GAP_OFFSETS_MIN {
+            self.add_gap(OffsetGap { start: self.end.0, end: next });
+        }
+        self.sparse.holes_below = Offset(next);
+    }
+}
+
+impl State {
+    /// Returns the write mode that the shard has adopted.
+    pub fn write_mode(&self) -> WriteModeRecord {
+        self.write_mode
+    }
+
+    /// Whether clients, timers and retention may change a partition's events.
+    pub fn is_writable(&self, id: PartitionId) -> bool {
+        self.write_mode.mode() < WriteMode::ReadOnly && !self.partition(id).is_some_and(Partition::is_mirrored)
+    }
+
+    /// Whether positions can no longer change.
+    pub fn is_sealed(&self) -> bool {
+        self.write_mode.mode() == WriteMode::Sealed
+    }
+
+    /// Rejects a write from a mode on. The error is retryable, so clients continue if the switch is cancelled.
+    pub(super) fn reject_from(&self, mode: WriteMode) -> Result<(), Refusal> {
+        if self.write_mode.mode >= mode as i32 {
+            return Err(Refusal::new(ErrorCode::NotReady, SWITCHED_MESSAGE.to_owned()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn begin_mirroring(&mut self, id: PartitionId) {
+        self.partition_mut(id).sparse.mirror = Some(MirroredPartition::default());
+    }
+
+    pub(super) fn end_mirroring(&mut self, id: PartitionId) {
+        self.restored.remove(&id);
+        let partition = self.partition_mut(id);
+        partition.sparse.mirror = None;
+        if partition.discarded_below() == Offset(0) && !partition.ends_with_loss() {
+            partition.transactions = None;
+        }
+    }
+
+    /// Applies all of a mirror's command that is new, or nothing.
+    pub(super) fn mirror(
+        &mut self,
+        at: LogPosition,
+        command: &CheckedRestore,
+        step: &MirrorStep,
+        out: &mut Outcome,
+    ) -> Result<RestoreOutcome, Refusal> {
+        let id = command.partition;
+        let mut state = self.restored.get(&id).copied().unwrap_or_default();
+        let batches = from_offset(&command.batches, state.end_offset);
+        let delayed = from_offset(&command.delayed, state.delayed);
+        let mut mirror = self.check_step(id, step, batches)?;
+        self.check_restored_delayed(id, state.delayed, delayed)?;
+
+        mirror.epoch = step.epoch;
+        let mut stored = Vec::new();
+        if step.end_offset > state.end_offset {
+            stored = self.store_mirrored(at, command, batches, step.end_offset, &mut state);
+            mirror.source_mark = step.source_mark;
+            mirror.last_event = batches.last().map(last_event).or(mirror.last_event);
+            out.transactional.push(id);
+        }
+        if let Some(bounds) = step.bounds.as_ref().filter(|_| !mirror.is_final) {
+            mirror.is_final = step.is_final;
+            self.apply_bounds(id, bounds, &mut mirror, out);
+        }
+        self.partition_mut(id).sparse.mirror = Some(mirror);
+
+        let delayed = delayed.iter().map(|batch| self.delay_restored(at, id, batch, &mut state)).collect();
+        if let Some(schedule) = &command.schedule {
+            self.schedules.restore(id, schedule, self.log_time);
+        }
+        self.restored.insert(id, state);
+        self.update_retention_index(id);
+        let progress = RestoreProgress { end_offset: state.end_offset, delayed: state.delayed, mirrored: Some(mirror) };
+        Ok(RestoreOutcome { partition: id, end: Offset(mirror.visible_below), stored, delayed, progress })
+    }
+
+    fn check_step(&self, id: PartitionId, step: &MirrorStep, batches: &[Batch]) -> Result<MirroredPartition, Refusal> {
+        let not_here = || Refusal::new(ErrorCode::NotReady, format!("the shard does not have partition {id} yet"));
+        let partition = self.partition(id).ok_or_else(not_here)?;
+        let end = partition.end.0;
+        let is_current =
+            |mirror: &MirroredPartition| mirror.epoch <= step.epoch && !(mirror.is_final && step.end_offset > end);
+        let Some(mirror) = partition.sparse.mirror.filter(is_current) else {
+            let message = format!("partition {id} has been promoted, or another process mirrors it");
+            return Err(Refusal::new(ErrorCode::ProducerFenced, message));
+        };
+        if step.from_offset > end {
+            let message = format!("a chunk begins at offset {}, but partition {id} ends at {end}", step.from_offset);
+            return Err(Refusal::new(ErrorCode::SequenceGap, message));
+        }
+
+        self.check_restored(id, end, batches)?;
+        let last = batches.last().map_or(0, |batch| batch.header().end_offset());
+        let bounded = step.bounds.as_ref().map_or(0, |bounds| bounds.end_offset);
+        if !(last..=OFFSET_MAX).contains(&step.end_offset) || bounded > end.max(step.end_offset) {
+            return Err(invalid(format!(
+                "a chunk's end must cover its batches and bounds, and be at most {OFFSET_MAX}"
+            )));
+        }
+        Ok(mirror)
+    }
+
+    fn store_mirrored(
+        &mut self,
+        at: LogPosition,
+        command: &CheckedRestore,
+        batches: &[Batch],
+        end: u64,
+        state: &mut RestoreState,
+    ) -> Vec<StoredBatch> {
+        let id = command.partition;
+        let mut stored = Vec::with_capacity(batches.len());
+        for batch in batches {
+            self.partition_mut(id).skip_to(batch.header().base_offset);
+            stored.push(self.store_restored(at, id, batch, command, state));
+        }
+
+        let partition = self.partition_mut(id);
+        partition.skip_to(end);
+        partition.end = Offset(end);
+        state.end_offset = end;
+        // Readers of such a partition expect that the offsets before its end can lack events.
+        partition.transactions.get_or_insert_default();
+        stored
+    }
+
+    fn apply_bounds(
+        &mut self,
+        id: PartitionId,
+        bounds: &MirrorBounds,
+        mirror: &mut MirroredPartition,
+        out: &mut Outcome,
+    ) {
+        let stable = bounds.open_transactions.values().copied().fold(bounds.end_offset, u64::min);
+        mirror.visible_below = mirror.visible_below.max(stable);
+        let start = Offset(bounds.start_offset.min(mirror.visible_below));
+        if start > self.partition_mut(id).start {
+            self.advance_start(id, start, out);
+        }
+        if let Some(floor) = bounds.offset_floor {
+            self.partition_mut(id).sparse.offset_floor = floor.min(OFFSET_MAX);
+        }
+        if mirror.is_final {
+            self.discard_outside(id, bounds, mirror.visible_below);
+            mirror.visible_below = self.partition_mut(id).end.0;
+            // Clients may still hold the source's tickets.
+            self.delayed.skip_tickets_below(history::next_floor(0, self.log_time));
+        }
+    }
+
+    fn discard_outside(&mut self, id: PartitionId, bounds: &MirrorBounds, visible_below: u64) {
+        let partition = self.partition_mut(id);
+        let later = OffsetGap { start: bounds.end_offset.max(visible_below), end: partition.end.0 };
+        if visible_below == later.end {
+            return;
+        }
+        partition.sparse.discarded_below = partition.end;
+        partition.transactions.get_or_insert_default().discard(&bounds.open_transactions, later);
+        if later.start < later.end {
+            partition.sparse.gaps.retain(|gap| gap.end <= later.start);
+            partition.add_gap(later);
+            // Their publishers may send these events again.
+            if partition.dedup_window_ms > 0 {
+                self.seen.forget_from(id, Offset(later.start));
+            }
+        }
+    }
+}
+
+fn last_event(batch: &Batch) -> MirroredEvent {
+    let header = batch.header();
+    MirroredEvent { offset: header.end_offset() - 1, epoch: header.term, log_time_ms: header.log_time_ms }
+}

@@ -1,0 +1,333 @@
+//! Mirrors into this cluster, and the write mode with which a planned switch stops their source.
+
+use std::sync::Arc;
+
+use weft_cluster_base::errors::error;
+use weft_cluster_base::history::{first_epoch, next_floor};
+use weft_cluster_base::ids::TopicId;
+use weft_common::call_topics::CHECKPOINTS_PREFIX;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::registry_outcome::Outcome;
+use weft_proto::internal::v1::{
+    ConfigureTopic, CreateSchedule, CreateTopic, DeleteTopic, RestoredHistories, TopicMirror, TopicRecord,
+    WriteModeRecord,
+};
+use weft_proto::v1::change_mirror_request::Change;
+use weft_proto::v1::{
+    AttachMirror, ChangeMirrorRequest, Error, ErrorCode, MirrorPhase, MirrorPromotion, MirrorReport, MirrorStatus,
+    MirroredHistory, MirroredSchedule, MirroredTopic, WriteMode,
+};
+
+use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
+use super::history::{HISTORIES_MAX, check_histories, restore_histories};
+use super::{State, names};
+
+const MIRRORS_MAX: usize = 64;
+const NAME_BYTES_MAX: usize = 64;
+/// The limit of a source's identity, and of a reported problem.
+const TEXT_BYTES_MAX: usize = 1_024;
+
+/// The message with which the source of a planned switch rejects a write.
+pub const SWITCHED_MESSAGE: &str =
+    "the cluster is read-only because of a switch to its standby; connect to the standby, or run `weft mirror cancel`";
+
+impl State {
+    /// Returns the mirrors into this cluster by name, without `running` and `lag_ms`.
+    pub fn mirrors(&self) -> impl Iterator<Item = &MirrorStatus> {
+        self.mirrors.values().map(Arc::as_ref)
+    }
+
+    /// Returns the mirror that writes a topic.
+    pub fn mirror_of(&self, topic: &TopicRecord) -> Option<&MirrorStatus> {
+        self.mirrors.get(&topic.mirror.as_ref()?.name).map(Arc::as_ref)
+    }
+
+    /// Returns the cluster's write mode.
+    pub fn write_mode(&self) -> WriteModeRecord {
+        self.write_mode
+    }
+
+    pub(super) fn set_write_mode(&mut self, mode: WriteMode) -> CommandResult {
+        self.write_mode = WriteModeRecord { mode: mode.into(), index: self.applied_index() };
+        DONE
+    }
+
+    /// Rejects the definitions that a switch would leave behind, and those that a promotion has yet to restore.
+    pub(super) fn check_writable(&self, command: &Command) -> Result<(), Error> {
+        let by_id = |id: u32| self.topic_by_id(TopicId(id));
+        let mut may_be_promotion = false;
+        let topic = match command {
+            Command::CreateGroup(create) if self.group(TopicId(create.topic), &create.name).is_none() => {
+                may_be_promotion = create.settings.as_ref().is_some_and(|settings| settings.paused());
+                by_id(create.topic)
+            }
+            Command::ConfigureTopic(change) => self.topic(&change.namespace, &change.name),
+            Command::CreateSchedule(create) => by_id(create.topic),
+            Command::MarkTopic(mark) if mark.histories.is_some() => by_id(mark.topic),
+            Command::DeleteTopic(delete) if delete.name.starts_with(CHECKPOINTS_PREFIX) => {
+                self.topic(&delete.namespace, &delete.name)
+            }
+            Command::CreateTopic(create) if !create.beyond_quota => None,
+            Command::ConfigureGroup(_) | Command::DeleteGroup(_) | Command::BindHandler(_) => None,
+            Command::PauseSchedule(_)
+            | Command::DeleteSchedule(_)
+            | Command::SetSchema(_)
+            | Command::DeleteSchema(_) => None,
+            _ => return Ok(()),
+        };
+        if self.write_mode.mode() == WriteMode::Sealed {
+            return Err(failed_precondition(SWITCHED_MESSAGE));
+        }
+        match topic.and_then(|topic| Some((topic, self.mirror_of(topic)?.phase()))) {
+            Some((topic, MirrorPhase::Following)) => Err(mirrored_topic(ErrorCode::FailedPrecondition, topic)),
+            Some((_, MirrorPhase::Promoting)) if may_be_promotion => Ok(()),
+            Some((topic, _)) => Err(mirrored_topic(ErrorCode::NotReady, topic)),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn change_mirror(&mut self, request: &ChangeMirrorRequest) -> CommandResult {
+        let ChangeMirrorRequest { name, holder, change } = request;
+        let change = change.as_ref().ok_or_else(|| invalid("the request has no change"))?;
+        let mut mirror = match (self.mirrors.get(name), change) {
+            (Some(mirror), _) => MirrorStatus::clone(mirror),
+            (None, Change::Attach(attach)) if attach.takes_over => self.new_mirror(name, attach)?,
+            (None, _) => return Err(error(ErrorCode::NotFound, format!("there is no mirror {}", names::shown(name)))),
+        };
+        let is_holder = *holder != 0 && *holder == mirror.holder;
+
+        use MirrorPhase::{Following, Promoted, Promoting, Switching};
+        match (change, mirror.phase()) {
+            (Change::Attach(attach), _) if attach.source != mirror.source => return Err(other_source(&mirror, attach)),
+            (Change::Attach(attach), phase @ (Following | Switching))
+                if is_holder || attach.takes_over && (attach.is_switch || phase == Following) =>
+            {
+                self.begin_epoch(&mut mirror, *holder, if attach.is_switch { Switching } else { Following });
+            }
+            (Change::Report(report), _) if is_holder => self.record_report(&mut mirror, report),
+            (Change::PutTopic(topic), _) if is_holder => return self.put_mirrored_topic(name, topic),
+            (Change::CancelSwitch(_), Switching) if is_holder || *holder == 0 => {
+                self.begin_epoch(&mut mirror, 0, Following)
+            }
+            (Change::CancelSwitch(_), Following) | (Change::Promote(_), Promoting | Promoted) => {}
+            (Change::Promote(kind), phase)
+                if *kind != MirrorPromotion::Planned as i32 || is_holder && phase == Switching =>
+            {
+                self.begin_promotion(&mut mirror, *kind)?;
+            }
+            (Change::BeginHistory(history), Promoting) => return self.begin_mirrored_history(name, history),
+            (Change::PutSchedule(schedule), Promoting) => return self.put_mirrored_schedule(schedule),
+            (Change::Finish(_), Promoting | Promoted) => {
+                self.release_topics(name, false)?;
+                mirror.set_phase(Promoted);
+            }
+            (Change::Delete(with_topics), _) => return self.delete_mirror(name, *with_topics),
+            (_, phase) => return Err(fenced(name, phase)),
+        }
+        self.mirrors.insert(name.clone(), Arc::new(mirror));
+        DONE
+    }
+
+    fn new_mirror(&self, name: &str, attach: &AttachMirror) -> Result<MirrorStatus, Error> {
+        names::check("mirror", name).map_err(invalid)?;
+        if name.len() > NAME_BYTES_MAX || attach.source.len() > TEXT_BYTES_MAX {
+            return Err(invalid(format!(
+                "a mirror's name can have {NAME_BYTES_MAX} bytes, and its source {TEXT_BYTES_MAX}"
+            )));
+        }
+        if self.mirrors.len() >= MIRRORS_MAX {
+            return Err(full("mirrors", MIRRORS_MAX));
+        }
+        let phase = MirrorPhase::Following.into();
+        Ok(MirrorStatus {
+            name: name.into(),
+            source: attach.source.clone(),
+            phase,
+            cut_ms: self.log_time.0,
+            ..Default::default()
+        })
+    }
+
+    fn begin_epoch(&self, mirror: &mut MirrorStatus, holder: u64, phase: MirrorPhase) {
+        mirror.set_phase(phase);
+        mirror.holder = holder;
+        mirror.epoch = self.applied_index();
+        mirror.reported_ms = self.log_time.0;
+        mirror.is_stopped = false;
+    }
+
+    fn record_report(&self, mirror: &mut MirrorStatus, report: &MirrorReport) {
+        mirror.reported_ms = self.log_time.0;
+        mirror.problem = report.problem[..report.problem.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
+        mirror.is_stopped = report.is_stopped;
+        // A delayed report must not replace a later checkpoint, whose events readers may have seen.
+        let end = mirror.checkpoint.unwrap_or_default().end_offset;
+        if report.epoch == mirror.epoch && report.checkpoint.is_some_and(|checkpoint| checkpoint.end_offset >= end) {
+            mirror.checkpoint = report.checkpoint;
+            mirror.cut_ms = self.log_time.0.saturating_sub_unsigned(report.age_ms);
+        }
+    }
+
+    fn put_mirrored_topic(&mut self, mirror: &str, source: &MirroredTopic) -> CommandResult {
+        let settings = source.settings.clone().unwrap_or_default();
+        let mark = TopicMirror { name: mirror.to_owned(), identity: source.identity, has_new_history: false };
+        check_histories(&source.histories, settings.partitions)?;
+        let outcome = match self.topic(&settings.namespace, &settings.name) {
+            Some(known) if known.mirror.as_ref() == Some(&mark) => self.configure_topic(&ConfigureTopic {
+                namespace: settings.namespace,
+                name: settings.name,
+                partitions: Some(settings.partitions),
+                event_bytes_max: Some(settings.event_bytes_max),
+                dedup_window_ms: Some(settings.dedup_window_ms),
+                removed_kafka_settings: known.kafka_settings.keys().cloned().collect(),
+                kafka_settings: settings.kafka_settings,
+                ..ConfigureTopic::default()
+            })?,
+            _ => self.create_topic(&CreateTopic {
+                namespace: settings.namespace,
+                name: settings.name,
+                partitions: settings.partitions,
+                event_bytes_max: settings.event_bytes_max,
+                dedup_window_ms: settings.dedup_window_ms,
+                kafka_settings: settings.kafka_settings,
+                partitioner: settings.partitioner,
+                former_ids: [settings.id].iter().chain(&source.former_ids).copied().filter(|id| *id != 0).collect(),
+                beyond_quota: true,
+                ..CreateTopic::default()
+            })?,
+        };
+
+        let Outcome::Topic(mut topic) = outcome else { unreachable!("both commands return the topic") };
+        topic.mirror = Some(mark);
+        topic.retention = weft_cluster_base::retention::changed(None, settings.retention);
+        topic.event_bytes_peak = topic.event_bytes_peak.max(settings.event_bytes_peak);
+        topic
+            .earlier_partitions
+            .extend(settings.earlier_partitions.iter().filter(|count| (1..settings.partitions).contains(*count)));
+        topic.earlier_partitions.sort_unstable();
+        topic.earlier_partitions.dedup();
+        topic.offset_floor = source.offset_floor;
+        topic.histories = source.histories.clone();
+        Ok(self.replace_topic(topic))
+    }
+
+    fn begin_promotion(&mut self, mirror: &mut MirrorStatus, kind: i32) -> Result<(), Error> {
+        mirror.promotion = kind;
+        if mirror.checkpoint.is_none() && mirror.promotion() != MirrorPromotion::AllEvents {
+            return Err(failed_precondition(format!(
+                "mirror {} has not completed its first copy, so it has no consistent cut; wait, or pass --keep-later-events",
+                mirror.name
+            )));
+        }
+        self.begin_epoch(mirror, 0, MirrorPhase::Promoting);
+        mirror.problem.clear();
+        if mirror.promotion() != MirrorPromotion::Planned {
+            self.begin_restored_history();
+        }
+        // Consumers discard deliveries whose epoch is below those that they have seen at the source.
+        for topic in self.mirrored_topics(&mirror.name) {
+            self.replace_topic(TopicRecord {
+                first_epoch: first_epoch(next_floor(topic.offset_floor, self.log_time)),
+                ..topic
+            });
+        }
+        Ok(())
+    }
+
+    fn begin_mirrored_history(&mut self, mirror: &str, history: &MirroredHistory) -> CommandResult {
+        let mut topic = self.topic_by_id(TopicId(history.topic)).cloned().unwrap_or_default();
+        let Some(mark) = topic.mirror.as_mut().filter(|mark| mark.name == mirror) else {
+            return Err(error(
+                ErrorCode::UnknownTopic,
+                format!("mirror {mirror} has no topic with ID {}", history.topic),
+            ));
+        };
+        if !std::mem::replace(&mut mark.has_new_history, true) {
+            topic.offset_floor = next_floor(topic.offset_floor.max(history.end_max), self.log_time);
+            // Beyond the limit, Kafka clients see the gap.
+            if topic.histories.len() < HISTORIES_MAX {
+                let histories = RestoredHistories { earlier: topic.histories.clone(), ends: history.ends.clone() };
+                restore_histories(&mut topic, &histories)?;
+            }
+        }
+        Ok(self.replace_topic(topic))
+    }
+
+    /// Keeps a schedule's times, so that its ticks continue in step, and its policy for missed ticks covers the switch.
+    fn put_mirrored_schedule(&mut self, saved: &MirroredSchedule) -> CommandResult {
+        let schedule = saved.schedule.clone().unwrap_or_default();
+        if self.schedule(&schedule.namespace, &schedule.name).is_some_and(|known| known.topic == saved.topic) {
+            return DONE;
+        }
+        let create = CreateSchedule { topic: saved.topic, schedule: saved.schedule.clone() };
+        if let Outcome::Schedule(mut record) = self.create_schedule(&create)? {
+            record.schedule.get_or_insert_default().created_ms = schedule.created_ms;
+            record.since_ms = saved.since_ms;
+            self.put_schedule(record);
+        }
+        DONE
+    }
+
+    fn delete_mirror(&mut self, name: &str, with_topics: bool) -> CommandResult {
+        if !with_topics && self.mirrored_topics(name).iter().any(|topic| !topic.name.starts_with(CHECKPOINTS_PREFIX)) {
+            return Err(failed_precondition(format!(
+                "mirror {name} has read-only topics; promote it, or pass --with-topics to delete them"
+            )));
+        }
+        self.release_topics(name, true)?;
+        self.mirrors.remove(name);
+        DONE
+    }
+
+    /// Deletes a mirror's checkpoints, and deletes its other topics or makes them writable.
+    fn release_topics(&mut self, mirror: &str, deletes_all: bool) -> Result<(), Error> {
+        for topic in self.mirrored_topics(mirror) {
+            if deletes_all || topic.name.starts_with(CHECKPOINTS_PREFIX) {
+                self.delete_topic(&DeleteTopic { namespace: topic.namespace, name: topic.name, id: None })?;
+            } else {
+                self.replace_topic(TopicRecord { mirror: None, ..topic });
+            }
+        }
+        Ok(())
+    }
+
+    fn mirrored_topics(&self, mirror: &str) -> Vec<TopicRecord> {
+        self.topics_all().filter(|topic| topic.mirror.as_ref().is_some_and(|it| it.name == mirror)).cloned().collect()
+    }
+
+    fn replace_topic(&mut self, topic: TopicRecord) -> Outcome {
+        self.topics.insert(TopicId(topic.id), Arc::new(topic.clone()));
+        Outcome::Topic(topic)
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.applied.map_or(0, |at| at.index)
+    }
+}
+
+/// Returns the error for a write to a mirrored topic.
+pub fn mirrored_topic(code: ErrorCode, topic: &TopicRecord) -> Error {
+    error(code, format!("topic {} is read-only until its mirror is promoted; see `weft mirror status`", topic.name))
+}
+
+fn other_source(mirror: &MirrorStatus, attach: &AttachMirror) -> Error {
+    failed_precondition(format!(
+        "mirror {} follows {}, but the source is {}: it is another cluster, or was recovered and has diverged; check its address, \
+         or promote or delete the mirror",
+        mirror.name,
+        mirror.source,
+        names::shown(&attach.source)
+    ))
+}
+
+fn fenced(name: &str, phase: MirrorPhase) -> Error {
+    let cause = match phase {
+        MirrorPhase::Unspecified | MirrorPhase::Following => {
+            "was taken over by another process, or its switch was cancelled"
+        }
+        MirrorPhase::Switching => "is being switched by another process",
+        MirrorPhase::Promoting => "is being promoted; complete that with `weft mirror promote`",
+        MirrorPhase::Promoted => "has been promoted",
+    };
+    error(ErrorCode::ProducerFenced, format!("mirror {name} {cause}"))
+}
