@@ -77,3 +77,35 @@ pub(crate) async fn restore_tokens(client: &Client, request: v1::SavedTokens) ->
         .await
         .map(drop)
 }
+
+/// Changes or reads a mirror.
+pub(crate) async fn change_mirror(
+    client: &Client,
+    request: v1::ChangeMirrorRequest,
+) -> Result<v1::ChangeMirrorResponse, Error> {
+    client
+        .backups()
+        .call("change a mirror", request, |mut rpc, request| async move { rpc.change_mirror(request).await })
+        .await
+}
+
+/// Writes to a partition of a mirrored topic.
+pub(crate) async fn mirror_partition(
+    client: &Client,
+    request: v1::MirrorPartitionRequest,
+) -> Result<v1::RestoreProgress, Error> {
+    client
+        .backups()
+        .call("mirror a partition", request, |mut rpc, request| async move { rpc.mirror_partition(request).await })
+        .await
+}
+
+/// Restricts or allows writes in the whole cluster.
+pub(crate) async fn set_write_mode(client: &Client, mode: v1::WriteMode) -> Result<(), Error> {
+    let request = v1::SetWriteModeRequest { mode: mode.into() };
+    client
+        .backups()
+        .call("set the write mode", request, |mut rpc, request| async move { rpc.set_write_mode(request).await })
+        .await
+        .map(drop)
+}

@@ -17,6 +17,7 @@ use crate::export::Pending;
 use crate::lock::{LocationLock, LockKind};
 use crate::manifest::{BackupSummary, Manifest, Partition};
 use crate::partition::PartitionBackup;
+use crate::reader::PartitionReader;
 use crate::retention_hold::RetentionHold;
 use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, WaitNotice, location};
 
@@ -153,7 +154,11 @@ impl BackupRun<'_> {
         let cluster =
             if topics.is_empty() { Some(definitions::cluster(self.client, has_credentials).await?) } else { None };
         let exports = self.level >= Feature::Backups.level();
-        let described = definitions::topics(self.client, topics, exports, cut, &mut self.warnings).await?;
+        let mut described =
+            definitions::topics(self.client, topics, exports, cut.is_some(), &mut self.warnings).await?;
+        if let Some(mut cut) = cut {
+            described.iter_mut().try_for_each(|snapshot| cut.rewind(snapshot))?;
+        }
         let delayed: u64 = described.iter().flat_map(|topic| &topic.pending).map(|pending| pending.delayed).sum();
         self.warnings.extend((!exports && delayed > 0).then(|| {
             format!(
@@ -165,7 +170,12 @@ impl BackupRun<'_> {
         let mut copies = self.plan(&described, hold).await?;
         // Data that can disappear comes first. Open transactions can end while the other partitions are copied.
         copies.sort_by_key(|(_, copy)| {
-            (!self.overtaken.contains(&copy.topic), !copy.has_delayed(), copy.stable < copy.end, copy.hold.is_none())
+            (
+                !self.overtaken.contains(&copy.reader.topic),
+                !copy.has_delayed(),
+                copy.stable < copy.end,
+                copy.hold.is_none(),
+            )
         });
         let mut manifest = Manifest { topics: Vec::new(), cluster };
         for TopicSnapshot { mut topic, partitions, .. } in described {
@@ -187,14 +197,17 @@ impl BackupRun<'_> {
 
         let mut copies = Vec::new();
         for (number, (snapshot, mut there)) in described.iter().zip(existing).enumerate() {
-            let TopicSnapshot { topic, partitions, pending, retention, cuts } = snapshot;
+            let TopicSnapshot { topic, partitions, pending, retention, cuts, .. } = snapshot;
             for (partition, offsets) in partitions.iter().enumerate() {
                 let copy = PartitionBackup {
-                    client: self.client.in_namespace(&topic.namespace),
+                    reader: PartitionReader {
+                        client: self.client.in_namespace(&topic.namespace),
+                        topic: topic.name.clone(),
+                        partition: offsets.partition,
+                        on_wait: self.on_wait.clone(),
+                    },
                     location: self.location.clone(),
                     directory: location::topic(&self.cluster, topic.id),
-                    topic: topic.name.clone(),
-                    partition: offsets.partition,
                     start: offsets.start_offset(),
                     end: offsets.end_offset(),
                     stable: offsets.stable_offset.unwrap_or(offsets.end_offset()),
@@ -211,7 +224,6 @@ impl BackupRun<'_> {
                     hold: hold.clone().filter(|_| retention.compacted() || retention.acked()),
                     existing: there.remove(&offsets.partition).unwrap_or_default(),
                     progress: self.progress.clone(),
-                    on_wait: self.on_wait.clone(),
                     written: 0,
                 };
                 copies.push((number, copy));
@@ -223,7 +235,7 @@ impl BackupRun<'_> {
     /// Copies partitions concurrently and records them in `manifest`.
     async fn copy_all(&mut self, copies: Vec<TopicPart>, manifest: &mut Manifest) -> Result<(), Error> {
         let run = |(topic, copy): TopicPart| {
-            let partition = copy.partition as usize;
+            let partition = copy.reader.partition as usize;
             let copying = AbortOnDropHandle::new(tokio::spawn(copy.run()));
             async move { (topic, partition, copying.await.expect("copies do not panic, and are not aborted elsewhere")) }
         };

@@ -68,12 +68,12 @@ impl Credentials {
         Ok(())
     }
 
-    /// Restores the credentials in a cluster at feature level 5, and returns the rejections.
-    pub(crate) async fn restore(&self, client: &Client) -> Result<Vec<String>, Error> {
+    /// Restores the credentials in a cluster at feature level 5, and returns the rejections. A mirror `replaces` changed passwords.
+    pub(crate) async fn restore(&self, client: &Client, replaces: bool) -> Result<Vec<String>, Error> {
         for revoked in self.revoked_tokens.chunks(TOKENS_PER_REQUEST) {
             api::restore_tokens(client, SavedTokens { revoked: revoked.to_vec(), ..SavedTokens::default() }).await?;
         }
-        let mut refused = self.scram.restore(client).await?;
+        let mut refused = self.scram.restore(client, replaces).await?;
         for tokens in self.tokens.chunks(TOKENS_PER_REQUEST) {
             let tokens: Vec<SavedToken> = tokens.iter().map(read).collect::<Result<_, _>>().map_err(Error::Damaged)?;
             let restored = api::restore_tokens(client, SavedTokens { tokens, ..SavedTokens::default() }).await;

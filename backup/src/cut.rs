@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use weft_batch::Header;
-use weft_proto::v1::{self, CutCursor, CutPage, CutPartition, CutTickets};
+use weft_proto::v1::{self, CutCursor, CutPage, CutPartition, CutSchedule, CutTickets};
 use weft_sdk::{Client, ErrorCode};
 
 use crate::api;
@@ -34,7 +34,11 @@ pub(crate) struct ConsistentCut {
     cursors: BTreeMap<u32, BTreeMap<u32, CutCursor>>,
     /// By topic ID.
     kafka_offsets: BTreeMap<u32, KafkaOffsets>,
-    group_id_max: u32,
+    /// By topic ID and name.
+    pub(crate) schedules: BTreeMap<(u32, String), CutSchedule>,
+    pub(crate) taken: v1::Cut,
+    /// Whether all shards rejected writes before the cut.
+    pub(crate) is_sealed: bool,
 }
 
 /// What the copy of a partition needs to know about the cut, besides its offsets.
@@ -89,13 +93,16 @@ impl ConsistentCut {
     async fn attempt(client: &Client, hold_ms: u32) -> Result<ConsistentCut, Error> {
         let taken = api::take_cut(client, hold_ms).await?;
         let pages = try_all(taken.shards.iter().map(|shard| read_pages(client, taken.id, *shard))).await?;
-        let mut cut = ConsistentCut { group_id_max: taken.group_id_max, ..ConsistentCut::default() };
+        let is_sealed = pages.iter().all(|pages| pages.iter().any(|page| page.is_sealed));
+        let mut cut = ConsistentCut { taken, is_sealed, ..ConsistentCut::default() };
         pages.into_iter().flatten().for_each(|page| cut.add(page));
         Ok(cut)
     }
 
     fn add(&mut self, page: CutPage) {
         self.partitions.extend(page.partitions.into_iter().map(|it| ((it.topic, it.partition), it)));
+        self.schedules
+            .extend(page.schedules.into_iter().filter_map(|it| Some(((it.topic, it.ticks.clone()?.schedule), it))));
         for cursor in page.cursors {
             let partition = cursor.cursor.as_ref().map_or(0, |cursor| cursor.partition);
             self.cursors.entry(cursor.group).or_default().insert(partition, cursor);
@@ -104,6 +111,16 @@ impl ConsistentCut {
             let offsets = self.kafka_offsets.entry(saved.topic).or_default().entry(saved.group).or_default();
             offsets.push(KafkaOffset { partition: saved.partition, offset: saved.offset, metadata: saved.metadata });
         }
+    }
+
+    /// Returns a partition that has had events, unless its topic has been rewound.
+    pub(crate) fn partition(&self, topic: u32, partition: u32) -> Option<&CutPartition> {
+        self.partitions.get(&(topic, partition))
+    }
+
+    /// Whether [`Self::rewind`] has found a topic for every partition, and a group for every cursor.
+    pub(crate) fn is_used_up(&self) -> bool {
+        self.partitions.is_empty() && self.cursors.is_empty()
     }
 
     /// Replaces the positions of a topic that was described after the cut with those at the cut.
@@ -130,7 +147,7 @@ impl ConsistentCut {
         for mut group in std::mem::take(&mut topic.groups) {
             let id = read::<v1::Group>(&group.settings).map_err(Error::Damaged)?.id;
             let cursors = self.cursors.remove(&id).unwrap_or_default();
-            if cursors.is_empty() && id > self.group_id_max {
+            if cursors.is_empty() && id > self.taken.group_id_max {
                 continue;
             }
             if partitions.iter().any(|it| it.end_offset() > 0 && !cursors.contains_key(&it.partition)) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_common::call_topics::CHECKPOINTS_PREFIX;
 use weft_proto::v1::{
     ConfigureServiceRequest, Handler, PartitionDescription, PartitionExport, Retention, Schedule, Schema, Topic,
     TopicDescription,
@@ -12,7 +13,7 @@ use weft_sdk::{Client, ErrorCode};
 
 use crate::concurrent::try_all;
 use crate::credentials::Credentials;
-use crate::cut::{ConsistentCut, PartitionCut};
+use crate::cut::PartitionCut;
 use crate::error::Error;
 use crate::export::Pending;
 use crate::kafka_groups::KafkaOffsetsByTopic;
@@ -28,6 +29,7 @@ const OWNERS_TIMEOUT: Duration = Duration::from_secs(60);
 const OWNERS_PAUSE: Duration = Duration::from_millis(200);
 
 /// A topic's definitions and the current state of its partitions.
+#[derive(Clone)]
 pub(crate) struct TopicSnapshot {
     pub(crate) topic: manifest::Topic,
     /// The offsets of each partition.
@@ -35,6 +37,8 @@ pub(crate) struct TopicSnapshot {
     /// Each partition's delayed events and redeliveries, which only an export returns.
     pub(crate) pending: Vec<Pending>,
     pub(crate) retention: Retention,
+    /// See `PartitionExport.offset_floor`.
+    pub(crate) offset_floor: u64,
     /// One for each partition, or none if the backup has no cut.
     pub(crate) cuts: Vec<PartitionCut>,
 }
@@ -45,7 +49,7 @@ pub(crate) async fn topics(
     client: &Client,
     named: &[String],
     exports: bool,
-    mut cut: Option<ConsistentCut>,
+    has_cut: bool,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<TopicSnapshot>, Error> {
     let mut found = Vec::new();
@@ -55,11 +59,13 @@ pub(crate) async fn topics(
     for name in BTreeSet::from_iter(named) {
         found.extend(client.topics().describe(name).await?.topic);
     }
+    // Checkpoints are useless without their mirror, and hold credentials.
+    found.retain(|topic| !topic.name.starts_with(CHECKPOINTS_PREFIX));
     let mut namespaces = NamespaceResources::of_topics(client, &found).await?;
 
     let mut kafka_offsets = KafkaOffsetsByTopic::default();
     let mut cursors = SettledCursors::new();
-    if cut.is_none() {
+    if !has_cut {
         kafka_offsets = KafkaOffsetsByTopic::read(client, &found, warnings).await?;
         let consumed =
             found.iter().filter(|topic| exports && namespaces[&topic.namespace].consumed_topics.contains(&topic.name));
@@ -93,10 +99,7 @@ pub(crate) async fn topics(
         let snapshots = try_all(topics.iter().copied().map(&snapshot)).await?;
         for (topic, snapshot) in topics.into_iter().zip(snapshots) {
             let Some(mut snapshot) = snapshot else { continue };
-            match &mut cut {
-                Some(cut) => cut.rewind(&mut snapshot)?,
-                None => snapshot.topic.kafka_groups = kafka_offsets.take(topic),
-            }
+            snapshot.topic.kafka_groups = kafka_offsets.take(topic);
             described.push(snapshot);
         }
     }
@@ -210,6 +213,7 @@ async fn describe(
         pending: Pending::of(&answered),
         retention: topic.retention.unwrap_or_default(),
         cuts: Vec::new(),
+        offset_floor: export.offset_floor,
         topic: manifest::Topic {
             id: topic.id,
             former_ids: export.former_topic_ids,

@@ -18,12 +18,22 @@ pub enum Error {
     /// The arguments or the cluster's state do not allow the operation.
     #[error("{0}")]
     Refused(String),
+    /// A mirror cannot continue without an operator.
+    #[error("{0}")]
+    Stopped(String),
     /// The cluster changed before a cut was copied, so another is needed.
-    #[error("topic {topic} changed during the backup: {cause}")]
+    #[error("topic {topic} changed during the copy: {cause}")]
     Overtaken {
         /// The topic's name.
         topic: String,
         /// The change.
         cause: &'static str,
     },
+}
+
+impl Error {
+    /// Returns the code of a failed request.
+    pub(crate) fn code(&self) -> Option<weft_sdk::ErrorCode> {
+        if let Error::Cluster(error) = self { Some(error.code()) } else { None }
+    }
 }

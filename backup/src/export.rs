@@ -1,6 +1,6 @@
 //! Backs up the parts of a partition that subscribers cannot read: delayed events and pending redeliveries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use weft_batch::{Batch, BatchError, Header};
@@ -12,8 +12,9 @@ use crate::cursors::SavedOffsets;
 use crate::error::Error;
 use crate::location;
 use crate::manifest::Partition;
-use crate::object::{Object, ObjectWriter};
+use crate::object::ObjectWriter;
 use crate::partition::PartitionBackup;
+use crate::reader::PartitionReader;
 
 const DELIVERED: &str = "delayed events were delivered before they were copied";
 
@@ -39,12 +40,17 @@ impl Pending {
     }
 }
 
-/// The delayed events that have been exported. Consecutive numbers replace their tickets.
-#[derive(Default)]
-struct DelayedExport {
-    objects: Vec<Object>,
-    writer: ObjectWriter,
+/// Reads a partition's delayed events in pages. Consecutive numbers replace their tickets.
+pub(crate) struct DelayedExport {
+    reader: PartitionReader,
+    /// Taken when the last page is read.
+    at_cut: Option<CutTickets>,
+    next_ticket: Option<u64>,
+    tickets: SavedOffsets,
     count: u64,
+    /// The highest end offset of any page.
+    end_offset: u64,
+    redeliveries: BTreeMap<u32, Vec<u64>>,
 }
 
 impl PartitionBackup {
@@ -54,88 +60,107 @@ impl PartitionBackup {
 
     /// Writes the delayed events. Returns a partition that has only them and the redeliveries.
     pub(crate) async fn export(&mut self) -> Result<Partition, Error> {
-        let at_cut = self.cut.as_ref().and_then(|cut| cut.delayed);
-        let tickets_below = at_cut.map_or(u64::MAX, |tickets| tickets.next);
-        let mut redeliveries = self.cut.as_ref().map(|cut| cut.redeliveries.clone()).unwrap_or_default();
-        let mut export = DelayedExport::default();
-        let mut tickets = SavedOffsets::default();
-
-        let mut next_ticket = (self.has_delayed() || self.cut.is_none() && self.pending.retries).then_some(0);
-        while let Some(from_ticket) = next_ticket.filter(|ticket| *ticket < tickets_below) {
-            let page = self.client.backups().export_partition(&self.topic, self.partition, from_ticket).await?;
-            next_ticket = page.next_ticket;
-            if self.cut.is_none() {
-                // An event that became due since the backup began is no longer among the delayed ones.
-                self.end = self.end.max(page.end_offset);
-                redeliveries.extend(page.redeliveries.into_iter().map(|pending| (pending.group, pending.offsets)));
-            }
-            for packed in page.delayed {
-                let header = Header::read(&packed).map_err(|error| self.corrupt(&error))?;
-                if header.base_offset < tickets_below {
-                    tickets.push(header.base_offset..header.end_offset());
-                    self.add_delayed(&mut export, packed).await?;
+        let mut export = DelayedExport::new(self.reader.clone(), self.cut.as_ref().and_then(|cut| cut.delayed));
+        let mut writer = ObjectWriter::default();
+        let mut delayed = Vec::new();
+        let is_needed = self.has_delayed() || self.cut.is_none() && self.pending.retries;
+        while is_needed && let Some(page) = export.next_page().await? {
+            for batch in page {
+                if !writer.takes(&batch, false) {
+                    delayed.extend(self.write(&mut writer, location::delayed(&self.directory)).await?);
                 }
+                writer.push(&batch);
+                (self.progress)(batch.bytes().len() as u64);
             }
         }
+        delayed.extend(self.write(&mut writer, location::delayed(&self.directory)).await?);
 
-        if let Some(at_cut) = at_cut.filter(|at_cut| export.count < at_cut.count) {
-            match self.add_delivered(&mut export, at_cut, &tickets).await {
-                Err(Error::Cluster(error)) if error.code() == ErrorCode::OffsetTrimmed => {
-                    return Err(self.overtaken(DELIVERED));
-                }
-                added => added?,
-            }
+        if self.cut.is_none() {
+            // An event that became due since the backup began is no longer among the delayed ones.
+            self.end = self.end.max(export.end_offset);
         }
-        export.objects.extend(self.write(&mut export.writer, location::delayed(&self.directory)).await?);
-        Ok(Partition { delayed: export.objects, redeliveries, ..Partition::default() })
+        let redeliveries = self.cut.as_ref().map_or(export.redeliveries, |cut| cut.redeliveries.clone());
+        Ok(Partition { delayed, redeliveries, ..Partition::default() })
+    }
+}
+
+impl DelayedExport {
+    /// Exports the events that were delayed at a cut, or else the current ones.
+    pub(crate) fn new(reader: PartitionReader, at_cut: Option<CutTickets>) -> DelayedExport {
+        let tickets = SavedOffsets::default();
+        DelayedExport {
+            reader,
+            at_cut,
+            next_ticket: Some(0),
+            tickets,
+            count: 0,
+            end_offset: 0,
+            redeliveries: BTreeMap::new(),
+        }
     }
 
-    /// Adds the events that became due between the cut and the export, which are in the partition beyond the cut.
-    async fn add_delivered(
-        &mut self,
-        export: &mut DelayedExport,
-        at_cut: CutTickets,
-        exported: &SavedOffsets,
-    ) -> Result<(), Error> {
-        let mut delivered = api::delivered_since_cut(&self.client, &self.topic, self.partition, at_cut).await?;
-        delivered.retain(|ticket, _| !exported.contains(*ticket));
-        let offsets: BTreeSet<u64> = delivered.into_values().collect();
-        let Some((&first, &last)) = offsets.first().zip(offsets.last()) else { return Ok(()) };
-        self.wait_for_transactions(last + 1).await?;
+    pub(crate) async fn next_page(&mut self) -> Result<Option<Vec<Batch>>, Error> {
+        let tickets_below = self.at_cut.map_or(u64::MAX, |tickets| tickets.next);
+        let Some(from_ticket) = self.next_ticket else {
+            let Some(at_cut) = self.at_cut.take().filter(|at_cut| self.count < at_cut.count) else { return Ok(None) };
+            return match self.delivered(at_cut).await {
+                Err(error) if error.code() == Some(ErrorCode::OffsetTrimmed) => Err(self.reader.overtaken(DELIVERED)),
+                delivered => delivered.map(Some),
+            };
+        };
 
-        let expected = export.count + offsets.len() as u64;
-        let mut observer = self.observe(self.partition, first).await?;
-        while export.count < expected {
+        let page = self.reader.export(from_ticket).await?;
+        self.next_ticket = page.next_ticket.filter(|ticket| *ticket < tickets_below);
+        self.end_offset = self.end_offset.max(page.end_offset);
+        self.redeliveries.extend(page.redeliveries.into_iter().map(|pending| (pending.group, pending.offsets)));
+        let mut batches = Vec::new();
+        for packed in page.delayed {
+            let header = Header::read(&packed).map_err(|error| self.corrupt(&error))?;
+            if header.base_offset < tickets_below {
+                self.tickets.push(header.base_offset..header.end_offset());
+                batches.push(self.number(packed)?);
+            }
+        }
+        Ok(Some(batches))
+    }
+
+    /// Returns the events that became due between the cut and the export, which are in the partition beyond the cut.
+    async fn delivered(&mut self, at_cut: CutTickets) -> Result<Vec<Batch>, Error> {
+        let PartitionReader { client, topic, partition, .. } = &self.reader;
+        let mut delivered = api::delivered_since_cut(client, topic, *partition, at_cut).await?;
+        delivered.retain(|ticket, _| !self.tickets.contains(*ticket));
+        let offsets: BTreeSet<u64> = delivered.into_values().collect();
+        let Some((&first, &last)) = offsets.first().zip(offsets.last()) else { return Ok(Vec::new()) };
+        self.reader.wait_for_transactions(last + 1).await?;
+
+        let mut batches = Vec::new();
+        let mut observer = self.reader.subscriber(first).until_end().observe().await?;
+        while batches.len() < offsets.len() {
             let stored = observer.next_batch().await?.filter(|stored| stored.batch.header().base_offset <= last);
-            let batch = stored.ok_or_else(|| self.overtaken(DELIVERED))?.batch;
+            let batch = stored.ok_or_else(|| self.reader.overtaken(DELIVERED))?.batch;
             let indexes =
                 (0..batch.count()).filter(|index| offsets.contains(&(batch.header().base_offset + u64::from(*index))));
             let events: Vec<_> = indexes.map(|index| index..index + 1).collect();
             for packed in batch.parts(&events).map_err(|error| self.corrupt(&error))? {
-                self.add_delayed(export, packed).await?;
+                batches.push(self.number(packed)?);
             }
         }
-        Ok(())
+        Ok(batches)
     }
 
-    async fn add_delayed(&mut self, export: &mut DelayedExport, packed: Bytes) -> Result<(), Error> {
-        let batch = numbered(packed, export.count).map_err(|error| self.corrupt(&error))?;
-        if !export.writer.takes(&batch, false) {
-            export.objects.extend(self.write(&mut export.writer, location::delayed(&self.directory)).await?);
-        }
-        export.writer.push(&batch);
-        export.count = batch.header().end_offset();
-        (self.progress)(batch.bytes().len() as u64);
-        Ok(())
+    fn number(&mut self, packed: Bytes) -> Result<Batch, Error> {
+        let batch = numbered(packed, self.count).map_err(|error| self.corrupt(&error))?;
+        self.count = batch.header().end_offset();
+        Ok(batch)
     }
 
     fn corrupt(&self, error: &BatchError) -> Error {
-        Error::Refused(format!("a node returned a corrupt delayed event of topic {}: {error}", self.topic))
+        Error::Refused(format!("a node returned a corrupt delayed event of topic {}: {error}", self.reader.topic))
     }
 }
 
-/// Replaces a batch's tickets with consecutive numbers, starting at `first`.
-fn numbered(packed: Bytes, first: u64) -> Result<Batch, BatchError> {
+/// Replaces a batch's offsets or tickets with consecutive numbers, starting at `first`.
+pub(crate) fn numbered(packed: Bytes, first: u64) -> Result<Batch, BatchError> {
     let batch = Batch::parse(packed)?;
     batch.check_body()?;
     let header = Header { base_offset: first, ..*batch.header() };

@@ -15,6 +15,8 @@
 //! An interrupted backup has no manifest, so it is never listed. The next backup reuses its events and writes only new
 //! ones. An interrupted restore can be repeated, and stores no event twice.
 //! From feature level 5, a backup holds a consistent [`cut`]. [`prune()`] deletes old backups.
+//!
+//! A [`mirror`] copies cuts continuously into another cluster.
 
 mod api;
 mod concurrent;
@@ -31,14 +33,15 @@ mod location;
 mod lock;
 mod manifest;
 mod message;
+pub mod mirror;
 mod object;
 mod outputs;
 mod partition;
 mod prune;
+mod reader;
 mod restore;
 mod retention_hold;
 mod s3;
-mod undecided;
 mod users;
 mod verify;
 
@@ -49,8 +52,8 @@ pub use error::Error;
 pub use location::BackupLocation;
 pub use manifest::BackupSummary;
 pub use prune::{PruneOptions, PruneReport, prune};
+pub use reader::WaitNotice;
 pub use restore::{RestoreOptions, RestoreReport, restore};
-pub use undecided::WaitNotice;
 pub use verify::{CorruptObject, VerifyReport, verify};
 
 /// A callback that receives the number of event bytes processed since its last call.

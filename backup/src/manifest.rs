@@ -123,15 +123,18 @@ pub(crate) struct Partition {
 }
 
 /// The offsets that Kafka groups have committed for one topic, by group ID.
-pub(crate) type KafkaOffsets = BTreeMap<String, Vec<KafkaOffset>>;
+pub type KafkaOffsets = BTreeMap<String, Vec<KafkaOffset>>;
 
+/// A Kafka group's position in one partition.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct KafkaOffset {
-    pub(crate) partition: u32,
+pub struct KafkaOffset {
+    /// The partition's index.
+    pub partition: u32,
     /// The next offset that the group reads.
-    pub(crate) offset: u64,
+    pub offset: u64,
+    /// The text that was committed with it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(crate) metadata: String,
+    pub metadata: String,
 }
 
 /// The ticks that a schedule has published.

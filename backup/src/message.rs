@@ -20,7 +20,7 @@ macro_rules! named {
     ($($message:ident),*) => { $(impl Named for v1::$message { const NAME: &'static str = stringify!($message); })* };
 }
 named!(ConfigureServiceRequest, ConfigureTopicRequest, Grant, Group, GroupCursor, Handler, Quota, Role);
-named!(OffsetHistory, SavedToken, Schedule, Schema, Service, Topic);
+named!(CutSchedule, MirrorBounds, OffsetHistory, SavedToken, Schedule, Schema, Service, Topic);
 
 fn descriptor<M: Named>() -> MessageDescriptor {
     POOL.get_message_by_name(&format!("weft.v1.{}", M::NAME)).expect("the API has this message")

@@ -1,25 +1,23 @@
 //! Copies one partition's events to the backup location, reusing the objects that are already there.
 
-use weft_proto::v1::{OffsetGap, PartitionDescription};
-use weft_sdk::{Client, ErrorCode, Observer, StartAt};
+use weft_proto::v1::OffsetGap;
+use weft_sdk::{ErrorCode, Observer};
 
 use crate::cut::PartitionCut;
-use crate::definitions::describe_fully;
 use crate::error::Error;
 use crate::export::Pending;
 use crate::manifest::Partition;
 use crate::object::{Object, ObjectWriter, chain};
+use crate::reader::PartitionReader;
 use crate::retention_hold::RetentionHold;
-use crate::{BackupLocation, Progress, WaitNotice, location, run_hashing};
+use crate::{BackupLocation, Progress, location, run_hashing};
 
 /// The backup of one partition.
 pub(crate) struct PartitionBackup {
-    pub(crate) client: Client,
+    pub(crate) reader: PartitionReader,
     pub(crate) location: BackupLocation,
     /// The topic's directory in the backup location.
     pub(crate) directory: String,
-    pub(crate) topic: String,
-    pub(crate) partition: u32,
     /// The offsets to copy are `start..end`.
     pub(crate) start: u64,
     pub(crate) end: u64,
@@ -42,7 +40,6 @@ pub(crate) struct PartitionBackup {
     /// The partition's objects that are already in the location.
     pub(crate) existing: Vec<Object>,
     pub(crate) progress: Progress,
-    pub(crate) on_wait: WaitNotice,
     /// Bytes that were written.
     pub(crate) written: u64,
 }
@@ -61,21 +58,21 @@ impl PartitionBackup {
         let exported = self.export().await?;
         if self.cut.is_none() && self.has_delayed() {
             // An event that became due during the export can be behind an open transaction.
-            let current = self.describe().await?;
+            let current = self.reader.describe().await?;
             self.end = self.end.max(current.end_offset());
             self.is_transactional |= current.stable_offset.is_some();
         }
         if self.is_transactional && self.stable < self.end {
-            self.wait_for_transactions(self.end).await?;
+            self.reader.wait_for_transactions(self.end).await?;
         }
 
         let first_start = self.start;
         self.existing.retain(Object::is_reusable);
         let objects = self.events().await;
         if self.cut.is_some() && self.compacted && first_start < self.end {
-            let export = self.client.backups().export_partition(&self.topic, self.partition, u64::MAX).await?;
+            let export = self.reader.export(u64::MAX).await?;
             if export.compacted_below > self.stable {
-                return Err(self.overtaken("compaction may have removed values before they were copied"));
+                return Err(self.reader.overtaken("compaction may have removed values before they were copied"));
             }
         }
         let objects = objects?;
@@ -88,10 +85,6 @@ impl PartitionBackup {
             written: self.written,
             lacks_unconsumed: self.cut.is_some_and(|cut| self.start > cut.unconsumed_from.max(first_start)),
         })
-    }
-
-    pub(crate) fn overtaken(&self, cause: &'static str) -> Error {
-        Error::Overtaken { topic: self.topic.clone(), cause }
     }
 
     /// Whether the copy continues to the events that have superseded those that compaction removed.
@@ -109,7 +102,7 @@ impl PartitionBackup {
                 Ok(None) => {}
                 // Retention has deleted the first events meanwhile. Continue from the new start.
                 Err(Error::Cluster(error)) if error.code() == ErrorCode::OffsetTrimmed => {
-                    let (start, _) = self.current_offsets().await?;
+                    let (start, _) = self.reader.current_offsets().await?;
                     if start <= self.start {
                         return Err(error.into());
                     }
@@ -129,8 +122,8 @@ impl PartitionBackup {
         // Reread the last saved event to check that this is the same log. A cluster whose disks were restored from
         // older copies assigns the same offsets again.
         let from = if last.is_some() { at - 1 } else { at };
-        let partition = self.partition;
-        let mut observer = self.observe(partition, from).await?;
+        let partition = self.reader.partition;
+        let mut observer = self.observe(from).await?;
         let mut observed_end = self.end;
         let mut writer = ObjectWriter::default();
         let mut gaps = false;
@@ -144,11 +137,11 @@ impl PartitionBackup {
                 gaps |= at < observed_end;
                 at = at.max(observed_end);
                 if self.follows_compaction() && std::mem::take(&mut gaps) {
-                    self.end = self.end.max(self.current_offsets().await?.1);
+                    self.end = self.end.max(self.reader.current_offsets().await?.1);
                 }
                 observed_end = self.end;
                 if at < self.end {
-                    observer = self.observe(partition, at).await?;
+                    observer = self.observe(at).await?;
                 }
                 continue;
             };
@@ -185,13 +178,13 @@ impl PartitionBackup {
             if self.follows_compaction() && at >= self.end && std::mem::take(&mut gaps) {
                 // An event that was compacted away before it was read may have been superseded by one beyond the end.
                 // Extend the end to include it.
-                self.end = self.end.max(self.current_offsets().await?.1);
+                self.end = self.end.max(self.reader.current_offsets().await?.1);
             }
         }
         if at < self.end {
             let message = format!(
                 "partition {partition} of topic {} ended at offset {at}, before the expected end {}; retry the backup",
-                self.topic, self.end
+                self.reader.topic, self.end
             );
             return Err(Error::Refused(message));
         }
@@ -211,8 +204,8 @@ impl PartitionBackup {
     }
 
     /// Reads from an offset on. Only a compacted partition is followed past its end, and only if an event is certain to arrive.
-    pub(crate) async fn observe(&self, partition: u32, from: u64) -> Result<Observer, Error> {
-        let subscriber = self.client.subscriber(&self.topic).partition(partition).start(StartAt::Offset(from));
+    async fn observe(&self, from: u64) -> Result<Observer, Error> {
+        let subscriber = self.reader.subscriber(from);
         let subscriber =
             if self.follows_compaction() && !self.is_transactional { subscriber } else { subscriber.until_end() };
         Ok(subscriber.observe().await?)
@@ -228,18 +221,7 @@ impl PartitionBackup {
         writer.omits_events = full.omits_events;
         let Some((object, bytes)) = run_hashing(full.bytes.len(), move || full.finish()).await else { return Ok(None) };
         self.written += object.bytes;
-        self.location.put(&location::object(&directory, self.partition as usize, &object), bytes).await?;
+        self.location.put(&location::object(&directory, self.reader.partition as usize, &object), bytes).await?;
         Ok(Some(object))
-    }
-
-    /// Returns the partition's current start, and the end of its decided events.
-    pub(crate) async fn current_offsets(&self) -> Result<(u64, u64), Error> {
-        let partition = self.describe().await?;
-        Ok((partition.start_offset(), partition.stable_offset.unwrap_or(partition.end_offset())))
-    }
-
-    async fn describe(&self) -> Result<PartitionDescription, Error> {
-        let described = describe_fully(&self.client, &self.topic).await?;
-        Ok(described.partitions.into_iter().nth(self.partition as usize).unwrap_or_default())
     }
 }

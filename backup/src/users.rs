@@ -31,7 +31,7 @@ pub(crate) struct ScramUsers {
 
 impl ScramUsers {
     pub(crate) async fn read(client: &Client) -> Result<ScramUsers, Error> {
-        let SavedUsers { users, deleted } = client.access().export_users().await?;
+        let SavedUsers { users, deleted, .. } = client.access().export_users().await?;
         Ok(ScramUsers { users: users.iter().map(write).collect(), deleted })
     }
 
@@ -47,16 +47,16 @@ impl ScramUsers {
     }
 
     /// Restores the deletions and then the users. Returns the rejections.
-    pub(crate) async fn restore(&self, client: &Client) -> Result<Vec<String>, Error> {
+    pub(crate) async fn restore(&self, client: &Client, replaces: bool) -> Result<Vec<String>, Error> {
         let access = client.access();
         for deleted in self.deleted.chunks(USERS_PER_REQUEST) {
-            access.restore_users(SavedUsers { users: Vec::new(), deleted: deleted.to_vec() }).await?;
+            access.restore_users(SavedUsers { users: Vec::new(), deleted: deleted.to_vec(), replaces }).await?;
         }
 
         let mut rejections = Vec::new();
         for users in self.users.chunks(USERS_PER_REQUEST) {
             let users = users.iter().map(read).collect::<Result<_, _>>().map_err(Error::Damaged)?;
-            if let Err(error) = access.restore_users(SavedUsers { users, deleted: Vec::new() }).await {
+            if let Err(error) = access.restore_users(SavedUsers { users, deleted: Vec::new(), replaces }).await {
                 rejections.push(format!("users: {error}"));
             }
         }

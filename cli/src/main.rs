@@ -26,7 +26,8 @@ use weft_cli_client::{
     access, apply, call, check, cluster, health, login, namespace, schema, service, tap, thrift, top, user, why,
 };
 use weft_cli_events::{
-    backup, event, file, flow, get, group, handler, lock, publish, request, schedule, subscribe, topic, transaction,
+    backup, event, file, flow, get, group, handler, lock, mirror, publish, request, schedule, subscribe, topic,
+    transaction,
 };
 use weft_cli_kubernetes::inject;
 use weft_cli_node::{agent, bundle, ca, config, dev, pre_stop, recover, shard, start};
@@ -166,6 +167,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::File(command) => file::run(command, &target, &mut output).await?,
         Command::Apply(args) => apply::run(args, cli.target.namespace.as_deref(), &target, &mut output).await?,
         Command::Export(args) => apply::export(args, &target, &mut output).await?,
+        Command::Mirror(command) => mirror::run(*command, &target, &mut output).await?,
         Command::Backup(command) => backup::run(command, &target, &mut output).await?,
         Command::Service(command) => service::run(command, &target, &mut output).await?,
         Command::Call(call) => call::run(call, &target, &mut output).await?,

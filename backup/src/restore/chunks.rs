@@ -46,14 +46,14 @@ pub(super) async fn read_retained(
 
 /// Collects consecutive batches into requests.
 #[derive(Default)]
-pub(super) struct Chunker {
+pub(crate) struct Chunker {
     batches: Vec<Bytes>,
     bytes: usize,
 }
 
 impl Chunker {
     /// Adds a batch. If it does not fit with the earlier ones, returns those.
-    pub(super) fn push(&mut self, batch: &Batch) -> Option<Vec<Bytes>> {
+    pub(crate) fn push(&mut self, batch: &Batch) -> Option<Vec<Bytes>> {
         let is_full = self.bytes + batch.bytes().len() > CHUNK_BYTES || self.batches.len() == RESTORE_BATCHES_MAX;
         let full = if is_full { self.take() } else { None };
         self.bytes += batch.bytes().len();
@@ -62,7 +62,7 @@ impl Chunker {
     }
 
     /// Removes and returns the collected batches, if there are any.
-    pub(super) fn take(&mut self) -> Option<Vec<Bytes>> {
+    pub(crate) fn take(&mut self) -> Option<Vec<Bytes>> {
         Some(std::mem::take(self).batches).filter(|batches| !batches.is_empty())
     }
 }

@@ -24,12 +24,12 @@ pub(super) fn refusal<T>(subject: String, outcome: Result<T, Refusal>) -> Option
     outcome.err().map(|error| format!("{subject}: {error}"))
 }
 
-fn message<M: Named>(json: &Value) -> Result<M, Error> {
+pub(crate) fn message<M: Named>(json: &Value) -> Result<M, Error> {
     read(json).map_err(Error::Damaged)
 }
 
 /// Restores the groups of all topics, and returns the rejections of each topic. `positions` has an entry for each topic.
-pub(super) async fn groups(targets: &[TopicRestore], positions: &[Vec<Positions>]) -> Result<Vec<Vec<String>>, Error> {
+pub(crate) async fn groups(targets: &[TopicRestore], positions: &[Vec<Positions>]) -> Result<Vec<Vec<String>>, Error> {
     let restore = async |(topic, group): (usize, &Group)| {
         let target = &targets[topic];
         let known: v1::Group = message(&group.settings)?;
@@ -54,7 +54,9 @@ pub(super) async fn settings(target: &TopicRestore, has_all_groups: bool) -> Res
     let name = target.full_name();
     let schemas: Result<Vec<v1::Schema>, Error> = target.source.schemas.iter().map(message).collect();
     let mut refused: Vec<String> =
-        refusal(format!("schema of topic {name}"), set_schemas(target, schemas?).await).into_iter().collect();
+        refusal(format!("schema of topic {name}"), set_schemas(&target.client, &target.name, schemas?).await)
+            .into_iter()
+            .collect();
     let mut settings: v1::ConfigureTopicRequest = message(&target.source.settings)?;
     settings.retention = target.settings.retention;
     // If a group is missing, retention of acked events stays off, or it would delete events that this group has not consumed.
@@ -78,19 +80,19 @@ pub(super) async fn settings(target: &TopicRestore, has_all_groups: bool) -> Res
 }
 
 /// Adds the schema versions that the topic lacks, then sets its compatibility rule.
-async fn set_schemas(target: &TopicRestore, versions: Vec<v1::Schema>) -> Result<(), Refusal> {
+pub(crate) async fn set_schemas(client: &Client, topic: &str, versions: Vec<v1::Schema>) -> Result<(), Refusal> {
     let Some(newest) = versions.last().cloned() else { return Ok(()) };
-    let schemas = target.client.schemas();
-    let there = match schemas.describe(&target.name, None).await {
+    let schemas = client.schemas();
+    let there = match schemas.describe(topic, None).await {
         Ok(schema) => schema.version as usize,
         Err(error) if error.code() == ErrorCode::NotFound => 0,
         Err(error) => return Err(error),
     };
     for version in with_fillers(&versions).skip(there) {
-        schemas.restore(&target.name, version.definition.clone().unwrap_or_default()).await?;
+        schemas.restore(topic, version.definition.clone().unwrap_or_default()).await?;
     }
     let rule = newest.compatibility();
-    schemas.set(&target.name, newest.definition.unwrap_or_default(), rule).await.map(drop)
+    schemas.set(topic, newest.definition.unwrap_or_default(), rule).await.map(drop)
 }
 
 /// Returns one schema for each version number from 1 on, so that the retained versions keep their numbers.
@@ -160,7 +162,7 @@ async fn place_group(
 }
 
 /// Binds the handlers of all topics, and returns the rejections.
-pub(super) async fn handlers(targets: &[TopicRestore]) -> Result<Vec<String>, Error> {
+pub(crate) async fn handlers(targets: &[TopicRestore]) -> Result<Vec<String>, Error> {
     let bindings = targets.iter().flat_map(|target| {
         target.source.groups.iter().filter_map(move |group| Some(bind(target, group.handler.as_ref()?)))
     });
@@ -176,7 +178,7 @@ async fn bind(target: &TopicRestore, handler: &Value) -> Result<Option<String>, 
 }
 
 /// Restores roles, grants and credentials, and returns the rejections.
-pub(super) async fn access(client: &Client, cluster: &Cluster) -> Result<Vec<String>, Error> {
+pub(crate) async fn access(client: &Client, cluster: &Cluster, replaces_passwords: bool) -> Result<Vec<String>, Error> {
     let access = client.access();
     let mut refused = Vec::new();
     for role in &cluster.roles {
@@ -191,13 +193,13 @@ pub(super) async fn access(client: &Client, cluster: &Cluster) -> Result<Vec<Str
         refused.extend(refusal(format!("role {} for {}", grant.role, grant.to), granted));
     }
     if let Some(credentials) = &cluster.credentials {
-        refused.extend(credentials.restore(client).await?);
+        refused.extend(credentials.restore(client, replaces_passwords).await?);
     }
     Ok(refused)
 }
 
 /// Restores services and quotas. Quotas come last, because they could block the rest.
-pub(super) async fn cluster(client: &Client, cluster: &Cluster) -> Result<Vec<String>, Error> {
+pub(crate) async fn cluster(client: &Client, cluster: &Cluster) -> Result<Vec<String>, Error> {
     let access = client.access();
     let mut refused = Vec::new();
     let described: Vec<v1::ConfigureServiceRequest> =

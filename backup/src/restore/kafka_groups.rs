@@ -12,7 +12,7 @@ use crate::manifest::KafkaOffset;
 const OFFSETS_PER_REQUEST: usize = 128;
 
 /// Restores a topic's Kafka groups, and records failures in `restored`. `is_copy`: the topic has a new name or namespace.
-pub(super) async fn restore(
+pub(crate) async fn restore(
     target: &TopicRestore,
     positions: &[Positions],
     is_copy: bool,

@@ -1,13 +1,13 @@
 //! Restores a backup, or topics of it, into a cluster.
 
-mod chunks;
-mod definitions;
+pub(crate) mod chunks;
+pub(crate) mod definitions;
 mod events;
 mod exact;
 mod illegal;
-mod kafka_groups;
-mod plan;
-mod positions;
+pub(crate) mod kafka_groups;
+pub(crate) mod plan;
+pub(crate) mod positions;
 mod schedules;
 mod services;
 
@@ -156,7 +156,7 @@ pub async fn restore(
     }
     // Handlers and queued calls are authorized when they start.
     if let Some(cluster) = &plan.cluster {
-        restored.refused.extend(definitions::access(client, cluster).await?);
+        restored.refused.extend(definitions::access(client, cluster, false).await?);
     }
     if !options.append && !options.is_copy() {
         schedules::resume(&plan.targets, now_ms(), &mut restored).await?;

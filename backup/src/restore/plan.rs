@@ -32,23 +32,23 @@ pub(super) struct RestorePlan {
 }
 
 /// A topic in the backup, and the topic that it is restored to.
-pub(super) struct TopicRestore {
+pub(crate) struct TopicRestore {
     /// A client for the target namespace.
-    pub(super) client: Client,
-    pub(super) name: String,
-    pub(super) source: Topic,
+    pub(crate) client: Client,
+    pub(crate) name: String,
+    pub(crate) source: Topic,
     /// The directory of its events in the backup location.
-    pub(super) directory: String,
+    pub(crate) directory: String,
     /// The settings that it gets.
-    pub(super) settings: v1::Topic,
+    pub(crate) settings: v1::Topic,
     /// Identifies the backup of this topic to its partitions.
-    pub(super) source_id: u64,
-    pub(super) method: Method,
+    pub(crate) source_id: u64,
+    pub(crate) method: Method,
 }
 
 /// How a topic's events are restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Method {
+pub(crate) enum Method {
     /// With their original offsets and log times.
     Exact,
     /// By publishing them again.

@@ -12,14 +12,14 @@ use crate::error::Error;
 use crate::manifest::Partition;
 
 /// The positions in one restored partition.
-pub(super) struct Positions {
-    pub(super) numbering: Numbering,
+pub(crate) struct Positions {
+    pub(crate) numbering: Numbering,
     /// The new offsets of the retained events that await redelivery, by the ID of their group in the backup.
-    pub(super) redeliveries: BTreeMap<u32, Vec<u64>>,
+    pub(crate) redeliveries: BTreeMap<u32, Vec<u64>>,
 }
 
 /// Returns the positions of each partition of a topic whose events are restored.
-pub(super) async fn of_topic(target: &TopicRestore, location: &BackupLocation) -> Result<Vec<Positions>, Error> {
+pub(crate) async fn of_topic(target: &TopicRestore, location: &BackupLocation) -> Result<Vec<Positions>, Error> {
     let source = &target.source;
     let has_positions = !source.groups.is_empty() || !source.kafka_groups.is_empty();
     let republished = match target.method {

@@ -16,6 +16,7 @@ mod handler;
 mod health;
 mod kafka_group;
 mod lock;
+mod mirror;
 mod namespace;
 mod pod;
 mod publish;
@@ -56,6 +57,7 @@ pub use handler::Handler;
 pub use health::Health;
 pub use kafka_group::{KafkaGroup, SeekKafkaGroup};
 pub use lock::Lock;
+pub use mirror::{Mirror, MirrorSourceArgs};
 pub use namespace::{Namespace, Quota};
 pub use pod::{Inject, PodFlags};
 pub use publish::{AckLevel, Compression, Publish, Request, RequestAck};
@@ -198,6 +200,9 @@ pub enum Command {
     /// Back up to a directory or S3, and restore.
     #[command(subcommand)]
     Backup(Backup),
+    /// Keep a standby cluster, and switch to it.
+    #[command(subcommand)]
+    Mirror(Box<Mirror>),
     /// Manage service discovery and load balancing.
     #[command(subcommand)]
     Service(Service),

@@ -228,9 +228,10 @@ impl From<weft_backup::Error> for Failure {
             weft_backup::Error::Cluster(error) => error.into(),
             weft_backup::Error::Missing(_) => Failure::new("NOT_FOUND", "NEVER", message),
             weft_backup::Error::Damaged(_) => Failure::corrupt(message),
-            weft_backup::Error::Location(_) | weft_backup::Error::Refused(_) | weft_backup::Error::Overtaken { .. } => {
-                Failure::failed(message)
-            }
+            weft_backup::Error::Location(_)
+            | weft_backup::Error::Stopped(_)
+            | weft_backup::Error::Refused(_)
+            | weft_backup::Error::Overtaken { .. } => Failure::failed(message),
         }
     }
 }

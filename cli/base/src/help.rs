@@ -27,7 +27,7 @@ pub const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Services", &["service", "call", "thrift", "agent", "inject"]),
-    ("Operations", &["cluster", "apply", "export", "backup", "recover", "pre-stop"]),
+    ("Operations", &["cluster", "apply", "export", "backup", "mirror", "recover", "pre-stop"]),
     ("Monitoring and troubleshooting", &["health", "check", "top", "tap", "flow", "why", "shard", "support-bundle"]),
     ("Security", &["token", "user", "role", "grant", "namespace", "ca"]),
     ("Client setup", &["context", "login", "completion", "man", "version"]),

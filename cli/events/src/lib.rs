@@ -15,6 +15,7 @@ pub mod get;
 pub mod group;
 pub mod handler;
 pub mod lock;
+pub mod mirror;
 mod owners;
 pub mod publish;
 pub mod request;

@@ -21,6 +21,7 @@ use weft_cli_base::output::plural;
 use weft_cli_base::signals::ShutdownSignals;
 use weft_cli_client::demo;
 use weft_cli_client::health::{self, ProbeKind};
+use weft_cluster_control::mirrors::is_otherwise_healthy;
 use weft_host::descriptors::raise_limit;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
@@ -284,7 +285,9 @@ async fn until_healthy(configs: &[Config], builder: &Builder) -> Result<(), Fail
         let cluster = of_node(config, builder).timeout(2 * READY_TIMEOUT).connect().await?.cluster();
         loop {
             let status = cluster.status().await;
-            if status.is_ok_and(|status| status.healthy && status.members_alive as usize == configs.len()) {
+            if status
+                .is_ok_and(|status| is_otherwise_healthy(&status) && status.members_alive as usize == configs.len())
+            {
                 break;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;

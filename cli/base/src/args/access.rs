@@ -23,11 +23,11 @@ pub struct TokenFlags {
         hide_env_values = true
     )]
     #[serde(skip_serializing_if = "Option::is_none")]
-    token: Option<String>,
+    pub(super) token: Option<String>,
     /// File that contains the authentication token. --token takes precedence.
     #[arg(id = "node_token_file", long = "token-file", global = true, value_name = "FILE", env = "WEFT_TOKEN_FILE")]
     #[serde(rename = "token_file", skip_serializing_if = "Option::is_none")]
-    file: Option<PathBuf>,
+    pub(super) file: Option<PathBuf>,
 }
 
 impl TokenFlags {

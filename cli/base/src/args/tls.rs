@@ -13,15 +13,15 @@ pub struct TlsFlags {
     /// Connect with TLS and trust the CA certificates in this PEM file. Default for https:// servers: the system's CAs.
     #[arg(id = "node_ca", long = "tls-ca", global = true, value_name = "FILE", env = "WEFT_TLS_CA")]
     #[serde(rename = "tls_ca", skip_serializing_if = "Option::is_none")]
-    node_ca: Option<PathBuf>,
+    pub(super) node_ca: Option<PathBuf>,
     /// Client certificate (PEM) for mutual TLS. Requires --tls-key.
     #[arg(id = "node_cert", long = "tls-cert", global = true, value_name = "FILE", env = "WEFT_TLS_CERT")]
     #[serde(rename = "tls_cert", skip_serializing_if = "Option::is_none")]
-    node_cert: Option<PathBuf>,
+    pub(super) node_cert: Option<PathBuf>,
     /// Private key (PEM) of the client certificate.
     #[arg(id = "node_key", long = "tls-key", global = true, value_name = "FILE", env = "WEFT_TLS_KEY")]
     #[serde(rename = "tls_key", skip_serializing_if = "Option::is_none")]
-    node_key: Option<PathBuf>,
+    pub(super) node_key: Option<PathBuf>,
 }
 
 impl TlsFlags {

@@ -1,0 +1,93 @@
+//! Applies the definitions that the standby's readers need before a promotion: schemas, access rules and credentials.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use weft_proto::v1::{Grant, Schema};
+use weft_sdk::{Client, ErrorCode, Retry};
+
+use super::Checkpoint;
+use super::checkpoint::{RemovedRules, TopicCheckpoint};
+use crate::Error;
+use crate::concurrent::try_all;
+use crate::manifest::Cluster;
+use crate::restore::definitions::{access, message, set_schemas};
+
+impl RemovedRules {
+    pub(super) fn between(before: &Cluster, after: &Cluster) -> RemovedRules {
+        let names = |cluster: &Cluster| -> BTreeSet<String> {
+            cluster.roles.iter().filter_map(|role| Some(role["name"].as_str()?.to_owned())).collect()
+        };
+        RemovedRules {
+            roles: names(before).difference(&names(after)).cloned().collect(),
+            grants: without(&before.grants, &after.grants),
+        }
+    }
+}
+
+fn without(all: &[Value], others: &[Value]) -> Vec<Value> {
+    let others: BTreeSet<String> = others.iter().map(Value::to_string).collect();
+    all.iter().filter(|it| !others.contains(&it.to_string())).cloned().collect()
+}
+
+/// Applies what differs from the checkpoint `applied`, and returns the rejections. Idempotent.
+pub(super) async fn apply(
+    client: &Client,
+    checkpoint: &Checkpoint,
+    applied: &Checkpoint,
+) -> Result<Vec<String>, Error> {
+    let Some(cluster) = &checkpoint.cluster else { return Ok(Vec::new()) };
+    let nothing = Cluster::default();
+    let before = applied.cluster.as_ref().unwrap_or(&nothing);
+    let added = Cluster {
+        roles: without(&cluster.roles, &before.roles),
+        grants: without(&cluster.grants, &before.grants),
+        credentials: cluster.credentials.clone().filter(|_| cluster.credentials != before.credentials),
+        ..Cluster::default()
+    };
+    let mut refused = access(client, &added, true).await?;
+    for grant in &checkpoint.removed.grants {
+        let Grant { role, to } = message(grant)?;
+        refused
+            .extend(rejection(&format!("removal of role {role} from {to}"), client.access().revoke(&role, &to).await)?);
+    }
+    for role in &checkpoint.removed.roles {
+        refused.extend(rejection(&format!("deletion of role {role}"), client.access().delete_role(role).await)?);
+    }
+
+    let changed = checkpoint
+        .topics
+        .iter()
+        .filter(|(id, topic)| applied.topics.get(id).is_none_or(|it| it.schemas != topic.schemas));
+    refused.extend(try_all(changed.map(|(_, topic)| apply_schemas(client, topic))).await?.into_iter().flatten());
+    Ok(refused)
+}
+
+/// Describes a permanent error. A missing object needs no change, and a temporary error fails the round.
+fn rejection(subject: &str, outcome: Result<(), weft_sdk::Error>) -> Result<Option<String>, Error> {
+    match outcome {
+        Err(error) if error.retry() != Retry::Never => Err(error.into()),
+        Err(error) if !matches!(error.code(), ErrorCode::NotFound | ErrorCode::UnknownTopic) => {
+            Ok(Some(format!("{subject}: {error}")))
+        }
+        _ => Ok(None),
+    }
+}
+
+async fn apply_schemas(client: &Client, topic: &TopicCheckpoint) -> Result<Option<String>, Error> {
+    let versions = topic.schemas.iter().map(message).collect::<Result<_, _>>()?;
+    let replaced = replace_schemas(&client.in_namespace(&topic.saved.namespace), &topic.saved.name, versions).await;
+    rejection(&format!("schema of topic {}", topic.saved.full_name()), replaced)
+}
+
+async fn replace_schemas(client: &Client, topic: &str, versions: Vec<Schema>) -> Result<(), weft_sdk::Error> {
+    match client.schemas().describe(topic, None).await {
+        Ok(newest)
+            if versions.iter().any(|it| (it.version, &it.definition) == (newest.version, &newest.definition)) => {}
+        // The source's schema was deleted since.
+        Ok(_) => client.schemas().delete(topic).await?,
+        Err(error) if error.code() == ErrorCode::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    set_schemas(client, topic, versions).await
+}

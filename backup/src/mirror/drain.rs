@@ -1,0 +1,76 @@
+//! Stops a Weft cluster for a planned switch, in steps that let its consumers finish their work.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use weft_proto::v1::{KafkaTransactionState, WriteMode};
+use weft_sdk::Client;
+
+use crate::concurrent::try_all;
+use crate::definitions::describe_fully;
+use crate::{Error, WaitNotice, api};
+
+const POLL_PAUSE: Duration = Duration::from_millis(200);
+
+/// Waits up to `drain` for the acks of consumer groups, and as long for the commits of Kafka's consumers and producers.
+pub(super) async fn stop_writes(client: &Client, drain: Duration, on_notice: &WaitNotice) -> Result<(), Error> {
+    // A repeated switch must not make the cluster writable again.
+    if client.cluster().status().await?.write_mode() != WriteMode::Sealed {
+        // Consumers may still publish, because their work can depend on it.
+        api::set_write_mode(client, WriteMode::Draining).await?;
+        if !wait_until(drain, async || are_deliveries_acked(client).await).await {
+            on_notice(&format!("some deliveries were not acked within {drain:?}; the standby will repeat them"));
+        }
+        api::set_write_mode(client, WriteMode::ReadOnly).await?;
+        if !wait_until(drain, async || has_kafka_committed(client).await).await {
+            on_notice(&format!(
+                "some Kafka clients were not done within {drain:?}; they will continue from their last commits"
+            ));
+        }
+    }
+    api::set_write_mode(client, WriteMode::Sealed).await?;
+
+    // These can no longer commit. If an abort fails, the last round waits for the transaction's timeout.
+    let open = client.in_namespace("*").kafka_transactions().list_open().await.unwrap_or_default();
+    for open in open.iter().filter(|open| open.state() == KafkaTransactionState::Ongoing) {
+        let _ = client.in_namespace(&open.namespace).kafka_transactions().abort(&open.transactional_id).await;
+    }
+    Ok(())
+}
+
+/// Returns whether a condition came true in time. The first pause lets the shards adopt the mode.
+async fn wait_until(limit: Duration, condition: impl AsyncFn() -> Result<bool, Error>) -> bool {
+    let waiting = async {
+        sleep(POLL_PAUSE).await;
+        while !condition().await.unwrap_or(false) {
+            sleep(POLL_PAUSE).await;
+        }
+    };
+    timeout(limit, waiting).await.is_ok()
+}
+
+async fn are_deliveries_acked(client: &Client) -> Result<bool, Error> {
+    let topics = client.in_namespace("*").topics().list().await?;
+    for namespace in BTreeSet::from_iter(topics.iter().map(|topic| &topic.namespace)) {
+        let client = client.in_namespace(namespace);
+        let consumed = BTreeSet::from_iter(client.groups().list(None).await?.into_iter().map(|group| group.topic));
+        let described = try_all(consumed.iter().map(|topic| describe_fully(&client, topic))).await?;
+        let mut cursors = described.iter().flat_map(|topic| &topic.groups).flat_map(|group| &group.cursors);
+        if cursors.any(|cursor| cursor.in_flight > 0) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn has_kafka_committed(client: &Client) -> Result<bool, Error> {
+    let all = client.in_namespace("*");
+    for group in all.kafka_groups().list().await?.iter().filter(|group| group.members > 0) {
+        let offsets = client.in_namespace(&group.namespace).kafka_groups().describe(&group.name).await?.offsets;
+        if offsets.is_empty() || offsets.iter().any(|offset| offset.lag != Some(0)) {
+            return Ok(false);
+        }
+    }
+    Ok(all.kafka_transactions().list_open().await?.is_empty())
+}

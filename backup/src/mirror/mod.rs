@@ -1,0 +1,115 @@
+//! Mirrors: read-only copies of another cluster's topics, with the same offsets. ADR 037 explains the design.
+//!
+//! A mirror works in rounds. In each, its [`MirrorSource`] takes a cut and copies the events up to it into the [`Standby`], which
+//! hides them. The round then stores a [`Checkpoint`] with the groups, timers and services at the cut, and reveals its events.
+//! [`promote()`] restores the last checkpoint and makes the topics writable.
+//!
+//! All progress is in the standby. After any failure, a process attaches again and starts from there.
+
+mod checkpoint;
+mod checkpoint_log;
+mod definitions;
+mod drain;
+mod partition_copy;
+mod process;
+mod promote;
+mod session;
+mod standby;
+mod weft_source;
+mod writer;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use weft_proto::v1::change_mirror_request::Change;
+use weft_proto::v1::{ChangeMirrorRequest, ChangeMirrorResponse, MirrorStatus};
+use weft_sdk::Client;
+
+pub use crate::manifest::{KafkaOffset, KafkaOffsets};
+use crate::{Error, WaitNotice, api};
+pub use checkpoint::Checkpoint;
+pub use process::{cancel, run, switch};
+pub use promote::{PromoteOptions, PromoteReport, promote};
+pub use standby::{SourceTopic, Standby, StandbyTopic};
+pub use weft_source::WeftSource;
+pub use writer::PartitionWriter;
+
+/// The cluster that a mirror copies.
+pub trait MirrorSource {
+    /// Returns the cluster's kind and ID, such as `weft:5904de866606ad00`. A mirror stops if they change.
+    fn identity(&mut self) -> impl Future<Output = Result<String, Error>>;
+
+    /// Takes a cut, and copies its events. [`Error::Stopped`] ends the mirror, and other errors are retried.
+    fn copy(&mut self, standby: &Standby) -> impl Future<Output = Result<Checkpoint, Error>>;
+
+    /// Stops writes for a planned switch. Consumers get the time `drain` to finish.
+    fn stop_writes(&mut self, drain: Duration) -> impl Future<Output = Result<(), Error>>;
+
+    /// Checks that nothing has been written since the last cut.
+    fn confirm_stopped(&mut self) -> impl Future<Output = Result<(), Error>>;
+
+    /// Undoes [`Self::stop_writes`].
+    fn resume_writes(&mut self) -> impl Future<Output = Result<(), Error>>;
+}
+
+/// The options of a mirror's process.
+#[derive(Clone)]
+pub struct MirrorOptions {
+    /// The mirror's name in the standby.
+    pub name: String,
+    /// The minimum time between the starts of two rounds.
+    pub interval: Duration,
+    /// How long a switch waits for consumers.
+    pub drain: Duration,
+    /// Receives messages for the operator.
+    pub on_notice: WaitNotice,
+    /// Ends [`run`], or cancels a [`switch`] that has not reached its promotion.
+    pub stop: CancellationToken,
+}
+
+impl Default for MirrorOptions {
+    fn default() -> MirrorOptions {
+        MirrorOptions {
+            name: "default".into(),
+            interval: Duration::from_secs(2),
+            drain: Duration::from_secs(10),
+            on_notice: Arc::new(|_| ()),
+            stop: CancellationToken::new(),
+        }
+    }
+}
+
+/// Deletes a mirror, and with `with_topics` the topics that are still read-only.
+///
+/// # Errors
+/// The mirror is unknown, or has such topics and `with_topics` is not set.
+pub async fn delete(target: &Client, name: &str, with_topics: bool) -> Result<(), Error> {
+    MirrorHandle::new(target, name).change(Change::Delete(with_topics)).await.map(drop)
+}
+
+/// Sends the requests for one mirror.
+#[derive(Clone)]
+struct MirrorHandle {
+    client: Client,
+    name: String,
+    /// 0 unless this process copies.
+    holder: u64,
+}
+
+impl MirrorHandle {
+    fn new(client: &Client, name: &str) -> MirrorHandle {
+        MirrorHandle { client: client.clone(), name: name.to_owned(), holder: 0 }
+    }
+
+    async fn change(&self, change: Change) -> Result<ChangeMirrorResponse, Error> {
+        let request = ChangeMirrorRequest { name: self.name.clone(), holder: self.holder, change: Some(change) };
+        Ok(api::change_mirror(&self.client, request).await?)
+    }
+
+    /// Returns `None` if the mirror does not exist.
+    async fn status(&self) -> Result<Option<MirrorStatus>, Error> {
+        let request = ChangeMirrorRequest { name: self.name.clone(), ..ChangeMirrorRequest::default() };
+        Ok(api::change_mirror(&self.client, request).await?.mirror)
+    }
+}

@@ -1,0 +1,255 @@
+//! The process of a mirror: repeats rounds, reports its health, and performs a planned switch.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::task::AbortOnDropHandle;
+use weft_proto::v1::change_mirror_request::Change;
+use weft_proto::v1::{AttachMirror, MirrorPhase, MirrorPromotion, MirrorReport, MirrorStatus};
+use weft_sdk::{Client, ErrorCode, Retry};
+
+use super::session::MirrorSession;
+use super::weft_source::identity_of;
+use super::{MirrorHandle, MirrorOptions, MirrorSource, PromoteReport, promote};
+use crate::Error;
+use crate::create::random;
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The number of cuts that a round tries to copy before it counts as failed.
+const CUTS_MAX: usize = 4;
+/// The number of consecutive failed rounds that cancels a switch.
+const SWITCH_FAILURES_MAX: usize = 5;
+/// A switch stops the source after a round that was this short, or after this many rounds.
+const CAUGHT_UP: Duration = Duration::from_secs(3);
+const CATCH_UP_ROUNDS_MAX: usize = 10;
+
+/// Follows a source until the mirror is promoted or `options.stop` is cancelled. Failures of either cluster are retried.
+///
+/// # Errors
+/// `Stopped` if the mirror needs an operator or another process has taken over. At the start, also any permanent error.
+pub async fn run(target: &Client, source: &mut impl MirrorSource, options: &MirrorOptions) -> Result<(), Error> {
+    let mut process = MirrorProcess::new(target, options, false);
+    let outcome = options.stop.run_until_cancelled(Box::pin(process.follow(source))).await.unwrap_or(Ok(()));
+
+    if process.reports.take().is_some() {
+        let problem = outcome.as_ref().err().map(Error::to_string).unwrap_or_default();
+        let report = MirrorReport { problem, is_stopped: true, ..MirrorReport::default() };
+        // If this fails, the standby notices the missing reports.
+        let _ = timeout(REPORT_INTERVAL, process.mirror.change(Change::Report(report))).await;
+    }
+    outcome
+}
+
+/// Catches up, stops the source's writes, copies the rest and promotes the standby. An interrupted switch can be repeated.
+///
+/// # Errors
+/// Before the promotion, any failure cancels the switch. The error states whether the source accepts writes again.
+pub async fn switch(
+    target: &Client,
+    source: &mut impl MirrorSource,
+    options: &MirrorOptions,
+) -> Result<PromoteReport, Error> {
+    let mut process = MirrorProcess::new(target, options, true);
+    if !process.mirror.status().await?.as_ref().is_some_and(is_promoted) {
+        let copied = options.stop.run_until_cancelled(Box::pin(process.copy_all(source))).await;
+        if let Err(cause) = copied.unwrap_or_else(|| Err(Error::Refused("the switch was interrupted".into()))) {
+            if process.reports.take().is_none() {
+                return Err(cause);
+            }
+            return Err(Error::Refused(match cancel_as(&process.mirror, source).await {
+                Ok(()) => format!("{cause}; the switch is cancelled, and the source accepts writes"),
+                Err(error) => {
+                    format!("{cause}; the source may still be read-only, because `weft mirror cancel` failed: {error}")
+                }
+            }));
+        }
+    }
+    Box::pin(promote::complete(&process.mirror, MirrorPromotion::Planned, false)).await
+}
+
+/// Cancels a switch, and makes the source writable again. Idempotent.
+///
+/// # Errors
+/// The promotion has begun, or the source is not the mirror's.
+pub async fn cancel(target: &Client, source: &mut impl MirrorSource, options: &MirrorOptions) -> Result<(), Error> {
+    cancel_as(&MirrorHandle::new(target, &options.name), source).await
+}
+
+async fn cancel_as(mirror: &MirrorHandle, source: &mut impl MirrorSource) -> Result<(), Error> {
+    // The standby decides between the cancellation and the promotion, so that at most one cluster is writable.
+    let status = mirror.change(Change::CancelSwitch(true)).await?.mirror.unwrap_or_default();
+    let identity = source.identity().await?;
+    if identity != status.source {
+        return Err(Error::Refused(format!(
+            "mirror {} follows {}, not {identity}; check --from",
+            mirror.name, status.source
+        )));
+    }
+    source.resume_writes().await
+}
+
+fn is_promoted(status: &MirrorStatus) -> bool {
+    status.phase() >= MirrorPhase::Promoting
+}
+
+struct MirrorProcess<'a> {
+    mirror: MirrorHandle,
+    options: &'a MirrorOptions,
+    is_switch: bool,
+    /// Whether the next session may replace another process.
+    takes_over: bool,
+    session: Option<MirrorSession>,
+    problem: watch::Sender<String>,
+    /// Runs once the process has attached.
+    reports: Option<AbortOnDropHandle<()>>,
+}
+
+impl<'a> MirrorProcess<'a> {
+    fn new(target: &Client, options: &'a MirrorOptions, is_switch: bool) -> MirrorProcess<'a> {
+        let mirror = MirrorHandle { holder: random().max(1), ..MirrorHandle::new(target, &options.name) };
+        let problem = watch::Sender::default();
+        MirrorProcess { mirror, options, is_switch, takes_over: true, session: None, problem, reports: None }
+    }
+
+    async fn follow(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
+        loop {
+            let began = Instant::now();
+            let outcome = match self.wait_for_turn().await {
+                Ok(true) => self.round(source).await,
+                Ok(false) => return Ok(()),
+                Err(error) => Err(error),
+            };
+            match outcome {
+                Ok(()) => sleep_until(began + self.options.interval).await,
+                Err(error) if error.code() == Some(ErrorCode::ProducerFenced) => sleep(RETRY_PAUSE).await,
+                Err(error) => self.pause_after(error).await?,
+            }
+        }
+    }
+
+    /// Before a new session, waits for the end of another process's switch. Returns false after a promotion.
+    async fn wait_for_turn(&mut self) -> Result<bool, Error> {
+        let name = &self.options.name;
+        while self.session.is_none() {
+            match self.mirror.status().await? {
+                Some(status) if is_promoted(&status) => {
+                    (self.options.on_notice)(&format!("mirror {name} has been promoted"));
+                    return Ok(false);
+                }
+                Some(status) if status.phase() == MirrorPhase::Switching => {
+                    self.set_problem("waiting for a switch to end".into());
+                    sleep(RETRY_PAUSE).await;
+                }
+                _ if self.takes_over => break,
+                Some(status) if status.holder == self.mirror.holder => break,
+                Some(status) if status.holder == 0 => self.takes_over = true,
+                Some(_) => {
+                    return Err(Error::Stopped(format!("another process has taken over mirror {name}; run only one")));
+                }
+                None => return Err(Error::Stopped(format!("mirror {name} was deleted"))),
+            }
+        }
+        Ok(true)
+    }
+
+    async fn copy_all(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
+        for _ in 0..CATCH_UP_ROUNDS_MAX {
+            let began = Instant::now();
+            self.round_with_retries(source).await?;
+            if began.elapsed() < CAUGHT_UP {
+                break;
+            }
+        }
+        (self.options.on_notice)("stopping writes at the source");
+        source.stop_writes(self.options.drain).await?;
+        self.round_with_retries(source).await?;
+        source.confirm_stopped().await?;
+        self.mirror.change(Change::Promote(MirrorPromotion::Planned.into())).await.map(drop)
+    }
+
+    async fn round_with_retries(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
+        for _ in 1..SWITCH_FAILURES_MAX {
+            match self.round(source).await {
+                Err(error) if error.code() != Some(ErrorCode::ProducerFenced) => self.pause_after(error).await?,
+                outcome => return outcome,
+            }
+        }
+        self.round(source).await
+    }
+
+    async fn round(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
+        let mut session = match self.session.take() {
+            Some(session) => session,
+            None => Box::pin(self.attach(source)).await?,
+        };
+        for cut in 1..=CUTS_MAX {
+            match Box::pin(session.round(source)).await {
+                Ok(()) => break,
+                Err(Error::Overtaken { .. }) if cut < CUTS_MAX => {}
+                Err(error) => return Err(error),
+            }
+        }
+
+        // The promotion would fail for the same reason, when the switch can no longer be cancelled.
+        let refused = session.refused.join("; ");
+        if self.is_switch && !refused.is_empty() {
+            return Err(Error::Refused(refused));
+        }
+        self.set_problem(refused);
+        self.session = Some(session);
+        Ok(())
+    }
+
+    async fn attach(&mut self, source: &mut impl MirrorSource) -> Result<MirrorSession, Error> {
+        let source = source.identity().await?;
+        if source == identity_of(self.mirror.client.cluster().status().await?.cluster_id) {
+            return Err(Error::Stopped(
+                "the source and the standby are the same cluster; pass the standby with --server".into(),
+            ));
+        }
+        let attach = AttachMirror { source, takes_over: self.takes_over, is_switch: self.is_switch };
+        let status = match self.mirror.change(Change::Attach(attach)).await {
+            Err(error) if error.code() == Some(ErrorCode::FailedPrecondition) => {
+                return Err(Error::Stopped(error.to_string()));
+            }
+            response => response?.mirror.unwrap_or_default(),
+        };
+        if std::mem::take(&mut self.takes_over) {
+            (self.options.on_notice)(&format!("mirror {} follows {}", status.name, status.source));
+            self.reports =
+                Some(AbortOnDropHandle::new(tokio::spawn(report(self.mirror.clone(), self.problem.subscribe()))));
+        }
+        if status.holder != self.mirror.holder {
+            return Err(Error::Refused("another process has attached at the same time".into()));
+        }
+        MirrorSession::open(self.mirror.clone(), status).await
+    }
+
+    /// Reports a failure and waits, or returns it if it is permanent.
+    async fn pause_after(&self, error: Error) -> Result<(), Error> {
+        match &error {
+            Error::Stopped(_) => return Err(error),
+            Error::Cluster(cause) if self.reports.is_none() && cause.retry() == Retry::Never => return Err(error),
+            _ => self.set_problem(error.to_string()),
+        }
+        sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+
+    fn set_problem(&self, problem: String) {
+        if *self.problem.borrow() != problem {
+            (self.options.on_notice)(if problem.is_empty() { "the mirror has resumed" } else { &problem });
+            self.problem.send_replace(problem);
+        }
+    }
+}
+
+/// Reports that the process runs, also during a long round. The rounds notice any failure.
+async fn report(mirror: MirrorHandle, mut problems: watch::Receiver<String>) {
+    while !matches!(timeout(REPORT_INTERVAL, problems.changed()).await, Ok(Err(_))) {
+        let problem = problems.borrow_and_update().clone();
+        let _ = mirror.change(Change::Report(MirrorReport { problem, ..MirrorReport::default() })).await;
+    }
+}

@@ -1,0 +1,233 @@
+//! Promotes a standby. Each step can be repeated, and nothing is delivered or published until the last.
+
+use weft_proto::v1::change_mirror_request::Change;
+use weft_proto::v1::{
+    self, CutSchedule, MirrorBounds, MirrorPartitionRequest, MirrorPhase, MirrorPromotion, MirroredHistory,
+    MirroredSchedule, RestoreChunk,
+};
+use weft_sdk::Client;
+
+use super::checkpoint::TopicCheckpoint;
+use super::{Checkpoint, MirrorHandle, Standby, checkpoint_log, definitions};
+use crate::concurrent::try_all;
+use crate::cursors::Numbering;
+use crate::restore::chunks::Chunker;
+use crate::restore::definitions::{cluster, groups, handlers, message};
+use crate::restore::kafka_groups;
+use crate::restore::plan::{Method, TopicRestore};
+use crate::restore::positions::Positions;
+use crate::{Error, RestoreReport, object};
+
+/// The number of attempts of a promotion, which outlast a failover in the standby.
+const ATTEMPTS_MAX: usize = 3;
+
+/// The options of [`promote`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PromoteOptions {
+    /// Keeps the events that were copied after the last cut. Groups then repeat the work that produced some of them.
+    pub keep_later_events: bool,
+    /// Finishes even if the standby rejects some definitions.
+    pub force: bool,
+}
+
+/// The result of a promotion.
+#[derive(Clone, Debug)]
+pub struct PromoteReport {
+    /// The kind of the promotion, which its first attempt has determined.
+    pub promotion: MirrorPromotion,
+    /// The time of the last cut, as Unix time in milliseconds. `None` if there was none.
+    pub cut_ms: Option<i64>,
+    /// Differences from the source at that cut.
+    pub warnings: Vec<String>,
+}
+
+/// Makes a mirror's topics writable without its source, or completes an interrupted promotion.
+///
+/// # Errors
+/// The mirror has no checkpoint, or the standby fails or rejects a definition. The topics then stay read-only.
+pub async fn promote(target: &Client, name: &str, options: PromoteOptions) -> Result<PromoteReport, Error> {
+    let promotion = if options.keep_later_events { MirrorPromotion::AllEvents } else { MirrorPromotion::LastCut };
+    Box::pin(complete(&MirrorHandle::new(target, name), promotion, options.force)).await
+}
+
+pub(super) async fn complete(
+    mirror: &MirrorHandle,
+    promotion: MirrorPromotion,
+    force: bool,
+) -> Result<PromoteReport, Error> {
+    let status = mirror.change(Change::Promote(promotion.into())).await?.mirror.unwrap_or_default();
+    let promotion = status.promotion();
+    let cut_ms = status.checkpoint.map(|_| status.cut_ms);
+    if status.phase() == MirrorPhase::Promoted {
+        return Ok(PromoteReport { promotion, cut_ms, warnings: Vec::new() });
+    }
+
+    let mut attempts = 0;
+    let restored = loop {
+        attempts += 1;
+        let standby = Standby::new(mirror.clone(), status.clone());
+        let cause = match Box::pin(restore(&standby, status.checkpoint, promotion)).await {
+            Ok(restored) if restored.refused.is_empty() || force && attempts == ATTEMPTS_MAX => break restored,
+            Ok(restored) => format!("{} (--force omits these)", restored.refused.join("; ")),
+            Err(error) => error.to_string(),
+        };
+        if attempts == ATTEMPTS_MAX {
+            return Err(Error::Refused(format!(
+                "the promotion is incomplete: {cause}; fix that, and run `weft mirror promote`"
+            )));
+        }
+    };
+    mirror.change(Change::Finish(true)).await?;
+    Ok(PromoteReport { promotion, cut_ms, warnings: [restored.warnings, restored.refused].concat() })
+}
+
+async fn restore(
+    standby: &Standby,
+    position: Option<v1::MirrorCheckpoint>,
+    promotion: MirrorPromotion,
+) -> Result<RestoreReport, Error> {
+    let client = standby.client();
+    let mut checkpoint = Checkpoint::load(standby, position).await?;
+    let mut report = RestoreReport::default();
+    let topics = standby.topics().await?;
+    let mut missing = std::mem::take(&mut checkpoint.topics);
+    for v1::Topic { id, namespace, name, .. } in &topics {
+        match missing.remove(id) {
+            Some(saved) => drop(checkpoint.topics.insert(*id, saved)),
+            None => report
+                .warnings
+                .push(format!("topic {namespace}/{name} is not part of the last cut, so it has no groups")),
+        }
+    }
+    report
+        .warnings
+        .extend(missing.values().map(|it| format!("topic {} was deleted on the standby", it.saved.full_name())));
+
+    try_all(topics.iter().map(|topic| settle(standby, topic, checkpoint.topics.get(&topic.id), promotion))).await?;
+    report.refused = definitions::apply(client, &checkpoint, &Checkpoint::default()).await?;
+
+    let targets: Vec<TopicRestore> = checkpoint.topics.values().map(|topic| target(client, topic)).collect();
+    let positions: Vec<Vec<Positions>> = checkpoint.topics.values().map(positions).collect::<Result<_, _>>()?;
+    report.refused.extend(groups(&targets, &positions).await?.into_iter().flatten());
+    let kafka = targets.iter().zip(&positions).map(|(target, positions)| restore_kafka_groups(target, positions));
+    report.refused.extend(try_all(kafka).await?.into_iter().flatten());
+    let timers = checkpoint.topics.iter().map(|(id, topic)| restore_timers(standby, *id, topic));
+    report.refused.extend(try_all(timers).await?.into_iter().flatten());
+    report.refused.extend(handlers(&targets).await?);
+    if let Some(saved) = &checkpoint.cluster {
+        report.refused.extend(cluster(client, saved).await?);
+    }
+    Ok(report)
+}
+
+/// Decides which events a topic keeps. Unless the switch is planned, clients may hold later offsets, so a new history begins.
+async fn settle(
+    standby: &Standby,
+    topic: &v1::Topic,
+    saved: Option<&TopicCheckpoint>,
+    promotion: MirrorPromotion,
+) -> Result<(), Error> {
+    let stored = try_all((0..topic.partitions).map(|partition| standby.progress(topic.id, partition))).await?;
+    let mut kept = Vec::new();
+    for (index, stored) in stored.iter().enumerate() {
+        let visible_below = stored.mirrored.unwrap_or_default().visible_below;
+        kept.push(match saved.and_then(|saved| saved.partitions.get(index)) {
+            _ if promotion == MirrorPromotion::AllEvents => {
+                MirrorBounds { end_offset: stored.end_offset, ..MirrorBounds::default() }
+            }
+            Some(saved) => message(&saved.bounds)?,
+            None => MirrorBounds { end_offset: visible_below, ..MirrorBounds::default() },
+        });
+    }
+
+    if promotion != MirrorPromotion::Planned {
+        let history = MirroredHistory {
+            topic: topic.id,
+            ends: kept.iter().map(|bounds| bounds.end_offset).collect(),
+            end_max: stored.iter().map(|stored| stored.end_offset).max().unwrap_or(0),
+        };
+        let floor = standby.mirror.change(Change::BeginHistory(history)).await?.offset_floor;
+        kept.iter_mut().for_each(|bounds| bounds.offset_floor = Some(floor));
+    }
+    try_all(kept.into_iter().zip(0..).map(|(bounds, partition)| standby.reveal(topic.id, partition, bounds, true)))
+        .await
+        .map(drop)
+}
+
+fn target(client: &Client, topic: &TopicCheckpoint) -> TopicRestore {
+    TopicRestore {
+        client: client.in_namespace(&topic.saved.namespace),
+        name: topic.saved.name.clone(),
+        source: topic.saved.clone(),
+        directory: String::new(),
+        settings: v1::Topic::default(),
+        source_id: 0,
+        method: Method::Exact,
+    }
+}
+
+fn positions(topic: &TopicCheckpoint) -> Result<Vec<Positions>, Error> {
+    let mut positions = Vec::new();
+    for partition in &topic.partitions {
+        let bounds: MirrorBounds = message(&partition.bounds)?;
+        let mut redeliveries = partition.redeliveries.clone();
+        redeliveries.values_mut().for_each(|offsets| offsets.retain(|offset| *offset >= bounds.start_offset));
+        positions.push(Positions { numbering: Numbering::Kept { end: bounds.end_offset }, redeliveries });
+    }
+    Ok(positions)
+}
+
+async fn restore_kafka_groups(target: &TopicRestore, positions: &[Positions]) -> Result<Vec<String>, Error> {
+    let mut report = RestoreReport::default();
+    kafka_groups::restore(target, positions, false, &mut report).await;
+    Ok(report.refused)
+}
+
+/// Restores a topic's delayed events and schedules, and returns the rejections.
+async fn restore_timers(standby: &Standby, id: u32, topic: &TopicCheckpoint) -> Result<Vec<String>, Error> {
+    let mut outcomes = Vec::new();
+    for (saved, partition) in topic.partitions.iter().zip(0..) {
+        outcomes.push(restore_delayed(standby, id, partition, &saved.delayed).await);
+    }
+    for schedule in &topic.saved.schedules {
+        let schedule: v1::Schedule = message(schedule)?;
+        let progress = topic.schedules.get(&schedule.name).map(message).transpose()?;
+        outcomes.push(restore_schedule(standby, id, schedule, progress).await);
+    }
+
+    let errors = outcomes.into_iter().filter_map(Result::err);
+    Ok(errors.map(|error| format!("timers of topic {}: {error}", topic.saved.full_name())).collect())
+}
+
+async fn restore_delayed(
+    standby: &Standby,
+    topic: u32,
+    partition: u32,
+    parts: &[checkpoint_log::Extent],
+) -> Result<(), Error> {
+    for part in parts {
+        let batches = object::batches(checkpoint_log::get(standby, *part).await?).map_err(Error::Damaged)?;
+        let mut chunker = Chunker::default();
+        let full: Vec<_> = batches.iter().filter_map(|batch| chunker.push(batch)).collect();
+        for delayed in full.into_iter().chain(chunker.take()) {
+            let chunk = Some(RestoreChunk { delayed, ..RestoreChunk::default() });
+            standby.send(MirrorPartitionRequest { topic, partition, chunk, ..Default::default() }).await?;
+        }
+    }
+    Ok(())
+}
+
+/// `progress` is absent if the schedule was created after the cut.
+async fn restore_schedule(
+    standby: &Standby,
+    topic: u32,
+    schedule: v1::Schedule,
+    progress: Option<CutSchedule>,
+) -> Result<(), Error> {
+    let since_ms = progress.as_ref().map_or(schedule.created_ms, |progress| progress.since_ms);
+    standby.mirror.change(Change::PutSchedule(MirroredSchedule { topic, schedule: Some(schedule), since_ms })).await?;
+    if let Some(CutSchedule { partition, ticks, .. }) = progress {
+        standby.send(MirrorPartitionRequest { topic, partition, ticks, ..Default::default() }).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! `weft mirror`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::{TargetFlags, TlsFlags, TokenFlags, parse_server};
+
+#[derive(Debug, Subcommand)]
+pub enum Mirror {
+    /// Copy a source continuously into the standby, which --server selects.
+    ///
+    /// The copied topics keep their offsets, and are read-only until a switch or a promotion. All progress is in the
+    /// standby, so the command resumes after a restart on any machine.
+    #[command(after_help = "Examples:
+  weft mirror run --server standby:7400 --from primary:7400
+  weft mirror run --context standby --from-context primary")]
+    Run {
+        #[command(flatten)]
+        source: MirrorSourceArgs,
+        /// Minimum time between two consistent cuts.
+        #[arg(long, value_name = "TIME", default_value = "2s", value_parser = humantime::parse_duration)]
+        interval: Duration,
+    },
+    /// Show the state and lag of the mirrors into a cluster.
+    Status {
+        /// Exit with status 1 if there is no mirror, or if one is stopped, failing or still making its first copy.
+        #[arg(long)]
+        check: bool,
+    },
+    /// Switch to the standby without loss: stop writes at the source, copy the rest, and promote.
+    ///
+    /// The source stays read-only. If the switch fails or is interrupted with Ctrl-C, it is cancelled.
+    #[command(after_help = "Examples:
+  weft mirror switch --server standby:7400 --from primary:7400")]
+    Switch {
+        #[command(flatten)]
+        source: MirrorSourceArgs,
+        /// Maximum time to wait for the acks of consumer groups, and then for the commits of Kafka clients.
+        #[arg(long, value_name = "TIME", default_value = "10s", value_parser = humantime::parse_duration)]
+        drain: Duration,
+    },
+    /// Cancel an unfinished switch, and make the source writable again.
+    Cancel {
+        #[command(flatten)]
+        source: MirrorSourceArgs,
+        /// Do not contact the standby. If it has been promoted, both clusters then accept writes.
+        #[arg(long)]
+        source_only: bool,
+    },
+    /// Make the standby writable after the loss of its source.
+    ///
+    /// The standby returns to the last consistent cut, and later events are lost. This does not stop the source.
+    Promote {
+        /// Name of the mirror.
+        #[arg(long, value_name = "NAME", default_value = "default")]
+        name: String,
+        /// Keep the events that were copied after the cut. Outputs can then be repeated, and transactions incomplete.
+        #[arg(long)]
+        keep_later_events: bool,
+        /// Finish even if some groups or other definitions cannot be restored.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Delete a mirror from the standby. Promoted topics are kept.
+    Delete {
+        /// Name of the mirror.
+        #[arg(long, value_name = "NAME", default_value = "default")]
+        name: String,
+        /// Also delete the mirror's read-only topics, with their events.
+        #[arg(long)]
+        with_topics: bool,
+    },
+}
+
+/// A mirror and its source. The global connection flags select the standby.
+#[derive(Debug, Args)]
+pub struct MirrorSourceArgs {
+    /// Name of the mirror.
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    pub name: String,
+    /// Nodes of the source, as comma-separated host:port or https://host:port.
+    #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = parse_server)]
+    pub from: Vec<String>,
+    /// Named context with the source's servers and credentials.
+    #[arg(long, value_name = "NAME")]
+    pub from_context: Option<String>,
+    /// Token of an administrator of the source. Prefer --from-token-file or the environment variable.
+    #[arg(long, value_name = "TOKEN", env = "WEFT_FROM_TOKEN", hide_env_values = true)]
+    pub from_token: Option<String>,
+    /// File that contains the token for the source.
+    #[arg(long, value_name = "FILE")]
+    pub from_token_file: Option<PathBuf>,
+    /// Connect to the source with TLS, and trust the CA certificates in this PEM file.
+    #[arg(long, value_name = "FILE")]
+    pub from_tls_ca: Option<PathBuf>,
+    /// Client certificate (PEM) for the source.
+    #[arg(long, value_name = "FILE", requires = "from_tls_key")]
+    pub from_tls_cert: Option<PathBuf>,
+    /// Private key (PEM) of the client certificate for the source.
+    #[arg(long, value_name = "FILE", requires = "from_tls_cert")]
+    pub from_tls_key: Option<PathBuf>,
+    /// Do not copy this topic. Write NAMESPACE/TOPIC for another namespace of a Weft source. Repeatable.
+    #[arg(long = "exclude-topic", value_name = "TOPIC")]
+    pub excluded_topics: Vec<String>,
+}
+
+impl MirrorSourceArgs {
+    /// Returns the source's connection settings. They never include the standby's credentials.
+    pub fn flags(&self) -> TargetFlags {
+        TargetFlags {
+            server: self.from.clone(),
+            tls: TlsFlags {
+                node_ca: self.from_tls_ca.clone(),
+                node_cert: self.from_tls_cert.clone(),
+                node_key: self.from_tls_key.clone(),
+            },
+            token: TokenFlags { token: self.from_token.clone(), file: self.from_token_file.clone() },
+            namespace: None,
+        }
+    }
+}

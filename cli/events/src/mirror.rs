@@ -1,0 +1,169 @@
+//! `weft mirror`: runs `weft_backup::mirror` and prints its results.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use weft_backup::mirror::{self, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, WeftSource};
+use weft_cli_base::args::{Mirror as Command, MirrorSourceArgs};
+use weft_cli_base::context;
+use weft_cli_base::failure::Failure;
+use weft_cli_base::output::{Output, duration, format_time};
+use weft_cli_base::server::Target;
+use weft_cli_base::signals::ShutdownSignals;
+use weft_proto::v1::{MirrorPhase, MirrorPromotion, MirrorStatus};
+
+/// The timeout of most requests, including retries.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a command does with a source.
+#[derive(Clone, Copy)]
+enum SourceAction {
+    Run { interval: Duration },
+    Switch { drain: Duration },
+    Cancel { source_only: bool },
+}
+
+pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    match command {
+        Command::Run { source, interval } => with_source(SourceAction::Run { interval }, source, target, output).await,
+        Command::Switch { source, drain } => with_source(SourceAction::Switch { drain }, source, target, output).await,
+        Command::Cancel { source, source_only } => {
+            with_source(SourceAction::Cancel { source_only }, source, target, output).await
+        }
+        Command::Status { check } => status(&target.connect().await?.cluster().status().await?.mirrors, check, output),
+        Command::Promote { name, keep_later_events, force } => {
+            let options = PromoteOptions { keep_later_events, force };
+            promoted(&name, &mirror::promote(&target.connect().await?, &name, options).await?, output)
+        }
+        Command::Delete { name, with_topics } => {
+            mirror::delete(&target.connect().await?, &name, with_topics).await?;
+            output.print_result(&json!({"deleted": name}), format_args!("deleted mirror {name}"))
+        }
+    }
+}
+
+async fn with_source(
+    action: SourceAction,
+    args: MirrorSourceArgs,
+    target: &Target,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let is_json = output.json;
+    let on_notice = Arc::new(move |notice: &str| match is_json {
+        true => eprintln!("{}", json!({"notice": notice})),
+        false => eprintln!("weft: {notice}"),
+    });
+    let options = MirrorOptions { name: args.name.clone(), on_notice, ..MirrorOptions::default() };
+
+    if args.from.is_empty() && args.from_context.is_none() {
+        return Err(Failure::invalid("the source is missing; pass --from or --from-context"));
+    }
+    let client = Target::new(context::complete(args.flags(), args.from_context.as_deref())?).lazy_client(TIMEOUT)?;
+    let source = WeftSource::new(client, &args.excluded_topics, options.on_notice.clone());
+    Box::pin(perform(action, source, options, target, output)).await
+}
+
+async fn perform(
+    action: SourceAction,
+    mut source: impl MirrorSource,
+    options: MirrorOptions,
+    target: &Target,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    match action {
+        SourceAction::Run { interval } => {
+            let options = MirrorOptions { interval, ..options };
+            until_signals(&options, mirror::run(&target.lazy_client(TIMEOUT)?, &mut source, &options)).await
+        }
+        SourceAction::Switch { drain } => {
+            let options = MirrorOptions { drain, ..options };
+            let report =
+                until_signals(&options, mirror::switch(&target.connect().await?, &mut source, &options)).await?;
+            promoted(&options.name, &report, output)
+        }
+        SourceAction::Cancel { source_only } => {
+            match source_only {
+                true => source.resume_writes().await?,
+                false => mirror::cancel(&target.connect().await?, &mut source, &options).await?,
+            }
+            output.print_result(
+                &json!({"cancelled": options.name}),
+                "the switch is cancelled, and the source accepts writes",
+            )
+        }
+    }
+}
+
+/// Asks `work` to stop at the first signal, and drops it at the second.
+async fn until_signals<T>(
+    options: &MirrorOptions,
+    work: impl Future<Output = Result<T, weft_backup::Error>>,
+) -> Result<T, Failure> {
+    let mut signals = ShutdownSignals::for_node()?;
+    let interrupted = async {
+        signals.next().await;
+        options.stop.cancel();
+        signals.next().await;
+    };
+    tokio::select! {
+        outcome = work => Ok(outcome?),
+        () = interrupted => Err(Failure::failed("interrupted; see `weft mirror status`")),
+    }
+}
+
+fn promoted(name: &str, report: &PromoteReport, output: &mut Output) -> Result<(), Failure> {
+    let cut =
+        report.cut_ms.map_or_else(|| "without a cut".to_owned(), |ms| format!("at the cut of {}", format_time(ms)));
+    let (kind, result) = match report.promotion {
+        MirrorPromotion::Planned => ("planned", "without loss".to_owned()),
+        MirrorPromotion::AllEvents => ("all_events", format!("{cut}, with all copied events")),
+        MirrorPromotion::LastCut | MirrorPromotion::Unspecified => ("last_cut", cut),
+    };
+    let mut lines: Vec<String> = report.warnings.iter().map(|warning| format!("warning: {warning}")).collect();
+    lines.push(format!("promoted mirror {name} {result}; connect applications to this cluster"));
+    let object = json!({"promoted": name, "promotion": kind, "cut_ms": report.cut_ms, "warnings": report.warnings});
+    output.print_result_lines(&object, &lines)
+}
+
+fn status(mirrors: &[MirrorStatus], check: bool, output: &mut Output) -> Result<(), Failure> {
+    if output.json {
+        output.line(json!({"mirrors": Value::from_iter(mirrors.iter().map(object))}))?;
+    } else {
+        output.table(
+            &["name", "source", "phase", "running", "lag", "last cut", "problem"],
+            mirrors.iter().map(row).collect(),
+        )?;
+    }
+    let is_healthy = |it: &MirrorStatus| {
+        it.phase() == MirrorPhase::Promoted || it.running && it.problem.is_empty() && it.checkpoint.is_some()
+    };
+    if check && (mirrors.is_empty() || !mirrors.iter().all(is_healthy)) {
+        output.flush()?;
+        return Err(Failure::failed("a mirror is missing, stopped, failing or still making its first copy"));
+    }
+    Ok(())
+}
+
+fn row(mirror: &MirrorStatus) -> Vec<String> {
+    vec![
+        mirror.name.clone(),
+        mirror.source.clone(),
+        phase(mirror),
+        if mirror.running { "yes" } else { "no" }.to_owned(),
+        duration(mirror.lag_ms / 1_000 * 1_000),
+        mirror.checkpoint.map_or_else(|| "none yet".to_owned(), |_| format_time(mirror.cut_ms)),
+        mirror.problem.clone(),
+    ]
+}
+
+fn object(mirror: &MirrorStatus) -> Value {
+    json!({
+        "name": mirror.name, "source": mirror.source, "phase": phase(mirror), "running": mirror.running,
+        "lag_ms": mirror.lag_ms, "cut_ms": mirror.checkpoint.map(|_| mirror.cut_ms), "problem": mirror.problem,
+    })
+}
+
+fn phase(mirror: &MirrorStatus) -> String {
+    mirror.phase().as_str_name().trim_start_matches("MIRROR_PHASE_").to_lowercase()
+}
