@@ -67,6 +67,8 @@ impl MirrorSource for WeftSource {
     }
 
     async fn copy(&mut self, standby: &Standby) -> Result<Checkpoint, Error> {
+        // This request has a short timeout, so an unreachable source is reported soon.
+        self.client.cluster().status().await?;
         if let Some(definitions) = self.definitions.take() {
             return Box::pin(self.copy_cut(standby, Some(definitions))).await;
         }

@@ -202,6 +202,9 @@ fn topic_json(topic: &Topic) -> Value {
     if topic.partitioner() == Partitioner::Murmur2 {
         json["partitioner"] = "murmur2".into();
     }
+    if !topic.mirror.is_empty() {
+        json["mirror"] = json!(topic.mirror);
+    }
     if !topic.earlier_partitions.is_empty() {
         json["earlier_partitions"] = json!(topic.earlier_partitions);
     }

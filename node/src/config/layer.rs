@@ -9,8 +9,16 @@ use super::deprecated::DEPRECATED_KEYS;
 use super::{suggest, value};
 
 /// Environment variables that start with `WEFT_` but belong to the CLI, not to the node's configuration.
-pub const OTHER_VARIABLES: [&str; 7] =
-    ["WEFT_SERVER", "WEFT_CONFIG", "WEFT_TLS_CA", "WEFT_TLS_CERT", "WEFT_TLS_KEY", "WEFT_TOKEN", "WEFT_TOKEN_FILE"];
+pub const OTHER_VARIABLES: [&str; 8] = [
+    "WEFT_SERVER",
+    "WEFT_CONFIG",
+    "WEFT_TLS_CA",
+    "WEFT_TLS_CERT",
+    "WEFT_TLS_KEY",
+    "WEFT_TOKEN",
+    "WEFT_TOKEN_FILE",
+    "WEFT_FROM_TOKEN",
+];
 
 pub(super) struct Layer {
     /// The file's path, or the name of the variable or flag.

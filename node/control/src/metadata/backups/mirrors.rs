@@ -32,7 +32,8 @@ impl BackupAdmin {
                 // This protects the audit topic.
                 self.store.check(caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))?;
                 names::check_topic_sizes(topic.partitions, topic.event_bytes_max.max(topic.event_bytes_peak))
-                    .and_then(|()| retention::check(&topic.retention.unwrap_or_default()))
+                    .map_err(|message| error(ErrorCode::InvalidArgument, message))?;
+                retention::check(&topic.retention.unwrap_or_default())
                     .map_err(|message| error(ErrorCode::InvalidArgument, message))?;
             }
 
