@@ -133,6 +133,17 @@ backup:
   extraVolumes: []
   extraVolumeMounts: []
 
+# Makes this cluster a standby; see docs/operations/mirrors.md.
+mirror:
+  # Flags of `weft mirror run`, such as ["--from=https://primary.example:7400"]. If empty, no mirror runs.
+  args: []
+  # Sources of environment variables, such as a Secret with WEFT_FROM_TOKEN.
+  envFrom: []
+  memoryLimit: 512Mi
+  # Additional volumes and mounts, such as the source's CA.
+  extraVolumes: []
+  extraVolumeMounts: []
+
 # The persistent volume of each node.
 storage:
   size: 20Gi

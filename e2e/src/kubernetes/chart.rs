@@ -180,6 +180,10 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
             json!({"access": {"enforce": true}, "backup": {"to": "s3://copies/weft", "secretName": "store"}}),
             vec!["kind: CronJob", "s3://copies/weft", "secretRef: {name: store}", "weft.dev/backup-of: weft"],
         ),
+        (
+            json!({"access": {"enforce": true}, "mirror": {"args": ["--from=primary:7400"], "envFrom": [{"secretRef": {"name": "primary"}}]}}),
+            vec!["name: weft-mirror", "- run\n            - --from=primary:7400", "name: primary"],
+        ),
         (json!({"config": {"kubernetes": {"services": true}}}), vec!["kind: ClusterRoleBinding", "[services]"]),
         (
             json!({}),

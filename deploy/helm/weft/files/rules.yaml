@@ -30,6 +30,21 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "{{ $value }} replicas are not in sync with their leaders. Run `weft cluster status`."}
+      - alert: WeftMirrorStopped
+        expr: max(weft_cluster_mirrors_stopped{job="weft"}) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "A mirror is not running, so this standby falls behind. Run `weft mirror status`."}
+      - alert: WeftMirrorLagging
+        expr: max(weft_cluster_mirror_lag_seconds{job="weft"}) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A promotion of this standby would lose the last {{ $value }} seconds. Run `weft mirror status`."}
+      - alert: WeftReadOnly
+        expr: max(weft_cluster_read_only{job="weft"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A switch has made this cluster read-only. If it was interrupted, repeat it or run `weft mirror cancel`."}
       - alert: WeftNodeNotReady
         expr: weft_node_ready{job="weft"} == 0
         for: 15m
