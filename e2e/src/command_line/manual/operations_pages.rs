@@ -88,6 +88,16 @@ pub(super) const PAGES: &[Page] = &[
         ..PLAIN
     },
     Page {
+        name: "operations/mirrors",
+        skipped: &[("--context", "needs two clusters; covered by `e2e mirror`")],
+        ..PLAIN
+    },
+    Page {
+        name: "operations/disaster-recovery",
+        skipped: &[("--context", "needs two clusters; covered by `e2e mirror`")],
+        ..PLAIN
+    },
+    Page {
         name: "operations/quorum-loss",
         skipped: &[("weft recover", "needs a cluster that has lost its quorum")],
         ..PLAIN
