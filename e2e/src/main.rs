@@ -111,6 +111,8 @@ enum Check {
     BackupRoundTrip(backup::round_trip::Args),
     /// Backups to an S3 store whose responses stall, through proxies, and under unusual prefixes.
     BackupS3,
+    /// A pipeline keeps its total across a restore, a planned switch and a promotion. A standby follows access rules.
+    Mirror(harness::Args<backup::mirror::Break>),
     /// The programs in `examples`: Thrift programs in three languages, and the guarantees that they rely on.
     #[command(visible_alias = "examples")]
     Stories(examples::Args),
@@ -182,6 +184,7 @@ async fn main() -> ExitCode {
         Check::Access(args) => access::run(args).await.print(),
         Check::Backup(args) => backup::run(args).await.print(),
         Check::BackupRoundTrip(args) => backup::round_trip::run(args).await.print(),
+        Check::Mirror(args) => Box::pin(backup::mirror::run(args)).await.print(),
         Check::BackupS3 => backup::s3::run().await.print(),
         Check::Stories(args) => examples::run(args).print(),
         Check::Console(args) => console::run(args).await.print(),

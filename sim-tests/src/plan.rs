@@ -36,6 +36,8 @@ pub struct Plan {
     /// The last `guests` nodes run on the host of the preceding node and start with it, because turmoil's work grows
     /// with the cube of its hosts. Faults must not target them.
     pub guests: usize,
+    /// The last `standby_nodes` nodes form a second cluster, with half as many shards.
+    pub standby_nodes: usize,
     /// Shards of the cluster.
     pub shards: u32,
     /// Partitions of the workload's topic.
@@ -249,6 +251,7 @@ impl Plan {
             late: 0,
             edges: 0,
             guests: 0,
+            standby_nodes: 0,
             shards: [4, 8][rng.random_range(0..2)],
             partitions: rng.random_range(2..=6),
             faults: Vec::new(),
@@ -316,6 +319,7 @@ impl Plan {
             late: 0,
             edges: 0,
             guests: 0,
+            standby_nodes: 0,
             shards: 4,
             partitions: 3,
             faults: Vec::new(),

@@ -3,6 +3,7 @@
 
 mod access;
 mod dataset;
+pub(crate) mod mirror;
 mod moto;
 pub(crate) mod round_trip;
 pub(crate) mod s3;

@@ -33,6 +33,7 @@ mod key_expiry;
 mod key_value;
 mod lagging;
 mod loops;
+mod mirrors;
 mod mixed;
 mod observers;
 mod old_disks;

@@ -206,7 +206,7 @@ pub(super) const AREAS: &[Area] = &[
     // Clients.
     Area { paths: &["agent", "proto/tunnel", "cli/node/src/agent"], scenarios: "agents", checks: &["agents"], ..NONE },
     Area { paths: &["cli", "node/declarative"], checks: &["command-line"], ..NONE },
-    Area { paths: &["backup"], scenarios: "backups", checks: &["backup", ROUND_TRIP, "backup-s3"], ..NONE },
+    Area { paths: &["backup"], scenarios: "backups mirrors", checks: &["backup", ROUND_TRIP, "backup-s3"], ..NONE },
     Area {
         paths: &["sdk/rust", "sdk/rust-transport"],
         scenarios: "groups slot_watch",

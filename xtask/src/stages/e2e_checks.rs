@@ -40,7 +40,9 @@ impl Check {
 pub(super) fn load_of(args: &str) -> Option<Load> {
     let exact = CHECKS.iter().find(|check| check.args == args);
     exact
-        .or_else(|| CHECKS.iter().chain([&LIMITS, &PIPELINE]).find(|check| subcommand(check.args) == subcommand(args)))
+        .or_else(|| {
+            CHECKS.iter().chain([&LIMITS, &PIPELINE, &MIRROR]).find(|check| subcommand(check.args) == subcommand(args))
+        })
         .map(|check| check.load)
 }
 
@@ -221,6 +223,11 @@ pub(super) const KAFKA_APPLICATIONS: [Check; 9] = [
 /// Exactly-once processing with acks that publish.
 pub(super) const PIPELINE: Check = Check::new("pipeline", Heavy, &[("separate", "the ledger's total is ")])
     .covering(&["cluster/events", "node/broker", "node/shard"]);
+
+/// Switches to a standby cluster.
+pub(super) const MIRROR: Check = Check::new("mirror", Heavy, &[("unplanned", "acknowledged orders are lost")])
+    .in_module("backup")
+    .covering(&["backup", "cluster/events", "node/shard"]);
 
 /// The comparison with Apache Kafka.
 pub(super) const KAFKA_DIFFERENTIAL: Check =

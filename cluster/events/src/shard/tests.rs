@@ -19,6 +19,7 @@ use super::*;
 mod cuts;
 mod delayed_ids;
 mod gaps;
+mod mirror;
 mod outputs;
 mod producer_expiry;
 mod producers;

@@ -8,6 +8,7 @@ mod grow;
 mod handlers;
 mod history;
 mod kafka;
+mod mirrors;
 mod placement;
 mod release_1;
 mod schedules;

@@ -52,6 +52,9 @@ pub(crate) struct Args {
     /// Build and back up the state with this `weft` of release 2, and compare only what its backups contain.
     #[arg(long, value_name = "PATH")]
     source: Option<PathBuf>,
+    /// Also switch to a mirror of the state, and compare that cluster too.
+    #[arg(long, conflicts_with = "source")]
+    mirror: bool,
 }
 
 /// Runs the check.
@@ -168,7 +171,7 @@ async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
 
     let source_program = args.source.clone().map_or_else(binary, Ok)?;
     let mut expected = None;
-    let back_up = async |cluster: &mut Cluster, _: &mut Report| {
+    let back_up = async |cluster: &mut Cluster, report: &mut Report| {
         let site = Site::of(cluster, &source_program).await?;
         let ticking = definitions::start_ticking(&site).await?;
         Box::pin(topics::create(&site, &mut dice, directory.path())).await?;
@@ -176,7 +179,11 @@ async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
         if scope == Scope::All {
             kafka_groups::create(&site, &mut dice).await?;
         }
-        expected = Some(Box::pin(back_up(&site, location, scope)).await?);
+        let facts = expected.insert(Box::pin(back_up(&site, location, scope)).await?);
+        if args.mirror {
+            let switch = async |standby: &mut Cluster, _: &mut Report| Box::pin(switch_to(standby, &site, facts)).await;
+            harness::run_on(Cluster::start_with(nodes, VARIABLES).await?, args.frame.keep, report, switch).await;
+        }
         Ok(())
     };
     harness::run_on(Cluster::start_other(nodes, VARIABLES, &source_program).await?, args.frame.keep, report, back_up)
@@ -210,6 +217,13 @@ async fn round_trip(seed: u64, args: &Args, report: &mut Report) -> Result<()> {
     };
     harness::run_on(Cluster::start_with(nodes, VARIABLES).await?, args.frame.keep, report, restore).await;
     Ok(())
+}
+
+async fn switch_to(standby: &Cluster, source: &Site, expected: &Facts) -> Result<()> {
+    let site = Site::of(standby, &binary()?).await?;
+    site.json(&["mirror", "switch", "--from", &source.servers])?;
+    compare(expected, &observe::facts(&site, Scope::All).await?).context("after the switch")?;
+    Box::pin(check_deliveries(&site, Scope::All)).await
 }
 
 /// Creates a backup, and returns what clients observed both before and after it.

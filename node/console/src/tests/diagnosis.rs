@@ -11,6 +11,7 @@ async fn degraded_services_and_groups_are_shown_with_their_causes() {
         ("", "href=\"/console/services/shop.Cart\">shop.Cart</a>"),
         ("", "No consumers are connected, and the lag has grown to"),
         ("", "The calls of weft-3 are missing"),
+        ("", "<span class=\"state bad\">not running</span></td><td class=\"n\">95"),
         ("", "Error rate, last 60 minutes: peak 43%"),
         ("/services", "<span class=\"state bad\">many errors</span>"),
         (

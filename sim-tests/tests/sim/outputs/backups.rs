@@ -16,14 +16,14 @@ use crate::backups::{back_up_for, restore};
 use crate::dead_letters::{connect, eventually};
 use crate::scenarios::{ms, run_scenario, seeds};
 
-const TOPICS: [&str; 3] = ["orders", "invoices", "ledger"];
-const GROUP: &str = "stage";
+pub(crate) const TOPICS: [&str; 3] = ["orders", "invoices", "ledger"];
+pub(crate) const GROUP: &str = "stage";
 
 /// The inputs that have fewer or more results than acks, over all backups.
 #[derive(Debug, Default, PartialEq)]
-struct Violations {
-    lost: Vec<String>,
-    repeated: Vec<String>,
+pub(crate) struct Violations {
+    pub(crate) lost: Vec<String>,
+    pub(crate) repeated: Vec<String>,
 }
 
 /// Dead-letters some events, and delays the outputs of others so briefly that they become due during a backup.
@@ -51,8 +51,8 @@ async fn consume(client: Client, stage: usize) {
     }
 }
 
-async fn run(shared: WorkloadContext) -> turmoil::Result<Violations> {
-    let client = connect(&shared).await;
+/// Starts two stages, and a producer that publishes for 16 seconds.
+pub(crate) async fn start_pipeline(shared: &WorkloadContext, client: &Client) -> turmoil::Result<JoinSet<()>> {
     for topic in TOPICS {
         client.topics().create(topic, 2).await?;
     }
@@ -70,7 +70,12 @@ async fn run(shared: WorkloadContext) -> turmoil::Result<Violations> {
             sleep(ms(20)).await;
         }
     });
+    Ok(workers)
+}
 
+async fn run(shared: WorkloadContext) -> turmoil::Result<Violations> {
+    let client = connect(&shared).await;
+    let workers = start_pipeline(&shared, &client).await?;
     let location = BackupLocation::in_memory();
     shared.phase.send_replace(Phase::Storm);
     let backups = back_up_for(ms(11_000), &client, &location).await;
@@ -90,7 +95,7 @@ async fn run(shared: WorkloadContext) -> turmoil::Result<Violations> {
 }
 
 /// Returns the number of acked inputs.
-async fn check(client: &Client, stage: usize, violations: &mut Violations) -> turmoil::Result<usize> {
+pub(crate) async fn check(client: &Client, stage: usize, violations: &mut Violations) -> turmoil::Result<usize> {
     let (source, destination) = (TOPICS[stage], TOPICS[stage + 1]);
     let cursors = client.groups().describe(source, GROUP).await?.cursors;
     let mut surplus = BTreeMap::<_, i32>::new();

@@ -1,6 +1,6 @@
 //! Acks with outputs: pipelines under faults, and the rules that outputs must obey.
 
-mod backups;
+pub(crate) mod backups;
 mod limits;
 mod pipeline;
 mod rules;

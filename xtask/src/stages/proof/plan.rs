@@ -9,8 +9,8 @@ use crate::commands::target_directory;
 use crate::install::QUICK_PROFILE;
 use crate::stages::areas::{AreaCheck, KUBERNETES};
 use crate::stages::e2e_checks::{
-    CHECKS, Check, KAFKA_APPLICATIONS, KAFKA_DIFFERENTIAL, LIMIT_FAMILIES, LIMITS, LONG_CHECKS, LONG_FAULTS, PIPELINE,
-    UPGRADE, subcommand,
+    CHECKS, Check, KAFKA_APPLICATIONS, KAFKA_DIFFERENTIAL, LIMIT_FAMILIES, LIMITS, LONG_CHECKS, LONG_FAULTS, MIRROR,
+    PIPELINE, UPGRADE, subcommand,
 };
 use crate::stages::inputs::Inputs;
 use crate::stages::plan::{self, BUILD_BINARIES, TOOLS, xtask};
@@ -98,13 +98,14 @@ impl ProofPlan<'_> {
     }
 
     fn add_end_to_end(&mut self) {
-        for check in CHECKS.iter().chain(&KAFKA_APPLICATIONS).chain([&PIPELINE, &KAFKA_DIFFERENTIAL]) {
+        for check in CHECKS.iter().chain(&KAFKA_APPLICATIONS).chain([&PIPELINE, &MIRROR, &KAFKA_DIFFERENTIAL]) {
             let stage = plan::e2e(check.args);
             self.stages.push(self.on_distribution(stage.clone()).inputs(self.product_and_check(check)));
             self.add_faults(&stage, check);
         }
         self.stages.extend([
             self.variant("large upload", "http --upload-mib 1024"),
+            self.variant("mirror round trip", "backup-round-trip --mirror --seeds 6"),
             self.variant("backup to moto", "backup --moto"),
             self.variant("mirror maker", "kafka --only mirror-maker"),
             self.variant("franz-go tests", "kafka --only franz-go"),

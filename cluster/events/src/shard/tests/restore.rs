@@ -26,7 +26,7 @@ pub(super) fn command(chunk: RestoreChunk) -> RestoreCommand {
     RestoreCommand { topic: 1, partition: 0, chunk: Some(chunk), ..RestoreCommand::default() }
 }
 
-fn run(bench: &mut Bench, command: RestoreCommand) -> Result<RestoreOutcome, ErrorCode> {
+pub(super) fn run(bench: &mut Bench, command: RestoreCommand) -> Result<RestoreOutcome, ErrorCode> {
     let mut outcome = bench.apply(ShardEntry { restores: vec![command], ..ShardEntry::default() });
     assert_eq!(State::from_proto(bench.state.to_proto()).as_ref(), Ok(&bench.state));
     outcome.restores.remove(0).map_err(|refusal| refusal.code)

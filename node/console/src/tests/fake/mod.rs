@@ -275,6 +275,7 @@ impl Backend for FakeBackend {
             shards_owned: 64,
             topics: 2,
             healthy: self.is_empty,
+            mirrors: self.some(vec![v1::MirrorStatus { name: "default".into(), lag_ms: 95_000, ..Default::default() }]),
             problems: self.some(vec!["the disk of weft-3 is full: it accepts no events until space is freed".into()]),
             ..v1::ClusterStatus::default()
         })

@@ -1,0 +1,105 @@
+//! Disaster recovery with mirrors, between real processes.
+
+mod access;
+mod pipeline;
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use weft_e2e::cluster::Cluster;
+use weft_sdk::{Ack, Client};
+
+use super::{BackupCommand, TIMEOUT};
+use crate::harness;
+use crate::report::Report;
+
+/// Faults to inject. Each must make the check fail.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Break {
+    /// A promotion replaces the planned switch.
+    Unplanned,
+}
+
+/// Runs the check.
+pub(crate) async fn run(args: harness::Args<Break>) -> Report {
+    let mut report = harness::report("mirror", args.how);
+    let mut outcomes = vec![Box::pin(pipeline::check(args.how.is_some(), &mut report)).await.context("pipeline")];
+    if args.how.is_none() {
+        outcomes.push(Box::pin(access::check()).await.context("access"));
+        outcomes.push(Box::pin(stops_after_a_rollback()).await.context("divergence"));
+    }
+    for error in outcomes.into_iter().filter_map(Result::err) {
+        report.fail(format!("{error:#}"));
+    }
+    report
+}
+
+async fn connect(cluster: &Cluster) -> Result<Client> {
+    Ok(Client::builder().servers(cluster.addresses()).timeout(TIMEOUT).connect().await?)
+}
+
+/// Starts a `weft mirror` command that has a source.
+fn mirror(source: &Cluster, standby: &Cluster, arguments: &[&str]) -> Result<BackupCommand> {
+    let from = source.addresses().join(",");
+    BackupCommand::start(&standby.addresses(), &[&["mirror"], arguments, &["--from", &from]].concat())
+}
+
+/// Waits until a cut that follows the call has been applied, which the next checkpoint proves.
+async fn caught_up(process: &mut BackupCommand, standby: &Client) -> Result<()> {
+    for _ in 0..2 {
+        let since = Instant::now();
+        let has_newer_cut = async || {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            let elapsed = since.elapsed();
+            let mirror = standby.cluster().status().await?.mirrors.pop().unwrap_or_default();
+            Ok(mirror.checkpoint.is_some() && Duration::from_millis(mirror.lag_ms) < elapsed)
+        };
+        process.until("the mirror has caught up", has_newer_cut).await?;
+    }
+    if process.0.as_mut().context("it was started")?.try_wait()?.is_some() {
+        BackupCommand(process.0.take()).json().context("the mirror has exited")?;
+    }
+    Ok(())
+}
+
+/// The source's disk is replaced by an older copy, so it assigns an offset twice.
+async fn stops_after_a_rollback() -> Result<()> {
+    let mut source = Cluster::start(1).await?;
+    let standby = Cluster::start(1).await?;
+    let client = connect(&source).await?;
+    let publish = async || client.publish("orders", vec![weft_sdk::event("", "")], Ack::Committed).await?.remove(0);
+    client.topics().create("orders", 1).await?;
+    publish().await?;
+
+    let data = source.data_dir(0);
+    let snapshot = data.with_extension("snapshot");
+    copy_directory(&mut source, &data, &snapshot).await?;
+    publish().await?;
+    caught_up(&mut mirror(&source, &standby, &["run", "--interval", "200ms"])?, &connect(&standby).await?).await?;
+    copy_directory(&mut source, &snapshot, &data).await?;
+
+    for case in ["behind the standby", "at the same offset", "ahead"] {
+        let mut process = mirror(&source, &standby, &["run"])?;
+        process.until("the mirror stops", async || Ok(false)).await?;
+        let error = process.json().err().context("it fails")?;
+        ensure!(error.to_string().contains("has diverged"), "with the source {case}: {error}");
+        publish().await?;
+    }
+    ensure!(standby.metric(0, "weft_cluster_mirrors_stopped").await? > 0.0, "no metric shows the stopped mirror");
+    let checked = BackupCommand::start(&standby.addresses(), &["mirror", "status", "--check"])?.json();
+    ensure!(checked.is_err(), "the status does not show the stopped mirror");
+    Ok(())
+}
+
+/// Replaces `to` with a copy of `from` while the cluster's only node is down.
+async fn copy_directory(cluster: &mut Cluster, from: &Path, to: &Path) -> Result<()> {
+    cluster.terminate(0, TIMEOUT).await?;
+    if to.exists() {
+        std::fs::remove_dir_all(to)?;
+    }
+    ensure!(Command::new("cp").arg("-a").args([from, to]).status()?.success(), "cannot copy {}", from.display());
+    cluster.start_node(0)?;
+    cluster.wait_healthy(TIMEOUT).await
+}
