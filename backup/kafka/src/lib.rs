@@ -1,0 +1,30 @@
+//! Apache Kafka as the source of a mirror. [`KafkaSource`] copies committed records with their offsets and timestamps, topic
+//! settings, and the offsets of groups.
+//!
+//! The crate is a small Kafka client that only reads. It joins no group, and keeps all progress in the standby.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `connection`, `sasl`, `brokers` | Authenticated connections, and their pool |
+//! | `topics`, `offsets`, `groups` | Queries for the cluster's state |
+//! | `snapshot` | Decides which group offsets are safe to copy, and whether the cluster is idle |
+//! | `records`, `partition`, `fetch` | Copy records |
+//! | `source` | The steps of a round and of a switch |
+
+mod brokers;
+mod connection;
+mod error;
+mod fetch;
+mod groups;
+mod offsets;
+mod partition;
+mod records;
+mod sasl;
+mod snapshot;
+mod source;
+mod topics;
+
+pub use connection::KafkaAccess;
+pub use sasl::{SaslLogin, SaslMechanism};
+pub use source::KafkaSource;
+pub use topics::TopicSelection;
