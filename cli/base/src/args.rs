@@ -15,6 +15,7 @@ mod group;
 mod handler;
 mod health;
 mod kafka_group;
+mod kafka_source;
 mod lock;
 mod mirror;
 mod namespace;
@@ -56,6 +57,7 @@ pub use group::{ConfigureGroup, CreateGroup, Group, GroupFlags, GroupStart, Orde
 pub use handler::Handler;
 pub use health::Health;
 pub use kafka_group::{KafkaGroup, SeekKafkaGroup};
+pub use kafka_source::{KafkaSasl, KafkaSourceArgs};
 pub use lock::Lock;
 pub use mirror::{Mirror, MirrorSourceArgs};
 pub use namespace::{Namespace, Quota};

@@ -1,5 +1,7 @@
 //! `weft mirror`: runs `weft_backup::mirror` and prints its results.
 
+mod kafka;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,8 +58,11 @@ async fn with_source(
     });
     let options = MirrorOptions { name: args.name.clone(), on_notice, ..MirrorOptions::default() };
 
+    if !args.kafka.from_kafka.is_empty() {
+        return Box::pin(perform(action, kafka::source(args, &target.namespace)?, options, target, output)).await;
+    }
     if args.from.is_empty() && args.from_context.is_none() {
-        return Err(Failure::invalid("the source is missing; pass --from or --from-context"));
+        return Err(Failure::invalid("the source is missing; pass --from, --from-context or --from-kafka"));
     }
     let client = Target::new(context::complete(args.flags(), args.from_context.as_deref())?).lazy_client(TIMEOUT)?;
     let source = WeftSource::new(client, &args.excluded_topics, options.on_notice.clone());

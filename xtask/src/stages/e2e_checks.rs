@@ -206,9 +206,11 @@ pub(super) const UPGRADE: Check =
     ]);
 
 /// Kafka applications, most of them through a node kill.
-pub(super) const KAFKA_APPLICATIONS: [Check; 9] = [
+pub(super) const KAFKA_APPLICATIONS: [Check; 11] = [
     Check::new("kafka --group-protocol consumer", Heavy, &[]).in_module("kafka"),
     Check::new("kafka --only protocol-change,scram", Heavy, &[]).in_module("kafka"),
+    Check::new("kafka --only migration", Heavy, &[("changelog", "the counts did not continue")]).in_module("kafka"),
+    Check::new("kafka --only mirror-faults", Heavy, &[]).in_module("kafka"),
     Check::new("kafka --restored", Heavy, &[]).in_module("kafka"),
     Check::new("kafka --only exactly-once-streams", Heavy, &[("guarantee", "was not counted exactly once per line")])
         .in_module("kafka"),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::{TargetFlags, TlsFlags, TokenFlags, parse_server};
+use super::{KafkaSourceArgs, TargetFlags, TlsFlags, TokenFlags, parse_server};
 
 #[derive(Debug, Subcommand)]
 pub enum Mirror {
@@ -15,7 +15,8 @@ pub enum Mirror {
     /// standby, so the command resumes after a restart on any machine.
     #[command(after_help = "Examples:
   weft mirror run --server standby:7400 --from primary:7400
-  weft mirror run --context standby --from-context primary")]
+  weft mirror run --context standby --from-context primary
+  weft mirror run --from-kafka kafka:9092 --topic orders")]
     Run {
         #[command(flatten)]
         source: MirrorSourceArgs,
@@ -31,13 +32,15 @@ pub enum Mirror {
     },
     /// Switch to the standby without loss: stop writes at the source, copy the rest, and promote.
     ///
-    /// The source stays read-only. If the switch fails or is interrupted with Ctrl-C, it is cancelled.
+    /// A Weft source stays read-only. Stop the clients of a Kafka source yourself.
+    /// If the switch fails or is interrupted with Ctrl-C, it is cancelled.
     #[command(after_help = "Examples:
   weft mirror switch --server standby:7400 --from primary:7400")]
     Switch {
         #[command(flatten)]
         source: MirrorSourceArgs,
-        /// Maximum time to wait for the acks of consumer groups, and then for the commits of Kafka clients.
+        /// Maximum time to wait for the acks of consumer groups, and then for the commits of Kafka clients. With
+        /// --from-kafka, the time for which Kafka must be idle.
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = humantime::parse_duration)]
         drain: Duration,
     },
@@ -104,6 +107,8 @@ pub struct MirrorSourceArgs {
     /// Do not copy this topic. Write NAMESPACE/TOPIC for another namespace of a Weft source. Repeatable.
     #[arg(long = "exclude-topic", value_name = "TOPIC")]
     pub excluded_topics: Vec<String>,
+    #[command(flatten)]
+    pub kafka: KafkaSourceArgs,
 }
 
 impl MirrorSourceArgs {

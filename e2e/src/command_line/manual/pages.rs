@@ -146,8 +146,7 @@ token() { meanwhile > /dev/null; curl "$GROUP/next?wait=60s&max=1" | field token
     },
     Page {
         name: "clients/migrate-kafka",
-        after: r"weft subscribe orders --from earliest --until-end --json | grep 1767225600000
-weft group kafka list orders | grep billing",
+        skipped: &[("--from-kafka", "needs Apache Kafka; covered by `e2e kafka --only migration`")],
         ..PLAIN
     },
     Page { name: "clients/kafka-users", ..PLAIN },

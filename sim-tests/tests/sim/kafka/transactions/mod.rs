@@ -2,6 +2,7 @@
 
 mod backups;
 mod harness;
+mod kafka_source;
 mod keys;
 mod stale;
 mod storage;
