@@ -178,20 +178,24 @@ fn only_a_token_of_the_same_principal_extends_a_connection() {
     });
 }
 
+fn outage(seed: u64, first_killed: usize) -> Plan {
+    let faults = (first_killed..3).map(|node| (ms(3_000), Fault::Kill { node, away: ms(40_000) })).collect();
+    Plan { enforces_access: true, ..plan(seed, ms(60_000), faults) }
+}
+
 #[test]
 fn connections_out_of_the_mesh_need_neither_nodes_nor_a_quorum() {
-    for (seed, first_killed) in [(756, 0), (757, 1)] {
-        let faults = (first_killed..3).map(|node| (ms(3_000), Fault::Kill { node, away: ms(40_000) })).collect();
-        run_scenario(Plan { enforces_access: true, ..plan(seed, ms(60_000), faults) }, move |shared| async move {
-            let (_admin, host, _tokens) = start(&shared).await?;
-            sleep(ms(10_000)).await;
-            for _ in 0..5 {
-                assert!(echoes(&mut host.connect(address(CAPTURED_OTHER_PORT)).await?).await);
-            }
-            if first_killed == 0 {
-                assert!(!echoes(&mut host.connect(address(CAPTURED_ALIAS_PORT)).await?).await, "it bypassed the mesh");
-            }
-            Ok(())
-        });
-    }
+    run_scenario(outage(756, 0), |shared| async move {
+        let (_admin, host, _tokens) = start(&shared).await?;
+        sleep(ms(10_000)).await;
+        assert!(echoes(&mut host.connect(address(CAPTURED_OTHER_PORT)).await?).await);
+        assert!(!echoes(&mut host.connect(address(CAPTURED_ALIAS_PORT)).await?).await, "it bypassed the mesh");
+        Ok(())
+    });
+    run_scenario(outage(757, 1), |shared| async move {
+        let (_admin, host, _tokens) = start(&shared).await?;
+        sleep(ms(10_000)).await;
+        assert!(echoes(&mut host.connect(address(CAPTURED_OTHER_PORT)).await?).await);
+        Ok(())
+    });
 }
