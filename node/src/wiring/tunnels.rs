@@ -45,8 +45,10 @@ pub(super) fn own_ports(Ports { addresses, .. }: &Ports) -> BTreeMap<u32, String
 
 /// Returns the aliases that a redirected connection from `namespace` can match.
 fn captured_aliases(registry: &State, namespace: &str) -> Vec<String> {
-    let aliases = registry.services_all().flat_map(|service| &service.record().policies).flat_map(|it| &it.aliases);
-    let addresses = aliases.filter(|alias| alias.parse::<SocketAddr>().is_ok());
+    let records = || registry.services_all().map(|service| service.record());
+    let configured = records().flat_map(|record| &record.policies).flat_map(|policy| &policy.aliases);
+    let discovered = records().flat_map(|record| &record.declaration).flat_map(|declaration| &declaration.aliases);
+    let addresses = configured.chain(discovered).filter(|alias| alias.parse::<SocketAddr>().is_ok());
     addresses.filter(|alias| registry.service_at(namespace, alias).is_some()).cloned().collect()
 }
 
