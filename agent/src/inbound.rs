@@ -18,9 +18,9 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::io::InspectWriter;
 use weft_host::{Connection, ConnectionPermit, Host, Io};
 use weft_tls::{Authority, ClientAuth, Credentials, IssuedCertificate, PkiError};
-use weft_tunnel::{AGENT_DOMAIN, WORKLOAD_CONNECTED};
+use weft_tunnel::{WORKLOAD_CONNECTED, agent_tls_name};
 
-use crate::ServedPort;
+use crate::Offer;
 use crate::socket::{self, PlainSocket};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,20 +41,13 @@ struct WorkloadPort {
     is_tcp: bool,
 }
 
-/// Returns the TLS name of the port at `index`.
-pub(crate) fn tls_name(index: usize) -> String {
-    format!("port{index}{AGENT_DOMAIN}")
-}
-
 impl InboundRelay {
-    pub(crate) fn new(host: Arc<dyn Host>, ports: &[ServedPort]) -> Result<InboundRelay, PkiError> {
-        let ports: BTreeMap<_, _> = ports
-            .iter()
-            .enumerate()
-            .map(|(index, port)| {
-                (tls_name(index), WorkloadPort { address: port.address, is_tcp: port.service.starts_with("tcp:") })
-            })
-            .collect();
+    pub(crate) fn new(host: Arc<dyn Host>, offer: &Offer) -> Result<InboundRelay, PkiError> {
+        let mut ports = BTreeMap::new();
+        for port in &offer.ports {
+            let name = agent_tls_name(offer.client.namespace(), &port.service);
+            ports.insert(name, WorkloadPort { address: port.address, is_tcp: port.service.starts_with("tcp:") });
+        }
         let authority = Authority::create(&*host, "agent")?;
         let certificate = authority.issue(&*host, "agent", &Vec::from_iter(ports.keys().cloned()), &[])?;
         Ok(InboundRelay {

@@ -126,7 +126,7 @@ impl Agent {
 
         let mut registrations = Vec::new();
         if let Some((listener, offer)) = self.inbound {
-            let inbound = Arc::new(InboundRelay::new(host, &offer.ports)?);
+            let inbound = Arc::new(InboundRelay::new(host, &offer)?);
             listeners.tasks.spawn("node CAs", inbound.clone().trust(nodes.node_cas.subscribe()));
             let relay = inbound.clone();
             listeners.serve(listener, move |connection, permit| relay.clone().relay(connection, permit));

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use weft_sdk::{Error, ErrorCode, InstanceBuilder, Registration};
 
 use crate::Offer;
-use crate::inbound::{InboundRelay, tls_name};
+use crate::inbound::InboundRelay;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -48,12 +48,13 @@ async fn wait_for_serving(offer: &Offer, wanted: bool) {
 async fn register_all(offer: &Offer, inbound: &InboundRelay, zone: &str) -> Result<Vec<Registration>, Error> {
     inbound.ready().await;
     let mut registering = Vec::new();
-    for (index, port) in offer.ports.iter().enumerate() {
+    for port in &offer.ports {
         let mut instance = offer.client.services().instance(&port.service, &offer.address);
         for (name, value) in &offer.metadata {
             instance = instance.metadata(name, value);
         }
-        let instance = instance.tls(&inbound.ca_pem, tls_name(index)).zone(zone).check(port.check.clone());
+        let name = weft_tunnel::agent_tls_name(offer.client.namespace(), &port.service);
+        let instance = instance.tls(&inbound.ca_pem, name).zone(zone).check(port.check.clone());
         registering.push(register(offer, instance, &port.service));
     }
     try_join_all(registering).await

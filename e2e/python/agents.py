@@ -209,8 +209,9 @@ def forbidden_callers_are_denied(_):
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         if certificate:
             context.load_cert_chain(f"{certificate}.pem", f"{certificate}.key")
+        name = hashlib.sha256(b"shop/tcp:redis").hexdigest()[:32] + ".agent.weft.invalid"
         plain = socket.create_connection((ip("db"), 7410), 60)
-        with contextlib.suppress(OSError), context.wrap_socket(plain, server_hostname="port1.agent.weft.invalid") as agent:
+        with contextlib.suppress(OSError), context.wrap_socket(plain, server_hostname=name) as agent:
             return agent.recv(1) == b"\x01" and answers(agent)
         return False
 

@@ -12,6 +12,7 @@ mod tests;
 use std::io;
 
 use prost::Message;
+use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 pub use node_end::{TunnelControl, TunnelIo};
@@ -36,6 +37,16 @@ const DATA: u8 = 1;
 const HEADER_BYTES: usize = 4;
 const REQUEST_BYTES_MAX: usize = 20 << 10;
 const RESPONSE_BYTES_MAX: usize = (1 << 24) - 1;
+
+/// Returns the TLS name with which a node selects a service's port at an agent.
+///
+/// Both sides derive it, so registering an agent's address under another service does not bypass the roles of its own.
+pub fn agent_tls_name(namespace: &str, service: &str) -> String {
+    let namespace = if namespace.is_empty() { "default" } else { namespace };
+    let digest = Sha256::digest(format!("{namespace}/{service}").as_bytes());
+    let label = digest.iter().take(16).fold(0_u128, |label, byte| (label << 8) | u128::from(*byte));
+    format!("{label:032x}{AGENT_DOMAIN}")
+}
 
 /// Sends the preface and `request`, and returns the node's response.
 ///

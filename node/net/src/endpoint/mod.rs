@@ -80,7 +80,10 @@ impl InstanceEndpoint {
             address: instance.address.clone(),
             tls: instance.tls,
             tls_ca_pem: instance.tls_ca_pem.clone(),
-            tls_name: instance.tls_name.clone(),
+            tls_name: match instance.tls_name.ends_with(weft_tunnel::AGENT_DOMAIN) {
+                true => weft_tunnel::agent_tls_name(&instance.namespace, &instance.service),
+                false => instance.tls_name.clone(),
+            },
         }
     }
 
@@ -230,5 +233,26 @@ impl Dialer {
                 Ok(Arc::new(own))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_its_own_service_selects_the_port_of_an_agent() {
+        const REDIS: &str = "cefb579a0e2683a7e2b090d21700b70d.agent.weft.invalid";
+        let selects_redis = |(namespace, service): (&str, &str)| {
+            let record = InstanceRecord {
+                namespace: namespace.into(),
+                service: service.into(),
+                tls_name: REDIS.into(),
+                ..InstanceRecord::default()
+            };
+            InstanceEndpoint::of(&record).tls_name == REDIS
+        };
+        let services = [("shop", "tcp:redis"), ("shop", "tcp:other"), ("other", "tcp:redis")];
+        assert_eq!(services.map(selects_redis), [true, false, false]);
     }
 }
