@@ -203,7 +203,7 @@ impl QueuedDelivery {
             self.report_recovery();
         }
 
-        let turn = self.pacer.turn().await;
+        let turn = self.pacer.turn(Duration::from_micros(self.call.head.timeout_us)).await;
         (is_open(&self.durable.view()) && self.empty_subset().is_none()).then_some(turn)
     }
 

@@ -38,15 +38,15 @@ impl QueuePacer {
         QueuePacer { state: watch::Sender::new(state), first_in_line: Semaphore::new(1) }
     }
 
-    /// Waits until the service can take another call.
-    pub(crate) async fn turn(&self) -> CallTurn<'_> {
+    /// Waits until the service can take another call, which must end within `timeout`.
+    pub(crate) async fn turn(&self, timeout: Duration) -> CallTurn<'_> {
         let _first = self.first_in_line.acquire().await;
         let mut changes = self.state.subscribe();
         loop {
             let now = Instant::now().into_std();
             let mut started = Err(now);
             self.state.send_if_modified(|state| {
-                started = state.concurrency.start(now);
+                started = state.concurrency.start(now, timeout);
                 false
             });
             match started {

@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use super::probe::{BurstProbe, PROBE_DELAY, ProbeVerdict};
+
 /// The highest limit.
 pub const QUEUED_CALLS_MAX: u32 = 128;
 /// The number of calls that can start without any response.
@@ -17,6 +19,8 @@ const TOLERANCE: f64 = 1.25;
 const JITTER: Duration = Duration::from_millis(5);
 /// The number of rounds between a decrease and the next increase.
 const HOLD_ROUNDS: u32 = 16;
+/// How long a service is not probed after a probe has saturated it.
+const PROBE_PAUSE: Duration = Duration::from_secs(600);
 
 /// The concurrency limit of one queue.
 #[derive(Debug)]
@@ -35,6 +39,12 @@ pub struct AdaptiveConcurrency {
     /// The number of the first call under the current limit.
     first_number: u64,
     round: Round,
+    /// Whether a call is waiting for the limit.
+    has_backlog: bool,
+    /// Whether the limit may not suit the next calls, because the queue has been empty or its calls have become much slower.
+    needs_probe: bool,
+    probes_from: Instant,
+    probe: Option<BurstProbe>,
 }
 
 #[derive(Debug, Default)]
@@ -52,6 +62,7 @@ struct Round {
 pub struct CallTicket {
     number: u64,
     concurrency: u32,
+    is_probe: bool,
 }
 
 impl AdaptiveConcurrency {
@@ -68,6 +79,10 @@ impl AdaptiveConcurrency {
             hold_rounds: 0,
             first_number: 0,
             round: Round::default(),
+            has_backlog: false,
+            needs_probe: true,
+            probes_from: now,
+            probe: None,
         }
     }
 
@@ -76,34 +91,91 @@ impl AdaptiveConcurrency {
         self.limit
     }
 
-    /// Starts a call.
+    /// Starts a call that must end within `timeout`.
     ///
     /// # Errors
     /// The time at which to try again, unless a call ends earlier.
-    pub fn start(&mut self, now: Instant) -> Result<CallTicket, Instant> {
+    pub fn start(&mut self, now: Instant, timeout: Duration) -> Result<CallTicket, Instant> {
         let concurrency = self.in_flight.len() as u32 + 1;
-        if concurrency > self.limit {
-            let silence = self.baseline.map_or(SILENCE_MIN, |baseline| (4 * baseline).max(SILENCE_MIN));
-            if concurrency > UNANSWERED_MAX {
-                return Err(now + silence);
-            }
-            if now < self.last_change + silence {
-                return Err(self.last_change + silence);
-            }
-        }
+        self.has_backlog = true;
+        let is_probe = concurrency > self.limit && self.exceed_limit(now, timeout)?;
+        self.has_backlog = false;
 
         let number = self.next_number;
         self.next_number += 1;
         self.in_flight.insert(number);
         self.last_change = now;
-        Ok(CallTicket { number, concurrency })
+        Ok(CallTicket { number, concurrency, is_probe })
+    }
+
+    /// Lets a call exceed the limit after a silence, and returns whether it is part of a probe.
+    fn exceed_limit(&mut self, now: Instant, timeout: Duration) -> Result<bool, Instant> {
+        let in_flight = self.in_flight.len() as u32;
+        let mut silence = self.baseline.map_or(SILENCE_MIN, |baseline| (4 * baseline).max(SILENCE_MIN));
+        if in_flight >= UNANSWERED_MAX {
+            return Err(now + silence);
+        }
+
+        if self.needs_probe && self.probe.is_none() && now >= self.probes_from && BurstProbe::fits(timeout) {
+            if now < self.last_change + PROBE_DELAY {
+                return Err(self.last_change + PROBE_DELAY);
+            }
+            self.needs_probe = false;
+            self.probe = Some(BurstProbe::new(now, timeout, in_flight, self.next_number));
+        }
+        if let Some(probe) = &mut self.probe {
+            if probe.admit(now, self.next_number) {
+                return Ok(true);
+            }
+            silence = silence.max(probe.remaining_pause(self.last_change));
+        }
+        if now < self.last_change + silence { Err(self.last_change + silence) } else { Ok(false) }
+    }
+
+    fn end_probe(&mut self, now: Instant, verdict: ProbeVerdict) {
+        self.probe = None;
+        match verdict {
+            ProbeVerdict::Parallel { limit, latency } => {
+                self.limit = self.limit.max(limit);
+                self.baseline = Some(latency);
+                self.decreased_at = None;
+                self.is_slow_start = true;
+                self.hold_rounds = 0;
+                self.first_number = self.next_number;
+                self.round = Round::default();
+                self.needs_probe = false;
+            }
+            ProbeVerdict::Partial { limit } => {
+                self.limit = self.limit.max(limit);
+                self.probes_from = now + PROBE_PAUSE;
+            }
+            ProbeVerdict::Saturated => self.probes_from = now + PROBE_PAUSE,
+            ProbeVerdict::Unknown => {}
+        }
     }
 
     /// Ends a call. `latency` is present if an instance has run it and responded.
     pub fn finish(&mut self, now: Instant, ticket: CallTicket, latency: Option<Duration>) {
         self.in_flight.remove(&ticket.number);
         self.last_change = now;
+        let is_much_slower =
+            latency.zip(self.baseline).is_some_and(|(latency, baseline)| latency > (4 * baseline).max(SILENCE_MIN));
+        self.needs_probe = !self.has_backlog || is_much_slower;
+        if let Some(verdict) = self.probe.as_mut().and_then(|probe| probe.finish(now, ticket.number, latency)) {
+            self.end_probe(now, verdict);
+        }
+
         let Some(latency) = latency else { return };
+        if ticket.is_probe {
+            // Its latency may include waiting that the limit did not cause. Overtaking a call that hangs still counts.
+            let overtaken = self.in_flight.range(..ticket.number).next().is_some();
+            self.limit = self.limit.max(1 + u32::from(overtaken));
+            return;
+        }
+        if self.is_slow_start {
+            // A cold start must not hide the waiting of the fast calls after it.
+            self.baseline = self.baseline.map(|baseline| baseline.min(4 * latency));
+        }
         if self.is_slow_start && self.baseline.is_some_and(|baseline| !has_waited(latency, baseline)) {
             // Waiting for a whole round under each limit would take twice as long.
             self.limit = self.limit.max((2 * ticket.concurrency).min(UNANSWERED_MAX));
@@ -170,6 +242,98 @@ mod tests {
 
     use super::*;
 
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// A queue whose server runs calls in the order of their arrival.
+    struct Queue {
+        now: Instant,
+        limiter: AdaptiveConcurrency,
+        workers: usize,
+        timeout: Duration,
+    }
+
+    #[derive(Debug, Default)]
+    struct BurstResult {
+        seconds: f64,
+        peak: usize,
+        latency_max: Duration,
+    }
+
+    impl Queue {
+        fn new(workers: usize) -> Queue {
+            let now = testing::origin();
+            Queue { now, limiter: AdaptiveConcurrency::new(now), workers, timeout: TIMEOUT }
+        }
+
+        fn burst(&mut self, calls: u64, work_ms: impl Fn(u64) -> u64) -> BurstResult {
+            let began = self.now;
+            let mut free_at = vec![began; self.workers];
+            let mut running = BTreeMap::new();
+            let mut result = BurstResult::default();
+            let mut started = 0;
+            while started < calls || !running.is_empty() {
+                match (started < calls).then(|| self.limiter.start(self.now, self.timeout)) {
+                    Some(Ok(ticket)) => {
+                        let worker = free_at.iter_mut().min().expect("there is a worker");
+                        *worker = self.now.max(*worker) + Duration::from_millis(work_ms(started));
+                        running.insert((*worker, started), (ticket, self.now));
+                        started += 1;
+                        result.peak = result.peak.max(running.len());
+                    }
+                    Some(Err(retry)) if running.keys().all(|(end, _)| retry < *end) => self.now = retry,
+                    _ => {
+                        let ((end, _), (ticket, start)) = running.pop_first().expect("a call is running");
+                        self.now = end;
+                        self.limiter.finish(end, ticket, Some(end - start));
+                        result.latency_max = result.latency_max.max(end - start);
+                    }
+                }
+            }
+            BurstResult { seconds: (self.now - began).as_secs_f64(), ..result }
+        }
+    }
+
+    #[test]
+    fn a_burst_of_slow_calls_takes_two_latencies_whatever_came_before() {
+        for (workers, calls, work_ms) in [(1, 0, 0), (1, 20, 100), (4, 300, 20), (100, 20, 5), (100, 1, 2_000)] {
+            let mut queue = Queue::new(workers);
+            queue.burst(calls, |_| work_ms);
+            queue.workers = 100;
+            let result = queue.burst(40, |_| 2_000);
+            assert!(result.seconds < 5.0, "after {calls} calls of {work_ms} ms: {result:?}");
+        }
+    }
+
+    #[test]
+    fn a_serial_server_is_probed_once_and_only_if_it_is_slow() {
+        for (work_ms, timeout_s, peak) in [(200, 30, 2), (500, 30, 2), (2_000, 30, 6), (4_500, 30, 6), (2_000, 7, 3)] {
+            let mut queue = Queue { timeout: Duration::from_secs(timeout_s), ..Queue::new(1) };
+            let [first, second] = [(); 2].map(|()| queue.burst(40, |_| work_ms));
+            assert!(first.peak <= peak && first.latency_max < queue.timeout, "{work_ms} ms: {first:?}");
+            assert!(second.peak <= 3, "{work_ms} ms: {second:?}");
+        }
+    }
+
+    #[test]
+    fn a_stall_does_not_make_a_serial_server_look_parallel() {
+        let workloads: [fn(u64) -> u64; 2] =
+            [|call| if call == 0 { 5_000 } else { 100 }, |call| if mix(call).is_multiple_of(10) { 1_500 } else { 50 }];
+        for work_ms in workloads {
+            let result = Queue::new(1).burst(500, work_ms);
+            assert!(result.peak <= 8, "{result:?}");
+        }
+    }
+
+    #[test]
+    fn no_number_of_workers_makes_a_burst_time_out() {
+        for workers in 1..40 {
+            for work_ms in [700, 2_000, 4_000] {
+                let result = Queue::new(workers).burst(300, |_| work_ms);
+                assert!(result.latency_max < TIMEOUT, "{workers} workers, {work_ms} ms: {result:?}");
+            }
+        }
+    }
+
     /// Drains a backlog into a server with `workers`, and returns the mean concurrency.
     fn mean_concurrency(workers: usize, work_ms: impl Fn(u64) -> u64) -> f64 {
         const CALLS: u32 = 3_000;
@@ -179,7 +343,7 @@ mod tests {
         let mut running = BTreeMap::new();
         let mut sum = 0;
         for _ in 0..CALLS {
-            while let Ok(ticket) = limiter.start(now) {
+            while let Ok(ticket) = limiter.start(now, TIMEOUT) {
                 let worker = free_at.iter_mut().min().expect("there is a worker");
                 *worker = now.max(*worker) + Duration::from_millis(work_ms(ticket.number));
                 running.insert((*worker, ticket.number), (ticket, now));
@@ -213,13 +377,13 @@ mod tests {
         const LATENCY: Duration = Duration::from_secs(2);
         let mut now = testing::origin();
         let mut limiter = AdaptiveConcurrency::new(now);
-        let mut running = vec![limiter.start(now).expect("the first call starts")];
+        let mut running = vec![limiter.start(now, TIMEOUT).expect("the first call starts")];
         let mut counts = Vec::new();
         for _ in 0..5 {
             now += LATENCY;
             for ticket in std::mem::take(&mut running) {
                 limiter.finish(now, ticket, Some(LATENCY));
-                running.extend(std::iter::from_fn(|| limiter.start(now).ok()));
+                running.extend(std::iter::from_fn(|| limiter.start(now, TIMEOUT).ok()));
             }
             counts.push(running.len());
         }
@@ -230,10 +394,10 @@ mod tests {
     fn a_call_that_hangs_delays_the_others_only_once() {
         let began = testing::origin();
         let mut limiter = AdaptiveConcurrency::new(began);
-        limiter.start(began).expect("the first call starts");
-        let later = limiter.start(began).expect_err("the limit is reached");
-        let second = limiter.start(later).expect("the first call is overdue");
+        limiter.start(began, TIMEOUT).expect("the first call starts");
+        let later = limiter.start(began, TIMEOUT).expect_err("the limit is reached");
+        let second = limiter.start(later, TIMEOUT).expect("the first call is overdue");
         limiter.finish(later, second, Some(JITTER));
-        assert!(limiter.start(later).is_ok());
+        assert!(limiter.start(later, TIMEOUT).is_ok());
     }
 }

@@ -12,6 +12,7 @@
 
 mod concurrency;
 mod owner;
+mod probe;
 #[cfg(test)]
 mod tests;
 
