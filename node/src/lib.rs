@@ -25,6 +25,7 @@ mod admin;
 pub mod config;
 mod console;
 mod kubernetes;
+mod ledger_keeper;
 #[cfg(test)]
 mod metrics_tests;
 mod wiring;
@@ -124,6 +125,7 @@ struct Node {
     thrift: weft_frontend_thrift::ThriftListener,
     kafka: weft_frontend_kafka::KafkaListener,
     stopping: ShutdownSignals,
+    ledger: Arc<ledger_keeper::LedgerKeeper>,
 }
 
 /// The signals for the phases of a graceful shutdown.
@@ -165,6 +167,7 @@ impl Node {
         }
         self.gossip.leave().await;
         self.replicas.stop().await;
+        self.ledger.close().await;
         self.storage.close().await;
         self.links.close().await;
         self.tasks.stop(CANCEL_TIMEOUT).await;

@@ -76,6 +76,15 @@ impl PartialEq for SessionToken {
 
 impl Eq for SessionToken {}
 
+/// Whether a client's connection to this node is encrypted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// The request was stored or forwarded, or its frontend makes no calls.
+    Unknown,
+    Plaintext,
+    Tls,
+}
+
 /// The identity and trace context of a request. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
@@ -89,6 +98,8 @@ pub struct Caller {
     pub remote: Option<SocketAddr>,
     /// The client's connection to this node, for its namespace's quota.
     pub via: ConnectionHandle,
+    /// Whether that connection is encrypted, for call statistics.
+    pub transport: Transport,
 }
 
 impl Caller {
@@ -102,6 +113,7 @@ impl Caller {
             trace: Trace::default(),
             remote: None,
             via: ConnectionHandle::default(),
+            transport: Transport::Unknown,
         }
     }
 
@@ -130,6 +142,15 @@ impl Caller {
     /// Returns this caller with a remote address.
     pub fn at(self, remote: SocketAddr) -> Caller {
         Caller { remote: Some(remote), ..self }
+    }
+
+    /// Returns this caller on a connection with or without TLS. The transport of an agent's tunnel is kept.
+    pub fn over(self, is_encrypted: bool) -> Caller {
+        match self.transport {
+            Transport::Unknown if is_encrypted => Caller { transport: Transport::Tls, ..self },
+            Transport::Unknown => Caller { transport: Transport::Plaintext, ..self },
+            Transport::Plaintext | Transport::Tls => self,
+        }
     }
 
     /// Converts the caller for another node. Returns `None` for an anonymous caller without a trace.

@@ -6,6 +6,7 @@
 //! - [`durable`] decides when a call with an idempotency key, or a queued call, may start.
 //! - [`shared_limits`] divides a cluster-wide rate among the nodes, and [`quota`] applies it to namespaces.
 //! - [`call_stats`] counts calls and merges the nodes' statistics.
+//! - [`observed_access`] records the permissions that clients use, and derives roles from them.
 //! - [`keepalive`] and [`connection_health`] decide when a connection is pinged or closed.
 //!
 //! Everything is synchronous and deterministic, and takes time and random numbers as arguments. `weft-mesh`, `weft-control` and
@@ -16,6 +17,7 @@ pub mod connection_health;
 pub mod durable;
 pub mod home;
 pub mod keepalive;
+pub mod observed_access;
 pub mod ownership;
 pub mod quota;
 pub mod route;

@@ -12,6 +12,7 @@ use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::observed_access::AccessLedger;
 use weft_host::Host;
 use weft_proto::v1::{Error, ErrorCode, Permission};
 
@@ -46,7 +47,10 @@ pub struct AuditRecord {
 
 /// Queues audit records without blocking. The default discards them. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct AuditLog(Option<Arc<Inner>>);
+pub struct AuditLog {
+    queue: Option<Arc<Inner>>,
+    ledger: AccessLedger,
+}
 
 struct Inner {
     host: Arc<dyn Host>,
@@ -60,15 +64,23 @@ impl AuditLog {
     /// Creates a log and the receiver of its records. Records beyond 1,000 queued ones are dropped and counted.
     pub fn new(host: Arc<dyn Host>) -> (AuditLog, mpsc::Receiver<AuditRecord>) {
         let (records, receiver) = mpsc::channel(WAITING_MAX);
-        (
-            AuditLog(Some(Arc::new(Inner { host, records, denials: Mutex::default(), dropped: Counter::default() }))),
-            receiver,
-        )
+        let inner = Inner { host, records, denials: Mutex::default(), dropped: Counter::default() };
+        (AuditLog { queue: Some(Arc::new(inner)), ledger: AccessLedger::default() }, receiver)
+    }
+
+    /// Also records permitted requests, in `ledger`.
+    pub fn with_ledger(self, ledger: AccessLedger) -> AuditLog {
+        AuditLog { ledger, ..self }
+    }
+
+    /// Returns the record of permitted requests, from which `weft role suggest` derives roles.
+    pub fn ledger(&self) -> &AccessLedger {
+        &self.ledger
     }
 
     /// Registers the metric of dropped records.
     pub fn register(&self, registry: &mut Registry) {
-        let Some(inner) = &self.0 else { return };
+        let Some(inner) = &self.queue else { return };
         registry.register(
             "weft_audit_left_out",
             "Number of audit records dropped because the queue was full or the rate limit for denials was exceeded",
@@ -76,7 +88,7 @@ impl AuditLog {
         );
     }
 
-    /// Authorizes a request, and records it if it is denied.
+    /// Authorizes a request, and records it in the ledger or as a denial.
     ///
     /// # Errors
     /// Returns the errors of `weft_cluster_registry::access::check`.
@@ -84,17 +96,24 @@ impl AuditLog {
         access::check(view, caller, wants, on).inspect_err(|denial| {
             let action = wants.as_str_name().trim_start_matches("PERMISSION_").to_lowercase();
             self.record(caller, &action, || on.to_string(), Some(denial));
-        })
+        })?;
+        self.ledger.record(view, caller, wants, on);
+        Ok(())
+    }
+
+    /// Records that a caller has used the API, which needs some role.
+    pub(crate) fn record_visit(&self, view: &ClusterView, caller: &Caller) {
+        self.ledger.record(view, caller, Permission::Unspecified, Resource::Anything);
     }
 
     /// Returns whether a caller's actions are audited. Those of nodes are not, because they are in the nodes' logs.
     pub fn is_audited(&self, caller: &Caller) -> bool {
-        self.0.is_some() && caller.credential != Credential::Node
+        self.queue.is_some() && caller.credential != Credential::Node
     }
 
     /// Records an action and its result. At most 20 denials per second are recorded.
     pub fn record(&self, caller: &Caller, action: &str, on: impl FnOnce() -> String, failure: Option<&Error>) {
-        let Some(inner) = self.0.as_ref().filter(|_| self.is_audited(caller)) else { return };
+        let Some(inner) = self.queue.as_ref().filter(|_| self.is_audited(caller)) else { return };
         let at = inner.host.wall();
         let is_refusal = failure.is_some_and(is_refusal);
         if is_refusal && !inner.admit_denial(at) {

@@ -349,8 +349,12 @@ impl Authenticator {
     /// # Errors
     /// As for [`Authenticator::check_scope`].
     pub fn check_method(&self, caller: &Caller, method: &str) -> Result<(), Error> {
+        if !self.is_enforced {
+            return Ok(());
+        }
         // Most callers need no lookup of the method.
-        if !self.is_enforced || access::metadata_scope(&self.view.borrow(), caller) == Ok(MetadataScope::Everything) {
+        if access::metadata_scope(&self.view.borrow(), caller) == Ok(MetadataScope::Everything) {
+            self.audit.record_visit(&self.view.borrow(), caller);
             return Ok(());
         }
         self.check_scope(caller, MetadataScope::of_method(method))
@@ -365,6 +369,9 @@ impl Authenticator {
             return Ok(());
         }
         let checked = access::check_metadata(&self.view.borrow(), caller, needed);
+        if checked.is_ok() {
+            self.audit.record_visit(&self.view.borrow(), caller);
+        }
         checked.inspect_err(|denial| self.audit.record(caller, "look", || "the cluster".to_owned(), Some(denial)))
     }
 }

@@ -1,4 +1,4 @@
-//! Sends queries for statistics and tapped calls to all nodes, and serves those of other nodes.
+//! Sends queries for statistics, tapped calls and used permissions to all nodes, and serves those of other nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,13 +8,14 @@ use tokio::time::Instant;
 use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::view::ClusterView;
+use weft_cluster_registry::view::{ClusterView, MemberState};
 use weft_cluster_routing::call_stats::{QueryPlan, RESPONSE_BYTES_MAX, merge, missing_node, truncate};
+use weft_cluster_routing::observed_access::suggest_roles;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::traffic_request::Query;
-use weft_proto::internal::v1::{StatsQuery, TapPoll, TrafficRequest, TrafficResponse};
-use weft_proto::v1::{Error, ErrorCode, TapServiceRequest};
+use weft_proto::internal::v1::{AccessQuery, StatsQuery, TapPoll, TrafficRequest, TrafficResponse};
+use weft_proto::v1::{Error, ErrorCode, SuggestRolesRequest, SuggestedRoles, TapServiceRequest};
 
 use super::CallStats;
 
@@ -29,6 +30,27 @@ impl CallStats {
         let view = self.context.view();
         let local = self.table.lock().query(&view, Instant::now(), &query);
         self.add_cluster(&view, local, &Query::Stats(query)).await
+    }
+
+    /// Derives roles from the permissions that the clients of all nodes have used.
+    pub async fn suggest_roles(&self, request: SuggestRolesRequest) -> SuggestedRoles {
+        let view = self.context.view();
+        let mut merged = self.add_cluster(&view, self.observed_access(&view), &Query::Access(AccessQuery {})).await;
+        // A stopped node has no recent calls, but it does have a record of earlier ones.
+        for node in view.registry.nodes().map(|record| NodeId(record.id)) {
+            if view.members.get(&node).is_some_and(|member| member.state == MemberState::Left) {
+                merged.missing_nodes.push(missing_node(&view, node, "it is stopped"));
+            }
+        }
+        let now = self.context.host.wall();
+        self.context.host.run_blocking(move || suggest_roles(&view, &request, merged, now)).await
+    }
+
+    fn observed_access(&self, view: &ClusterView) -> TrafficResponse {
+        match self.context.ledger.snapshot() {
+            None => absent(view, &[view.me], "its access.mode is off"),
+            access => TrafficResponse { nodes: 1, access, ..TrafficResponse::default() },
+        }
     }
 
     /// Prepares a tap on all nodes, which starts with its first poll. `filter` must have the service's registered name.
@@ -46,6 +68,7 @@ impl CallStats {
         let view = self.context.view();
         let local = match &query {
             Query::Stats(query) => Ok(self.table.lock().query(&view, Instant::now(), query)),
+            Query::Access(_) => Ok(self.observed_access(&view)),
             Query::Tap(poll) => self.table.lock().poll_tap(Instant::now(), poll),
         };
         let mut local = local.unwrap_or_else(|failure| absent(&view, &[view.me], &failure.message));
@@ -59,7 +82,7 @@ impl CallStats {
 
     async fn add_cluster(&self, view: &ClusterView, mut local: TrafficResponse, query: &Query) -> TrafficResponse {
         let plan = QueryPlan::new(view);
-        local.missing_nodes = plan.missing;
+        local.missing_nodes.extend(plan.missing);
         self.add_nodes(view, local, query, plan.targets, QUERY_TIMEOUT).await
     }
 

@@ -17,6 +17,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::observed_access::AccessLedger;
 use weft_host::instants::interval;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
@@ -46,6 +47,10 @@ pub struct StatsParts {
     pub decisions: DecisionLog,
     /// `telemetry.label_sets_max`.
     pub label_sets_max: usize,
+    /// `calls.learn_routes`.
+    pub learns_routes: bool,
+    /// The permissions that this node's clients have used.
+    pub ledger: AccessLedger,
 }
 
 /// The dependencies that all meters share.
@@ -56,6 +61,8 @@ struct StatsContext {
     view: watch::Receiver<Arc<ClusterView>>,
     decisions: DecisionLog,
     metrics: StatsMetrics,
+    learns_routes: bool,
+    ledger: AccessLedger,
 }
 
 impl StatsContext {
@@ -85,6 +92,8 @@ impl CallStats {
             view: parts.view,
             decisions: parts.decisions,
             metrics: StatsMetrics::new(parts.label_sets_max),
+            learns_routes: parts.learns_routes,
+            ledger: parts.ledger,
         });
         let table = Arc::new(Mutex::new(MeterTable::new(context.clone())));
         let stats = CallStats { context, table };
@@ -105,7 +114,9 @@ impl CallStats {
 
     /// Returns the meter of a service. This takes a lock, so keep the result.
     pub fn service(&self, service: &ServiceRecord) -> Arc<ServiceMeter> {
-        self.table.lock().service(&service.namespace, &service.name)
+        let meter = self.table.lock().service(&service.namespace, &service.name);
+        meter.breakdown.lock().routes.configure(service);
+        meter
     }
 
     /// Passes a call to the taps although it was rejected before routing, for example by access control. Statistics omit

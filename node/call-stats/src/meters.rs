@@ -11,8 +11,10 @@ use tokio::time::Instant;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy::{CallTarget, ResponseStatus};
-use weft_cluster_registry::registry::{Service, names};
-use weft_cluster_routing::call_stats::{Breakdown, Taps, configured_path, tapped_method, tapped_result};
+use weft_cluster_registry::registry::Service;
+use weft_cluster_routing::call_stats::{
+    CallerTable, CallerTicket, RouteOutcome, RouteTable, Taps, tapped_method, tapped_result,
+};
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{CallResult, CallSummary, ErrorCode};
 
@@ -28,8 +30,6 @@ const PROBE_WAIT_MAX: Duration = Duration::from_secs(60);
 pub struct FinishedCall<'a> {
     /// The caller's identity and trace.
     pub caller: &'a Caller,
-    /// The name that the client gave itself, if any.
-    pub client_name: Option<&'a str>,
     /// The service's namespace.
     pub namespace: &'a str,
     /// The service name that the client called.
@@ -54,13 +54,18 @@ pub struct FinishedCall<'a> {
     pub latency: Duration,
 }
 
+/// The calls to one service by route and by caller, under one lock.
+pub(super) struct CallBreakdown {
+    pub(super) routes: RouteTable,
+    pub(super) callers: CallerTable,
+}
+
 /// Records the calls of this node's clients to one service.
 pub struct ServiceMeter {
     context: Arc<StatsContext>,
     name: ServiceLabel,
     pub(super) counters: CallCounters,
-    pub(super) routes: Mutex<Breakdown>,
-    pub(super) callers: Mutex<Breakdown>,
+    pub(super) breakdown: Mutex<CallBreakdown>,
     is_tapped: AtomicBool,
     taps: Mutex<Taps>,
     /// Until when each open circuit is reported, by the `method` of its policy.
@@ -69,37 +74,44 @@ pub struct ServiceMeter {
 
 impl ServiceMeter {
     pub(super) fn new(context: Arc<StatsContext>, name: ServiceLabel) -> ServiceMeter {
+        let routes = RouteTable::new(context.learns_routes);
         ServiceMeter {
             context,
             name,
             counters: CallCounters::default(),
-            routes: Mutex::default(),
-            callers: Mutex::default(),
+            breakdown: Mutex::new(CallBreakdown { routes, callers: CallerTable::default() }),
             is_tapped: AtomicBool::new(false),
             taps: Mutex::default(),
             open_circuits: Mutex::default(),
         }
     }
 
-    /// Lists a caller as soon as its call begins. Returns false if there is no room for its name.
-    pub fn admit_caller(&self, name: &str) -> bool {
-        self.callers.lock().admit((name, ""))
+    /// Lists a caller as soon as its call begins. `name` is its principal, or the name that it gave itself.
+    pub fn begin(&self, caller: &Caller, name: Option<&str>) -> CallerTicket {
+        self.breakdown.lock().callers.begin(caller, name)
     }
 
     /// Counts a call once, however many attempts it took, and passes it to the taps.
-    pub fn record(&self, finished: &FinishedCall<'_>) {
-        let FinishedCall { service: called, method, path, result, latency, .. } = *finished;
+    pub fn record(&self, ticket: CallerTicket, finished: &FinishedCall<'_>) {
+        let FinishedCall { service, method, path, result, latency, .. } = *finished;
         self.counters.record(result, latency);
+
         let latency_us = latency.as_micros() as u64;
-        if !called.starts_with(names::HTTP) {
-            self.routes.lock().record((called, method), result, latency_us);
-        } else if let Some(service) = self.context.view().registry.service(&self.name.namespace, &self.name.service) {
-            let path = configured_path(service, &CallTarget { service: called, method, path });
-            self.routes.lock().record((method, path), result, latency_us);
-        }
-        if let Some(client) = finished.client_name {
-            self.callers.lock().record((client, ""), result, latency_us);
-        }
+        let is_accepted = match finished.status {
+            Some(ResponseStatus::Http(status)) => status == 429 || !matches!(status, 400..500 | 501),
+            _ => {
+                finished.attempts > 0
+                    && result != CallResult::Rejected
+                    && finished.error != Some(ErrorCode::Unreachable)
+            }
+        };
+        let mut breakdown = self.breakdown.lock();
+        breakdown
+            .routes
+            .record(&CallTarget { service, method, path }, RouteOutcome { result, latency_us, is_accepted });
+        breakdown.callers.finish(ticket, result, latency_us);
+        drop(breakdown);
+
         self.tap(finished);
     }
 

@@ -1,4 +1,4 @@
-//! Prometheus metrics of call results, instances, ejections, circuits and taps.
+//! Prometheus metrics of call results, routes, instances, ejections, circuits and taps.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -65,6 +65,27 @@ struct AttemptResultLabels {
     result: &'static str,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
+struct RouteLabel {
+    namespace: String,
+    service: String,
+    route: String,
+}
+
+impl Default for RouteLabel {
+    fn default() -> RouteLabel {
+        RouteLabel { namespace: String::new(), service: OTHER.into(), route: OTHER.into() }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct RouteResultLabels {
+    namespace: String,
+    service: String,
+    route: String,
+    result: &'static str,
+}
+
 /// A histogram that takes whole samples. The library's histogram takes one observation at a time.
 #[derive(Debug, Default)]
 struct SampledHistogram(Mutex<SampledBuckets>);
@@ -108,6 +129,9 @@ impl EncodeMetric for SampledHistogram {
 pub(super) struct StatsMetrics {
     service_labels: LabelLimiter<ServiceLabel>,
     instance_labels: LabelLimiter<InstanceLabel>,
+    route_labels: LabelLimiter<RouteLabel>,
+    route_results: Family<RouteResultLabels, Counter>,
+    route_seconds: Family<RouteLabel, SampledHistogram>,
     results: Family<CallResultLabels, Counter>,
     attempts: Family<AttemptResultLabels, Counter>,
     attempt_seconds: Family<InstanceLabel, SampledHistogram>,
@@ -123,11 +147,14 @@ pub(super) struct StatsMetrics {
 }
 
 impl StatsMetrics {
-    /// Creates metrics with separate series for `label_sets_max` services and as many instances.
+    /// Creates metrics with separate series for `label_sets_max` services, and as many instances and routes.
     pub(super) fn new(label_sets_max: usize) -> StatsMetrics {
         StatsMetrics {
             service_labels: LabelLimiter::new(label_sets_max),
             instance_labels: LabelLimiter::new(label_sets_max),
+            route_labels: LabelLimiter::new(label_sets_max),
+            route_results: Family::default(),
+            route_seconds: Family::default(),
             results: Family::default(),
             attempts: Family::default(),
             attempt_seconds: Family::default(),
@@ -147,6 +174,21 @@ impl StatsMetrics {
             "weft_calls_results",
             "Number of finished calls, by service and result: success, failure, rejected or cancelled",
             self.results.clone(),
+        );
+        registry.register(
+            "weft_calls_route_results",
+            "Number of finished calls, by service, route and result. A route is a method or an HTTP path template",
+            self.route_results.clone(),
+        );
+        registry.register(
+            "weft_calls_route_seconds",
+            "Time in seconds until a response began or the call failed, by service and route",
+            self.route_seconds.clone(),
+        );
+        registry.register(
+            "weft_calls_routes_left_out",
+            "Number of routes aggregated under the label `other` because of telemetry.label_sets_max",
+            self.route_labels.overflow_gauge(),
         );
         registry.register(
             "weft_calls_attempts",
@@ -196,6 +238,29 @@ impl StatsMetrics {
         }
         drop(self.instances_ejected.get_or_create(&label));
         drop(self.circuits_open.get_or_create(&label));
+    }
+
+    /// Counts calls of a route.
+    pub(super) fn add_route_calls(&self, service: &ServiceLabel, route: String, sample: &CallSample) {
+        let ServiceLabel { namespace, service } = service.clone();
+        let label = self.route_labels.admit(RouteLabel { namespace, service, route });
+        for (result, count) in RESULTS.into_iter().zip(by_result(sample)) {
+            self.route_results.get_or_create(&route_labels(&label, result)).inc_by(count.into());
+        }
+        self.route_seconds.get_or_create(&label).add(sample);
+    }
+
+    /// Removes the series of all routes for which `is_used` is false.
+    pub(super) fn retain_routes(&self, is_used: &dyn Fn(&ServiceLabel, &str) -> bool) {
+        let exists = |label: &RouteLabel| {
+            is_used(&ServiceLabel { namespace: label.namespace.clone(), service: label.service.clone() }, &label.route)
+        };
+        for label in self.route_labels.sweep(exists) {
+            for result in RESULTS {
+                self.route_results.remove(&route_labels(&label, result));
+            }
+            self.route_seconds.remove(&label);
+        }
     }
 
     /// Counts attempts at an instance.
@@ -257,6 +322,11 @@ fn by_result(sample: &CallSample) -> [u32; 4] {
 fn call_labels(label: &ServiceLabel, result: &'static str) -> CallResultLabels {
     let ServiceLabel { namespace, service } = label.clone();
     CallResultLabels { namespace, service, result }
+}
+
+fn route_labels(label: &RouteLabel, result: &'static str) -> RouteResultLabels {
+    let RouteLabel { namespace, service, route } = label.clone();
+    RouteResultLabels { namespace, service, route, result }
 }
 
 fn attempt_labels(label: &InstanceLabel, result: &'static str) -> AttemptResultLabels {

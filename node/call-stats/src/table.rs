@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::time::Instant;
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::registry::names::{ALL_NAMESPACES, HTTP};
+use weft_cluster_registry::registry::names::ALL_NAMESPACES;
 use weft_cluster_registry::view::ClusterView;
-use weft_cluster_routing::call_stats::{CallWindow, TAPS_MAX, WindowClock, subset_of};
+use weft_cluster_routing::call_stats::{CallWindow, HostNames, TAPS_MAX, WindowClock, WindowSpan, subset_of};
 use weft_proto::internal::v1::{InstanceCounts, InstanceRecord, ServiceCounts, StatsQuery, TapPoll, TrafficResponse};
 use weft_proto::v1::{Error, ErrorCode, OpenCircuit};
 
@@ -41,6 +42,9 @@ pub(super) struct MeterTable {
     instances: BTreeMap<InstanceId, InstanceEntry>,
     /// Whether some instance labels may have fallen out of use.
     has_stale_labels: bool,
+    hosts: Arc<HostNames>,
+    /// The registry index from which `hosts` and the configured routes were taken.
+    configured_at: Option<u64>,
 }
 
 impl MeterTable {
@@ -52,14 +56,20 @@ impl MeterTable {
             services: BTreeMap::new(),
             instances: BTreeMap::new(),
             has_stale_labels: false,
+            hosts: Arc::default(),
+            configured_at: None,
         }
     }
 
     pub(super) fn service(&mut self, namespace: &str, service: &str) -> Arc<ServiceMeter> {
         let name = ServiceLabel { namespace: namespace.to_owned(), service: service.to_owned() };
-        let entry = self.services.entry(name).or_insert_with_key(|name| ServiceEntry {
-            meter: Arc::new(ServiceMeter::new(self.context.clone(), name.clone())),
-            window: CallWindow::default(),
+        let now_ms = self.elapsed_ms(Instant::now());
+        let entry = self.services.entry(name).or_insert_with_key(|name| {
+            let mut meter = ServiceMeter::new(self.context.clone(), name.clone());
+            let callers = &mut meter.breakdown.get_mut().callers;
+            callers.set_hosts(self.hosts.clone());
+            callers.drain(&self.clock, now_ms);
+            ServiceEntry { meter: Arc::new(meter), window: CallWindow::default() }
         });
         entry.meter.clone()
     }
@@ -94,19 +104,21 @@ impl MeterTable {
 
         let mut response = TrafficResponse { nodes: 1, ..TrafficResponse::default() };
         for (name, entry) in self.services.iter().filter(|(name, _)| is_selected(name)) {
-            let counts = entry.window.counts(span, true);
+            let mut counts = service_counts(view, entry, span, query);
             let methods = entry.meter.open_circuits(view.registry.service(&name.namespace, &name.service), now);
-            let is_named = !query.service.is_empty();
-            let separator = if name.service.starts_with(HTTP) { " " } else { "/" };
-            let routes =
-                if is_named { entry.meter.routes.lock().counts(span, separator, true) } else { Default::default() };
-            let callers =
-                if query.details { entry.meter.callers.lock().counts(span, "", is_named) } else { Default::default() };
-            if counts.is_some() || !(methods.is_empty() && routes.is_empty() && callers.is_empty()) {
+            let circuit = |method| OpenCircuit { method, nodes: vec![node.clone()] };
+            counts.open_circuits = methods.into_iter().map(circuit).collect();
+            if counts != ServiceCounts::default() {
                 let ServiceLabel { namespace, service } = name.clone();
-                let circuit = |method| OpenCircuit { method, nodes: vec![node.clone()] };
-                let open_circuits = methods.into_iter().map(circuit).collect();
-                response.services.push(ServiceCounts { namespace, service, counts, open_circuits, routes, callers });
+                response.services.push(ServiceCounts { namespace, service, ..counts });
+            }
+        }
+        if query.details && view.registry.supports(Feature::ObservedAccess) {
+            for (ServiceLabel { namespace, service }, callers) in
+                self.workloads(view).into_iter().filter(|it| is_selected(&it.0))
+            {
+                let served_by = callers.into_iter().collect();
+                response.services.push(ServiceCounts { namespace, service, served_by, ..ServiceCounts::default() });
             }
         }
         for (id, entry) in self.instances.iter().filter(|(_, entry)| is_selected(&entry.meter.service)) {
@@ -142,6 +154,41 @@ impl MeterTable {
         Ok(TrafficResponse { nodes: 1, calls, dropped, ..TrafficResponse::default() })
     }
 
+    /// Returns the names under which the instances of each service make their own calls.
+    fn workloads(&self, view: &ClusterView) -> BTreeMap<ServiceLabel, BTreeSet<String>> {
+        let hosts = view.registry.instances().filter(|instance| instance.home == view.me.0).filter_map(|instance| {
+            let name = self.hosts.of_instance(&instance.address)?;
+            Some((instance.namespace.clone(), instance.service.clone(), name.to_owned()))
+        });
+        let mut workloads: BTreeMap<ServiceLabel, BTreeSet<String>> = BTreeMap::new();
+        for (namespace, service, name) in hosts.chain(self.context.ledger.leases()) {
+            workloads.entry(ServiceLabel { namespace, service }).or_default().insert(name);
+        }
+        workloads
+    }
+
+    /// Passes a changed registry on to the meters, so that calls need not read it.
+    fn configure(&mut self, view: &ClusterView) {
+        let index = view.registry.applied().map(|position| position.index);
+        if std::mem::replace(&mut self.configured_at, index) == index {
+            return;
+        }
+        self.hosts = Arc::new(HostNames::new(&view.registry));
+        for (name, entry) in &self.services {
+            let mut breakdown = entry.meter.breakdown.lock();
+            breakdown.callers.set_hosts(self.hosts.clone());
+            if let Some(service) = view.registry.service(&name.namespace, &name.service) {
+                breakdown.routes.configure(service.record());
+            }
+        }
+    }
+
+    fn sweep_route_metrics(&self) {
+        self.context.metrics.retain_routes(&|service, route| {
+            self.services.get(service).is_some_and(|entry| entry.meter.breakdown.lock().routes.contains(route))
+        });
+    }
+
     fn tap_count(&self) -> usize {
         let tapped = self.services.values().filter(|entry| entry.meter.is_tapped());
         tapped.map(|entry| entry.meter.with_taps(|taps| taps.count())).sum()
@@ -153,15 +200,27 @@ impl MeterTable {
 
     fn drain(&mut self, view: &ClusterView, now: Instant) {
         let now_ms = self.elapsed_ms(now);
+        self.configure(view);
         let metrics = &self.context.metrics;
+        let mut has_removals = false;
         for (name, entry) in &mut self.services {
-            entry.meter.routes.lock().drain(&self.clock, now_ms);
-            entry.meter.callers.lock().drain(&self.clock, now_ms);
+            let mut breakdown = entry.meter.breakdown.lock();
+            breakdown.callers.drain(&self.clock, now_ms);
+            let routes = breakdown.routes.drain(&self.clock, now_ms);
+            drop(breakdown);
+            has_removals |= routes.has_removals;
+            for (route, sample) in routes.samples {
+                metrics.add_route_calls(name, route, &sample);
+            }
             if let Some(sample) = entry.meter.counters.drain() {
                 metrics.add_calls(name, &sample);
                 entry.window.add(&self.clock, sample);
             }
         }
+        if has_removals {
+            self.sweep_route_metrics();
+        }
+
         for (id, entry) in &mut self.instances {
             let Some(sample) = entry.meter.counters.drain() else { continue };
             if let Some(label) = instance_label(view, *id) {
@@ -185,6 +244,7 @@ impl MeterTable {
         });
         if self.services.len() < services {
             metrics.retain_services(&|name| self.services.contains_key(name));
+            self.sweep_route_metrics();
         }
 
         let instances = self.instances.len();
@@ -201,7 +261,9 @@ impl MeterTable {
         let mut open_circuits = Vec::new();
         for (name, entry) in &mut self.services {
             entry.window.expire(&self.clock);
-            bytes += entry.window.bytes() + entry.meter.routes.lock().bytes() + entry.meter.callers.lock().bytes();
+            let breakdown = entry.meter.breakdown.lock();
+            bytes += entry.window.bytes() + breakdown.routes.bytes() + breakdown.callers.bytes();
+            drop(breakdown);
             entry.meter.with_taps(|taps| taps.expire(now_ms));
             let methods = entry.meter.open_circuits(view.registry.service(&name.namespace, &name.service), now);
             open_circuits.extend(methods.iter().map(|_| name.clone()));
@@ -218,6 +280,25 @@ impl MeterTable {
         metrics.taps.set(self.tap_count() as i64);
         metrics.window_bytes.set(bytes as i64);
     }
+}
+
+/// Returns a service's calls, without its name.
+fn service_counts(view: &ClusterView, entry: &ServiceEntry, span: WindowSpan, query: &StatsQuery) -> ServiceCounts {
+    let is_named = !query.service.is_empty();
+    // One node's share of the calls could show a plaintext edge as encrypted, or blame the wrong route.
+    let is_cluster_wide = view.registry.supports(Feature::ObservedAccess);
+    let mut counts = ServiceCounts { counts: entry.window.counts(span, true), ..ServiceCounts::default() };
+    let breakdown = entry.meter.breakdown.lock();
+    if is_named || is_cluster_wide {
+        counts.routes = breakdown.routes.counts(span, is_named);
+    }
+    if query.details {
+        counts.callers = breakdown.callers.counts(span, is_named);
+    }
+    if query.details && is_cluster_wide {
+        counts.activity = breakdown.callers.activity();
+    }
+    counts
 }
 
 fn instance_label(view: &ClusterView, id: InstanceId) -> Option<InstanceLabel> {

@@ -193,6 +193,8 @@ impl DurableCalls {
         let checked = access::check(&self.view(), caller, Permission::Admin, Resource::Topic(namespace, &topic));
         if let Err(denial) = &checked {
             self.0.parts.audit.record(caller, action, || format!("service {}", names::shown(service)), Some(denial));
+        } else {
+            self.0.parts.audit.ledger().record(&self.view(), caller, Permission::Admin, Resource::Cluster);
         }
         checked
     }

@@ -178,7 +178,7 @@ pub(super) fn caller(listener: &ListenerState, headers: &mut HeaderMap, peer: &P
         Origin::PublicPort => Caller::anonymous().at(peer.remote),
         Origin::Agent(workload) => workload.caller.clone(),
     };
-    let caller = Caller { via: peer.via.clone(), ..caller };
+    let caller = Caller { via: peer.via.clone(), ..caller.over(peer.is_encrypted) };
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let Some(parent) = text(HeaderName::from_static("traceparent")) else { return Ok(caller) };
     // The list may be split across several header lines.

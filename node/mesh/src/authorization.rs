@@ -4,6 +4,7 @@ use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::policy::CallTarget;
 use weft_cluster_registry::registry::names;
 use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::observed_access::AccessLedger;
 use weft_cluster_routing::route;
 use weft_proto::v1::{Error, Permission};
 
@@ -14,17 +15,34 @@ use super::{CallProxy, CallSpec, Protocol};
 /// # Errors
 /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
 pub(super) fn allowed(view: &ClusterView, call: &CallSpec<'_>, path: &str) -> Result<(), Error> {
+    allowed_and_recorded(view, call, path, &AccessLedger::default())
+}
+
+/// Like [`allowed`], and records a permitted call in `ledger`.
+pub(super) fn allowed_and_recorded(
+    view: &ClusterView,
+    call: &CallSpec<'_>,
+    path: &str,
+    ledger: &AccessLedger,
+) -> Result<(), Error> {
+    let check = |on: Resource<'_>| {
+        access::check(view, &call.caller, Permission::Call, on)?;
+        ledger.record(view, &call.caller, Permission::Call, on);
+        Ok(())
+    };
     let Ok(service) = route::service(view, call.namespace, call.service) else {
-        return access::check(view, &call.caller, Permission::Call, Resource::Anything);
+        return check(Resource::Anything);
     };
     let name = &service.record().name;
     // Calling any method with JSON requires the service's descriptors.
     if is_reflection(call, path) {
-        return access::check(view, &call.caller, Permission::Call, Resource::Service(call.namespace, name));
+        return check(Resource::Service(call.namespace, name));
     }
     let path = if name.starts_with(names::HTTP) { path } else { "" };
     let target = CallTarget { service: call.service, method: call.method, path };
-    access::check_call(view, &call.caller, call.namespace, name, &target)
+    access::check_call(view, &call.caller, call.namespace, name, &target)?;
+    ledger.record_call(view, &call.caller, service, &target);
+    Ok(())
 }
 
 /// Returns whether a call is a gRPC reflection request, which a node sends to an instance on behalf of a client.

@@ -8,7 +8,7 @@ use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::quota;
 use weft_proto::v1::{Error, ErrorCode};
 
-use super::authorization::allowed;
+use super::authorization::{allowed, allowed_and_recorded};
 use super::call::CallSpec;
 use super::{CallProxy, CallRouter, Protocol};
 
@@ -39,7 +39,7 @@ impl<P: Protocol> CallProxy<P> {
 
 impl CallRouter {
     fn authorize(&self, view: &ClusterView, call: &CallSpec<'_>, path: &str) -> Result<(), Error> {
-        allowed(view, call, path).inspect_err(|denial| {
+        allowed_and_recorded(view, call, path, self.audit.ledger()).inspect_err(|denial| {
             self.audit.record(&call.caller, "call", || format!("service {}", shown(call.service)), Some(denial));
         })
     }

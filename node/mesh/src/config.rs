@@ -103,6 +103,9 @@ pub struct CallsConfig {
     /// Maximum number of times that a call can re-enter Weft, through an instance that is itself a node or that forwards the
     /// call's metadata. A further hop is rejected as a loop.
     pub hops_max: u32,
+    /// Whether statistics and metrics name HTTP routes after the paths of requests, with `*` for IDs. If false, they show only
+    /// the paths of a service's routes and policies. Turn it off if paths hold confidential words.
+    pub learn_routes: bool,
     /// How long an unreachable instance is excluded from load balancing, if the service has other instances.
     #[serde(with = "humantime_serde")]
     pub instance_backoff: Duration,
@@ -137,6 +140,7 @@ impl Default for CallsConfig {
             retry_per_second_min: 10,
             instance_wait: Duration::from_secs(1),
             hops_max: 8,
+            learn_routes: true,
             instance_backoff: Duration::from_millis(500),
         }
     }

@@ -229,6 +229,8 @@ impl CallRouter {
             view: parts.view.clone(),
             decisions: parts.decisions.clone(),
             label_sets_max: parts.telemetry.label_sets_max,
+            learns_routes: parts.config.learn_routes,
+            ledger: parts.audit.ledger().clone(),
         });
         let MeshParts {
             host,

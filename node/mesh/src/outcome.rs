@@ -8,6 +8,7 @@ use weft_call_stats::FinishedCall;
 use weft_cluster_base::errors::reason;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy::ResponseStatus;
+use weft_cluster_routing::call_stats::CallerTicket;
 use weft_cluster_routing::route::CircuitOutcome;
 use weft_proto::v1::{CallResult, ErrorCode};
 use weft_telemetry::TraceSpan;
@@ -56,7 +57,7 @@ pub(super) struct CallRecord<'a> {
     pub(super) began: Instant,
     span: Option<TraceSpan>,
     /// The counters of its service, once that is known.
-    tally: Option<Arc<ServiceState>>,
+    tally: Option<(Arc<ServiceState>, CallerTicket)>,
     /// See `Selection::turn`.
     pub(super) turn: u64,
     pub(super) admission: Option<Admission>,
@@ -88,12 +89,14 @@ impl<'a> CallRecord<'a> {
         if self.tally.is_some() {
             return false;
         }
-        let tally = self.tally.insert(rotation.state.clone());
+        let tally = rotation.state.clone();
         self.turn = tally.calls.fetch_add(1, Ordering::Relaxed);
         tally.calls_metric.inc();
-        if self.call.client_name().is_some_and(|client| !tally.meter.admit_caller(client)) {
+        let ticket = tally.meter.begin(&self.call.caller, self.call.client_name());
+        if ticket.is_omitted {
             self.router.shared.metrics.callers_left_out.inc();
         }
+        self.tally = Some((tally, ticket));
         true
     }
 
@@ -128,7 +131,6 @@ impl<'a> CallRecord<'a> {
         }
         let finished = FinishedCall {
             caller: &self.call.caller,
-            client_name: self.call.client_name(),
             namespace: self.call.namespace,
             service: self.call.service,
             method: self.call.method,
@@ -141,9 +143,9 @@ impl<'a> CallRecord<'a> {
             error: if let Some(Err(CallError::Failed(failed))) = result { Some(failed.error.code()) } else { None },
             latency: response.began.unwrap_or(now) - self.began,
         };
-        if let Some(tally) = &self.tally {
+        if let Some((tally, ticket)) = self.tally.take() {
             tally.times.record(code, (now - self.began).as_secs_f64());
-            tally.meter.record(&finished);
+            tally.meter.record(ticket, &finished);
         } else {
             self.router.stats.tap_unrouted(&finished);
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use tokio::sync::mpsc::Receiver;
 use weft_auth::{AuditLog, AuditRecord, Authenticator, IdentityProviders};
+use weft_cluster_routing::observed_access::AccessLedger;
 
 use super::NodeContext;
 use super::peers::Peers;
@@ -23,11 +24,11 @@ impl AuthComponents {
     ///
     /// # Errors
     /// Fails if the file with the provider's keys cannot be used.
-    pub(super) async fn start(context: NodeContext<'_>, peers: &Peers) -> Result<AuthComponents> {
+    pub(super) async fn start(context: NodeContext<'_>, peers: &Peers, ledger: AccessLedger) -> Result<AuthComponents> {
         let NodeContext { config, host, tasks, reload, metrics, .. } = context;
         let audited = (!config.access.audit_topic.is_empty()).then(|| AuditLog::new(host.clone()));
         let (audit, audit_records) = audited.unzip();
-        let audit = audit.unwrap_or_default();
+        let audit = audit.unwrap_or_default().with_ledger(ledger);
         let registry = peers.registry.clone();
         let on_expiry = Arc::new(move |end| registry.recheck_access_at(end));
         let providers = IdentityProviders::start(host, &config.access, on_expiry, reload.clone(), tasks).await;

@@ -18,6 +18,7 @@ use weft_host::{Host, Tasks};
 use weft_telemetry::MetricsRegistry;
 
 use crate::config::Config;
+use crate::ledger_keeper::LedgerKeeper;
 use crate::{Node, ShutdownSignals};
 use api::AdminApi;
 use auth::AuthComponents;
@@ -57,7 +58,8 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
 
     let listening = ports.addresses.listening(config.node.peer_listen);
     let peers = Peers::start(context, me, &storage, recovered).await?;
-    let callers = AuthComponents::start(context, &peers).await?;
+    let ledger = LedgerKeeper::start(host, tasks, &storage, peers.view.clone()).await;
+    let callers = AuthComponents::start(context, &peers, ledger.ledger.clone()).await?;
     let planes = DataPlanes::start(context, &storage, &peers, &callers, listening).await?;
     let api = AdminApi::new(context, &peers, &planes, callers, admin_token);
     let (client_listener, thrift, kafka) = listeners::open(context, ports, &peers, &planes, api);
@@ -77,5 +79,6 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
         thrift,
         kafka,
         stopping,
+        ledger,
     })
 }

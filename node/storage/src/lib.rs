@@ -61,6 +61,7 @@ mod key_runs;
 mod level;
 mod meta;
 mod metrics;
+mod observed_access;
 mod open;
 mod read_buffer;
 mod recovery;

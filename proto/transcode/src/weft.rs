@@ -80,6 +80,7 @@ pub const ROUTES: &[Route] = &[
         .named("GetServiceTraffic", "Returns the call statistics of a service, its subsets and its instances."),
     Route::get("/v1/services/{service}/calls:tap", "Traffic/TapService"),
     Route::get("/v1/roles", "Access/ListRoles"),
+    Route::get("/v1/roles:suggest", "Traffic/SuggestRoles"),
     Route::put("/v1/roles/{name}", "Access/SetRole"),
     Route::delete("/v1/roles/{name}", "Access/DeleteRole"),
     Route::get("/v1/grants", "Access/ListGrants"),

@@ -3,8 +3,9 @@
 use tonic::Streaming;
 use weft_proto::v1::traffic_client::TrafficClient;
 pub use weft_proto::v1::{
-    CallResult, CallSummary, GetTrafficRequest, InstanceTraffic, MissingNode, NamedTraffic, OpenCircuit,
-    ServiceTraffic, SubsetTraffic, TapBatch, TapServiceRequest, TrafficReport, TrafficStats,
+    CallResult, CallSummary, Encryption, GetTrafficRequest, InstanceTraffic, MissingNode, NamedTraffic, OpenCircuit,
+    ServiceTraffic, SubsetTraffic, SuggestRolesRequest, SuggestedRole, SuggestedRoles, TapBatch, TapServiceRequest,
+    TrafficReport, TrafficStats,
 };
 
 use crate::client::{Client, MESSAGE_BYTES_MAX};
@@ -90,6 +91,18 @@ impl Traffic {
             TrafficClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).tap_service(request).await
         });
         Ok(Tap { batches: batches.await?, _client: self.client.clone() })
+    }
+
+    /// Returns least-privilege roles for the requests that the nodes have permitted, in all namespaces. Changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// `PermissionDenied` unless the caller administers the cluster, or `FailedPrecondition` without access control.
+    pub async fn suggest_roles(&self, request: SuggestRolesRequest) -> Result<SuggestedRoles, Error> {
+        let roles = self.client.rpc("suggest roles", request, |channel, request| async move {
+            TrafficClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).suggest_roles(request).await
+        });
+        roles.await
     }
 
     fn fill_namespace(&self, namespace: &mut String) {

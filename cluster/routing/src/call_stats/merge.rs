@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use weft_proto::internal::v1::{CallCounts, InstanceCounts, ServiceCounts, TrafficResponse};
+use weft_proto::internal::v1::{CallCounts, CallerActivity, InstanceCounts, ServiceCounts, TrafficResponse};
 use weft_proto::v1::OpenCircuit;
+
+use crate::observed_access;
 
 /// The most statistics or tapped calls that one response carries, in bytes. A control frame holds twice as much.
 pub const RESPONSE_BYTES_MAX: usize = 2 << 20;
@@ -20,6 +22,9 @@ pub fn merge(responses: Vec<TrafficResponse>) -> TrafficResponse {
         sum.truncated |= response.truncated;
         sum.calls.extend(response.calls);
         sum.dropped = sum.dropped.saturating_add(response.dropped);
+        if let Some(access) = response.access {
+            observed_access::merge(sum.access.get_or_insert_default(), access);
+        }
         for service in response.services {
             let key = (service.namespace.clone(), service.service.clone());
             add_service(services.entry(key).or_default(), service);
@@ -35,8 +40,15 @@ pub fn merge(responses: Vec<TrafficResponse>) -> TrafficResponse {
     sum
 }
 
-/// Truncates a response to about `bytes_max`, and records the omission in it. Instances are omitted before services.
+/// Truncates a response to about `bytes_max`, and records the omission in it. Routes are omitted first, then
+/// instances, and then services.
 pub fn truncate(response: &mut TrafficResponse, bytes_max: usize) {
+    if response.services.len() > 1 && response.encoded_len() > bytes_max {
+        for service in &mut response.services {
+            service.routes.retain(|_, counts| counts.failures > 0);
+        }
+    }
+
     let mut bytes = 0;
     let mut fits = |length: usize| {
         bytes += length;
@@ -46,6 +58,12 @@ pub fn truncate(response: &mut TrafficResponse, bytes_max: usize) {
     response.services.retain(|service| fits(service.encoded_len()));
     response.instances.retain(|instance| fits(instance.encoded_len()));
     response.truncated |= response.services.len() + response.instances.len() < entries;
+
+    if let Some(access) = &mut response.access {
+        let principals = access.principals.len();
+        access.principals.retain(|name, principal| fits(name.len() + principal.encoded_len()));
+        response.truncated |= access.principals.len() < principals;
+    }
 
     let calls = response.calls.len();
     response.calls.retain(|call| fits(call.encoded_len()));
@@ -61,6 +79,11 @@ fn add_service(sum: &mut ServiceCounts, other: ServiceCounts) {
             add_counts(sums.entry(name).or_default(), &counts);
         }
     }
+    for (name, activity) in other.activity {
+        add_activity(sum.activity.entry(name).or_default(), activity);
+    }
+    add_names(&mut sum.served_by, other.served_by);
+    sum.served_by.dedup();
     for OpenCircuit { method, nodes } in other.open_circuits {
         match sum.open_circuits.iter_mut().find(|circuit| circuit.method == method) {
             Some(circuit) => add_names(&mut circuit.nodes, nodes),
@@ -68,6 +91,14 @@ fn add_service(sum: &mut ServiceCounts, other: ServiceCounts) {
         }
     }
     sum.open_circuits.sort_by(|first, second| first.method.cmp(&second.method));
+}
+
+fn add_activity(sum: &mut CallerActivity, other: CallerActivity) {
+    let shorter = |first: Option<u64>, second: Option<u64>| first.into_iter().chain(second).min();
+    sum.open = sum.open.saturating_add(other.open);
+    sum.plaintext_idle_ms = shorter(sum.plaintext_idle_ms, other.plaintext_idle_ms);
+    sum.tls_idle_ms = shorter(sum.tls_idle_ms, other.tls_idle_ms);
+    sum.unknown_idle_ms = shorter(sum.unknown_idle_ms, other.unknown_idle_ms);
 }
 
 fn add_instance(sum: &mut InstanceCounts, other: InstanceCounts) {

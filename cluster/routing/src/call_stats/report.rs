@@ -6,15 +6,19 @@ use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy;
 use weft_cluster_registry::registry::{Service, State};
 use weft_proto::internal::v1::{
-    CallCounts, InstanceCounts, InstanceRecord, ServiceCounts, StatsQuery, TrafficResponse,
+    CallCounts, CallerActivity, InstanceCounts, InstanceRecord, ServiceCounts, StatsQuery, TrafficResponse,
 };
-use weft_proto::v1::{InstanceTraffic, NamedTraffic, ServiceTraffic, SubsetTraffic, TrafficReport, TrafficStats};
+use weft_proto::v1::{
+    Encryption, InstanceTraffic, NamedTraffic, ServiceTraffic, SubsetTraffic, TrafficReport, TrafficStats,
+};
 
+use super::blame::assign_blame;
+use super::callers::idle_ms;
 use super::histogram::{mean_us, percentile_us};
 use super::merge::add_counts;
 
 /// A service or instance is failing if it has this many failures, and they are this percentage of its calls.
-const FAILING_CALLS_MIN: u64 = 5;
+pub(super) const FAILING_CALLS_MIN: u64 = 5;
 const FAILING_PERCENT_MIN: u64 = 5;
 /// The metadata key that defines subsets if neither the query nor the service's policies do.
 const DEFAULT_SUBSET_KEY: &str = "version";
@@ -48,17 +52,30 @@ pub fn report(registry: &State, query: &StatsQuery, subset_key: &str, merged: Tr
                 || instance.failing
                 || !instance.ejected_by.is_empty()
         };
-        Some(ServiceTraffic {
+        let instances_use_tls = registry.instances_of(service).map(|instance| instance.tls).min();
+        let mut callers = named_traffic(counts.callers);
+        for caller in &mut callers {
+            let Some(activity) = counts.activity.get(&caller.name) else { continue };
+            caller.open = activity.open;
+            caller.set_encryption(encryption(activity, query.window_ms, instances_use_tls));
+        }
+
+        let mut traffic = ServiceTraffic {
             namespace,
             service: name,
             failing: is_failing(&stats),
             stats: Some(stats),
             open_circuits: counts.open_circuits,
             subsets: if query.details { subset_traffic(registry, service, subset_key, &instances) } else { Vec::new() },
-            instances: listed.filter(is_listed).collect(),
+            instances: listed.collect(),
             routes: named_traffic(counts.routes),
-            callers: named_traffic(counts.callers),
-        })
+            callers,
+            served_by: counts.served_by,
+        };
+        assign_blame(&mut traffic);
+        traffic.instances.retain(is_listed);
+        traffic.routes.retain(|route| route.failing || !query.service.is_empty());
+        Some(traffic)
     });
     TrafficReport {
         services: services.collect(),
@@ -125,7 +142,24 @@ fn instance_traffic(instance: &InstanceRecord, instances: &BTreeMap<u64, Instanc
 }
 
 fn named_traffic(counts: BTreeMap<String, CallCounts>) -> Vec<NamedTraffic> {
-    counts.into_iter().map(|(name, counts)| NamedTraffic { name, stats: Some(stats_of(&counts)) }).collect()
+    let traffic = |(name, counts)| {
+        let stats = stats_of(&counts);
+        NamedTraffic { name, stats: Some(stats), failing: is_failing(&stats), ..NamedTraffic::default() }
+    };
+    counts.into_iter().map(traffic).collect()
+}
+
+/// Judges a caller by the window that ends with its last call, so that an idle caller keeps its state.
+fn encryption(activity: &CallerActivity, window_ms: u32, instances_use_tls: Option<bool>) -> Encryption {
+    let oldest_ms = idle_ms(activity).saturating_add(window_ms.into());
+    let is_used = |idle_ms: Option<u64>| idle_ms.is_some_and(|idle_ms| idle_ms <= oldest_ms);
+    match (is_used(activity.plaintext_idle_ms), instances_use_tls) {
+        (true, Some(false)) => Encryption::Plaintext,
+        (true, _) => Encryption::PlaintextCaller,
+        (false, Some(false)) => Encryption::PlaintextInstance,
+        (false, Some(true)) if !is_used(activity.unknown_idle_ms) => Encryption::Full,
+        (false, _) => Encryption::Unspecified,
+    }
 }
 
 fn stats_of(counts: &CallCounts) -> TrafficStats {
@@ -148,7 +182,7 @@ pub(super) fn answered(stats: &TrafficStats) -> u64 {
     stats.calls.saturating_sub(stats.rejections).saturating_sub(stats.cancellations)
 }
 
-fn is_failing(stats: &TrafficStats) -> bool {
+pub(super) fn is_failing(stats: &TrafficStats) -> bool {
     stats.failures >= FAILING_CALLS_MIN
         && stats.failures.saturating_mul(100) >= answered(stats).saturating_mul(FAILING_PERCENT_MIN)
 }

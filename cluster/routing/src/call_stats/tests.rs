@@ -1,5 +1,8 @@
 //! Tests of windows, sums, query plans, reports and taps.
 
+mod callers;
+mod routes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -314,57 +317,6 @@ fn a_tap_tells_client_errors_and_denials_from_successes() {
 }
 
 #[test]
-fn a_breakdown_is_bounded_and_makes_room_for_new_names() {
-    let mut clock = WindowClock::default();
-    let mut breakdown = Breakdown::default();
-    for number in 0..NAMES_MAX + 5 {
-        breakdown.record(("a.B", &format!("M{number:03}")), CallResult::Success, 700);
-    }
-    breakdown.record(("a.B", "M007"), CallResult::Failure, 700);
-    breakdown.drain(&clock, 0);
-    let counts = breakdown.counts(clock.span(0, WINDOW_MS_MAX), "/", true);
-    assert_eq!((counts.len(), counts[OTHER_NAME].successes), (NAMES_MAX + 1, 5));
-    assert_eq!((counts["a.B/M007"].successes, counts["a.B/M007"].failures), (1, 1));
-    assert!(!breakdown.admit(("a.B", "New")));
-
-    for now_ms in (0..80_000).step_by(1_000) {
-        clock.advance(now_ms);
-        breakdown.drain(&clock, now_ms);
-    }
-    assert!(breakdown.admit(("a.B", "New")) && breakdown.admit(("a.B", "A")));
-    assert!(!breakdown.admit(("a.B", &"x".repeat(255))));
-    assert!(breakdown.admit(("a.B", "New")), "a name is found again");
-    assert_eq!(breakdown.counts(clock.span(80_000, WINDOW_MS_MAX), "/", true).len(), NAMES_MAX);
-    breakdown.drain(&clock, 3_600_000);
-    let names: Vec<_> = breakdown.counts(clock.span(80_000, WINDOW_MS_MAX), "/", true).into_keys().collect();
-    assert_eq!(names, ["a.B/A", "a.B/New"]);
-}
-
-#[test]
-fn an_http_route_is_named_by_configured_paths_only() {
-    let policy = |method: &str| weft_proto::v1::Policy { method: method.into(), timeout_ms: 5, ..Default::default() };
-    let service = ServiceRecord {
-        namespace: "default".into(),
-        name: "http:shop".into(),
-        grpc_services: ["http:shop", "http://*/shop", "http://shop.example"].map(String::from).into(),
-        policies: vec![policy("/shop/cart"), policy("POST /shop/cart/pay")],
-        ..ServiceRecord::default()
-    };
-    let state = RegistryState { services: vec![service], instances: Vec::new(), ..registry(Vec::new(), 4).to_proto() };
-    let state = State::from_proto(state).expect("a valid state");
-    let service = state.service("default", "http:shop").expect("it exists");
-    for (method, path, expected) in [
-        ("GET", "/shop/ann@shop.example", "/shop"),
-        ("GET", "/shop/cart/pay?card=1", "/shop/cart"),
-        ("POST", "/shop/cart/pay/7", "/shop/cart/pay"),
-        ("GET", "/shopping", "/"),
-    ] {
-        let target = weft_cluster_registry::policy::CallTarget { service: "http:shop", method, path };
-        assert_eq!(configured_path(service, &target), expected, "{method} {path}");
-    }
-}
-
-#[test]
 fn routes_and_callers_are_summed_over_nodes_and_keep_their_encoding() {
     let node = |route: &str| {
         let mut response = response(counts(3, 1), Vec::new());
@@ -372,7 +324,8 @@ fn routes_and_callers_are_summed_over_nodes_and_keep_their_encoding() {
         response.services[0].callers = [("web".to_owned(), counts(2, 0).unwrap_or_default())].into();
         response
     };
-    let report = report_of(vec![node("Get"), node("Put"), node("Get")], true, "");
+    let query = StatsQuery { namespace: "default".into(), service: SERVICE.into(), ..StatsQuery::default() };
+    let report = report(&registry(Vec::new(), 4), &query, "", merge(vec![node("Get"), node("Put"), node("Get")]));
     let calls = |named: &[weft_proto::v1::NamedTraffic]| -> Vec<String> {
         named.iter().map(|it| format!("{} {}", it.name, it.stats.unwrap_or_default().calls)).collect()
     };

@@ -1,12 +1,17 @@
 //! The wording of statistics and of the problems that they show, shared by the CLI and the console.
 
 use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
-use weft_proto::v1::{InstanceTraffic, MissingNode, OpenCircuit, ServiceTraffic, TrafficReport, TrafficStats};
+use weft_proto::v1::{
+    Encryption, InstanceTraffic, MissingNode, OpenCircuit, ServiceTraffic, TrafficReport, TrafficStats,
+};
 
+use super::blame::{failing_routes, worst_first};
 use super::report::answered;
 
 /// The most nodes that a sentence names. The others are counted.
 const NODES_NAMED_MAX: usize = 3;
+/// The most failing routes that a problem names.
+const ROUTES_NAMED_MAX: usize = 3;
 
 /// Something that is wrong with the calls to a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +28,8 @@ pub struct TrafficProblem {
     pub severe: bool,
 }
 
-/// Returns one problem for each service that is failing, has an open circuit, or has ejected or failing instances.
+/// Returns one problem for each service that is failing, or has an open circuit, a failing route, or ejected or failing
+/// instances. The worst comes first.
 pub fn problems(report: &TrafficReport) -> Vec<TrafficProblem> {
     let problem_of = |service: &ServiceTraffic| {
         let stats = service.stats.unwrap_or_default();
@@ -40,7 +46,9 @@ pub fn problems(report: &TrafficReport) -> Vec<TrafficProblem> {
             severe: mostly_fails || !service.open_circuits.is_empty(),
         })
     };
-    report.services.iter().filter_map(problem_of).collect()
+    let mut services: Vec<_> = report.services.iter().collect();
+    services.sort_by_key(|service| worst_first(service.stats));
+    services.into_iter().filter_map(problem_of).collect()
 }
 
 /// Describes the problems of a service and its instances, if any.
@@ -48,6 +56,13 @@ pub fn service_state(service: &ServiceTraffic) -> Option<String> {
     let mut parts = Vec::new();
     if service.failing {
         parts.push(failure_share(service.stats));
+    }
+    let routes = failing_routes(service);
+    for route in routes.iter().take(ROUTES_NAMED_MAX) {
+        parts.push(format!("route {} is failing ({:.0}%)", route.name, failure_percent(route.stats)));
+    }
+    if routes.len() > ROUTES_NAMED_MAX {
+        parts.push(format!("{} routes are failing in all", routes.len()));
     }
     parts.extend(service.open_circuits.iter().map(circuit_state));
     let ejected = service.instances.iter().filter(|instance| !instance.ejected_by.is_empty()).count();
@@ -77,8 +92,23 @@ fn circuit_state(circuit: &OpenCircuit) -> String {
 }
 
 fn failure_share(stats: Option<TrafficStats>) -> String {
+    format!("{:.0}% of calls fail", failure_percent(stats))
+}
+
+fn failure_percent(stats: Option<TrafficStats>) -> f64 {
     let stats = stats.unwrap_or_default();
-    format!("{:.0}% of calls fail", stats.failures as f64 * 100.0 / answered(&stats).max(1) as f64)
+    stats.failures as f64 * 100.0 / answered(&stats).max(1) as f64
+}
+
+/// Describes the use of TLS between a caller and a service.
+pub fn format_encryption(encryption: Encryption) -> &'static str {
+    match encryption {
+        Encryption::Full => "encrypted",
+        Encryption::PlaintextCaller => "plaintext from caller",
+        Encryption::PlaintextInstance => "plaintext to instance",
+        Encryption::Plaintext => "plaintext",
+        Encryption::Unspecified => "unknown",
+    }
 }
 
 fn node_list(names: &[String]) -> String {

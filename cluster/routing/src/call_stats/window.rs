@@ -47,7 +47,7 @@ impl CallSample {
         }
     }
 
-    fn add(&mut self, other: &CallSample) {
+    pub(super) fn add(&mut self, other: &CallSample) {
         self.successes = self.successes.saturating_add(other.successes);
         self.failures = self.failures.saturating_add(other.failures);
         self.rejections = self.rejections.saturating_add(other.rejections);
@@ -118,6 +118,16 @@ impl CallWindow {
         match self.slots.back_mut() {
             Some((slot, current)) if *slot == clock.current_slot => current.add(&sample),
             _ => self.slots.push_back((clock.current_slot, sample)),
+        }
+    }
+
+    /// Adds the calls of another window.
+    pub(super) fn absorb(&mut self, other: CallWindow) {
+        for (slot, sample) in other.slots {
+            match self.slots.binary_search_by_key(&slot, |entry| entry.0) {
+                Ok(at) => self.slots[at].1.add(&sample),
+                Err(at) => self.slots.insert(at, (slot, sample)),
+            }
         }
     }
 

@@ -31,6 +31,7 @@ use weft_cluster_base::ids::{GroupId, NodeId, PartitionId, ShardId, TopicId};
 use weft_cluster_events::rejections;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::observed_access::AccessLedger;
 use weft_host::{BoxFuture, Host, Tasks};
 use weft_link::Links;
 use weft_proto::internal::v1::control_request::Request;
@@ -261,7 +262,12 @@ impl HandlerDispatcher {
     /// `INVALID_ARGUMENT` for an invalid token or verdict. `STALE_EPOCH` or `FAILED_PRECONDITION` if the event is no longer
     /// assigned to the handler. `NO_OWNER` if no leader responds before the timeout. `OUTCOME_UNKNOWN` if the commit is not
     /// confirmed. The errors of a publish for outputs, which `caller` publishes.
-    pub async fn finish(&self, caller: &Caller, request: FinishEventRequest) -> Result<(), Error> {
+    pub async fn finish(
+        &self,
+        caller: &Caller,
+        request: FinishEventRequest,
+        ledger: &AccessLedger,
+    ) -> Result<(), Error> {
         let partition = DeliveryToken::parse(&request.token)?.partition;
         let response = check(&request)?;
         let namespace = {
@@ -269,6 +275,7 @@ impl HandlerDispatcher {
             let topic = view.registry.topic_by_id(partition.topic);
             let on = topic.map_or(Resource::Cluster, |topic| Resource::Topic(&topic.namespace, &topic.name));
             access::check(&view, caller, Permission::Subscribe, on)?;
+            ledger.record(&view, caller, Permission::Subscribe, on);
             topic.map(|topic| topic.namespace.clone()).unwrap_or_default()
         };
         let route = self.route.get().ok_or_else(|| error(ErrorCode::NotReady, "this node is starting"))?;

@@ -300,7 +300,7 @@ async fn accepted_events_can_be_finished_later() {
     let finish = async |token: &str, verdict: Verdict| {
         let response = Some(HandleResponse { verdict: verdict.into(), ..HandleResponse::default() });
         let request = FinishEventRequest { token: token.to_owned(), response };
-        world.handlers.finish(&Caller::anonymous(), request).await.map_err(|error| error.code())
+        world.handlers.finish(&Caller::anonymous(), request, &Default::default()).await.map_err(|error| error.code())
     };
     assert_eq!(world.acked().await, 0);
     assert_eq!(finish(&tokens[0], Verdict::Accepted).await, Ok(()), "accepting again restarts the deadline");
@@ -328,7 +328,10 @@ async fn finish_before_call_returns_frees_capacity() {
     world.until("it is pushed", async || !world.attempts().is_empty()).await;
     let token = world.pushed.lock()[0][0].token.clone();
     let response = Some(HandleResponse { verdict: Verdict::Handled.into(), ..HandleResponse::default() });
-    assert_eq!(world.handlers.finish(&Caller::anonymous(), FinishEventRequest { token, response }).await, Ok(()));
+    assert_eq!(
+        world.handlers.finish(&Caller::anonymous(), FinishEventRequest { token, response }, &Default::default()).await,
+        Ok(())
+    );
     world.slow.store(false, Ordering::SeqCst);
     let HandlerMetrics { calls_open, accepted, handled, .. } = &world.metrics;
     world.until("the event is released", async || (calls_open.get(), accepted.get(), handled.get()) == (0, 0, 1)).await;
@@ -347,7 +350,11 @@ async fn applies_verdict_that_arrives_before_call_returns() {
         let finish = async |verdict: Verdict| {
             let response = Some(HandleResponse { verdict: verdict.into(), ..HandleResponse::default() });
             let request = FinishEventRequest { token: token.clone(), response };
-            world.handlers.finish(&Caller::anonymous(), request).await.map_err(|error| error.code())
+            world
+                .handlers
+                .finish(&Caller::anonymous(), request, &Default::default())
+                .await
+                .map_err(|error| error.code())
         };
         assert_eq!(finish(Verdict::Accepted).await, Ok(()), "still in progress");
         assert_eq!(finish(verdict).await, Ok(()));

@@ -156,7 +156,7 @@ impl HandlerAdmin {
         request: v1::FinishEventRequest,
     ) -> BoxFuture<'a, Result<(), v1::Error>> {
         Box::pin(async move {
-            let finished = self.handlers.finish(caller, request).await;
+            let finished = self.handlers.finish(caller, request, self.store.audit.ledger()).await;
             finished.inspect_err(|failure| self.store.audit_denial(caller, "finish event", failure))
         })
     }

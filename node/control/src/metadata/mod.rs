@@ -121,6 +121,14 @@ impl MetadataStore {
         self.audit.check(&self.view.borrow(), caller, wants, on)
     }
 
+    /// Records the use of a permission that [`MetadataStore::check`] has not seen, if the caller has it.
+    fn record_use(&self, caller: &Caller, wants: Permission, on: Resource<'_>) {
+        let view = self.view.borrow();
+        if wants == Permission::Unspecified || rules::permits(&view, caller, wants, on) {
+            self.audit.ledger().record(&view, caller, wants, on);
+        }
+    }
+
     /// Audits a denial that another component returned.
     fn audit_denial(&self, caller: &Caller, action: &str, failure: &v1::Error) {
         if is_refusal(failure) {
@@ -142,8 +150,12 @@ impl MetadataStore {
         let missing = || error(ErrorCode::NotFound, "the object of this request no longer exists");
         let (wants, on) = rules::required_permission(&registry, command).ok_or_else(missing)?;
         rules::check(&view, caller, wants, on)?;
-        let parks_in = rules::dead_letter_resources(&registry, command);
-        parks_in.into_iter().try_for_each(|on| rules::check(&view, caller, Permission::Publish, on))
+        for parks_in in rules::dead_letter_resources(&registry, command) {
+            rules::check(&view, caller, Permission::Publish, parks_in)?;
+            self.record_use(caller, Permission::Publish, parks_in);
+        }
+        self.record_use(caller, wants, on);
+        Ok(())
     }
 
     /// Checks the rules between topic features, if the registry does not enforce them yet.

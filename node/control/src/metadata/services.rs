@@ -86,6 +86,9 @@ impl ServiceAdmin {
             let (permission, resource) = to_register(&self.store.view().registry, &put);
             self.store.check(caller, permission, resource)?;
             let record = self.instances.register(caller, put).await?;
+            if record.ttl_ms > 0 {
+                self.store.audit.ledger().record_lease(caller, &record.namespace, &record.service);
+            }
             if let Some(holder) = holder.filter(|_| record.ttl_ms > 0) {
                 // The instance is registered either way, and the client's first renewal records the holder too.
                 let _ = self.instances.renew(caller, InstanceId(record.id), holder.id).await;
@@ -109,6 +112,9 @@ impl ServiceAdmin {
         Box::pin(async move {
             self.store.settled()?;
             self.check_instance(caller, id).await?;
+            if let Some(instance) = self.store.view().registry.instance(id) {
+                self.store.audit.ledger().record_lease(caller, &instance.namespace, &instance.service);
+            }
             self.instances.renew(caller, id, holder.map_or(0, |holder| holder.id)).await
         })
     }

@@ -144,6 +144,7 @@ impl TopicAdmin {
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
     pub fn check_visible(&self, caller: &Caller, namespace: &str, name: &str) -> Result<(), v1::Error> {
         if access::may_see_topic(&self.store.view(), caller, namespace, name) {
+            self.store.record_use(caller, v1::Permission::Unspecified, Resource::Topic(namespace, name));
             return Ok(());
         }
         let topic = Resource::Topic(namespace, name);

@@ -1,4 +1,4 @@
-//! The admin API for call statistics and taps.
+//! The admin API for call statistics, taps and suggested roles.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use tokio::time::{Instant, sleep};
 use weft_api::{checks, error};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::{State, names};
@@ -65,6 +66,29 @@ impl TrafficAdmin {
             }
             let merged = self.stats.gather(query.clone()).await;
             Ok(call_stats::report(&self.store.view().registry, &query, &request.subset_key, merged))
+        })
+    }
+
+    /// Returns least-privilege roles for the requests that the nodes have permitted.
+    ///
+    /// # Errors
+    /// An authorization error, `FEATURE_LEVEL`, or `FAILED_PRECONDITION` without access control.
+    pub fn suggest_roles<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::SuggestRolesRequest,
+    ) -> BoxFuture<'a, Result<v1::SuggestedRoles, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            self.store.check(caller, Permission::Admin, Resource::Cluster)?;
+            let view = self.store.view();
+            view.registry.require(Feature::ObservedAccess)?;
+            if !view.enforces_access {
+                let message = "access.mode is off, so clients have no identities to observe: set it to \"enforce\", give each \
+                               application a token with a broad role, and let them run";
+                return Err(error(ErrorCode::FailedPrecondition, message));
+            }
+            Ok(self.stats.suggest_roles(request).await)
         })
     }
 

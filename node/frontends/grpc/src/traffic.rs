@@ -1,4 +1,4 @@
-//! The `weft.v1.Traffic` service: call statistics and taps.
+//! The `weft.v1.Traffic` service: call statistics, taps and suggested roles.
 
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -34,6 +34,13 @@ impl traffic_server::Traffic for TrafficService {
         request: Request<v1::GetTrafficRequest>,
     ) -> Result<Response<v1::TrafficReport>, Status> {
         self.traffic.report(request.get_ref()).await.map(Response::new).map_err(status)
+    }
+
+    async fn suggest_roles(
+        &self,
+        request: Request<v1::SuggestRolesRequest>,
+    ) -> Result<Response<v1::SuggestedRoles>, Status> {
+        self.traffic.suggest_roles(&caller(&request), *request.get_ref()).await.map(Response::new).map_err(status)
     }
 
     type TapServiceStream = BoxStream<'static, Result<v1::TapBatch, Status>>;

@@ -350,7 +350,7 @@ impl ThriftConnection<'_> {
         if routed.is_builtin() {
             access.check_method(&caller, routed.method())?;
         }
-        Ok(Caller { via: self.connected.via(), trace: routed.trace(), ..caller })
+        Ok(Caller { via: self.connected.via(), trace: routed.trace(), ..caller.over(self.is_encrypted) })
     }
 
     /// Proxies a call to a user's service.

@@ -53,7 +53,21 @@ impl KafkaGroupAdmin {
         topics.iter().try_for_each(check).map_err(|denial| {
             self.store.audit.record(caller, action, || group.to_string(), Some(&denial));
             v1::Error { message: format!("{group} uses a topic that is not permitted: {}", denial.message), ..denial }
-        })
+        })?;
+        self.record_subscription(caller, group, topics);
+        Ok(())
+    }
+
+    /// Records the use of those `topics` that the caller may subscribe to. A standby member never fetches from them.
+    pub(super) fn record_subscription<'a>(
+        &self,
+        caller: &Caller,
+        group: KafkaGroupId<'_>,
+        topics: impl IntoIterator<Item = &'a String>,
+    ) {
+        for topic in topics {
+            self.store.record_use(caller, Permission::Subscribe, Resource::Topic(group.namespace, topic));
+        }
     }
 
     /// Checks that a caller may subscribe to at least one of `topics`, if there are any.
@@ -64,7 +78,13 @@ impl KafkaGroupAdmin {
         group: KafkaGroupId<'_>,
         topics: &BTreeSet<String>,
     ) -> Result<(), v1::Error> {
-        if topics.iter().any(|topic| self.may_subscribe(caller, group.namespace, topic)) {
+        let permitted: Vec<&str> = topics
+            .iter()
+            .map(String::as_str)
+            .filter(|topic| self.may_subscribe(caller, group.namespace, topic))
+            .collect();
+        if !permitted.is_empty() {
+            self.store.audit.ledger().record_any_topic(&self.store.view(), caller, group.namespace, &permitted);
             return Ok(());
         }
         self.check_topics(caller, action, group, topics)

@@ -13,6 +13,7 @@ use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{KafkaConsumerHeartbeat, KafkaGroupResponse, KafkaSubscription};
 use weft_proto::v1::{self, ErrorCode, Permission};
 
+use super::authorization::topic_names;
 use super::pattern::{PatternError, TopicPattern};
 use super::{COORDINATOR_TIMEOUT, KafkaGroupAdmin, KafkaGroupId};
 
@@ -52,6 +53,7 @@ impl KafkaGroupAdmin {
         Box::pin(async move {
             // A client chooses its member ID, so the ID proves nothing until the client has joined.
             let member_id = if heartbeat.member_epoch == JOIN_EPOCH { "" } else { heartbeat.member_id.as_str() };
+            self.record_subscription(caller, group, heartbeat.names.iter().flat_map(|it| &it.names));
             self.check_member(caller, "join Kafka group", group, member_id).await?;
             let view = self.store.view();
             view.registry.require(Feature::ExtendedKafkaGroups)?;
@@ -73,8 +75,9 @@ impl KafkaGroupAdmin {
                 let Ok(topics) = tokio::time::timeout(COORDINATOR_TIMEOUT, lookup).await else {
                     return Err(HeartbeatError::Pattern(PatternError::TooSlow));
                 };
-                heartbeat.resolved =
-                    Some(KafkaSubscription { topics: topics.map_err(HeartbeatError::Pattern)?, ..subscription });
+                let topics = topics.map_err(HeartbeatError::Pattern)?;
+                self.record_subscription(caller, group, &topic_names(&view.registry, topics.keys().copied()));
+                heartbeat.resolved = Some(KafkaSubscription { topics, ..subscription });
             }
             Err(error(ErrorCode::NotReady, format!("a subscription in {group} is changing: retry the request")).into())
         })

@@ -1,5 +1,6 @@
 //! The requests by which members join, stay in and leave a Kafka group.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weft_cluster_base::caller::Caller;
@@ -31,13 +32,12 @@ impl KafkaGroupAdmin {
         Box::pin(async move {
             const ACTION: &str = "join Kafka group";
             let member_id = join.member.as_ref().map_or("", |member| &member.member_id);
+            let protocols = join.protocols.iter().filter(|_| self.is_enforced());
+            let topics: BTreeSet<String> =
+                protocols.flat_map(|protocol| subscription_topics(&join.protocol_type, &protocol.metadata)).collect();
+            self.record_subscription(caller, group, &topics);
             self.check_member(caller, ACTION, group, member_id).await?;
-            if self.is_enforced() {
-                let protocols = join.protocols.iter();
-                let topics =
-                    protocols.flat_map(|protocol| subscription_topics(&join.protocol_type, &protocol.metadata));
-                self.check_any_topic(caller, ACTION, group, &topics.collect())?;
-            }
+            self.check_any_topic(caller, ACTION, group, &topics)?;
             let may_be_restart =
                 join.member.as_ref().is_some_and(|it| it.member_id.is_empty() && !it.instance_id.is_empty());
             if may_be_restart

@@ -160,12 +160,16 @@ impl KafkaGroupAdmin {
                 by_topic.retain(|name, _| {
                     access::permits(&view, caller, Permission::Subscribe, Resource::Topic(group.namespace, name))
                 });
+                for name in by_topic.keys() {
+                    self.store.record_use(caller, Permission::Subscribe, Resource::Topic(group.namespace, name));
+                }
                 // A token that expired during the read must not yield an empty result.
                 self.check_namespace(caller, group)?;
                 return Ok(by_topic.into_iter().map(|(name, offsets)| (name.to_owned(), Ok(offsets))).collect());
             };
             let topics: BTreeSet<&str> = topics.iter().copied().collect();
             let read = |name: &str| {
+                self.store.record_use(caller, Permission::Subscribe, Resource::Topic(group.namespace, name));
                 // A consumer starts none of its partitions until it has the offsets of all, and a pattern matches every visible topic.
                 let permitted = match access::may_see_topic(&self.store.view(), caller, group.namespace, name) {
                     true => Ok(()),

@@ -1,0 +1,89 @@
+//! Advances the clock of the node's record of used permissions, and saves that record in the data directory.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep};
+use weft_cluster_base::Feature;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::observed_access::AccessLedger;
+use weft_host::{Host, Tasks, capacity};
+use weft_storage::Storage;
+
+const TICK: Duration = Duration::from_secs(1);
+/// How soon the first use of a permission is saved.
+const NEW_USE_DELAY: Duration = Duration::from_secs(5);
+/// How soon the time of a repeated use is saved.
+const REPEATED_USE_DELAY: Duration = Duration::from_secs(600);
+
+/// Owns a node's [`AccessLedger`].
+pub(crate) struct LedgerKeeper {
+    pub(crate) ledger: AccessLedger,
+    view: watch::Receiver<Arc<ClusterView>>,
+    /// Locked during a write. `None` once the node is stopping.
+    storage: Mutex<Option<Storage>>,
+}
+
+impl LedgerKeeper {
+    /// Loads the ledger. Without access control all clients are anonymous, and nothing is recorded.
+    pub(crate) async fn start(
+        host: &Arc<dyn Host>,
+        tasks: &Tasks,
+        storage: &Storage,
+        view: watch::Receiver<Arc<ClusterView>>,
+    ) -> Arc<LedgerKeeper> {
+        if !view.borrow().enforces_access {
+            return Arc::new(LedgerKeeper { ledger: AccessLedger::default(), view, storage: Mutex::new(None) });
+        }
+        let ledger = AccessLedger::open(&storage.observed_access().await, host.wall());
+        let keeper = Arc::new(LedgerKeeper { ledger, view, storage: Mutex::new(Some(storage.clone())) });
+        tasks.spawn("access ledger", keeper.clone().run(host.clone()));
+        keeper
+    }
+
+    /// Saves the ledger for the last time.
+    pub(crate) async fn close(&self) {
+        self.save().await;
+        self.storage.lock().await.take();
+    }
+
+    async fn run(self: Arc<Self>, host: Arc<dyn Host>) {
+        let mut attempted = Instant::now();
+        // The first save records when the observation began.
+        let mut delay = NEW_USE_DELAY;
+        loop {
+            sleep(TICK).await;
+            let changes = self.ledger.tick(host.wall());
+            if changes.has_overflowed {
+                capacity::reached(
+                    "observed_access_max",
+                    "`weft role suggest` omits further identities, topics and methods",
+                );
+            }
+            if changes.has_grown || changes.has_overflowed {
+                delay = NEW_USE_DELAY;
+            } else if changes.is_touched {
+                delay = delay.min(REPEATED_USE_DELAY);
+            }
+
+            if attempted.elapsed() >= delay {
+                attempted = Instant::now();
+                if self.save().await {
+                    delay = Duration::MAX;
+                }
+            }
+        }
+    }
+
+    /// Returns whether the ledger was saved.
+    async fn save(&self) -> bool {
+        if !self.view.borrow().registry.supports(Feature::ObservedAccess) {
+            return false;
+        }
+        let storage = self.storage.lock().await;
+        let Some((storage, record)) = storage.as_ref().zip(self.ledger.encode()) else { return false };
+        let saved = storage.save_observed_access(record).await;
+        saved.inspect_err(|error| tracing::warn!(%error, "cannot save the record of used permissions")).is_ok()
+    }
+}
