@@ -14,6 +14,7 @@ use weft_cluster_registry::registry::check_principal;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_sdk::Role;
+use weft_sdk::traffic::SuggestRolesRequest;
 
 pub async fn token(command: TokenCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
     if let TokenCommand::Generate = command {
@@ -102,7 +103,8 @@ async fn create_with_roles(
 }
 
 pub async fn role(command: RoleCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    let access = target.connect().await?.access();
+    let client = target.connect().await?;
+    let access = client.access();
     match command {
         RoleCommand::Set { name, allow, mut namespaces, topics, services, methods } => {
             if namespaces.is_empty() {
@@ -118,6 +120,11 @@ pub async fn role(command: RoleCommand, target: &Target, output: &mut Output) ->
                 about(&role)
             );
             output.print_result(&object(&role), sentence)
+        }
+        RoleCommand::Suggest { since, all_methods, allow_incomplete } => {
+            let window_ms = since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1));
+            let suggested = client.traffic().suggest_roles(SuggestRolesRequest { window_ms, all_methods }).await?;
+            crate::apply::print_suggested_roles(&suggested, allow_incomplete, output)
         }
         RoleCommand::List => {
             let roles = access.roles().await?;

@@ -4,12 +4,13 @@ use serde_json::{Value, json};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, plural};
 use weft_cluster_routing::call_stats::{
-    format_latency, format_missing, format_rate, format_success, instance_state, problems, service_state,
+    failing_routes, format_encryption, format_latency, format_missing, format_rate, format_success, instance_state,
+    problems, service_state, worst_first,
 };
 use weft_sdk::traffic::{
     GetTrafficRequest, InstanceTraffic, NamedTraffic, ServiceTraffic, TrafficReport, TrafficStats,
 };
-use weft_sdk::{Client, Service};
+use weft_sdk::{Client, Instance, Service};
 
 /// The names of the columns of [`cells`].
 pub(crate) const SUMMARY_COLUMNS: [&str; 4] = ["calls", "success", "p50", "p99"];
@@ -58,6 +59,25 @@ impl CallReport {
         instance_state(self.service(service)?.instances.iter().find(|found| found.id == instance)?)
     }
 
+    /// Returns the services with the worst first: those without a healthy instance, and then those with any problem.
+    pub(crate) fn rank_services<'a>(&self, services: &'a [Service]) -> Vec<&'a Service> {
+        let mut ranked: Vec<_> = services.iter().collect();
+        ranked.sort_by_cached_key(|service| {
+            let is_down = service.instances > 0 && service.instances_healthy == 0;
+            let has_problem = service.instances_healthy < service.instances
+                || self.service(&service.name).and_then(service_state).is_some();
+            (!is_down, !has_problem, worst_first(self.stats(&service.name)))
+        });
+        ranked
+    }
+
+    /// Returns a service's instances with the unhealthy ones first, and then those that are ejected or failing.
+    pub(crate) fn rank_instances<'a>(&self, service: &str, instances: &'a [Instance]) -> Vec<&'a Instance> {
+        let mut ranked: Vec<_> = instances.iter().collect();
+        ranked.sort_by_cached_key(|instance| (instance.healthy, self.instance_state(service, instance.id).is_none()));
+        ranked
+    }
+
     /// Returns a service's values for [`SUMMARY_COLUMNS`].
     pub(crate) fn summary_cells(&self, service: &str) -> [String; 4] {
         cells(self.stats(service))
@@ -69,10 +89,16 @@ impl CallReport {
         let Some(traffic) = self.service(&service.name) else { return healthy };
         let ejected = traffic.instances.iter().filter(|it| !it.ejected_by.is_empty()).count();
         let failing = traffic.instances.iter().filter(|it| it.failing && it.ejected_by.is_empty()).count();
+        let routes = failing_routes(traffic);
         let states = [
+            match routes[..] {
+                [] => None,
+                [route] => Some(format!("{} fails", route.name)),
+                _ => Some(format!("{} routes fail", routes.len())),
+            },
             (ejected > 0).then(|| format!("{ejected} ejected")),
             (failing > 0).then(|| format!("{failing} failing")),
-            (traffic.failing && ejected + failing == 0).then(|| "calls fail".to_owned()),
+            (traffic.failing && ejected + failing + routes.len() == 0).then(|| "calls fail".to_owned()),
             (!traffic.open_circuits.is_empty()).then(|| "circuit open".to_owned()),
         ];
         let states: Vec<String> = states.into_iter().flatten().collect();
@@ -105,11 +131,11 @@ impl CallReport {
         }
     }
 
-    /// Prints a service's statistics with its routes, subsets and instances.
+    /// Prints a service's statistics with its routes, subsets, instances and callers.
     pub(crate) fn print(&self, service: &str, output: &mut Output) -> Result<(), Failure> {
         output.line("")?;
         if let Ok(report) = &self.0 {
-            let traffic = self.service(service).cloned().unwrap_or_default();
+            let traffic = self.service(service).map(ranked).unwrap_or_default();
             let scope = format!("in the last {} s on {}", report.window_ms / 1_000, plural(report.nodes, "node"));
             if traffic.stats.is_none_or(|stats| stats.calls == 0) {
                 output.line(format_args!("no calls {scope}"))?;
@@ -117,6 +143,11 @@ impl CallReport {
                 output.line(format_args!("calls {scope} (subsets and instances include retries):"))?;
                 let columns = [&["scope"][..], &SUMMARY_COLUMNS, &["total", "failed", "rejected"]].concat();
                 output.table(&columns, detail_rows(&traffic))?;
+            }
+            if !traffic.callers.is_empty() {
+                output.line("")?;
+                let columns = [&["caller"][..], &SUMMARY_COLUMNS, &["open", "encryption"]].concat();
+                output.table(&columns, traffic.callers.iter().map(caller_row).collect())?;
             }
             if let Some(state) = service_state(&traffic) {
                 output.line(format_args!("problems: {state}; see `weft why {service}`"))?;
@@ -139,7 +170,8 @@ impl CallReport {
             "truncated": report.truncated, "stats": stats_json(traffic.stats), "failing": traffic.failing,
             "open_circuits": Value::from_iter(circuits), "subsets": Value::from_iter(subsets),
             "instances": Value::from_iter(traffic.instances.iter().map(instance_json)),
-            "routes": named_json(&traffic.routes), "callers": named_json(&traffic.callers),
+            "routes": Value::from_iter(traffic.routes.iter().map(route_json)),
+            "callers": Value::from_iter(traffic.callers.iter().map(caller_json)), "served_by": traffic.served_by,
         })
     }
 }
@@ -153,6 +185,25 @@ pub(crate) fn cells(stats: Option<TrafficStats>) -> [String; 4] {
         format_latency(stats.p50_us),
         format_latency(stats.p99_us),
     ]
+}
+
+/// Returns a service's statistics with the worst row of each kind first.
+pub(crate) fn ranked(traffic: &ServiceTraffic) -> ServiceTraffic {
+    let mut traffic = traffic.clone();
+    traffic.routes.sort_by_key(|route| worst_first(route.stats));
+    traffic.callers.sort_by_key(|caller| worst_first(caller.stats));
+    traffic.subsets.sort_by_key(|subset| worst_first(subset.stats));
+    traffic.instances.sort_by_key(|instance| (instance.ejected_by.is_empty(), worst_first(instance.stats)));
+    traffic
+}
+
+fn caller_row(caller: &NamedTraffic) -> Vec<String> {
+    let connections = [caller.open.to_string(), format_encryption(caller.encryption()).to_owned()];
+    [weft_common::text::escape(&caller.name, &[]).to_string()]
+        .into_iter()
+        .chain(cells(caller.stats))
+        .chain(connections)
+        .collect()
 }
 
 fn detail_rows(traffic: &ServiceTraffic) -> Vec<Vec<String>> {
@@ -176,8 +227,15 @@ fn instance_json(instance: &InstanceTraffic) -> Value {
     })
 }
 
-fn named_json(named: &[NamedTraffic]) -> Value {
-    named.iter().map(|it| json!({"name": it.name, "stats": stats_json(it.stats)})).collect()
+fn route_json(route: &NamedTraffic) -> Value {
+    json!({"name": route.name, "stats": stats_json(route.stats), "failing": route.failing})
+}
+
+fn caller_json(caller: &NamedTraffic) -> Value {
+    json!({
+        "name": caller.name, "stats": stats_json(caller.stats), "open": caller.open,
+        "encryption": format_encryption(caller.encryption()),
+    })
 }
 
 fn stats_json(stats: Option<TrafficStats>) -> Value {
@@ -210,6 +268,33 @@ mod tests {
         assert_eq!(report.instance_state("a.B", 7).as_deref(), Some("ejected by n1: 5 consecutive failures"));
         assert_eq!(report.instance_state("a.B", 8), None);
         assert_eq!(report.summary_cells("a.C"), ["0.0/s", "-", "-", "-"]);
+    }
+
+    #[test]
+    fn the_worst_service_and_route_come_first() {
+        let stats = |failures: u32| {
+            let success_rate = Some(1.0 - f64::from(failures) / 100.0);
+            Some(TrafficStats { calls: 100, failures: failures.into(), success_rate, ..TrafficStats::default() })
+        };
+        let route = |name: &str, failures| NamedTraffic {
+            name: name.into(),
+            stats: stats(failures),
+            failing: failures > 0,
+            ..NamedTraffic::default()
+        };
+        let routes = vec![route("GET /a", 0), route("GET /z", 90)];
+        let traffic = ServiceTraffic { service: "b".into(), stats: stats(1), routes, ..ServiceTraffic::default() };
+        assert_eq!(detail_rows(&ranked(&traffic))[1][0], "route GET /z");
+
+        let report = CallReport(Ok(TrafficReport { services: vec![traffic], ..TrafficReport::default() }));
+        let services = [("a", 1), ("b", 1), ("c", 0)].map(|(name, instances_healthy)| Service {
+            name: name.into(),
+            instances: 1,
+            instances_healthy,
+            ..Service::default()
+        });
+        let cells: Vec<_> = report.rank_services(&services).into_iter().map(|it| report.health_cell(it)).collect();
+        assert_eq!(cells, ["0 of 1", "1 of 1 (GET /z fails)", "1 of 1"]);
     }
 
     #[test]

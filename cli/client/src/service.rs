@@ -106,7 +106,7 @@ fn list(services: &[Service], stats: &CallReport, output: &mut Output) -> Result
         row
     };
     let columns = [&["name", "healthy", "balance"][..], &SUMMARY_COLUMNS[..], &["grpc services or routes"]].concat();
-    output.table(&columns, services.iter().map(row).collect())?;
+    output.table(&columns, stats.rank_services(services).into_iter().map(row).collect())?;
     stats.print_notes();
     Ok(())
 }
@@ -232,7 +232,7 @@ fn print_instances(
         row
     };
     let columns = ["address", "home", "zone", "weight", "tls", "health", "check", "ttl", "metadata"];
-    output.table(&columns, description.instances.iter().map(row).collect())
+    output.table(&columns, stats.rank_instances(&service.name, &description.instances).into_iter().map(row).collect())
 }
 
 #[cfg(test)]

@@ -161,6 +161,25 @@ pub enum Role {
         #[arg(long = "method", value_name = "METHOD")]
         methods: Vec<String>,
     },
+    /// Print least-privilege roles for the observed calls and topic use, as a file for `weft apply`.
+    ///
+    /// Nodes that enforce access control record the permissions that each identity uses, in all namespaces. The file
+    /// begins with notes on what they could not observe. The command changes nothing.
+    #[command(after_help = "Examples:
+  weft role suggest > roles.toml
+  weft role suggest --since 7d --all-methods > roles.toml")]
+    Suggest {
+        /// Ignore permissions that were last used longer ago than this, such as 7d. Default: include all that are
+        /// recorded.
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        since: Option<Duration>,
+        /// Permit all methods and paths of each called service, instead of only the observed ones.
+        #[arg(long)]
+        all_methods: bool,
+        /// Print the roles even if a node did not respond or has dropped records. Default: fail.
+        #[arg(long)]
+        allow_incomplete: bool,
+    },
     /// List roles and their permissions.
     List,
     /// Delete a role and all its grants.

@@ -22,8 +22,8 @@ const PERMISSIONS: Choice = Choice(&[
 /// The entry of the built-in role has only grants.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct RoleEntry {
-    role: Role,
-    granted_to: Vec<String>,
+    pub(super) role: Role,
+    pub(super) granted_to: Vec<String>,
 }
 
 impl Section for RoleEntry {

@@ -165,7 +165,9 @@ fn print(snapshot: &Snapshot, before: &Counts, output: &mut Output) -> Result<()
 }
 
 fn tables(snapshot: &Snapshot, before: &Counts) -> [Table; TABLES] {
-    let nodes = snapshot.members.iter().map(|member| {
+    let mut members: Vec<_> = snapshot.members.iter().collect();
+    members.sort_by_key(|member| member.state() == weft_proto::v1::MemberState::Alive && !member.disk_full);
+    let nodes = members.into_iter().map(|member| {
         let state = cluster::conditions(member);
         let counts = [member.shards_owned, member.replicas, member.instances].map(|count| count.to_string());
         [member.name.clone(), state].into_iter().chain(counts).collect()
@@ -177,7 +179,9 @@ fn tables(snapshot: &Snapshot, before: &Counts) -> [Table; TABLES] {
     let topics = topics.into_iter().map(|(name, stored)| {
         vec![name.clone(), per_s(rate(name)), stored.events.to_string(), bytesize::ByteSize(stored.bytes).to_string()]
     });
-    let groups = snapshot.flows.iter().map(|(topic, flow)| {
+    let mut flows: Vec<_> = snapshot.flows.iter().collect();
+    flows.sort_by_key(|(_, flow)| std::cmp::Reverse(flow.waiting));
+    let groups = flows.into_iter().map(|(topic, flow)| {
         let arrive = per_s(Some(flow.arrivals_per_s));
         let consumed = per_s(Some(flow.consumed_per_s));
         let counts = [flow.waiting.to_string(), flow.consumers.to_string()];

@@ -6,7 +6,7 @@ use weft_sdk::Service;
 use weft_sdk::traffic::{InstanceTraffic, TrafficStats};
 
 use super::node_calls::CallRates;
-use crate::call_stats::{CallReport, SUMMARY_COLUMNS, cells};
+use crate::call_stats::{CallReport, SUMMARY_COLUMNS, cells, ranked};
 
 pub(super) const COLUMNS: &[&str] =
     &["service", "healthy", SUMMARY_COLUMNS[0], SUMMARY_COLUMNS[1], SUMMARY_COLUMNS[2], SUMMARY_COLUMNS[3]];
@@ -16,9 +16,9 @@ pub(super) fn rows(services: &[Service], calls: &CallReport) -> Vec<Vec<String>>
         [name, state].into_iter().chain(cells(stats)).collect()
     };
     let mut rows = Vec::new();
-    for service in services {
+    for service in calls.rank_services(services) {
         rows.push(row(service.name.clone(), calls.health_cell(service), calls.stats(&service.name)));
-        let Some(traffic) = calls.service(&service.name) else { continue };
+        let Some(traffic) = calls.service(&service.name).map(ranked) else { continue };
         for subset in &traffic.subsets {
             rows.push(row(format!("  {}", subset.subset), plural(subset.instances, "instance"), subset.stats));
         }

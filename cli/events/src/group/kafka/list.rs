@@ -94,5 +94,7 @@ fn table(groups: &[GroupWithLag], output: &mut Output) -> Result<(), Failure> {
             group.topics.join(","),
         ]
     };
-    output.table(&["Kafka group", "state", "members", "lag", "topics"], groups.iter().map(row).collect())
+    let mut groups: Vec<_> = groups.iter().collect();
+    groups.sort_by_key(|group| std::cmp::Reverse(group.lag));
+    output.table(&["Kafka group", "state", "members", "lag", "topics"], groups.into_iter().map(row).collect())
 }
