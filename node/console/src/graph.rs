@@ -9,10 +9,10 @@ use crate::show::{self, State};
 
 /// Maximum number of boxes drawn in each column.
 const EACH_MAX: usize = 30;
-const WIDTH: usize = 240;
+pub(crate) const WIDTH: usize = 240;
 /// Characters of a monospace label that fit into a box. The tooltip has the whole name.
 const LABEL_CHARS_MAX: usize = 27;
-const HEIGHT: usize = 42;
+pub(crate) const HEIGHT: usize = 42;
 /// The distance between columns, and between rows.
 const STEP: (usize, usize) = (312, 54);
 const TOP: usize = 30;
@@ -20,11 +20,12 @@ const TOP: usize = 30;
 /// Identifies a node of the graph by its column and its name.
 pub(crate) type NodeKey = (usize, String);
 
-struct Node {
-    text: String,
+/// A box of a graph.
+pub(crate) struct Node {
+    pub(crate) text: String,
     /// The link target of the box. Empty if it has none.
-    link: String,
-    health: Option<Health>,
+    pub(crate) link: String,
+    pub(crate) health: Option<Health>,
 }
 
 /// A graph whose nodes are arranged in columns, with edges from left to right.
@@ -82,8 +83,7 @@ impl<const COLUMNS: usize> Graph<COLUMNS> {
                     }
                     @for (column, nodes) in drawn.iter().enumerate() {
                         @for (row, (name, node)) in nodes.iter().enumerate() {
-                            @if node.link.is_empty() { g { (draw_node(name, node, at(column, row))) } }
-                            @else { a href=(node.link) { (draw_node(name, node, at(column, row))) } }
+                            (draw_node(name, node, at(column, row)))
                         }
                     }
                 }
@@ -106,15 +106,17 @@ fn at(column: usize, row: usize) -> (usize, usize) {
     (column * STEP.0 + 1, TOP + row * STEP.1)
 }
 
-fn draw_node(name: &str, node: &Node, (x, y): (usize, usize)) -> Markup {
-    html! {
+/// Draws a box, whose tooltip is `name`.
+pub(crate) fn draw_node(name: &str, node: &Node, (x, y): (usize, usize)) -> Markup {
+    let content = html! {
         title { (name) }
         rect class=[node.health.map(|health| health.state.class())] x=(x) y=(y) width=(WIDTH) height=(HEIGHT) rx="6" {}
         text x=(x + 10) y=(y + if node.health.is_some() { 18 } else { 26 }) { (show::line(node.text.as_bytes(), LABEL_CHARS_MAX)) }
         @if let Some(health) = node.health {
             text class={ "kind " (health.state.class()) } x=(x + 10) y=(y + 34) { (health.label) }
         }
-    }
+    };
+    html! { @if node.link.is_empty() { g { (content) } } @else { a href=(node.link) { (content) } } }
 }
 
 /// Returns the SVG path from the right side of one box to the left side of another.

@@ -1,7 +1,8 @@
 //! Derives the state of a service, an instance or a consumer group from its measurements.
 
 use maud::Markup;
-use weft_proto::v1::{Instance, InstanceTraffic, Service, ServiceTraffic};
+use weft_cluster_routing::call_stats::{failing_routes, format_encryption};
+use weft_proto::v1::{Encryption, Instance, InstanceTraffic, NamedTraffic, Service, ServiceTraffic};
 
 use crate::history::{GroupProgress, Point};
 use crate::show::{self, State};
@@ -49,6 +50,8 @@ pub(crate) fn of_service(service: &Service, traffic: Option<&ServiceTraffic>) ->
         Health::new(if success_rate < 0.75 { State::Bad } else { State::Warning }, "many errors")
     } else if has(|traffic| traffic.instances.iter().any(|instance| !instance.ejected_by.is_empty())) {
         Health::new(State::Warning, "instance ejected")
+    } else if has(|traffic| !failing_routes(traffic).is_empty()) {
+        Health::new(State::Warning, "route failing")
     } else if has(|traffic| traffic.instances.iter().any(|instance| instance.failing)) {
         Health::new(State::Warning, "instance failing")
     } else if service.instances_healthy < service.instances {
@@ -63,6 +66,16 @@ pub(crate) fn of_service(service: &Service, traffic: Option<&ServiceTraffic>) ->
 /// Returns whether a limit rejected at least 5 calls, and at least 5% of all.
 pub(crate) fn is_throttled(traffic: &ServiceTraffic) -> bool {
     traffic.stats.as_ref().is_some_and(|stats| stats.rejections >= 5 && stats.rejections * 20 >= stats.calls)
+}
+
+/// Returns whether a caller's connections to a service are encrypted.
+pub(crate) fn of_encryption(caller: &NamedTraffic) -> Health {
+    let state = match caller.encryption() {
+        Encryption::Full => State::Good,
+        Encryption::Unspecified => State::Quiet,
+        Encryption::Plaintext | Encryption::PlaintextCaller | Encryption::PlaintextInstance => State::Warning,
+    };
+    Health::new(state, format_encryption(caller.encryption()))
 }
 
 /// Returns an instance's state.

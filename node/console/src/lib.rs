@@ -18,6 +18,7 @@ mod assets;
 mod backend;
 mod cache;
 mod call;
+mod call_graph;
 mod chart;
 mod form;
 mod graph;

@@ -101,7 +101,8 @@ fn free(metrics: &str) -> String {
     measures::value(metrics, "weft_storage_free_bytes").map_or_else(|| show::UNKNOWN.into(), super::size)
 }
 
-fn nodes(query: &Query, members: Vec<Member>, free_bytes: &BTreeMap<u64, u64>) -> Markup {
+fn nodes(query: &Query, mut members: Vec<Member>, free_bytes: &BTreeMap<u64, u64>) -> Markup {
+    members.sort_by_key(|member| (member.state() == MemberState::Alive, !member.disk_full));
     let most = members.iter().map(|member| member.shards_owned).max().unwrap_or(0);
     let owned = move |member: &Member| {
         html! { (member.shards_owned) (plot::share(member.shards_owned.into(), most.into())) }

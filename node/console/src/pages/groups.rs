@@ -76,6 +76,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
     let mut groups = console.backend().groups(query.namespace()).await?;
     let there_are_none = groups.is_empty();
     groups.retain(|group| matches(query, &group.name) || matches(query, &group.topic));
+    put_problems_first(console, &mut groups);
     let selected = Table::new("Groups")
         .text("group", |group: &Group| group.name.clone(), |_| super::nothing())
         .text("topic", |group| group.topic.clone(), |_| super::nothing())
@@ -83,7 +84,8 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
     let topics = selected.rows.iter().map(|group| group.topic.clone()).collect();
     let (described, kafka) =
         tokio::join!(describe_topics(console, query, topics), kafka_groups::section(console, query, None));
-    let selected = selected.map(|group| row(console, &described, group));
+    let mut selected = selected.map(|group| row(console, &described, group));
+    selected.rows.sort_by_key(|row| row.status.state.health().state);
     let table = Table::new("Groups")
         .text(
             "group",
@@ -108,6 +110,13 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
         @if let Some(kafka) = kafka { (kafka) }
     };
     Ok(Page::new("Groups", body))
+}
+
+/// Only one page of groups is described, so the latest sample decides which are on the first.
+fn put_problems_first(console: &Console, groups: &mut [Group]) {
+    let history = console.history();
+    let states: BTreeMap<_, _> = history.groups.iter().map(|it| (it.id, history.state_of(it).health().state)).collect();
+    groups.sort_by_key(|group| states.get(&group.id).copied().unwrap_or(show::State::Good));
 }
 
 fn row(console: &Console, described: &BTreeMap<String, TopicDescription>, group: Group) -> Row {

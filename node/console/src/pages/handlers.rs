@@ -13,6 +13,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
     let mut handlers = console.backend().handlers(query.namespace()).await?;
     let there_are_none = handlers.is_empty();
     handlers.retain(|it| [&it.service, &it.topic, &it.group].into_iter().any(|name| matches(query, name)));
+    handlers.sort_by_key(|it| (it.state() != HandlerState::Failing, it.state() != HandlerState::Waiting));
     let now = console.backend().now_ms();
     let since =
         |it: &Handler| html! { @if it.since_ms == 0 { (show::UNKNOWN) } @else { (show::ago(it.since_ms, now)) } };

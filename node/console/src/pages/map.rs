@@ -1,21 +1,22 @@
 //! The map page: the event flow from sources and schedules through topics and groups to handlers, and the calls between
 //! services, with the states of groups and services.
 
+mod calls;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use maud::{Markup, html};
-use weft_cluster_registry::registry::names::namespace_or_default;
+use maud::html;
+use weft_cluster_registry::registry::names::{ALL_NAMESPACES, namespace_or_default};
 use weft_common::text::escape;
-use weft_proto::v1::{GetTrafficRequest, Group, NamedTraffic, Schedule, TrafficReport};
+use weft_proto::v1::{GetTrafficRequest, Group, Schedule, TrafficReport};
 
-use super::{Page, empty, kafka_groups, plain, services, to};
+use super::{Page, empty, kafka_groups, services};
 use crate::graph::{Graph, NodeKey};
 use crate::health::{self, Health};
 use crate::query::Query;
-use crate::show::{self, State};
-use crate::table::Table;
+use crate::show::State;
 use crate::{BrowseRequest, BrowseStart, Console, PageError};
 
 /// Maximum number of topics whose latest events are read to find their sources.
@@ -38,7 +39,7 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
     let schedules = console.backend().schedules(query.namespace()).await?;
     let services = console.backend().services(query.namespace()).await?;
     let request = GetTrafficRequest {
-        namespace: query.namespace().to_owned(),
+        namespace: ALL_NAMESPACES.to_owned(),
         window_ms: services::WINDOW_MS,
         details: true,
         ..GetTrafficRequest::default()
@@ -63,6 +64,9 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
         events.connect(from, to);
     }
     let body = html! {
+        h2 { "Service dependencies" }
+        (calls::section(query, &services, report.as_ref().unwrap_or(&TrafficReport::default())))
+        (services::coverage(&report))
         h2 { "Event flow" }
         @if events.is_empty() {
             (empty("No groups, schedules or event sources yet. To have a service handle a topic's events:",
@@ -71,9 +75,6 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
             p { "Events flow from left to right. Publishers are schedules and the sources of each topic's latest events. Observers are not shown." }
             (events.draw("Event flow"))
         }
-        h2 { "Service dependencies" }
-        (calls(query, &services, report.as_ref().unwrap_or(&TrafficReport::default())))
-        (services::coverage(&report))
     };
     Ok(Page::new("Map", body))
 }
@@ -151,46 +152,5 @@ fn add_kafka_groups(graph: &mut Graph<4>, console: &Console, query: &Query) {
             let topic = add_topic(graph, query, topic);
             graph.connect(topic, node.clone());
         }
-    }
-}
-
-fn calls(query: &Query, services: &ServiceStates, report: &TrafficReport) -> Markup {
-    let mut graph = Graph::new(["Callers", "Services"]);
-    let add = |graph: &mut Graph<2>, column: usize, name: &str| {
-        let health = services.get(name).copied();
-        let node = graph.add(column, name, name, health.map(|_| query.link(&["services", name])).unwrap_or_default());
-        graph.set_health(&node, health);
-        node
-    };
-    for service in services.keys() {
-        add(&mut graph, 1, service);
-    }
-    let mut rows = Vec::new();
-    for service in &report.services {
-        for caller in &service.callers {
-            let from = add(&mut graph, 0, &caller.name);
-            graph.connect(from, (1, service.service.clone()));
-            rows.push((service.service.as_str(), caller));
-        }
-    }
-
-    let table = Table::new("Callers")
-        .text("caller", |(_, it): &(&str, &NamedTraffic)| it.name.clone(), |(_, it)| plain(&it.name))
-        .text(
-            "service",
-            |(service, _)| (*service).to_owned(),
-            |(service, _)| to(query, &["services", service], service),
-        )
-        .number("calls/s", |(_, it)| Some(it.stats?.calls_per_second), |rate| show::rate(Some(rate)))
-        .number("success", |(_, it)| it.stats?.success_rate, show::percent);
-    html! {
-        @if !graph.is_empty() {
-            p { "Calls flow from left to right. The map shows the named clients that called through any node in the last hour." }
-            (graph.draw("Service dependencies"))
-        }
-        @if rows.is_empty() {
-            (empty("No callers have identified themselves. To appear here, a client sends its name as gRPC metadata or a header:",
-                "weft-caller: shop.Cart"))
-        } @else { (table.render(query, rows)) }
     }
 }

@@ -61,7 +61,11 @@ pub(super) fn of_services(services: &[Service], report: &TrafficReport) -> Vec<P
         let text = service_problems(service, traffic).join(" ");
         (state <= State::Warning).then(|| Problem::new(state, "Service", &service.namespace, &segments, text))
     };
-    services.iter().filter_map(problem).collect()
+    let mut services: Vec<_> = services.iter().collect();
+    services.sort_by_cached_key(|service| {
+        call_stats::worst_first(super::services::traffic_of(report, service).and_then(|it| it.stats))
+    });
+    services.into_iter().filter_map(problem).collect()
 }
 
 /// Describes a service's problems, one sentence each.

@@ -8,6 +8,7 @@ pub(super) mod tap;
 mod this_node;
 
 use maud::{Markup, html};
+use weft_cluster_routing::call_stats::worst_first;
 use weft_proto::v1::{Error, GetTrafficRequest, Service, ServiceTraffic, TrafficReport, TrafficStats};
 
 use super::{Page, empty, matches, search, to};
@@ -43,7 +44,8 @@ pub(super) async fn page(console: &Console, query: &Query) -> Result<Page, PageE
         let stats = traffic.and_then(|traffic| traffic.stats.as_ref()).or(fallback);
         ServiceRow { health: health::of_service(&service, traffic), service, stats }
     };
-    let rows: Vec<_> = services.into_iter().map(row).collect();
+    let mut rows: Vec<_> = services.into_iter().map(row).collect();
+    rows.sort_by_key(|row| (row.health.state, worst_first(row.stats.copied())));
     let table = Table::new("Services")
         .text(
             "service",

@@ -136,13 +136,14 @@ fn no_owner() -> Markup {
     show::state(show::State::Bad, "none")
 }
 
-fn groups_table(query: &Query, topic: &str, groups: Vec<(GroupStatus, GroupDescription)>) -> Markup {
+fn groups_table(query: &Query, topic: &str, mut groups: Vec<(GroupStatus, GroupDescription)>) -> Markup {
     if groups.is_empty() {
         return empty(
             "No consumer groups yet. The first consumer creates its group:",
             &format!("weft subscribe {topic} --group billing"),
         );
     }
+    groups.sort_by_key(|(status, _)| status.state.health().state);
     let retrying = |group: &GroupDescription| group.cursors.iter().map(|cursor| cursor.retrying).sum::<u64>();
     Table::new("Groups")
         .text(

@@ -44,6 +44,31 @@ async fn degraded_services_and_groups_are_shown_with_their_causes() {
     assert!(get(&fake_cluster(true), "").await.body.contains("No problems found"));
 }
 
+#[tokio::test]
+async fn the_map_joins_callers_with_their_services_and_shows_any_plaintext() {
+    let body = get(&fake_cluster(false), "/map").await.body;
+    for expected in [
+        "<g class=\"call good\"><title>shop.Cart calls storage/tcp:postgres: encrypted<",
+        "<g class=\"call warning\"><title>shop.Cart calls storage/tcp:redis: plaintext from caller<",
+        "<small>as cart-canary</small>",
+    ] {
+        assert!(body.contains(expected), "no {expected}: {body}");
+    }
+    assert!(!body.contains("stranger"), "that call does not touch this namespace");
+}
+
+#[tokio::test]
+async fn tables_begin_with_the_worst_row_unless_another_order_is_requested() {
+    for (path, first, second) in [
+        ("/services/shop.Cart", "<td>version=v2<", "<td>version=v1<"),
+        ("/services/shop.Cart?sort=subset", "<td>version=v1<", "<td>version=v2<"),
+        ("/groups", ">search</a>", ">billing</a>"),
+    ] {
+        let body = get(&fake_cluster(false), path).await.body;
+        assert!(body.find(first).unwrap() < body.find(second).unwrap(), "{path}: {body}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn records_history_without_open_pages() {
     let console = Console::new(fake_cluster(false), Vec::new());

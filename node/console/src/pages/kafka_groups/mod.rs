@@ -2,6 +2,8 @@
 
 mod actions;
 
+use std::collections::BTreeMap;
+
 use futures::{StreamExt, stream};
 use maud::{Markup, html};
 use weft_common::text::escape;
@@ -47,6 +49,7 @@ pub(super) async fn section(console: &Console, query: &Query, topic: Option<&str
         return None;
     }
 
+    put_problems_first(console, &mut groups);
     let selected = Table::new("Kafka groups")
         .text("group", |group: &KafkaGroupSummary| group.name.clone(), |_| nothing())
         .select(query, groups);
@@ -57,10 +60,11 @@ pub(super) async fn section(console: &Console, query: &Query, topic: Option<&str
     };
     let described: Vec<_> = stream::iter(names).map(describe).buffered(CONCURRENT_DESCRIBES).collect().await;
     let mut described = described.into_iter();
-    let selected = selected.map(|group| {
+    let mut selected = selected.map(|group| {
         let (state, lag) = described.next().flatten().unwrap_or((GroupState::Unknown, None));
         KafkaGroupRow { group, state, lag }
     });
+    selected.rows.sort_by_key(|row| row.state.health().state);
 
     let table = Table::new("Kafka groups")
         .text("group", |row: &KafkaGroupRow| row.group.name.clone(), |row| link(query, &row.group.name))
@@ -73,6 +77,15 @@ pub(super) async fn section(console: &Console, query: &Query, topic: Option<&str
         h2 { "Kafka groups" }
         (table.render_selected(query, selected))
     })
+}
+
+/// Only one page of groups is described, so the latest sample decides which are on the first.
+fn put_problems_first(console: &Console, groups: &mut [KafkaGroupSummary]) {
+    let history = console.history();
+    let sampled = history.kafka_groups.iter();
+    let states: BTreeMap<_, _> =
+        sampled.map(|it| ((&it.namespace, &it.name), history.state_of_kafka(it).health().state)).collect();
+    groups.sort_by_key(|group| states.get(&(&group.namespace, &group.name)).copied().unwrap_or(State::Good));
 }
 
 /// Shows the group that the parameter `group` names.

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use weft_cluster_registry::registry::names;
+use weft_cluster_routing::call_stats::worst_first;
 use weft_proto::v1::{Instance, InstanceTraffic, NamedTraffic, ServiceDescription, SubsetTraffic, TrafficStats};
 
 use super::{coverage, latency, queue, settings, this_node, traffic, traffic_of, with_call_columns};
@@ -59,9 +60,9 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
         p { (to(query, &["services", name, "tap"], "Tap live calls")) }
         @if !routes.is_empty() {
             h2 { "Routes" }
-            (named_table(query, ("Routes", "route"), routes))
+            (named_table("Routes", "route").render_all(query, ranked(routes)))
             @if name.starts_with(names::HTTP) {
-                p.faint { "A route is the longest matching path among the service's routes and policies. To list a path separately, give it a policy, such as a timeout." }
+                p.faint { "* stands for an ID or a name, and /** for unknown and rare paths. To list a path separately, give it a policy, such as a timeout." }
             }
         }
         @if !subsets.is_empty() {
@@ -87,20 +88,32 @@ pub(in crate::pages) async fn page(console: &Console, query: &Query, name: &str)
         }
         @if !callers.is_empty() {
             h2 { "Callers" }
-            (named_table(query, ("Callers", "caller"), callers))
+            (callers_table(query, callers))
         }
         (decisions)
     };
     Ok(Page::new(name, body).with_breadcrumb("Services", query.link(&["services"])))
 }
 
-fn named_table(query: &Query, (caption, column): (&'static str, &'static str), rows: &[NamedTraffic]) -> Markup {
+fn ranked(rows: &[NamedTraffic]) -> Vec<NamedTraffic> {
+    let mut rows = rows.to_vec();
+    rows.sort_by_key(|row| worst_first(row.stats));
+    rows
+}
+
+fn callers_table(query: &Query, callers: &[NamedTraffic]) -> Markup {
+    named_table("Callers", "caller")
+        .count("open", |it| Some(it.open.into()))
+        .text("encryption", |it| health::of_encryption(it).sort_key(), |it| health::of_encryption(it).render())
+        .render_all(query, ranked(callers))
+}
+
+fn named_table(caption: &'static str, column: &'static str) -> Table<'static, NamedTraffic> {
     let table = Table::new(caption).text(column, |it: &NamedTraffic| it.name.clone(), |it| plain(&it.name));
     with_call_columns(table, |it| it.stats.as_ref())
         .count("calls", |it| Some(it.stats?.calls))
         .count("failed", |it| Some(it.stats?.failures))
         .count("rejected", |it| Some(it.stats?.rejections))
-        .render_all(query, rows.to_vec())
 }
 
 fn subsets_table(query: &Query, subsets: &[SubsetTraffic]) -> Markup {
@@ -110,11 +123,17 @@ fn subsets_table(query: &Query, subsets: &[SubsetTraffic]) -> Markup {
         .text("subset", |it: &SubsetTraffic| it.subset.clone(), |it| plain(&it.subset))
         .count("instances", |it| Some(it.instances.into()))
         .number("share", share, show::percent);
-    with_call_columns(table, |it| it.stats.as_ref()).render_all(query, subsets.to_vec())
+    let mut rows = subsets.to_vec();
+    rows.sort_by_key(|row| worst_first(row.stats));
+    with_call_columns(table, |it| it.stats.as_ref()).render_all(query, rows)
 }
 
 fn instances_table(query: &Query, now: i64, instances: Vec<Instance>, traffic: &[InstanceTraffic]) -> Markup {
     let row = |instance: Instance| InstanceRow { traffic: traffic.iter().find(|it| it.id == instance.id), instance };
+    let mut rows: Vec<_> = instances.into_iter().map(row).collect();
+    rows.sort_by_key(|row| {
+        (health::of_instance(&row.instance, row.traffic).state, worst_first(row.traffic.and_then(|it| it.stats)))
+    });
     let metadata = |row: &InstanceRow<'_>| {
         row.instance.metadata.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
     };
@@ -131,7 +150,7 @@ fn instances_table(query: &Query, now: i64, instances: Vec<Instance>, traffic: &
             |row| format!("{:020}", row.instance.registered_ms),
             move |row| show::ago(row.instance.registered_ms, now),
         )
-        .render(query, instances.into_iter().map(row).collect())
+        .render(query, rows)
 }
 
 /// An instance's state, with the reason below it.

@@ -43,7 +43,7 @@ pub(super) fn traffic() -> v1::TrafficReport {
         ejected_by: vec!["weft-1".into(), "weft-2".into()],
         ejection_reason: "5 consecutive failures".into(),
     };
-    let named = |name: &str, stats| v1::NamedTraffic { name: name.into(), stats };
+    let named = |name: &str, stats| v1::NamedTraffic { name: name.into(), stats, ..Default::default() };
     let cart = v1::ServiceTraffic {
         routes: vec![
             named("shop.Cart/Get", stats(300.0, 0.0, 9_000)),
@@ -57,7 +57,24 @@ pub(super) fn traffic() -> v1::TrafficReport {
         ..v1::ServiceTraffic::default()
     };
     let missing = v1::MissingNode { name: "weft-3".into(), reason: "it did not respond".into() };
-    v1::TrafficReport { missing_nodes: vec![missing], ..report(cart) }
+    let mut report = report(v1::ServiceTraffic { served_by: vec!["cart".into(), "cart-canary".into()], ..cart });
+    let connected = |name: &str, encryption: v1::Encryption| v1::NamedTraffic {
+        encryption: encryption.into(),
+        open: 2,
+        ..named(name, None)
+    };
+    let database = |name: &str, callers| v1::ServiceTraffic {
+        namespace: "storage".into(),
+        service: name.into(),
+        callers,
+        ..Default::default()
+    };
+    let cart = connected("cart", v1::Encryption::Full);
+    report.services.extend([
+        database("tcp:postgres", vec![cart.clone(), connected("stranger", v1::Encryption::Full)]),
+        database("tcp:redis", vec![cart, connected("cart-canary", v1::Encryption::PlaintextCaller)]),
+    ]);
+    v1::TrafficReport { missing_nodes: vec![missing], ..report }
 }
 
 /// A tap with one batch of 60 calls, which holds `open` until it is dropped.
