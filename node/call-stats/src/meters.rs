@@ -98,7 +98,7 @@ impl ServiceMeter {
 
         let latency_us = latency.as_micros() as u64;
         let is_accepted = match finished.status {
-            Some(ResponseStatus::Http(status)) => status == 429 || !matches!(status, 400..500 | 501),
+            Some(ResponseStatus::Http(status)) => status == 429 || !matches!(status, 400..=499 | 501),
             _ => {
                 finished.attempts > 0
                     && result != CallResult::Rejected
