@@ -10,6 +10,7 @@ mod login;
 mod matrix;
 mod operations;
 mod probe;
+mod suggested_roles;
 mod table;
 
 use std::path::Path;
@@ -98,7 +99,8 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         let probe = Probe::new(&Ports::of(cluster, 0), administrator, &instances.served);
         identity::client_certificate(&cli, &authorities.own, probe).await?;
         // Run these three concurrently, because each waits for a token or a certificate to expire.
-        let certified = certificates::check(authorities, cluster.ca_file()?, Ports::of(cluster, 1), instances.served);
+        let certified =
+            certificates::check(authorities, cluster.ca_file()?, Ports::of(cluster, 1), instances.served.clone());
         let certified = tokio::spawn(certified);
         let (took, checked) = tokio::join!(
             Box::pin(expiry_delay(&nodes, admin)),
@@ -110,6 +112,7 @@ async fn start(args: &Args, report: &mut Report) -> Result<()> {
         table.end("certificates", report);
         report.within("certificate_ended_s", took, REVOCATION_MAX);
         audited(&cli, &token).await?;
+        Box::pin(suggested_roles::check(cluster, admin, instances.served, report)).await?;
         topic_and_publish_quotas(cli)?;
         connection_quota(&nodes[0], admin, &cli).await?;
         storage_quota(cli)?;

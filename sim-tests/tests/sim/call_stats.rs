@@ -1,4 +1,4 @@
-//! Call statistics and taps cover three nodes and an edge node, whichever of them is queried.
+//! Call statistics, taps and suggested roles cover three nodes and an edge node, whichever of them is queried.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,9 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use weft_proto::v1::RegisterInstanceRequest;
 use weft_proto::v1::traffic_client::TrafficClient;
-use weft_sdk::traffic::{CallResult, GetTrafficRequest, Tap, TapServiceRequest, TrafficReport};
+use weft_sdk::traffic::{
+    CallResult, Encryption, GetTrafficRequest, SuggestRolesRequest, Tap, TapServiceRequest, TrafficReport,
+};
 use weft_sdk::{Client, ErrorCode, Permission, Role, Token};
 use weft_sim::cluster::INSTANCES;
 use weft_sim::plan::{Fault, Plan};
@@ -93,6 +95,8 @@ fn assert_sums(report: &TrafficReport, total: u64) {
     let routes: Vec<_> =
         service.routes.iter().map(|it| (it.name.as_str(), it.stats.unwrap_or_default().calls)).collect();
     assert_eq!(routes, [("sim.Echo/Echo", total)]);
+    let callers: Vec<_> = service.callers.iter().map(|it| (it.open, it.encryption())).collect();
+    assert_eq!(callers, [(0, Encryption::Plaintext)]);
 
     let by_instance: Vec<u64> = service.instances.iter().map(|it| it.stats.unwrap_or_default().calls).collect();
     let by_subset: Vec<u64> = service.subsets.iter().map(|it| it.stats.unwrap_or_default().calls).collect();
@@ -184,5 +188,46 @@ fn statistics_and_taps_add_up_the_calls_of_all_nodes() {
             Plan { nodes: 4, late: 1, edges: 1, enforces_access: true, gauges: true, ..plan(seed, ms(30_000), faults) },
             operator,
         );
+    }
+}
+
+const POWER_LOSS_AT_MS: u64 = 14_000;
+const AWAY_MS: u64 = 6_000;
+
+/// One client of each node observes a topic once. Then the second node restarts, and the third loses power.
+async fn rare_clients(shared: WorkloadContext) -> turmoil::Result {
+    let admin = shared.connect_with_retry(0).await;
+    while grant(&admin, "learning", &[Permission::Subscribe], "group:jobs").await.is_err() {
+        sleep(ms(100)).await;
+    }
+    for node in [0, 2, 1] {
+        let name = format!("job{node}");
+        admin.topics().create(&name, 1).await?;
+        let token = Token::new(&admin.access().create_token(&name, vec!["jobs".into()], None).await?.text)?;
+        sleep(ms(500)).await;
+        shared.connect_as(node, &token).await?.subscriber(&name).observe().await?;
+    }
+    shared.phase.send_replace(Phase::Storm);
+
+    sleep(ms(POWER_LOSS_AT_MS + AWAY_MS - 1_000)).await;
+    let partial = admin.traffic().suggest_roles(SuggestRolesRequest::default()).await?;
+    assert!(!partial.complete && partial.notes[0].contains("node n3"), "{partial:?}");
+
+    sleep(ms(10_000)).await;
+    let suggested = admin.traffic().suggest_roles(SuggestRolesRequest::default()).await?;
+    assert!(suggested.complete, "{suggested:?}");
+    for name in ["job0", "job1", "job2"] {
+        let roles = suggested.roles.iter().filter(|it| it.granted_to == [name]).flat_map(|it| &it.role);
+        assert_eq!(roles.flat_map(|role| &role.topics).collect::<Vec<_>>(), [name], "{suggested:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn suggested_roles_cover_rare_clients_after_their_nodes_restart() {
+    for seed in seeds([334]) {
+        let power_loss = Fault::PowerLoss { nodes: vec![2], away: ms(AWAY_MS) };
+        let faults = vec![(ms(10), Fault::Stop { node: 1 }), (ms(POWER_LOSS_AT_MS), power_loss)];
+        run_scenario(Plan { enforces_access: true, ..plan(seed, ms(32_000), faults) }, rare_clients);
     }
 }

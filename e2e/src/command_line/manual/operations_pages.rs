@@ -73,6 +73,12 @@ pub(super) const PAGES: &[Page] = &[
         before: "export WEFT_TOKEN=$(cat weft-dev-*/admin.token)",
         ..PLAIN
     },
+    Page {
+        name: "security/least-privilege",
+        flags: &["--access"],
+        before: "export WEFT_TOKEN=$(cat weft-dev-*/admin.token)",
+        ..PLAIN
+    },
     Page { name: "security/namespaces", ..PLAIN },
     Page { name: "operations/scaling", ..PLAIN },
     Page { name: "operations/placement", ..PLAIN },
