@@ -15,7 +15,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// Waits up to `drain` for the acks of consumer groups, and as long for the commits of Kafka's consumers and producers.
 pub(super) async fn stop_writes(client: &Client, drain: Duration, on_notice: &WaitNotice) -> Result<(), Error> {
-    // A repeated switch must not make the cluster writable again.
+    // If an earlier attempt has sealed the cluster, nothing more can be acked.
     if client.cluster().status().await?.write_mode() != WriteMode::Sealed {
         // Consumers may still publish, because their work can depend on it.
         api::set_write_mode(client, WriteMode::Draining).await?;

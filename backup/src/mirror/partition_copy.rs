@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use weft_batch::{Batch, Header};
+use weft_common::call_topics::is_call_topic;
 use weft_proto::v1::{CutPartition, MirroredEvent, Retention};
 use weft_sdk::{ErrorCode, Observer};
 
@@ -160,7 +161,10 @@ impl PartitionCopy {
 
     fn check_deleted(&self, writer: &PartitionWriter, start: u64) -> Result<(), Error> {
         let end = writer.end();
-        if start > end && self.standby.lag_of(&self.target).is_some_and(|lag| may_have_expired(&self.retention, lag)) {
+        if start > end
+            && !self.expires_by_itself()
+            && self.standby.lag_of(&self.target).is_some_and(|lag| may_have_expired(&self.retention, lag))
+        {
             return Err(self.stopped(&format!(
                 "was passed by the source's retention, which deleted offsets {end} to {}",
                 start - 1
@@ -170,12 +174,20 @@ impl PartitionCopy {
     }
 
     async fn check_tombstones(&self, gap: u64) -> Result<(), Error> {
-        if self.retention.compacted() && self.reader.export(u64::MAX).await?.tombstones_below > gap {
+        if self.retention.compacted()
+            && !self.expires_by_itself()
+            && self.reader.export(u64::MAX).await?.tombstones_below > gap
+        {
             return Err(
                 self.stopped("was passed by the source's compaction, which removed tombstones before they were copied")
             );
         }
         Ok(())
+    }
+
+    /// Whether the topic stores durable calls. It keeps tombstones for only a second, but each record has a time to live.
+    fn expires_by_itself(&self) -> bool {
+        is_call_topic(&self.target.name)
     }
 
     fn stopped(&self, problem: &str) -> Error {

@@ -5,7 +5,7 @@ use weft_proto::v1::{
     self, CutSchedule, MirrorBounds, MirrorPartitionRequest, MirrorPhase, MirrorPromotion, MirroredHistory,
     MirroredSchedule, RestoreChunk,
 };
-use weft_sdk::Client;
+use weft_sdk::{Client, ErrorCode};
 
 use super::checkpoint::TopicCheckpoint;
 use super::{Checkpoint, MirrorHandle, Standby, checkpoint_log, definitions};
@@ -99,9 +99,13 @@ async fn restore(
                 .push(format!("topic {namespace}/{name} is not part of the last cut, so it has no groups")),
         }
     }
-    report
-        .warnings
-        .extend(missing.values().map(|it| format!("topic {} was deleted on the standby", it.saved.full_name())));
+    for (id, topic) in missing {
+        // Unlike the list, this error cannot come from a stale registry.
+        if !standby.progress(id, 0).await.is_err_and(|error| error.code() == Some(ErrorCode::UnknownTopic)) {
+            return Err(Error::Refused(format!("the standby did not list topic {}", topic.saved.full_name())));
+        }
+        report.warnings.push(format!("topic {} was deleted on the standby", topic.saved.full_name()));
+    }
 
     try_all(topics.iter().map(|topic| settle(standby, topic, checkpoint.topics.get(&topic.id), promotion))).await?;
     report.refused = definitions::apply(client, &checkpoint, &Checkpoint::default()).await?;
