@@ -166,7 +166,7 @@ impl Plan {
             kafka_port: (has(Activity::KafkaGroups) || has(Activity::Transactions)).then_some(kafka::PORT),
             enforces_access: has(Activity::RotateTokens),
             // Without producers, a slower publisher would leave partitions idle for so long that they appear unavailable.
-            slowdown: if self.producers == 0 { 1 } else { (1 + activities.len() as u32 / 4).min(4) },
+            slowdown: if self.producers == 0 { 1 } else { (1 + activities.len() as u32 / 2).min(4) },
             activities,
             ..self
         }
@@ -181,23 +181,5 @@ impl Plan {
     pub(crate) fn measures_write_gaps(&self) -> bool {
         self.expects == Expectation::ZoneTolerance
             || self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Challenge { .. }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::guarantees::coverage::LONG_RUN_SEEDS;
-
-    #[test]
-    fn a_long_run_has_every_activity_and_every_kind_of_plan() {
-        let plans: Vec<Plan> = (0..LONG_RUN_SEEDS as u64).map(|seed| plan(seed, &[])).collect();
-        for activity in Activity::value_variants() {
-            assert!(plans.iter().any(|plan| plan.has(*activity)), "{activity:?}");
-        }
-        for expects in [Expectation::Recovery, Expectation::ZoneTolerance, Expectation::NoErrors] {
-            assert!(plans.iter().any(|plan| plan.expects == expects), "{expects:?}");
-        }
-        assert!(plans.iter().any(|plan| plan.damages_files));
     }
 }

@@ -86,7 +86,7 @@ pub struct Plan {
     pub settings: Vec<Setting>,
     /// The optional workloads and operator actions. Set them with [`Plan::with_activities`].
     pub activities: BTreeSet<Activity>,
-    /// Multiplies the pauses of the basic publishers and callers, which leaves CPU time for other workloads.
+    /// Multiplies the pauses between the clients' requests, which leaves CPU time for many workloads at once.
     pub slowdown: u32,
     /// What clients may expect, beyond the guarantees that hold under all faults.
     pub expects: Expectation,

@@ -267,7 +267,7 @@ pub(super) async fn slow_caller(shared: WorkloadContext) {
             let history = shared.history.clone();
             calls.spawn(async move { record(&history, "slow-caller", &caller, call).await });
         }
-        tokio::time::sleep(RETRY_DELAY).await;
+        shared.pause(100).await;
     }
     calls.join_all().await;
 }

@@ -71,7 +71,7 @@ async fn write_and_read(shared: &WorkloadContext, store: KeyValue, number: u64) 
                 let offset = entry.map(|entry| entry.offset);
                 history.add(&key, HistoryEvent::ValueRead { key: key.clone(), offset, began_us });
             }
-            sleep(ms(40)).await;
+            shared.pause(40).await;
         }
     }
 }

@@ -127,7 +127,11 @@ fn start_operator(shared: &WorkloadContext, operator: &Rc<Operator>) {
 
 fn kafka_clients(shared: &WorkloadContext) -> Rc<KafkaWorkload> {
     let hosts = shared.servers.iter().filter_map(|server| server.rsplit_once(':'));
-    Rc::new(KafkaWorkload::new(shared.seed(), hosts.map(|(host, _)| format!("{host}:{}", kafka::PORT)).collect()))
+    let mut workload =
+        KafkaWorkload::new(shared.seed(), hosts.map(|(host, _)| format!("{host}:{}", kafka::PORT)).collect());
+    // One round of these clients takes many commits.
+    workload.slowdown = 2 + shared.plan.activities.len() as u64;
+    Rc::new(workload)
 }
 
 async fn start_kafka_group(shared: &WorkloadContext, client: &Client) {

@@ -151,7 +151,7 @@ impl WorkloadContext {
         self.history.add(who, HistoryEvent::ClientError { error: error.to_string() });
     }
 
-    /// Waits between two requests of a basic publisher or caller.
+    /// Waits between two requests of a client.
     async fn pause(&self, pause_ms: u64) {
         tokio::time::sleep(ms(pause_ms) * self.plan.slowdown).await;
     }

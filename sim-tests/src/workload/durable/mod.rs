@@ -83,7 +83,7 @@ pub async fn keyed_client(shared: WorkloadContext, number: u64) {
                 sleep(ms(500)).await;
             }
         }));
-        sleep(ms(150)).await;
+        shared.pause(150).await;
     }
     for retry in timeout(DRAIN, join_all(retries)).await.expect("every key gets an outcome") {
         retry.expect("a retry does not panic");

@@ -108,7 +108,7 @@ async fn audit(workload: Rc<KafkaWorkload>) {
             client.committed_offset(partition).await;
         }
         client.disconnect();
-        workload.pause(20..200).await;
+        workload.idle(20..200).await;
     }
 }
 

@@ -36,6 +36,8 @@ pub struct KafkaWorkload {
     pub producing: Cell<bool>,
     /// Consumers restart every few seconds while this is set.
     pub restarting_consumers: Cell<bool>,
+    /// Multiplies the time for which clients idle.
+    pub(super) slowdown: u64,
     rng: RefCell<StdRng>,
 }
 
@@ -46,6 +48,7 @@ impl KafkaWorkload {
             history: RefCell::default(),
             producing: Cell::new(true),
             restarting_consumers: Cell::new(false),
+            slowdown: 1,
             rng: RefCell::new(StdRng::seed_from_u64(seed)),
         }
     }
@@ -56,6 +59,11 @@ impl KafkaWorkload {
 
     pub async fn pause(&self, range_ms: Range<u64>) {
         tokio::time::sleep(Duration::from_millis(self.random(range_ms))).await;
+    }
+
+    /// Waits between two rounds of a client.
+    async fn idle(&self, range_ms: Range<u64>) {
+        self.pause(range_ms.start..range_ms.end * self.slowdown).await;
     }
 
     /// Completes when a consumer should restart, which may be never.

@@ -65,7 +65,7 @@ async fn write_partition(mut client: KafkaClient, producer: u32, session: BatchP
             continue;
         }
         pending.drain(..acknowledged);
-        workload.pause(50..400).await;
+        workload.idle(50..400).await;
     }
 }
 

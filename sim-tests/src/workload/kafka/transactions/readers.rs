@@ -81,6 +81,6 @@ async fn look_up(storm: Rc<Storm>) {
             let found = entry.map(|entry| decode(&entry.event.data).0);
             storm.history.borrow_mut().lookups.push(Lookup { writer, began, found });
         }
-        storm.kafka.pause(20..200).await;
+        storm.kafka.idle(20..200).await;
     }
 }

@@ -82,7 +82,7 @@ async fn transact_until_fenced(storm: &Storm, writer: usize) -> Result<(), Error
         if kafka.random(0..3) == 0 {
             deliver_again(storm, &producer, protocol, &mut copies);
         }
-        kafka.pause(10..150).await;
+        kafka.idle(10..150).await;
     }
     Ok(())
 }
