@@ -8,7 +8,7 @@ mod sidecar;
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use weft_cli_base::args::Inject;
 use weft_cli_base::failure::Failure;
@@ -71,6 +71,11 @@ fn inject_object(objects: &mut [Value], index: usize, settings: &AgentSettings, 
         }
         return Ok(());
     };
+
+    for name in ["open-ports", "bypass-ports"] {
+        let is_misplaced = !pointer.is_empty() && !object::annotation(object, name).is_null();
+        ensure!(!is_misplaced, "weft.dev/{name} has no effect here: move it to the pod template");
+    }
 
     let mut pod = object.pointer(pointer).cloned().unwrap_or_default();
     sidecar::remove(&mut pod)?;

@@ -13,6 +13,9 @@ use crate::probe::Probe;
 const HANDLERS: [&str; 5] =
     ["/startupProbe", "/livenessProbe", "/readinessProbe", "/lifecycle/postStart", "/lifecycle/preStop"];
 const ACTIONS: [&str; 3] = ["httpGet", "tcpSocket", "grpc"];
+/// The settings that the agent needs. The API server fills in these defaults, so omitting them would restart pods when their live
+/// objects are injected again.
+const SETTINGS: [(&str, u64); 3] = [("timeoutSeconds", 1), ("successThreshold", 1), ("failureThreshold", 3)];
 /// Hooks have no timeout of their own.
 const HOOK_SECONDS_MAX: u32 = 86_400;
 
@@ -30,8 +33,10 @@ pub(super) fn redirect(container: &mut Value, closed: &BTreeSet<u16>) -> Result<
             continue;
         }
 
-        let fields = handler.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
-        let mut probe: Value = fields.map(|(key, value)| (key.clone(), value.clone())).collect();
+        let mut probe = json!({action: handler[action]});
+        for (key, default) in SETTINGS {
+            probe[key] = handler[key].as_u64().filter(|value| *value != 0).unwrap_or(default).into();
+        }
         probe[action]["port"] = port.into();
         if pointer.starts_with("/lifecycle") {
             probe["timeoutSeconds"] = HOOK_SECONDS_MAX.into();

@@ -55,6 +55,9 @@ pub(super) fn attach(
             if service["spec"]["sessionAffinity"] == "ClientIP" || service["spec"]["internalTrafficPolicy"] == "Local" {
                 warnings.insert(format!("Weft ignores the sessionAffinity and internalTrafficPolicy of {name}"));
             }
+            if annotation(service, "service").is_string() && annotation(service, "agents").is_null() {
+                warnings.insert(format!("if {name} is in the Weft namespace `default` now, it moves to its own"));
+            }
             serve(&mut objects[index], pod, &mut offer).context(name)?;
         }
     }

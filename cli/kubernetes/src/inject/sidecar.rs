@@ -226,9 +226,9 @@ fn agent_container(mut flags: Vec<String>, is_server: bool, settings: &AgentSett
     let mut container = container(AGENT, flags, USER, settings);
     container["restartPolicy"] = "Always".into();
     container["env"] = json!([
-        {"name": "WEFT_POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
-        {"name": "POD_NAMESPACE", "valueFrom": {"fieldRef": {"fieldPath": "metadata.namespace"}}},
-        {"name": "POD_ZONE", "valueFrom": {"fieldRef": {"fieldPath": "metadata.labels['topology.kubernetes.io/zone']"}}},
+        {"name": "WEFT_POD_IP", "valueFrom": {"fieldRef": pod_field("status.podIP")}},
+        {"name": "POD_NAMESPACE", "valueFrom": {"fieldRef": pod_field("metadata.namespace")}},
+        {"name": "POD_ZONE", "valueFrom": {"fieldRef": pod_field("metadata.labels['topology.kubernetes.io/zone']")}},
     ]);
     container["volumeMounts"] = json!([{"name": AGENT, "mountPath": CREDENTIALS, "readOnly": true}]);
     container["startupProbe"] =
@@ -246,9 +246,14 @@ fn add_credentials(pod: &mut Value, settings: &AgentSettings) -> Result<()> {
         vec![json!({"serviceAccountToken": {"path": "token", "audience": "weft", "expirationSeconds": 3600}})];
     if let Some(ca_pem) = &settings.ca_pem {
         annotate(pod, "ca", ca_pem.clone())?;
-        let file = json!({"path": "ca.pem", "fieldRef": {"fieldPath": "metadata.annotations['weft.dev/ca']"}});
+        let file = json!({"path": "ca.pem", "fieldRef": pod_field("metadata.annotations['weft.dev/ca']")});
         sources.push(json!({"downwardAPI": {"items": [file]}}));
     }
     list_mut(pod, "volumes")?.push(json!({"name": AGENT, "projected": {"sources": sources}}));
     Ok(())
+}
+
+/// Without the version, which the API server adds, server-side apply reports a conflict.
+fn pod_field(path: &str) -> Value {
+    json!({"apiVersion": "v1", "fieldPath": path})
 }

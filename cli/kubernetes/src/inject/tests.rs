@@ -78,6 +78,12 @@ fn serves_each_tcp_port_and_leaves_the_rest_alone() {
 }
 
 #[test]
+fn the_defaults_of_the_api_server_do_not_change_the_agent() {
+    let defaulted = APP.replace("readinessProbe: {", "readinessProbe: {periodSeconds: 10, failureThreshold: 3, ");
+    assert_eq!(flags(&injected(&defaulted).unwrap().0, 1, ""), flags(&injected(APP).unwrap().0, 1, ""));
+}
+
+#[test]
 fn injects_every_kind_of_workload_also_in_lists() {
     let pod = json!({"spec": {"containers": [{"name": "app"}]}});
     let mut all = vec![
