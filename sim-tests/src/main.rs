@@ -41,6 +41,8 @@ enum Action {
         /// The seed to run.
         #[arg(long, default_value_t = 1)]
         seed: u64,
+        #[command(flatten)]
+        plan: PlanArgs,
     },
 }
 
@@ -58,12 +60,8 @@ struct RunArgs {
     /// Number of seeds to run in parallel.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Runs only the basic workload, without faults.
-    #[arg(long)]
-    calm: bool,
-    /// Omits these workloads and operator actions, to narrow down a failure.
-    #[arg(long, value_delimiter = ',', value_name = "ACTIVITIES")]
-    without: Vec<Activity>,
+    #[command(flatten)]
+    plan: PlanArgs,
     /// Writes the history of one seed here, as JSON lines.
     #[arg(long)]
     history: Option<PathBuf>,
@@ -73,6 +71,44 @@ struct RunArgs {
     /// Logs of the simulated nodes on stderr, for example `info` or `weft_shard=debug`.
     #[arg(long)]
     log: Option<String>,
+}
+
+/// Options that simplify a seed's plan.
+#[derive(clap::Args)]
+#[group(multiple = false)]
+struct PlanArgs {
+    /// Runs only the basic workload, without faults.
+    #[arg(long)]
+    calm: bool,
+    /// Runs only publishers, consumers and callers, at their full rate, under random faults and without an operator.
+    #[arg(long)]
+    basic: bool,
+    /// Omits these workloads and operator actions, to narrow down a failure.
+    #[arg(long, value_delimiter = ',', value_name = "ACTIVITIES")]
+    without: Vec<Activity>,
+}
+
+impl PlanArgs {
+    fn plan(&self, seed: u64) -> Plan {
+        match self {
+            PlanArgs { calm: true, .. } => Plan::calm(seed),
+            PlanArgs { basic: true, .. } => Plan::of(seed),
+            PlanArgs { without, .. } => mix::plan(seed, without),
+        }
+    }
+
+    fn to_flag(&self) -> Option<String> {
+        match self {
+            PlanArgs { calm: true, .. } => Some("--calm".to_owned()),
+            PlanArgs { basic: true, .. } => Some("--basic".to_owned()),
+            PlanArgs { without, .. } => (!without.is_empty()).then(|| format!("--without={}", names(without))),
+        }
+    }
+
+    fn rerun_hint(&self, seed: u64) -> String {
+        let flag = self.to_flag().map(|flag| format!(" {flag}")).unwrap_or_default();
+        format!("seed {seed}: rerun with `cargo xtask sim --seed {seed}{flag}`")
+    }
 }
 
 fn range(text: &str) -> Result<std::ops::Range<u64>, String> {
@@ -87,12 +123,12 @@ fn main() -> Result<ExitCode> {
             Some(seeds) => run_seeds(seeds, &args),
             None => run_seed(args.seed.unwrap_or(0), &args),
         },
-        Action::Meta { seed } => meta(seed),
+        Action::Meta { seed, plan } => meta(seed, &plan),
     }
 }
 
 fn run_seed(seed: u64, args: &RunArgs) -> Result<ExitCode> {
-    eprintln!("seed {seed}: rerun with `cargo xtask sim --seed {seed}`");
+    eprintln!("{}", args.plan.rerun_hint(seed));
     if let Some(filter) = &args.log {
         let filter = tracing_subscriber::EnvFilter::try_new(filter).context("--log")?;
         let time: fn(&mut Writer<'_>) -> std::fmt::Result =
@@ -104,8 +140,8 @@ fn run_seed(seed: u64, args: &RunArgs) -> Result<ExitCode> {
             .with_ansi(false)
             .init();
     }
-    let plan = if args.calm { Plan::calm(seed) } else { mix::plan(seed, &args.without) };
-    eprintln!("{} nodes, expecting {:?}, with {}", plan.nodes, plan.expects, names(&plan.activities));
+    let plan = args.plan.plan(seed);
+    eprintln!("{} nodes, expecting {:?}, with [{}]", plan.nodes, plan.expects, names(&plan.activities));
     let verdict = run(&plan, &Outputs { history: args.history.clone(), trace: args.trace.clone() })?;
     if !verdict.broken.is_empty() {
         plan.settings.iter().for_each(|(key, value)| eprintln!("setting: {key} = {value}"));
@@ -140,15 +176,10 @@ fn cpu_time(process: u32) -> Option<Duration> {
 }
 
 /// Runs one seed in a child process. Returns whether it passed, and its line of JSON or its error output.
-fn run_in_child(seed: u64, calm: bool, without: &[Activity]) -> Result<(bool, String)> {
+fn run_in_child(seed: u64, plan: &PlanArgs) -> Result<(bool, String)> {
     let mut command = Command::new(std::env::current_exe().context("find this executable")?);
     command.args(["run", "--seed", &seed.to_string()]).stdin(Stdio::null()).stderr(Stdio::piped());
-    if calm {
-        command.arg("--calm");
-    }
-    if !without.is_empty() {
-        command.args(["--without", &names(without)]);
-    }
+    command.args(plan.to_flag());
     let mut process = command.stdout(Stdio::piped()).spawn().context("start a run")?;
     let mut worked = Duration::ZERO;
     let mut since = Instant::now();
@@ -189,7 +220,7 @@ fn run_seeds(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
                     if seed >= seeds.end || is_out_of_time {
                         return;
                     }
-                    let outcome = run_in_child(seed, args.calm, &args.without);
+                    let outcome = run_in_child(seed, &args.plan);
                     if let Ok((_, line)) = &outcome {
                         coverage.lock().expect("no thread panics").add(counts_of(line));
                     }
@@ -199,7 +230,7 @@ fn run_seeds(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
                             passed.fetch_add(1, Ordering::Relaxed);
                         }
                         Ok((false, line)) => {
-                            println!("FAILED seed {seed}: rerun with `cargo xtask sim --seed {seed}`\n{line}");
+                            println!("FAILED {}\n{line}", args.plan.rerun_hint(seed));
                             failed.lock().expect("no thread panics").push(seed);
                         }
                         Err(error) => {
@@ -219,16 +250,16 @@ fn run_seeds(seeds: std::ops::Range<u64>, args: &RunArgs) -> Result<ExitCode> {
     println!("{coverage}sim: {passed} seeds passed, {} failed {failed:?} in {seconds:.1} s", failed.len());
 
     let is_long = passed + failed.len() >= LONG_RUN_SEEDS || args.minutes >= Some(LONG_RUN_MINUTES);
-    if is_long && !args.calm && args.without.is_empty() {
+    if is_long && args.plan.to_flag().is_none() {
         let gaps = coverage.gaps();
         ensure!(gaps.is_empty(), "no seed had any of these, so repair their workloads or run more seeds: {gaps:?}");
     }
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn meta(seed: u64) -> Result<ExitCode> {
+fn meta(seed: u64, plan: &PlanArgs) -> Result<ExitCode> {
     let hash = || -> Result<serde_json::Value> {
-        let (passed, line) = run_in_child(seed, false, &[])?;
+        let (passed, line) = run_in_child(seed, plan)?;
         ensure!(passed, "seed {seed} failed: {line}");
         let verdict: serde_json::Value = serde_json::from_str(&line).with_context(|| format!("read `{line}`"))?;
         Ok(serde_json::json!([verdict["hash"], verdict["messages"], verdict["stored"]]))

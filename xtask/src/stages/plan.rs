@@ -20,7 +20,6 @@ const BUILD_KUBERNETES: &str = "kubernetes feature";
 pub(super) const TOOLS: &str = "tools";
 const KAFKA_CHECK: &str = "kafka";
 
-const SEEDS_IN_TEST: u64 = 3;
 /// Background stages wait for CPU time while others run, so their timeout must cover the whole run.
 const BACKGROUND_MINUTES: u64 = 60;
 
@@ -54,7 +53,7 @@ pub(super) fn test(workspace: &Workspace, scope: &Scope) -> Vec<Stage> {
         stages.push(scenarios(scope.scenarios.iter().map(String::as_str)));
     }
     if scope.seeds {
-        stages.extend(seeds(0, SEEDS_IN_TEST));
+        stages.extend(sample_of_seeds());
     }
     if scope.instructions {
         stages.push(instruction_counts());
@@ -143,12 +142,21 @@ pub(super) fn tools<'a>(checks: impl IntoIterator<Item = &'a str>) -> Stage {
     Stage::new(TOOLS, Light, dev_binary("weft-e2e"), &args).needs(BUILD_BINARIES).timeout_minutes(30)
 }
 
+fn simulator(name: &str, args: &[&str]) -> Stage {
+    Stage::new(name, Background, dev_binary("weft-sim"), args).needs(BUILD_BINARIES).timeout_minutes(BACKGROUND_MINUTES)
+}
+
+/// Fixed, short seeds. Exploring new combinations is left to `proof`.
+fn sample_of_seeds() -> [Stage; 3] {
+    [
+        simulator("sim seeds", &["run", "--basic", "--seeds", "0..2"]),
+        simulator("sim determinism", &["meta", "--basic", "--seed", "2"]),
+        // Rolling restarts and backups under a pipeline and slow calls.
+        simulator("sim operations", &["run", "--seed", "7"]),
+    ]
+}
+
 pub(super) fn seeds(first: u64, count: u64) -> [Stage; 2] {
-    let simulator = |name, args: &[&str]| {
-        Stage::new(name, Background, dev_binary("weft-sim"), args)
-            .needs(BUILD_BINARIES)
-            .timeout_minutes(BACKGROUND_MINUTES)
-    };
     [
         simulator("sim seeds", &["run", "--seeds", &format!("{first}..{}", first.saturating_add(count))]),
         simulator("sim determinism", &["meta", "--seed", &first.saturating_add(1).to_string()]),
