@@ -1517,7 +1517,9 @@ type SavedUsers struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Users []*SavedUser           `protobuf:"bytes,1,rep,name=users,proto3" json:"users,omitempty"`
 	// The IDs of the last 10,000 deleted users, oldest first.
-	Deleted       []uint64 `protobuf:"fixed64,2,rep,packed,name=deleted,proto3" json:"deleted,omitempty"`
+	Deleted []uint64 `protobuf:"fixed64,2,rep,packed,name=deleted,proto3" json:"deleted,omitempty"`
+	// In a restore, also replaces the users that have the same name and ID.
+	Replaces      bool `protobuf:"varint,340,opt,name=replaces,proto3" json:"replaces,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1564,6 +1566,13 @@ func (x *SavedUsers) GetDeleted() []uint64 {
 		return x.Deleted
 	}
 	return nil
+}
+
+func (x *SavedUsers) GetReplaces() bool {
+	if x != nil {
+		return x.Replaces
+	}
+	return false
 }
 
 type RestoreUsersResponse struct {
@@ -1900,11 +1909,12 @@ const file_weft_v1_access_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12'\n" +
 	"\x0fkafka_namespace\x18\x03 \x01(\tR\x0ekafkaNamespace\x12:\n" +
 	"\vcredentials\x18\x04 \x03(\v2\x18.weft.v1.ScramCredentialR\vcredentials\"\x14\n" +
-	"\x12ExportUsersRequest\"P\n" +
+	"\x12ExportUsersRequest\"m\n" +
 	"\n" +
 	"SavedUsers\x12(\n" +
 	"\x05users\x18\x01 \x03(\v2\x12.weft.v1.SavedUserR\x05users\x12\x18\n" +
-	"\adeleted\x18\x02 \x03(\x06R\adeleted\"\x16\n" +
+	"\adeleted\x18\x02 \x03(\x06R\adeleted\x12\x1b\n" +
+	"\breplaces\x18\xd4\x02 \x01(\bR\breplaces\"\x16\n" +
 	"\x14RestoreUsersResponse\"\xfa\x01\n" +
 	"\x05Quota\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1d\n" +

@@ -120,8 +120,12 @@ type PartitionExport struct {
 	CompactedBelow uint64 `protobuf:"varint,8,opt,name=compacted_below,json=compactedBelow,proto3" json:"compacted_below,omitempty"`
 	// With `since_cut`, the offsets of the events that were delayed at the cut and have been delivered since, by ticket.
 	DeliveredTickets map[uint64]uint64 `protobuf:"bytes,9,rep,name=delivered_tickets,json=deliveredTickets,proto3" json:"delivered_tickets,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Compaction may have removed the tombstones below this offset.
+	TombstonesBelow uint64 `protobuf:"varint,10,opt,name=tombstones_below,json=tombstonesBelow,proto3" json:"tombstones_below,omitempty"`
+	// The offset of the first event in a partition of the topic that has never had one.
+	OffsetFloor   uint64 `protobuf:"varint,11,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PartitionExport) Reset() {
@@ -215,6 +219,20 @@ func (x *PartitionExport) GetDeliveredTickets() map[uint64]uint64 {
 		return x.DeliveredTickets
 	}
 	return nil
+}
+
+func (x *PartitionExport) GetTombstonesBelow() uint64 {
+	if x != nil {
+		return x.TombstonesBelow
+	}
+	return 0
+}
+
+func (x *PartitionExport) GetOffsetFloor() uint64 {
+	if x != nil {
+		return x.OffsetFloor
+	}
+	return 0
 }
 
 type PendingRedeliveries struct {
@@ -652,7 +670,9 @@ type RestoreProgress struct {
 	// The offset after the last restored event.
 	EndOffset uint64 `protobuf:"varint,1,opt,name=end_offset,json=endOffset,proto3" json:"end_offset,omitempty"`
 	// Number of restored delayed events.
-	Delayed       uint64 `protobuf:"varint,2,opt,name=delayed,proto3" json:"delayed,omitempty"`
+	Delayed uint64 `protobuf:"varint,2,opt,name=delayed,proto3" json:"delayed,omitempty"`
+	// Set by `MirrorPartition`.
+	Mirrored      *MirroredPartition `protobuf:"bytes,3,opt,name=mirrored,proto3" json:"mirrored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -699,6 +719,13 @@ func (x *RestoreProgress) GetDelayed() uint64 {
 		return x.Delayed
 	}
 	return 0
+}
+
+func (x *RestoreProgress) GetMirrored() *MirroredPartition {
+	if x != nil {
+		return x.Mirrored
+	}
+	return nil
 }
 
 type TakeCutRequest struct {
@@ -753,7 +780,10 @@ type Cut struct {
 	// The shards to read it from.
 	Shards []uint32 `protobuf:"varint,2,rep,packed,name=shards,proto3" json:"shards,omitempty"`
 	// Consumer groups with a higher ID were created after the cut began.
-	GroupIdMax    uint32 `protobuf:"varint,3,opt,name=group_id_max,json=groupIdMax,proto3" json:"group_id_max,omitempty"`
+	GroupIdMax uint32 `protobuf:"varint,3,opt,name=group_id_max,json=groupIdMax,proto3" json:"group_id_max,omitempty"`
+	// The registry's last index after the cut, or 0 if unknown. Two cuts with the same index have the same definitions.
+	RegistryIndex uint64 `protobuf:"varint,4,opt,name=registry_index,json=registryIndex,proto3" json:"registry_index,omitempty"`
+	ClusterId     uint64 `protobuf:"fixed64,5,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -805,6 +835,20 @@ func (x *Cut) GetShards() []uint32 {
 func (x *Cut) GetGroupIdMax() uint32 {
 	if x != nil {
 		return x.GroupIdMax
+	}
+	return 0
+}
+
+func (x *Cut) GetRegistryIndex() uint64 {
+	if x != nil {
+		return x.RegistryIndex
+	}
+	return 0
+}
+
+func (x *Cut) GetClusterId() uint64 {
+	if x != nil {
+		return x.ClusterId
 	}
 	return 0
 }
@@ -877,7 +921,10 @@ type CutPage struct {
 	Cursors      []*CutCursor           `protobuf:"bytes,2,rep,name=cursors,proto3" json:"cursors,omitempty"`
 	KafkaOffsets []*CutKafkaOffset      `protobuf:"bytes,3,rep,name=kafka_offsets,json=kafkaOffsets,proto3" json:"kafka_offsets,omitempty"`
 	// Whether another page follows.
-	HasMore       bool `protobuf:"varint,4,opt,name=has_more,json=hasMore,proto3" json:"has_more,omitempty"`
+	HasMore   bool           `protobuf:"varint,4,opt,name=has_more,json=hasMore,proto3" json:"has_more,omitempty"`
+	Schedules []*CutSchedule `protobuf:"bytes,5,rep,name=schedules,proto3" json:"schedules,omitempty"`
+	// On the first page: the shard's write mode was SEALED when the cut began.
+	IsSealed      bool `protobuf:"varint,6,opt,name=is_sealed,json=isSealed,proto3" json:"is_sealed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -940,6 +987,99 @@ func (x *CutPage) GetHasMore() bool {
 	return false
 }
 
+func (x *CutPage) GetSchedules() []*CutSchedule {
+	if x != nil {
+		return x.Schedules
+	}
+	return nil
+}
+
+func (x *CutPage) GetIsSealed() bool {
+	if x != nil {
+		return x.IsSealed
+	}
+	return false
+}
+
+// The progress of a schedule at a cut.
+type CutSchedule struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Id        uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Topic     uint32                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	Partition uint32                 `protobuf:"varint,3,opt,name=partition,proto3" json:"partition,omitempty"`
+	// The name is empty if the schedule has been deleted since.
+	Ticks *RestoredTicks `protobuf:"bytes,4,opt,name=ticks,proto3" json:"ticks,omitempty"`
+	// When the schedule was created or last resumed, as Unix time in milliseconds.
+	SinceMs       int64 `protobuf:"varint,5,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CutSchedule) Reset() {
+	*x = CutSchedule{}
+	mi := &file_weft_v1_backups_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CutSchedule) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CutSchedule) ProtoMessage() {}
+
+func (x *CutSchedule) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CutSchedule.ProtoReflect.Descriptor instead.
+func (*CutSchedule) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *CutSchedule) GetId() uint32 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *CutSchedule) GetTopic() uint32 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *CutSchedule) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *CutSchedule) GetTicks() *RestoredTicks {
+	if x != nil {
+		return x.Ticks
+	}
+	return nil
+}
+
+func (x *CutSchedule) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
 type CutPartition struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Topic       uint32                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -950,14 +1090,18 @@ type CutPartition struct {
 	// the cut, even if they are committed later.
 	OpenTransactions map[uint64]uint64 `protobuf:"bytes,5,rep,name=open_transactions,json=openTransactions,proto3" json:"open_transactions,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// Absent if the partition has no delayed events.
-	Delayed       *CutTickets `protobuf:"bytes,6,opt,name=delayed,proto3" json:"delayed,omitempty"`
+	Delayed *CutTickets `protobuf:"bytes,6,opt,name=delayed,proto3" json:"delayed,omitempty"`
+	// Events below this offset were deleted. Unlike `start_offset`, it can precede a gap between histories.
+	DeletedBelow uint64 `protobuf:"varint,7,opt,name=deleted_below,json=deletedBelow,proto3" json:"deleted_below,omitempty"`
+	// The offset of the next event if a gap precedes it, otherwise 0.
+	OffsetFloor   uint64 `protobuf:"varint,8,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CutPartition) Reset() {
 	*x = CutPartition{}
-	mi := &file_weft_v1_backups_proto_msgTypes[13]
+	mi := &file_weft_v1_backups_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +1113,7 @@ func (x *CutPartition) String() string {
 func (*CutPartition) ProtoMessage() {}
 
 func (x *CutPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[13]
+	mi := &file_weft_v1_backups_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +1126,7 @@ func (x *CutPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutPartition.ProtoReflect.Descriptor instead.
 func (*CutPartition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CutPartition) GetTopic() uint32 {
@@ -1027,6 +1171,20 @@ func (x *CutPartition) GetDelayed() *CutTickets {
 	return nil
 }
 
+func (x *CutPartition) GetDeletedBelow() uint64 {
+	if x != nil {
+		return x.DeletedBelow
+	}
+	return 0
+}
+
+func (x *CutPartition) GetOffsetFloor() uint64 {
+	if x != nil {
+		return x.OffsetFloor
+	}
+	return 0
+}
+
 // The delayed events of a partition at a cut.
 type CutTickets struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1041,7 +1199,7 @@ type CutTickets struct {
 
 func (x *CutTickets) Reset() {
 	*x = CutTickets{}
-	mi := &file_weft_v1_backups_proto_msgTypes[14]
+	mi := &file_weft_v1_backups_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1053,7 +1211,7 @@ func (x *CutTickets) String() string {
 func (*CutTickets) ProtoMessage() {}
 
 func (x *CutTickets) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[14]
+	mi := &file_weft_v1_backups_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1066,7 +1224,7 @@ func (x *CutTickets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutTickets.ProtoReflect.Descriptor instead.
 func (*CutTickets) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CutTickets) GetCount() uint64 {
@@ -1105,7 +1263,7 @@ type CutCursor struct {
 
 func (x *CutCursor) Reset() {
 	*x = CutCursor{}
-	mi := &file_weft_v1_backups_proto_msgTypes[15]
+	mi := &file_weft_v1_backups_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1117,7 +1275,7 @@ func (x *CutCursor) String() string {
 func (*CutCursor) ProtoMessage() {}
 
 func (x *CutCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[15]
+	mi := &file_weft_v1_backups_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1130,7 +1288,7 @@ func (x *CutCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutCursor.ProtoReflect.Descriptor instead.
 func (*CutCursor) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CutCursor) GetGroup() uint32 {
@@ -1175,7 +1333,7 @@ type CutKafkaOffset struct {
 
 func (x *CutKafkaOffset) Reset() {
 	*x = CutKafkaOffset{}
-	mi := &file_weft_v1_backups_proto_msgTypes[16]
+	mi := &file_weft_v1_backups_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1187,7 +1345,7 @@ func (x *CutKafkaOffset) String() string {
 func (*CutKafkaOffset) ProtoMessage() {}
 
 func (x *CutKafkaOffset) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[16]
+	mi := &file_weft_v1_backups_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1200,7 +1358,7 @@ func (x *CutKafkaOffset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutKafkaOffset.ProtoReflect.Descriptor instead.
 func (*CutKafkaOffset) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CutKafkaOffset) GetGroup() string {
@@ -1250,7 +1408,7 @@ type HoldRetentionRequest struct {
 
 func (x *HoldRetentionRequest) Reset() {
 	*x = HoldRetentionRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[17]
+	mi := &file_weft_v1_backups_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1262,7 +1420,7 @@ func (x *HoldRetentionRequest) String() string {
 func (*HoldRetentionRequest) ProtoMessage() {}
 
 func (x *HoldRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[17]
+	mi := &file_weft_v1_backups_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1275,7 +1433,7 @@ func (x *HoldRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRetentionRequest.ProtoReflect.Descriptor instead.
 func (*HoldRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *HoldRetentionRequest) GetHolder() uint64 {
@@ -1300,7 +1458,7 @@ type HoldRetentionResponse struct {
 
 func (x *HoldRetentionResponse) Reset() {
 	*x = HoldRetentionResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[18]
+	mi := &file_weft_v1_backups_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1312,7 +1470,7 @@ func (x *HoldRetentionResponse) String() string {
 func (*HoldRetentionResponse) ProtoMessage() {}
 
 func (x *HoldRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[18]
+	mi := &file_weft_v1_backups_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1325,7 +1483,7 @@ func (x *HoldRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRetentionResponse.ProtoReflect.Descriptor instead.
 func (*HoldRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{19}
 }
 
 // The beginning of a history of a topic: its creation under a name that was used before, or a restore.
@@ -1341,7 +1499,7 @@ type OffsetHistory struct {
 
 func (x *OffsetHistory) Reset() {
 	*x = OffsetHistory{}
-	mi := &file_weft_v1_backups_proto_msgTypes[19]
+	mi := &file_weft_v1_backups_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1353,7 +1511,7 @@ func (x *OffsetHistory) String() string {
 func (*OffsetHistory) ProtoMessage() {}
 
 func (x *OffsetHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[19]
+	mi := &file_weft_v1_backups_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1366,7 +1524,7 @@ func (x *OffsetHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OffsetHistory.ProtoReflect.Descriptor instead.
 func (*OffsetHistory) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *OffsetHistory) GetFloor() uint64 {
@@ -1397,7 +1555,7 @@ type RestoreHistoriesRequest struct {
 
 func (x *RestoreHistoriesRequest) Reset() {
 	*x = RestoreHistoriesRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[20]
+	mi := &file_weft_v1_backups_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1409,7 +1567,7 @@ func (x *RestoreHistoriesRequest) String() string {
 func (*RestoreHistoriesRequest) ProtoMessage() {}
 
 func (x *RestoreHistoriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[20]
+	mi := &file_weft_v1_backups_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1422,7 +1580,7 @@ func (x *RestoreHistoriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreHistoriesRequest.ProtoReflect.Descriptor instead.
 func (*RestoreHistoriesRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RestoreHistoriesRequest) GetTopic() string {
@@ -1461,7 +1619,7 @@ type RestoreHistoriesResponse struct {
 
 func (x *RestoreHistoriesResponse) Reset() {
 	*x = RestoreHistoriesResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[21]
+	mi := &file_weft_v1_backups_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1473,7 +1631,7 @@ func (x *RestoreHistoriesResponse) String() string {
 func (*RestoreHistoriesResponse) ProtoMessage() {}
 
 func (x *RestoreHistoriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[21]
+	mi := &file_weft_v1_backups_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1486,7 +1644,7 @@ func (x *RestoreHistoriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreHistoriesResponse.ProtoReflect.Descriptor instead.
 func (*RestoreHistoriesResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{22}
 }
 
 type ExportTokensRequest struct {
@@ -1497,7 +1655,7 @@ type ExportTokensRequest struct {
 
 func (x *ExportTokensRequest) Reset() {
 	*x = ExportTokensRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[22]
+	mi := &file_weft_v1_backups_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1509,7 +1667,7 @@ func (x *ExportTokensRequest) String() string {
 func (*ExportTokensRequest) ProtoMessage() {}
 
 func (x *ExportTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[22]
+	mi := &file_weft_v1_backups_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1522,7 +1680,7 @@ func (x *ExportTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportTokensRequest.ProtoReflect.Descriptor instead.
 func (*ExportTokensRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{23}
 }
 
 type SavedTokens struct {
@@ -1536,7 +1694,7 @@ type SavedTokens struct {
 
 func (x *SavedTokens) Reset() {
 	*x = SavedTokens{}
-	mi := &file_weft_v1_backups_proto_msgTypes[23]
+	mi := &file_weft_v1_backups_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1548,7 +1706,7 @@ func (x *SavedTokens) String() string {
 func (*SavedTokens) ProtoMessage() {}
 
 func (x *SavedTokens) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[23]
+	mi := &file_weft_v1_backups_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1561,7 +1719,7 @@ func (x *SavedTokens) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedTokens.ProtoReflect.Descriptor instead.
 func (*SavedTokens) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SavedTokens) GetTokens() []*SavedToken {
@@ -1594,7 +1752,7 @@ type SavedToken struct {
 
 func (x *SavedToken) Reset() {
 	*x = SavedToken{}
-	mi := &file_weft_v1_backups_proto_msgTypes[24]
+	mi := &file_weft_v1_backups_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1606,7 +1764,7 @@ func (x *SavedToken) String() string {
 func (*SavedToken) ProtoMessage() {}
 
 func (x *SavedToken) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[24]
+	mi := &file_weft_v1_backups_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1619,7 +1777,7 @@ func (x *SavedToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedToken.ProtoReflect.Descriptor instead.
 func (*SavedToken) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SavedToken) GetId() string {
@@ -1665,7 +1823,7 @@ type RestoreTokensResponse struct {
 
 func (x *RestoreTokensResponse) Reset() {
 	*x = RestoreTokensResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[25]
+	mi := &file_weft_v1_backups_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1677,7 +1835,7 @@ func (x *RestoreTokensResponse) String() string {
 func (*RestoreTokensResponse) ProtoMessage() {}
 
 func (x *RestoreTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[25]
+	mi := &file_weft_v1_backups_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1690,21 +1848,1104 @@ func (x *RestoreTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTokensResponse.ProtoReflect.Descriptor instead.
 func (*RestoreTokensResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{26}
+}
+
+type ChangeMirrorRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The mirror's name: 1 to 64 characters from `a-z A-Z 0-9 . _ -`.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// A random number that identifies the process that copies. The steps of a promotion do not need it.
+	Holder uint64 `protobuf:"fixed64,2,opt,name=holder,proto3" json:"holder,omitempty"`
+	// Types that are valid to be assigned to Change:
+	//
+	//	*ChangeMirrorRequest_Attach
+	//	*ChangeMirrorRequest_Report
+	//	*ChangeMirrorRequest_PutTopic
+	//	*ChangeMirrorRequest_CancelSwitch
+	//	*ChangeMirrorRequest_Promote
+	//	*ChangeMirrorRequest_BeginHistory
+	//	*ChangeMirrorRequest_PutSchedule
+	//	*ChangeMirrorRequest_Finish
+	//	*ChangeMirrorRequest_Delete
+	Change        isChangeMirrorRequest_Change `protobuf_oneof:"change"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeMirrorRequest) Reset() {
+	*x = ChangeMirrorRequest{}
+	mi := &file_weft_v1_backups_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeMirrorRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeMirrorRequest) ProtoMessage() {}
+
+func (x *ChangeMirrorRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeMirrorRequest.ProtoReflect.Descriptor instead.
+func (*ChangeMirrorRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *ChangeMirrorRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ChangeMirrorRequest) GetHolder() uint64 {
+	if x != nil {
+		return x.Holder
+	}
+	return 0
+}
+
+func (x *ChangeMirrorRequest) GetChange() isChangeMirrorRequest_Change {
+	if x != nil {
+		return x.Change
+	}
+	return nil
+}
+
+func (x *ChangeMirrorRequest) GetAttach() *AttachMirror {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_Attach); ok {
+			return x.Attach
+		}
+	}
+	return nil
+}
+
+func (x *ChangeMirrorRequest) GetReport() *MirrorReport {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_Report); ok {
+			return x.Report
+		}
+	}
+	return nil
+}
+
+func (x *ChangeMirrorRequest) GetPutTopic() *MirroredTopic {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_PutTopic); ok {
+			return x.PutTopic
+		}
+	}
+	return nil
+}
+
+func (x *ChangeMirrorRequest) GetCancelSwitch() bool {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_CancelSwitch); ok {
+			return x.CancelSwitch
+		}
+	}
+	return false
+}
+
+func (x *ChangeMirrorRequest) GetPromote() MirrorPromotion {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_Promote); ok {
+			return x.Promote
+		}
+	}
+	return MirrorPromotion_MIRROR_PROMOTION_UNSPECIFIED
+}
+
+func (x *ChangeMirrorRequest) GetBeginHistory() *MirroredHistory {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_BeginHistory); ok {
+			return x.BeginHistory
+		}
+	}
+	return nil
+}
+
+func (x *ChangeMirrorRequest) GetPutSchedule() *MirroredSchedule {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_PutSchedule); ok {
+			return x.PutSchedule
+		}
+	}
+	return nil
+}
+
+func (x *ChangeMirrorRequest) GetFinish() bool {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_Finish); ok {
+			return x.Finish
+		}
+	}
+	return false
+}
+
+func (x *ChangeMirrorRequest) GetDelete() bool {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_Delete); ok {
+			return x.Delete
+		}
+	}
+	return false
+}
+
+type isChangeMirrorRequest_Change interface {
+	isChangeMirrorRequest_Change()
+}
+
+type ChangeMirrorRequest_Attach struct {
+	Attach *AttachMirror `protobuf:"bytes,3,opt,name=attach,proto3,oneof"`
+}
+
+type ChangeMirrorRequest_Report struct {
+	Report *MirrorReport `protobuf:"bytes,4,opt,name=report,proto3,oneof"`
+}
+
+type ChangeMirrorRequest_PutTopic struct {
+	// Creates a read-only topic, or replaces its settings. Fails with TOPIC_EXISTS if the name belongs to another topic.
+	PutTopic *MirroredTopic `protobuf:"bytes,5,opt,name=put_topic,json=putTopic,proto3,oneof"`
+}
+
+type ChangeMirrorRequest_CancelSwitch struct {
+	// Ends a switch that has not reached the promotion. With a `holder`, only that process's switch.
+	CancelSwitch bool `protobuf:"varint,6,opt,name=cancel_switch,json=cancelSwitch,proto3,oneof"`
+}
+
+type ChangeMirrorRequest_Promote struct {
+	// Fences the holder and begins the promotion. Only the holder of a switch can make a PLANNED one.
+	Promote MirrorPromotion `protobuf:"varint,7,opt,name=promote,proto3,enum=weft.v1.MirrorPromotion,oneof"`
+}
+
+type ChangeMirrorRequest_BeginHistory struct {
+	// During a promotion, begins a new history of a topic.
+	BeginHistory *MirroredHistory `protobuf:"bytes,8,opt,name=begin_history,json=beginHistory,proto3,oneof"`
+}
+
+type ChangeMirrorRequest_PutSchedule struct {
+	// During a promotion, creates a schedule with its original times.
+	PutSchedule *MirroredSchedule `protobuf:"bytes,9,opt,name=put_schedule,json=putSchedule,proto3,oneof"`
+}
+
+type ChangeMirrorRequest_Finish struct {
+	// Completes a promotion, which makes the topics writable.
+	Finish bool `protobuf:"varint,10,opt,name=finish,proto3,oneof"`
+}
+
+type ChangeMirrorRequest_Delete struct {
+	// Deletes the mirror. If the value is true, also its read-only topics. Otherwise it must not have any.
+	Delete bool `protobuf:"varint,11,opt,name=delete,proto3,oneof"`
+}
+
+func (*ChangeMirrorRequest_Attach) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_Report) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_PutTopic) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_CancelSwitch) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_Promote) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_BeginHistory) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_PutSchedule) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_Finish) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_Delete) isChangeMirrorRequest_Change() {}
+
+type ChangeMirrorResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Absent after a deletion.
+	Mirror *MirrorStatus `protobuf:"bytes,1,opt,name=mirror,proto3" json:"mirror,omitempty"`
+	// After `put_topic` and `begin_history`, the topic's ID and offset floor.
+	Topic         uint32 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	OffsetFloor   uint64 `protobuf:"varint,3,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeMirrorResponse) Reset() {
+	*x = ChangeMirrorResponse{}
+	mi := &file_weft_v1_backups_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeMirrorResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeMirrorResponse) ProtoMessage() {}
+
+func (x *ChangeMirrorResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeMirrorResponse.ProtoReflect.Descriptor instead.
+func (*ChangeMirrorResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *ChangeMirrorResponse) GetMirror() *MirrorStatus {
+	if x != nil {
+		return x.Mirror
+	}
+	return nil
+}
+
+func (x *ChangeMirrorResponse) GetTopic() uint32 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *ChangeMirrorResponse) GetOffsetFloor() uint64 {
+	if x != nil {
+		return x.OffsetFloor
+	}
+	return 0
+}
+
+// Creates a mirror if necessary, and begins a new epoch, which fences earlier requests.
+type AttachMirror struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// See `MirrorStatus.source`. Fails with FAILED_PRECONDITION if the mirror has another.
+	Source string `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	// Replaces the current holder. During a switch, only another switch can.
+	TakesOver     bool `protobuf:"varint,2,opt,name=takes_over,json=takesOver,proto3" json:"takes_over,omitempty"`
+	IsSwitch      bool `protobuf:"varint,3,opt,name=is_switch,json=isSwitch,proto3" json:"is_switch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AttachMirror) Reset() {
+	*x = AttachMirror{}
+	mi := &file_weft_v1_backups_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AttachMirror) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AttachMirror) ProtoMessage() {}
+
+func (x *AttachMirror) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AttachMirror.ProtoReflect.Descriptor instead.
+func (*AttachMirror) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *AttachMirror) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *AttachMirror) GetTakesOver() bool {
+	if x != nil {
+		return x.TakesOver
+	}
+	return false
+}
+
+func (x *AttachMirror) GetIsSwitch() bool {
+	if x != nil {
+		return x.IsSwitch
+	}
+	return false
+}
+
+// A heartbeat of the holder.
+type MirrorReport struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// See `MirrorStatus`.
+	Problem   string `protobuf:"bytes,1,opt,name=problem,proto3" json:"problem,omitempty"`
+	IsStopped bool   `protobuf:"varint,2,opt,name=is_stopped,json=isStopped,proto3" json:"is_stopped,omitempty"`
+	// A new checkpoint, the epoch in which it was written, and the age of its cut in milliseconds.
+	Checkpoint    *MirrorCheckpoint `protobuf:"bytes,3,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	Epoch         uint64            `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	AgeMs         uint64            `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorReport) Reset() {
+	*x = MirrorReport{}
+	mi := &file_weft_v1_backups_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorReport) ProtoMessage() {}
+
+func (x *MirrorReport) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorReport.ProtoReflect.Descriptor instead.
+func (*MirrorReport) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *MirrorReport) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *MirrorReport) GetIsStopped() bool {
+	if x != nil {
+		return x.IsStopped
+	}
+	return false
+}
+
+func (x *MirrorReport) GetCheckpoint() *MirrorCheckpoint {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return nil
+}
+
+func (x *MirrorReport) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *MirrorReport) GetAgeMs() uint64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+type MirroredTopic struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The topic at the source. Its ID is kept if this cluster has not used it.
+	Settings *Topic `protobuf:"bytes,1,opt,name=settings,proto3" json:"settings,omitempty"`
+	// Distinguishes the source's topics of this name.
+	Identity uint64 `protobuf:"fixed64,2,opt,name=identity,proto3" json:"identity,omitempty"`
+	// See `PartitionExport`.
+	FormerIds     []uint32         `protobuf:"varint,3,rep,packed,name=former_ids,json=formerIds,proto3" json:"former_ids,omitempty"`
+	Histories     []*OffsetHistory `protobuf:"bytes,4,rep,name=histories,proto3" json:"histories,omitempty"`
+	OffsetFloor   uint64           `protobuf:"varint,5,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirroredTopic) Reset() {
+	*x = MirroredTopic{}
+	mi := &file_weft_v1_backups_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirroredTopic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirroredTopic) ProtoMessage() {}
+
+func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirroredTopic.ProtoReflect.Descriptor instead.
+func (*MirroredTopic) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *MirroredTopic) GetSettings() *Topic {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+func (x *MirroredTopic) GetIdentity() uint64 {
+	if x != nil {
+		return x.Identity
+	}
+	return 0
+}
+
+func (x *MirroredTopic) GetFormerIds() []uint32 {
+	if x != nil {
+		return x.FormerIds
+	}
+	return nil
+}
+
+func (x *MirroredTopic) GetHistories() []*OffsetHistory {
+	if x != nil {
+		return x.Histories
+	}
+	return nil
+}
+
+func (x *MirroredTopic) GetOffsetFloor() uint64 {
+	if x != nil {
+		return x.OffsetFloor
+	}
+	return 0
+}
+
+type MirroredHistory struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Topic uint32                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// The end of the events that each partition keeps.
+	Ends []uint64 `protobuf:"varint,2,rep,packed,name=ends,proto3" json:"ends,omitempty"`
+	// The highest end of any partition, including the events that are discarded.
+	EndMax        uint64 `protobuf:"varint,3,opt,name=end_max,json=endMax,proto3" json:"end_max,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirroredHistory) Reset() {
+	*x = MirroredHistory{}
+	mi := &file_weft_v1_backups_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirroredHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirroredHistory) ProtoMessage() {}
+
+func (x *MirroredHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirroredHistory.ProtoReflect.Descriptor instead.
+func (*MirroredHistory) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *MirroredHistory) GetTopic() uint32 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *MirroredHistory) GetEnds() []uint64 {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
+}
+
+func (x *MirroredHistory) GetEndMax() uint64 {
+	if x != nil {
+		return x.EndMax
+	}
+	return 0
+}
+
+type MirroredSchedule struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Topic    uint32                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Schedule *Schedule              `protobuf:"bytes,2,opt,name=schedule,proto3" json:"schedule,omitempty"`
+	// See `CutSchedule.since_ms`.
+	SinceMs       int64 `protobuf:"varint,3,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirroredSchedule) Reset() {
+	*x = MirroredSchedule{}
+	mi := &file_weft_v1_backups_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirroredSchedule) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirroredSchedule) ProtoMessage() {}
+
+func (x *MirroredSchedule) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirroredSchedule.ProtoReflect.Descriptor instead.
+func (*MirroredSchedule) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *MirroredSchedule) GetTopic() uint32 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *MirroredSchedule) GetSchedule() *Schedule {
+	if x != nil {
+		return x.Schedule
+	}
+	return nil
+}
+
+func (x *MirroredSchedule) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+type MirrorPartitionRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The topic's ID in this cluster.
+	Topic     uint32 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Partition uint32 `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	// Only `batches` and `delayed` are used.
+	Chunk         *RestoreChunk  `protobuf:"bytes,3,opt,name=chunk,proto3" json:"chunk,omitempty"`
+	Step          *MirrorStep    `protobuf:"bytes,4,opt,name=step,proto3" json:"step,omitempty"`
+	Ticks         *RestoredTicks `protobuf:"bytes,5,opt,name=ticks,proto3" json:"ticks,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorPartitionRequest) Reset() {
+	*x = MirrorPartitionRequest{}
+	mi := &file_weft_v1_backups_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorPartitionRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorPartitionRequest) ProtoMessage() {}
+
+func (x *MirrorPartitionRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorPartitionRequest.ProtoReflect.Descriptor instead.
+func (*MirrorPartitionRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *MirrorPartitionRequest) GetTopic() uint32 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *MirrorPartitionRequest) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *MirrorPartitionRequest) GetChunk() *RestoreChunk {
+	if x != nil {
+		return x.Chunk
+	}
+	return nil
+}
+
+func (x *MirrorPartitionRequest) GetStep() *MirrorStep {
+	if x != nil {
+		return x.Step
+	}
+	return nil
+}
+
+func (x *MirrorPartitionRequest) GetTicks() *RestoredTicks {
+	if x != nil {
+		return x.Ticks
+	}
+	return nil
+}
+
+// What a mirror does to a partition besides storing batches. With only an `epoch`, it fences older ones and reads the progress.
+type MirrorStep struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// See `MirrorStatus.epoch`.
+	Epoch uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// The chunk has all events from `from_offset` to `end_offset`. Readers do not see them until `bounds` include them.
+	FromOffset uint64 `protobuf:"varint,2,opt,name=from_offset,json=fromOffset,proto3" json:"from_offset,omitempty"`
+	EndOffset  uint64 `protobuf:"varint,3,opt,name=end_offset,json=endOffset,proto3" json:"end_offset,omitempty"`
+	// Stored for the mirror's own use, if the partition's end advances.
+	SourceMark uint64        `protobuf:"varint,4,opt,name=source_mark,json=sourceMark,proto3" json:"source_mark,omitempty"`
+	Bounds     *MirrorBounds `protobuf:"bytes,5,opt,name=bounds,proto3" json:"bounds,omitempty"`
+	// Discards the events that `bounds` exclude, and rejects further ones.
+	IsFinal       bool `protobuf:"varint,6,opt,name=is_final,json=isFinal,proto3" json:"is_final,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorStep) Reset() {
+	*x = MirrorStep{}
+	mi := &file_weft_v1_backups_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorStep) ProtoMessage() {}
+
+func (x *MirrorStep) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorStep.ProtoReflect.Descriptor instead.
+func (*MirrorStep) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *MirrorStep) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *MirrorStep) GetFromOffset() uint64 {
+	if x != nil {
+		return x.FromOffset
+	}
+	return 0
+}
+
+func (x *MirrorStep) GetEndOffset() uint64 {
+	if x != nil {
+		return x.EndOffset
+	}
+	return 0
+}
+
+func (x *MirrorStep) GetSourceMark() uint64 {
+	if x != nil {
+		return x.SourceMark
+	}
+	return 0
+}
+
+func (x *MirrorStep) GetBounds() *MirrorBounds {
+	if x != nil {
+		return x.Bounds
+	}
+	return nil
+}
+
+func (x *MirrorStep) GetIsFinal() bool {
+	if x != nil {
+		return x.IsFinal
+	}
+	return false
+}
+
+// The part of a partition that belongs to a checkpoint.
+type MirrorBounds struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Earlier events are deleted.
+	StartOffset uint64 `protobuf:"varint,1,opt,name=start_offset,json=startOffset,proto3" json:"start_offset,omitempty"`
+	EndOffset   uint64 `protobuf:"varint,2,opt,name=end_offset,json=endOffset,proto3" json:"end_offset,omitempty"`
+	// See `CutPartition`. Without an `offset_floor`, the partition keeps its own.
+	OpenTransactions map[uint64]uint64 `protobuf:"bytes,3,rep,name=open_transactions,json=openTransactions,proto3" json:"open_transactions,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	OffsetFloor      *uint64           `protobuf:"varint,4,opt,name=offset_floor,json=offsetFloor,proto3,oneof" json:"offset_floor,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *MirrorBounds) Reset() {
+	*x = MirrorBounds{}
+	mi := &file_weft_v1_backups_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorBounds) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorBounds) ProtoMessage() {}
+
+func (x *MirrorBounds) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorBounds.ProtoReflect.Descriptor instead.
+func (*MirrorBounds) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *MirrorBounds) GetStartOffset() uint64 {
+	if x != nil {
+		return x.StartOffset
+	}
+	return 0
+}
+
+func (x *MirrorBounds) GetEndOffset() uint64 {
+	if x != nil {
+		return x.EndOffset
+	}
+	return 0
+}
+
+func (x *MirrorBounds) GetOpenTransactions() map[uint64]uint64 {
+	if x != nil {
+		return x.OpenTransactions
+	}
+	return nil
+}
+
+func (x *MirrorBounds) GetOffsetFloor() uint64 {
+	if x != nil && x.OffsetFloor != nil {
+		return *x.OffsetFloor
+	}
+	return 0
+}
+
+// The state of a partition of a mirrored topic.
+type MirroredPartition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Epoch uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// Readers stop at this offset.
+	VisibleBelow uint64         `protobuf:"varint,2,opt,name=visible_below,json=visibleBelow,proto3" json:"visible_below,omitempty"`
+	LastEvent    *MirroredEvent `protobuf:"bytes,3,opt,name=last_event,json=lastEvent,proto3" json:"last_event,omitempty"`
+	// See `MirrorStep`.
+	SourceMark    uint64 `protobuf:"varint,4,opt,name=source_mark,json=sourceMark,proto3" json:"source_mark,omitempty"`
+	IsFinal       bool   `protobuf:"varint,5,opt,name=is_final,json=isFinal,proto3" json:"is_final,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirroredPartition) Reset() {
+	*x = MirroredPartition{}
+	mi := &file_weft_v1_backups_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirroredPartition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirroredPartition) ProtoMessage() {}
+
+func (x *MirroredPartition) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirroredPartition.ProtoReflect.Descriptor instead.
+func (*MirroredPartition) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *MirroredPartition) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *MirroredPartition) GetVisibleBelow() uint64 {
+	if x != nil {
+		return x.VisibleBelow
+	}
+	return 0
+}
+
+func (x *MirroredPartition) GetLastEvent() *MirroredEvent {
+	if x != nil {
+		return x.LastEvent
+	}
+	return nil
+}
+
+func (x *MirroredPartition) GetSourceMark() uint64 {
+	if x != nil {
+		return x.SourceMark
+	}
+	return 0
+}
+
+func (x *MirroredPartition) GetIsFinal() bool {
+	if x != nil {
+		return x.IsFinal
+	}
+	return false
+}
+
+// Identifies an event at a mirror's source.
+type MirroredEvent struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Offset        uint64                 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	LogTimeMs     int64                  `protobuf:"varint,3,opt,name=log_time_ms,json=logTimeMs,proto3" json:"log_time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirroredEvent) Reset() {
+	*x = MirroredEvent{}
+	mi := &file_weft_v1_backups_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirroredEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirroredEvent) ProtoMessage() {}
+
+func (x *MirroredEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirroredEvent.ProtoReflect.Descriptor instead.
+func (*MirroredEvent) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *MirroredEvent) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *MirroredEvent) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *MirroredEvent) GetLogTimeMs() int64 {
+	if x != nil {
+		return x.LogTimeMs
+	}
+	return 0
+}
+
+type SetWriteModeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Mode          WriteMode              `protobuf:"varint,1,opt,name=mode,proto3,enum=weft.v1.WriteMode" json:"mode,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetWriteModeRequest) Reset() {
+	*x = SetWriteModeRequest{}
+	mi := &file_weft_v1_backups_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetWriteModeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetWriteModeRequest) ProtoMessage() {}
+
+func (x *SetWriteModeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetWriteModeRequest.ProtoReflect.Descriptor instead.
+func (*SetWriteModeRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *SetWriteModeRequest) GetMode() WriteMode {
+	if x != nil {
+		return x.Mode
+	}
+	return WriteMode_WRITE_MODE_UNSPECIFIED
+}
+
+type SetWriteModeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetWriteModeResponse) Reset() {
+	*x = SetWriteModeResponse{}
+	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetWriteModeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetWriteModeResponse) ProtoMessage() {}
+
+func (x *SetWriteModeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetWriteModeResponse.ProtoReflect.Descriptor instead.
+func (*SetWriteModeResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{40}
 }
 
 var File_weft_v1_backups_proto protoreflect.FileDescriptor
 
 const file_weft_v1_backups_proto_rawDesc = "" +
 	"\n" +
-	"\x15weft/v1/backups.proto\x12\aweft.v1\x1a\x14weft/v1/events.proto\"\xbd\x01\n" +
+	"\x15weft/v1/backups.proto\x12\aweft.v1\x1a\x15weft/v1/cluster.proto\x1a\x14weft/v1/events.proto\x1a\x17weft/v1/schedules.proto\"\xbd\x01\n" +
 	"\x16ExportPartitionRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x1c\n" +
 	"\tpartition\x18\x03 \x01(\rR\tpartition\x12\x1f\n" +
 	"\vfrom_ticket\x18\x04 \x01(\x04R\n" +
 	"fromTicket\x120\n" +
-	"\tsince_cut\x18\x05 \x01(\v2\x13.weft.v1.CutTicketsR\bsinceCut\"\xbb\x04\n" +
+	"\tsince_cut\x18\x05 \x01(\v2\x13.weft.v1.CutTicketsR\bsinceCut\"\x89\x05\n" +
 	"\x0fPartitionExport\x12\x18\n" +
 	"\adelayed\x18\x01 \x03(\fR\adelayed\x12$\n" +
 	"\vnext_ticket\x18\x02 \x01(\x04H\x00R\n" +
@@ -1716,7 +2957,10 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\thistories\x18\x06 \x03(\v2\x16.weft.v1.OffsetHistoryR\thistories\x12L\n" +
 	"\x13unsent_dead_letters\x18\a \x03(\v2\x1c.weft.v1.PendingRedeliveriesR\x11unsentDeadLetters\x12'\n" +
 	"\x0fcompacted_below\x18\b \x01(\x04R\x0ecompactedBelow\x12[\n" +
-	"\x11delivered_tickets\x18\t \x03(\v2..weft.v1.PartitionExport.DeliveredTicketsEntryR\x10deliveredTickets\x1aC\n" +
+	"\x11delivered_tickets\x18\t \x03(\v2..weft.v1.PartitionExport.DeliveredTicketsEntryR\x10deliveredTickets\x12)\n" +
+	"\x10tombstones_below\x18\n" +
+	" \x01(\x04R\x0ftombstonesBelow\x12!\n" +
+	"\foffset_floor\x18\v \x01(\x04R\voffsetFloor\x1aC\n" +
 	"\x15DeliveredTicketsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\x0e\n" +
@@ -1753,29 +2997,41 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\abatches\x18\x03 \x03(\fR\abatches\x12\x18\n" +
 	"\adelayed\x18\x04 \x03(\fR\adelayed\x12&\n" +
 	"\x0fdedup_window_ms\x18\x05 \x01(\rR\rdedupWindowMs\x120\n" +
-	"\tretention\x18\x06 \x01(\v2\x12.weft.v1.RetentionR\tretention\"J\n" +
+	"\tretention\x18\x06 \x01(\v2\x12.weft.v1.RetentionR\tretention\"\x82\x01\n" +
 	"\x0fRestoreProgress\x12\x1d\n" +
 	"\n" +
 	"end_offset\x18\x01 \x01(\x04R\tendOffset\x12\x18\n" +
-	"\adelayed\x18\x02 \x01(\x04R\adelayed\")\n" +
+	"\adelayed\x18\x02 \x01(\x04R\adelayed\x126\n" +
+	"\bmirrored\x18\x03 \x01(\v2\x1a.weft.v1.MirroredPartitionR\bmirrored\")\n" +
 	"\x0eTakeCutRequest\x12\x17\n" +
-	"\ahold_ms\x18\x01 \x01(\rR\x06holdMs\"O\n" +
+	"\ahold_ms\x18\x01 \x01(\rR\x06holdMs\"\x95\x01\n" +
 	"\x03Cut\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\rR\x06shards\x12 \n" +
 	"\fgroup_id_max\x18\x03 \x01(\rR\n" +
-	"groupIdMax\"J\n" +
+	"groupIdMax\x12%\n" +
+	"\x0eregistry_index\x18\x04 \x01(\x04R\rregistryIndex\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x05 \x01(\x06R\tclusterId\"J\n" +
 	"\x0eReadCutRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x12\n" +
-	"\x04page\x18\x03 \x01(\rR\x04page\"\xc7\x01\n" +
+	"\x04page\x18\x03 \x01(\rR\x04page\"\x98\x02\n" +
 	"\aCutPage\x125\n" +
 	"\n" +
 	"partitions\x18\x01 \x03(\v2\x15.weft.v1.CutPartitionR\n" +
 	"partitions\x12,\n" +
 	"\acursors\x18\x02 \x03(\v2\x12.weft.v1.CutCursorR\acursors\x12<\n" +
 	"\rkafka_offsets\x18\x03 \x03(\v2\x17.weft.v1.CutKafkaOffsetR\fkafkaOffsets\x12\x19\n" +
-	"\bhas_more\x18\x04 \x01(\bR\ahasMore\"\xd2\x02\n" +
+	"\bhas_more\x18\x04 \x01(\bR\ahasMore\x122\n" +
+	"\tschedules\x18\x05 \x03(\v2\x14.weft.v1.CutScheduleR\tschedules\x12\x1b\n" +
+	"\tis_sealed\x18\x06 \x01(\bR\bisSealed\"\x9a\x01\n" +
+	"\vCutSchedule\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\rR\x02id\x12\x14\n" +
+	"\x05topic\x18\x02 \x01(\rR\x05topic\x12\x1c\n" +
+	"\tpartition\x18\x03 \x01(\rR\tpartition\x12,\n" +
+	"\x05ticks\x18\x04 \x01(\v2\x16.weft.v1.RestoredTicksR\x05ticks\x12\x19\n" +
+	"\bsince_ms\x18\x05 \x01(\x03R\asinceMs\"\x9a\x03\n" +
 	"\fCutPartition\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x1c\n" +
 	"\tpartition\x18\x02 \x01(\rR\tpartition\x12!\n" +
@@ -1783,7 +3039,9 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\n" +
 	"end_offset\x18\x04 \x01(\x04R\tendOffset\x12X\n" +
 	"\x11open_transactions\x18\x05 \x03(\v2+.weft.v1.CutPartition.OpenTransactionsEntryR\x10openTransactions\x12-\n" +
-	"\adelayed\x18\x06 \x01(\v2\x13.weft.v1.CutTicketsR\adelayed\x1aC\n" +
+	"\adelayed\x18\x06 \x01(\v2\x13.weft.v1.CutTicketsR\adelayed\x12#\n" +
+	"\rdeleted_below\x18\a \x01(\x04R\fdeletedBelow\x12!\n" +
+	"\foffset_floor\x18\b \x01(\x04R\voffsetFloor\x1aC\n" +
 	"\x15OpenTransactionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"i\n" +
@@ -1830,7 +3088,96 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\rsecret_sha256\x18\x04 \x01(\fR\fsecretSha256\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x05 \x01(\x03R\texpiresMs\"\x17\n" +
-	"\x15RestoreTokensResponse2\x90\x05\n" +
+	"\x15RestoreTokensResponse\"\xf6\x03\n" +
+	"\x13ChangeMirrorRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06holder\x18\x02 \x01(\x06R\x06holder\x12/\n" +
+	"\x06attach\x18\x03 \x01(\v2\x15.weft.v1.AttachMirrorH\x00R\x06attach\x12/\n" +
+	"\x06report\x18\x04 \x01(\v2\x15.weft.v1.MirrorReportH\x00R\x06report\x125\n" +
+	"\tput_topic\x18\x05 \x01(\v2\x16.weft.v1.MirroredTopicH\x00R\bputTopic\x12%\n" +
+	"\rcancel_switch\x18\x06 \x01(\bH\x00R\fcancelSwitch\x124\n" +
+	"\apromote\x18\a \x01(\x0e2\x18.weft.v1.MirrorPromotionH\x00R\apromote\x12?\n" +
+	"\rbegin_history\x18\b \x01(\v2\x18.weft.v1.MirroredHistoryH\x00R\fbeginHistory\x12>\n" +
+	"\fput_schedule\x18\t \x01(\v2\x19.weft.v1.MirroredScheduleH\x00R\vputSchedule\x12\x18\n" +
+	"\x06finish\x18\n" +
+	" \x01(\bH\x00R\x06finish\x12\x18\n" +
+	"\x06delete\x18\v \x01(\bH\x00R\x06deleteB\b\n" +
+	"\x06change\"~\n" +
+	"\x14ChangeMirrorResponse\x12-\n" +
+	"\x06mirror\x18\x01 \x01(\v2\x15.weft.v1.MirrorStatusR\x06mirror\x12\x14\n" +
+	"\x05topic\x18\x02 \x01(\rR\x05topic\x12!\n" +
+	"\foffset_floor\x18\x03 \x01(\x04R\voffsetFloor\"b\n" +
+	"\fAttachMirror\x12\x16\n" +
+	"\x06source\x18\x01 \x01(\tR\x06source\x12\x1d\n" +
+	"\n" +
+	"takes_over\x18\x02 \x01(\bR\ttakesOver\x12\x1b\n" +
+	"\tis_switch\x18\x03 \x01(\bR\bisSwitch\"\xaf\x01\n" +
+	"\fMirrorReport\x12\x18\n" +
+	"\aproblem\x18\x01 \x01(\tR\aproblem\x12\x1d\n" +
+	"\n" +
+	"is_stopped\x18\x02 \x01(\bR\tisStopped\x129\n" +
+	"\n" +
+	"checkpoint\x18\x03 \x01(\v2\x19.weft.v1.MirrorCheckpointR\n" +
+	"checkpoint\x12\x14\n" +
+	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x15\n" +
+	"\x06age_ms\x18\x05 \x01(\x04R\x05ageMs\"\xcf\x01\n" +
+	"\rMirroredTopic\x12*\n" +
+	"\bsettings\x18\x01 \x01(\v2\x0e.weft.v1.TopicR\bsettings\x12\x1a\n" +
+	"\bidentity\x18\x02 \x01(\x06R\bidentity\x12\x1d\n" +
+	"\n" +
+	"former_ids\x18\x03 \x03(\rR\tformerIds\x124\n" +
+	"\thistories\x18\x04 \x03(\v2\x16.weft.v1.OffsetHistoryR\thistories\x12!\n" +
+	"\foffset_floor\x18\x05 \x01(\x04R\voffsetFloor\"T\n" +
+	"\x0fMirroredHistory\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x12\n" +
+	"\x04ends\x18\x02 \x03(\x04R\x04ends\x12\x17\n" +
+	"\aend_max\x18\x03 \x01(\x04R\x06endMax\"r\n" +
+	"\x10MirroredSchedule\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\rR\x05topic\x12-\n" +
+	"\bschedule\x18\x02 \x01(\v2\x11.weft.v1.ScheduleR\bschedule\x12\x19\n" +
+	"\bsince_ms\x18\x03 \x01(\x03R\asinceMs\"\xd0\x01\n" +
+	"\x16MirrorPartitionRequest\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x1c\n" +
+	"\tpartition\x18\x02 \x01(\rR\tpartition\x12+\n" +
+	"\x05chunk\x18\x03 \x01(\v2\x15.weft.v1.RestoreChunkR\x05chunk\x12'\n" +
+	"\x04step\x18\x04 \x01(\v2\x13.weft.v1.MirrorStepR\x04step\x12,\n" +
+	"\x05ticks\x18\x05 \x01(\v2\x16.weft.v1.RestoredTicksR\x05ticks\"\xcd\x01\n" +
+	"\n" +
+	"MirrorStep\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x1f\n" +
+	"\vfrom_offset\x18\x02 \x01(\x04R\n" +
+	"fromOffset\x12\x1d\n" +
+	"\n" +
+	"end_offset\x18\x03 \x01(\x04R\tendOffset\x12\x1f\n" +
+	"\vsource_mark\x18\x04 \x01(\x04R\n" +
+	"sourceMark\x12-\n" +
+	"\x06bounds\x18\x05 \x01(\v2\x15.weft.v1.MirrorBoundsR\x06bounds\x12\x19\n" +
+	"\bis_final\x18\x06 \x01(\bR\aisFinal\"\xa8\x02\n" +
+	"\fMirrorBounds\x12!\n" +
+	"\fstart_offset\x18\x01 \x01(\x04R\vstartOffset\x12\x1d\n" +
+	"\n" +
+	"end_offset\x18\x02 \x01(\x04R\tendOffset\x12X\n" +
+	"\x11open_transactions\x18\x03 \x03(\v2+.weft.v1.MirrorBounds.OpenTransactionsEntryR\x10openTransactions\x12&\n" +
+	"\foffset_floor\x18\x04 \x01(\x04H\x00R\voffsetFloor\x88\x01\x01\x1aC\n" +
+	"\x15OpenTransactionsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\x0f\n" +
+	"\r_offset_floor\"\xc1\x01\n" +
+	"\x11MirroredPartition\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12#\n" +
+	"\rvisible_below\x18\x02 \x01(\x04R\fvisibleBelow\x125\n" +
+	"\n" +
+	"last_event\x18\x03 \x01(\v2\x16.weft.v1.MirroredEventR\tlastEvent\x12\x1f\n" +
+	"\vsource_mark\x18\x04 \x01(\x04R\n" +
+	"sourceMark\x12\x19\n" +
+	"\bis_final\x18\x05 \x01(\bR\aisFinal\"]\n" +
+	"\rMirroredEvent\x12\x16\n" +
+	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1e\n" +
+	"\vlog_time_ms\x18\x03 \x01(\x03R\tlogTimeMs\"=\n" +
+	"\x13SetWriteModeRequest\x12&\n" +
+	"\x04mode\x18\x01 \x01(\x0e2\x12.weft.v1.WriteModeR\x04mode\"\x16\n" +
+	"\x14SetWriteModeResponse2\xf8\x06\n" +
 	"\aBackups\x12L\n" +
 	"\x0fExportPartition\x12\x1f.weft.v1.ExportPartitionRequest\x1a\x18.weft.v1.PartitionExport\x12K\n" +
 	"\fRestoreTopic\x12\x1c.weft.v1.RestoreTopicRequest\x1a\x1d.weft.v1.RestoreTopicResponse\x12N\n" +
@@ -1840,7 +3187,10 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\rHoldRetention\x12\x1d.weft.v1.HoldRetentionRequest\x1a\x1e.weft.v1.HoldRetentionResponse\x12W\n" +
 	"\x10RestoreHistories\x12 .weft.v1.RestoreHistoriesRequest\x1a!.weft.v1.RestoreHistoriesResponse\x12B\n" +
 	"\fExportTokens\x12\x1c.weft.v1.ExportTokensRequest\x1a\x14.weft.v1.SavedTokens\x12E\n" +
-	"\rRestoreTokens\x12\x14.weft.v1.SavedTokens\x1a\x1e.weft.v1.RestoreTokensResponseB1\n" +
+	"\rRestoreTokens\x12\x14.weft.v1.SavedTokens\x1a\x1e.weft.v1.RestoreTokensResponse\x12K\n" +
+	"\fChangeMirror\x12\x1c.weft.v1.ChangeMirrorRequest\x1a\x1d.weft.v1.ChangeMirrorResponse\x12L\n" +
+	"\x0fMirrorPartition\x12\x1f.weft.v1.MirrorPartitionRequest\x1a\x18.weft.v1.RestoreProgress\x12K\n" +
+	"\fSetWriteMode\x12\x1c.weft.v1.SetWriteModeRequest\x1a\x1d.weft.v1.SetWriteModeResponseB1\n" +
 	"\aweft.v1B\fBackupsProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3"
 
 var (
@@ -1855,7 +3205,7 @@ func file_weft_v1_backups_proto_rawDescGZIP() []byte {
 	return file_weft_v1_backups_proto_rawDescData
 }
 
-var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_weft_v1_backups_proto_goTypes = []any{
 	(*ExportPartitionRequest)(nil),   // 0: weft.v1.ExportPartitionRequest
 	(*PartitionExport)(nil),          // 1: weft.v1.PartitionExport
@@ -1870,66 +3220,115 @@ var file_weft_v1_backups_proto_goTypes = []any{
 	(*Cut)(nil),                      // 10: weft.v1.Cut
 	(*ReadCutRequest)(nil),           // 11: weft.v1.ReadCutRequest
 	(*CutPage)(nil),                  // 12: weft.v1.CutPage
-	(*CutPartition)(nil),             // 13: weft.v1.CutPartition
-	(*CutTickets)(nil),               // 14: weft.v1.CutTickets
-	(*CutCursor)(nil),                // 15: weft.v1.CutCursor
-	(*CutKafkaOffset)(nil),           // 16: weft.v1.CutKafkaOffset
-	(*HoldRetentionRequest)(nil),     // 17: weft.v1.HoldRetentionRequest
-	(*HoldRetentionResponse)(nil),    // 18: weft.v1.HoldRetentionResponse
-	(*OffsetHistory)(nil),            // 19: weft.v1.OffsetHistory
-	(*RestoreHistoriesRequest)(nil),  // 20: weft.v1.RestoreHistoriesRequest
-	(*RestoreHistoriesResponse)(nil), // 21: weft.v1.RestoreHistoriesResponse
-	(*ExportTokensRequest)(nil),      // 22: weft.v1.ExportTokensRequest
-	(*SavedTokens)(nil),              // 23: weft.v1.SavedTokens
-	(*SavedToken)(nil),               // 24: weft.v1.SavedToken
-	(*RestoreTokensResponse)(nil),    // 25: weft.v1.RestoreTokensResponse
-	nil,                              // 26: weft.v1.PartitionExport.DeliveredTicketsEntry
-	nil,                              // 27: weft.v1.CutPartition.OpenTransactionsEntry
-	(Partitioner)(0),                 // 28: weft.v1.Partitioner
-	(*Retention)(nil),                // 29: weft.v1.Retention
-	(*GroupCursor)(nil),              // 30: weft.v1.GroupCursor
+	(*CutSchedule)(nil),              // 13: weft.v1.CutSchedule
+	(*CutPartition)(nil),             // 14: weft.v1.CutPartition
+	(*CutTickets)(nil),               // 15: weft.v1.CutTickets
+	(*CutCursor)(nil),                // 16: weft.v1.CutCursor
+	(*CutKafkaOffset)(nil),           // 17: weft.v1.CutKafkaOffset
+	(*HoldRetentionRequest)(nil),     // 18: weft.v1.HoldRetentionRequest
+	(*HoldRetentionResponse)(nil),    // 19: weft.v1.HoldRetentionResponse
+	(*OffsetHistory)(nil),            // 20: weft.v1.OffsetHistory
+	(*RestoreHistoriesRequest)(nil),  // 21: weft.v1.RestoreHistoriesRequest
+	(*RestoreHistoriesResponse)(nil), // 22: weft.v1.RestoreHistoriesResponse
+	(*ExportTokensRequest)(nil),      // 23: weft.v1.ExportTokensRequest
+	(*SavedTokens)(nil),              // 24: weft.v1.SavedTokens
+	(*SavedToken)(nil),               // 25: weft.v1.SavedToken
+	(*RestoreTokensResponse)(nil),    // 26: weft.v1.RestoreTokensResponse
+	(*ChangeMirrorRequest)(nil),      // 27: weft.v1.ChangeMirrorRequest
+	(*ChangeMirrorResponse)(nil),     // 28: weft.v1.ChangeMirrorResponse
+	(*AttachMirror)(nil),             // 29: weft.v1.AttachMirror
+	(*MirrorReport)(nil),             // 30: weft.v1.MirrorReport
+	(*MirroredTopic)(nil),            // 31: weft.v1.MirroredTopic
+	(*MirroredHistory)(nil),          // 32: weft.v1.MirroredHistory
+	(*MirroredSchedule)(nil),         // 33: weft.v1.MirroredSchedule
+	(*MirrorPartitionRequest)(nil),   // 34: weft.v1.MirrorPartitionRequest
+	(*MirrorStep)(nil),               // 35: weft.v1.MirrorStep
+	(*MirrorBounds)(nil),             // 36: weft.v1.MirrorBounds
+	(*MirroredPartition)(nil),        // 37: weft.v1.MirroredPartition
+	(*MirroredEvent)(nil),            // 38: weft.v1.MirroredEvent
+	(*SetWriteModeRequest)(nil),      // 39: weft.v1.SetWriteModeRequest
+	(*SetWriteModeResponse)(nil),     // 40: weft.v1.SetWriteModeResponse
+	nil,                              // 41: weft.v1.PartitionExport.DeliveredTicketsEntry
+	nil,                              // 42: weft.v1.CutPartition.OpenTransactionsEntry
+	nil,                              // 43: weft.v1.MirrorBounds.OpenTransactionsEntry
+	(Partitioner)(0),                 // 44: weft.v1.Partitioner
+	(*Retention)(nil),                // 45: weft.v1.Retention
+	(*GroupCursor)(nil),              // 46: weft.v1.GroupCursor
+	(MirrorPromotion)(0),             // 47: weft.v1.MirrorPromotion
+	(*MirrorStatus)(nil),             // 48: weft.v1.MirrorStatus
+	(*MirrorCheckpoint)(nil),         // 49: weft.v1.MirrorCheckpoint
+	(*Topic)(nil),                    // 50: weft.v1.Topic
+	(*Schedule)(nil),                 // 51: weft.v1.Schedule
+	(WriteMode)(0),                   // 52: weft.v1.WriteMode
 }
 var file_weft_v1_backups_proto_depIdxs = []int32{
-	14, // 0: weft.v1.ExportPartitionRequest.since_cut:type_name -> weft.v1.CutTickets
+	15, // 0: weft.v1.ExportPartitionRequest.since_cut:type_name -> weft.v1.CutTickets
 	2,  // 1: weft.v1.PartitionExport.redeliveries:type_name -> weft.v1.PendingRedeliveries
-	19, // 2: weft.v1.PartitionExport.histories:type_name -> weft.v1.OffsetHistory
+	20, // 2: weft.v1.PartitionExport.histories:type_name -> weft.v1.OffsetHistory
 	2,  // 3: weft.v1.PartitionExport.unsent_dead_letters:type_name -> weft.v1.PendingRedeliveries
-	26, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
-	28, // 5: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
+	41, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
+	44, // 5: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
 	7,  // 6: weft.v1.RestorePartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
 	6,  // 7: weft.v1.RestorePartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	29, // 8: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
-	13, // 9: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
-	15, // 10: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
-	16, // 11: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
-	27, // 12: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
-	14, // 13: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
-	30, // 14: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
-	19, // 15: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
-	24, // 16: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
-	0,  // 17: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
-	3,  // 18: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
-	5,  // 19: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
-	9,  // 20: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
-	11, // 21: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
-	17, // 22: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
-	20, // 23: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
-	22, // 24: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
-	23, // 25: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
-	1,  // 26: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
-	4,  // 27: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
-	8,  // 28: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
-	10, // 29: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
-	12, // 30: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
-	18, // 31: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
-	21, // 32: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
-	23, // 33: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
-	25, // 34: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
-	26, // [26:35] is the sub-list for method output_type
-	17, // [17:26] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	45, // 8: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
+	37, // 9: weft.v1.RestoreProgress.mirrored:type_name -> weft.v1.MirroredPartition
+	14, // 10: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
+	16, // 11: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
+	17, // 12: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
+	13, // 13: weft.v1.CutPage.schedules:type_name -> weft.v1.CutSchedule
+	6,  // 14: weft.v1.CutSchedule.ticks:type_name -> weft.v1.RestoredTicks
+	42, // 15: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
+	15, // 16: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
+	46, // 17: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
+	20, // 18: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
+	25, // 19: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
+	29, // 20: weft.v1.ChangeMirrorRequest.attach:type_name -> weft.v1.AttachMirror
+	30, // 21: weft.v1.ChangeMirrorRequest.report:type_name -> weft.v1.MirrorReport
+	31, // 22: weft.v1.ChangeMirrorRequest.put_topic:type_name -> weft.v1.MirroredTopic
+	47, // 23: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
+	32, // 24: weft.v1.ChangeMirrorRequest.begin_history:type_name -> weft.v1.MirroredHistory
+	33, // 25: weft.v1.ChangeMirrorRequest.put_schedule:type_name -> weft.v1.MirroredSchedule
+	48, // 26: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
+	49, // 27: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	50, // 28: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
+	20, // 29: weft.v1.MirroredTopic.histories:type_name -> weft.v1.OffsetHistory
+	51, // 30: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
+	7,  // 31: weft.v1.MirrorPartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
+	35, // 32: weft.v1.MirrorPartitionRequest.step:type_name -> weft.v1.MirrorStep
+	6,  // 33: weft.v1.MirrorPartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
+	36, // 34: weft.v1.MirrorStep.bounds:type_name -> weft.v1.MirrorBounds
+	43, // 35: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
+	38, // 36: weft.v1.MirroredPartition.last_event:type_name -> weft.v1.MirroredEvent
+	52, // 37: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
+	0,  // 38: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
+	3,  // 39: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
+	5,  // 40: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
+	9,  // 41: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
+	11, // 42: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
+	18, // 43: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
+	21, // 44: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
+	23, // 45: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
+	24, // 46: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
+	27, // 47: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
+	34, // 48: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
+	39, // 49: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
+	1,  // 50: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
+	4,  // 51: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
+	8,  // 52: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
+	10, // 53: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
+	12, // 54: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
+	19, // 55: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
+	22, // 56: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
+	24, // 57: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
+	26, // 58: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
+	28, // 59: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
+	8,  // 60: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
+	40, // 61: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
+	50, // [50:62] is the sub-list for method output_type
+	38, // [38:50] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_backups_proto_init() }
@@ -1937,16 +3336,30 @@ func file_weft_v1_backups_proto_init() {
 	if File_weft_v1_backups_proto != nil {
 		return
 	}
+	file_weft_v1_cluster_proto_init()
 	file_weft_v1_events_proto_init()
+	file_weft_v1_schedules_proto_init()
 	file_weft_v1_backups_proto_msgTypes[1].OneofWrappers = []any{}
-	file_weft_v1_backups_proto_msgTypes[14].OneofWrappers = []any{}
+	file_weft_v1_backups_proto_msgTypes[15].OneofWrappers = []any{}
+	file_weft_v1_backups_proto_msgTypes[27].OneofWrappers = []any{
+		(*ChangeMirrorRequest_Attach)(nil),
+		(*ChangeMirrorRequest_Report)(nil),
+		(*ChangeMirrorRequest_PutTopic)(nil),
+		(*ChangeMirrorRequest_CancelSwitch)(nil),
+		(*ChangeMirrorRequest_Promote)(nil),
+		(*ChangeMirrorRequest_BeginHistory)(nil),
+		(*ChangeMirrorRequest_PutSchedule)(nil),
+		(*ChangeMirrorRequest_Finish)(nil),
+		(*ChangeMirrorRequest_Delete)(nil),
+	}
+	file_weft_v1_backups_proto_msgTypes[36].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_backups_proto_rawDesc), len(file_weft_v1_backups_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -28,14 +28,17 @@ const (
 	Backups_RestoreHistories_FullMethodName = "/weft.v1.Backups/RestoreHistories"
 	Backups_ExportTokens_FullMethodName     = "/weft.v1.Backups/ExportTokens"
 	Backups_RestoreTokens_FullMethodName    = "/weft.v1.Backups/RestoreTokens"
+	Backups_ChangeMirror_FullMethodName     = "/weft.v1.Backups/ChangeMirror"
+	Backups_MirrorPartition_FullMethodName  = "/weft.v1.Backups/MirrorPartition"
+	Backups_SetWriteMode_FullMethodName     = "/weft.v1.Backups/SetWriteMode"
 )
 
 // BackupsClient is the client API for Backups service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// The operations that `weft backup` needs in addition to the rest of the API. Any node can serve these requests. They
-// require feature level 3.
+// The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
+// these requests. They require feature level 3.
 type BackupsClient interface {
 	// Returns the parts of a partition's state that subscribers cannot read. Requires permission to subscribe.
 	ExportPartition(ctx context.Context, in *ExportPartitionRequest, opts ...grpc.CallOption) (*PartitionExport, error)
@@ -63,6 +66,14 @@ type BackupsClient interface {
 	// Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
 	// most 100 of each.
 	RestoreTokens(ctx context.Context, in *SavedTokens, opts ...grpc.CallOption) (*RestoreTokensResponse, error)
+	// Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
+	// PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
+	ChangeMirror(ctx context.Context, in *ChangeMirrorRequest, opts ...grpc.CallOption) (*ChangeMirrorResponse, error)
+	// Writes to a partition of a mirrored topic. Idempotent; send the requests for a partition one at a time. Fails with
+	// PRODUCER_FENCED for an old epoch, and with SEQUENCE_GAP if the partition lacks an earlier chunk.
+	MirrorPartition(ctx context.Context, in *MirrorPartitionRequest, opts ...grpc.CallOption) (*RestoreProgress, error)
+	// Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent.
+	SetWriteMode(ctx context.Context, in *SetWriteModeRequest, opts ...grpc.CallOption) (*SetWriteModeResponse, error)
 }
 
 type backupsClient struct {
@@ -163,12 +174,42 @@ func (c *backupsClient) RestoreTokens(ctx context.Context, in *SavedTokens, opts
 	return out, nil
 }
 
+func (c *backupsClient) ChangeMirror(ctx context.Context, in *ChangeMirrorRequest, opts ...grpc.CallOption) (*ChangeMirrorResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChangeMirrorResponse)
+	err := c.cc.Invoke(ctx, Backups_ChangeMirror_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupsClient) MirrorPartition(ctx context.Context, in *MirrorPartitionRequest, opts ...grpc.CallOption) (*RestoreProgress, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RestoreProgress)
+	err := c.cc.Invoke(ctx, Backups_MirrorPartition_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupsClient) SetWriteMode(ctx context.Context, in *SetWriteModeRequest, opts ...grpc.CallOption) (*SetWriteModeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetWriteModeResponse)
+	err := c.cc.Invoke(ctx, Backups_SetWriteMode_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // BackupsServer is the server API for Backups service.
 // All implementations must embed UnimplementedBackupsServer
 // for forward compatibility.
 //
-// The operations that `weft backup` needs in addition to the rest of the API. Any node can serve these requests. They
-// require feature level 3.
+// The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
+// these requests. They require feature level 3.
 type BackupsServer interface {
 	// Returns the parts of a partition's state that subscribers cannot read. Requires permission to subscribe.
 	ExportPartition(context.Context, *ExportPartitionRequest) (*PartitionExport, error)
@@ -196,6 +237,14 @@ type BackupsServer interface {
 	// Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
 	// most 100 of each.
 	RestoreTokens(context.Context, *SavedTokens) (*RestoreTokensResponse, error)
+	// Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
+	// PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
+	ChangeMirror(context.Context, *ChangeMirrorRequest) (*ChangeMirrorResponse, error)
+	// Writes to a partition of a mirrored topic. Idempotent; send the requests for a partition one at a time. Fails with
+	// PRODUCER_FENCED for an old epoch, and with SEQUENCE_GAP if the partition lacks an earlier chunk.
+	MirrorPartition(context.Context, *MirrorPartitionRequest) (*RestoreProgress, error)
+	// Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent.
+	SetWriteMode(context.Context, *SetWriteModeRequest) (*SetWriteModeResponse, error)
 	mustEmbedUnimplementedBackupsServer()
 }
 
@@ -232,6 +281,15 @@ func (UnimplementedBackupsServer) ExportTokens(context.Context, *ExportTokensReq
 }
 func (UnimplementedBackupsServer) RestoreTokens(context.Context, *SavedTokens) (*RestoreTokensResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RestoreTokens not implemented")
+}
+func (UnimplementedBackupsServer) ChangeMirror(context.Context, *ChangeMirrorRequest) (*ChangeMirrorResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ChangeMirror not implemented")
+}
+func (UnimplementedBackupsServer) MirrorPartition(context.Context, *MirrorPartitionRequest) (*RestoreProgress, error) {
+	return nil, status.Error(codes.Unimplemented, "method MirrorPartition not implemented")
+}
+func (UnimplementedBackupsServer) SetWriteMode(context.Context, *SetWriteModeRequest) (*SetWriteModeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetWriteMode not implemented")
 }
 func (UnimplementedBackupsServer) mustEmbedUnimplementedBackupsServer() {}
 func (UnimplementedBackupsServer) testEmbeddedByValue()                 {}
@@ -416,6 +474,60 @@ func _Backups_RestoreTokens_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Backups_ChangeMirror_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ChangeMirrorRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).ChangeMirror(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_ChangeMirror_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).ChangeMirror(ctx, req.(*ChangeMirrorRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Backups_MirrorPartition_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MirrorPartitionRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).MirrorPartition(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_MirrorPartition_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).MirrorPartition(ctx, req.(*MirrorPartitionRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Backups_SetWriteMode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetWriteModeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).SetWriteMode(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_SetWriteMode_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).SetWriteMode(ctx, req.(*SetWriteModeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Backups_ServiceDesc is the grpc.ServiceDesc for Backups service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -458,6 +570,18 @@ var Backups_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RestoreTokens",
 			Handler:    _Backups_RestoreTokens_Handler,
+		},
+		{
+			MethodName: "ChangeMirror",
+			Handler:    _Backups_ChangeMirror_Handler,
+		},
+		{
+			MethodName: "MirrorPartition",
+			Handler:    _Backups_MirrorPartition_Handler,
+		},
+		{
+			MethodName: "SetWriteMode",
+			Handler:    _Backups_SetWriteMode_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

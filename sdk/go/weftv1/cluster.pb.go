@@ -78,6 +78,177 @@ func (MemberState) EnumDescriptor() ([]byte, []int) {
 	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{0}
 }
 
+// The writes that a cluster accepts. A planned switch takes its source through the modes in order, and each includes the
+// restrictions of those before it.
+type WriteMode int32
+
+const (
+	// No restrictions.
+	WriteMode_WRITE_MODE_UNSPECIFIED WriteMode = 0
+	// Consumer groups get no new deliveries.
+	WriteMode_WRITE_MODE_DRAINING WriteMode = 1
+	// Publishes are rejected, and timers wait. Acks, their outputs and Kafka's commits are accepted.
+	WriteMode_WRITE_MODE_READ_ONLY WriteMode = 2
+	// Acks, commits and changes to topics, groups, schemas and schedules are rejected.
+	WriteMode_WRITE_MODE_SEALED WriteMode = 3
+)
+
+// Enum value maps for WriteMode.
+var (
+	WriteMode_name = map[int32]string{
+		0: "WRITE_MODE_UNSPECIFIED",
+		1: "WRITE_MODE_DRAINING",
+		2: "WRITE_MODE_READ_ONLY",
+		3: "WRITE_MODE_SEALED",
+	}
+	WriteMode_value = map[string]int32{
+		"WRITE_MODE_UNSPECIFIED": 0,
+		"WRITE_MODE_DRAINING":    1,
+		"WRITE_MODE_READ_ONLY":   2,
+		"WRITE_MODE_SEALED":      3,
+	}
+)
+
+func (x WriteMode) Enum() *WriteMode {
+	p := new(WriteMode)
+	*p = x
+	return p
+}
+
+func (x WriteMode) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (WriteMode) Descriptor() protoreflect.EnumDescriptor {
+	return file_weft_v1_cluster_proto_enumTypes[1].Descriptor()
+}
+
+func (WriteMode) Type() protoreflect.EnumType {
+	return &file_weft_v1_cluster_proto_enumTypes[1]
+}
+
+func (x WriteMode) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use WriteMode.Descriptor instead.
+func (WriteMode) EnumDescriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{1}
+}
+
+type MirrorPhase int32
+
+const (
+	MirrorPhase_MIRROR_PHASE_UNSPECIFIED MirrorPhase = 0
+	MirrorPhase_MIRROR_PHASE_FOLLOWING   MirrorPhase = 1
+	// A planned switch has begun, and can still be cancelled.
+	MirrorPhase_MIRROR_PHASE_SWITCHING MirrorPhase = 2
+	// Groups, timers and services are being restored.
+	MirrorPhase_MIRROR_PHASE_PROMOTING MirrorPhase = 3
+	// The topics are writable.
+	MirrorPhase_MIRROR_PHASE_PROMOTED MirrorPhase = 4
+)
+
+// Enum value maps for MirrorPhase.
+var (
+	MirrorPhase_name = map[int32]string{
+		0: "MIRROR_PHASE_UNSPECIFIED",
+		1: "MIRROR_PHASE_FOLLOWING",
+		2: "MIRROR_PHASE_SWITCHING",
+		3: "MIRROR_PHASE_PROMOTING",
+		4: "MIRROR_PHASE_PROMOTED",
+	}
+	MirrorPhase_value = map[string]int32{
+		"MIRROR_PHASE_UNSPECIFIED": 0,
+		"MIRROR_PHASE_FOLLOWING":   1,
+		"MIRROR_PHASE_SWITCHING":   2,
+		"MIRROR_PHASE_PROMOTING":   3,
+		"MIRROR_PHASE_PROMOTED":    4,
+	}
+)
+
+func (x MirrorPhase) Enum() *MirrorPhase {
+	p := new(MirrorPhase)
+	*p = x
+	return p
+}
+
+func (x MirrorPhase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MirrorPhase) Descriptor() protoreflect.EnumDescriptor {
+	return file_weft_v1_cluster_proto_enumTypes[2].Descriptor()
+}
+
+func (MirrorPhase) Type() protoreflect.EnumType {
+	return &file_weft_v1_cluster_proto_enumTypes[2]
+}
+
+func (x MirrorPhase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MirrorPhase.Descriptor instead.
+func (MirrorPhase) EnumDescriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+type MirrorPromotion int32
+
+const (
+	MirrorPromotion_MIRROR_PROMOTION_UNSPECIFIED MirrorPromotion = 0
+	// The source has stopped, and the last checkpoint has everything.
+	MirrorPromotion_MIRROR_PROMOTION_PLANNED MirrorPromotion = 1
+	// Events after the last checkpoint are discarded.
+	MirrorPromotion_MIRROR_PROMOTION_LAST_CUT MirrorPromotion = 2
+	// Events after the last checkpoint are kept.
+	MirrorPromotion_MIRROR_PROMOTION_ALL_EVENTS MirrorPromotion = 3
+)
+
+// Enum value maps for MirrorPromotion.
+var (
+	MirrorPromotion_name = map[int32]string{
+		0: "MIRROR_PROMOTION_UNSPECIFIED",
+		1: "MIRROR_PROMOTION_PLANNED",
+		2: "MIRROR_PROMOTION_LAST_CUT",
+		3: "MIRROR_PROMOTION_ALL_EVENTS",
+	}
+	MirrorPromotion_value = map[string]int32{
+		"MIRROR_PROMOTION_UNSPECIFIED": 0,
+		"MIRROR_PROMOTION_PLANNED":     1,
+		"MIRROR_PROMOTION_LAST_CUT":    2,
+		"MIRROR_PROMOTION_ALL_EVENTS":  3,
+	}
+)
+
+func (x MirrorPromotion) Enum() *MirrorPromotion {
+	p := new(MirrorPromotion)
+	*p = x
+	return p
+}
+
+func (x MirrorPromotion) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MirrorPromotion) Descriptor() protoreflect.EnumDescriptor {
+	return file_weft_v1_cluster_proto_enumTypes[3].Descriptor()
+}
+
+func (MirrorPromotion) Type() protoreflect.EnumType {
+	return &file_weft_v1_cluster_proto_enumTypes[3]
+}
+
+func (x MirrorPromotion) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MirrorPromotion.Descriptor instead.
+func (MirrorPromotion) EnumDescriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
 type Member struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The store ID: a random number that identifies the node's data directory.
@@ -413,8 +584,11 @@ type ClusterStatus struct {
 	// The services whose queued calls are blocked, each as a human-readable sentence. They do not affect `healthy`.
 	BlockedQueues []string `protobuf:"bytes,35,rep,name=blocked_queues,json=blockedQueues,proto3" json:"blocked_queues,omitempty"`
 	// Unset if no replica has to move.
-	Moves         *MoveProgress      `protobuf:"bytes,40,opt,name=moves,proto3" json:"moves,omitempty"`
-	Placement     *PlacementSettings `protobuf:"bytes,41,opt,name=placement,proto3" json:"placement,omitempty"`
+	Moves     *MoveProgress      `protobuf:"bytes,40,opt,name=moves,proto3" json:"moves,omitempty"`
+	Placement *PlacementSettings `protobuf:"bytes,41,opt,name=placement,proto3" json:"placement,omitempty"`
+	// The mirrors into this cluster.
+	Mirrors       []*MirrorStatus `protobuf:"bytes,340,rep,name=mirrors,proto3" json:"mirrors,omitempty"`
+	WriteMode     WriteMode       `protobuf:"varint,341,opt,name=write_mode,json=writeMode,proto3,enum=weft.v1.WriteMode" json:"write_mode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -596,6 +770,223 @@ func (x *ClusterStatus) GetPlacement() *PlacementSettings {
 	return nil
 }
 
+func (x *ClusterStatus) GetMirrors() []*MirrorStatus {
+	if x != nil {
+		return x.Mirrors
+	}
+	return nil
+}
+
+func (x *ClusterStatus) GetWriteMode() WriteMode {
+	if x != nil {
+		return x.WriteMode
+	}
+	return WriteMode_WRITE_MODE_UNSPECIFIED
+}
+
+// A mirror, which keeps read-only copies of another cluster's topics. Times are Unix times in milliseconds.
+type MirrorStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The kind and ID of the source cluster, such as "weft:5904de866606ad00".
+	Source string      `protobuf:"bytes,2,opt,name=source,proto3" json:"source,omitempty"`
+	Phase  MirrorPhase `protobuf:"varint,3,opt,name=phase,proto3,enum=weft.v1.MirrorPhase" json:"phase,omitempty"`
+	// Whether a process has reported in the last 30 seconds, and has not stopped.
+	Running bool `protobuf:"varint,4,opt,name=running,proto3" json:"running,omitempty"`
+	// The age of the last checkpoint's cut, or of the mirror before its first checkpoint. 0 after a promotion.
+	LagMs uint64 `protobuf:"varint,5,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`
+	// Why the last round failed, or why the process stopped.
+	Problem string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The process has exited.
+	IsStopped  bool  `protobuf:"varint,7,opt,name=is_stopped,json=isStopped,proto3" json:"is_stopped,omitempty"`
+	ReportedMs int64 `protobuf:"varint,8,opt,name=reported_ms,json=reportedMs,proto3" json:"reported_ms,omitempty"`
+	// The time from which `lag_ms` counts.
+	CutMs int64 `protobuf:"varint,9,opt,name=cut_ms,json=cutMs,proto3" json:"cut_ms,omitempty"`
+	// Absent until the first copy is complete.
+	Checkpoint *MirrorCheckpoint `protobuf:"bytes,10,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	// Rises whenever a process attaches, and with a promotion.
+	Epoch uint64 `protobuf:"varint,11,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// See `ChangeMirrorRequest.holder`. 0 if there is none.
+	Holder        uint64          `protobuf:"fixed64,12,opt,name=holder,proto3" json:"holder,omitempty"`
+	Promotion     MirrorPromotion `protobuf:"varint,13,opt,name=promotion,proto3,enum=weft.v1.MirrorPromotion" json:"promotion,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorStatus) Reset() {
+	*x = MirrorStatus{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorStatus) ProtoMessage() {}
+
+func (x *MirrorStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorStatus.ProtoReflect.Descriptor instead.
+func (*MirrorStatus) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *MirrorStatus) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *MirrorStatus) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *MirrorStatus) GetPhase() MirrorPhase {
+	if x != nil {
+		return x.Phase
+	}
+	return MirrorPhase_MIRROR_PHASE_UNSPECIFIED
+}
+
+func (x *MirrorStatus) GetRunning() bool {
+	if x != nil {
+		return x.Running
+	}
+	return false
+}
+
+func (x *MirrorStatus) GetLagMs() uint64 {
+	if x != nil {
+		return x.LagMs
+	}
+	return 0
+}
+
+func (x *MirrorStatus) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *MirrorStatus) GetIsStopped() bool {
+	if x != nil {
+		return x.IsStopped
+	}
+	return false
+}
+
+func (x *MirrorStatus) GetReportedMs() int64 {
+	if x != nil {
+		return x.ReportedMs
+	}
+	return 0
+}
+
+func (x *MirrorStatus) GetCutMs() int64 {
+	if x != nil {
+		return x.CutMs
+	}
+	return 0
+}
+
+func (x *MirrorStatus) GetCheckpoint() *MirrorCheckpoint {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return nil
+}
+
+func (x *MirrorStatus) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *MirrorStatus) GetHolder() uint64 {
+	if x != nil {
+		return x.Holder
+	}
+	return 0
+}
+
+func (x *MirrorStatus) GetPromotion() MirrorPromotion {
+	if x != nil {
+		return x.Promotion
+	}
+	return MirrorPromotion_MIRROR_PROMOTION_UNSPECIFIED
+}
+
+// The offsets of a checkpoint in the topic `_weft.mirror.NAME`.
+type MirrorCheckpoint struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	FirstOffset   uint64                 `protobuf:"varint,1,opt,name=first_offset,json=firstOffset,proto3" json:"first_offset,omitempty"`
+	EndOffset     uint64                 `protobuf:"varint,2,opt,name=end_offset,json=endOffset,proto3" json:"end_offset,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorCheckpoint) Reset() {
+	*x = MirrorCheckpoint{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorCheckpoint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorCheckpoint) ProtoMessage() {}
+
+func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorCheckpoint.ProtoReflect.Descriptor instead.
+func (*MirrorCheckpoint) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *MirrorCheckpoint) GetFirstOffset() uint64 {
+	if x != nil {
+		return x.FirstOffset
+	}
+	return 0
+}
+
+func (x *MirrorCheckpoint) GetEndOffset() uint64 {
+	if x != nil {
+		return x.EndOffset
+	}
+	return 0
+}
+
 // The cluster-wide settings of replica placement.
 type PlacementSettings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -611,7 +1002,7 @@ type PlacementSettings struct {
 
 func (x *PlacementSettings) Reset() {
 	*x = PlacementSettings{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	mi := &file_weft_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -623,7 +1014,7 @@ func (x *PlacementSettings) String() string {
 func (*PlacementSettings) ProtoMessage() {}
 
 func (x *PlacementSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	mi := &file_weft_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -636,7 +1027,7 @@ func (x *PlacementSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementSettings.ProtoReflect.Descriptor instead.
 func (*PlacementSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PlacementSettings) GetReplication() uint32 {
@@ -679,7 +1070,7 @@ type MoveProgress struct {
 
 func (x *MoveProgress) Reset() {
 	*x = MoveProgress{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	mi := &file_weft_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -691,7 +1082,7 @@ func (x *MoveProgress) String() string {
 func (*MoveProgress) ProtoMessage() {}
 
 func (x *MoveProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	mi := &file_weft_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -704,7 +1095,7 @@ func (x *MoveProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveProgress.ProtoReflect.Descriptor instead.
 func (*MoveProgress) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *MoveProgress) GetActive() uint32 {
@@ -755,7 +1146,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	mi := &file_weft_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +1158,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	mi := &file_weft_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +1171,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MoveReplicaRequest) GetShard() uint32 {
@@ -812,7 +1203,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	mi := &file_weft_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -824,7 +1215,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	mi := &file_weft_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -837,7 +1228,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 // A capacity limit that was reached.
@@ -855,7 +1246,7 @@ type ReachedLimit struct {
 
 func (x *ReachedLimit) Reset() {
 	*x = ReachedLimit{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[9]
+	mi := &file_weft_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -867,7 +1258,7 @@ func (x *ReachedLimit) String() string {
 func (*ReachedLimit) ProtoMessage() {}
 
 func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[9]
+	mi := &file_weft_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -880,7 +1271,7 @@ func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReachedLimit.ProtoReflect.Descriptor instead.
 func (*ReachedLimit) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReachedLimit) GetLimit() string {
@@ -912,7 +1303,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[10]
+	mi := &file_weft_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -924,7 +1315,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[10]
+	mi := &file_weft_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -937,7 +1328,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 type ListShardsResponse struct {
@@ -949,7 +1340,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[11]
+	mi := &file_weft_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -961,7 +1352,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[11]
+	mi := &file_weft_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -974,7 +1365,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListShardsResponse) GetShards() []*Shard {
@@ -1006,7 +1397,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[12]
+	mi := &file_weft_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +1409,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[12]
+	mi := &file_weft_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +1422,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Shard) GetShard() uint32 {
@@ -1108,7 +1499,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[13]
+	mi := &file_weft_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1120,7 +1511,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[13]
+	mi := &file_weft_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1133,7 +1524,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -1159,7 +1550,7 @@ type TransferShardResponse struct {
 
 func (x *TransferShardResponse) Reset() {
 	*x = TransferShardResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1171,7 +1562,7 @@ func (x *TransferShardResponse) String() string {
 func (*TransferShardResponse) ProtoMessage() {}
 
 func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1184,7 +1575,7 @@ func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardResponse.ProtoReflect.Descriptor instead.
 func (*TransferShardResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TransferShardResponse) GetEpoch() uint64 {
@@ -1208,7 +1599,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1220,7 +1611,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1233,7 +1624,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -1267,7 +1658,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1279,7 +1670,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1292,7 +1683,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DrainNodeResponse) GetWarnings() []string {
@@ -1310,7 +1701,7 @@ type RebalanceRequest struct {
 
 func (x *RebalanceRequest) Reset() {
 	*x = RebalanceRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1713,7 @@ func (x *RebalanceRequest) String() string {
 func (*RebalanceRequest) ProtoMessage() {}
 
 func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1726,7 @@ func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceRequest.ProtoReflect.Descriptor instead.
 func (*RebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 type RebalanceResponse struct {
@@ -1348,7 +1739,7 @@ type RebalanceResponse struct {
 
 func (x *RebalanceResponse) Reset() {
 	*x = RebalanceResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1360,7 +1751,7 @@ func (x *RebalanceResponse) String() string {
 func (*RebalanceResponse) ProtoMessage() {}
 
 func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1373,7 +1764,7 @@ func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceResponse.ProtoReflect.Descriptor instead.
 func (*RebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RebalanceResponse) GetLeadersMoved() uint32 {
@@ -1391,7 +1782,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1403,7 +1794,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1416,7 +1807,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -1429,7 +1820,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1441,7 +1832,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1454,7 +1845,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *FinalizeUpgradeResponse) GetFeatureLevel() uint32 {
@@ -1474,7 +1865,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1486,7 +1877,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1499,7 +1890,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -1517,7 +1908,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1529,7 +1920,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1542,7 +1933,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 type WatchMembersRequest struct {
@@ -1556,7 +1947,7 @@ type WatchMembersRequest struct {
 
 func (x *WatchMembersRequest) Reset() {
 	*x = WatchMembersRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1568,7 +1959,7 @@ func (x *WatchMembersRequest) String() string {
 func (*WatchMembersRequest) ProtoMessage() {}
 
 func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1581,7 +1972,7 @@ func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersRequest.ProtoReflect.Descriptor instead.
 func (*WatchMembersRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *WatchMembersRequest) GetHeartbeatMs() uint32 {
@@ -1605,7 +1996,7 @@ type WatchMembersResponse struct {
 
 func (x *WatchMembersResponse) Reset() {
 	*x = WatchMembersResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1617,7 +2008,7 @@ func (x *WatchMembersResponse) String() string {
 func (*WatchMembersResponse) ProtoMessage() {}
 
 func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1630,7 +2021,7 @@ func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersResponse.ProtoReflect.Descriptor instead.
 func (*WatchMembersResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *WatchMembersResponse) GetMembers() []*Member {
@@ -1670,7 +2061,7 @@ type ListDecisionsRequest struct {
 
 func (x *ListDecisionsRequest) Reset() {
 	*x = ListDecisionsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[25]
+	mi := &file_weft_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1682,7 +2073,7 @@ func (x *ListDecisionsRequest) String() string {
 func (*ListDecisionsRequest) ProtoMessage() {}
 
 func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[25]
+	mi := &file_weft_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1695,7 +2086,7 @@ func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListDecisionsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListDecisionsRequest) GetAbout() string {
@@ -1733,7 +2124,7 @@ type ListDecisionsResponse struct {
 
 func (x *ListDecisionsResponse) Reset() {
 	*x = ListDecisionsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[26]
+	mi := &file_weft_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1745,7 +2136,7 @@ func (x *ListDecisionsResponse) String() string {
 func (*ListDecisionsResponse) ProtoMessage() {}
 
 func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[26]
+	mi := &file_weft_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1758,7 +2149,7 @@ func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListDecisionsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListDecisionsResponse) GetNow() []string {
@@ -1807,7 +2198,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[27]
+	mi := &file_weft_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1819,7 +2210,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[27]
+	mi := &file_weft_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1832,7 +2223,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Decision) GetAtMs() int64 {
@@ -1906,7 +2297,7 @@ type GetVersionRequest struct {
 
 func (x *GetVersionRequest) Reset() {
 	*x = GetVersionRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[28]
+	mi := &file_weft_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1918,7 +2309,7 @@ func (x *GetVersionRequest) String() string {
 func (*GetVersionRequest) ProtoMessage() {}
 
 func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[28]
+	mi := &file_weft_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1931,7 +2322,7 @@ func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 type Version struct {
@@ -1946,7 +2337,7 @@ type Version struct {
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[29]
+	mi := &file_weft_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1958,7 +2349,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[29]
+	mi := &file_weft_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1971,7 +2362,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Version) GetVersion() string {
@@ -2031,7 +2422,7 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x12ListMembersRequest\"@\n" +
 	"\x13ListMembersResponse\x12)\n" +
 	"\amembers\x18\x01 \x03(\v2\x0f.weft.v1.MemberR\amembers\"\x12\n" +
-	"\x10GetStatusRequest\"\xce\x06\n" +
+	"\x10GetStatusRequest\"\xb4\a\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x12\x12\n" +
@@ -2055,7 +2446,33 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x0elimits_reached\x18\x1f \x03(\v2\x15.weft.v1.ReachedLimitR\rlimitsReached\x12%\n" +
 	"\x0eblocked_queues\x18# \x03(\tR\rblockedQueues\x12+\n" +
 	"\x05moves\x18( \x01(\v2\x15.weft.v1.MoveProgressR\x05moves\x128\n" +
-	"\tplacement\x18) \x01(\v2\x1a.weft.v1.PlacementSettingsR\tplacement\"\xe5\x01\n" +
+	"\tplacement\x18) \x01(\v2\x1a.weft.v1.PlacementSettingsR\tplacement\x120\n" +
+	"\amirrors\x18\xd4\x02 \x03(\v2\x15.weft.v1.MirrorStatusR\amirrors\x122\n" +
+	"\n" +
+	"write_mode\x18\xd5\x02 \x01(\x0e2\x12.weft.v1.WriteModeR\twriteMode\"\xa9\x03\n" +
+	"\fMirrorStatus\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06source\x18\x02 \x01(\tR\x06source\x12*\n" +
+	"\x05phase\x18\x03 \x01(\x0e2\x14.weft.v1.MirrorPhaseR\x05phase\x12\x18\n" +
+	"\arunning\x18\x04 \x01(\bR\arunning\x12\x15\n" +
+	"\x06lag_ms\x18\x05 \x01(\x04R\x05lagMs\x12\x18\n" +
+	"\aproblem\x18\x06 \x01(\tR\aproblem\x12\x1d\n" +
+	"\n" +
+	"is_stopped\x18\a \x01(\bR\tisStopped\x12\x1f\n" +
+	"\vreported_ms\x18\b \x01(\x03R\n" +
+	"reportedMs\x12\x15\n" +
+	"\x06cut_ms\x18\t \x01(\x03R\x05cutMs\x129\n" +
+	"\n" +
+	"checkpoint\x18\n" +
+	" \x01(\v2\x19.weft.v1.MirrorCheckpointR\n" +
+	"checkpoint\x12\x14\n" +
+	"\x05epoch\x18\v \x01(\x04R\x05epoch\x12\x16\n" +
+	"\x06holder\x18\f \x01(\x06R\x06holder\x126\n" +
+	"\tpromotion\x18\r \x01(\x0e2\x18.weft.v1.MirrorPromotionR\tpromotion\"T\n" +
+	"\x10MirrorCheckpoint\x12!\n" +
+	"\ffirst_offset\x18\x01 \x01(\x04R\vfirstOffset\x12\x1d\n" +
+	"\n" +
+	"end_offset\x18\x02 \x01(\x04R\tendOffset\"\xe5\x01\n" +
 	"\x11PlacementSettings\x12%\n" +
 	"\vreplication\x18\x01 \x01(\rH\x00R\vreplication\x88\x01\x01\x126\n" +
 	"\x15move_bytes_per_second\x18\x02 \x01(\x04H\x01R\x12moveBytesPerSecond\x88\x01\x01\x120\n" +
@@ -2148,7 +2565,23 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x12MEMBER_STATE_ALIVE\x10\x01\x12\x18\n" +
 	"\x14MEMBER_STATE_SUSPECT\x10\x02\x12\x15\n" +
 	"\x11MEMBER_STATE_DOWN\x10\x03\x12\x15\n" +
-	"\x11MEMBER_STATE_LEFT\x10\x042\xc2\a\n" +
+	"\x11MEMBER_STATE_LEFT\x10\x04*q\n" +
+	"\tWriteMode\x12\x1a\n" +
+	"\x16WRITE_MODE_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13WRITE_MODE_DRAINING\x10\x01\x12\x18\n" +
+	"\x14WRITE_MODE_READ_ONLY\x10\x02\x12\x15\n" +
+	"\x11WRITE_MODE_SEALED\x10\x03*\x9a\x01\n" +
+	"\vMirrorPhase\x12\x1c\n" +
+	"\x18MIRROR_PHASE_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16MIRROR_PHASE_FOLLOWING\x10\x01\x12\x1a\n" +
+	"\x16MIRROR_PHASE_SWITCHING\x10\x02\x12\x1a\n" +
+	"\x16MIRROR_PHASE_PROMOTING\x10\x03\x12\x19\n" +
+	"\x15MIRROR_PHASE_PROMOTED\x10\x04*\x91\x01\n" +
+	"\x0fMirrorPromotion\x12 \n" +
+	"\x1cMIRROR_PROMOTION_UNSPECIFIED\x10\x00\x12\x1c\n" +
+	"\x18MIRROR_PROMOTION_PLANNED\x10\x01\x12\x1d\n" +
+	"\x19MIRROR_PROMOTION_LAST_CUT\x10\x02\x12\x1f\n" +
+	"\x1bMIRROR_PROMOTION_ALL_EVENTS\x10\x032\xc2\a\n" +
 	"\aCluster\x12H\n" +
 	"\vListMembers\x12\x1b.weft.v1.ListMembersRequest\x1a\x1c.weft.v1.ListMembersResponse\x12>\n" +
 	"\tGetStatus\x12\x19.weft.v1.GetStatusRequest\x1a\x16.weft.v1.ClusterStatus\x12E\n" +
@@ -2180,81 +2613,91 @@ func file_weft_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_weft_v1_cluster_proto_rawDescData
 }
 
-var file_weft_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_weft_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_weft_v1_cluster_proto_goTypes = []any{
 	(MemberState)(0),                // 0: weft.v1.MemberState
-	(*Member)(nil),                  // 1: weft.v1.Member
-	(*ListMembersRequest)(nil),      // 2: weft.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),     // 3: weft.v1.ListMembersResponse
-	(*GetStatusRequest)(nil),        // 4: weft.v1.GetStatusRequest
-	(*ClusterStatus)(nil),           // 5: weft.v1.ClusterStatus
-	(*PlacementSettings)(nil),       // 6: weft.v1.PlacementSettings
-	(*MoveProgress)(nil),            // 7: weft.v1.MoveProgress
-	(*MoveReplicaRequest)(nil),      // 8: weft.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 9: weft.v1.MoveReplicaResponse
-	(*ReachedLimit)(nil),            // 10: weft.v1.ReachedLimit
-	(*ListShardsRequest)(nil),       // 11: weft.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),      // 12: weft.v1.ListShardsResponse
-	(*Shard)(nil),                   // 13: weft.v1.Shard
-	(*TransferShardRequest)(nil),    // 14: weft.v1.TransferShardRequest
-	(*TransferShardResponse)(nil),   // 15: weft.v1.TransferShardResponse
-	(*DrainNodeRequest)(nil),        // 16: weft.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),       // 17: weft.v1.DrainNodeResponse
-	(*RebalanceRequest)(nil),        // 18: weft.v1.RebalanceRequest
-	(*RebalanceResponse)(nil),       // 19: weft.v1.RebalanceResponse
-	(*FinalizeUpgradeRequest)(nil),  // 20: weft.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 21: weft.v1.FinalizeUpgradeResponse
-	(*RemoveNodeRequest)(nil),       // 22: weft.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),      // 23: weft.v1.RemoveNodeResponse
-	(*WatchMembersRequest)(nil),     // 24: weft.v1.WatchMembersRequest
-	(*WatchMembersResponse)(nil),    // 25: weft.v1.WatchMembersResponse
-	(*ListDecisionsRequest)(nil),    // 26: weft.v1.ListDecisionsRequest
-	(*ListDecisionsResponse)(nil),   // 27: weft.v1.ListDecisionsResponse
-	(*Decision)(nil),                // 28: weft.v1.Decision
-	(*GetVersionRequest)(nil),       // 29: weft.v1.GetVersionRequest
-	(*Version)(nil),                 // 30: weft.v1.Version
+	(WriteMode)(0),                  // 1: weft.v1.WriteMode
+	(MirrorPhase)(0),                // 2: weft.v1.MirrorPhase
+	(MirrorPromotion)(0),            // 3: weft.v1.MirrorPromotion
+	(*Member)(nil),                  // 4: weft.v1.Member
+	(*ListMembersRequest)(nil),      // 5: weft.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),     // 6: weft.v1.ListMembersResponse
+	(*GetStatusRequest)(nil),        // 7: weft.v1.GetStatusRequest
+	(*ClusterStatus)(nil),           // 8: weft.v1.ClusterStatus
+	(*MirrorStatus)(nil),            // 9: weft.v1.MirrorStatus
+	(*MirrorCheckpoint)(nil),        // 10: weft.v1.MirrorCheckpoint
+	(*PlacementSettings)(nil),       // 11: weft.v1.PlacementSettings
+	(*MoveProgress)(nil),            // 12: weft.v1.MoveProgress
+	(*MoveReplicaRequest)(nil),      // 13: weft.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 14: weft.v1.MoveReplicaResponse
+	(*ReachedLimit)(nil),            // 15: weft.v1.ReachedLimit
+	(*ListShardsRequest)(nil),       // 16: weft.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),      // 17: weft.v1.ListShardsResponse
+	(*Shard)(nil),                   // 18: weft.v1.Shard
+	(*TransferShardRequest)(nil),    // 19: weft.v1.TransferShardRequest
+	(*TransferShardResponse)(nil),   // 20: weft.v1.TransferShardResponse
+	(*DrainNodeRequest)(nil),        // 21: weft.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),       // 22: weft.v1.DrainNodeResponse
+	(*RebalanceRequest)(nil),        // 23: weft.v1.RebalanceRequest
+	(*RebalanceResponse)(nil),       // 24: weft.v1.RebalanceResponse
+	(*FinalizeUpgradeRequest)(nil),  // 25: weft.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 26: weft.v1.FinalizeUpgradeResponse
+	(*RemoveNodeRequest)(nil),       // 27: weft.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),      // 28: weft.v1.RemoveNodeResponse
+	(*WatchMembersRequest)(nil),     // 29: weft.v1.WatchMembersRequest
+	(*WatchMembersResponse)(nil),    // 30: weft.v1.WatchMembersResponse
+	(*ListDecisionsRequest)(nil),    // 31: weft.v1.ListDecisionsRequest
+	(*ListDecisionsResponse)(nil),   // 32: weft.v1.ListDecisionsResponse
+	(*Decision)(nil),                // 33: weft.v1.Decision
+	(*GetVersionRequest)(nil),       // 34: weft.v1.GetVersionRequest
+	(*Version)(nil),                 // 35: weft.v1.Version
 }
 var file_weft_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: weft.v1.Member.state:type_name -> weft.v1.MemberState
-	1,  // 1: weft.v1.ListMembersResponse.members:type_name -> weft.v1.Member
-	10, // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
-	7,  // 3: weft.v1.ClusterStatus.moves:type_name -> weft.v1.MoveProgress
-	6,  // 4: weft.v1.ClusterStatus.placement:type_name -> weft.v1.PlacementSettings
-	13, // 5: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
-	1,  // 6: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
-	28, // 7: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
-	2,  // 8: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
-	4,  // 9: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
-	11, // 10: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
-	14, // 11: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
-	8,  // 12: weft.v1.Cluster.MoveReplica:input_type -> weft.v1.MoveReplicaRequest
-	6,  // 13: weft.v1.Cluster.ConfigurePlacement:input_type -> weft.v1.PlacementSettings
-	16, // 14: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
-	22, // 15: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
-	18, // 16: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
-	20, // 17: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
-	24, // 18: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
-	26, // 19: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
-	29, // 20: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
-	3,  // 21: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
-	5,  // 22: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
-	12, // 23: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
-	15, // 24: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
-	9,  // 25: weft.v1.Cluster.MoveReplica:output_type -> weft.v1.MoveReplicaResponse
-	6,  // 26: weft.v1.Cluster.ConfigurePlacement:output_type -> weft.v1.PlacementSettings
-	17, // 27: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
-	23, // 28: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
-	19, // 29: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
-	21, // 30: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
-	25, // 31: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
-	27, // 32: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
-	30, // 33: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
-	21, // [21:34] is the sub-list for method output_type
-	8,  // [8:21] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	4,  // 1: weft.v1.ListMembersResponse.members:type_name -> weft.v1.Member
+	15, // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
+	12, // 3: weft.v1.ClusterStatus.moves:type_name -> weft.v1.MoveProgress
+	11, // 4: weft.v1.ClusterStatus.placement:type_name -> weft.v1.PlacementSettings
+	9,  // 5: weft.v1.ClusterStatus.mirrors:type_name -> weft.v1.MirrorStatus
+	1,  // 6: weft.v1.ClusterStatus.write_mode:type_name -> weft.v1.WriteMode
+	2,  // 7: weft.v1.MirrorStatus.phase:type_name -> weft.v1.MirrorPhase
+	10, // 8: weft.v1.MirrorStatus.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	3,  // 9: weft.v1.MirrorStatus.promotion:type_name -> weft.v1.MirrorPromotion
+	18, // 10: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
+	4,  // 11: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
+	33, // 12: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
+	5,  // 13: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
+	7,  // 14: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
+	16, // 15: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
+	19, // 16: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
+	13, // 17: weft.v1.Cluster.MoveReplica:input_type -> weft.v1.MoveReplicaRequest
+	11, // 18: weft.v1.Cluster.ConfigurePlacement:input_type -> weft.v1.PlacementSettings
+	21, // 19: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
+	27, // 20: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
+	23, // 21: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
+	25, // 22: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
+	29, // 23: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
+	31, // 24: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
+	34, // 25: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
+	6,  // 26: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
+	8,  // 27: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
+	17, // 28: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
+	20, // 29: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
+	14, // 30: weft.v1.Cluster.MoveReplica:output_type -> weft.v1.MoveReplicaResponse
+	11, // 31: weft.v1.Cluster.ConfigurePlacement:output_type -> weft.v1.PlacementSettings
+	22, // 32: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
+	28, // 33: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
+	24, // 34: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
+	26, // 35: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
+	30, // 36: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
+	32, // 37: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
+	35, // 38: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
+	26, // [26:39] is the sub-list for method output_type
+	13, // [13:26] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_cluster_proto_init() }
@@ -2262,14 +2705,14 @@ func file_weft_v1_cluster_proto_init() {
 	if File_weft_v1_cluster_proto != nil {
 		return
 	}
-	file_weft_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
+	file_weft_v1_cluster_proto_msgTypes[7].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_cluster_proto_rawDesc), len(file_weft_v1_cluster_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   30,
+			NumEnums:      4,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

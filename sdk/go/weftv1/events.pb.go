@@ -447,6 +447,8 @@ type Topic struct {
 	// The settings that Kafka clients have set, by their Kafka names. Those with a counterpart in this message are only a
 	// record of the request. Of the others, only `message.timestamp.type` has an effect.
 	KafkaSettings map[string]string `protobuf:"bytes,192,rep,name=kafka_settings,json=kafkaSettings,proto3" json:"kafka_settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The name of the mirror that writes the topic, which is read-only until the mirror is promoted. Usually empty.
+	Mirror        string `protobuf:"bytes,340,opt,name=mirror,proto3" json:"mirror,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -570,6 +572,13 @@ func (x *Topic) GetKafkaSettings() map[string]string {
 		return x.KafkaSettings
 	}
 	return nil
+}
+
+func (x *Topic) GetMirror() string {
+	if x != nil {
+		return x.Mirror
+	}
+	return ""
 }
 
 // A retention policy. An event is deleted as soon as any one rule allows it. Events are deleted in order and in whole
@@ -7360,7 +7369,7 @@ var File_weft_v1_events_proto protoreflect.FileDescriptor
 
 const file_weft_v1_events_proto_rawDesc = "" +
 	"\n" +
-	"\x14weft/v1/events.proto\x12\aweft.v1\x1a\x14weft/v1/errors.proto\"\xbf\x04\n" +
+	"\x14weft/v1/events.proto\x12\aweft.v1\x1a\x14weft/v1/errors.proto\"\xd8\x04\n" +
 	"\x05Topic\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1c\n" +
@@ -7377,7 +7386,8 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\vpartitioner\x18\x82\x01 \x01(\x0e2\x14.weft.v1.PartitionerR\vpartitioner\x12.\n" +
 	"\x12earlier_partitions\x18\xbe\x01 \x03(\rR\x11earlierPartitions\x12)\n" +
 	"\x10event_bytes_peak\x18\xbf\x01 \x01(\rR\x0eeventBytesPeak\x12I\n" +
-	"\x0ekafka_settings\x18\xc0\x01 \x03(\v2!.weft.v1.Topic.KafkaSettingsEntryR\rkafkaSettings\x1a@\n" +
+	"\x0ekafka_settings\x18\xc0\x01 \x03(\v2!.weft.v1.Topic.KafkaSettingsEntryR\rkafkaSettings\x12\x17\n" +
+	"\x06mirror\x18\xd4\x02 \x01(\tR\x06mirror\x1a@\n" +
 	"\x12KafkaSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x91\x03\n" +

@@ -21,6 +21,67 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// The use of TLS between a caller and a service. Connections between nodes always use it.
+type Encryption int32
+
+const (
+	// Unknown, as for queued calls, or for a service without instances.
+	Encryption_ENCRYPTION_UNSPECIFIED Encryption = 0
+	// All of the caller's connections and all instances use TLS.
+	Encryption_ENCRYPTION_FULL Encryption = 1
+	// At least one of the caller's connections is plaintext.
+	Encryption_ENCRYPTION_PLAINTEXT_CALLER Encryption = 2
+	// At least one instance is called in plaintext.
+	Encryption_ENCRYPTION_PLAINTEXT_INSTANCE Encryption = 3
+	// Both sides have plaintext connections.
+	Encryption_ENCRYPTION_PLAINTEXT Encryption = 4
+)
+
+// Enum value maps for Encryption.
+var (
+	Encryption_name = map[int32]string{
+		0: "ENCRYPTION_UNSPECIFIED",
+		1: "ENCRYPTION_FULL",
+		2: "ENCRYPTION_PLAINTEXT_CALLER",
+		3: "ENCRYPTION_PLAINTEXT_INSTANCE",
+		4: "ENCRYPTION_PLAINTEXT",
+	}
+	Encryption_value = map[string]int32{
+		"ENCRYPTION_UNSPECIFIED":        0,
+		"ENCRYPTION_FULL":               1,
+		"ENCRYPTION_PLAINTEXT_CALLER":   2,
+		"ENCRYPTION_PLAINTEXT_INSTANCE": 3,
+		"ENCRYPTION_PLAINTEXT":          4,
+	}
+)
+
+func (x Encryption) Enum() *Encryption {
+	p := new(Encryption)
+	*p = x
+	return p
+}
+
+func (x Encryption) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Encryption) Descriptor() protoreflect.EnumDescriptor {
+	return file_weft_v1_traffic_proto_enumTypes[0].Descriptor()
+}
+
+func (Encryption) Type() protoreflect.EnumType {
+	return &file_weft_v1_traffic_proto_enumTypes[0]
+}
+
+func (x Encryption) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Encryption.Descriptor instead.
+func (Encryption) EnumDescriptor() ([]byte, []int) {
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{0}
+}
+
 type CallResult int32
 
 const (
@@ -68,11 +129,11 @@ func (x CallResult) String() string {
 }
 
 func (CallResult) Descriptor() protoreflect.EnumDescriptor {
-	return file_weft_v1_traffic_proto_enumTypes[0].Descriptor()
+	return file_weft_v1_traffic_proto_enumTypes[1].Descriptor()
 }
 
 func (CallResult) Type() protoreflect.EnumType {
-	return &file_weft_v1_traffic_proto_enumTypes[0]
+	return &file_weft_v1_traffic_proto_enumTypes[1]
 }
 
 func (x CallResult) Number() protoreflect.EnumNumber {
@@ -81,7 +142,7 @@ func (x CallResult) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CallResult.Descriptor instead.
 func (CallResult) EnumDescriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{0}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{1}
 }
 
 type GetTrafficRequest struct {
@@ -429,13 +490,16 @@ type ServiceTraffic struct {
 	Subsets      []*SubsetTraffic `protobuf:"bytes,6,rep,name=subsets,proto3" json:"subsets,omitempty"`
 	// Sorted by address.
 	Instances []*InstanceTraffic `protobuf:"bytes,7,rep,name=instances,proto3" json:"instances,omitempty"`
-	// Calls by route, sorted by name, if the request names a service. A route is "shop.Cart/Get" for gRPC and Thrift. For
-	// HTTP it is the method and the longest matching path among the service's routes and policies, such as "GET /cart".
+	// Calls by route, sorted by name. Unless the request names a service, only failing routes are listed. A route is
+	// "shop.Cart/Get" for gRPC and Thrift. For HTTP it is the method and a path template, such as "GET /cart/*".
 	// Below feature level 4, `routes` and `callers` cover only the responding node.
 	Routes []*NamedTraffic `protobuf:"bytes,8,rep,name=routes,proto3" json:"routes,omitempty"`
 	// Calls by `weft-caller` header or else by principal, sorted by name, with `details`. A caller stays listed for an
-	// hour after its last call.
-	Callers       []*NamedTraffic `protobuf:"bytes,9,rep,name=callers,proto3" json:"callers,omitempty"`
+	// hour after its last call. Other callers are "(Weft)", "(host of SERVICE)" if an instance has their IP address, or
+	// "(anonymous)".
+	Callers []*NamedTraffic `protobuf:"bytes,9,rep,name=callers,proto3" json:"callers,omitempty"`
+	// The callers that are this service's own instances, by their names in `callers`, with `details`.
+	ServedBy      []string `protobuf:"bytes,10,rep,name=served_by,json=servedBy,proto3" json:"served_by,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -533,11 +597,24 @@ func (x *ServiceTraffic) GetCallers() []*NamedTraffic {
 	return nil
 }
 
+func (x *ServiceTraffic) GetServedBy() []string {
+	if x != nil {
+		return x.ServedBy
+	}
+	return nil
+}
+
 // The calls of one route or caller. Each node tracks 100 of each per service, and counts the rest as "(other)".
 type NamedTraffic struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Stats         *TrafficStats          `protobuf:"bytes,2,opt,name=stats,proto3" json:"stats,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Stats *TrafficStats          `protobuf:"bytes,2,opt,name=stats,proto3" json:"stats,omitempty"`
+	// Whether at least 5 calls, and at least 5% of all, failed. False for a route if its instances explain that.
+	Failing bool `protobuf:"varint,3,opt,name=failing,proto3" json:"failing,omitempty"`
+	// Callers only: which connections of the latest calls used TLS. Requires feature level 5.
+	Encryption Encryption `protobuf:"varint,4,opt,name=encryption,proto3,enum=weft.v1.Encryption" json:"encryption,omitempty"`
+	// Callers only: the number of calls, streams and TCP connections in progress. Requires feature level 5.
+	Open          uint32 `protobuf:"varint,5,opt,name=open,proto3" json:"open,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -584,6 +661,27 @@ func (x *NamedTraffic) GetStats() *TrafficStats {
 		return x.Stats
 	}
 	return nil
+}
+
+func (x *NamedTraffic) GetFailing() bool {
+	if x != nil {
+		return x.Failing
+	}
+	return false
+}
+
+func (x *NamedTraffic) GetEncryption() Encryption {
+	if x != nil {
+		return x.Encryption
+	}
+	return Encryption_ENCRYPTION_UNSPECIFIED
+}
+
+func (x *NamedTraffic) GetOpen() uint32 {
+	if x != nil {
+		return x.Open
+	}
+	return 0
 }
 
 type OpenCircuit struct {
@@ -708,7 +806,7 @@ type InstanceTraffic struct {
 	Address string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	// Attempts at this instance, including retries.
 	Stats *TrafficStats `protobuf:"bytes,3,opt,name=stats,proto3" json:"stats,omitempty"`
-	// Whether at least 5 attempts, and at least 5% of all, failed.
+	// Whether at least 5 attempts, and at least 5% of all, failed, unless a failing route explains that.
 	Failing bool `protobuf:"varint,4,opt,name=failing,proto3" json:"failing,omitempty"`
 	// The nodes that have ejected the instance and not yet readmitted it.
 	EjectedBy []string `protobuf:"bytes,5,rep,name=ejected_by,json=ejectedBy,proto3" json:"ejected_by,omitempty"`
@@ -1058,11 +1156,189 @@ func (x *CallSummary) GetHttpStatus() uint32 {
 	return 0
 }
 
+type SuggestRolesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Ignores permissions that were last used more than this many milliseconds ago. 0 includes all that are recorded.
+	WindowMs uint64 `protobuf:"varint,1,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
+	// Does not limit calls to the observed methods and paths.
+	AllMethods    bool `protobuf:"varint,2,opt,name=all_methods,json=allMethods,proto3" json:"all_methods,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SuggestRolesRequest) Reset() {
+	*x = SuggestRolesRequest{}
+	mi := &file_weft_v1_traffic_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SuggestRolesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SuggestRolesRequest) ProtoMessage() {}
+
+func (x *SuggestRolesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_traffic_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SuggestRolesRequest.ProtoReflect.Descriptor instead.
+func (*SuggestRolesRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *SuggestRolesRequest) GetWindowMs() uint64 {
+	if x != nil {
+		return x.WindowMs
+	}
+	return 0
+}
+
+func (x *SuggestRolesRequest) GetAllMethods() bool {
+	if x != nil {
+		return x.AllMethods
+	}
+	return false
+}
+
+type SuggestedRoles struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Roles []*SuggestedRole       `protobuf:"bytes,1,rep,name=roles,proto3" json:"roles,omitempty"`
+	// Sentences on what the nodes could not observe, and on what needs review.
+	Notes []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
+	// Whether all nodes responded, and no record was dropped at a limit.
+	Complete      bool `protobuf:"varint,3,opt,name=complete,proto3" json:"complete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SuggestedRoles) Reset() {
+	*x = SuggestedRoles{}
+	mi := &file_weft_v1_traffic_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SuggestedRoles) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SuggestedRoles) ProtoMessage() {}
+
+func (x *SuggestedRoles) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_traffic_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SuggestedRoles.ProtoReflect.Descriptor instead.
+func (*SuggestedRoles) Descriptor() ([]byte, []int) {
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *SuggestedRoles) GetRoles() []*SuggestedRole {
+	if x != nil {
+		return x.Roles
+	}
+	return nil
+}
+
+func (x *SuggestedRoles) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
+}
+
+func (x *SuggestedRoles) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
+type SuggestedRole struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Role      *Role                  `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
+	GrantedTo []string               `protobuf:"bytes,2,rep,name=granted_to,json=grantedTo,proto3" json:"granted_to,omitempty"`
+	// When one of its permissions was last used, as Unix time in milliseconds. 0 for an existing role of cluster
+	// administrators, which is returned unchanged.
+	LastUsedMs    int64 `protobuf:"varint,3,opt,name=last_used_ms,json=lastUsedMs,proto3" json:"last_used_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SuggestedRole) Reset() {
+	*x = SuggestedRole{}
+	mi := &file_weft_v1_traffic_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SuggestedRole) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SuggestedRole) ProtoMessage() {}
+
+func (x *SuggestedRole) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_traffic_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SuggestedRole.ProtoReflect.Descriptor instead.
+func (*SuggestedRole) Descriptor() ([]byte, []int) {
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *SuggestedRole) GetRole() *Role {
+	if x != nil {
+		return x.Role
+	}
+	return nil
+}
+
+func (x *SuggestedRole) GetGrantedTo() []string {
+	if x != nil {
+		return x.GrantedTo
+	}
+	return nil
+}
+
+func (x *SuggestedRole) GetLastUsedMs() int64 {
+	if x != nil {
+		return x.LastUsedMs
+	}
+	return 0
+}
+
 var File_weft_v1_traffic_proto protoreflect.FileDescriptor
 
 const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\n" +
-	"\x15weft/v1/traffic.proto\x12\aweft.v1\"\xa1\x01\n" +
+	"\x15weft/v1/traffic.proto\x12\aweft.v1\x1a\x14weft/v1/access.proto\"\xa1\x01\n" +
 	"\x11GetTrafficRequest\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12\x1b\n" +
@@ -1091,7 +1367,7 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\x06p50_us\x18\a \x01(\x04R\x05p50Us\x12\x15\n" +
 	"\x06p99_us\x18\b \x01(\x04R\x05p99Us\x12\x17\n" +
 	"\amean_us\x18\t \x01(\x04R\x06meanUsB\x0f\n" +
-	"\r_success_rate\"\x94\x03\n" +
+	"\r_success_rate\"\xb1\x03\n" +
 	"\x0eServiceTraffic\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
 	"\aservice\x18\x02 \x01(\tR\aservice\x12+\n" +
@@ -1101,10 +1377,17 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\asubsets\x18\x06 \x03(\v2\x16.weft.v1.SubsetTrafficR\asubsets\x126\n" +
 	"\tinstances\x18\a \x03(\v2\x18.weft.v1.InstanceTrafficR\tinstances\x12-\n" +
 	"\x06routes\x18\b \x03(\v2\x15.weft.v1.NamedTrafficR\x06routes\x12/\n" +
-	"\acallers\x18\t \x03(\v2\x15.weft.v1.NamedTrafficR\acallers\"O\n" +
+	"\acallers\x18\t \x03(\v2\x15.weft.v1.NamedTrafficR\acallers\x12\x1b\n" +
+	"\tserved_by\x18\n" +
+	" \x03(\tR\bservedBy\"\xb2\x01\n" +
 	"\fNamedTraffic\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
-	"\x05stats\x18\x02 \x01(\v2\x15.weft.v1.TrafficStatsR\x05stats\";\n" +
+	"\x05stats\x18\x02 \x01(\v2\x15.weft.v1.TrafficStatsR\x05stats\x12\x18\n" +
+	"\afailing\x18\x03 \x01(\bR\afailing\x123\n" +
+	"\n" +
+	"encryption\x18\x04 \x01(\x0e2\x13.weft.v1.EncryptionR\n" +
+	"encryption\x12\x12\n" +
+	"\x04open\x18\x05 \x01(\rR\x04open\";\n" +
 	"\vOpenCircuit\x12\x16\n" +
 	"\x06method\x18\x01 \x01(\tR\x06method\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\"r\n" +
@@ -1144,7 +1427,28 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\x05trace\x18\n" +
 	" \x01(\tR\x05trace\x12\x1f\n" +
 	"\vhttp_status\x18\v \x01(\rR\n" +
-	"httpStatus*\xc6\x01\n" +
+	"httpStatus\"S\n" +
+	"\x13SuggestRolesRequest\x12\x1b\n" +
+	"\twindow_ms\x18\x01 \x01(\x04R\bwindowMs\x12\x1f\n" +
+	"\vall_methods\x18\x02 \x01(\bR\n" +
+	"allMethods\"p\n" +
+	"\x0eSuggestedRoles\x12,\n" +
+	"\x05roles\x18\x01 \x03(\v2\x16.weft.v1.SuggestedRoleR\x05roles\x12\x14\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\x12\x1a\n" +
+	"\bcomplete\x18\x03 \x01(\bR\bcomplete\"s\n" +
+	"\rSuggestedRole\x12!\n" +
+	"\x04role\x18\x01 \x01(\v2\r.weft.v1.RoleR\x04role\x12\x1d\n" +
+	"\n" +
+	"granted_to\x18\x02 \x03(\tR\tgrantedTo\x12 \n" +
+	"\flast_used_ms\x18\x03 \x01(\x03R\n" +
+	"lastUsedMs*\x9b\x01\n" +
+	"\n" +
+	"Encryption\x12\x1a\n" +
+	"\x16ENCRYPTION_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fENCRYPTION_FULL\x10\x01\x12\x1f\n" +
+	"\x1bENCRYPTION_PLAINTEXT_CALLER\x10\x02\x12!\n" +
+	"\x1dENCRYPTION_PLAINTEXT_INSTANCE\x10\x03\x12\x18\n" +
+	"\x14ENCRYPTION_PLAINTEXT\x10\x04*\xc6\x01\n" +
 	"\n" +
 	"CallResult\x12\x1b\n" +
 	"\x17CALL_RESULT_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -1153,12 +1457,13 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\x14CALL_RESULT_REJECTED\x10\x03\x12\x19\n" +
 	"\x15CALL_RESULT_CANCELLED\x10\x04\x12\x1c\n" +
 	"\x18CALL_RESULT_CLIENT_ERROR\x10\x05\x12\x16\n" +
-	"\x12CALL_RESULT_DENIED\x10\x062\x8a\x01\n" +
+	"\x12CALL_RESULT_DENIED\x10\x062\xd1\x01\n" +
 	"\aTraffic\x12@\n" +
 	"\n" +
 	"GetTraffic\x12\x1a.weft.v1.GetTrafficRequest\x1a\x16.weft.v1.TrafficReport\x12=\n" +
 	"\n" +
-	"TapService\x12\x1a.weft.v1.TapServiceRequest\x1a\x11.weft.v1.TapBatch0\x01B1\n" +
+	"TapService\x12\x1a.weft.v1.TapServiceRequest\x1a\x11.weft.v1.TapBatch0\x01\x12E\n" +
+	"\fSuggestRoles\x12\x1c.weft.v1.SuggestRolesRequest\x1a\x17.weft.v1.SuggestedRolesB1\n" +
 	"\aweft.v1B\fTrafficProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3"
 
 var (
@@ -1173,47 +1478,57 @@ func file_weft_v1_traffic_proto_rawDescGZIP() []byte {
 	return file_weft_v1_traffic_proto_rawDescData
 }
 
-var file_weft_v1_traffic_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_weft_v1_traffic_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_weft_v1_traffic_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_weft_v1_traffic_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_weft_v1_traffic_proto_goTypes = []any{
-	(CallResult)(0),           // 0: weft.v1.CallResult
-	(*GetTrafficRequest)(nil), // 1: weft.v1.GetTrafficRequest
-	(*TrafficReport)(nil),     // 2: weft.v1.TrafficReport
-	(*MissingNode)(nil),       // 3: weft.v1.MissingNode
-	(*TrafficStats)(nil),      // 4: weft.v1.TrafficStats
-	(*ServiceTraffic)(nil),    // 5: weft.v1.ServiceTraffic
-	(*NamedTraffic)(nil),      // 6: weft.v1.NamedTraffic
-	(*OpenCircuit)(nil),       // 7: weft.v1.OpenCircuit
-	(*SubsetTraffic)(nil),     // 8: weft.v1.SubsetTraffic
-	(*InstanceTraffic)(nil),   // 9: weft.v1.InstanceTraffic
-	(*TapServiceRequest)(nil), // 10: weft.v1.TapServiceRequest
-	(*TapBatch)(nil),          // 11: weft.v1.TapBatch
-	(*CallSummary)(nil),       // 12: weft.v1.CallSummary
+	(Encryption)(0),             // 0: weft.v1.Encryption
+	(CallResult)(0),             // 1: weft.v1.CallResult
+	(*GetTrafficRequest)(nil),   // 2: weft.v1.GetTrafficRequest
+	(*TrafficReport)(nil),       // 3: weft.v1.TrafficReport
+	(*MissingNode)(nil),         // 4: weft.v1.MissingNode
+	(*TrafficStats)(nil),        // 5: weft.v1.TrafficStats
+	(*ServiceTraffic)(nil),      // 6: weft.v1.ServiceTraffic
+	(*NamedTraffic)(nil),        // 7: weft.v1.NamedTraffic
+	(*OpenCircuit)(nil),         // 8: weft.v1.OpenCircuit
+	(*SubsetTraffic)(nil),       // 9: weft.v1.SubsetTraffic
+	(*InstanceTraffic)(nil),     // 10: weft.v1.InstanceTraffic
+	(*TapServiceRequest)(nil),   // 11: weft.v1.TapServiceRequest
+	(*TapBatch)(nil),            // 12: weft.v1.TapBatch
+	(*CallSummary)(nil),         // 13: weft.v1.CallSummary
+	(*SuggestRolesRequest)(nil), // 14: weft.v1.SuggestRolesRequest
+	(*SuggestedRoles)(nil),      // 15: weft.v1.SuggestedRoles
+	(*SuggestedRole)(nil),       // 16: weft.v1.SuggestedRole
+	(*Role)(nil),                // 17: weft.v1.Role
 }
 var file_weft_v1_traffic_proto_depIdxs = []int32{
-	5,  // 0: weft.v1.TrafficReport.services:type_name -> weft.v1.ServiceTraffic
-	3,  // 1: weft.v1.TrafficReport.missing_nodes:type_name -> weft.v1.MissingNode
-	4,  // 2: weft.v1.ServiceTraffic.stats:type_name -> weft.v1.TrafficStats
-	7,  // 3: weft.v1.ServiceTraffic.open_circuits:type_name -> weft.v1.OpenCircuit
-	8,  // 4: weft.v1.ServiceTraffic.subsets:type_name -> weft.v1.SubsetTraffic
-	9,  // 5: weft.v1.ServiceTraffic.instances:type_name -> weft.v1.InstanceTraffic
-	6,  // 6: weft.v1.ServiceTraffic.routes:type_name -> weft.v1.NamedTraffic
-	6,  // 7: weft.v1.ServiceTraffic.callers:type_name -> weft.v1.NamedTraffic
-	4,  // 8: weft.v1.NamedTraffic.stats:type_name -> weft.v1.TrafficStats
-	4,  // 9: weft.v1.SubsetTraffic.stats:type_name -> weft.v1.TrafficStats
-	4,  // 10: weft.v1.InstanceTraffic.stats:type_name -> weft.v1.TrafficStats
-	12, // 11: weft.v1.TapBatch.calls:type_name -> weft.v1.CallSummary
-	3,  // 12: weft.v1.TapBatch.missing_nodes:type_name -> weft.v1.MissingNode
-	0,  // 13: weft.v1.CallSummary.result:type_name -> weft.v1.CallResult
-	1,  // 14: weft.v1.Traffic.GetTraffic:input_type -> weft.v1.GetTrafficRequest
-	10, // 15: weft.v1.Traffic.TapService:input_type -> weft.v1.TapServiceRequest
-	2,  // 16: weft.v1.Traffic.GetTraffic:output_type -> weft.v1.TrafficReport
-	11, // 17: weft.v1.Traffic.TapService:output_type -> weft.v1.TapBatch
-	16, // [16:18] is the sub-list for method output_type
-	14, // [14:16] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	6,  // 0: weft.v1.TrafficReport.services:type_name -> weft.v1.ServiceTraffic
+	4,  // 1: weft.v1.TrafficReport.missing_nodes:type_name -> weft.v1.MissingNode
+	5,  // 2: weft.v1.ServiceTraffic.stats:type_name -> weft.v1.TrafficStats
+	8,  // 3: weft.v1.ServiceTraffic.open_circuits:type_name -> weft.v1.OpenCircuit
+	9,  // 4: weft.v1.ServiceTraffic.subsets:type_name -> weft.v1.SubsetTraffic
+	10, // 5: weft.v1.ServiceTraffic.instances:type_name -> weft.v1.InstanceTraffic
+	7,  // 6: weft.v1.ServiceTraffic.routes:type_name -> weft.v1.NamedTraffic
+	7,  // 7: weft.v1.ServiceTraffic.callers:type_name -> weft.v1.NamedTraffic
+	5,  // 8: weft.v1.NamedTraffic.stats:type_name -> weft.v1.TrafficStats
+	0,  // 9: weft.v1.NamedTraffic.encryption:type_name -> weft.v1.Encryption
+	5,  // 10: weft.v1.SubsetTraffic.stats:type_name -> weft.v1.TrafficStats
+	5,  // 11: weft.v1.InstanceTraffic.stats:type_name -> weft.v1.TrafficStats
+	13, // 12: weft.v1.TapBatch.calls:type_name -> weft.v1.CallSummary
+	4,  // 13: weft.v1.TapBatch.missing_nodes:type_name -> weft.v1.MissingNode
+	1,  // 14: weft.v1.CallSummary.result:type_name -> weft.v1.CallResult
+	16, // 15: weft.v1.SuggestedRoles.roles:type_name -> weft.v1.SuggestedRole
+	17, // 16: weft.v1.SuggestedRole.role:type_name -> weft.v1.Role
+	2,  // 17: weft.v1.Traffic.GetTraffic:input_type -> weft.v1.GetTrafficRequest
+	11, // 18: weft.v1.Traffic.TapService:input_type -> weft.v1.TapServiceRequest
+	14, // 19: weft.v1.Traffic.SuggestRoles:input_type -> weft.v1.SuggestRolesRequest
+	3,  // 20: weft.v1.Traffic.GetTraffic:output_type -> weft.v1.TrafficReport
+	12, // 21: weft.v1.Traffic.TapService:output_type -> weft.v1.TapBatch
+	15, // 22: weft.v1.Traffic.SuggestRoles:output_type -> weft.v1.SuggestedRoles
+	20, // [20:23] is the sub-list for method output_type
+	17, // [17:20] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_traffic_proto_init() }
@@ -1221,14 +1536,15 @@ func file_weft_v1_traffic_proto_init() {
 	if File_weft_v1_traffic_proto != nil {
 		return
 	}
+	file_weft_v1_access_proto_init()
 	file_weft_v1_traffic_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_traffic_proto_rawDesc), len(file_weft_v1_traffic_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   12,
+			NumEnums:      2,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

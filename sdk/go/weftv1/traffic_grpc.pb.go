@@ -19,8 +19,9 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Traffic_GetTraffic_FullMethodName = "/weft.v1.Traffic/GetTraffic"
-	Traffic_TapService_FullMethodName = "/weft.v1.Traffic/TapService"
+	Traffic_GetTraffic_FullMethodName   = "/weft.v1.Traffic/GetTraffic"
+	Traffic_TapService_FullMethodName   = "/weft.v1.Traffic/TapService"
+	Traffic_SuggestRoles_FullMethodName = "/weft.v1.Traffic/SuggestRoles"
 )
 
 // TrafficClient is the client API for Traffic service.
@@ -35,6 +36,9 @@ type TrafficClient interface {
 	// Streams a summary of each call to a service that ends on any node. Requires the tap permission for the service, and
 	// fails as soon as the caller loses it.
 	TapService(ctx context.Context, in *TapServiceRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TapBatch], error)
+	// Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
+	// administrator, enforced access control and feature level 5.
+	SuggestRoles(ctx context.Context, in *SuggestRolesRequest, opts ...grpc.CallOption) (*SuggestedRoles, error)
 }
 
 type trafficClient struct {
@@ -74,6 +78,16 @@ func (c *trafficClient) TapService(ctx context.Context, in *TapServiceRequest, o
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Traffic_TapServiceClient = grpc.ServerStreamingClient[TapBatch]
 
+func (c *trafficClient) SuggestRoles(ctx context.Context, in *SuggestRolesRequest, opts ...grpc.CallOption) (*SuggestedRoles, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SuggestedRoles)
+	err := c.cc.Invoke(ctx, Traffic_SuggestRoles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // TrafficServer is the server API for Traffic service.
 // All implementations must embed UnimplementedTrafficServer
 // for forward compatibility.
@@ -86,6 +100,9 @@ type TrafficServer interface {
 	// Streams a summary of each call to a service that ends on any node. Requires the tap permission for the service, and
 	// fails as soon as the caller loses it.
 	TapService(*TapServiceRequest, grpc.ServerStreamingServer[TapBatch]) error
+	// Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
+	// administrator, enforced access control and feature level 5.
+	SuggestRoles(context.Context, *SuggestRolesRequest) (*SuggestedRoles, error)
 	mustEmbedUnimplementedTrafficServer()
 }
 
@@ -101,6 +118,9 @@ func (UnimplementedTrafficServer) GetTraffic(context.Context, *GetTrafficRequest
 }
 func (UnimplementedTrafficServer) TapService(*TapServiceRequest, grpc.ServerStreamingServer[TapBatch]) error {
 	return status.Error(codes.Unimplemented, "method TapService not implemented")
+}
+func (UnimplementedTrafficServer) SuggestRoles(context.Context, *SuggestRolesRequest) (*SuggestedRoles, error) {
+	return nil, status.Error(codes.Unimplemented, "method SuggestRoles not implemented")
 }
 func (UnimplementedTrafficServer) mustEmbedUnimplementedTrafficServer() {}
 func (UnimplementedTrafficServer) testEmbeddedByValue()                 {}
@@ -152,6 +172,24 @@ func _Traffic_TapService_Handler(srv interface{}, stream grpc.ServerStream) erro
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Traffic_TapServiceServer = grpc.ServerStreamingServer[TapBatch]
 
+func _Traffic_SuggestRoles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SuggestRolesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TrafficServer).SuggestRoles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Traffic_SuggestRoles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TrafficServer).SuggestRoles(ctx, req.(*SuggestRolesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Traffic_ServiceDesc is the grpc.ServiceDesc for Traffic service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -162,6 +200,10 @@ var Traffic_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetTraffic",
 			Handler:    _Traffic_GetTraffic_Handler,
+		},
+		{
+			MethodName: "SuggestRoles",
+			Handler:    _Traffic_SuggestRoles_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

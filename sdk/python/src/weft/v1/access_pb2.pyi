@@ -619,6 +619,9 @@ class SavedUsers(google.protobuf.message.Message):
 
     USERS_FIELD_NUMBER: builtins.int
     DELETED_FIELD_NUMBER: builtins.int
+    REPLACES_FIELD_NUMBER: builtins.int
+    replaces: builtins.bool
+    """In a restore, also replaces the users that have the same name and ID."""
     @property
     def users(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SavedUser]: ...
     @property
@@ -630,8 +633,9 @@ class SavedUsers(google.protobuf.message.Message):
         *,
         users: collections.abc.Iterable[global___SavedUser] | None = ...,
         deleted: collections.abc.Iterable[builtins.int] | None = ...,
+        replaces: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "users", b"users"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["deleted", b"deleted", "replaces", b"replaces", "users", b"users"]) -> None: ...
 
 global___SavedUsers = SavedUsers
 

@@ -9,7 +9,9 @@ import google.protobuf.descriptor
 import google.protobuf.internal.containers
 import google.protobuf.message
 import typing
+import weft.v1.cluster_pb2
 import weft.v1.events_pb2
+import weft.v1.schedules_pb2
 
 DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
 
@@ -76,12 +78,18 @@ class PartitionExport(google.protobuf.message.Message):
     UNSENT_DEAD_LETTERS_FIELD_NUMBER: builtins.int
     COMPACTED_BELOW_FIELD_NUMBER: builtins.int
     DELIVERED_TICKETS_FIELD_NUMBER: builtins.int
+    TOMBSTONES_BELOW_FIELD_NUMBER: builtins.int
+    OFFSET_FLOOR_FIELD_NUMBER: builtins.int
     next_ticket: builtins.int
     """The `from_ticket` of the next page. Absent on the last page."""
     end_offset: builtins.int
     """The partition's end offset. Delayed events that were delivered before this page was read are below it."""
     compacted_below: builtins.int
     """No event from this offset on has caused compaction to remove an earlier one."""
+    tombstones_below: builtins.int
+    """Compaction may have removed the tombstones below this offset."""
+    offset_floor: builtins.int
+    """The offset of the first event in a partition of the topic that has never had one."""
     @property
     def delayed(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
         """Packed batches of delayed events that are not yet due. The log time of each batch is its delivery time."""
@@ -118,9 +126,11 @@ class PartitionExport(google.protobuf.message.Message):
         unsent_dead_letters: collections.abc.Iterable[global___PendingRedeliveries] | None = ...,
         compacted_below: builtins.int = ...,
         delivered_tickets: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
+        tombstones_below: builtins.int = ...,
+        offset_floor: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "next_ticket", b"next_ticket"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "compacted_below", b"compacted_below", "delayed", b"delayed", "delivered_tickets", b"delivered_tickets", "end_offset", b"end_offset", "former_topic_ids", b"former_topic_ids", "histories", b"histories", "next_ticket", b"next_ticket", "redeliveries", b"redeliveries", "unsent_dead_letters", b"unsent_dead_letters"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "compacted_below", b"compacted_below", "delayed", b"delayed", "delivered_tickets", b"delivered_tickets", "end_offset", b"end_offset", "former_topic_ids", b"former_topic_ids", "histories", b"histories", "next_ticket", b"next_ticket", "offset_floor", b"offset_floor", "redeliveries", b"redeliveries", "tombstones_below", b"tombstones_below", "unsent_dead_letters", b"unsent_dead_letters"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_next_ticket", b"_next_ticket"]) -> typing.Literal["next_ticket"] | None: ...
 
 global___PartitionExport = PartitionExport
@@ -320,17 +330,24 @@ class RestoreProgress(google.protobuf.message.Message):
 
     END_OFFSET_FIELD_NUMBER: builtins.int
     DELAYED_FIELD_NUMBER: builtins.int
+    MIRRORED_FIELD_NUMBER: builtins.int
     end_offset: builtins.int
     """The offset after the last restored event."""
     delayed: builtins.int
     """Number of restored delayed events."""
+    @property
+    def mirrored(self) -> global___MirroredPartition:
+        """Set by `MirrorPartition`."""
+
     def __init__(
         self,
         *,
         end_offset: builtins.int = ...,
         delayed: builtins.int = ...,
+        mirrored: global___MirroredPartition | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["delayed", b"delayed", "end_offset", b"end_offset"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["mirrored", b"mirrored"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["delayed", b"delayed", "end_offset", b"end_offset", "mirrored", b"mirrored"]) -> None: ...
 
 global___RestoreProgress = RestoreProgress
 
@@ -359,9 +376,14 @@ class Cut(google.protobuf.message.Message):
     ID_FIELD_NUMBER: builtins.int
     SHARDS_FIELD_NUMBER: builtins.int
     GROUP_ID_MAX_FIELD_NUMBER: builtins.int
+    REGISTRY_INDEX_FIELD_NUMBER: builtins.int
+    CLUSTER_ID_FIELD_NUMBER: builtins.int
     id: builtins.int
     group_id_max: builtins.int
     """Consumer groups with a higher ID were created after the cut began."""
+    registry_index: builtins.int
+    """The registry's last index after the cut, or 0 if unknown. Two cuts with the same index have the same definitions."""
+    cluster_id: builtins.int
     @property
     def shards(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
         """The shards to read it from."""
@@ -372,8 +394,10 @@ class Cut(google.protobuf.message.Message):
         id: builtins.int = ...,
         shards: collections.abc.Iterable[builtins.int] | None = ...,
         group_id_max: builtins.int = ...,
+        registry_index: builtins.int = ...,
+        cluster_id: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group_id_max", b"group_id_max", "id", b"id", "shards", b"shards"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "group_id_max", b"group_id_max", "id", b"id", "registry_index", b"registry_index", "shards", b"shards"]) -> None: ...
 
 global___Cut = Cut
 
@@ -409,14 +433,20 @@ class CutPage(google.protobuf.message.Message):
     CURSORS_FIELD_NUMBER: builtins.int
     KAFKA_OFFSETS_FIELD_NUMBER: builtins.int
     HAS_MORE_FIELD_NUMBER: builtins.int
+    SCHEDULES_FIELD_NUMBER: builtins.int
+    IS_SEALED_FIELD_NUMBER: builtins.int
     has_more: builtins.bool
     """Whether another page follows."""
+    is_sealed: builtins.bool
+    """On the first page: the shard's write mode was SEALED when the cut began."""
     @property
     def partitions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutPartition]: ...
     @property
     def cursors(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutCursor]: ...
     @property
     def kafka_offsets(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutKafkaOffset]: ...
+    @property
+    def schedules(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutSchedule]: ...
     def __init__(
         self,
         *,
@@ -424,10 +454,46 @@ class CutPage(google.protobuf.message.Message):
         cursors: collections.abc.Iterable[global___CutCursor] | None = ...,
         kafka_offsets: collections.abc.Iterable[global___CutKafkaOffset] | None = ...,
         has_more: builtins.bool = ...,
+        schedules: collections.abc.Iterable[global___CutSchedule] | None = ...,
+        is_sealed: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cursors", b"cursors", "has_more", b"has_more", "kafka_offsets", b"kafka_offsets", "partitions", b"partitions"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cursors", b"cursors", "has_more", b"has_more", "is_sealed", b"is_sealed", "kafka_offsets", b"kafka_offsets", "partitions", b"partitions", "schedules", b"schedules"]) -> None: ...
 
 global___CutPage = CutPage
+
+@typing.final
+class CutSchedule(google.protobuf.message.Message):
+    """The progress of a schedule at a cut."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    TOPIC_FIELD_NUMBER: builtins.int
+    PARTITION_FIELD_NUMBER: builtins.int
+    TICKS_FIELD_NUMBER: builtins.int
+    SINCE_MS_FIELD_NUMBER: builtins.int
+    id: builtins.int
+    topic: builtins.int
+    partition: builtins.int
+    since_ms: builtins.int
+    """When the schedule was created or last resumed, as Unix time in milliseconds."""
+    @property
+    def ticks(self) -> global___RestoredTicks:
+        """The name is empty if the schedule has been deleted since."""
+
+    def __init__(
+        self,
+        *,
+        id: builtins.int = ...,
+        topic: builtins.int = ...,
+        partition: builtins.int = ...,
+        ticks: global___RestoredTicks | None = ...,
+        since_ms: builtins.int = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["ticks", b"ticks"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id", "partition", b"partition", "since_ms", b"since_ms", "ticks", b"ticks", "topic", b"topic"]) -> None: ...
+
+global___CutSchedule = CutSchedule
 
 @typing.final
 class CutPartition(google.protobuf.message.Message):
@@ -455,10 +521,16 @@ class CutPartition(google.protobuf.message.Message):
     END_OFFSET_FIELD_NUMBER: builtins.int
     OPEN_TRANSACTIONS_FIELD_NUMBER: builtins.int
     DELAYED_FIELD_NUMBER: builtins.int
+    DELETED_BELOW_FIELD_NUMBER: builtins.int
+    OFFSET_FLOOR_FIELD_NUMBER: builtins.int
     topic: builtins.int
     partition: builtins.int
     start_offset: builtins.int
     end_offset: builtins.int
+    deleted_below: builtins.int
+    """Events below this offset were deleted. Unlike `start_offset`, it can precede a gap between histories."""
+    offset_floor: builtins.int
+    """The offset of the next event if a gap precedes it, otherwise 0."""
     @property
     def open_transactions(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
         """The first offset of each open Kafka transaction, by producer ID. The producer's batches from there on are not part of
@@ -478,9 +550,11 @@ class CutPartition(google.protobuf.message.Message):
         end_offset: builtins.int = ...,
         open_transactions: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
         delayed: global___CutTickets | None = ...,
+        deleted_below: builtins.int = ...,
+        offset_floor: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["delayed", b"delayed"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["delayed", b"delayed", "end_offset", b"end_offset", "open_transactions", b"open_transactions", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["delayed", b"delayed", "deleted_below", b"deleted_below", "end_offset", b"end_offset", "offset_floor", b"offset_floor", "open_transactions", b"open_transactions", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic"]) -> None: ...
 
 global___CutPartition = CutPartition
 
@@ -740,3 +814,438 @@ class RestoreTokensResponse(google.protobuf.message.Message):
     ) -> None: ...
 
 global___RestoreTokensResponse = RestoreTokensResponse
+
+@typing.final
+class ChangeMirrorRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    HOLDER_FIELD_NUMBER: builtins.int
+    ATTACH_FIELD_NUMBER: builtins.int
+    REPORT_FIELD_NUMBER: builtins.int
+    PUT_TOPIC_FIELD_NUMBER: builtins.int
+    CANCEL_SWITCH_FIELD_NUMBER: builtins.int
+    PROMOTE_FIELD_NUMBER: builtins.int
+    BEGIN_HISTORY_FIELD_NUMBER: builtins.int
+    PUT_SCHEDULE_FIELD_NUMBER: builtins.int
+    FINISH_FIELD_NUMBER: builtins.int
+    DELETE_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    """The mirror's name: 1 to 64 characters from `a-z A-Z 0-9 . _ -`."""
+    holder: builtins.int
+    """A random number that identifies the process that copies. The steps of a promotion do not need it."""
+    cancel_switch: builtins.bool
+    """Ends a switch that has not reached the promotion. With a `holder`, only that process's switch."""
+    promote: weft.v1.cluster_pb2.MirrorPromotion.ValueType
+    """Fences the holder and begins the promotion. Only the holder of a switch can make a PLANNED one."""
+    finish: builtins.bool
+    """Completes a promotion, which makes the topics writable."""
+    delete: builtins.bool
+    """Deletes the mirror. If the value is true, also its read-only topics. Otherwise it must not have any."""
+    @property
+    def attach(self) -> global___AttachMirror: ...
+    @property
+    def report(self) -> global___MirrorReport: ...
+    @property
+    def put_topic(self) -> global___MirroredTopic:
+        """Creates a read-only topic, or replaces its settings. Fails with TOPIC_EXISTS if the name belongs to another topic."""
+
+    @property
+    def begin_history(self) -> global___MirroredHistory:
+        """During a promotion, begins a new history of a topic."""
+
+    @property
+    def put_schedule(self) -> global___MirroredSchedule:
+        """During a promotion, creates a schedule with its original times."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        holder: builtins.int = ...,
+        attach: global___AttachMirror | None = ...,
+        report: global___MirrorReport | None = ...,
+        put_topic: global___MirroredTopic | None = ...,
+        cancel_switch: builtins.bool = ...,
+        promote: weft.v1.cluster_pb2.MirrorPromotion.ValueType = ...,
+        begin_history: global___MirroredHistory | None = ...,
+        put_schedule: global___MirroredSchedule | None = ...,
+        finish: builtins.bool = ...,
+        delete: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["attach", b"attach", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "delete", b"delete", "finish", b"finish", "promote", b"promote", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "report", b"report"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["attach", b"attach", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "delete", b"delete", "finish", b"finish", "holder", b"holder", "name", b"name", "promote", b"promote", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "report", b"report"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["change", b"change"]) -> typing.Literal["attach", "report", "put_topic", "cancel_switch", "promote", "begin_history", "put_schedule", "finish", "delete"] | None: ...
+
+global___ChangeMirrorRequest = ChangeMirrorRequest
+
+@typing.final
+class ChangeMirrorResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    MIRROR_FIELD_NUMBER: builtins.int
+    TOPIC_FIELD_NUMBER: builtins.int
+    OFFSET_FLOOR_FIELD_NUMBER: builtins.int
+    topic: builtins.int
+    """After `put_topic` and `begin_history`, the topic's ID and offset floor."""
+    offset_floor: builtins.int
+    @property
+    def mirror(self) -> weft.v1.cluster_pb2.MirrorStatus:
+        """Absent after a deletion."""
+
+    def __init__(
+        self,
+        *,
+        mirror: weft.v1.cluster_pb2.MirrorStatus | None = ...,
+        topic: builtins.int = ...,
+        offset_floor: builtins.int = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["mirror", b"mirror"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["mirror", b"mirror", "offset_floor", b"offset_floor", "topic", b"topic"]) -> None: ...
+
+global___ChangeMirrorResponse = ChangeMirrorResponse
+
+@typing.final
+class AttachMirror(google.protobuf.message.Message):
+    """Creates a mirror if necessary, and begins a new epoch, which fences earlier requests."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SOURCE_FIELD_NUMBER: builtins.int
+    TAKES_OVER_FIELD_NUMBER: builtins.int
+    IS_SWITCH_FIELD_NUMBER: builtins.int
+    source: builtins.str
+    """See `MirrorStatus.source`. Fails with FAILED_PRECONDITION if the mirror has another."""
+    takes_over: builtins.bool
+    """Replaces the current holder. During a switch, only another switch can."""
+    is_switch: builtins.bool
+    def __init__(
+        self,
+        *,
+        source: builtins.str = ...,
+        takes_over: builtins.bool = ...,
+        is_switch: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["is_switch", b"is_switch", "source", b"source", "takes_over", b"takes_over"]) -> None: ...
+
+global___AttachMirror = AttachMirror
+
+@typing.final
+class MirrorReport(google.protobuf.message.Message):
+    """A heartbeat of the holder."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PROBLEM_FIELD_NUMBER: builtins.int
+    IS_STOPPED_FIELD_NUMBER: builtins.int
+    CHECKPOINT_FIELD_NUMBER: builtins.int
+    EPOCH_FIELD_NUMBER: builtins.int
+    AGE_MS_FIELD_NUMBER: builtins.int
+    problem: builtins.str
+    """See `MirrorStatus`."""
+    is_stopped: builtins.bool
+    epoch: builtins.int
+    age_ms: builtins.int
+    @property
+    def checkpoint(self) -> weft.v1.cluster_pb2.MirrorCheckpoint:
+        """A new checkpoint, the epoch in which it was written, and the age of its cut in milliseconds."""
+
+    def __init__(
+        self,
+        *,
+        problem: builtins.str = ...,
+        is_stopped: builtins.bool = ...,
+        checkpoint: weft.v1.cluster_pb2.MirrorCheckpoint | None = ...,
+        epoch: builtins.int = ...,
+        age_ms: builtins.int = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["checkpoint", b"checkpoint"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["age_ms", b"age_ms", "checkpoint", b"checkpoint", "epoch", b"epoch", "is_stopped", b"is_stopped", "problem", b"problem"]) -> None: ...
+
+global___MirrorReport = MirrorReport
+
+@typing.final
+class MirroredTopic(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SETTINGS_FIELD_NUMBER: builtins.int
+    IDENTITY_FIELD_NUMBER: builtins.int
+    FORMER_IDS_FIELD_NUMBER: builtins.int
+    HISTORIES_FIELD_NUMBER: builtins.int
+    OFFSET_FLOOR_FIELD_NUMBER: builtins.int
+    identity: builtins.int
+    """Distinguishes the source's topics of this name."""
+    offset_floor: builtins.int
+    @property
+    def settings(self) -> weft.v1.events_pb2.Topic:
+        """The topic at the source. Its ID is kept if this cluster has not used it."""
+
+    @property
+    def former_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """See `PartitionExport`."""
+
+    @property
+    def histories(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetHistory]: ...
+    def __init__(
+        self,
+        *,
+        settings: weft.v1.events_pb2.Topic | None = ...,
+        identity: builtins.int = ...,
+        former_ids: collections.abc.Iterable[builtins.int] | None = ...,
+        histories: collections.abc.Iterable[global___OffsetHistory] | None = ...,
+        offset_floor: builtins.int = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["former_ids", b"former_ids", "histories", b"histories", "identity", b"identity", "offset_floor", b"offset_floor", "settings", b"settings"]) -> None: ...
+
+global___MirroredTopic = MirroredTopic
+
+@typing.final
+class MirroredHistory(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    ENDS_FIELD_NUMBER: builtins.int
+    END_MAX_FIELD_NUMBER: builtins.int
+    topic: builtins.int
+    end_max: builtins.int
+    """The highest end of any partition, including the events that are discarded."""
+    @property
+    def ends(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The end of the events that each partition keeps."""
+
+    def __init__(
+        self,
+        *,
+        topic: builtins.int = ...,
+        ends: collections.abc.Iterable[builtins.int] | None = ...,
+        end_max: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["end_max", b"end_max", "ends", b"ends", "topic", b"topic"]) -> None: ...
+
+global___MirroredHistory = MirroredHistory
+
+@typing.final
+class MirroredSchedule(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    SCHEDULE_FIELD_NUMBER: builtins.int
+    SINCE_MS_FIELD_NUMBER: builtins.int
+    topic: builtins.int
+    since_ms: builtins.int
+    """See `CutSchedule.since_ms`."""
+    @property
+    def schedule(self) -> weft.v1.schedules_pb2.Schedule: ...
+    def __init__(
+        self,
+        *,
+        topic: builtins.int = ...,
+        schedule: weft.v1.schedules_pb2.Schedule | None = ...,
+        since_ms: builtins.int = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["schedule", b"schedule"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["schedule", b"schedule", "since_ms", b"since_ms", "topic", b"topic"]) -> None: ...
+
+global___MirroredSchedule = MirroredSchedule
+
+@typing.final
+class MirrorPartitionRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    PARTITION_FIELD_NUMBER: builtins.int
+    CHUNK_FIELD_NUMBER: builtins.int
+    STEP_FIELD_NUMBER: builtins.int
+    TICKS_FIELD_NUMBER: builtins.int
+    topic: builtins.int
+    """The topic's ID in this cluster."""
+    partition: builtins.int
+    @property
+    def chunk(self) -> global___RestoreChunk:
+        """Only `batches` and `delayed` are used."""
+
+    @property
+    def step(self) -> global___MirrorStep: ...
+    @property
+    def ticks(self) -> global___RestoredTicks: ...
+    def __init__(
+        self,
+        *,
+        topic: builtins.int = ...,
+        partition: builtins.int = ...,
+        chunk: global___RestoreChunk | None = ...,
+        step: global___MirrorStep | None = ...,
+        ticks: global___RestoredTicks | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["chunk", b"chunk", "step", b"step", "ticks", b"ticks"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["chunk", b"chunk", "partition", b"partition", "step", b"step", "ticks", b"ticks", "topic", b"topic"]) -> None: ...
+
+global___MirrorPartitionRequest = MirrorPartitionRequest
+
+@typing.final
+class MirrorStep(google.protobuf.message.Message):
+    """What a mirror does to a partition besides storing batches. With only an `epoch`, it fences older ones and reads the progress."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    EPOCH_FIELD_NUMBER: builtins.int
+    FROM_OFFSET_FIELD_NUMBER: builtins.int
+    END_OFFSET_FIELD_NUMBER: builtins.int
+    SOURCE_MARK_FIELD_NUMBER: builtins.int
+    BOUNDS_FIELD_NUMBER: builtins.int
+    IS_FINAL_FIELD_NUMBER: builtins.int
+    epoch: builtins.int
+    """See `MirrorStatus.epoch`."""
+    from_offset: builtins.int
+    """The chunk has all events from `from_offset` to `end_offset`. Readers do not see them until `bounds` include them."""
+    end_offset: builtins.int
+    source_mark: builtins.int
+    """Stored for the mirror's own use, if the partition's end advances."""
+    is_final: builtins.bool
+    """Discards the events that `bounds` exclude, and rejects further ones."""
+    @property
+    def bounds(self) -> global___MirrorBounds: ...
+    def __init__(
+        self,
+        *,
+        epoch: builtins.int = ...,
+        from_offset: builtins.int = ...,
+        end_offset: builtins.int = ...,
+        source_mark: builtins.int = ...,
+        bounds: global___MirrorBounds | None = ...,
+        is_final: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["bounds", b"bounds"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["bounds", b"bounds", "end_offset", b"end_offset", "epoch", b"epoch", "from_offset", b"from_offset", "is_final", b"is_final", "source_mark", b"source_mark"]) -> None: ...
+
+global___MirrorStep = MirrorStep
+
+@typing.final
+class MirrorBounds(google.protobuf.message.Message):
+    """The part of a partition that belongs to a checkpoint."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    @typing.final
+    class OpenTransactionsEntry(google.protobuf.message.Message):
+        DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: builtins.int
+        VALUE_FIELD_NUMBER: builtins.int
+        key: builtins.int
+        value: builtins.int
+        def __init__(
+            self,
+            *,
+            key: builtins.int = ...,
+            value: builtins.int = ...,
+        ) -> None: ...
+        def ClearField(self, field_name: typing.Literal["key", b"key", "value", b"value"]) -> None: ...
+
+    START_OFFSET_FIELD_NUMBER: builtins.int
+    END_OFFSET_FIELD_NUMBER: builtins.int
+    OPEN_TRANSACTIONS_FIELD_NUMBER: builtins.int
+    OFFSET_FLOOR_FIELD_NUMBER: builtins.int
+    start_offset: builtins.int
+    """Earlier events are deleted."""
+    end_offset: builtins.int
+    offset_floor: builtins.int
+    @property
+    def open_transactions(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
+        """See `CutPartition`. Without an `offset_floor`, the partition keeps its own."""
+
+    def __init__(
+        self,
+        *,
+        start_offset: builtins.int = ...,
+        end_offset: builtins.int = ...,
+        open_transactions: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
+        offset_floor: builtins.int | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["_offset_floor", b"_offset_floor", "offset_floor", b"offset_floor"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_offset_floor", b"_offset_floor", "end_offset", b"end_offset", "offset_floor", b"offset_floor", "open_transactions", b"open_transactions", "start_offset", b"start_offset"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["_offset_floor", b"_offset_floor"]) -> typing.Literal["offset_floor"] | None: ...
+
+global___MirrorBounds = MirrorBounds
+
+@typing.final
+class MirroredPartition(google.protobuf.message.Message):
+    """The state of a partition of a mirrored topic."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    EPOCH_FIELD_NUMBER: builtins.int
+    VISIBLE_BELOW_FIELD_NUMBER: builtins.int
+    LAST_EVENT_FIELD_NUMBER: builtins.int
+    SOURCE_MARK_FIELD_NUMBER: builtins.int
+    IS_FINAL_FIELD_NUMBER: builtins.int
+    epoch: builtins.int
+    visible_below: builtins.int
+    """Readers stop at this offset."""
+    source_mark: builtins.int
+    """See `MirrorStep`."""
+    is_final: builtins.bool
+    @property
+    def last_event(self) -> global___MirroredEvent: ...
+    def __init__(
+        self,
+        *,
+        epoch: builtins.int = ...,
+        visible_below: builtins.int = ...,
+        last_event: global___MirroredEvent | None = ...,
+        source_mark: builtins.int = ...,
+        is_final: builtins.bool = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["last_event", b"last_event"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "is_final", b"is_final", "last_event", b"last_event", "source_mark", b"source_mark", "visible_below", b"visible_below"]) -> None: ...
+
+global___MirroredPartition = MirroredPartition
+
+@typing.final
+class MirroredEvent(google.protobuf.message.Message):
+    """Identifies an event at a mirror's source."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    OFFSET_FIELD_NUMBER: builtins.int
+    EPOCH_FIELD_NUMBER: builtins.int
+    LOG_TIME_MS_FIELD_NUMBER: builtins.int
+    offset: builtins.int
+    epoch: builtins.int
+    log_time_ms: builtins.int
+    def __init__(
+        self,
+        *,
+        offset: builtins.int = ...,
+        epoch: builtins.int = ...,
+        log_time_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "log_time_ms", b"log_time_ms", "offset", b"offset"]) -> None: ...
+
+global___MirroredEvent = MirroredEvent
+
+@typing.final
+class SetWriteModeRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    MODE_FIELD_NUMBER: builtins.int
+    mode: weft.v1.cluster_pb2.WriteMode.ValueType
+    def __init__(
+        self,
+        *,
+        mode: weft.v1.cluster_pb2.WriteMode.ValueType = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["mode", b"mode"]) -> None: ...
+
+global___SetWriteModeRequest = SetWriteModeRequest
+
+@typing.final
+class SetWriteModeResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___SetWriteModeResponse = SetWriteModeResponse

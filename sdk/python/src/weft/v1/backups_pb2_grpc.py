@@ -6,8 +6,8 @@ from weft.v1 import backups_pb2 as weft_dot_v1_dot_backups__pb2
 
 
 class BackupsStub(object):
-    """The operations that `weft backup` needs in addition to the rest of the API. Any node can serve these requests. They
-    require feature level 3.
+    """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
+    these requests. They require feature level 3.
     """
 
     def __init__(self, channel):
@@ -61,11 +61,26 @@ class BackupsStub(object):
                 request_serializer=weft_dot_v1_dot_backups__pb2.SavedTokens.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_backups__pb2.RestoreTokensResponse.FromString,
                 )
+        self.ChangeMirror = channel.unary_unary(
+                '/weft.v1.Backups/ChangeMirror',
+                request_serializer=weft_dot_v1_dot_backups__pb2.ChangeMirrorRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.ChangeMirrorResponse.FromString,
+                )
+        self.MirrorPartition = channel.unary_unary(
+                '/weft.v1.Backups/MirrorPartition',
+                request_serializer=weft_dot_v1_dot_backups__pb2.MirrorPartitionRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.RestoreProgress.FromString,
+                )
+        self.SetWriteMode = channel.unary_unary(
+                '/weft.v1.Backups/SetWriteMode',
+                request_serializer=weft_dot_v1_dot_backups__pb2.SetWriteModeRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.SetWriteModeResponse.FromString,
+                )
 
 
 class BackupsServicer(object):
-    """The operations that `weft backup` needs in addition to the rest of the API. Any node can serve these requests. They
-    require feature level 3.
+    """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
+    these requests. They require feature level 3.
     """
 
     def ExportPartition(self, request, context):
@@ -141,6 +156,29 @@ class BackupsServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ChangeMirror(self, request, context):
+        """Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
+        PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def MirrorPartition(self, request, context):
+        """Writes to a partition of a mirrored topic. Idempotent; send the requests for a partition one at a time. Fails with
+        PRODUCER_FENCED for an old epoch, and with SEQUENCE_GAP if the partition lacks an earlier chunk.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetWriteMode(self, request, context):
+        """Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BackupsServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -189,6 +227,21 @@ def add_BackupsServicer_to_server(servicer, server):
                     request_deserializer=weft_dot_v1_dot_backups__pb2.SavedTokens.FromString,
                     response_serializer=weft_dot_v1_dot_backups__pb2.RestoreTokensResponse.SerializeToString,
             ),
+            'ChangeMirror': grpc.unary_unary_rpc_method_handler(
+                    servicer.ChangeMirror,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.ChangeMirrorRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.ChangeMirrorResponse.SerializeToString,
+            ),
+            'MirrorPartition': grpc.unary_unary_rpc_method_handler(
+                    servicer.MirrorPartition,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.MirrorPartitionRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.RestoreProgress.SerializeToString,
+            ),
+            'SetWriteMode': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetWriteMode,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.SetWriteModeRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.SetWriteModeResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'weft.v1.Backups', rpc_method_handlers)
@@ -197,8 +250,8 @@ def add_BackupsServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Backups(object):
-    """The operations that `weft backup` needs in addition to the rest of the API. Any node can serve these requests. They
-    require feature level 3.
+    """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
+    these requests. They require feature level 3.
     """
 
     @staticmethod
@@ -351,5 +404,56 @@ class Backups(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/RestoreTokens',
             weft_dot_v1_dot_backups__pb2.SavedTokens.SerializeToString,
             weft_dot_v1_dot_backups__pb2.RestoreTokensResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ChangeMirror(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/ChangeMirror',
+            weft_dot_v1_dot_backups__pb2.ChangeMirrorRequest.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.ChangeMirrorResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def MirrorPartition(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/MirrorPartition',
+            weft_dot_v1_dot_backups__pb2.MirrorPartitionRequest.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.RestoreProgress.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SetWriteMode(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/SetWriteMode',
+            weft_dot_v1_dot_backups__pb2.SetWriteModeRequest.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.SetWriteModeResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

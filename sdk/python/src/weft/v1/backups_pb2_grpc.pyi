@@ -18,8 +18,8 @@ class _ServicerContext(grpc.ServicerContext, grpc.aio.ServicerContext):  # type:
     ...
 
 class BackupsStub:
-    """The operations that `weft backup` needs in addition to the rest of the API. Any node can serve these requests. They
-    require feature level 3.
+    """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
+    these requests. They require feature level 3.
     """
 
     def __init__(self, channel: typing.Union[grpc.Channel, grpc.aio.Channel]) -> None: ...
@@ -94,9 +94,31 @@ class BackupsStub:
     most 100 of each.
     """
 
+    ChangeMirror: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.ChangeMirrorRequest,
+        weft.v1.backups_pb2.ChangeMirrorResponse,
+    ]
+    """Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
+    PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
+    """
+
+    MirrorPartition: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.MirrorPartitionRequest,
+        weft.v1.backups_pb2.RestoreProgress,
+    ]
+    """Writes to a partition of a mirrored topic. Idempotent; send the requests for a partition one at a time. Fails with
+    PRODUCER_FENCED for an old epoch, and with SEQUENCE_GAP if the partition lacks an earlier chunk.
+    """
+
+    SetWriteMode: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.SetWriteModeRequest,
+        weft.v1.backups_pb2.SetWriteModeResponse,
+    ]
+    """Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent."""
+
 class BackupsAsyncStub:
-    """The operations that `weft backup` needs in addition to the rest of the API. Any node can serve these requests. They
-    require feature level 3.
+    """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
+    these requests. They require feature level 3.
     """
 
     ExportPartition: grpc.aio.UnaryUnaryMultiCallable[
@@ -170,9 +192,31 @@ class BackupsAsyncStub:
     most 100 of each.
     """
 
+    ChangeMirror: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.ChangeMirrorRequest,
+        weft.v1.backups_pb2.ChangeMirrorResponse,
+    ]
+    """Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
+    PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
+    """
+
+    MirrorPartition: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.MirrorPartitionRequest,
+        weft.v1.backups_pb2.RestoreProgress,
+    ]
+    """Writes to a partition of a mirrored topic. Idempotent; send the requests for a partition one at a time. Fails with
+    PRODUCER_FENCED for an old epoch, and with SEQUENCE_GAP if the partition lacks an earlier chunk.
+    """
+
+    SetWriteMode: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.SetWriteModeRequest,
+        weft.v1.backups_pb2.SetWriteModeResponse,
+    ]
+    """Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent."""
+
 class BackupsServicer(metaclass=abc.ABCMeta):
-    """The operations that `weft backup` needs in addition to the rest of the API. Any node can serve these requests. They
-    require feature level 3.
+    """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
+    these requests. They require feature level 3.
     """
 
     @abc.abstractmethod
@@ -263,5 +307,33 @@ class BackupsServicer(metaclass=abc.ABCMeta):
         """Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
         most 100 of each.
         """
+
+    @abc.abstractmethod
+    def ChangeMirror(
+        self,
+        request: weft.v1.backups_pb2.ChangeMirrorRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.ChangeMirrorResponse, collections.abc.Awaitable[weft.v1.backups_pb2.ChangeMirrorResponse]]:
+        """Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
+        PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
+        """
+
+    @abc.abstractmethod
+    def MirrorPartition(
+        self,
+        request: weft.v1.backups_pb2.MirrorPartitionRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.RestoreProgress, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreProgress]]:
+        """Writes to a partition of a mirrored topic. Idempotent; send the requests for a partition one at a time. Fails with
+        PRODUCER_FENCED for an old epoch, and with SEQUENCE_GAP if the partition lacks an earlier chunk.
+        """
+
+    @abc.abstractmethod
+    def SetWriteMode(
+        self,
+        request: weft.v1.backups_pb2.SetWriteModeRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.SetWriteModeResponse, collections.abc.Awaitable[weft.v1.backups_pb2.SetWriteModeResponse]]:
+        """Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent."""
 
 def add_BackupsServicer_to_server(servicer: BackupsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

@@ -44,6 +44,88 @@ MEMBER_STATE_DOWN: MemberState.ValueType  # 3
 MEMBER_STATE_LEFT: MemberState.ValueType  # 4
 global___MemberState = MemberState
 
+class _WriteMode:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _WriteModeEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_WriteMode.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    WRITE_MODE_UNSPECIFIED: _WriteMode.ValueType  # 0
+    """No restrictions."""
+    WRITE_MODE_DRAINING: _WriteMode.ValueType  # 1
+    """Consumer groups get no new deliveries."""
+    WRITE_MODE_READ_ONLY: _WriteMode.ValueType  # 2
+    """Publishes are rejected, and timers wait. Acks, their outputs and Kafka's commits are accepted."""
+    WRITE_MODE_SEALED: _WriteMode.ValueType  # 3
+    """Acks, commits and changes to topics, groups, schemas and schedules are rejected."""
+
+class WriteMode(_WriteMode, metaclass=_WriteModeEnumTypeWrapper):
+    """The writes that a cluster accepts. A planned switch takes its source through the modes in order, and each includes the
+    restrictions of those before it.
+    """
+
+WRITE_MODE_UNSPECIFIED: WriteMode.ValueType  # 0
+"""No restrictions."""
+WRITE_MODE_DRAINING: WriteMode.ValueType  # 1
+"""Consumer groups get no new deliveries."""
+WRITE_MODE_READ_ONLY: WriteMode.ValueType  # 2
+"""Publishes are rejected, and timers wait. Acks, their outputs and Kafka's commits are accepted."""
+WRITE_MODE_SEALED: WriteMode.ValueType  # 3
+"""Acks, commits and changes to topics, groups, schemas and schedules are rejected."""
+global___WriteMode = WriteMode
+
+class _MirrorPhase:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _MirrorPhaseEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_MirrorPhase.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    MIRROR_PHASE_UNSPECIFIED: _MirrorPhase.ValueType  # 0
+    MIRROR_PHASE_FOLLOWING: _MirrorPhase.ValueType  # 1
+    MIRROR_PHASE_SWITCHING: _MirrorPhase.ValueType  # 2
+    """A planned switch has begun, and can still be cancelled."""
+    MIRROR_PHASE_PROMOTING: _MirrorPhase.ValueType  # 3
+    """Groups, timers and services are being restored."""
+    MIRROR_PHASE_PROMOTED: _MirrorPhase.ValueType  # 4
+    """The topics are writable."""
+
+class MirrorPhase(_MirrorPhase, metaclass=_MirrorPhaseEnumTypeWrapper): ...
+
+MIRROR_PHASE_UNSPECIFIED: MirrorPhase.ValueType  # 0
+MIRROR_PHASE_FOLLOWING: MirrorPhase.ValueType  # 1
+MIRROR_PHASE_SWITCHING: MirrorPhase.ValueType  # 2
+"""A planned switch has begun, and can still be cancelled."""
+MIRROR_PHASE_PROMOTING: MirrorPhase.ValueType  # 3
+"""Groups, timers and services are being restored."""
+MIRROR_PHASE_PROMOTED: MirrorPhase.ValueType  # 4
+"""The topics are writable."""
+global___MirrorPhase = MirrorPhase
+
+class _MirrorPromotion:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _MirrorPromotionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_MirrorPromotion.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    MIRROR_PROMOTION_UNSPECIFIED: _MirrorPromotion.ValueType  # 0
+    MIRROR_PROMOTION_PLANNED: _MirrorPromotion.ValueType  # 1
+    """The source has stopped, and the last checkpoint has everything."""
+    MIRROR_PROMOTION_LAST_CUT: _MirrorPromotion.ValueType  # 2
+    """Events after the last checkpoint are discarded."""
+    MIRROR_PROMOTION_ALL_EVENTS: _MirrorPromotion.ValueType  # 3
+    """Events after the last checkpoint are kept."""
+
+class MirrorPromotion(_MirrorPromotion, metaclass=_MirrorPromotionEnumTypeWrapper): ...
+
+MIRROR_PROMOTION_UNSPECIFIED: MirrorPromotion.ValueType  # 0
+MIRROR_PROMOTION_PLANNED: MirrorPromotion.ValueType  # 1
+"""The source has stopped, and the last checkpoint has everything."""
+MIRROR_PROMOTION_LAST_CUT: MirrorPromotion.ValueType  # 2
+"""Events after the last checkpoint are discarded."""
+MIRROR_PROMOTION_ALL_EVENTS: MirrorPromotion.ValueType  # 3
+"""Events after the last checkpoint are kept."""
+global___MirrorPromotion = MirrorPromotion
+
 @typing.final
 class Member(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
@@ -179,6 +261,8 @@ class ClusterStatus(google.protobuf.message.Message):
     BLOCKED_QUEUES_FIELD_NUMBER: builtins.int
     MOVES_FIELD_NUMBER: builtins.int
     PLACEMENT_FIELD_NUMBER: builtins.int
+    MIRRORS_FIELD_NUMBER: builtins.int
+    WRITE_MODE_FIELD_NUMBER: builtins.int
     cluster_id: builtins.int
     node: builtins.str
     """Name of the responding node."""
@@ -209,6 +293,7 @@ class ClusterStatus(google.protobuf.message.Message):
     """
     replicas_behind: builtins.int
     """Number of replicas on live nodes that are not in sync with their leader."""
+    write_mode: global___WriteMode.ValueType
     @property
     def problems(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """Current problems, each as a human-readable sentence."""
@@ -227,6 +312,10 @@ class ClusterStatus(google.protobuf.message.Message):
 
     @property
     def placement(self) -> global___PlacementSettings: ...
+    @property
+    def mirrors(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MirrorStatus]:
+        """The mirrors into this cluster."""
+
     def __init__(
         self,
         *,
@@ -251,11 +340,98 @@ class ClusterStatus(google.protobuf.message.Message):
         blocked_queues: collections.abc.Iterable[builtins.str] | None = ...,
         moves: global___MoveProgress | None = ...,
         placement: global___PlacementSettings | None = ...,
+        mirrors: collections.abc.Iterable[global___MirrorStatus] | None = ...,
+        write_mode: global___WriteMode.ValueType = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["moves", b"moves", "placement", b"placement"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "moves", b"moves", "node", b"node", "placement", b"placement", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "topics", b"topics"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "mirrors", b"mirrors", "moves", b"moves", "node", b"node", "placement", b"placement", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "topics", b"topics", "write_mode", b"write_mode"]) -> None: ...
 
 global___ClusterStatus = ClusterStatus
+
+@typing.final
+class MirrorStatus(google.protobuf.message.Message):
+    """A mirror, which keeps read-only copies of another cluster's topics. Times are Unix times in milliseconds."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    SOURCE_FIELD_NUMBER: builtins.int
+    PHASE_FIELD_NUMBER: builtins.int
+    RUNNING_FIELD_NUMBER: builtins.int
+    LAG_MS_FIELD_NUMBER: builtins.int
+    PROBLEM_FIELD_NUMBER: builtins.int
+    IS_STOPPED_FIELD_NUMBER: builtins.int
+    REPORTED_MS_FIELD_NUMBER: builtins.int
+    CUT_MS_FIELD_NUMBER: builtins.int
+    CHECKPOINT_FIELD_NUMBER: builtins.int
+    EPOCH_FIELD_NUMBER: builtins.int
+    HOLDER_FIELD_NUMBER: builtins.int
+    PROMOTION_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    source: builtins.str
+    """The kind and ID of the source cluster, such as "weft:5904de866606ad00"."""
+    phase: global___MirrorPhase.ValueType
+    running: builtins.bool
+    """Whether a process has reported in the last 30 seconds, and has not stopped."""
+    lag_ms: builtins.int
+    """The age of the last checkpoint's cut, or of the mirror before its first checkpoint. 0 after a promotion."""
+    problem: builtins.str
+    """Why the last round failed, or why the process stopped."""
+    is_stopped: builtins.bool
+    """The process has exited."""
+    reported_ms: builtins.int
+    cut_ms: builtins.int
+    """The time from which `lag_ms` counts."""
+    epoch: builtins.int
+    """Rises whenever a process attaches, and with a promotion."""
+    holder: builtins.int
+    """See `ChangeMirrorRequest.holder`. 0 if there is none."""
+    promotion: global___MirrorPromotion.ValueType
+    @property
+    def checkpoint(self) -> global___MirrorCheckpoint:
+        """Absent until the first copy is complete."""
+
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        source: builtins.str = ...,
+        phase: global___MirrorPhase.ValueType = ...,
+        running: builtins.bool = ...,
+        lag_ms: builtins.int = ...,
+        problem: builtins.str = ...,
+        is_stopped: builtins.bool = ...,
+        reported_ms: builtins.int = ...,
+        cut_ms: builtins.int = ...,
+        checkpoint: global___MirrorCheckpoint | None = ...,
+        epoch: builtins.int = ...,
+        holder: builtins.int = ...,
+        promotion: global___MirrorPromotion.ValueType = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["checkpoint", b"checkpoint"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["checkpoint", b"checkpoint", "cut_ms", b"cut_ms", "epoch", b"epoch", "holder", b"holder", "is_stopped", b"is_stopped", "lag_ms", b"lag_ms", "name", b"name", "phase", b"phase", "problem", b"problem", "promotion", b"promotion", "reported_ms", b"reported_ms", "running", b"running", "source", b"source"]) -> None: ...
+
+global___MirrorStatus = MirrorStatus
+
+@typing.final
+class MirrorCheckpoint(google.protobuf.message.Message):
+    """The offsets of a checkpoint in the topic `_weft.mirror.NAME`."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    FIRST_OFFSET_FIELD_NUMBER: builtins.int
+    END_OFFSET_FIELD_NUMBER: builtins.int
+    first_offset: builtins.int
+    end_offset: builtins.int
+    def __init__(
+        self,
+        *,
+        first_offset: builtins.int = ...,
+        end_offset: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["end_offset", b"end_offset", "first_offset", b"first_offset"]) -> None: ...
+
+global___MirrorCheckpoint = MirrorCheckpoint
 
 @typing.final
 class PlacementSettings(google.protobuf.message.Message):

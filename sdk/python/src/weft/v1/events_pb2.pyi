@@ -250,6 +250,7 @@ class Topic(google.protobuf.message.Message):
     EARLIER_PARTITIONS_FIELD_NUMBER: builtins.int
     EVENT_BYTES_PEAK_FIELD_NUMBER: builtins.int
     KAFKA_SETTINGS_FIELD_NUMBER: builtins.int
+    MIRROR_FIELD_NUMBER: builtins.int
     id: builtins.int
     """Assigned by the registry and never reused."""
     name: builtins.str
@@ -273,6 +274,8 @@ class Topic(google.protobuf.message.Message):
     """The function that maps keys to partitions. UNSPECIFIED means WEFT."""
     event_bytes_peak: builtins.int
     """If `event_bytes_max` was lowered, its highest value, which stored events can still have. Otherwise 0."""
+    mirror: builtins.str
+    """The name of the mirror that writes the topic, which is read-only until the mirror is promoted. Usually empty."""
     @property
     def retention(self) -> global___Retention:
         """The retention policy. If absent, events are kept forever."""
@@ -303,9 +306,10 @@ class Topic(google.protobuf.message.Message):
         earlier_partitions: collections.abc.Iterable[builtins.int] | None = ...,
         event_bytes_peak: builtins.int = ...,
         kafka_settings: collections.abc.Mapping[builtins.str, builtins.str] | None = ...,
+        mirror: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["created_ms", b"created_ms", "dedup_window_ms", b"dedup_window_ms", "earlier_partitions", b"earlier_partitions", "event_bytes_max", b"event_bytes_max", "event_bytes_peak", b"event_bytes_peak", "id", b"id", "kafka_settings", b"kafka_settings", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "pool", b"pool", "retention", b"retention"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["created_ms", b"created_ms", "dedup_window_ms", b"dedup_window_ms", "earlier_partitions", b"earlier_partitions", "event_bytes_max", b"event_bytes_max", "event_bytes_peak", b"event_bytes_peak", "id", b"id", "kafka_settings", b"kafka_settings", "mirror", b"mirror", "name", b"name", "namespace", b"namespace", "partitioner", b"partitioner", "partitions", b"partitions", "pool", b"pool", "retention", b"retention"]) -> None: ...
 
 global___Topic = Topic
 

@@ -11,6 +11,7 @@ import google.protobuf.internal.enum_type_wrapper
 import google.protobuf.message
 import sys
 import typing
+import weft.v1.access_pb2
 
 if sys.version_info >= (3, 10):
     import typing as typing_extensions
@@ -18,6 +19,38 @@ else:
     import typing_extensions
 
 DESCRIPTOR: google.protobuf.descriptor.FileDescriptor
+
+class _Encryption:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _EncryptionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_Encryption.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    ENCRYPTION_UNSPECIFIED: _Encryption.ValueType  # 0
+    """Unknown, as for queued calls, or for a service without instances."""
+    ENCRYPTION_FULL: _Encryption.ValueType  # 1
+    """All of the caller's connections and all instances use TLS."""
+    ENCRYPTION_PLAINTEXT_CALLER: _Encryption.ValueType  # 2
+    """At least one of the caller's connections is plaintext."""
+    ENCRYPTION_PLAINTEXT_INSTANCE: _Encryption.ValueType  # 3
+    """At least one instance is called in plaintext."""
+    ENCRYPTION_PLAINTEXT: _Encryption.ValueType  # 4
+    """Both sides have plaintext connections."""
+
+class Encryption(_Encryption, metaclass=_EncryptionEnumTypeWrapper):
+    """The use of TLS between a caller and a service. Connections between nodes always use it."""
+
+ENCRYPTION_UNSPECIFIED: Encryption.ValueType  # 0
+"""Unknown, as for queued calls, or for a service without instances."""
+ENCRYPTION_FULL: Encryption.ValueType  # 1
+"""All of the caller's connections and all instances use TLS."""
+ENCRYPTION_PLAINTEXT_CALLER: Encryption.ValueType  # 2
+"""At least one of the caller's connections is plaintext."""
+ENCRYPTION_PLAINTEXT_INSTANCE: Encryption.ValueType  # 3
+"""At least one instance is called in plaintext."""
+ENCRYPTION_PLAINTEXT: Encryption.ValueType  # 4
+"""Both sides have plaintext connections."""
+global___Encryption = Encryption
 
 class _CallResult:
     ValueType = typing.NewType("ValueType", builtins.int)
@@ -202,6 +235,7 @@ class ServiceTraffic(google.protobuf.message.Message):
     INSTANCES_FIELD_NUMBER: builtins.int
     ROUTES_FIELD_NUMBER: builtins.int
     CALLERS_FIELD_NUMBER: builtins.int
+    SERVED_BY_FIELD_NUMBER: builtins.int
     namespace: builtins.str
     service: builtins.str
     failing: builtins.bool
@@ -220,16 +254,21 @@ class ServiceTraffic(google.protobuf.message.Message):
 
     @property
     def routes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NamedTraffic]:
-        """Calls by route, sorted by name, if the request names a service. A route is "shop.Cart/Get" for gRPC and Thrift. For
-        HTTP it is the method and the longest matching path among the service's routes and policies, such as "GET /cart".
+        """Calls by route, sorted by name. Unless the request names a service, only failing routes are listed. A route is
+        "shop.Cart/Get" for gRPC and Thrift. For HTTP it is the method and a path template, such as "GET /cart/*".
         Below feature level 4, `routes` and `callers` cover only the responding node.
         """
 
     @property
     def callers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NamedTraffic]:
         """Calls by `weft-caller` header or else by principal, sorted by name, with `details`. A caller stays listed for an
-        hour after its last call.
+        hour after its last call. Other callers are "(Weft)", "(host of SERVICE)" if an instance has their IP address, or
+        "(anonymous)".
         """
+
+    @property
+    def served_by(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The callers that are this service's own instances, by their names in `callers`, with `details`."""
 
     def __init__(
         self,
@@ -243,9 +282,10 @@ class ServiceTraffic(google.protobuf.message.Message):
         instances: collections.abc.Iterable[global___InstanceTraffic] | None = ...,
         routes: collections.abc.Iterable[global___NamedTraffic] | None = ...,
         callers: collections.abc.Iterable[global___NamedTraffic] | None = ...,
+        served_by: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["stats", b"stats"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["callers", b"callers", "failing", b"failing", "instances", b"instances", "namespace", b"namespace", "open_circuits", b"open_circuits", "routes", b"routes", "service", b"service", "stats", b"stats", "subsets", b"subsets"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["callers", b"callers", "failing", b"failing", "instances", b"instances", "namespace", b"namespace", "open_circuits", b"open_circuits", "routes", b"routes", "served_by", b"served_by", "service", b"service", "stats", b"stats", "subsets", b"subsets"]) -> None: ...
 
 global___ServiceTraffic = ServiceTraffic
 
@@ -257,7 +297,16 @@ class NamedTraffic(google.protobuf.message.Message):
 
     NAME_FIELD_NUMBER: builtins.int
     STATS_FIELD_NUMBER: builtins.int
+    FAILING_FIELD_NUMBER: builtins.int
+    ENCRYPTION_FIELD_NUMBER: builtins.int
+    OPEN_FIELD_NUMBER: builtins.int
     name: builtins.str
+    failing: builtins.bool
+    """Whether at least 5 calls, and at least 5% of all, failed. False for a route if its instances explain that."""
+    encryption: global___Encryption.ValueType
+    """Callers only: which connections of the latest calls used TLS. Requires feature level 5."""
+    open: builtins.int
+    """Callers only: the number of calls, streams and TCP connections in progress. Requires feature level 5."""
     @property
     def stats(self) -> global___TrafficStats: ...
     def __init__(
@@ -265,9 +314,12 @@ class NamedTraffic(google.protobuf.message.Message):
         *,
         name: builtins.str = ...,
         stats: global___TrafficStats | None = ...,
+        failing: builtins.bool = ...,
+        encryption: global___Encryption.ValueType = ...,
+        open: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["stats", b"stats"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["name", b"name", "stats", b"stats"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["encryption", b"encryption", "failing", b"failing", "name", b"name", "open", b"open", "stats", b"stats"]) -> None: ...
 
 global___NamedTraffic = NamedTraffic
 
@@ -332,7 +384,7 @@ class InstanceTraffic(google.protobuf.message.Message):
     id: builtins.int
     address: builtins.str
     failing: builtins.bool
-    """Whether at least 5 attempts, and at least 5% of all, failed."""
+    """Whether at least 5 attempts, and at least 5% of all, failed, unless a failing route explains that."""
     ejection_reason: builtins.str
     """Why one of those nodes ejected it."""
     @property
@@ -468,3 +520,76 @@ class CallSummary(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["at_ms", b"at_ms", "attempts", b"attempts", "caller", b"caller", "code", b"code", "http_status", b"http_status", "instance", b"instance", "latency_us", b"latency_us", "method", b"method", "node", b"node", "result", b"result", "trace", b"trace"]) -> None: ...
 
 global___CallSummary = CallSummary
+
+@typing.final
+class SuggestRolesRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    WINDOW_MS_FIELD_NUMBER: builtins.int
+    ALL_METHODS_FIELD_NUMBER: builtins.int
+    window_ms: builtins.int
+    """Ignores permissions that were last used more than this many milliseconds ago. 0 includes all that are recorded."""
+    all_methods: builtins.bool
+    """Does not limit calls to the observed methods and paths."""
+    def __init__(
+        self,
+        *,
+        window_ms: builtins.int = ...,
+        all_methods: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["all_methods", b"all_methods", "window_ms", b"window_ms"]) -> None: ...
+
+global___SuggestRolesRequest = SuggestRolesRequest
+
+@typing.final
+class SuggestedRoles(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ROLES_FIELD_NUMBER: builtins.int
+    NOTES_FIELD_NUMBER: builtins.int
+    COMPLETE_FIELD_NUMBER: builtins.int
+    complete: builtins.bool
+    """Whether all nodes responded, and no record was dropped at a limit."""
+    @property
+    def roles(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___SuggestedRole]: ...
+    @property
+    def notes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Sentences on what the nodes could not observe, and on what needs review."""
+
+    def __init__(
+        self,
+        *,
+        roles: collections.abc.Iterable[global___SuggestedRole] | None = ...,
+        notes: collections.abc.Iterable[builtins.str] | None = ...,
+        complete: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["complete", b"complete", "notes", b"notes", "roles", b"roles"]) -> None: ...
+
+global___SuggestedRoles = SuggestedRoles
+
+@typing.final
+class SuggestedRole(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ROLE_FIELD_NUMBER: builtins.int
+    GRANTED_TO_FIELD_NUMBER: builtins.int
+    LAST_USED_MS_FIELD_NUMBER: builtins.int
+    last_used_ms: builtins.int
+    """When one of its permissions was last used, as Unix time in milliseconds. 0 for an existing role of cluster
+    administrators, which is returned unchanged.
+    """
+    @property
+    def role(self) -> weft.v1.access_pb2.Role: ...
+    @property
+    def granted_to(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        role: weft.v1.access_pb2.Role | None = ...,
+        granted_to: collections.abc.Iterable[builtins.str] | None = ...,
+        last_used_ms: builtins.int = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["role", b"role"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["granted_to", b"granted_to", "last_used_ms", b"last_used_ms", "role", b"role"]) -> None: ...
+
+global___SuggestedRole = SuggestedRole

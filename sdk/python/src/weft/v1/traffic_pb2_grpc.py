@@ -26,6 +26,11 @@ class TrafficStub(object):
                 request_serializer=weft_dot_v1_dot_traffic__pb2.TapServiceRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_traffic__pb2.TapBatch.FromString,
                 )
+        self.SuggestRoles = channel.unary_unary(
+                '/weft.v1.Traffic/SuggestRoles',
+                request_serializer=weft_dot_v1_dot_traffic__pb2.SuggestRolesRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_traffic__pb2.SuggestedRoles.FromString,
+                )
 
 
 class TrafficServicer(object):
@@ -48,6 +53,14 @@ class TrafficServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SuggestRoles(self, request, context):
+        """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
+        administrator, enforced access control and feature level 5.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_TrafficServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -60,6 +73,11 @@ def add_TrafficServicer_to_server(servicer, server):
                     servicer.TapService,
                     request_deserializer=weft_dot_v1_dot_traffic__pb2.TapServiceRequest.FromString,
                     response_serializer=weft_dot_v1_dot_traffic__pb2.TapBatch.SerializeToString,
+            ),
+            'SuggestRoles': grpc.unary_unary_rpc_method_handler(
+                    servicer.SuggestRoles,
+                    request_deserializer=weft_dot_v1_dot_traffic__pb2.SuggestRolesRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_traffic__pb2.SuggestedRoles.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -104,5 +122,22 @@ class Traffic(object):
         return grpc.experimental.unary_stream(request, target, '/weft.v1.Traffic/TapService',
             weft_dot_v1_dot_traffic__pb2.TapServiceRequest.SerializeToString,
             weft_dot_v1_dot_traffic__pb2.TapBatch.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SuggestRoles(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Traffic/SuggestRoles',
+            weft_dot_v1_dot_traffic__pb2.SuggestRolesRequest.SerializeToString,
+            weft_dot_v1_dot_traffic__pb2.SuggestedRoles.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -37,6 +37,14 @@ class TrafficStub:
     fails as soon as the caller loses it.
     """
 
+    SuggestRoles: grpc.UnaryUnaryMultiCallable[
+        weft.v1.traffic_pb2.SuggestRolesRequest,
+        weft.v1.traffic_pb2.SuggestedRoles,
+    ]
+    """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
+    administrator, enforced access control and feature level 5.
+    """
+
 class TrafficAsyncStub:
     """Reports the calls to services, summed over all nodes. Any node can serve these requests. Below feature level 3, only
     the responding node's own calls are included.
@@ -54,6 +62,14 @@ class TrafficAsyncStub:
     ]
     """Streams a summary of each call to a service that ends on any node. Requires the tap permission for the service, and
     fails as soon as the caller loses it.
+    """
+
+    SuggestRoles: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.traffic_pb2.SuggestRolesRequest,
+        weft.v1.traffic_pb2.SuggestedRoles,
+    ]
+    """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
+    administrator, enforced access control and feature level 5.
     """
 
 class TrafficServicer(metaclass=abc.ABCMeta):
@@ -77,6 +93,16 @@ class TrafficServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[collections.abc.Iterator[weft.v1.traffic_pb2.TapBatch], collections.abc.AsyncIterator[weft.v1.traffic_pb2.TapBatch]]:
         """Streams a summary of each call to a service that ends on any node. Requires the tap permission for the service, and
         fails as soon as the caller loses it.
+        """
+
+    @abc.abstractmethod
+    def SuggestRoles(
+        self,
+        request: weft.v1.traffic_pb2.SuggestRolesRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.traffic_pb2.SuggestedRoles, collections.abc.Awaitable[weft.v1.traffic_pb2.SuggestedRoles]]:
+        """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
+        administrator, enforced access control and feature level 5.
         """
 
 def add_TrafficServicer_to_server(servicer: TrafficServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

@@ -4,15 +4,19 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { GroupCursor, Partitioner, Retention } from "./events_pb.js";
+import type { MirrorCheckpoint, MirrorPromotion, MirrorStatus, WriteMode } from "./cluster_pb.js";
+import { file_weft_v1_cluster } from "./cluster_pb.js";
+import type { GroupCursor, Partitioner, Retention, Topic } from "./events_pb.js";
 import { file_weft_v1_events } from "./events_pb.js";
+import type { Schedule } from "./schedules_pb.js";
+import { file_weft_v1_schedules } from "./schedules_pb.js";
 import type { Message } from "@bufbuild/protobuf";
 
 /**
  * Describes the file weft/v1/backups.proto.
  */
 export const file_weft_v1_backups: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL2JhY2t1cHMucHJvdG8SB3dlZnQudjEiigEKFkV4cG9ydFBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhEKCXBhcnRpdGlvbhgDIAEoDRITCgtmcm9tX3RpY2tldBgEIAEoBBImCglzaW5jZV9jdXQYBSABKAsyEy53ZWZ0LnYxLkN1dFRpY2tldHMisQMKD1BhcnRpdGlvbkV4cG9ydBIPCgdkZWxheWVkGAEgAygMEhgKC25leHRfdGlja2V0GAIgASgESACIAQESEgoKZW5kX29mZnNldBgDIAEoBBIyCgxyZWRlbGl2ZXJpZXMYBCADKAsyHC53ZWZ0LnYxLlBlbmRpbmdSZWRlbGl2ZXJpZXMSGAoQZm9ybWVyX3RvcGljX2lkcxgFIAMoDRIpCgloaXN0b3JpZXMYBiADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSOQoTdW5zZW50X2RlYWRfbGV0dGVycxgHIAMoCzIcLndlZnQudjEuUGVuZGluZ1JlZGVsaXZlcmllcxIXCg9jb21wYWN0ZWRfYmVsb3cYCCABKAQSSQoRZGVsaXZlcmVkX3RpY2tldHMYCSADKAsyLi53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydC5EZWxpdmVyZWRUaWNrZXRzRW50cnkaNwoVRGVsaXZlcmVkVGlja2V0c0VudHJ5EgsKA2tleRgBIAEoBBINCgV2YWx1ZRgCIAEoBDoCOAFCDgoMX25leHRfdGlja2V0IjUKE1BlbmRpbmdSZWRlbGl2ZXJpZXMSDQoFZ3JvdXAYASABKA0SDwoHb2Zmc2V0cxgCIAMoBCK/AQoTUmVzdG9yZVRvcGljUmVxdWVzdBIMCgRuYW1lGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRISCgpwYXJ0aXRpb25zGAMgASgNEhcKD2V2ZW50X2J5dGVzX21heBgEIAEoDRISCgpmb3JtZXJfaWRzGAUgAygNEikKC3BhcnRpdGlvbmVyGAYgASgOMhQud2VmdC52MS5QYXJ0aXRpb25lchIbChJlYXJsaWVyX3BhcnRpdGlvbnMYvgEgAygNIiIKFFJlc3RvcmVUb3BpY1Jlc3BvbnNlEgoKAmlkGAEgASgNIpsBChdSZXN0b3JlUGFydGl0aW9uUmVxdWVzdBINCgV0b3BpYxgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSEQoJcGFydGl0aW9uGAMgASgNEiQKBWNodW5rGAQgASgLMhUud2VmdC52MS5SZXN0b3JlQ2h1bmsSJQoFdGlja3MYBSABKAsyFi53ZWZ0LnYxLlJlc3RvcmVkVGlja3MiQQoNUmVzdG9yZWRUaWNrcxIQCghzY2hlZHVsZRgBIAEoCRINCgV0aWNrcxgCIAEoBBIPCgdsYXN0X21zGAMgASgDIpYBCgxSZXN0b3JlQ2h1bmsSDgoGc291cmNlGAEgASgGEhQKDHN0YXJ0X29mZnNldBgCIAEoBBIPCgdiYXRjaGVzGAMgAygMEg8KB2RlbGF5ZWQYBCADKAwSFwoPZGVkdXBfd2luZG93X21zGAUgASgNEiUKCXJldGVudGlvbhgGIAEoCzISLndlZnQudjEuUmV0ZW50aW9uIjYKD1Jlc3RvcmVQcm9ncmVzcxISCgplbmRfb2Zmc2V0GAEgASgEEg8KB2RlbGF5ZWQYAiABKAQiIQoOVGFrZUN1dFJlcXVlc3QSDwoHaG9sZF9tcxgBIAEoDSI3CgNDdXQSCgoCaWQYASABKAYSDgoGc2hhcmRzGAIgAygNEhQKDGdyb3VwX2lkX21heBgDIAEoDSI5Cg5SZWFkQ3V0UmVxdWVzdBIKCgJpZBgBIAEoBhINCgVzaGFyZBgCIAEoDRIMCgRwYWdlGAMgASgNIpsBCgdDdXRQYWdlEikKCnBhcnRpdGlvbnMYASADKAsyFS53ZWZ0LnYxLkN1dFBhcnRpdGlvbhIjCgdjdXJzb3JzGAIgAygLMhIud2VmdC52MS5DdXRDdXJzb3ISLgoNa2Fma2Ffb2Zmc2V0cxgDIAMoCzIXLndlZnQudjEuQ3V0S2Fma2FPZmZzZXQSEAoIaGFzX21vcmUYBCABKAgigQIKDEN1dFBhcnRpdGlvbhINCgV0b3BpYxgBIAEoDRIRCglwYXJ0aXRpb24YAiABKA0SFAoMc3RhcnRfb2Zmc2V0GAMgASgEEhIKCmVuZF9vZmZzZXQYBCABKAQSRgoRb3Blbl90cmFuc2FjdGlvbnMYBSADKAsyKy53ZWZ0LnYxLkN1dFBhcnRpdGlvbi5PcGVuVHJhbnNhY3Rpb25zRW50cnkSJAoHZGVsYXllZBgGIAEoCzITLndlZnQudjEuQ3V0VGlja2V0cxo3ChVPcGVuVHJhbnNhY3Rpb25zRW50cnkSCwoDa2V5GAEgASgEEg0KBXZhbHVlGAIgASgEOgI4ASJRCgpDdXRUaWNrZXRzEg0KBWNvdW50GAEgASgEEgwKBG5leHQYAiABKAQSFwoKbGFzdF9lbmRlZBgDIAEoBEgAiAEBQg0KC19sYXN0X2VuZGVkInMKCUN1dEN1cnNvchINCgVncm91cBgBIAEoDRIkCgZjdXJzb3IYAiABKAsyFC53ZWZ0LnYxLkdyb3VwQ3Vyc29yEhQKDHJlZGVsaXZlcmllcxgDIAMoBBIbChN1bnNlbnRfZGVhZF9sZXR0ZXJzGAQgAygEImMKDkN1dEthZmthT2Zmc2V0Eg0KBWdyb3VwGAEgASgJEg0KBXRvcGljGAIgASgNEhEKCXBhcnRpdGlvbhgDIAEoDRIOCgZvZmZzZXQYBCABKAQSEAoIbWV0YWRhdGEYBSABKAkiNwoUSG9sZFJldGVudGlvblJlcXVlc3QSDgoGaG9sZGVyGAEgASgGEg8KB3JlbGVhc2UYAiABKAgiFwoVSG9sZFJldGVudGlvblJlc3BvbnNlIiwKDU9mZnNldEhpc3RvcnkSDQoFZmxvb3IYASABKAQSDAoEZW5kcxgCIAMoBCJyChdSZXN0b3JlSGlzdG9yaWVzUmVxdWVzdBINCgV0b3BpYxgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSJwoHZWFybGllchgDIAMoCzIWLndlZnQudjEuT2Zmc2V0SGlzdG9yeRIMCgRlbmRzGAQgAygEIhoKGFJlc3RvcmVIaXN0b3JpZXNSZXNwb25zZSIVChNFeHBvcnRUb2tlbnNSZXF1ZXN0IkMKC1NhdmVkVG9rZW5zEiMKBnRva2VucxgBIAMoCzITLndlZnQudjEuU2F2ZWRUb2tlbhIPCgdyZXZva2VkGAIgAygJImYKClNhdmVkVG9rZW4SCgoCaWQYASABKAkSEQoJcHJpbmNpcGFsGAIgASgJEg4KBmdyb3VwcxgDIAMoCRIVCg1zZWNyZXRfc2hhMjU2GAQgASgMEhIKCmV4cGlyZXNfbXMYBSABKAMiFwoVUmVzdG9yZVRva2Vuc1Jlc3BvbnNlMpAFCgdCYWNrdXBzEkwKD0V4cG9ydFBhcnRpdGlvbhIfLndlZnQudjEuRXhwb3J0UGFydGl0aW9uUmVxdWVzdBoYLndlZnQudjEuUGFydGl0aW9uRXhwb3J0EksKDFJlc3RvcmVUb3BpYxIcLndlZnQudjEuUmVzdG9yZVRvcGljUmVxdWVzdBodLndlZnQudjEuUmVzdG9yZVRvcGljUmVzcG9uc2USTgoQUmVzdG9yZVBhcnRpdGlvbhIgLndlZnQudjEuUmVzdG9yZVBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlJlc3RvcmVQcm9ncmVzcxIwCgdUYWtlQ3V0Ehcud2VmdC52MS5UYWtlQ3V0UmVxdWVzdBoMLndlZnQudjEuQ3V0EjQKB1JlYWRDdXQSFy53ZWZ0LnYxLlJlYWRDdXRSZXF1ZXN0GhAud2VmdC52MS5DdXRQYWdlEk4KDUhvbGRSZXRlbnRpb24SHS53ZWZ0LnYxLkhvbGRSZXRlbnRpb25SZXF1ZXN0Gh4ud2VmdC52MS5Ib2xkUmV0ZW50aW9uUmVzcG9uc2USVwoQUmVzdG9yZUhpc3RvcmllcxIgLndlZnQudjEuUmVzdG9yZUhpc3Rvcmllc1JlcXVlc3QaIS53ZWZ0LnYxLlJlc3RvcmVIaXN0b3JpZXNSZXNwb25zZRJCCgxFeHBvcnRUb2tlbnMSHC53ZWZ0LnYxLkV4cG9ydFRva2Vuc1JlcXVlc3QaFC53ZWZ0LnYxLlNhdmVkVG9rZW5zEkUKDVJlc3RvcmVUb2tlbnMSFC53ZWZ0LnYxLlNhdmVkVG9rZW5zGh4ud2VmdC52MS5SZXN0b3JlVG9rZW5zUmVzcG9uc2VCMQoHd2VmdC52MUIMQmFja3Vwc1Byb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw", [file_weft_v1_events]);
+  fileDesc("ChV3ZWZ0L3YxL2JhY2t1cHMucHJvdG8SB3dlZnQudjEiigEKFkV4cG9ydFBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhEKCXBhcnRpdGlvbhgDIAEoDRITCgtmcm9tX3RpY2tldBgEIAEoBBImCglzaW5jZV9jdXQYBSABKAsyEy53ZWZ0LnYxLkN1dFRpY2tldHMi4QMKD1BhcnRpdGlvbkV4cG9ydBIPCgdkZWxheWVkGAEgAygMEhgKC25leHRfdGlja2V0GAIgASgESACIAQESEgoKZW5kX29mZnNldBgDIAEoBBIyCgxyZWRlbGl2ZXJpZXMYBCADKAsyHC53ZWZ0LnYxLlBlbmRpbmdSZWRlbGl2ZXJpZXMSGAoQZm9ybWVyX3RvcGljX2lkcxgFIAMoDRIpCgloaXN0b3JpZXMYBiADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSOQoTdW5zZW50X2RlYWRfbGV0dGVycxgHIAMoCzIcLndlZnQudjEuUGVuZGluZ1JlZGVsaXZlcmllcxIXCg9jb21wYWN0ZWRfYmVsb3cYCCABKAQSSQoRZGVsaXZlcmVkX3RpY2tldHMYCSADKAsyLi53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydC5EZWxpdmVyZWRUaWNrZXRzRW50cnkSGAoQdG9tYnN0b25lc19iZWxvdxgKIAEoBBIUCgxvZmZzZXRfZmxvb3IYCyABKAQaNwoVRGVsaXZlcmVkVGlja2V0c0VudHJ5EgsKA2tleRgBIAEoBBINCgV2YWx1ZRgCIAEoBDoCOAFCDgoMX25leHRfdGlja2V0IjUKE1BlbmRpbmdSZWRlbGl2ZXJpZXMSDQoFZ3JvdXAYASABKA0SDwoHb2Zmc2V0cxgCIAMoBCK/AQoTUmVzdG9yZVRvcGljUmVxdWVzdBIMCgRuYW1lGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRISCgpwYXJ0aXRpb25zGAMgASgNEhcKD2V2ZW50X2J5dGVzX21heBgEIAEoDRISCgpmb3JtZXJfaWRzGAUgAygNEikKC3BhcnRpdGlvbmVyGAYgASgOMhQud2VmdC52MS5QYXJ0aXRpb25lchIbChJlYXJsaWVyX3BhcnRpdGlvbnMYvgEgAygNIiIKFFJlc3RvcmVUb3BpY1Jlc3BvbnNlEgoKAmlkGAEgASgNIpsBChdSZXN0b3JlUGFydGl0aW9uUmVxdWVzdBINCgV0b3BpYxgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSEQoJcGFydGl0aW9uGAMgASgNEiQKBWNodW5rGAQgASgLMhUud2VmdC52MS5SZXN0b3JlQ2h1bmsSJQoFdGlja3MYBSABKAsyFi53ZWZ0LnYxLlJlc3RvcmVkVGlja3MiQQoNUmVzdG9yZWRUaWNrcxIQCghzY2hlZHVsZRgBIAEoCRINCgV0aWNrcxgCIAEoBBIPCgdsYXN0X21zGAMgASgDIpYBCgxSZXN0b3JlQ2h1bmsSDgoGc291cmNlGAEgASgGEhQKDHN0YXJ0X29mZnNldBgCIAEoBBIPCgdiYXRjaGVzGAMgAygMEg8KB2RlbGF5ZWQYBCADKAwSFwoPZGVkdXBfd2luZG93X21zGAUgASgNEiUKCXJldGVudGlvbhgGIAEoCzISLndlZnQudjEuUmV0ZW50aW9uImQKD1Jlc3RvcmVQcm9ncmVzcxISCgplbmRfb2Zmc2V0GAEgASgEEg8KB2RlbGF5ZWQYAiABKAQSLAoIbWlycm9yZWQYAyABKAsyGi53ZWZ0LnYxLk1pcnJvcmVkUGFydGl0aW9uIiEKDlRha2VDdXRSZXF1ZXN0Eg8KB2hvbGRfbXMYASABKA0iYwoDQ3V0EgoKAmlkGAEgASgGEg4KBnNoYXJkcxgCIAMoDRIUCgxncm91cF9pZF9tYXgYAyABKA0SFgoOcmVnaXN0cnlfaW5kZXgYBCABKAQSEgoKY2x1c3Rlcl9pZBgFIAEoBiI5Cg5SZWFkQ3V0UmVxdWVzdBIKCgJpZBgBIAEoBhINCgVzaGFyZBgCIAEoDRIMCgRwYWdlGAMgASgNItcBCgdDdXRQYWdlEikKCnBhcnRpdGlvbnMYASADKAsyFS53ZWZ0LnYxLkN1dFBhcnRpdGlvbhIjCgdjdXJzb3JzGAIgAygLMhIud2VmdC52MS5DdXRDdXJzb3ISLgoNa2Fma2Ffb2Zmc2V0cxgDIAMoCzIXLndlZnQudjEuQ3V0S2Fma2FPZmZzZXQSEAoIaGFzX21vcmUYBCABKAgSJwoJc2NoZWR1bGVzGAUgAygLMhQud2VmdC52MS5DdXRTY2hlZHVsZRIRCglpc19zZWFsZWQYBiABKAgidAoLQ3V0U2NoZWR1bGUSCgoCaWQYASABKA0SDQoFdG9waWMYAiABKA0SEQoJcGFydGl0aW9uGAMgASgNEiUKBXRpY2tzGAQgASgLMhYud2VmdC52MS5SZXN0b3JlZFRpY2tzEhAKCHNpbmNlX21zGAUgASgDIq4CCgxDdXRQYXJ0aXRpb24SDQoFdG9waWMYASABKA0SEQoJcGFydGl0aW9uGAIgASgNEhQKDHN0YXJ0X29mZnNldBgDIAEoBBISCgplbmRfb2Zmc2V0GAQgASgEEkYKEW9wZW5fdHJhbnNhY3Rpb25zGAUgAygLMisud2VmdC52MS5DdXRQYXJ0aXRpb24uT3BlblRyYW5zYWN0aW9uc0VudHJ5EiQKB2RlbGF5ZWQYBiABKAsyEy53ZWZ0LnYxLkN1dFRpY2tldHMSFQoNZGVsZXRlZF9iZWxvdxgHIAEoBBIUCgxvZmZzZXRfZmxvb3IYCCABKAQaNwoVT3BlblRyYW5zYWN0aW9uc0VudHJ5EgsKA2tleRgBIAEoBBINCgV2YWx1ZRgCIAEoBDoCOAEiUQoKQ3V0VGlja2V0cxINCgVjb3VudBgBIAEoBBIMCgRuZXh0GAIgASgEEhcKCmxhc3RfZW5kZWQYAyABKARIAIgBAUINCgtfbGFzdF9lbmRlZCJzCglDdXRDdXJzb3ISDQoFZ3JvdXAYASABKA0SJAoGY3Vyc29yGAIgASgLMhQud2VmdC52MS5Hcm91cEN1cnNvchIUCgxyZWRlbGl2ZXJpZXMYAyADKAQSGwoTdW5zZW50X2RlYWRfbGV0dGVycxgEIAMoBCJjCg5DdXRLYWZrYU9mZnNldBINCgVncm91cBgBIAEoCRINCgV0b3BpYxgCIAEoDRIRCglwYXJ0aXRpb24YAyABKA0SDgoGb2Zmc2V0GAQgASgEEhAKCG1ldGFkYXRhGAUgASgJIjcKFEhvbGRSZXRlbnRpb25SZXF1ZXN0Eg4KBmhvbGRlchgBIAEoBhIPCgdyZWxlYXNlGAIgASgIIhcKFUhvbGRSZXRlbnRpb25SZXNwb25zZSIsCg1PZmZzZXRIaXN0b3J5Eg0KBWZsb29yGAEgASgEEgwKBGVuZHMYAiADKAQicgoXUmVzdG9yZUhpc3Rvcmllc1JlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEicKB2VhcmxpZXIYAyADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSDAoEZW5kcxgEIAMoBCIaChhSZXN0b3JlSGlzdG9yaWVzUmVzcG9uc2UiFQoTRXhwb3J0VG9rZW5zUmVxdWVzdCJDCgtTYXZlZFRva2VucxIjCgZ0b2tlbnMYASADKAsyEy53ZWZ0LnYxLlNhdmVkVG9rZW4SDwoHcmV2b2tlZBgCIAMoCSJmCgpTYXZlZFRva2VuEgoKAmlkGAEgASgJEhEKCXByaW5jaXBhbBgCIAEoCRIOCgZncm91cHMYAyADKAkSFQoNc2VjcmV0X3NoYTI1NhgEIAEoDBISCgpleHBpcmVzX21zGAUgASgDIhcKFVJlc3RvcmVUb2tlbnNSZXNwb25zZSKMAwoTQ2hhbmdlTWlycm9yUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmhvbGRlchgCIAEoBhInCgZhdHRhY2gYAyABKAsyFS53ZWZ0LnYxLkF0dGFjaE1pcnJvckgAEicKBnJlcG9ydBgEIAEoCzIVLndlZnQudjEuTWlycm9yUmVwb3J0SAASKwoJcHV0X3RvcGljGAUgASgLMhYud2VmdC52MS5NaXJyb3JlZFRvcGljSAASFwoNY2FuY2VsX3N3aXRjaBgGIAEoCEgAEisKB3Byb21vdGUYByABKA4yGC53ZWZ0LnYxLk1pcnJvclByb21vdGlvbkgAEjEKDWJlZ2luX2hpc3RvcnkYCCABKAsyGC53ZWZ0LnYxLk1pcnJvcmVkSGlzdG9yeUgAEjEKDHB1dF9zY2hlZHVsZRgJIAEoCzIZLndlZnQudjEuTWlycm9yZWRTY2hlZHVsZUgAEhAKBmZpbmlzaBgKIAEoCEgAEhAKBmRlbGV0ZRgLIAEoCEgAQggKBmNoYW5nZSJiChRDaGFuZ2VNaXJyb3JSZXNwb25zZRIlCgZtaXJyb3IYASABKAsyFS53ZWZ0LnYxLk1pcnJvclN0YXR1cxINCgV0b3BpYxgCIAEoDRIUCgxvZmZzZXRfZmxvb3IYAyABKAQiRQoMQXR0YWNoTWlycm9yEg4KBnNvdXJjZRgBIAEoCRISCgp0YWtlc19vdmVyGAIgASgIEhEKCWlzX3N3aXRjaBgDIAEoCCKBAQoMTWlycm9yUmVwb3J0Eg8KB3Byb2JsZW0YASABKAkSEgoKaXNfc3RvcHBlZBgCIAEoCBItCgpjaGVja3BvaW50GAMgASgLMhkud2VmdC52MS5NaXJyb3JDaGVja3BvaW50Eg0KBWVwb2NoGAQgASgEEg4KBmFnZV9tcxgFIAEoBCKYAQoNTWlycm9yZWRUb3BpYxIgCghzZXR0aW5ncxgBIAEoCzIOLndlZnQudjEuVG9waWMSEAoIaWRlbnRpdHkYAiABKAYSEgoKZm9ybWVyX2lkcxgDIAMoDRIpCgloaXN0b3JpZXMYBCADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSFAoMb2Zmc2V0X2Zsb29yGAUgASgEIj8KD01pcnJvcmVkSGlzdG9yeRINCgV0b3BpYxgBIAEoDRIMCgRlbmRzGAIgAygEEg8KB2VuZF9tYXgYAyABKAQiWAoQTWlycm9yZWRTY2hlZHVsZRINCgV0b3BpYxgBIAEoDRIjCghzY2hlZHVsZRgCIAEoCzIRLndlZnQudjEuU2NoZWR1bGUSEAoIc2luY2VfbXMYAyABKAMiqgEKFk1pcnJvclBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKA0SEQoJcGFydGl0aW9uGAIgASgNEiQKBWNodW5rGAMgASgLMhUud2VmdC52MS5SZXN0b3JlQ2h1bmsSIQoEc3RlcBgEIAEoCzITLndlZnQudjEuTWlycm9yU3RlcBIlCgV0aWNrcxgFIAEoCzIWLndlZnQudjEuUmVzdG9yZWRUaWNrcyKSAQoKTWlycm9yU3RlcBINCgVlcG9jaBgBIAEoBBITCgtmcm9tX29mZnNldBgCIAEoBBISCgplbmRfb2Zmc2V0GAMgASgEEhMKC3NvdXJjZV9tYXJrGAQgASgEEiUKBmJvdW5kcxgFIAEoCzIVLndlZnQudjEuTWlycm9yQm91bmRzEhAKCGlzX2ZpbmFsGAYgASgIIuUBCgxNaXJyb3JCb3VuZHMSFAoMc3RhcnRfb2Zmc2V0GAEgASgEEhIKCmVuZF9vZmZzZXQYAiABKAQSRgoRb3Blbl90cmFuc2FjdGlvbnMYAyADKAsyKy53ZWZ0LnYxLk1pcnJvckJvdW5kcy5PcGVuVHJhbnNhY3Rpb25zRW50cnkSGQoMb2Zmc2V0X2Zsb29yGAQgASgESACIAQEaNwoVT3BlblRyYW5zYWN0aW9uc0VudHJ5EgsKA2tleRgBIAEoBBINCgV2YWx1ZRgCIAEoBDoCOAFCDwoNX29mZnNldF9mbG9vciKMAQoRTWlycm9yZWRQYXJ0aXRpb24SDQoFZXBvY2gYASABKAQSFQoNdmlzaWJsZV9iZWxvdxgCIAEoBBIqCgpsYXN0X2V2ZW50GAMgASgLMhYud2VmdC52MS5NaXJyb3JlZEV2ZW50EhMKC3NvdXJjZV9tYXJrGAQgASgEEhAKCGlzX2ZpbmFsGAUgASgIIkMKDU1pcnJvcmVkRXZlbnQSDgoGb2Zmc2V0GAEgASgEEg0KBWVwb2NoGAIgASgEEhMKC2xvZ190aW1lX21zGAMgASgDIjcKE1NldFdyaXRlTW9kZVJlcXVlc3QSIAoEbW9kZRgBIAEoDjISLndlZnQudjEuV3JpdGVNb2RlIhYKFFNldFdyaXRlTW9kZVJlc3BvbnNlMvgGCgdCYWNrdXBzEkwKD0V4cG9ydFBhcnRpdGlvbhIfLndlZnQudjEuRXhwb3J0UGFydGl0aW9uUmVxdWVzdBoYLndlZnQudjEuUGFydGl0aW9uRXhwb3J0EksKDFJlc3RvcmVUb3BpYxIcLndlZnQudjEuUmVzdG9yZVRvcGljUmVxdWVzdBodLndlZnQudjEuUmVzdG9yZVRvcGljUmVzcG9uc2USTgoQUmVzdG9yZVBhcnRpdGlvbhIgLndlZnQudjEuUmVzdG9yZVBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlJlc3RvcmVQcm9ncmVzcxIwCgdUYWtlQ3V0Ehcud2VmdC52MS5UYWtlQ3V0UmVxdWVzdBoMLndlZnQudjEuQ3V0EjQKB1JlYWRDdXQSFy53ZWZ0LnYxLlJlYWRDdXRSZXF1ZXN0GhAud2VmdC52MS5DdXRQYWdlEk4KDUhvbGRSZXRlbnRpb24SHS53ZWZ0LnYxLkhvbGRSZXRlbnRpb25SZXF1ZXN0Gh4ud2VmdC52MS5Ib2xkUmV0ZW50aW9uUmVzcG9uc2USVwoQUmVzdG9yZUhpc3RvcmllcxIgLndlZnQudjEuUmVzdG9yZUhpc3Rvcmllc1JlcXVlc3QaIS53ZWZ0LnYxLlJlc3RvcmVIaXN0b3JpZXNSZXNwb25zZRJCCgxFeHBvcnRUb2tlbnMSHC53ZWZ0LnYxLkV4cG9ydFRva2Vuc1JlcXVlc3QaFC53ZWZ0LnYxLlNhdmVkVG9rZW5zEkUKDVJlc3RvcmVUb2tlbnMSFC53ZWZ0LnYxLlNhdmVkVG9rZW5zGh4ud2VmdC52MS5SZXN0b3JlVG9rZW5zUmVzcG9uc2USSwoMQ2hhbmdlTWlycm9yEhwud2VmdC52MS5DaGFuZ2VNaXJyb3JSZXF1ZXN0Gh0ud2VmdC52MS5DaGFuZ2VNaXJyb3JSZXNwb25zZRJMCg9NaXJyb3JQYXJ0aXRpb24SHy53ZWZ0LnYxLk1pcnJvclBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlJlc3RvcmVQcm9ncmVzcxJLCgxTZXRXcml0ZU1vZGUSHC53ZWZ0LnYxLlNldFdyaXRlTW9kZVJlcXVlc3QaHS53ZWZ0LnYxLlNldFdyaXRlTW9kZVJlc3BvbnNlQjEKB3dlZnQudjFCDEJhY2t1cHNQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM", [file_weft_v1_cluster, file_weft_v1_events, file_weft_v1_schedules]);
 
 /**
  * @generated from message weft.v1.ExportPartitionRequest
@@ -123,6 +127,20 @@ export type PartitionExport = Message<"weft.v1.PartitionExport"> & {
    * @generated from field: map<uint64, uint64> delivered_tickets = 9;
    */
   deliveredTickets: { [key: string]: bigint };
+
+  /**
+   * Compaction may have removed the tombstones below this offset.
+   *
+   * @generated from field: uint64 tombstones_below = 10;
+   */
+  tombstonesBelow: bigint;
+
+  /**
+   * The offset of the first event in a partition of the topic that has never had one.
+   *
+   * @generated from field: uint64 offset_floor = 11;
+   */
+  offsetFloor: bigint;
 };
 
 /**
@@ -380,6 +398,13 @@ export type RestoreProgress = Message<"weft.v1.RestoreProgress"> & {
    * @generated from field: uint64 delayed = 2;
    */
   delayed: bigint;
+
+  /**
+   * Set by `MirrorPartition`.
+   *
+   * @generated from field: weft.v1.MirroredPartition mirrored = 3;
+   */
+  mirrored?: MirroredPartition | undefined;
 };
 
 /**
@@ -432,6 +457,18 @@ export type Cut = Message<"weft.v1.Cut"> & {
    * @generated from field: uint32 group_id_max = 3;
    */
   groupIdMax: number;
+
+  /**
+   * The registry's last index after the cut, or 0 if unknown. Two cuts with the same index have the same definitions.
+   *
+   * @generated from field: uint64 registry_index = 4;
+   */
+  registryIndex: bigint;
+
+  /**
+   * @generated from field: fixed64 cluster_id = 5;
+   */
+  clusterId: bigint;
 };
 
 /**
@@ -497,6 +534,18 @@ export type CutPage = Message<"weft.v1.CutPage"> & {
    * @generated from field: bool has_more = 4;
    */
   hasMore: boolean;
+
+  /**
+   * @generated from field: repeated weft.v1.CutSchedule schedules = 5;
+   */
+  schedules: CutSchedule[];
+
+  /**
+   * On the first page: the shard's write mode was SEALED when the cut began.
+   *
+   * @generated from field: bool is_sealed = 6;
+   */
+  isSealed: boolean;
 };
 
 /**
@@ -505,6 +554,49 @@ export type CutPage = Message<"weft.v1.CutPage"> & {
  */
 export const CutPageSchema: GenMessage<CutPage> = /*@__PURE__*/
   messageDesc(file_weft_v1_backups, 12);
+
+/**
+ * The progress of a schedule at a cut.
+ *
+ * @generated from message weft.v1.CutSchedule
+ */
+export type CutSchedule = Message<"weft.v1.CutSchedule"> & {
+  /**
+   * @generated from field: uint32 id = 1;
+   */
+  id: number;
+
+  /**
+   * @generated from field: uint32 topic = 2;
+   */
+  topic: number;
+
+  /**
+   * @generated from field: uint32 partition = 3;
+   */
+  partition: number;
+
+  /**
+   * The name is empty if the schedule has been deleted since.
+   *
+   * @generated from field: weft.v1.RestoredTicks ticks = 4;
+   */
+  ticks?: RestoredTicks | undefined;
+
+  /**
+   * When the schedule was created or last resumed, as Unix time in milliseconds.
+   *
+   * @generated from field: int64 since_ms = 5;
+   */
+  sinceMs: bigint;
+};
+
+/**
+ * Describes the message weft.v1.CutSchedule.
+ * Use `create(CutScheduleSchema)` to create a new message.
+ */
+export const CutScheduleSchema: GenMessage<CutSchedule> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 13);
 
 /**
  * @generated from message weft.v1.CutPartition
@@ -544,6 +636,20 @@ export type CutPartition = Message<"weft.v1.CutPartition"> & {
    * @generated from field: weft.v1.CutTickets delayed = 6;
    */
   delayed?: CutTickets | undefined;
+
+  /**
+   * Events below this offset were deleted. Unlike `start_offset`, it can precede a gap between histories.
+   *
+   * @generated from field: uint64 deleted_below = 7;
+   */
+  deletedBelow: bigint;
+
+  /**
+   * The offset of the next event if a gap precedes it, otherwise 0.
+   *
+   * @generated from field: uint64 offset_floor = 8;
+   */
+  offsetFloor: bigint;
 };
 
 /**
@@ -551,7 +657,7 @@ export type CutPartition = Message<"weft.v1.CutPartition"> & {
  * Use `create(CutPartitionSchema)` to create a new message.
  */
 export const CutPartitionSchema: GenMessage<CutPartition> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 13);
+  messageDesc(file_weft_v1_backups, 14);
 
 /**
  * The delayed events of a partition at a cut.
@@ -584,7 +690,7 @@ export type CutTickets = Message<"weft.v1.CutTickets"> & {
  * Use `create(CutTicketsSchema)` to create a new message.
  */
 export const CutTicketsSchema: GenMessage<CutTickets> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 14);
+  messageDesc(file_weft_v1_backups, 15);
 
 /**
  * @generated from message weft.v1.CutCursor
@@ -622,7 +728,7 @@ export type CutCursor = Message<"weft.v1.CutCursor"> & {
  * Use `create(CutCursorSchema)` to create a new message.
  */
 export const CutCursorSchema: GenMessage<CutCursor> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 15);
+  messageDesc(file_weft_v1_backups, 16);
 
 /**
  * @generated from message weft.v1.CutKafkaOffset
@@ -661,7 +767,7 @@ export type CutKafkaOffset = Message<"weft.v1.CutKafkaOffset"> & {
  * Use `create(CutKafkaOffsetSchema)` to create a new message.
  */
 export const CutKafkaOffsetSchema: GenMessage<CutKafkaOffset> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 16);
+  messageDesc(file_weft_v1_backups, 17);
 
 /**
  * @generated from message weft.v1.HoldRetentionRequest
@@ -687,7 +793,7 @@ export type HoldRetentionRequest = Message<"weft.v1.HoldRetentionRequest"> & {
  * Use `create(HoldRetentionRequestSchema)` to create a new message.
  */
 export const HoldRetentionRequestSchema: GenMessage<HoldRetentionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 17);
+  messageDesc(file_weft_v1_backups, 18);
 
 /**
  * @generated from message weft.v1.HoldRetentionResponse
@@ -700,7 +806,7 @@ export type HoldRetentionResponse = Message<"weft.v1.HoldRetentionResponse"> & {
  * Use `create(HoldRetentionResponseSchema)` to create a new message.
  */
 export const HoldRetentionResponseSchema: GenMessage<HoldRetentionResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 18);
+  messageDesc(file_weft_v1_backups, 19);
 
 /**
  * The beginning of a history of a topic: its creation under a name that was used before, or a restore.
@@ -728,7 +834,7 @@ export type OffsetHistory = Message<"weft.v1.OffsetHistory"> & {
  * Use `create(OffsetHistorySchema)` to create a new message.
  */
 export const OffsetHistorySchema: GenMessage<OffsetHistory> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 19);
+  messageDesc(file_weft_v1_backups, 20);
 
 /**
  * @generated from message weft.v1.RestoreHistoriesRequest
@@ -764,7 +870,7 @@ export type RestoreHistoriesRequest = Message<"weft.v1.RestoreHistoriesRequest">
  * Use `create(RestoreHistoriesRequestSchema)` to create a new message.
  */
 export const RestoreHistoriesRequestSchema: GenMessage<RestoreHistoriesRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 20);
+  messageDesc(file_weft_v1_backups, 21);
 
 /**
  * @generated from message weft.v1.RestoreHistoriesResponse
@@ -777,7 +883,7 @@ export type RestoreHistoriesResponse = Message<"weft.v1.RestoreHistoriesResponse
  * Use `create(RestoreHistoriesResponseSchema)` to create a new message.
  */
 export const RestoreHistoriesResponseSchema: GenMessage<RestoreHistoriesResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 21);
+  messageDesc(file_weft_v1_backups, 22);
 
 /**
  * @generated from message weft.v1.ExportTokensRequest
@@ -790,7 +896,7 @@ export type ExportTokensRequest = Message<"weft.v1.ExportTokensRequest"> & {
  * Use `create(ExportTokensRequestSchema)` to create a new message.
  */
 export const ExportTokensRequestSchema: GenMessage<ExportTokensRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 22);
+  messageDesc(file_weft_v1_backups, 23);
 
 /**
  * @generated from message weft.v1.SavedTokens
@@ -814,7 +920,7 @@ export type SavedTokens = Message<"weft.v1.SavedTokens"> & {
  * Use `create(SavedTokensSchema)` to create a new message.
  */
 export const SavedTokensSchema: GenMessage<SavedTokens> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 23);
+  messageDesc(file_weft_v1_backups, 24);
 
 /**
  * A token without its secret.
@@ -857,7 +963,7 @@ export type SavedToken = Message<"weft.v1.SavedToken"> & {
  * Use `create(SavedTokenSchema)` to create a new message.
  */
 export const SavedTokenSchema: GenMessage<SavedToken> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 24);
+  messageDesc(file_weft_v1_backups, 25);
 
 /**
  * @generated from message weft.v1.RestoreTokensResponse
@@ -870,11 +976,553 @@ export type RestoreTokensResponse = Message<"weft.v1.RestoreTokensResponse"> & {
  * Use `create(RestoreTokensResponseSchema)` to create a new message.
  */
 export const RestoreTokensResponseSchema: GenMessage<RestoreTokensResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 25);
+  messageDesc(file_weft_v1_backups, 26);
 
 /**
- * The operations that `weft backup` needs in addition to the rest of the API. Any node can serve these requests. They
- * require feature level 3.
+ * @generated from message weft.v1.ChangeMirrorRequest
+ */
+export type ChangeMirrorRequest = Message<"weft.v1.ChangeMirrorRequest"> & {
+  /**
+   * The mirror's name: 1 to 64 characters from `a-z A-Z 0-9 . _ -`.
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * A random number that identifies the process that copies. The steps of a promotion do not need it.
+   *
+   * @generated from field: fixed64 holder = 2;
+   */
+  holder: bigint;
+
+  /**
+   * @generated from oneof weft.v1.ChangeMirrorRequest.change
+   */
+  change: {
+    /**
+     * @generated from field: weft.v1.AttachMirror attach = 3;
+     */
+    value: AttachMirror;
+    case: "attach";
+  } | {
+    /**
+     * @generated from field: weft.v1.MirrorReport report = 4;
+     */
+    value: MirrorReport;
+    case: "report";
+  } | {
+    /**
+     * Creates a read-only topic, or replaces its settings. Fails with TOPIC_EXISTS if the name belongs to another topic.
+     *
+     * @generated from field: weft.v1.MirroredTopic put_topic = 5;
+     */
+    value: MirroredTopic;
+    case: "putTopic";
+  } | {
+    /**
+     * Ends a switch that has not reached the promotion. With a `holder`, only that process's switch.
+     *
+     * @generated from field: bool cancel_switch = 6;
+     */
+    value: boolean;
+    case: "cancelSwitch";
+  } | {
+    /**
+     * Fences the holder and begins the promotion. Only the holder of a switch can make a PLANNED one.
+     *
+     * @generated from field: weft.v1.MirrorPromotion promote = 7;
+     */
+    value: MirrorPromotion;
+    case: "promote";
+  } | {
+    /**
+     * During a promotion, begins a new history of a topic.
+     *
+     * @generated from field: weft.v1.MirroredHistory begin_history = 8;
+     */
+    value: MirroredHistory;
+    case: "beginHistory";
+  } | {
+    /**
+     * During a promotion, creates a schedule with its original times.
+     *
+     * @generated from field: weft.v1.MirroredSchedule put_schedule = 9;
+     */
+    value: MirroredSchedule;
+    case: "putSchedule";
+  } | {
+    /**
+     * Completes a promotion, which makes the topics writable.
+     *
+     * @generated from field: bool finish = 10;
+     */
+    value: boolean;
+    case: "finish";
+  } | {
+    /**
+     * Deletes the mirror. If the value is true, also its read-only topics. Otherwise it must not have any.
+     *
+     * @generated from field: bool delete = 11;
+     */
+    value: boolean;
+    case: "delete";
+  } | { case: undefined; value?: undefined };
+};
+
+/**
+ * Describes the message weft.v1.ChangeMirrorRequest.
+ * Use `create(ChangeMirrorRequestSchema)` to create a new message.
+ */
+export const ChangeMirrorRequestSchema: GenMessage<ChangeMirrorRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 27);
+
+/**
+ * @generated from message weft.v1.ChangeMirrorResponse
+ */
+export type ChangeMirrorResponse = Message<"weft.v1.ChangeMirrorResponse"> & {
+  /**
+   * Absent after a deletion.
+   *
+   * @generated from field: weft.v1.MirrorStatus mirror = 1;
+   */
+  mirror?: MirrorStatus | undefined;
+
+  /**
+   * After `put_topic` and `begin_history`, the topic's ID and offset floor.
+   *
+   * @generated from field: uint32 topic = 2;
+   */
+  topic: number;
+
+  /**
+   * @generated from field: uint64 offset_floor = 3;
+   */
+  offsetFloor: bigint;
+};
+
+/**
+ * Describes the message weft.v1.ChangeMirrorResponse.
+ * Use `create(ChangeMirrorResponseSchema)` to create a new message.
+ */
+export const ChangeMirrorResponseSchema: GenMessage<ChangeMirrorResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 28);
+
+/**
+ * Creates a mirror if necessary, and begins a new epoch, which fences earlier requests.
+ *
+ * @generated from message weft.v1.AttachMirror
+ */
+export type AttachMirror = Message<"weft.v1.AttachMirror"> & {
+  /**
+   * See `MirrorStatus.source`. Fails with FAILED_PRECONDITION if the mirror has another.
+   *
+   * @generated from field: string source = 1;
+   */
+  source: string;
+
+  /**
+   * Replaces the current holder. During a switch, only another switch can.
+   *
+   * @generated from field: bool takes_over = 2;
+   */
+  takesOver: boolean;
+
+  /**
+   * @generated from field: bool is_switch = 3;
+   */
+  isSwitch: boolean;
+};
+
+/**
+ * Describes the message weft.v1.AttachMirror.
+ * Use `create(AttachMirrorSchema)` to create a new message.
+ */
+export const AttachMirrorSchema: GenMessage<AttachMirror> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 29);
+
+/**
+ * A heartbeat of the holder.
+ *
+ * @generated from message weft.v1.MirrorReport
+ */
+export type MirrorReport = Message<"weft.v1.MirrorReport"> & {
+  /**
+   * See `MirrorStatus`.
+   *
+   * @generated from field: string problem = 1;
+   */
+  problem: string;
+
+  /**
+   * @generated from field: bool is_stopped = 2;
+   */
+  isStopped: boolean;
+
+  /**
+   * A new checkpoint, the epoch in which it was written, and the age of its cut in milliseconds.
+   *
+   * @generated from field: weft.v1.MirrorCheckpoint checkpoint = 3;
+   */
+  checkpoint?: MirrorCheckpoint | undefined;
+
+  /**
+   * @generated from field: uint64 epoch = 4;
+   */
+  epoch: bigint;
+
+  /**
+   * @generated from field: uint64 age_ms = 5;
+   */
+  ageMs: bigint;
+};
+
+/**
+ * Describes the message weft.v1.MirrorReport.
+ * Use `create(MirrorReportSchema)` to create a new message.
+ */
+export const MirrorReportSchema: GenMessage<MirrorReport> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 30);
+
+/**
+ * @generated from message weft.v1.MirroredTopic
+ */
+export type MirroredTopic = Message<"weft.v1.MirroredTopic"> & {
+  /**
+   * The topic at the source. Its ID is kept if this cluster has not used it.
+   *
+   * @generated from field: weft.v1.Topic settings = 1;
+   */
+  settings?: Topic | undefined;
+
+  /**
+   * Distinguishes the source's topics of this name.
+   *
+   * @generated from field: fixed64 identity = 2;
+   */
+  identity: bigint;
+
+  /**
+   * See `PartitionExport`.
+   *
+   * @generated from field: repeated uint32 former_ids = 3;
+   */
+  formerIds: number[];
+
+  /**
+   * @generated from field: repeated weft.v1.OffsetHistory histories = 4;
+   */
+  histories: OffsetHistory[];
+
+  /**
+   * @generated from field: uint64 offset_floor = 5;
+   */
+  offsetFloor: bigint;
+};
+
+/**
+ * Describes the message weft.v1.MirroredTopic.
+ * Use `create(MirroredTopicSchema)` to create a new message.
+ */
+export const MirroredTopicSchema: GenMessage<MirroredTopic> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 31);
+
+/**
+ * @generated from message weft.v1.MirroredHistory
+ */
+export type MirroredHistory = Message<"weft.v1.MirroredHistory"> & {
+  /**
+   * @generated from field: uint32 topic = 1;
+   */
+  topic: number;
+
+  /**
+   * The end of the events that each partition keeps.
+   *
+   * @generated from field: repeated uint64 ends = 2;
+   */
+  ends: bigint[];
+
+  /**
+   * The highest end of any partition, including the events that are discarded.
+   *
+   * @generated from field: uint64 end_max = 3;
+   */
+  endMax: bigint;
+};
+
+/**
+ * Describes the message weft.v1.MirroredHistory.
+ * Use `create(MirroredHistorySchema)` to create a new message.
+ */
+export const MirroredHistorySchema: GenMessage<MirroredHistory> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 32);
+
+/**
+ * @generated from message weft.v1.MirroredSchedule
+ */
+export type MirroredSchedule = Message<"weft.v1.MirroredSchedule"> & {
+  /**
+   * @generated from field: uint32 topic = 1;
+   */
+  topic: number;
+
+  /**
+   * @generated from field: weft.v1.Schedule schedule = 2;
+   */
+  schedule?: Schedule | undefined;
+
+  /**
+   * See `CutSchedule.since_ms`.
+   *
+   * @generated from field: int64 since_ms = 3;
+   */
+  sinceMs: bigint;
+};
+
+/**
+ * Describes the message weft.v1.MirroredSchedule.
+ * Use `create(MirroredScheduleSchema)` to create a new message.
+ */
+export const MirroredScheduleSchema: GenMessage<MirroredSchedule> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 33);
+
+/**
+ * @generated from message weft.v1.MirrorPartitionRequest
+ */
+export type MirrorPartitionRequest = Message<"weft.v1.MirrorPartitionRequest"> & {
+  /**
+   * The topic's ID in this cluster.
+   *
+   * @generated from field: uint32 topic = 1;
+   */
+  topic: number;
+
+  /**
+   * @generated from field: uint32 partition = 2;
+   */
+  partition: number;
+
+  /**
+   * Only `batches` and `delayed` are used.
+   *
+   * @generated from field: weft.v1.RestoreChunk chunk = 3;
+   */
+  chunk?: RestoreChunk | undefined;
+
+  /**
+   * @generated from field: weft.v1.MirrorStep step = 4;
+   */
+  step?: MirrorStep | undefined;
+
+  /**
+   * @generated from field: weft.v1.RestoredTicks ticks = 5;
+   */
+  ticks?: RestoredTicks | undefined;
+};
+
+/**
+ * Describes the message weft.v1.MirrorPartitionRequest.
+ * Use `create(MirrorPartitionRequestSchema)` to create a new message.
+ */
+export const MirrorPartitionRequestSchema: GenMessage<MirrorPartitionRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 34);
+
+/**
+ * What a mirror does to a partition besides storing batches. With only an `epoch`, it fences older ones and reads the progress.
+ *
+ * @generated from message weft.v1.MirrorStep
+ */
+export type MirrorStep = Message<"weft.v1.MirrorStep"> & {
+  /**
+   * See `MirrorStatus.epoch`.
+   *
+   * @generated from field: uint64 epoch = 1;
+   */
+  epoch: bigint;
+
+  /**
+   * The chunk has all events from `from_offset` to `end_offset`. Readers do not see them until `bounds` include them.
+   *
+   * @generated from field: uint64 from_offset = 2;
+   */
+  fromOffset: bigint;
+
+  /**
+   * @generated from field: uint64 end_offset = 3;
+   */
+  endOffset: bigint;
+
+  /**
+   * Stored for the mirror's own use, if the partition's end advances.
+   *
+   * @generated from field: uint64 source_mark = 4;
+   */
+  sourceMark: bigint;
+
+  /**
+   * @generated from field: weft.v1.MirrorBounds bounds = 5;
+   */
+  bounds?: MirrorBounds | undefined;
+
+  /**
+   * Discards the events that `bounds` exclude, and rejects further ones.
+   *
+   * @generated from field: bool is_final = 6;
+   */
+  isFinal: boolean;
+};
+
+/**
+ * Describes the message weft.v1.MirrorStep.
+ * Use `create(MirrorStepSchema)` to create a new message.
+ */
+export const MirrorStepSchema: GenMessage<MirrorStep> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 35);
+
+/**
+ * The part of a partition that belongs to a checkpoint.
+ *
+ * @generated from message weft.v1.MirrorBounds
+ */
+export type MirrorBounds = Message<"weft.v1.MirrorBounds"> & {
+  /**
+   * Earlier events are deleted.
+   *
+   * @generated from field: uint64 start_offset = 1;
+   */
+  startOffset: bigint;
+
+  /**
+   * @generated from field: uint64 end_offset = 2;
+   */
+  endOffset: bigint;
+
+  /**
+   * See `CutPartition`. Without an `offset_floor`, the partition keeps its own.
+   *
+   * @generated from field: map<uint64, uint64> open_transactions = 3;
+   */
+  openTransactions: { [key: string]: bigint };
+
+  /**
+   * @generated from field: optional uint64 offset_floor = 4;
+   */
+  offsetFloor?: bigint | undefined;
+};
+
+/**
+ * Describes the message weft.v1.MirrorBounds.
+ * Use `create(MirrorBoundsSchema)` to create a new message.
+ */
+export const MirrorBoundsSchema: GenMessage<MirrorBounds> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 36);
+
+/**
+ * The state of a partition of a mirrored topic.
+ *
+ * @generated from message weft.v1.MirroredPartition
+ */
+export type MirroredPartition = Message<"weft.v1.MirroredPartition"> & {
+  /**
+   * @generated from field: uint64 epoch = 1;
+   */
+  epoch: bigint;
+
+  /**
+   * Readers stop at this offset.
+   *
+   * @generated from field: uint64 visible_below = 2;
+   */
+  visibleBelow: bigint;
+
+  /**
+   * @generated from field: weft.v1.MirroredEvent last_event = 3;
+   */
+  lastEvent?: MirroredEvent | undefined;
+
+  /**
+   * See `MirrorStep`.
+   *
+   * @generated from field: uint64 source_mark = 4;
+   */
+  sourceMark: bigint;
+
+  /**
+   * @generated from field: bool is_final = 5;
+   */
+  isFinal: boolean;
+};
+
+/**
+ * Describes the message weft.v1.MirroredPartition.
+ * Use `create(MirroredPartitionSchema)` to create a new message.
+ */
+export const MirroredPartitionSchema: GenMessage<MirroredPartition> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 37);
+
+/**
+ * Identifies an event at a mirror's source.
+ *
+ * @generated from message weft.v1.MirroredEvent
+ */
+export type MirroredEvent = Message<"weft.v1.MirroredEvent"> & {
+  /**
+   * @generated from field: uint64 offset = 1;
+   */
+  offset: bigint;
+
+  /**
+   * @generated from field: uint64 epoch = 2;
+   */
+  epoch: bigint;
+
+  /**
+   * @generated from field: int64 log_time_ms = 3;
+   */
+  logTimeMs: bigint;
+};
+
+/**
+ * Describes the message weft.v1.MirroredEvent.
+ * Use `create(MirroredEventSchema)` to create a new message.
+ */
+export const MirroredEventSchema: GenMessage<MirroredEvent> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 38);
+
+/**
+ * @generated from message weft.v1.SetWriteModeRequest
+ */
+export type SetWriteModeRequest = Message<"weft.v1.SetWriteModeRequest"> & {
+  /**
+   * @generated from field: weft.v1.WriteMode mode = 1;
+   */
+  mode: WriteMode;
+};
+
+/**
+ * Describes the message weft.v1.SetWriteModeRequest.
+ * Use `create(SetWriteModeRequestSchema)` to create a new message.
+ */
+export const SetWriteModeRequestSchema: GenMessage<SetWriteModeRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 39);
+
+/**
+ * @generated from message weft.v1.SetWriteModeResponse
+ */
+export type SetWriteModeResponse = Message<"weft.v1.SetWriteModeResponse"> & {
+};
+
+/**
+ * Describes the message weft.v1.SetWriteModeResponse.
+ * Use `create(SetWriteModeResponseSchema)` to create a new message.
+ */
+export const SetWriteModeResponseSchema: GenMessage<SetWriteModeResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 40);
+
+/**
+ * The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
+ * these requests. They require feature level 3.
  *
  * @generated from service weft.v1.Backups
  */
@@ -976,6 +1624,38 @@ export const Backups: GenService<{
     methodKind: "unary";
     input: typeof SavedTokensSchema;
     output: typeof RestoreTokensResponseSchema;
+  },
+  /**
+   * Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
+   * PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
+   *
+   * @generated from rpc weft.v1.Backups.ChangeMirror
+   */
+  changeMirror: {
+    methodKind: "unary";
+    input: typeof ChangeMirrorRequestSchema;
+    output: typeof ChangeMirrorResponseSchema;
+  },
+  /**
+   * Writes to a partition of a mirrored topic. Idempotent; send the requests for a partition one at a time. Fails with
+   * PRODUCER_FENCED for an old epoch, and with SEQUENCE_GAP if the partition lacks an earlier chunk.
+   *
+   * @generated from rpc weft.v1.Backups.MirrorPartition
+   */
+  mirrorPartition: {
+    methodKind: "unary";
+    input: typeof MirrorPartitionRequestSchema;
+    output: typeof RestoreProgressSchema;
+  },
+  /**
+   * Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent.
+   *
+   * @generated from rpc weft.v1.Backups.SetWriteMode
+   */
+  setWriteMode: {
+    methodKind: "unary";
+    input: typeof SetWriteModeRequestSchema;
+    output: typeof SetWriteModeResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_weft_v1_backups, 0);

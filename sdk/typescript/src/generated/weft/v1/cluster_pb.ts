@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/cluster.proto.
  */
 export const file_weft_v1_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3QisAQKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0EhYKDmJsb2NrZWRfcXVldWVzGCMgAygJEiQKBW1vdmVzGCggASgLMhUud2VmdC52MS5Nb3ZlUHJvZ3Jlc3MSLQoJcGxhY2VtZW50GCkgASgLMhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncyKzAQoRUGxhY2VtZW50U2V0dGluZ3MSGAoLcmVwbGljYXRpb24YASABKA1IAIgBARIiChVtb3ZlX2J5dGVzX3Blcl9zZWNvbmQYAiABKARIAYgBARIfChJtb3Zlc19wZXJfbm9kZV9tYXgYAyABKA1IAogBAUIOCgxfcmVwbGljYXRpb25CGAoWX21vdmVfYnl0ZXNfcGVyX3NlY29uZEIVChNfbW92ZXNfcGVyX25vZGVfbWF4ImoKDE1vdmVQcm9ncmVzcxIOCgZhY3RpdmUYASABKA0SDwoHd2FpdGluZxgCIAEoDRIPCgdibG9ja2VkGAMgASgNEhIKCmJ5dGVzX2xlZnQYBCABKAQSFAoMc2Vjb25kc19sZWZ0GAUgASgEIkcKEk1vdmVSZXBsaWNhUmVxdWVzdBINCgVzaGFyZBgBIAEoDRIRCglmcm9tX25vZGUYAiABKAkSDwoHdG9fbm9kZRgDIAEoCSIVChNNb3ZlUmVwbGljYVJlc3BvbnNlIjwKDFJlYWNoZWRMaW1pdBINCgVsaW1pdBgBIAEoCRIOCgZkZXRhaWwYAiABKAkSDQoFbm9kZXMYAyADKAkiEwoRTGlzdFNoYXJkc1JlcXVlc3QiNAoSTGlzdFNoYXJkc1Jlc3BvbnNlEh4KBnNoYXJkcxgBIAMoCzIOLndlZnQudjEuU2hhcmQiogEKBVNoYXJkEg0KBXNoYXJkGAEgASgNEg0KBW93bmVyGAIgASgJEg0KBWVwb2NoGAMgASgEEhAKCHJlcGxpY2FzGAQgAygJEg4KBm1vdmluZxgFIAMoCRIRCglwcmVmZXJyZWQYBiABKAkSDQoFYnl0ZXMYByABKAQSGAoQYnl0ZXNfcGVyX3NlY29uZBgIIAEoBBIOCgZwaW5uZWQYCSADKAkiMwoUVHJhbnNmZXJTaGFyZFJlcXVlc3QSDQoFc2hhcmQYASABKA0SDAoEbm9kZRgCIAEoCSImChVUcmFuc2ZlclNoYXJkUmVzcG9uc2USDQoFZXBvY2gYASABKAQiQQoQRHJhaW5Ob2RlUmVxdWVzdBIMCgRub2RlGAEgASgJEgwKBHVuZG8YAiABKAgSEQoJc3VjY2Vzc29yGAMgASgJIiUKEURyYWluTm9kZVJlc3BvbnNlEhAKCHdhcm5pbmdzGAEgAygJIhIKEFJlYmFsYW5jZVJlcXVlc3QiKgoRUmViYWxhbmNlUmVzcG9uc2USFQoNbGVhZGVyc19tb3ZlZBgBIAEoDSIYChZGaW5hbGl6ZVVwZ3JhZGVSZXF1ZXN0IjAKF0ZpbmFsaXplVXBncmFkZVJlc3BvbnNlEhUKDWZlYXR1cmVfbGV2ZWwYASABKA0iIQoRUmVtb3ZlTm9kZVJlcXVlc3QSDAoEbm9kZRgBIAEoCSIUChJSZW1vdmVOb2RlUmVzcG9uc2UiKwoTV2F0Y2hNZW1iZXJzUmVxdWVzdBIUCgxoZWFydGJlYXRfbXMYASABKA0iYQoUV2F0Y2hNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyEhEKCWhlYXJ0YmVhdBgCIAEoCBIUCgxoZWFydGJlYXRfbXMYAyABKA0iSgoUTGlzdERlY2lzaW9uc1JlcXVlc3QSDQoFYWJvdXQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhAKCHNpbmNlX21zGAMgASgDIloKFUxpc3REZWNpc2lvbnNSZXNwb25zZRILCgNub3cYASADKAkSJAoJZGVjaXNpb25zGAIgAygLMhEud2VmdC52MS5EZWNpc2lvbhIOCgZzaWxlbnQYAyADKAkilgEKCERlY2lzaW9uEg0KBWF0X21zGAEgASgDEgwKBG5vZGUYAiABKAkSDAoEdGV4dBgDIAEoCRIOCgZzaGFyZHMYBCADKA0SEAoIcmVnaXN0cnkYBSABKAgSDQoFZXBvY2gYBiABKAQSDwoHc2VydmljZRgHIAEoCRIOCgZtZXRob2QYCCABKAkSDQoFdHJhY2UYCSABKAkiEwoRR2V0VmVyc2lvblJlcXVlc3QiUwoHVmVyc2lvbhIPCgd2ZXJzaW9uGAEgASgJEhUKDWZlYXR1cmVfbGV2ZWwYAiABKA0SDAoEbm9kZRgDIAEoCRISCgpjbHVzdGVyX2lkGAQgASgGKosBCgtNZW1iZXJTdGF0ZRIcChhNRU1CRVJfU1RBVEVfVU5TUEVDSUZJRUQQABIWChJNRU1CRVJfU1RBVEVfQUxJVkUQARIYChRNRU1CRVJfU1RBVEVfU1VTUEVDVBACEhUKEU1FTUJFUl9TVEFURV9ET1dOEAMSFQoRTUVNQkVSX1NUQVRFX0xFRlQQBDLCBwoHQ2x1c3RlchJICgtMaXN0TWVtYmVycxIbLndlZnQudjEuTGlzdE1lbWJlcnNSZXF1ZXN0Ghwud2VmdC52MS5MaXN0TWVtYmVyc1Jlc3BvbnNlEj4KCUdldFN0YXR1cxIZLndlZnQudjEuR2V0U3RhdHVzUmVxdWVzdBoWLndlZnQudjEuQ2x1c3RlclN0YXR1cxJFCgpMaXN0U2hhcmRzEhoud2VmdC52MS5MaXN0U2hhcmRzUmVxdWVzdBobLndlZnQudjEuTGlzdFNoYXJkc1Jlc3BvbnNlEk4KDVRyYW5zZmVyU2hhcmQSHS53ZWZ0LnYxLlRyYW5zZmVyU2hhcmRSZXF1ZXN0Gh4ud2VmdC52MS5UcmFuc2ZlclNoYXJkUmVzcG9uc2USSAoLTW92ZVJlcGxpY2ESGy53ZWZ0LnYxLk1vdmVSZXBsaWNhUmVxdWVzdBocLndlZnQudjEuTW92ZVJlcGxpY2FSZXNwb25zZRJMChJDb25maWd1cmVQbGFjZW1lbnQSGi53ZWZ0LnYxLlBsYWNlbWVudFNldHRpbmdzGhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxJCCglEcmFpbk5vZGUSGS53ZWZ0LnYxLkRyYWluTm9kZVJlcXVlc3QaGi53ZWZ0LnYxLkRyYWluTm9kZVJlc3BvbnNlEkUKClJlbW92ZU5vZGUSGi53ZWZ0LnYxLlJlbW92ZU5vZGVSZXF1ZXN0Ghsud2VmdC52MS5SZW1vdmVOb2RlUmVzcG9uc2USQgoJUmViYWxhbmNlEhkud2VmdC52MS5SZWJhbGFuY2VSZXF1ZXN0Ghoud2VmdC52MS5SZWJhbGFuY2VSZXNwb25zZRJUCg9GaW5hbGl6ZVVwZ3JhZGUSHy53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlcXVlc3QaIC53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlc3BvbnNlEk0KDFdhdGNoTWVtYmVycxIcLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVxdWVzdBodLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVzcG9uc2UwARJOCg1MaXN0RGVjaXNpb25zEh0ud2VmdC52MS5MaXN0RGVjaXNpb25zUmVxdWVzdBoeLndlZnQudjEuTGlzdERlY2lzaW9uc1Jlc3BvbnNlEjoKCkdldFZlcnNpb24SGi53ZWZ0LnYxLkdldFZlcnNpb25SZXF1ZXN0GhAud2VmdC52MS5WZXJzaW9uQjEKB3dlZnQudjFCDENsdXN0ZXJQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM");
+  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3QiggUKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0EhYKDmJsb2NrZWRfcXVldWVzGCMgAygJEiQKBW1vdmVzGCggASgLMhUud2VmdC52MS5Nb3ZlUHJvZ3Jlc3MSLQoJcGxhY2VtZW50GCkgASgLMhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxInCgdtaXJyb3JzGNQCIAMoCzIVLndlZnQudjEuTWlycm9yU3RhdHVzEicKCndyaXRlX21vZGUY1QIgASgOMhIud2VmdC52MS5Xcml0ZU1vZGUitwIKDE1pcnJvclN0YXR1cxIMCgRuYW1lGAEgASgJEg4KBnNvdXJjZRgCIAEoCRIjCgVwaGFzZRgDIAEoDjIULndlZnQudjEuTWlycm9yUGhhc2USDwoHcnVubmluZxgEIAEoCBIOCgZsYWdfbXMYBSABKAQSDwoHcHJvYmxlbRgGIAEoCRISCgppc19zdG9wcGVkGAcgASgIEhMKC3JlcG9ydGVkX21zGAggASgDEg4KBmN1dF9tcxgJIAEoAxItCgpjaGVja3BvaW50GAogASgLMhkud2VmdC52MS5NaXJyb3JDaGVja3BvaW50Eg0KBWVwb2NoGAsgASgEEg4KBmhvbGRlchgMIAEoBhIrCglwcm9tb3Rpb24YDSABKA4yGC53ZWZ0LnYxLk1pcnJvclByb21vdGlvbiI8ChBNaXJyb3JDaGVja3BvaW50EhQKDGZpcnN0X29mZnNldBgBIAEoBBISCgplbmRfb2Zmc2V0GAIgASgEIrMBChFQbGFjZW1lbnRTZXR0aW5ncxIYCgtyZXBsaWNhdGlvbhgBIAEoDUgAiAEBEiIKFW1vdmVfYnl0ZXNfcGVyX3NlY29uZBgCIAEoBEgBiAEBEh8KEm1vdmVzX3Blcl9ub2RlX21heBgDIAEoDUgCiAEBQg4KDF9yZXBsaWNhdGlvbkIYChZfbW92ZV9ieXRlc19wZXJfc2Vjb25kQhUKE19tb3Zlc19wZXJfbm9kZV9tYXgiagoMTW92ZVByb2dyZXNzEg4KBmFjdGl2ZRgBIAEoDRIPCgd3YWl0aW5nGAIgASgNEg8KB2Jsb2NrZWQYAyABKA0SEgoKYnl0ZXNfbGVmdBgEIAEoBBIUCgxzZWNvbmRzX2xlZnQYBSABKAQiRwoSTW92ZVJlcGxpY2FSZXF1ZXN0Eg0KBXNoYXJkGAEgASgNEhEKCWZyb21fbm9kZRgCIAEoCRIPCgd0b19ub2RlGAMgASgJIhUKE01vdmVSZXBsaWNhUmVzcG9uc2UiPAoMUmVhY2hlZExpbWl0Eg0KBWxpbWl0GAEgASgJEg4KBmRldGFpbBgCIAEoCRINCgVub2RlcxgDIAMoCSITChFMaXN0U2hhcmRzUmVxdWVzdCI0ChJMaXN0U2hhcmRzUmVzcG9uc2USHgoGc2hhcmRzGAEgAygLMg4ud2VmdC52MS5TaGFyZCKiAQoFU2hhcmQSDQoFc2hhcmQYASABKA0SDQoFb3duZXIYAiABKAkSDQoFZXBvY2gYAyABKAQSEAoIcmVwbGljYXMYBCADKAkSDgoGbW92aW5nGAUgAygJEhEKCXByZWZlcnJlZBgGIAEoCRINCgVieXRlcxgHIAEoBBIYChBieXRlc19wZXJfc2Vjb25kGAggASgEEg4KBnBpbm5lZBgJIAMoCSIzChRUcmFuc2ZlclNoYXJkUmVxdWVzdBINCgVzaGFyZBgBIAEoDRIMCgRub2RlGAIgASgJIiYKFVRyYW5zZmVyU2hhcmRSZXNwb25zZRINCgVlcG9jaBgBIAEoBCJBChBEcmFpbk5vZGVSZXF1ZXN0EgwKBG5vZGUYASABKAkSDAoEdW5kbxgCIAEoCBIRCglzdWNjZXNzb3IYAyABKAkiJQoRRHJhaW5Ob2RlUmVzcG9uc2USEAoId2FybmluZ3MYASADKAkiEgoQUmViYWxhbmNlUmVxdWVzdCIqChFSZWJhbGFuY2VSZXNwb25zZRIVCg1sZWFkZXJzX21vdmVkGAEgASgNIhgKFkZpbmFsaXplVXBncmFkZVJlcXVlc3QiMAoXRmluYWxpemVVcGdyYWRlUmVzcG9uc2USFQoNZmVhdHVyZV9sZXZlbBgBIAEoDSIhChFSZW1vdmVOb2RlUmVxdWVzdBIMCgRub2RlGAEgASgJIhQKElJlbW92ZU5vZGVSZXNwb25zZSIrChNXYXRjaE1lbWJlcnNSZXF1ZXN0EhQKDGhlYXJ0YmVhdF9tcxgBIAEoDSJhChRXYXRjaE1lbWJlcnNSZXNwb25zZRIgCgdtZW1iZXJzGAEgAygLMg8ud2VmdC52MS5NZW1iZXISEQoJaGVhcnRiZWF0GAIgASgIEhQKDGhlYXJ0YmVhdF9tcxgDIAEoDSJKChRMaXN0RGVjaXNpb25zUmVxdWVzdBINCgVhYm91dBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSEAoIc2luY2VfbXMYAyABKAMiWgoVTGlzdERlY2lzaW9uc1Jlc3BvbnNlEgsKA25vdxgBIAMoCRIkCglkZWNpc2lvbnMYAiADKAsyES53ZWZ0LnYxLkRlY2lzaW9uEg4KBnNpbGVudBgDIAMoCSKWAQoIRGVjaXNpb24SDQoFYXRfbXMYASABKAMSDAoEbm9kZRgCIAEoCRIMCgR0ZXh0GAMgASgJEg4KBnNoYXJkcxgEIAMoDRIQCghyZWdpc3RyeRgFIAEoCBINCgVlcG9jaBgGIAEoBBIPCgdzZXJ2aWNlGAcgASgJEg4KBm1ldGhvZBgIIAEoCRINCgV0cmFjZRgJIAEoCSITChFHZXRWZXJzaW9uUmVxdWVzdCJTCgdWZXJzaW9uEg8KB3ZlcnNpb24YASABKAkSFQoNZmVhdHVyZV9sZXZlbBgCIAEoDRIMCgRub2RlGAMgASgJEhIKCmNsdXN0ZXJfaWQYBCABKAYqiwEKC01lbWJlclN0YXRlEhwKGE1FTUJFUl9TVEFURV9VTlNQRUNJRklFRBAAEhYKEk1FTUJFUl9TVEFURV9BTElWRRABEhgKFE1FTUJFUl9TVEFURV9TVVNQRUNUEAISFQoRTUVNQkVSX1NUQVRFX0RPV04QAxIVChFNRU1CRVJfU1RBVEVfTEVGVBAEKnEKCVdyaXRlTW9kZRIaChZXUklURV9NT0RFX1VOU1BFQ0lGSUVEEAASFwoTV1JJVEVfTU9ERV9EUkFJTklORxABEhgKFFdSSVRFX01PREVfUkVBRF9PTkxZEAISFQoRV1JJVEVfTU9ERV9TRUFMRUQQAyqaAQoLTWlycm9yUGhhc2USHAoYTUlSUk9SX1BIQVNFX1VOU1BFQ0lGSUVEEAASGgoWTUlSUk9SX1BIQVNFX0ZPTExPV0lORxABEhoKFk1JUlJPUl9QSEFTRV9TV0lUQ0hJTkcQAhIaChZNSVJST1JfUEhBU0VfUFJPTU9USU5HEAMSGQoVTUlSUk9SX1BIQVNFX1BST01PVEVEEAQqkQEKD01pcnJvclByb21vdGlvbhIgChxNSVJST1JfUFJPTU9USU9OX1VOU1BFQ0lGSUVEEAASHAoYTUlSUk9SX1BST01PVElPTl9QTEFOTkVEEAESHQoZTUlSUk9SX1BST01PVElPTl9MQVNUX0NVVBACEh8KG01JUlJPUl9QUk9NT1RJT05fQUxMX0VWRU5UUxADMsIHCgdDbHVzdGVyEkgKC0xpc3RNZW1iZXJzEhsud2VmdC52MS5MaXN0TWVtYmVyc1JlcXVlc3QaHC53ZWZ0LnYxLkxpc3RNZW1iZXJzUmVzcG9uc2USPgoJR2V0U3RhdHVzEhkud2VmdC52MS5HZXRTdGF0dXNSZXF1ZXN0GhYud2VmdC52MS5DbHVzdGVyU3RhdHVzEkUKCkxpc3RTaGFyZHMSGi53ZWZ0LnYxLkxpc3RTaGFyZHNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0U2hhcmRzUmVzcG9uc2USTgoNVHJhbnNmZXJTaGFyZBIdLndlZnQudjEuVHJhbnNmZXJTaGFyZFJlcXVlc3QaHi53ZWZ0LnYxLlRyYW5zZmVyU2hhcmRSZXNwb25zZRJICgtNb3ZlUmVwbGljYRIbLndlZnQudjEuTW92ZVJlcGxpY2FSZXF1ZXN0Ghwud2VmdC52MS5Nb3ZlUmVwbGljYVJlc3BvbnNlEkwKEkNvbmZpZ3VyZVBsYWNlbWVudBIaLndlZnQudjEuUGxhY2VtZW50U2V0dGluZ3MaGi53ZWZ0LnYxLlBsYWNlbWVudFNldHRpbmdzEkIKCURyYWluTm9kZRIZLndlZnQudjEuRHJhaW5Ob2RlUmVxdWVzdBoaLndlZnQudjEuRHJhaW5Ob2RlUmVzcG9uc2USRQoKUmVtb3ZlTm9kZRIaLndlZnQudjEuUmVtb3ZlTm9kZVJlcXVlc3QaGy53ZWZ0LnYxLlJlbW92ZU5vZGVSZXNwb25zZRJCCglSZWJhbGFuY2USGS53ZWZ0LnYxLlJlYmFsYW5jZVJlcXVlc3QaGi53ZWZ0LnYxLlJlYmFsYW5jZVJlc3BvbnNlElQKD0ZpbmFsaXplVXBncmFkZRIfLndlZnQudjEuRmluYWxpemVVcGdyYWRlUmVxdWVzdBogLndlZnQudjEuRmluYWxpemVVcGdyYWRlUmVzcG9uc2USTQoMV2F0Y2hNZW1iZXJzEhwud2VmdC52MS5XYXRjaE1lbWJlcnNSZXF1ZXN0Gh0ud2VmdC52MS5XYXRjaE1lbWJlcnNSZXNwb25zZTABEk4KDUxpc3REZWNpc2lvbnMSHS53ZWZ0LnYxLkxpc3REZWNpc2lvbnNSZXF1ZXN0Gh4ud2VmdC52MS5MaXN0RGVjaXNpb25zUmVzcG9uc2USOgoKR2V0VmVyc2lvbhIaLndlZnQudjEuR2V0VmVyc2lvblJlcXVlc3QaEC53ZWZ0LnYxLlZlcnNpb25CMQoHd2VmdC52MUIMQ2x1c3RlclByb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw");
 
 /**
  * @generated from message weft.v1.Member
@@ -309,6 +309,18 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
    * @generated from field: weft.v1.PlacementSettings placement = 41;
    */
   placement?: PlacementSettings | undefined;
+
+  /**
+   * The mirrors into this cluster.
+   *
+   * @generated from field: repeated weft.v1.MirrorStatus mirrors = 340;
+   */
+  mirrors: MirrorStatus[];
+
+  /**
+   * @generated from field: weft.v1.WriteMode write_mode = 341;
+   */
+  writeMode: WriteMode;
 };
 
 /**
@@ -317,6 +329,127 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
  */
 export const ClusterStatusSchema: GenMessage<ClusterStatus> = /*@__PURE__*/
   messageDesc(file_weft_v1_cluster, 4);
+
+/**
+ * A mirror, which keeps read-only copies of another cluster's topics. Times are Unix times in milliseconds.
+ *
+ * @generated from message weft.v1.MirrorStatus
+ */
+export type MirrorStatus = Message<"weft.v1.MirrorStatus"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * The kind and ID of the source cluster, such as "weft:5904de866606ad00".
+   *
+   * @generated from field: string source = 2;
+   */
+  source: string;
+
+  /**
+   * @generated from field: weft.v1.MirrorPhase phase = 3;
+   */
+  phase: MirrorPhase;
+
+  /**
+   * Whether a process has reported in the last 30 seconds, and has not stopped.
+   *
+   * @generated from field: bool running = 4;
+   */
+  running: boolean;
+
+  /**
+   * The age of the last checkpoint's cut, or of the mirror before its first checkpoint. 0 after a promotion.
+   *
+   * @generated from field: uint64 lag_ms = 5;
+   */
+  lagMs: bigint;
+
+  /**
+   * Why the last round failed, or why the process stopped.
+   *
+   * @generated from field: string problem = 6;
+   */
+  problem: string;
+
+  /**
+   * The process has exited.
+   *
+   * @generated from field: bool is_stopped = 7;
+   */
+  isStopped: boolean;
+
+  /**
+   * @generated from field: int64 reported_ms = 8;
+   */
+  reportedMs: bigint;
+
+  /**
+   * The time from which `lag_ms` counts.
+   *
+   * @generated from field: int64 cut_ms = 9;
+   */
+  cutMs: bigint;
+
+  /**
+   * Absent until the first copy is complete.
+   *
+   * @generated from field: weft.v1.MirrorCheckpoint checkpoint = 10;
+   */
+  checkpoint?: MirrorCheckpoint | undefined;
+
+  /**
+   * Rises whenever a process attaches, and with a promotion.
+   *
+   * @generated from field: uint64 epoch = 11;
+   */
+  epoch: bigint;
+
+  /**
+   * See `ChangeMirrorRequest.holder`. 0 if there is none.
+   *
+   * @generated from field: fixed64 holder = 12;
+   */
+  holder: bigint;
+
+  /**
+   * @generated from field: weft.v1.MirrorPromotion promotion = 13;
+   */
+  promotion: MirrorPromotion;
+};
+
+/**
+ * Describes the message weft.v1.MirrorStatus.
+ * Use `create(MirrorStatusSchema)` to create a new message.
+ */
+export const MirrorStatusSchema: GenMessage<MirrorStatus> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 5);
+
+/**
+ * The offsets of a checkpoint in the topic `_weft.mirror.NAME`.
+ *
+ * @generated from message weft.v1.MirrorCheckpoint
+ */
+export type MirrorCheckpoint = Message<"weft.v1.MirrorCheckpoint"> & {
+  /**
+   * @generated from field: uint64 first_offset = 1;
+   */
+  firstOffset: bigint;
+
+  /**
+   * @generated from field: uint64 end_offset = 2;
+   */
+  endOffset: bigint;
+};
+
+/**
+ * Describes the message weft.v1.MirrorCheckpoint.
+ * Use `create(MirrorCheckpointSchema)` to create a new message.
+ */
+export const MirrorCheckpointSchema: GenMessage<MirrorCheckpoint> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 6);
 
 /**
  * The cluster-wide settings of replica placement.
@@ -351,7 +484,7 @@ export type PlacementSettings = Message<"weft.v1.PlacementSettings"> & {
  * Use `create(PlacementSettingsSchema)` to create a new message.
  */
 export const PlacementSettingsSchema: GenMessage<PlacementSettings> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 5);
+  messageDesc(file_weft_v1_cluster, 7);
 
 /**
  * The replica moves that the registry's leader has planned.
@@ -400,7 +533,7 @@ export type MoveProgress = Message<"weft.v1.MoveProgress"> & {
  * Use `create(MoveProgressSchema)` to create a new message.
  */
 export const MoveProgressSchema: GenMessage<MoveProgress> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 6);
+  messageDesc(file_weft_v1_cluster, 8);
 
 /**
  * @generated from message weft.v1.MoveReplicaRequest
@@ -431,7 +564,7 @@ export type MoveReplicaRequest = Message<"weft.v1.MoveReplicaRequest"> & {
  * Use `create(MoveReplicaRequestSchema)` to create a new message.
  */
 export const MoveReplicaRequestSchema: GenMessage<MoveReplicaRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 7);
+  messageDesc(file_weft_v1_cluster, 9);
 
 /**
  * @generated from message weft.v1.MoveReplicaResponse
@@ -444,7 +577,7 @@ export type MoveReplicaResponse = Message<"weft.v1.MoveReplicaResponse"> & {
  * Use `create(MoveReplicaResponseSchema)` to create a new message.
  */
 export const MoveReplicaResponseSchema: GenMessage<MoveReplicaResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 8);
+  messageDesc(file_weft_v1_cluster, 10);
 
 /**
  * A capacity limit that was reached.
@@ -479,7 +612,7 @@ export type ReachedLimit = Message<"weft.v1.ReachedLimit"> & {
  * Use `create(ReachedLimitSchema)` to create a new message.
  */
 export const ReachedLimitSchema: GenMessage<ReachedLimit> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 9);
+  messageDesc(file_weft_v1_cluster, 11);
 
 /**
  * @generated from message weft.v1.ListShardsRequest
@@ -492,7 +625,7 @@ export type ListShardsRequest = Message<"weft.v1.ListShardsRequest"> & {
  * Use `create(ListShardsRequestSchema)` to create a new message.
  */
 export const ListShardsRequestSchema: GenMessage<ListShardsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 10);
+  messageDesc(file_weft_v1_cluster, 12);
 
 /**
  * @generated from message weft.v1.ListShardsResponse
@@ -509,7 +642,7 @@ export type ListShardsResponse = Message<"weft.v1.ListShardsResponse"> & {
  * Use `create(ListShardsResponseSchema)` to create a new message.
  */
 export const ListShardsResponseSchema: GenMessage<ListShardsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 11);
+  messageDesc(file_weft_v1_cluster, 13);
 
 /**
  * @generated from message weft.v1.Shard
@@ -576,7 +709,7 @@ export type Shard = Message<"weft.v1.Shard"> & {
  * Use `create(ShardSchema)` to create a new message.
  */
 export const ShardSchema: GenMessage<Shard> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 12);
+  messageDesc(file_weft_v1_cluster, 14);
 
 /**
  * @generated from message weft.v1.TransferShardRequest
@@ -600,7 +733,7 @@ export type TransferShardRequest = Message<"weft.v1.TransferShardRequest"> & {
  * Use `create(TransferShardRequestSchema)` to create a new message.
  */
 export const TransferShardRequestSchema: GenMessage<TransferShardRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 13);
+  messageDesc(file_weft_v1_cluster, 15);
 
 /**
  * @generated from message weft.v1.TransferShardResponse
@@ -617,7 +750,7 @@ export type TransferShardResponse = Message<"weft.v1.TransferShardResponse"> & {
  * Use `create(TransferShardResponseSchema)` to create a new message.
  */
 export const TransferShardResponseSchema: GenMessage<TransferShardResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 14);
+  messageDesc(file_weft_v1_cluster, 16);
 
 /**
  * @generated from message weft.v1.DrainNodeRequest
@@ -650,7 +783,7 @@ export type DrainNodeRequest = Message<"weft.v1.DrainNodeRequest"> & {
  * Use `create(DrainNodeRequestSchema)` to create a new message.
  */
 export const DrainNodeRequestSchema: GenMessage<DrainNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 15);
+  messageDesc(file_weft_v1_cluster, 17);
 
 /**
  * @generated from message weft.v1.DrainNodeResponse
@@ -669,7 +802,7 @@ export type DrainNodeResponse = Message<"weft.v1.DrainNodeResponse"> & {
  * Use `create(DrainNodeResponseSchema)` to create a new message.
  */
 export const DrainNodeResponseSchema: GenMessage<DrainNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 16);
+  messageDesc(file_weft_v1_cluster, 18);
 
 /**
  * @generated from message weft.v1.RebalanceRequest
@@ -682,7 +815,7 @@ export type RebalanceRequest = Message<"weft.v1.RebalanceRequest"> & {
  * Use `create(RebalanceRequestSchema)` to create a new message.
  */
 export const RebalanceRequestSchema: GenMessage<RebalanceRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 17);
+  messageDesc(file_weft_v1_cluster, 19);
 
 /**
  * @generated from message weft.v1.RebalanceResponse
@@ -701,7 +834,7 @@ export type RebalanceResponse = Message<"weft.v1.RebalanceResponse"> & {
  * Use `create(RebalanceResponseSchema)` to create a new message.
  */
 export const RebalanceResponseSchema: GenMessage<RebalanceResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 18);
+  messageDesc(file_weft_v1_cluster, 20);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeRequest
@@ -714,7 +847,7 @@ export type FinalizeUpgradeRequest = Message<"weft.v1.FinalizeUpgradeRequest"> &
  * Use `create(FinalizeUpgradeRequestSchema)` to create a new message.
  */
 export const FinalizeUpgradeRequestSchema: GenMessage<FinalizeUpgradeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 19);
+  messageDesc(file_weft_v1_cluster, 21);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeResponse
@@ -733,7 +866,7 @@ export type FinalizeUpgradeResponse = Message<"weft.v1.FinalizeUpgradeResponse">
  * Use `create(FinalizeUpgradeResponseSchema)` to create a new message.
  */
 export const FinalizeUpgradeResponseSchema: GenMessage<FinalizeUpgradeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 20);
+  messageDesc(file_weft_v1_cluster, 22);
 
 /**
  * @generated from message weft.v1.RemoveNodeRequest
@@ -752,7 +885,7 @@ export type RemoveNodeRequest = Message<"weft.v1.RemoveNodeRequest"> & {
  * Use `create(RemoveNodeRequestSchema)` to create a new message.
  */
 export const RemoveNodeRequestSchema: GenMessage<RemoveNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 21);
+  messageDesc(file_weft_v1_cluster, 23);
 
 /**
  * @generated from message weft.v1.RemoveNodeResponse
@@ -765,7 +898,7 @@ export type RemoveNodeResponse = Message<"weft.v1.RemoveNodeResponse"> & {
  * Use `create(RemoveNodeResponseSchema)` to create a new message.
  */
 export const RemoveNodeResponseSchema: GenMessage<RemoveNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 22);
+  messageDesc(file_weft_v1_cluster, 24);
 
 /**
  * @generated from message weft.v1.WatchMembersRequest
@@ -785,7 +918,7 @@ export type WatchMembersRequest = Message<"weft.v1.WatchMembersRequest"> & {
  * Use `create(WatchMembersRequestSchema)` to create a new message.
  */
 export const WatchMembersRequestSchema: GenMessage<WatchMembersRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 23);
+  messageDesc(file_weft_v1_cluster, 25);
 
 /**
  * @generated from message weft.v1.WatchMembersResponse
@@ -817,7 +950,7 @@ export type WatchMembersResponse = Message<"weft.v1.WatchMembersResponse"> & {
  * Use `create(WatchMembersResponseSchema)` to create a new message.
  */
 export const WatchMembersResponseSchema: GenMessage<WatchMembersResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 24);
+  messageDesc(file_weft_v1_cluster, 26);
 
 /**
  * @generated from message weft.v1.ListDecisionsRequest
@@ -852,7 +985,7 @@ export type ListDecisionsRequest = Message<"weft.v1.ListDecisionsRequest"> & {
  * Use `create(ListDecisionsRequestSchema)` to create a new message.
  */
 export const ListDecisionsRequestSchema: GenMessage<ListDecisionsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 25);
+  messageDesc(file_weft_v1_cluster, 27);
 
 /**
  * @generated from message weft.v1.ListDecisionsResponse
@@ -885,7 +1018,7 @@ export type ListDecisionsResponse = Message<"weft.v1.ListDecisionsResponse"> & {
  * Use `create(ListDecisionsResponseSchema)` to create a new message.
  */
 export const ListDecisionsResponseSchema: GenMessage<ListDecisionsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 26);
+  messageDesc(file_weft_v1_cluster, 28);
 
 /**
  * @generated from message weft.v1.Decision
@@ -958,7 +1091,7 @@ export type Decision = Message<"weft.v1.Decision"> & {
  * Use `create(DecisionSchema)` to create a new message.
  */
 export const DecisionSchema: GenMessage<Decision> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 27);
+  messageDesc(file_weft_v1_cluster, 29);
 
 /**
  * @generated from message weft.v1.GetVersionRequest
@@ -971,7 +1104,7 @@ export type GetVersionRequest = Message<"weft.v1.GetVersionRequest"> & {
  * Use `create(GetVersionRequestSchema)` to create a new message.
  */
 export const GetVersionRequestSchema: GenMessage<GetVersionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 28);
+  messageDesc(file_weft_v1_cluster, 30);
 
 /**
  * @generated from message weft.v1.Version
@@ -1003,7 +1136,7 @@ export type Version = Message<"weft.v1.Version"> & {
  * Use `create(VersionSchema)` to create a new message.
  */
 export const VersionSchema: GenMessage<Version> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 29);
+  messageDesc(file_weft_v1_cluster, 31);
 
 /**
  * @generated from enum weft.v1.MemberState
@@ -1044,6 +1177,127 @@ export enum MemberState {
  */
 export const MemberStateSchema: GenEnum<MemberState> = /*@__PURE__*/
   enumDesc(file_weft_v1_cluster, 0);
+
+/**
+ * The writes that a cluster accepts. A planned switch takes its source through the modes in order, and each includes the
+ * restrictions of those before it.
+ *
+ * @generated from enum weft.v1.WriteMode
+ */
+export enum WriteMode {
+  /**
+   * No restrictions.
+   *
+   * @generated from enum value: WRITE_MODE_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * Consumer groups get no new deliveries.
+   *
+   * @generated from enum value: WRITE_MODE_DRAINING = 1;
+   */
+  DRAINING = 1,
+
+  /**
+   * Publishes are rejected, and timers wait. Acks, their outputs and Kafka's commits are accepted.
+   *
+   * @generated from enum value: WRITE_MODE_READ_ONLY = 2;
+   */
+  READ_ONLY = 2,
+
+  /**
+   * Acks, commits and changes to topics, groups, schemas and schedules are rejected.
+   *
+   * @generated from enum value: WRITE_MODE_SEALED = 3;
+   */
+  SEALED = 3,
+}
+
+/**
+ * Describes the enum weft.v1.WriteMode.
+ */
+export const WriteModeSchema: GenEnum<WriteMode> = /*@__PURE__*/
+  enumDesc(file_weft_v1_cluster, 1);
+
+/**
+ * @generated from enum weft.v1.MirrorPhase
+ */
+export enum MirrorPhase {
+  /**
+   * @generated from enum value: MIRROR_PHASE_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * @generated from enum value: MIRROR_PHASE_FOLLOWING = 1;
+   */
+  FOLLOWING = 1,
+
+  /**
+   * A planned switch has begun, and can still be cancelled.
+   *
+   * @generated from enum value: MIRROR_PHASE_SWITCHING = 2;
+   */
+  SWITCHING = 2,
+
+  /**
+   * Groups, timers and services are being restored.
+   *
+   * @generated from enum value: MIRROR_PHASE_PROMOTING = 3;
+   */
+  PROMOTING = 3,
+
+  /**
+   * The topics are writable.
+   *
+   * @generated from enum value: MIRROR_PHASE_PROMOTED = 4;
+   */
+  PROMOTED = 4,
+}
+
+/**
+ * Describes the enum weft.v1.MirrorPhase.
+ */
+export const MirrorPhaseSchema: GenEnum<MirrorPhase> = /*@__PURE__*/
+  enumDesc(file_weft_v1_cluster, 2);
+
+/**
+ * @generated from enum weft.v1.MirrorPromotion
+ */
+export enum MirrorPromotion {
+  /**
+   * @generated from enum value: MIRROR_PROMOTION_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * The source has stopped, and the last checkpoint has everything.
+   *
+   * @generated from enum value: MIRROR_PROMOTION_PLANNED = 1;
+   */
+  PLANNED = 1,
+
+  /**
+   * Events after the last checkpoint are discarded.
+   *
+   * @generated from enum value: MIRROR_PROMOTION_LAST_CUT = 2;
+   */
+  LAST_CUT = 2,
+
+  /**
+   * Events after the last checkpoint are kept.
+   *
+   * @generated from enum value: MIRROR_PROMOTION_ALL_EVENTS = 3;
+   */
+  ALL_EVENTS = 3,
+}
+
+/**
+ * Describes the enum weft.v1.MirrorPromotion.
+ */
+export const MirrorPromotionSchema: GenEnum<MirrorPromotion> = /*@__PURE__*/
+  enumDesc(file_weft_v1_cluster, 3);
 
 /**
  * Inspects and manages cluster membership, shard placement and leadership.

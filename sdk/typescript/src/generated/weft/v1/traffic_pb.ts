@@ -4,13 +4,15 @@
 
 import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
+import type { Role } from "./access_pb.js";
+import { file_weft_v1_access } from "./access_pb.js";
 import type { Message } from "@bufbuild/protobuf";
 
 /**
  * Describes the file weft/v1/traffic.proto.
  */
 export const file_weft_v1_traffic: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL3RyYWZmaWMucHJvdG8SB3dlZnQudjEibwoRR2V0VHJhZmZpY1JlcXVlc3QSEQoJbmFtZXNwYWNlGAEgASgJEg8KB3NlcnZpY2UYAiABKAkSEQoJd2luZG93X21zGAMgASgNEg8KB2RldGFpbHMYBCABKAgSEgoKc3Vic2V0X2tleRgFIAEoCSKcAQoNVHJhZmZpY1JlcG9ydBIpCghzZXJ2aWNlcxgBIAMoCzIXLndlZnQudjEuU2VydmljZVRyYWZmaWMSEQoJd2luZG93X21zGAIgASgNEg0KBW5vZGVzGAMgASgNEisKDW1pc3Npbmdfbm9kZXMYBCADKAsyFC53ZWZ0LnYxLk1pc3NpbmdOb2RlEhEKCXRydW5jYXRlZBgFIAEoCCIrCgtNaXNzaW5nTm9kZRIMCgRuYW1lGAEgASgJEg4KBnJlYXNvbhgCIAEoCSLRAQoMVHJhZmZpY1N0YXRzEg0KBWNhbGxzGAEgASgEEhAKCGZhaWx1cmVzGAIgASgEEhIKCnJlamVjdGlvbnMYAyABKAQSFQoNY2FuY2VsbGF0aW9ucxgEIAEoBBIYChBjYWxsc19wZXJfc2Vjb25kGAUgASgBEhkKDHN1Y2Nlc3NfcmF0ZRgGIAEoAUgAiAEBEg4KBnA1MF91cxgHIAEoBBIOCgZwOTlfdXMYCCABKAQSDwoHbWVhbl91cxgJIAEoBEIPCg1fc3VjY2Vzc19yYXRlIr0CCg5TZXJ2aWNlVHJhZmZpYxIRCgluYW1lc3BhY2UYASABKAkSDwoHc2VydmljZRgCIAEoCRIkCgVzdGF0cxgDIAEoCzIVLndlZnQudjEuVHJhZmZpY1N0YXRzEg8KB2ZhaWxpbmcYBCABKAgSKwoNb3Blbl9jaXJjdWl0cxgFIAMoCzIULndlZnQudjEuT3BlbkNpcmN1aXQSJwoHc3Vic2V0cxgGIAMoCzIWLndlZnQudjEuU3Vic2V0VHJhZmZpYxIrCglpbnN0YW5jZXMYByADKAsyGC53ZWZ0LnYxLkluc3RhbmNlVHJhZmZpYxIlCgZyb3V0ZXMYCCADKAsyFS53ZWZ0LnYxLk5hbWVkVHJhZmZpYxImCgdjYWxsZXJzGAkgAygLMhUud2VmdC52MS5OYW1lZFRyYWZmaWMiQgoMTmFtZWRUcmFmZmljEgwKBG5hbWUYASABKAkSJAoFc3RhdHMYAiABKAsyFS53ZWZ0LnYxLlRyYWZmaWNTdGF0cyIsCgtPcGVuQ2lyY3VpdBIOCgZtZXRob2QYASABKAkSDQoFbm9kZXMYAiADKAkiWAoNU3Vic2V0VHJhZmZpYxIOCgZzdWJzZXQYASABKAkSEQoJaW5zdGFuY2VzGAIgASgNEiQKBXN0YXRzGAMgASgLMhUud2VmdC52MS5UcmFmZmljU3RhdHMikgEKD0luc3RhbmNlVHJhZmZpYxIKCgJpZBgBIAEoBBIPCgdhZGRyZXNzGAIgASgJEiQKBXN0YXRzGAMgASgLMhUud2VmdC52MS5UcmFmZmljU3RhdHMSDwoHZmFpbGluZxgEIAEoCBISCgplamVjdGVkX2J5GAUgAygJEhcKD2VqZWN0aW9uX3JlYXNvbhgGIAEoCSJcChFUYXBTZXJ2aWNlUmVxdWVzdBIRCgluYW1lc3BhY2UYASABKAkSDwoHc2VydmljZRgCIAEoCRIOCgZtZXRob2QYAyABKAkSEwoLZXJyb3JzX29ubHkYBCABKAgibQoIVGFwQmF0Y2gSIwoFY2FsbHMYASADKAsyFC53ZWZ0LnYxLkNhbGxTdW1tYXJ5Eg8KB2Ryb3BwZWQYAiABKAQSKwoNbWlzc2luZ19ub2RlcxgDIAMoCzIULndlZnQudjEuTWlzc2luZ05vZGUi2QEKC0NhbGxTdW1tYXJ5Eg0KBWF0X21zGAEgASgDEgwKBG5vZGUYAiABKAkSDgoGY2FsbGVyGAMgASgJEg4KBm1ldGhvZBgEIAEoCRIQCghpbnN0YW5jZRgFIAEoCRIQCghhdHRlbXB0cxgGIAEoDRIjCgZyZXN1bHQYByABKA4yEy53ZWZ0LnYxLkNhbGxSZXN1bHQSDAoEY29kZRgIIAEoCRISCgpsYXRlbmN5X3VzGAkgASgEEg0KBXRyYWNlGAogASgJEhMKC2h0dHBfc3RhdHVzGAsgASgNKsYBCgpDYWxsUmVzdWx0EhsKF0NBTExfUkVTVUxUX1VOU1BFQ0lGSUVEEAASFwoTQ0FMTF9SRVNVTFRfU1VDQ0VTUxABEhcKE0NBTExfUkVTVUxUX0ZBSUxVUkUQAhIYChRDQUxMX1JFU1VMVF9SRUpFQ1RFRBADEhkKFUNBTExfUkVTVUxUX0NBTkNFTExFRBAEEhwKGENBTExfUkVTVUxUX0NMSUVOVF9FUlJPUhAFEhYKEkNBTExfUkVTVUxUX0RFTklFRBAGMooBCgdUcmFmZmljEkAKCkdldFRyYWZmaWMSGi53ZWZ0LnYxLkdldFRyYWZmaWNSZXF1ZXN0GhYud2VmdC52MS5UcmFmZmljUmVwb3J0Ej0KClRhcFNlcnZpY2USGi53ZWZ0LnYxLlRhcFNlcnZpY2VSZXF1ZXN0GhEud2VmdC52MS5UYXBCYXRjaDABQjEKB3dlZnQudjFCDFRyYWZmaWNQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM");
+  fileDesc("ChV3ZWZ0L3YxL3RyYWZmaWMucHJvdG8SB3dlZnQudjEibwoRR2V0VHJhZmZpY1JlcXVlc3QSEQoJbmFtZXNwYWNlGAEgASgJEg8KB3NlcnZpY2UYAiABKAkSEQoJd2luZG93X21zGAMgASgNEg8KB2RldGFpbHMYBCABKAgSEgoKc3Vic2V0X2tleRgFIAEoCSKcAQoNVHJhZmZpY1JlcG9ydBIpCghzZXJ2aWNlcxgBIAMoCzIXLndlZnQudjEuU2VydmljZVRyYWZmaWMSEQoJd2luZG93X21zGAIgASgNEg0KBW5vZGVzGAMgASgNEisKDW1pc3Npbmdfbm9kZXMYBCADKAsyFC53ZWZ0LnYxLk1pc3NpbmdOb2RlEhEKCXRydW5jYXRlZBgFIAEoCCIrCgtNaXNzaW5nTm9kZRIMCgRuYW1lGAEgASgJEg4KBnJlYXNvbhgCIAEoCSLRAQoMVHJhZmZpY1N0YXRzEg0KBWNhbGxzGAEgASgEEhAKCGZhaWx1cmVzGAIgASgEEhIKCnJlamVjdGlvbnMYAyABKAQSFQoNY2FuY2VsbGF0aW9ucxgEIAEoBBIYChBjYWxsc19wZXJfc2Vjb25kGAUgASgBEhkKDHN1Y2Nlc3NfcmF0ZRgGIAEoAUgAiAEBEg4KBnA1MF91cxgHIAEoBBIOCgZwOTlfdXMYCCABKAQSDwoHbWVhbl91cxgJIAEoBEIPCg1fc3VjY2Vzc19yYXRlItACCg5TZXJ2aWNlVHJhZmZpYxIRCgluYW1lc3BhY2UYASABKAkSDwoHc2VydmljZRgCIAEoCRIkCgVzdGF0cxgDIAEoCzIVLndlZnQudjEuVHJhZmZpY1N0YXRzEg8KB2ZhaWxpbmcYBCABKAgSKwoNb3Blbl9jaXJjdWl0cxgFIAMoCzIULndlZnQudjEuT3BlbkNpcmN1aXQSJwoHc3Vic2V0cxgGIAMoCzIWLndlZnQudjEuU3Vic2V0VHJhZmZpYxIrCglpbnN0YW5jZXMYByADKAsyGC53ZWZ0LnYxLkluc3RhbmNlVHJhZmZpYxIlCgZyb3V0ZXMYCCADKAsyFS53ZWZ0LnYxLk5hbWVkVHJhZmZpYxImCgdjYWxsZXJzGAkgAygLMhUud2VmdC52MS5OYW1lZFRyYWZmaWMSEQoJc2VydmVkX2J5GAogAygJIooBCgxOYW1lZFRyYWZmaWMSDAoEbmFtZRgBIAEoCRIkCgVzdGF0cxgCIAEoCzIVLndlZnQudjEuVHJhZmZpY1N0YXRzEg8KB2ZhaWxpbmcYAyABKAgSJwoKZW5jcnlwdGlvbhgEIAEoDjITLndlZnQudjEuRW5jcnlwdGlvbhIMCgRvcGVuGAUgASgNIiwKC09wZW5DaXJjdWl0Eg4KBm1ldGhvZBgBIAEoCRINCgVub2RlcxgCIAMoCSJYCg1TdWJzZXRUcmFmZmljEg4KBnN1YnNldBgBIAEoCRIRCglpbnN0YW5jZXMYAiABKA0SJAoFc3RhdHMYAyABKAsyFS53ZWZ0LnYxLlRyYWZmaWNTdGF0cyKSAQoPSW5zdGFuY2VUcmFmZmljEgoKAmlkGAEgASgEEg8KB2FkZHJlc3MYAiABKAkSJAoFc3RhdHMYAyABKAsyFS53ZWZ0LnYxLlRyYWZmaWNTdGF0cxIPCgdmYWlsaW5nGAQgASgIEhIKCmVqZWN0ZWRfYnkYBSADKAkSFwoPZWplY3Rpb25fcmVhc29uGAYgASgJIlwKEVRhcFNlcnZpY2VSZXF1ZXN0EhEKCW5hbWVzcGFjZRgBIAEoCRIPCgdzZXJ2aWNlGAIgASgJEg4KBm1ldGhvZBgDIAEoCRITCgtlcnJvcnNfb25seRgEIAEoCCJtCghUYXBCYXRjaBIjCgVjYWxscxgBIAMoCzIULndlZnQudjEuQ2FsbFN1bW1hcnkSDwoHZHJvcHBlZBgCIAEoBBIrCg1taXNzaW5nX25vZGVzGAMgAygLMhQud2VmdC52MS5NaXNzaW5nTm9kZSLZAQoLQ2FsbFN1bW1hcnkSDQoFYXRfbXMYASABKAMSDAoEbm9kZRgCIAEoCRIOCgZjYWxsZXIYAyABKAkSDgoGbWV0aG9kGAQgASgJEhAKCGluc3RhbmNlGAUgASgJEhAKCGF0dGVtcHRzGAYgASgNEiMKBnJlc3VsdBgHIAEoDjITLndlZnQudjEuQ2FsbFJlc3VsdBIMCgRjb2RlGAggASgJEhIKCmxhdGVuY3lfdXMYCSABKAQSDQoFdHJhY2UYCiABKAkSEwoLaHR0cF9zdGF0dXMYCyABKA0iPQoTU3VnZ2VzdFJvbGVzUmVxdWVzdBIRCgl3aW5kb3dfbXMYASABKAQSEwoLYWxsX21ldGhvZHMYAiABKAgiWAoOU3VnZ2VzdGVkUm9sZXMSJQoFcm9sZXMYASADKAsyFi53ZWZ0LnYxLlN1Z2dlc3RlZFJvbGUSDQoFbm90ZXMYAiADKAkSEAoIY29tcGxldGUYAyABKAgiVgoNU3VnZ2VzdGVkUm9sZRIbCgRyb2xlGAEgASgLMg0ud2VmdC52MS5Sb2xlEhIKCmdyYW50ZWRfdG8YAiADKAkSFAoMbGFzdF91c2VkX21zGAMgASgDKpsBCgpFbmNyeXB0aW9uEhoKFkVOQ1JZUFRJT05fVU5TUEVDSUZJRUQQABITCg9FTkNSWVBUSU9OX0ZVTEwQARIfChtFTkNSWVBUSU9OX1BMQUlOVEVYVF9DQUxMRVIQAhIhCh1FTkNSWVBUSU9OX1BMQUlOVEVYVF9JTlNUQU5DRRADEhgKFEVOQ1JZUFRJT05fUExBSU5URVhUEAQqxgEKCkNhbGxSZXN1bHQSGwoXQ0FMTF9SRVNVTFRfVU5TUEVDSUZJRUQQABIXChNDQUxMX1JFU1VMVF9TVUNDRVNTEAESFwoTQ0FMTF9SRVNVTFRfRkFJTFVSRRACEhgKFENBTExfUkVTVUxUX1JFSkVDVEVEEAMSGQoVQ0FMTF9SRVNVTFRfQ0FOQ0VMTEVEEAQSHAoYQ0FMTF9SRVNVTFRfQ0xJRU5UX0VSUk9SEAUSFgoSQ0FMTF9SRVNVTFRfREVOSUVEEAYy0QEKB1RyYWZmaWMSQAoKR2V0VHJhZmZpYxIaLndlZnQudjEuR2V0VHJhZmZpY1JlcXVlc3QaFi53ZWZ0LnYxLlRyYWZmaWNSZXBvcnQSPQoKVGFwU2VydmljZRIaLndlZnQudjEuVGFwU2VydmljZVJlcXVlc3QaES53ZWZ0LnYxLlRhcEJhdGNoMAESRQoMU3VnZ2VzdFJvbGVzEhwud2VmdC52MS5TdWdnZXN0Um9sZXNSZXF1ZXN0Ghcud2VmdC52MS5TdWdnZXN0ZWRSb2xlc0IxCgd3ZWZ0LnYxQgxUcmFmZmljUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z", [file_weft_v1_access]);
 
 /**
  * @generated from message weft.v1.GetTrafficRequest
@@ -251,8 +253,8 @@ export type ServiceTraffic = Message<"weft.v1.ServiceTraffic"> & {
   instances: InstanceTraffic[];
 
   /**
-   * Calls by route, sorted by name, if the request names a service. A route is "shop.Cart/Get" for gRPC and Thrift. For
-   * HTTP it is the method and the longest matching path among the service's routes and policies, such as "GET /cart".
+   * Calls by route, sorted by name. Unless the request names a service, only failing routes are listed. A route is
+   * "shop.Cart/Get" for gRPC and Thrift. For HTTP it is the method and a path template, such as "GET /cart/*".
    * Below feature level 4, `routes` and `callers` cover only the responding node.
    *
    * @generated from field: repeated weft.v1.NamedTraffic routes = 8;
@@ -261,11 +263,19 @@ export type ServiceTraffic = Message<"weft.v1.ServiceTraffic"> & {
 
   /**
    * Calls by `weft-caller` header or else by principal, sorted by name, with `details`. A caller stays listed for an
-   * hour after its last call.
+   * hour after its last call. Other callers are "(Weft)", "(host of SERVICE)" if an instance has their IP address, or
+   * "(anonymous)".
    *
    * @generated from field: repeated weft.v1.NamedTraffic callers = 9;
    */
   callers: NamedTraffic[];
+
+  /**
+   * The callers that are this service's own instances, by their names in `callers`, with `details`.
+   *
+   * @generated from field: repeated string served_by = 10;
+   */
+  servedBy: string[];
 };
 
 /**
@@ -290,6 +300,27 @@ export type NamedTraffic = Message<"weft.v1.NamedTraffic"> & {
    * @generated from field: weft.v1.TrafficStats stats = 2;
    */
   stats?: TrafficStats | undefined;
+
+  /**
+   * Whether at least 5 calls, and at least 5% of all, failed. False for a route if its instances explain that.
+   *
+   * @generated from field: bool failing = 3;
+   */
+  failing: boolean;
+
+  /**
+   * Callers only: which connections of the latest calls used TLS. Requires feature level 5.
+   *
+   * @generated from field: weft.v1.Encryption encryption = 4;
+   */
+  encryption: Encryption;
+
+  /**
+   * Callers only: the number of calls, streams and TCP connections in progress. Requires feature level 5.
+   *
+   * @generated from field: uint32 open = 5;
+   */
+  open: number;
 };
 
 /**
@@ -378,7 +409,7 @@ export type InstanceTraffic = Message<"weft.v1.InstanceTraffic"> & {
   stats?: TrafficStats | undefined;
 
   /**
-   * Whether at least 5 attempts, and at least 5% of all, failed.
+   * Whether at least 5 attempts, and at least 5% of all, failed, unless a failing route explains that.
    *
    * @generated from field: bool failing = 4;
    */
@@ -565,6 +596,141 @@ export const CallSummarySchema: GenMessage<CallSummary> = /*@__PURE__*/
   messageDesc(file_weft_v1_traffic, 11);
 
 /**
+ * @generated from message weft.v1.SuggestRolesRequest
+ */
+export type SuggestRolesRequest = Message<"weft.v1.SuggestRolesRequest"> & {
+  /**
+   * Ignores permissions that were last used more than this many milliseconds ago. 0 includes all that are recorded.
+   *
+   * @generated from field: uint64 window_ms = 1;
+   */
+  windowMs: bigint;
+
+  /**
+   * Does not limit calls to the observed methods and paths.
+   *
+   * @generated from field: bool all_methods = 2;
+   */
+  allMethods: boolean;
+};
+
+/**
+ * Describes the message weft.v1.SuggestRolesRequest.
+ * Use `create(SuggestRolesRequestSchema)` to create a new message.
+ */
+export const SuggestRolesRequestSchema: GenMessage<SuggestRolesRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_traffic, 12);
+
+/**
+ * @generated from message weft.v1.SuggestedRoles
+ */
+export type SuggestedRoles = Message<"weft.v1.SuggestedRoles"> & {
+  /**
+   * @generated from field: repeated weft.v1.SuggestedRole roles = 1;
+   */
+  roles: SuggestedRole[];
+
+  /**
+   * Sentences on what the nodes could not observe, and on what needs review.
+   *
+   * @generated from field: repeated string notes = 2;
+   */
+  notes: string[];
+
+  /**
+   * Whether all nodes responded, and no record was dropped at a limit.
+   *
+   * @generated from field: bool complete = 3;
+   */
+  complete: boolean;
+};
+
+/**
+ * Describes the message weft.v1.SuggestedRoles.
+ * Use `create(SuggestedRolesSchema)` to create a new message.
+ */
+export const SuggestedRolesSchema: GenMessage<SuggestedRoles> = /*@__PURE__*/
+  messageDesc(file_weft_v1_traffic, 13);
+
+/**
+ * @generated from message weft.v1.SuggestedRole
+ */
+export type SuggestedRole = Message<"weft.v1.SuggestedRole"> & {
+  /**
+   * @generated from field: weft.v1.Role role = 1;
+   */
+  role?: Role | undefined;
+
+  /**
+   * @generated from field: repeated string granted_to = 2;
+   */
+  grantedTo: string[];
+
+  /**
+   * When one of its permissions was last used, as Unix time in milliseconds. 0 for an existing role of cluster
+   * administrators, which is returned unchanged.
+   *
+   * @generated from field: int64 last_used_ms = 3;
+   */
+  lastUsedMs: bigint;
+};
+
+/**
+ * Describes the message weft.v1.SuggestedRole.
+ * Use `create(SuggestedRoleSchema)` to create a new message.
+ */
+export const SuggestedRoleSchema: GenMessage<SuggestedRole> = /*@__PURE__*/
+  messageDesc(file_weft_v1_traffic, 14);
+
+/**
+ * The use of TLS between a caller and a service. Connections between nodes always use it.
+ *
+ * @generated from enum weft.v1.Encryption
+ */
+export enum Encryption {
+  /**
+   * Unknown, as for queued calls, or for a service without instances.
+   *
+   * @generated from enum value: ENCRYPTION_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * All of the caller's connections and all instances use TLS.
+   *
+   * @generated from enum value: ENCRYPTION_FULL = 1;
+   */
+  FULL = 1,
+
+  /**
+   * At least one of the caller's connections is plaintext.
+   *
+   * @generated from enum value: ENCRYPTION_PLAINTEXT_CALLER = 2;
+   */
+  PLAINTEXT_CALLER = 2,
+
+  /**
+   * At least one instance is called in plaintext.
+   *
+   * @generated from enum value: ENCRYPTION_PLAINTEXT_INSTANCE = 3;
+   */
+  PLAINTEXT_INSTANCE = 3,
+
+  /**
+   * Both sides have plaintext connections.
+   *
+   * @generated from enum value: ENCRYPTION_PLAINTEXT = 4;
+   */
+  PLAINTEXT = 4,
+}
+
+/**
+ * Describes the enum weft.v1.Encryption.
+ */
+export const EncryptionSchema: GenEnum<Encryption> = /*@__PURE__*/
+  enumDesc(file_weft_v1_traffic, 0);
+
+/**
  * @generated from enum weft.v1.CallResult
  */
 export enum CallResult {
@@ -612,7 +778,7 @@ export enum CallResult {
  * Describes the enum weft.v1.CallResult.
  */
 export const CallResultSchema: GenEnum<CallResult> = /*@__PURE__*/
-  enumDesc(file_weft_v1_traffic, 0);
+  enumDesc(file_weft_v1_traffic, 1);
 
 /**
  * Reports the calls to services, summed over all nodes. Any node can serve these requests. Below feature level 3, only
@@ -641,6 +807,17 @@ export const Traffic: GenService<{
     methodKind: "server_streaming";
     input: typeof TapServiceRequestSchema;
     output: typeof TapBatchSchema;
+  },
+  /**
+   * Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
+   * administrator, enforced access control and feature level 5.
+   *
+   * @generated from rpc weft.v1.Traffic.SuggestRoles
+   */
+  suggestRoles: {
+    methodKind: "unary";
+    input: typeof SuggestRolesRequestSchema;
+    output: typeof SuggestedRolesSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_weft_v1_traffic, 0);
