@@ -13,6 +13,8 @@ const EDGES_MAX: usize = 200;
 const COLUMN_STEP: usize = WIDTH + 56;
 /// The space below a box, and the height of a lane, in which an edge crosses a column.
 const GAP: usize = 16;
+/// A graph up to this width shrinks to fit a wide page. A larger one scrolls.
+const FITTED_WIDTH_MAX: usize = 6 * COLUMN_STEP;
 
 /// An arrow between two boxes.
 pub(crate) struct Edge {
@@ -63,9 +65,10 @@ impl CallGraph {
         let height = layout.centres.iter().max().unwrap_or(&0) + HEIGHT / 2 + 2;
         html! {
             div.scroll role="region" aria-label=(label) tabindex="0" {
-                svg.map width=(width) height=(height) viewBox=(format!("0 0 {width} {height}")) role="group" aria-label=(label) {
+                svg.map.fitted[width <= FITTED_WIDTH_MAX] width=(width) height=(height) viewBox=(format!("0 0 {width} {height}")) role="group" aria-label=(label) {
                     @for (((from, _), edge), path) in edges.iter().zip(&layout.paths) {
-                        g class={ "call " (edge.class) } {
+                        // An arrow to the left runs lower, so that it hides none to the right.
+                        g class={ "call " (edge.class) } transform=[(path[0] != *from).then_some("translate(0 9)")] {
                             title { (edge.tooltip) }
                             path.wire d=(layout.line(path)) {}
                             path.arrow d=(layout.arrow(path, *from)) {}
@@ -147,7 +150,8 @@ fn columns_of(boxes: usize, edges: &[(usize, usize)]) -> Vec<usize> {
         let priority = |item: &usize| {
             let callers = || edges.iter().filter(|edge| edge.1 == *item).map(|edge| columns[edge.0]);
             let is_leaf = edges.iter().all(|edge| edge.0 != *item);
-            (callers().any(|column| column.is_none()), is_leaf, callers().all(|column| column.is_none()))
+            let waiting = callers().filter(Option::is_none).count();
+            (waiting > 0, is_leaf, waiting == callers().count(), waiting)
         };
         let Some(next) = (0..boxes).filter(|item| columns[*item].is_none()).min_by_key(priority) else { break };
         let neighbours = edges.iter().filter(|edge| edge.0 == next || edge.1 == next).flat_map(|edge| [edge.0, edge.1]);
