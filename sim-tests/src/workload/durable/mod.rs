@@ -72,11 +72,11 @@ pub async fn keyed_client(shared: WorkloadContext, number: u64) {
         let node = rng.random_range(0..shared.servers.len());
         let impatient = request(&shared, transfer, node + 1, ms(rng.random_range(10..150)));
         join(request(&shared, transfer, node, ms(600)), impatient).await;
-        let shared = shared.clone();
+        let context = shared.clone();
         retries.push(tokio::task::spawn_local(async move {
             let mut outcomes = 0;
             for node in node + 2.. {
-                outcomes += u32::from(request(&shared, transfer, node, ms(7_000)).await);
+                outcomes += u32::from(request(&context, transfer, node, ms(7_000)).await);
                 if outcomes == 2 {
                     return;
                 }
