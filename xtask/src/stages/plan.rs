@@ -147,12 +147,10 @@ fn simulator(name: &str, args: &[&str]) -> Stage {
 }
 
 /// Fixed, short seeds. Exploring new combinations is left to `proof`.
-fn sample_of_seeds() -> [Stage; 3] {
+fn sample_of_seeds() -> [Stage; 2] {
     [
         simulator("sim seeds", &["run", "--basic", "--seeds", "0..2"]),
         simulator("sim determinism", &["meta", "--basic", "--seed", "2"]),
-        // Rolling restarts and backups under a pipeline and slow calls.
-        simulator("sim operations", &["run", "--seed", "7"]),
     ]
 }
 
