@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, ConnectionPermit, Listener, Tasks};
 
 use crate::probe::Probe;
@@ -33,6 +33,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the first open port waits for the others. A Service may list ports that the application never opens.
 const OTHER_PORTS_WAIT: Duration = Duration::from_secs(5);
+
+/// How long a stopping container waits for the deregistration. There is none if it is only being restarted.
+const DEREGISTRATION_WAIT: Duration = Duration::from_secs(10);
+/// The time after that in which all nodes learn of it, and running calls finish.
+const CALLS_WAIT: Duration = Duration::from_secs(5);
+/// The longest time by which the agent delays an application's SIGTERM.
+pub(crate) const STOP_DELAY_SECONDS_MAX: u64 = DEREGISTRATION_WAIT.as_secs() + CALLS_WAIT.as_secs();
 
 /// The state of an agent's pod.
 pub struct PodLifecycle {
@@ -163,6 +170,12 @@ impl PodLifecycle {
             "deregister" => {
                 ensure!(from == self.ip, "only the pod itself can deregister");
                 self.update(|state| state.is_terminating = true);
+            }
+            "drained" => {
+                let mut registered = self.registered.clone();
+                let deregistered = async move { registered.wait_for(|is_registered| !*is_registered).await.is_ok() };
+                let _ = timeout(DEREGISTRATION_WAIT, deregistered).await;
+                sleep(CALLS_WAIT).await;
             }
             name => {
                 let probe = self.probes.get(name).context("there is no such probe")?;

@@ -62,8 +62,9 @@ exec chroot --userspec="$user" --groups="$groups" "$root" /weft "$@"
 /// The same as for `start`.
 pub(super) fn pre_stop(pod: &Value, container: &Value, sandbox: &Sandbox, program: &Path) -> Result<Option<Child>> {
     let Some(hook) = container.pointer("/lifecycle/preStop") else { return Ok(None) };
-    if let Some(seconds) = hook.pointer("/sleep/seconds") {
-        return Ok(Some(Command::new("sleep").arg(seconds.to_string()).kill_on_drop(true).spawn()?));
+    if let Some(get) = hook.get("httpGet") {
+        let url = format!("http://{}:{}{}", sandbox.address, get["port"], get["path"].as_str().unwrap_or("/"));
+        return Ok(Some(Command::new("curl").args(["-sf", "--noproxy", "*", &url]).kill_on_drop(true).spawn()?));
     }
     let command = &hook["exec"]["command"];
     let (first, arguments) = command.as_array().and_then(|words| words.split_first()).context("a command has words")?;

@@ -12,7 +12,7 @@ use crate::python::Python;
 use crate::report::Report;
 
 const CASES: usize = 9;
-const TOOLS: &str = "which nft tcpdump redis-server psql && ls /usr/lib/postgresql/*/bin/initdb";
+const TOOLS: &str = "which curl nft tcpdump redis-server psql && ls /usr/lib/postgresql/*/bin/initdb";
 
 pub(super) async fn check(
     programs: &Programs,
@@ -22,7 +22,7 @@ pub(super) async fn check(
     report: &mut Report,
 ) -> Result<()> {
     if !Command::new("sh").args(["-c", TOOLS]).output()?.status.success() {
-        report.skip("the step `inject` needs the packages nftables, tcpdump, redis-server and postgresql");
+        report.skip("the step `inject` needs the packages curl, nftables, tcpdump, redis-server and postgresql");
         return Ok(());
     }
     for (name, program) in [("weft", &binary()?), ("helm", &programs.helm), ("kubectl", &programs.kubectl)] {

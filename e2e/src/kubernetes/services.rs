@@ -64,9 +64,11 @@ fn ready(slice: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn targets(slices: &[&Value], port: &Value) -> Vec<SocketAddr> {
+    let name = port["name"].as_str().unwrap_or_default();
     let of_slice = |slice: &&Value| {
         let ports = slice["ports"].as_array().into_iter().flatten();
-        let number = ports.clone().find(|it| it["name"] == port["name"]).and_then(|it| it["port"].as_u64());
+        let number =
+            ports.clone().find(|it| it["name"].as_str().unwrap_or_default() == name).and_then(|it| it["port"].as_u64());
         let number = number.and_then(|number| u16::try_from(number).ok());
         let parse = move |it: &Value| Some(SocketAddr::new(it["addresses"][0].as_str()?.parse().ok()?, number?));
         ready(slice).filter_map(parse).collect::<Vec<_>>()

@@ -11,7 +11,7 @@ use super::object::{
 };
 use super::services::{PodOffer, ServedPort};
 use super::{Warnings, probes};
-use crate::lifecycle::PROBE_PORT;
+use crate::lifecycle::{PROBE_PORT, STOP_DELAY_SECONDS_MAX};
 
 /// The name of the agent's container and of its volume.
 const AGENT: &str = "weft-agent";
@@ -24,8 +24,6 @@ const USER: u32 = 7410;
 const INBOUND_PORT: u16 = 7410;
 const CAPTURE_PORT: u16 = 7411;
 const CREDENTIALS: &str = "/var/run/weft";
-/// The time between a pod's deletion and its application's SIGTERM, in which the agent deregisters and calls finish.
-const STOP_DELAY_SECONDS: u64 = 5;
 /// Kubernetes' default of `terminationGracePeriodSeconds`.
 const GRACE_SECONDS_DEFAULT: u64 = 30;
 
@@ -37,7 +35,7 @@ pub(super) struct AgentSettings {
     pub(super) is_permissive: bool,
 }
 
-/// Removes the agent of an earlier run. The stop delay stays, because the application may have had it before.
+/// Removes the agent of an earlier run.
 pub(super) fn remove(pod: &mut Value) -> Result<()> {
     ensure!(
         !items(&pod["spec"]["containers"]).is_empty(),
@@ -54,6 +52,7 @@ pub(super) fn remove(pod: &mut Value) -> Result<()> {
             probes::restore(container, items(&agent["args"]));
         }
     }
+    remove_stop_delay(pod)?;
     mapping_at(pod, &["metadata", "labels"])?.remove(LABEL);
     if let Some(Value::Object(annotations)) = pod.pointer_mut("/metadata/annotations") {
         annotations.remove("weft.dev/ca");
@@ -176,16 +175,31 @@ fn metadata_flags(pod: &Value) -> Vec<String> {
     flags
 }
 
-/// Delays SIGTERM for containers without a `preStop` hook, and extends the grace period by as much.
+/// Delays SIGTERM for containers without a `preStop` hook until the agent has deregistered, and extends the grace period for that.
 fn delay_stop(pod: &mut Value) -> Result<()> {
     let mut is_delayed = false;
     for container in list_mut(pod, "containers")?.iter_mut().filter(|it| it["lifecycle"]["preStop"].is_null()) {
-        mapping_at(container, &["lifecycle", "preStop", "sleep"])?.insert("seconds".into(), STOP_DELAY_SECONDS.into());
+        let hook = json!({"httpGet": {"path": "/drained", "port": PROBE_PORT}});
+        mapping_at(container, &["lifecycle"])?.insert("preStop".into(), hook);
         is_delayed = true;
     }
     if is_delayed {
         let grace = &mut pod["spec"]["terminationGracePeriodSeconds"];
-        *grace = grace.as_u64().unwrap_or(GRACE_SECONDS_DEFAULT).saturating_add(STOP_DELAY_SECONDS).into();
+        *grace = grace.as_u64().unwrap_or(GRACE_SECONDS_DEFAULT).saturating_add(STOP_DELAY_SECONDS_MAX).into();
+    }
+    Ok(())
+}
+
+fn remove_stop_delay(pod: &mut Value) -> Result<()> {
+    let mut was_delayed = false;
+    for container in list_mut(pod, "containers")? {
+        if container["lifecycle"]["preStop"]["httpGet"]["port"] == PROBE_PORT {
+            mapping_at(container, &["lifecycle"])?.remove("preStop");
+            was_delayed = true;
+        }
+    }
+    if was_delayed && let Some(grace) = pod["spec"]["terminationGracePeriodSeconds"].as_u64() {
+        pod["spec"]["terminationGracePeriodSeconds"] = grace.saturating_sub(STOP_DELAY_SECONDS_MAX).into();
     }
     Ok(())
 }

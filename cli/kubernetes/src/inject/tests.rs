@@ -68,7 +68,7 @@ fn serves_each_tcp_port_and_leaves_the_rest_alone() {
 
     let spec = &objects[0]["spec"]["template"]["spec"];
     assert_eq!(spec["initContainers"][2], json!({"name": "migrate"}));
-    assert_eq!([&spec["futureField"], &spec["terminationGracePeriodSeconds"]], [1, 35]);
+    assert_eq!([&spec["futureField"], &spec["terminationGracePeriodSeconds"]], [1, 45]);
     assert_eq!(spec["containers"][0]["startupProbe"], json!({"tcpSocket": {"port": 9000}}));
     let redirected = json!({"path": "/app/livenessProbe", "port": 7412, "scheme": "HTTP"});
     assert_eq!(
