@@ -96,7 +96,7 @@ impl TestServer {
             forward: node.forward.clone(),
             groups: KafkaGroupAdmin::new(store, node.forward.clone()),
             topics,
-            access: Authenticator::new(node.registry.view()).with(None, audit_log),
+            access: Authenticator::new(node.registry.view()).with(Default::default(), audit_log),
             host: node.host.clone(),
             tasks: node.tasks.clone(),
             memory: MemoryBudget::new(MEMORY_BYTES, Gauge::default()),
