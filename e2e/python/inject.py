@@ -26,14 +26,7 @@ CA = "/run/ports/ca.pem"
 
 
 def attempt(command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        shlex.split(command),
-        input=stdin,
-        capture_output=True,
-        text=True,
-        timeout=600,
-        check=False,
-    )
+    return subprocess.run(shlex.split(command), input=stdin, capture_output=True, text=True, timeout=600, check=False)
 
 
 def run(command: str, stdin: str = "") -> str:
@@ -55,9 +48,7 @@ def deploy(manifest: str, flags: str = MODE, namespace: str = "store") -> None:
 
 
 def pod_ips(app: str) -> list[str]:
-    return kubectl(
-        f"get pods -A -l app={app} -o jsonpath={{.items[*].status.podIP}}"
-    ).split()
+    return kubectl(f"get pods -A -l app={app} -o jsonpath={{.items[*].status.podIP}}").split()
 
 
 def in_pod(app: str, command: str) -> str:
@@ -81,54 +72,29 @@ def status(connection: HTTPConnection, path: str) -> int:
 
 def install() -> None:
     server = "https://mesh.mesh.svc:7400"
-    os.environ.update(
-        HOME=str(Path.cwd()),
-        KUBECONFIG="plane/kubeconfig",
-        WEFT_SERVER=server,
-        WEFT_AGENT_SERVER=server,
-        WEFT_TLS_CA=CA,
-    )
+    os.environ.update(HOME=str(Path.cwd()), KUBECONFIG="plane/kubeconfig", WEFT_SERVER=server, WEFT_AGENT_SERVER=server, WEFT_TLS_CA=CA)
     for namespace in "mesh", "store", "bank":
         kubectl(f"create namespace {namespace}")
     run("./weft ca init --for-clients --dir /run/ports")
-    run(
-        "./weft ca issue mesh --dir /run/ports --dns *.mesh.svc --dns *.mesh-nodes.mesh.svc --dns localhost"
-    )
+    run("./weft ca issue mesh --dir /run/ports --dns *.mesh.svc --dns *.mesh-nodes.mesh.svc --dns localhost")
     Path("admin.token").write_text(run("./weft token generate"))
     files = f"tls.crt=/run/ports/mesh.pem,tls.key=/run/ports/mesh.key,ca.crt={CA}"
     kubectl(f"create secret generic ports -n mesh --from-file {files}")
     kubectl("create secret generic admin -n mesh --from-file token=admin.token")
 
-    company = {
-        "jwks": "https://kubernetes.default.svc/unavailable",
-        "issuer": "https://id.example",
-        "audience": "weft",
-    }
+    company = {"jwks": "https://kubernetes.default.svc/unavailable", "issuer": "https://id.example", "audience": "weft"}
     values = {
         "fullnameOverride": "mesh",
         "tls": {"secretName": "ports"},
         "access": {"enforce": True, "tokenSecret": "admin"},
         "agents": {"enabled": True, "namespaces": ["store"]},
-        "public": {
-            "enabled": True,
-            "type": "ClusterIP",
-            "tls": {"secretName": "ports"},
-        },
-        "config": {
-            "access": {"jwt": company},
-            "raft": {"shards": 2},
-            "storage": {"journal_slot_bytes": "4MiB", "ballast_bytes": 0},
-        },
+        "public": {"enabled": True, "type": "ClusterIP", "tls": {"secretName": "ports"}},
+        "config": {"access": {"jwt": company}, "raft": {"shards": 2}, "storage": {"journal_slot_bytes": "4MiB", "ballast_bytes": 0}},
     }
-    run(
-        f"./helm install mesh {HERE}/../../deploy/helm/weft -n mesh --wait -f -",
-        json.dumps(values),
-    )
+    run(f"./helm install mesh {HERE}/../../deploy/helm/weft -n mesh --wait -f -", json.dumps(values))
 
     run("install -d -o 65534 /run/pg")
-    run(
-        f"env -C /run setpriv --reuid=65534 {POSTGRES}/initdb -D pg -U postgres --no-sync --no-locale"
-    )
+    run(f"env -C /run setpriv --reuid=65534 {POSTGRES}/initdb -D pg -U postgres --no-sync --no-locale")
     deploy(MANIFEST)
     kubectl("wait --for condition=Available deployments --all --timeout 180s")
     kubectl("wait --for condition=Ready pods --all --timeout 180s")
@@ -136,57 +102,31 @@ def install() -> None:
 
 def a_job_and_its_init_container_use_every_protocol_without_plaintext() -> None:
     container = {"name": "calls", "image": "host", "args": [*APP, "calls"]}
-    pod = {
-        "serviceAccountName": "front",
-        "restartPolicy": "Never",
-        "containers": [container],
-    }
+    pod = {"serviceAccountName": "front", "restartPolicy": "Never", "containers": [container]}
     pod["initContainers"] = [{**container, "name": "init"}]
-    job = {
-        "apiVersion": "batch/v1",
-        "kind": "Job",
-        "metadata": {"name": "calls"},
-        "spec": {"backoffLimit": 0, "template": {"spec": pod}},
-    }
-    with subprocess.Popen(
-        shlex.split("tcpdump -i pods -Z root --immediate-mode -U -w packets"),
-        stderr=subprocess.PIPE,
-    ) as capture:
+    job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "calls"}, "spec": {"backoffLimit": 0, "template": {"spec": pod}}}
+    with subprocess.Popen(shlex.split("tcpdump -i pods -Z root --immediate-mode -U -w packets"), stderr=subprocess.PIPE) as capture:
         try:
             capture.stderr.readline()
             deploy(json.dumps(job))
             kubectl("wait --for condition=Complete job/calls --timeout 120s")
             # This request proves that the capture sees plaintext between pods, and that other destinations are reachable.
-            attempt(
-                in_pod(
-                    "front",
-                    f"redis-cli -h {pod_ips('web')[0]} -p 7412 echo not-a-secret",
-                )
-            )
+            attempt(in_pod("front", f"redis-cli -h {pod_ips('web')[0]} -p 7412 echo not-a-secret"))
             until(lambda: b"not-a-secret" in Path("packets").read_bytes())
         finally:
             capture.terminate()
-    assert SECRET.encode() not in Path("packets").read_bytes(), (
-        "the network carried plaintext"
-    )
+    assert SECRET.encode() not in Path("packets").read_bytes(), "the network carried plaintext"
 
 
 def another_namespace_needs_a_role_and_cannot_connect_directly() -> None:
     spec = {"containers": [{"name": "idle", "image": "host", "args": ["sleep", "1h"]}]}
-    pod = {
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": {"name": "teller", "labels": {"app": "teller"}},
-        "spec": spec,
-    }
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "teller", "labels": {"app": "teller"}}, "spec": spec}
     deploy(json.dumps(pod), namespace="bank")
     kubectl("wait -n bank --for condition=Ready pod/teller --timeout 120s")
     assert run(client("teller", "status")) == "403\n"
     for host in "redis.store", *pod_ips("redis"):
         ping = f"redis-cli -h {host} ping"
-        assert (
-            "PONG" not in attempt(ping).stdout + attempt(in_pod("teller", ping)).stdout
-        ), "a direct connection was accepted"
+        assert "PONG" not in attempt(ping).stdout + attempt(in_pod("teller", ping)).stdout, "a direct connection was accepted"
 
     admin("role set teller --allow call --service http:web")
     admin("grant add teller system:serviceaccount:bank:default")
@@ -201,17 +141,13 @@ def a_service_account_can_only_serve_its_own_services() -> None:
         ("vault", f"{register} http:web", "wrong audience"),
     ]:
         Path("web.token").write_text(kubectl(f"create token web --audience {audience}"))
-        denial = attempt(
-            f"./weft --namespace store --token-file web.token {command}"
-        ).stderr
+        denial = attempt(f"./weft --namespace store --token-file web.token {command}").stderr
         assert reason in denial, denial
 
 
 def calls_follow_the_probes() -> None:
     for path in "/app/livenessProbe", "/app/startupProbe", "/app/lifecycle/postStart":
-        assert (
-            status(HTTPConnection(pod_ips("web")[0], 7412, timeout=60), path) == 200
-        ), path
+        assert status(HTTPConnection(pod_ips("web")[0], 7412, timeout=60), path) == 200, path
     UNREADY.touch()
     try:
         until(lambda: run(client("front", "status")) == "503\n")
@@ -222,22 +158,10 @@ def calls_follow_the_probes() -> None:
 
 def browsers_reach_only_public_routes() -> None:
     def visit() -> int:
-        return status(
-            HTTPSConnection(
-                "mesh-public.mesh.svc",
-                timeout=60,
-                context=ssl.create_default_context(cafile=CA),
-            ),
-            "/",
-        )
+        return status(HTTPSConnection("mesh-public.mesh.svc", timeout=60, context=ssl.create_default_context(cafile=CA)), "/")
 
     kubectl("annotate service web weft.dev/public=true")
-    until(
-        lambda: any(
-            "require the permission admin" in log.read_text()
-            for log in Path().glob("mesh-?.log")
-        )
-    )
+    until(lambda: any("require the permission admin" in log.read_text() for log in Path().glob("mesh-?.log")))
     assert visit() == 404
     kubectl("annotate service web weft.dev/public-")
     admin("service configure http:web --public on")
@@ -256,11 +180,7 @@ def injecting_live_objects_again_restarts_nothing() -> None:
 
 
 def rolling_the_application_or_the_nodes_fails_no_call() -> None:
-    with subprocess.Popen(
-        shlex.split(client("front", "load")),
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-    ) as load:
+    with subprocess.Popen(shlex.split(client("front", "load")), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as load:
         load.stdout.readline()
         kubectl("rollout restart deployment/web")
         await_rollout("web")
@@ -278,24 +198,11 @@ def permissive_pods_also_accept_clients_without_agents() -> None:
 
 
 def installed_rules_equal_the_printed_ones_also_after_a_restart() -> None:
-    agent = (
-        "./weft agent --capture 7411 --serve a=80 --serve b=81 --open 81 --bypass 443"
-    )
-    install_rules = (
-        f"setpriv --bounding-set -all,+net_admin {agent} --install-rules 7410"
-    )
-    installed = run(
-        "unshare --net sh -e",
-        f"{install_rules} --bypass 1; {install_rules}; nft list ruleset",
-    )
-    assert installed == run(
-        "unshare --net sh -e",
-        f"{agent} --print-rules 7410 | nft -f -; nft list ruleset",
-    ), installed
-    assert (
-        "NET_ADMIN"
-        in attempt("unshare --net " + install_rules.replace(",+net_admin", "")).stderr
-    )
+    agent = "./weft agent --capture 7411 --serve a=80 --serve b=81 --open 81 --bypass 443"
+    install_rules = f"setpriv --bounding-set -all,+net_admin {agent} --install-rules 7410"
+    installed = run("unshare --net sh -e", f"{install_rules} --bypass 1; {install_rules}; nft list ruleset")
+    assert installed == run("unshare --net sh -e", f"{agent} --print-rules 7410 | nft -f -; nft list ruleset"), installed
+    assert "NET_ADMIN" in attempt("unshare --net " + install_rules.replace(",+net_admin", "")).stderr
 
 
 CASES = [

@@ -24,14 +24,8 @@ UNREADY = Path("/run/unready")
 
 class Page(agents_app.Page):
     def do_GET(self) -> None:
-        is_ready = (self.headers["host"], self.path) == (
-            "probe.example",
-            "/ready?deep=1",
-        ) and not UNREADY.exists()
-        self.wfile.write(
-            b"HTTP/1.1 %d \r\ncontent-length: 0\r\n\r\n"
-            % (200 if is_ready or self.path == "/" else 500)
-        )
+        is_ready = (self.headers["host"], self.path) == ("probe.example", "/ready?deep=1") and not UNREADY.exists()
+        self.wfile.write(b"HTTP/1.1 %d \r\ncontent-length: 0\r\n\r\n" % (200 if is_ready or self.path == "/" else 500))
 
 
 def serve() -> None:
@@ -63,15 +57,11 @@ def post(path: str) -> tuple[int, bytes]:
 def page(path: str) -> None:
     code, body = post(path)
     assert code == 200, body
-    assert json.loads(body)["weft-principal"] == "system:serviceaccount:store:front", (
-        body
-    )
+    assert json.loads(body)["weft-principal"] == "system:serviceaccount:store:front", body
 
 
 def call(channel: grpc.Channel) -> None:
-    assert SECRET.encode() in channel.unary_unary("/shop.Cart/Get")(
-        SECRET.encode(), timeout=60
-    )
+    assert SECRET.encode() in channel.unary_unary("/shop.Cart/Get")(SECRET.encode(), timeout=60)
 
 
 def calls() -> None:
@@ -81,10 +71,7 @@ def calls() -> None:
     with client.connect("ws://web.store:8082", compression=None) as chat:
         chat.send(SECRET)
         assert chat.recv(60) == SECRET
-    for command in (
-        ["redis-cli", "-h", "redis.store", "echo", SECRET],
-        ["psql", "-hpg.store", "-Upostgres", f"-cselect '{SECRET}'"],
-    ):
+    for command in (["redis-cli", "-h", "redis.store", "echo", SECRET], ["psql", "-hpg.store", "-Upostgres", f"-cselect '{SECRET}'"]):
         assert SECRET in subprocess.check_output(command, text=True, timeout=60)
 
 
@@ -96,18 +83,8 @@ def load() -> None:
         while not done.wait(0.1):
             request()
 
-    with (
-        grpc.insecure_channel("web.store:8081") as channel,
-        ThreadPoolExecutor() as pool,
-    ):
-        loads = [
-            pool.submit(repeat, request)
-            for request in (
-                lambda: page("/"),
-                lambda: page("/slow"),
-                lambda: call(channel),
-            )
-        ]
+    with grpc.insecure_channel("web.store:8081") as channel, ThreadPoolExecutor() as pool:
+        loads = [pool.submit(repeat, request) for request in (lambda: page("/"), lambda: page("/slow"), lambda: call(channel))]
         print("started", flush=True)
         sys.stdin.read()
         done.set()
@@ -116,9 +93,4 @@ def load() -> None:
 
 
 if __name__ == "__main__":
-    {
-        "serve": serve,
-        "calls": calls,
-        "load": load,
-        "status": lambda: print(post("/")[0]),
-    }[sys.argv[1]]()
+    {"serve": serve, "calls": calls, "load": load, "status": lambda: print(post("/")[0])}[sys.argv[1]]()
