@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
 use serde::Serialize;
 
-use crate::plan::{Expectation, Fault, Plan, STORM};
+use crate::plan::{ConsumerBehaviour, Expectation, Fault, Plan, STORM};
 use crate::workload::kafka;
 use crate::zones;
 
@@ -146,6 +146,7 @@ fn remove_conflicts(plan: &Plan, chosen: &mut BTreeSet<Activity>, rng: &mut StdR
     }
     if chosen.contains(&Selective) {
         chosen.remove(&Handled);
+        chosen.remove(&SlowHandlers);
     }
     if !chosen.contains(&Outputs) && !chosen.contains(&Locks) {
         chosen.remove(&Truncate);
@@ -157,7 +158,11 @@ impl Plan {
     pub fn with_activities(self, activities: impl IntoIterator<Item = Activity>) -> Plan {
         let activities: BTreeSet<_> = activities.into_iter().collect();
         let has = |activity| activities.contains(&activity);
+        // With a delivery limit, an event that a consumer does not settle in time can disappear without a trace in the history.
+        let reliable =
+            ConsumerBehaviour { leaves_per_mille: 0, forgets_per_mille: 0, nacks_per_mille: 0, ..self.group };
         Plan {
+            group: if has(Activity::Selective) { reliable } else { self.group },
             work: has(Activity::Handled),
             selective: has(Activity::Selective),
             producers: if has(Activity::Selective) { 0 } else { self.producers },

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use tokio::time::sleep;
-use weft_sdk::{Client, Permission, Role, Token};
+use weft_sdk::{Client, Token};
 
 use super::{Operator, ignore_missing};
-use crate::workload::ms;
+use crate::plan::Expectation;
+use crate::workload::{RETRY_DELAY, ms};
 
 const PRINCIPAL: &str = "application";
 /// The time for a new token to reach all nodes, and then for clients to read it.
@@ -22,12 +23,10 @@ pub(in crate::workload) struct TokenFile {
 }
 
 impl TokenFile {
-    /// Creates the first token, and a role for the clients that do not use the SDK.
+    /// Creates the first token. Admits the clients that have none: those without the SDK, and those that inject faults.
     pub(in crate::workload) async fn create(admin: &Client, seed: u64) -> Result<TokenFile> {
         let access = admin.access();
-        let allows = [Permission::Publish, Permission::Subscribe, Permission::Call].map(i32::from).into();
-        access.set_role(Role { name: "visitors".into(), allows, ..Role::default() }).await?;
-        access.grant("visitors", "anonymous").await?;
+        access.grant("admin", "anonymous").await?;
         access.grant("admin", PRINCIPAL).await?;
 
         let created = access.create_token(PRINCIPAL, Vec::new(), None).await?;
@@ -56,11 +55,24 @@ impl Operator {
         let created =
             self.request(async |client| client.access().create_token(PRINCIPAL, Vec::new(), None).await).await;
         sleep(PROPAGATION).await;
+        if self.shared.plan.expects != Expectation::NoErrors {
+            self.wait_until_known(&Token::new(&created.text).expect("a node made it")).await;
+        }
         std::fs::write(&file.path, created.text).expect("the file was writable before");
         sleep(PROPAGATION).await;
 
         let previous = file.token_id.replace(created.token.unwrap_or_default().id);
         self.request(async |client| ignore_missing(client.access().revoke_token(&previous, false).await)).await;
         Some(previous)
+    }
+
+    /// A node that is cut off rejects a token that it has not received.
+    async fn wait_until_known(&self, token: &Token) {
+        for node in 0..self.shared.servers.len() {
+            let attempt = async || self.shared.connect_as(node, token).await?.topics().list().await;
+            while attempt().await.is_err() {
+                sleep(RETRY_DELAY).await;
+            }
+        }
     }
 }
