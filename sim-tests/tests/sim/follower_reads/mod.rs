@@ -23,7 +23,7 @@ async fn until_at_follower(site: &Site) {
 
 #[test]
 fn a_zone_reads_from_its_own_replica_without_delay() {
-    run(site_plan(7901), async |mut site| {
+    run(site_plan(7901), |mut site| async move {
         site.publish(60, ms(0)).await;
         sleep(ms(200)).await;
         let sent = async |site: &Site| {
@@ -67,7 +67,7 @@ fn a_zone_reads_from_its_own_replica_without_delay() {
 
 #[test]
 fn observers_of_a_follower_are_listed() {
-    run(site_plan(7902), async |mut site| {
+    run(site_plan(7902), |mut site| async move {
         site.publish(1, ms(0)).await;
         let live = [site.observer(site.neighbour).await];
         // An observer that stops at the end does not share a feed, and this one has too little credit to get there.
@@ -135,7 +135,7 @@ fn readers_outlast_a_follower_that_loses_power() {
 
 #[test]
 fn a_follower_whose_lag_is_not_yet_known_causes_no_reset_and_reveals_no_deleted_event() {
-    run(site_plan(7940), async |mut site| {
+    run(site_plan(7940), |mut site| async move {
         let client = site.shared.connect_pinned(site.neighbour).await;
         site.publish(3, ms(0)).await;
         sleep(ms(200)).await;
@@ -157,7 +157,7 @@ fn a_follower_whose_lag_is_not_yet_known_causes_no_reset_and_reveals_no_deleted_
 
 #[test]
 fn a_damaged_follower_hides_no_event() {
-    run(site_plan(7950), async |mut site| {
+    run(site_plan(7950), |mut site| async move {
         site.publish(40, ms(0)).await;
         sleep(ms(7_000)).await;
         let disk = &site.nodes[site.follower].disk;
@@ -179,7 +179,7 @@ fn a_damaged_follower_hides_no_event() {
 
 #[test]
 fn readers_follow_a_replica_that_moves_and_a_leader_that_changes() {
-    run(site_plan(7960), async |mut site| {
+    run(site_plan(7960), |mut site| async move {
         let readers = site.readers().await;
         let local = [site.observer(site.follower).await];
         site.publish(20, ms(20)).await;
@@ -205,7 +205,7 @@ fn readers_follow_a_replica_that_moves_and_a_leader_that_changes() {
 #[test]
 fn a_deposed_leader_serves_nothing_uncommitted_and_resets_no_consumer() {
     for seed in seeds([7970, 7971, 7972]) {
-        run(site_plan(seed), async |mut site| {
+        run(site_plan(seed), |mut site| async move {
             let readers = site.readers().await;
             let rack = zone(site.leader);
             let stranded = [site.consumer(site.leader, site.leader), site.observer(site.leader).await];
@@ -228,7 +228,7 @@ fn a_deposed_leader_serves_nothing_uncommitted_and_resets_no_consumer() {
 
 #[test]
 fn followers_serve_readers_only_once_the_upgrade_is_final() {
-    run(Plan { feature_level: 4, ..site_plan(7980) }, async |mut site| {
+    run(Plan { feature_level: 4, ..site_plan(7980) }, |mut site| async move {
         let readers = site.readers().await;
         for node in 0..site.nodes.len() {
             site.inject(Fault::Version { node, feature_level: 5 }).await;

@@ -129,7 +129,7 @@ impl Site {
             sleep(pause).await;
             let data = Bytes::from(format!("{:x<EVENT_BYTES$}", self.log.len()));
             let receipt = self.producer.send(weft_sdk::event("key", data.clone())).await.expect("it is valid");
-            assert_eq!(receipt.await.expect("it is stored").offset, self.log.len() as u64);
+            assert_eq!(receipt.await.expect("it is stored").offset, Some(self.log.len() as u64));
             self.log.push(data);
         }
     }
