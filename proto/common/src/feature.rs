@@ -162,7 +162,7 @@ features! {
     DirectCalls = 5,
     /// Followers serve observers and Kafka fetches.
     FollowerReads = 5,
-    /// Zstandard batches, and compressed batches of Kafka producers, are stored with a compact envelope table.
+    /// Compressed batches are stored with a compact envelope table, and gzip from Kafka producers as Zstandard.
     ZstdBatches = 5,
     /// Nodes exchange which calls were encrypted, and who used which topic.
     ObservedAccess = 5,

@@ -1,4 +1,4 @@
-//! Gives Zstandard batches a compact envelope table before they are replicated.
+//! Gives compressed batches a compact envelope table before they are replicated.
 
 use bytes::Bytes;
 use weft_batch::{Batch, Compression, Header, has_compact_table};
@@ -14,7 +14,7 @@ impl Forwarder {
     /// Delayed batches must keep their table, because backups export them as they are stored.
     pub(super) fn compacted(&self, packed: Bytes) -> Bytes {
         let is_eligible =
-            |header: Header| header.compression == Compression::Zstd && !has_compact_table(&header, &packed);
+            |header: Header| header.compression != Compression::None && !has_compact_table(&header, &packed);
         if !Header::read(&packed).is_ok_and(is_eligible) || !self.view().registry.supports(Feature::ZstdBatches) {
             return packed;
         }
