@@ -8,6 +8,7 @@ mod nodes;
 mod peeked_body;
 mod stream_monitor;
 mod tcp;
+pub mod tls_failure;
 mod zone;
 
 pub use causes::{chain, is_refused_stream, root_cause, transport_message};

@@ -1,0 +1,53 @@
+//! Explains why a TLS handshake has failed.
+
+use rustls::{AlertDescription, CertificateError};
+
+/// The prefix of the messages for TLS failures that last until a certificate or setting changes.
+const TLS_FAILURE_PREFIX: &str = "TLS with ";
+
+/// Returns whether a message describes such a TLS failure.
+pub fn is_tls_failure(why: &str) -> bool {
+    why.starts_with(TLS_FAILURE_PREFIX)
+}
+
+/// Explains a failed handshake. Returns `None` if rustls's own message is sufficient.
+pub fn explain(address: &str, error: &rustls::Error) -> Option<String> {
+    let why = match error {
+        rustls::Error::InvalidCertificate(error) => format!("its certificate {}", certificate_problem(error)),
+        rustls::Error::InvalidMessage(_) => "the server does not use TLS: put http:// before its address".to_owned(),
+        rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => return Some(wants_certificate(address)),
+        _ => return None,
+    };
+    Some(format!("{TLS_FAILURE_PREFIX}{address}: {why}"))
+}
+
+fn certificate_problem(error: &CertificateError) -> String {
+    match error {
+        CertificateError::UnknownIssuer => {
+            "is signed by an untrusted CA; pass the CA certificate with --tls-ca FILE or WEFT_TLS_CA".to_owned()
+        }
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired".to_owned(),
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            "is not valid yet: check this machine's clock".to_owned()
+        }
+        CertificateError::NotValidForNameContext { presented, .. } => {
+            format!("is for other names: {}", presented.join(", "))
+        }
+        other => format!("is invalid: {other}"),
+    }
+}
+
+/// The message for a node that requires a client certificate.
+pub fn wants_certificate(address: &str) -> String {
+    format!(
+        "{TLS_FAILURE_PREFIX}{address}: the server requires a client certificate; pass one with --tls-cert FILE --tls-key FILE"
+    )
+}
+
+/// The message for a node that requires TLS.
+pub fn wants_tls(address: &str) -> String {
+    format!(
+        "{TLS_FAILURE_PREFIX}{address}: the server requires TLS; put https:// before its address, or pass its CA certificate \
+             with --tls-ca FILE"
+    )
+}
