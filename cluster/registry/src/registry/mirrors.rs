@@ -48,7 +48,10 @@ impl State {
     }
 
     pub(super) fn set_write_mode(&mut self, mode: WriteMode) -> CommandResult {
-        self.write_mode = WriteModeRecord { mode: mode.into(), index: self.applied_index() };
+        // A delayed or repeated step of a switch must not make a sealed cluster writable.
+        if mode > self.write_mode.mode() || mode == WriteMode::Unspecified {
+            self.write_mode = WriteModeRecord { mode: mode.into(), index: self.applied_index() };
+        }
         DONE
     }
 

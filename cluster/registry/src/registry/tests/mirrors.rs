@@ -61,6 +61,16 @@ fn a_switch_is_either_cancelled_or_promoted() {
 }
 
 #[test]
+fn only_a_cancellation_lowers_the_write_mode() {
+    use v1::WriteMode::{Draining, Sealed, Unspecified};
+    let mut log = at_level_5();
+    for (mode, expected) in [(Draining, Draining), (Sealed, Sealed), (Draining, Sealed), (Unspecified, Unspecified)] {
+        log.ok(Command::SetWriteMode(v1::SetWriteModeRequest { mode: mode.into() }));
+        assert_eq!(log.state.write_mode().mode(), expected);
+    }
+}
+
+#[test]
 fn commands_and_state_need_level_5_and_do_not_change() {
     let settings =
         v1::Topic { id: 7, name: "orders".into(), partitions: 1, event_bytes_max: 1_000, ..Default::default() };
