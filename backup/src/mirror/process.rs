@@ -21,9 +21,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const CUTS_MAX: usize = 4;
 /// The number of consecutive failed rounds that cancels a switch.
 const SWITCH_FAILURES_MAX: usize = 5;
-/// A switch stops the source after a round that was this short, or after this many rounds.
+/// A switch stops the source after a round that was this short, or hardly shorter than the previous one.
 const CAUGHT_UP: Duration = Duration::from_secs(3);
-const CATCH_UP_ROUNDS_MAX: usize = 10;
 
 /// Follows a source until the mirror is promoted or `options.stop` is cancelled. Failures of either cluster are retried.
 ///
@@ -155,12 +154,15 @@ impl<'a> MirrorProcess<'a> {
     }
 
     async fn copy_all(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
-        for _ in 0..CATCH_UP_ROUNDS_MAX {
+        let mut previous = Duration::MAX;
+        loop {
             let began = Instant::now();
             self.round_with_retries(source).await?;
-            if began.elapsed() < CAUGHT_UP {
+            let took = began.elapsed();
+            if took < CAUGHT_UP || took > previous / 4 * 3 {
                 break;
             }
+            previous = took;
         }
         (self.options.on_notice)("stopping writes at the source");
         source.stop_writes(self.options.drain).await?;
