@@ -15,6 +15,9 @@ use super::probe::{Credential, Outcome, Ports, ServedProbes};
 use super::table::OutcomeTable;
 use crate::report::Report;
 
+/// The operations whose probes each call a method of their own.
+const CALL_NEW_METHODS: [&str; 3] = ["gRPC call", "gRPC-Web call", "Thrift call"];
+
 /// Runs the operations at the last node, and derives the roles at the first. Deletes all other roles.
 pub(super) async fn check(cluster: &Cluster, admin: &str, served: ServedProbes, report: &mut Report) -> Result<()> {
     let nodes = cluster.addresses();
@@ -38,9 +41,20 @@ pub(super) async fn check(cluster: &Cluster, admin: &str, served: ServedProbes, 
     table.check_initial("learning", own).await;
 
     let file = Path::new(admin).with_file_name("roles.toml");
-    std::fs::write(&file, cli(0, &["role", "suggest"])?).context("write the roles")?;
-    cli(last, &["apply", "--prune", "-f", &file.to_string_lossy()])?;
-    table.check_initial("suggested", own).await;
+    let apply = |suggest: &[&str]| {
+        std::fs::write(&file, cli(0, suggest)?).context("write the roles")?;
+        cli(last, &["apply", "--prune", "-f", &file.to_string_lossy()])
+    };
+    apply(&["role", "suggest", "--all-methods"])?;
+    table.check_initial("all methods", own).await;
+
+    apply(&["role", "suggest"])?;
+    let limited = |operation: &Operation| {
+        let outcome = if CALL_NEW_METHODS.contains(&operation.name) { DENIED } else { Outcome::Served };
+        (tokens[operation.name].clone(), outcome)
+    };
+    table.check_initial("observed methods", limited).await;
+
     let foreign = |operation: &Operation| {
         let other = match operation.name {
             "HTTP call" => "Thrift call",
