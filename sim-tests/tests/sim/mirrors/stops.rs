@@ -58,7 +58,7 @@ fn stops_if_it_has_missed_a_tombstone() {
         let source = &sites.source;
         let retention = Retention {
             compacted: Some(true),
-            compact_after_ms: Some(1_000),
+            compact_within_ms: Some(2_000),
             tombstones_ms: Some(1_000),
             ..Retention::default()
         };
@@ -76,6 +76,7 @@ fn stops_if_it_has_missed_a_tombstone() {
 }
 
 #[test]
+#[ignore = "for `cargo xtask proof`"]
 fn reports_an_unreachable_source_a_second_process_and_a_crash() {
     run(2043, 1, |sites| async move {
         sites.source.client.topics().create("orders", 1).await?;

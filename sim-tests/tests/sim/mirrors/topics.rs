@@ -107,7 +107,7 @@ fn follows_settings_partitions_and_deletions() {
         topics.create("growing", 1).await?;
         topics.create("deleted", 1).await?;
         create_topic(&source.client, "queue", 1, Retention { acked: Some(true), ..Retention::default() }).await;
-        let compacted = Retention { compacted: Some(true), compact_after_ms: Some(1_000), ..Retention::default() };
+        let compacted = Retention { compacted: Some(true), compact_within_ms: Some(2_000), ..Retention::default() };
         create_topic(&source.client, "keys", 1, compacted).await;
         source.client.groups().create("queue", "worker", StartAt::Earliest, GroupSettings::default()).await?;
         for topic in ["ids", "growing", "deleted", "queue", "keys"] {
