@@ -180,7 +180,8 @@ impl InstanceManager {
         let inner = &self.inner;
         let _permit = inner.registrations.acquire().await.expect("the semaphore is never closed");
         let instance = put.instance.get_or_insert_default();
-        // The registry sets this field too, but the health check needs it first.
+        // The registry sets these fields too, but the health check needs them first.
+        instance.namespace = put.namespace.clone();
         instance.service = put.service.clone();
         self.check_address(&instance.address).await?;
         if put.service.starts_with(THRIFT) {
