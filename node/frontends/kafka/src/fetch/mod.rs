@@ -98,6 +98,14 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> (F
             break;
         }
     }
+    // A leader that is cut off learns of its successor only when it is back. Its consumers would wait until the node is isolated.
+    if fetch.space.bytes() == 0 && !context.view().has_majority() {
+        for partition in fetch.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+            if partition.status == PartitionStatus::AtEnd {
+                partition.fail(UNAVAILABLE);
+            }
+        }
+    }
     allocator::retain_buffers_for(fetch.space.bytes());
     fetch.into_response()
 }
