@@ -145,12 +145,14 @@ fn a_follower_whose_lag_is_not_yet_known_causes_no_reset_and_reveals_no_deleted_
 
         let ahead = site.fetch(site.follower, &zone(site.follower), 8).await;
         assert_eq!((ahead.error_code, ahead.high_watermark), (ErrorCode::NONE, 9));
-        assert_eq!(site.gauge(site.follower, "weft_forward_follower_fallbacks_total").await, 1);
         assert_eq!(site.fetch(site.follower, "", 2).await.high_watermark, 9, "without a rack, the leader responds");
 
         let mut observer = client.subscriber(TOPIC).start(StartAt::Earliest).observe().await?;
         assert_eq!(observer.next().await?.map(|observed| observed.offset), Some(2));
         assert_eq!(site.gauge(site.neighbour, "weft_forward_follower_fallbacks_total").await, 1);
+        // The page of metrics reads from the disk.
+        sleep(ms(7_000)).await;
+        assert_eq!(site.gauge(site.follower, "weft_forward_follower_fallbacks_total").await, 1);
         Ok(())
     });
 }
@@ -236,6 +238,8 @@ fn followers_serve_readers_only_once_the_upgrade_is_final() {
         }
         site.expect_all(&readers, ms(10_000)).await;
         transfer_leadership(&site.client, TOPIC, &name(site.leader)).await;
+        // The first observer has moved to another node during the restarts.
+        let near = [site.observer(site.neighbour).await];
         sleep(ms(2_000)).await;
         assert_eq!(site.fetch(site.leader, &zone(site.follower), 0).await.preferred_read_replica, -1);
         assert_eq!(site.gauge(site.neighbour, FOLLOWER_FEEDS).await, 0);
@@ -243,6 +247,7 @@ fn followers_serve_readers_only_once_the_upgrade_is_final() {
         site.client.cluster().finalize_upgrade().await?;
         until_at_follower(&site).await;
         site.publish(2, ms(0)).await;
+        site.expect_all(&near, ms(1_000)).await;
         site.expect_all(&readers, ms(1_000)).await;
         Ok(())
     });

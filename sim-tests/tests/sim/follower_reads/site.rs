@@ -22,7 +22,7 @@ use weft_sim::workload::WorkloadContext;
 use crate::dead_letters::{connect, eventually};
 use crate::host::seeded;
 use crate::kafka::client::Connection;
-use crate::scenarios::{log_if_requested, ms, plan, settings};
+use crate::scenarios::{ms, plan, settings};
 
 pub(super) const TOPIC: &str = "near";
 pub(super) const EVENT_BYTES: usize = 8 << 10;
@@ -71,8 +71,8 @@ pub(super) fn zone(node: usize) -> String {
     format!("z{}", node % 3)
 }
 
+/// Runs a scenario. `RUST_LOG=info` prints the nodes' logs.
 pub(super) fn run<F: Future<Output = turmoil::Result> + 'static>(plan: Plan, scenario: fn(Site) -> F) {
-    log_if_requested();
     seeded(plan.seed, move || {
         let history = History::default();
         let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
