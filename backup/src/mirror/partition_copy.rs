@@ -107,7 +107,10 @@ impl PartitionCopy {
         let mut observer = self.reader.subscriber(from).until_end().observe().await?;
         let readable_end = observer.ended().get(&self.reader.partition).copied().unwrap_or(0);
         if observer.topic().id != self.cut.topic || readable_end < self.cut.end_offset {
-            return Err(Error::Refused(format!("topic {} no longer has the offsets of the cut", self.reader.topic)));
+            return Err(Error::Refused(format!(
+                "a partition of topic {} has lost its leader, or the topic was recreated",
+                self.reader.topic
+            )));
         }
 
         loop {

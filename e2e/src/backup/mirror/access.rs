@@ -72,6 +72,7 @@ pub(super) async fn check() -> Result<()> {
 async fn start(token_file: &str) -> Result<(Cluster, Client)> {
     std::fs::write(token_file, weft(&["token", "generate"])?)?;
     let variables = [
+        ("WEFT_RAFT__SHARDS", "2"),
         ("WEFT_ACCESS__MODE", "enforce"),
         ("WEFT_ACCESS__ADMIN_TOKEN_FILE", token_file),
         ("WEFT_ACCESS__AUDIT_TOPIC", "weft.audit"),

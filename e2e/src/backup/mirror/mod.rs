@@ -36,6 +36,10 @@ pub(crate) async fn run(args: harness::Args<Break>) -> Report {
     report
 }
 
+async fn start(nodes: usize, shards: &str) -> Result<Cluster> {
+    Cluster::start_with(nodes, &[("WEFT_RAFT__SHARDS", shards)]).await
+}
+
 async fn connect(cluster: &Cluster) -> Result<Client> {
     Ok(Client::builder().servers(cluster.addresses()).timeout(TIMEOUT).connect().await?)
 }
@@ -66,8 +70,8 @@ async fn caught_up(process: &mut BackupCommand, standby: &Client) -> Result<()> 
 
 /// The source's disk is replaced by an older copy, so it assigns an offset twice.
 async fn stops_after_a_rollback() -> Result<()> {
-    let mut source = Cluster::start(1).await?;
-    let standby = Cluster::start(1).await?;
+    let mut source = start(1, "2").await?;
+    let standby = start(1, "2").await?;
     let client = connect(&source).await?;
     let publish = async || client.publish("orders", vec![weft_sdk::event("", "")], Ack::Committed).await?.remove(0);
     client.topics().create("orders", 1).await?;

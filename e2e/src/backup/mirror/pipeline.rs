@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use weft_e2e::cluster::Cluster;
 use weft_sdk::{Ack, Client, GroupSettings, StartAt};
 
-use super::{BackupCommand, TIMEOUT, caught_up, connect, mirror};
+use super::{BackupCommand, TIMEOUT, caught_up, connect, mirror, start};
 use crate::report::Report;
 
 const TOPICS: [&str; 4] = ["orders", "invoices", "payments", "ledger"];
@@ -88,10 +88,6 @@ async fn restore(next_amount: &Arc<AtomicU64>) -> Result<(Cluster, BTreeSet<u64>
     let restored = start(1, "4").await?;
     finish(BackupCommand::start(&restored.addresses(), &["backup", "restore", "--from", location])?).await?;
     Ok((restored, expected))
-}
-
-async fn start(nodes: usize, shards: &str) -> Result<Cluster> {
-    Cluster::start_with(nodes, &[("WEFT_RAFT__SHARDS", shards)]).await
 }
 
 /// Waits for a command without blocking the application.
