@@ -160,7 +160,10 @@ impl AdaptiveConcurrency {
         self.last_change = now;
         let is_much_slower =
             latency.zip(self.baseline).is_some_and(|(latency, baseline)| latency > (4 * baseline).max(SILENCE_MIN));
-        self.needs_probe = !self.has_backlog || is_much_slower;
+        // A probe in the middle of a backlog would send more calls into a server that is silent because it restarts.
+        if latency.is_some() {
+            self.needs_probe = (self.in_flight.is_empty() && !self.has_backlog) || is_much_slower;
+        }
         if let Some(verdict) = self.probe.as_mut().and_then(|probe| probe.finish(now, ticket.number, latency)) {
             self.end_probe(now, verdict);
         }
@@ -322,6 +325,17 @@ mod tests {
             let result = Queue::new(1).burst(500, work_ms);
             assert!(result.peak <= 8, "{result:?}");
         }
+    }
+
+    #[test]
+    fn a_server_that_falls_silent_between_calls_is_not_probed() {
+        let mut queue = Queue::new(4);
+        queue.burst(50, |_| 100);
+        let Queue { now, mut limiter, .. } = queue;
+        let [first, _] = [(); 2].map(|()| limiter.start(now, TIMEOUT).expect("the limit has grown"));
+        limiter.finish(now, first, Some(Duration::from_millis(100)));
+        while limiter.start(now, TIMEOUT).is_ok() {}
+        assert!(limiter.start(now + PROBE_DELAY, TIMEOUT).is_err());
     }
 
     #[test]
