@@ -128,7 +128,11 @@ pub async fn follow(registry: RegistryHandle, owners: ShardOwners, on_failure: i
     let mut turn = 0;
     let mut failed_copies = 0;
     loop {
-        wait_until_leaderless(&registry).await;
+        tokio::select! {
+            biased;
+            () = wait_until_leaderless(&registry) => {}
+            () = wait_until_unassigned(&registry) => {}
+        }
         let chosen = if is_edge { edge::source(&registry.view().borrow(), turn) } else { None };
         let leader = registry.leader().filter(|leader| !is_edge && !failed && *leader != registry.inner.me);
         failed = false;
@@ -210,6 +214,15 @@ async fn wait_until_leaderless(registry: &RegistryHandle) {
             return;
         }
     }
+}
+
+/// Waits until the registry assigns this node no replica. One that still runs is about to get no more entries, so waiting for an
+/// election would only leave the node without new tokens, topics and instances.
+async fn wait_until_unassigned(registry: &RegistryHandle) {
+    let mut states = registry.states();
+    let me = registry.inner.me;
+    // This cannot fail, because `registry` owns the sender.
+    let _ = states.wait_for(|state| state.node(me).is_some_and(|node| node.registry_replica_id == 0)).await;
 }
 
 /// If `wanted`, waits until this node has a replica with a known leader. Otherwise waits until it has no such replica.

@@ -92,3 +92,31 @@ fn a_stopping_home_node_finishes_the_calls_of_other_nodes() {
     }
     run_scenario(plan(117, ms(12_000), vec![(ms(500), Fault::Stop { node: 0 })]), client);
 }
+
+/// P10: a node with an outdated registry would reject new tokens, and call instances that have left.
+#[test]
+fn a_node_keeps_its_registry_current_when_it_loses_its_replica() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        connect(&shared).await;
+        let members = shared.connect_pinned(1).await.cluster().members().await?;
+        // These two nodes share a zone.
+        let is_voter = |name: &str| members.iter().any(|member| member.name == name && member.voter);
+        let (node, name) = if is_voter("n1") { (0, "n1") } else { (3, "n4") };
+        assert!(is_voter(name), "{members:?}");
+        let drained = shared.connect_pinned(node).await;
+        let admin = shared.connect_pinned(1).await;
+
+        shared.phase.send_replace(Phase::Storm);
+        admin.cluster().drain(name).await?;
+        for number in 0..10 {
+            admin.topics().create(&format!("topic-{number}"), 1).await?;
+            let written = admin.cluster().status().await?.registry_index;
+            tokio::time::sleep(ms(600)).await;
+            let known = drained.cluster().status().await?.registry_index;
+            assert!(known >= written, "round {number}: {name} has entry {known} of {written}");
+        }
+        assert!(admin.cluster().members().await?.iter().any(|member| member.name == name && !member.voter));
+        Ok(())
+    }
+    run_scenario(Plan { nodes: 4, ..Plan::calm(118) }, client);
+}
