@@ -29,7 +29,6 @@ mod call;
 mod call_checks;
 mod commit_index;
 mod concurrency;
-mod config;
 mod direct;
 mod ejection;
 mod failure;
@@ -92,6 +91,7 @@ use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{Error, ErrorCode};
 use weft_telemetry::decisions::DecisionLog;
 use weft_telemetry::{GaugeGuard, Telemetry, Tracer};
+use weft_upstream::config;
 
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;

@@ -68,7 +68,7 @@ const BELOW_FRONTENDS: &[&str] = &[
 /// The other node crates that each one may depend on. The mesh and the broker are independent.
 const NODE_LAYERS: &[(&str, &[&str])] = &[
     ("node/listener", &["weft-auth"]),
-    ("node/mesh", &["weft-auth", "weft-call-stats"]),
+    ("node/mesh", &["weft-auth", "weft-call-stats", "weft-upstream"]),
     ("node/replicas", &["weft-registry", "weft-shard"]),
     // Only the broker's test fixture uses `weft-replicas`.
     ("node/broker", &["weft-auth", "weft-registry", "weft-replicas", "weft-shard"]),

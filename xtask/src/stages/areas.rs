@@ -130,7 +130,7 @@ pub(super) const AREAS: &[Area] = &[
     Area { paths: &["proto/schemas"], scenarios: "schemas", checks: &["work --only schemas"], ..NONE },
     // Calls.
     Area {
-        paths: &["node/mesh", "node/call-stats", "cluster/routing"],
+        paths: &["node/mesh", "node/upstream", "node/call-stats", "cluster/routing"],
         scenarios: "bystanders call_stats calls failing_instances loops overload owned_serial services slot_watch splits",
         checks: &["mesh --only failures,canary,rate-limits,routing", "grpc"],
         ..NONE

@@ -2,7 +2,6 @@
 
 mod body;
 mod connect;
-mod connection;
 mod connections;
 mod exchange;
 mod failure;
@@ -12,6 +11,8 @@ mod read_ahead;
 mod request;
 mod response;
 pub(super) mod unary;
+
+use weft_upstream::connection;
 
 use h2::RecvStream;
 use weft_net::http2::hops;
