@@ -139,20 +139,18 @@ fn a_follower_whose_lag_is_not_yet_known_causes_no_reset_and_reveals_no_deleted_
         let client = site.shared.connect_pinned(site.neighbour).await;
         site.publish(3, ms(0)).await;
         sleep(ms(200)).await;
-        site.inject(Fault::SlowDisk { node: site.follower, by: ms(1_500), lasts: ms(5_000) }).await;
+        site.inject(Fault::Cut { nodes: [site.follower, site.leader], lasts: ms(5_000) }).await;
         site.publish(6, ms(0)).await;
         site.client.topics().truncate(TOPIC, Some(0), StartAt::Offset(2)).await?;
 
-        let ahead = site.fetch(site.follower, &zone(site.follower), 8).await;
+        let ahead = site.fetch(site.neighbour, &zone(site.follower), 8).await;
         assert_eq!((ahead.error_code, ahead.high_watermark), (ErrorCode::NONE, 9));
-        assert_eq!(site.fetch(site.follower, "", 2).await.high_watermark, 9, "without a rack, the leader responds");
+        assert_eq!(site.gauge(site.neighbour, "weft_forward_follower_fallbacks_total").await, 1);
+        assert_eq!(site.fetch(site.neighbour, "", 2).await.high_watermark, 9, "without a rack, the leader responds");
 
         let mut observer = client.subscriber(TOPIC).start(StartAt::Earliest).observe().await?;
         assert_eq!(observer.next().await?.map(|observed| observed.offset), Some(2));
-        assert_eq!(site.gauge(site.neighbour, "weft_forward_follower_fallbacks_total").await, 1);
-        // The page of metrics reads from the disk.
-        sleep(ms(7_000)).await;
-        assert_eq!(site.gauge(site.follower, "weft_forward_follower_fallbacks_total").await, 1);
+        assert_eq!(site.gauge(site.neighbour, "weft_forward_follower_fallbacks_total").await, 2);
         Ok(())
     });
 }
