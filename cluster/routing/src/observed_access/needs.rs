@@ -148,7 +148,11 @@ impl<'a> PrincipalNeeds<'a> {
             let is_http = used.name.starts_with(names::HTTP);
             let applies =
                 |held: &&String| !is_http || MethodPattern::new(held).service.is_none_or(|it| it == used.name);
-            methods.extend(role.methods.iter().filter(applies).filter_map(|held| intersection(wanted, held)));
+            for held in role.methods.iter().filter(applies) {
+                // Not every intersection is a valid pattern, for example a lower-case method with a path.
+                let valid = |both: String| if MethodPattern::parse(&both).is_ok() { both } else { held.clone() };
+                methods.extend(intersection(wanted, held).map(valid));
+            }
         }
         if methods.is_empty() {
             self.has_revoked_uses = true;
