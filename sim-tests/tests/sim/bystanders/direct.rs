@@ -14,11 +14,20 @@ const LIMIT: usize = 24;
 
 fn direct_plan(seed: u64, faults: Vec<Fault>) -> Plan {
     let settings = settings(&[("calls.direct", "all"), ("calls.http_connections_max", &LIMIT.to_string())]);
-    Plan { shards: 1, settings, ..plan(seed, ms(20_000), faults.into_iter().map(|fault| (ms(0), fault)).collect()) }
+    Plan {
+        shards: 1,
+        gauges: true,
+        thrift: true,
+        settings,
+        ..plan(seed, ms(20_000), faults.into_iter().map(|fault| (ms(0), fault)).collect())
+    }
 }
 
 /// Starts a service with one instance, whose home is the first node.
 async fn start(shared: &WorkloadContext, protocol: Protocol) -> Result<TestService> {
+    // While the cluster starts, the registration could fail over to another node.
+    shared.connect_pinned(0).await;
+    sleep(ms(1_000)).await;
     let service = TestService::new(shared, protocol, 3 * protocol as u16);
     service.add_instance(shared, 0, "v1", 100, Reply::Succeed).await?;
     sleep(ms(200)).await;
@@ -36,6 +45,7 @@ async fn repeat(service: &TestService, node: usize, calls: usize, work_ms: u64) 
 #[test]
 fn plaintext_stays_on_the_links_by_default() {
     run_scenario(Plan { settings: Vec::new(), ..direct_plan(791, Vec::new()) }, |shared| async move {
+        shared.phase.send_replace(Phase::Storm);
         repeat(&start(&shared, Protocol::Http).await?, 1, 10, 20).await?;
         assert_eq!(shared.gauges(1, [DIRECT]).await?, [0]);
         assert_eq!(shared.gauges(0, ["weft_calls_served_total"]).await?, [10]);
@@ -65,6 +75,7 @@ fn all_nodes_together_keep_an_instances_limit_and_one_can_use_all_of_it() {
     const WORK_MS: u64 = 300;
     run_scenario(direct_plan(793, Vec::new()), |shared| async move {
         let service = start(&shared, Protocol::Http).await?;
+        shared.phase.send_replace(Phase::Storm);
         let take_peak = || {
             let starts: Vec<Instant> = service.runs().drain(..).map(|run| run.at).collect();
             starts.iter().map(|at| starts.iter().filter(|other| (*at..*at + ms(WORK_MS)).contains(other)).count()).max()
