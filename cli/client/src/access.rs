@@ -124,7 +124,7 @@ pub async fn role(command: RoleCommand, target: &Target, output: &mut Output) ->
         RoleCommand::Suggest { since, all_methods, allow_incomplete } => {
             let window_ms = since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1));
             let suggested = client.traffic().suggest_roles(SuggestRolesRequest { window_ms, all_methods }).await?;
-            crate::apply::print_suggested_roles(&suggested, allow_incomplete, output)
+            crate::apply::write_suggested_roles(&suggested, allow_incomplete, output)
         }
         RoleCommand::List => {
             let roles = access.roles().await?;

@@ -39,7 +39,7 @@ use weft_common::Feature;
 use weft_sdk::Client;
 
 pub use self::export::run as export;
-pub(crate) use self::suggested_roles::print as print_suggested_roles;
+pub(crate) use self::suggested_roles::write as write_suggested_roles;
 
 use self::manifest::{Definition, Manifest, NamespaceRules, ObjectId};
 use self::plan::{Change, Plan, PlanOptions};

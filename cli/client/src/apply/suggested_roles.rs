@@ -13,7 +13,7 @@ use super::roles::RoleEntry;
 const COMMENT_BYTES_MAX: usize = 110;
 
 /// Prints the roles, with the notes as comments. The notes also go to stderr, unless the user sees the comments.
-pub(crate) fn print(suggested: &SuggestedRoles, allow_incomplete: bool, output: &mut Output) -> Result<(), Failure> {
+pub(crate) fn write(suggested: &SuggestedRoles, allow_incomplete: bool, output: &mut Output) -> Result<(), Failure> {
     // `weft apply --prune` would lock out the clients that are missing.
     if !suggested.complete && !allow_incomplete {
         let reason = suggested.notes.first().map_or("", String::as_str);
