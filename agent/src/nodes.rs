@@ -148,7 +148,7 @@ impl NodeDialer {
         self.nodes.lock().members.keys().cloned().collect()
     }
 
-    /// Opens a tunnel. A Kafka client is told to open its further connections to `broker_address`.
+    /// Opens a tunnel. The node advertises `broker_address` to a Kafka client.
     pub(crate) async fn open(&self, destination: &str, broker_address: &str) -> Result<Tunnel, TunnelError> {
         let request = TunnelRequest {
             destination: destination.to_owned(),
