@@ -110,6 +110,9 @@ pub(crate) struct Group {
 pub(crate) struct Partition {
     /// The offset after its last event.
     pub(crate) end: u64,
+    /// The log's end, if records of aborted or open transactions follow the last event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) log_end: Option<u64>,
     pub(crate) objects: Vec<Object>,
     /// The first retained offset. The first object can start below it, or above it after compaction.
     #[serde(default)]
@@ -149,7 +152,7 @@ pub(crate) struct Ticks {
 impl Partition {
     /// Returns the end offset after a restore that keeps the offsets.
     pub(crate) fn restored_end(&self) -> u64 {
-        self.objects.last().map_or(self.end, |last| last.end)
+        self.log_end.unwrap_or_else(|| self.objects.last().map_or(self.end, |last| last.end))
     }
 
     /// Returns the first retained offset.

@@ -77,11 +77,10 @@ impl PartitionBackup {
         }
         let objects = objects?;
 
-        if self.is_transactional {
-            self.end = objects.last().map_or(self.start, |last| last.end);
-        }
+        let end = if self.is_transactional { objects.last().map_or(self.start, |last| last.end) } else { self.end };
+        let log_end = (end < self.end).then_some(self.end);
         Ok(CopiedPartition {
-            partition: Partition { start: Some(self.start), end: self.end, objects, ..exported },
+            partition: Partition { start: Some(self.start), end, log_end, objects, ..exported },
             written: self.written,
             lacks_unconsumed: self.cut.is_some_and(|cut| self.start > cut.unconsumed_from.max(first_start)),
         })

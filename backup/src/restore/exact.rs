@@ -185,6 +185,10 @@ impl PartitionRestore<'_> {
         if rest.is_some() || stored < start || !resumes {
             self.send_events(start, rest.unwrap_or_default()).await?;
         }
+        // A Kafka client may have stored a position after the omitted records, so new records must not reuse their offsets.
+        if let Some(end_offset) = self.saved.log_end {
+            self.send(RestoreChunk { end_offset, ..RestoreChunk::default() }).await?;
+        }
         Ok(copied)
     }
 

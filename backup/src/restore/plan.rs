@@ -108,7 +108,10 @@ impl RestorePlan {
         }
 
         let mut targets = Vec::new();
-        for ((namespace, name), source) in topics {
+        for ((namespace, name), mut source) in topics {
+            if level < Feature::ConsistentCuts.level() {
+                source.partitions.iter_mut().for_each(|partition| partition.log_end = None);
+            }
             let directory = location::topic(&head.cluster, source.id);
             let mut settings: v1::Topic = read(&source.settings).map_err(Error::Damaged)?;
             settings.retention = settings.retention.filter(|_| !options.no_retention);
@@ -164,16 +167,19 @@ fn without(topics: Vec<Topic>, namespace: &str, names: &[String], backup: &str) 
     named(topics, namespace, names, backup).map(|(_, others)| others)
 }
 
-/// Partitions the topics into the named ones and the others. Fails if a name is not in the backup.
+/// Partitions the topics into the named ones and the others. A name can be `NAMESPACE/NAME`. Fails if one is not in the backup.
 fn named(
     topics: Vec<Topic>,
     namespace: &str,
     names: &[String],
     backup: &str,
 ) -> Result<(Vec<Topic>, Vec<Topic>), Error> {
-    let is_it = |topic: &Topic, name: &String| topic.namespace == namespace && topic.name == *name;
+    let is_it = |topic: &Topic, name: &String| {
+        name.split_once('/').unwrap_or((namespace, name)) == (&topic.namespace, &topic.name)
+    };
     if let Some(missing) = names.iter().find(|name| !topics.iter().any(|topic| is_it(topic, name))) {
         let has: Vec<String> = topics.iter().map(Topic::full_name).collect();
+        let (namespace, missing) = missing.split_once('/').unwrap_or((namespace, missing));
         let message = format!("backup {backup} has no topic {namespace}/{missing}; it has {}", has.join(", "));
         return Err(Error::Missing(message));
     }

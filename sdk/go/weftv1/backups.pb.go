@@ -587,7 +587,10 @@ type RestoreChunk struct {
 	// The deduplication window that the topic will have, in milliseconds. IDs of events within it are remembered.
 	DedupWindowMs uint32 `protobuf:"varint,5,opt,name=dedup_window_ms,json=dedupWindowMs,proto3" json:"dedup_window_ms,omitempty"`
 	// The retention policy that the topic will have. It determines where segments end, and deletes nothing.
-	Retention     *Retention `protobuf:"bytes,6,opt,name=retention,proto3" json:"retention,omitempty"`
+	Retention *Retention `protobuf:"bytes,6,opt,name=retention,proto3" json:"retention,omitempty"`
+	// If higher than the end of the restored events, the partition ends here, and the offsets between have no events. For
+	// the last chunk. Requires feature level 5.
+	EndOffset     uint64 `protobuf:"varint,7,opt,name=end_offset,json=endOffset,proto3" json:"end_offset,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -662,6 +665,13 @@ func (x *RestoreChunk) GetRetention() *Retention {
 		return x.Retention
 	}
 	return nil
+}
+
+func (x *RestoreChunk) GetEndOffset() uint64 {
+	if x != nil {
+		return x.EndOffset
+	}
+	return 0
 }
 
 // How much of a partition's backup is stored.
@@ -2990,14 +3000,16 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\rRestoredTicks\x12\x1a\n" +
 	"\bschedule\x18\x01 \x01(\tR\bschedule\x12\x14\n" +
 	"\x05ticks\x18\x02 \x01(\x04R\x05ticks\x12\x17\n" +
-	"\alast_ms\x18\x03 \x01(\x03R\x06lastMs\"\xd7\x01\n" +
+	"\alast_ms\x18\x03 \x01(\x03R\x06lastMs\"\xf6\x01\n" +
 	"\fRestoreChunk\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12!\n" +
 	"\fstart_offset\x18\x02 \x01(\x04R\vstartOffset\x12\x18\n" +
 	"\abatches\x18\x03 \x03(\fR\abatches\x12\x18\n" +
 	"\adelayed\x18\x04 \x03(\fR\adelayed\x12&\n" +
 	"\x0fdedup_window_ms\x18\x05 \x01(\rR\rdedupWindowMs\x120\n" +
-	"\tretention\x18\x06 \x01(\v2\x12.weft.v1.RetentionR\tretention\"\x82\x01\n" +
+	"\tretention\x18\x06 \x01(\v2\x12.weft.v1.RetentionR\tretention\x12\x1d\n" +
+	"\n" +
+	"end_offset\x18\a \x01(\x04R\tendOffset\"\x82\x01\n" +
 	"\x0fRestoreProgress\x12\x1d\n" +
 	"\n" +
 	"end_offset\x18\x01 \x01(\x04R\tendOffset\x12\x18\n" +

@@ -30,6 +30,14 @@ impl Partition {
         self.sparse.discarded_below
     }
 
+    /// Moves the end to that of the log which is being copied, past any offsets without events.
+    pub(super) fn end_at(&mut self, end: u64) {
+        self.skip_to(end);
+        self.end = Offset(end);
+        // Readers of such a partition expect that the offsets before its end can lack events.
+        self.transactions.get_or_insert_default();
+    }
+
     /// Records that the offsets from the end to `next` have no events.
     fn skip_to(&mut self, next: u64) {
         if next <= self.end.0 {
@@ -159,12 +167,8 @@ impl State {
             stored.push(self.store_restored(at, id, batch, command, state));
         }
 
-        let partition = self.partition_mut(id);
-        partition.skip_to(end);
-        partition.end = Offset(end);
+        self.partition_mut(id).end_at(end);
         state.end_offset = end;
-        // Readers of such a partition expect that the offsets before its end can lack events.
-        partition.transactions.get_or_insert_default();
         stored
     }
 

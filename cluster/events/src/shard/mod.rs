@@ -168,7 +168,7 @@ impl State {
         for restore in &restores {
             let result = match &restore.mirror {
                 Some(step) => self.mirror(at, restore, step, out),
-                None => self.restore(at, restore),
+                None => self.restore(at, restore, out),
             };
             out.restores.push(result);
         }

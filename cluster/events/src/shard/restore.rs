@@ -12,7 +12,7 @@ use weft_proto::v1::{ErrorCode, MirrorStep, OffsetGap, RestoreChunk, RestoreProg
 
 use super::append::{read, stored};
 use super::outbox::is_shard;
-use super::{ApplyError, Refusal, State, StoredBatch, seen};
+use super::{ApplyError, Outcome, Refusal, State, StoredBatch, seen};
 use crate::delivery::REDRIVE_OFFSETS_FROM;
 
 /// The highest offset that a restore or an offset floor may reach. New events then cannot reach the offsets of redrives.
@@ -75,7 +75,12 @@ pub(super) fn check_all(commands: Vec<RestoreCommand>) -> Result<Vec<CheckedRest
 
 impl State {
     /// Applies all of a command that is new, or nothing.
-    pub(super) fn restore(&mut self, at: LogPosition, command: &CheckedRestore) -> Result<RestoreOutcome, Refusal> {
+    pub(super) fn restore(
+        &mut self,
+        at: LogPosition,
+        command: &CheckedRestore,
+        out: &mut Outcome,
+    ) -> Result<RestoreOutcome, Refusal> {
         let CheckedRestore { partition: id, chunk, .. } = command;
         let id = *id;
         let partition = self.partition(id).ok_or_else(|| Refusal::unknown_partition(id))?;
@@ -89,11 +94,12 @@ impl State {
         let start = if before.end_offset == 0 { chunk.start_offset } else { before.end_offset };
         let batches = from_offset(&command.batches, before.end_offset);
         let delayed = from_offset(&command.delayed, before.delayed);
-        let advances = start > before.end_offset || !batches.is_empty();
+        let advances = start.max(chunk.end_offset) > before.end_offset || !batches.is_empty();
         if advances && partition.end.0 != before.end_offset {
             return Err(foreign_events(id));
         }
         self.check_restored(id, start, batches)?;
+        check_offset(chunk.end_offset)?;
         self.check_restored_delayed(id, before.delayed, delayed)?;
 
         if partition.end == Offset(0) {
@@ -104,6 +110,11 @@ impl State {
             self.start_at(id, Offset(start));
         }
         let stored = batches.iter().map(|batch| self.store_restored(at, id, batch, command, &mut state)).collect();
+        if chunk.end_offset > state.end_offset {
+            state.end_offset = chunk.end_offset;
+            self.partition_mut(id).end_at(chunk.end_offset);
+            out.transactional.push(id);
+        }
         let delayed = delayed.iter().map(|batch| self.delay_restored(at, id, batch, &mut state)).collect();
         if let Some(schedule) = &command.schedule {
             self.schedules.restore(id, schedule, self.log_time);
@@ -129,10 +140,7 @@ impl State {
             }
             end = batch.header().end_offset();
         }
-        if end > OFFSET_MAX {
-            return Err(invalid(format!("offset {end} is too large: a restore allows at most {OFFSET_MAX}")));
-        }
-        Ok(())
+        check_offset(end)
     }
 
     pub(super) fn check_restored_delayed(&self, id: PartitionId, first: u64, batches: &[Batch]) -> Result<(), Refusal> {
@@ -238,6 +246,13 @@ impl State {
 pub(super) fn from_offset(batches: &[Batch], offset: u64) -> &[Batch] {
     let known = batches.iter().take_while(|batch| batch.header().end_offset() <= offset).count();
     &batches[known..]
+}
+
+fn check_offset(end: u64) -> Result<(), Refusal> {
+    if end > OFFSET_MAX {
+        return Err(invalid(format!("offset {end} is too large: a restore allows at most {OFFSET_MAX}")));
+    }
+    Ok(())
 }
 
 fn foreign_events(id: PartitionId) -> Refusal {

@@ -113,6 +113,9 @@ impl BackupAdmin {
             // This protects the audit topic, to which not even an administrator may write.
             self.store.check(caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))?;
             let (chunk, holds_files) = self.host.run_blocking(move || inspect(chunk.unwrap_or_default())).await?;
+            if chunk.end_offset > 0 {
+                self.check_level_5_admin(caller).await?;
+            }
             // The topic's histories and floor may have just been set through another node.
             let topic = self.store.read().await?.topic_by_id(TopicId(topic.id)).cloned().unwrap_or(topic);
             self.reveal_chunk(caller, &topic, partition, &chunk).await?;

@@ -285,12 +285,17 @@ class RestoreChunk(google.protobuf.message.Message):
     DELAYED_FIELD_NUMBER: builtins.int
     DEDUP_WINDOW_MS_FIELD_NUMBER: builtins.int
     RETENTION_FIELD_NUMBER: builtins.int
+    END_OFFSET_FIELD_NUMBER: builtins.int
     source: builtins.int
     """Identifies the backup of the topic. All chunks of a partition must have the same value."""
     start_offset: builtins.int
     """The partition's first retained offset. Ignored once the partition has advanced."""
     dedup_window_ms: builtins.int
     """The deduplication window that the topic will have, in milliseconds. IDs of events within it are remembered."""
+    end_offset: builtins.int
+    """If higher than the end of the restored events, the partition ends here, and the offsets between have no events. For
+    the last chunk. Requires feature level 5.
+    """
     @property
     def batches(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
         """Stored batches, in ascending order of offsets. Gaps count as compacted. A log time in the future is replaced with
@@ -316,9 +321,10 @@ class RestoreChunk(google.protobuf.message.Message):
         delayed: collections.abc.Iterable[builtins.bytes] | None = ...,
         dedup_window_ms: builtins.int = ...,
         retention: weft.v1.events_pb2.Retention | None = ...,
+        end_offset: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["retention", b"retention"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["batches", b"batches", "dedup_window_ms", b"dedup_window_ms", "delayed", b"delayed", "retention", b"retention", "source", b"source", "start_offset", b"start_offset"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["batches", b"batches", "dedup_window_ms", b"dedup_window_ms", "delayed", b"delayed", "end_offset", b"end_offset", "retention", b"retention", "source", b"source", "start_offset", b"start_offset"]) -> None: ...
 
 global___RestoreChunk = RestoreChunk
 

@@ -2,18 +2,19 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use rand::RngExt as _;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use weft_backup::BackupLocation;
+use weft_backup::{BackupLocation, RestoreOptions};
 use weft_cluster_base::Feature;
 use weft_sdk::{Ack, GroupSettings, Retention, StartAt};
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::Phase;
 use weft_sim::workload::kafka::transactions::restored_history;
 
-use super::client::{Producer, Protocol};
+use super::client::{Broker, Producer, Protocol};
 use super::harness::{self, create_topic};
 use super::storm::{LATEST, LEDGER, LEDGER_PARTITIONS, Storm, WRITERS};
 use super::{plan_with, writer};
@@ -118,4 +119,47 @@ fn events_that_are_deleted_after_the_cut_are_not_lost() {
             Ok(())
         });
     }
+}
+
+/// A Kafka client that has read past aborted records stores the partition's end, for example in a Spark checkpoint.
+#[test]
+fn new_records_do_not_reuse_the_offsets_of_aborted_ones() {
+    harness::run(Plan::calm(1922), |native, kafka| async move {
+        let client = connect(&native).await;
+        create_topic(&client, LEDGER, 2, Retention::default()).await;
+        client.groups().create(LEDGER, "billing", StartAt::Earliest, GroupSettings::default()).await?;
+        let mut producer = Producer::init(&kafka, "writer", Protocol::Kip890, 60_000).await.expect("a producer");
+        for (partition, commits) in [(0, true), (0, false), (0, false), (1, false)] {
+            producer.produce((LEDGER, partition), b"key", b"old").await.expect("it is open");
+            producer.end(commits).await.expect("it ends");
+        }
+        let mut reader = Broker::new(&kafka);
+        let mut checkpoint = Vec::new();
+        for partition in 0..2 {
+            checkpoint.push((partition, reader.fetch((LEDGER, partition), 0, true).await.end_offset));
+        }
+
+        // The second backup is of a partition that ends without records.
+        for _ in 0..2 {
+            let location = BackupLocation::in_memory();
+            back_up(&client, &location).await?;
+            client.topics().delete(LEDGER).await?;
+            let options = RestoreOptions::default();
+            Box::pin(weft_backup::restore(&client, &location, &options, Arc::new(|_| ()))).await?;
+        }
+
+        assert_eq!(reader.read_all((LEDGER, 0), 0, true).await, ["old"]);
+        let mut producer = Producer::init(&kafka, "writer", Protocol::Kip890, 60_000).await.expect("a producer");
+        for (partition, offset) in checkpoint {
+            assert_eq!(reader.fetch((LEDGER, partition), 0, true).await.end_offset, offset);
+            producer.produce((LEDGER, partition), b"key", b"new").await.expect("it is open");
+            producer.end(true).await.expect("it commits");
+            assert_eq!(reader.fetch((LEDGER, partition), offset, false).await.records, [(offset, "new".into())]);
+        }
+        let mut consumer = client.subscriber(LEDGER).group("billing").await?;
+        for _ in 0..3 {
+            consumer.next().await?.handle.ack_confirmed().await?;
+        }
+        Ok(())
+    });
 }
