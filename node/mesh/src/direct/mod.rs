@@ -44,6 +44,14 @@ impl<P> DirectState<P> {
     }
 }
 
+impl PoolContext {
+    /// Returns whether a pool may open another connection. Direct calls leave half of the node's connections to the calls that have
+    /// no other path, because every node may call every instance.
+    pub(crate) fn may_connect(&self) -> bool {
+        !self.is_borrower || self.metrics.connections_open.get() < i64::from(self.config.connections_total_max / 2)
+    }
+}
+
 impl<P: Protocol> CallProxy<P> {
     /// Returns the direct path to `member`, if a call can take it now.
     pub(crate) async fn direct_path(&self, member: &Member) -> Option<Arc<DirectPath<P>>> {
@@ -55,6 +63,9 @@ impl<P: Protocol> CallProxy<P> {
             paths.get(&member.id()).filter(is_current).cloned()
         };
         let known = find(&self.direct.paths.read());
+        if known.is_none() && !self.direct.context.may_connect() {
+            return None;
+        }
         let path = known.unwrap_or_else(|| {
             let mut paths = self.direct.paths.write();
             find(&paths).unwrap_or_else(|| {
@@ -79,7 +90,9 @@ impl<P: Protocol> CallProxy<P> {
             Err(CallError::Failed(failed)) => failed,
         };
         match failed.error.code() {
-            ErrorCode::Overloaded if path.may_grow() => self.direct.renewal_due.notify_one(),
+            ErrorCode::Overloaded if path.may_grow() && self.direct.context.may_connect() => {
+                self.direct.renewal_due.notify_one()
+            }
             ErrorCode::Overloaded => {}
             ErrorCode::Unreachable | ErrorCode::OutcomeUnknown => path.record_failure(),
             _ => return false,

@@ -114,10 +114,13 @@ impl Http1Pool {
     /// Returns an idle connection, or opens a new one.
     ///
     /// # Errors
-    /// `UNREACHABLE` if none can be opened. Nothing has been sent then.
+    /// `UNREACHABLE` if none can be opened, or `OVERLOADED` if the home node must take the call. Nothing has been sent then.
     pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, CallError> {
         if let Some(connection) = self.take_idle() {
             return Ok(Lease::new(connection, self.clone(), None));
+        }
+        if !self.shared.may_connect() {
+            return Err(CallError::over_loan());
         }
         // Boxed, so that it does not enlarge the future of calls that reuse a connection.
         let connection = Box::pin(self.open()).await.map_err(CallError::unreachable)?;

@@ -195,6 +195,7 @@ impl Http2Pool {
         if busy
             && state.opening.is_none()
             && (!self.shared.is_borrower || state.connections.len() < part)
+            && self.shared.may_connect()
             && state.connections.may_grow(part, config, &self.shared.metrics)
             && let Ok(permit) = self.shared.connection_permits.clone().try_acquire_owned()
         {

@@ -95,3 +95,20 @@ fn all_nodes_together_keep_an_instances_limit_and_one_can_use_all_of_it() {
         Ok(())
     });
 }
+
+#[test]
+fn direct_calls_use_at_most_half_of_a_nodes_connections() {
+    let settings = settings(&[("calls.direct", "all"), ("calls.connections_total_max", "4")]);
+    for protocol in [Protocol::Http, Protocol::Grpc] {
+        run_scenario(Plan { settings: settings.clone(), ..direct_plan(794, Vec::new()) }, move |shared| async move {
+            let service = start(&shared, protocol).await?;
+            service.add_instance(&shared, 2, "v1", 100, Reply::Succeed).await?;
+            service.add_instance(&shared, 3, "v1", 100, Reply::Succeed).await?;
+            shared.phase.send_replace(Phase::Storm);
+            repeat(&service, 1, 40, 0).await?;
+            let [direct, open] = shared.gauges(1, [DIRECT, "weft_calls_connections_open"]).await?;
+            assert!((1..40).contains(&direct) && open == 2, "{direct} direct calls on {open} connections");
+            Ok(())
+        });
+    }
+}
