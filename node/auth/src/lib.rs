@@ -5,7 +5,8 @@
 //! administrative changes. Authorization is in `weft_cluster_registry::access`.
 //!
 //! Authentication is synchronous and does no I/O, so it runs on the request's thread. One task refreshes the identity
-//! provider's keys. A frontend awaits [`Authenticator::key_refresh`] first, in case a token is signed with a new key.
+//! provider's keys. A frontend awaits [`Authenticator::pending_refresh`] first, in case the node is starting or a token is
+//! signed with a new key.
 //!
 //! Invariants:
 //!
@@ -26,6 +27,7 @@ mod key_source;
 mod provider;
 pub mod scram;
 mod session;
+mod startup;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -164,6 +166,7 @@ pub struct Authenticator {
     providers: IdentityProviders,
     audit: AuditLog,
     connections: Connections,
+    startup: Option<startup::StartupGate>,
 }
 
 impl Authenticator {
@@ -177,12 +180,18 @@ impl Authenticator {
             providers: IdentityProviders::default(),
             audit: AuditLog::default(),
             connections,
+            startup: None,
         }
     }
 
     /// Also accepts the tokens of `providers`, and records failed authentication in `audit`.
     pub fn with(self, providers: IdentityProviders, audit: AuditLog) -> Authenticator {
         Authenticator { providers, audit, ..self }
+    }
+
+    /// Treats the registry as outdated until `has_caught_up` is true.
+    pub fn starting_until(self, has_caught_up: watch::Receiver<bool>) -> Authenticator {
+        Authenticator { startup: self.is_enforced.then(|| startup::StartupGate::new(has_caught_up)), ..self }
     }
 
     /// Creates a test authenticator with access control off.
@@ -208,17 +217,35 @@ impl Authenticator {
         Authenticator::with_view(ClusterView { registry, enforces_access: true, ..view })
     }
 
-    /// Returns a future to await before [`Authenticator::caller`] if `token` is signed with a key that this node lacks.
+    /// Returns a future to await before [`Authenticator::caller`] if the node is starting, or lacks the key that signed `token`.
     ///
-    /// The future resolves when the identity provider's keys have been refreshed, or after a few seconds. Without it, such a
-    /// token gets `NOT_READY`.
-    pub fn key_refresh(&self, token: Option<&str>) -> Option<BoxFuture<'static, ()>> {
+    /// The future resolves when the registry and the identity provider's keys have been refreshed, or after a few seconds. Without
+    /// it, a token that needs them gets `NOT_READY`.
+    pub fn pending_refresh(&self, token: Option<&str>) -> Option<BoxFuture<'static, ()>> {
+        self.with_startup(self.key_refresh(token))
+    }
+
+    /// Like [`Authenticator::pending_refresh`], for the token that [`Authenticator::authenticate_request`] will use.
+    pub fn pending_refresh_for_request(&self, headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
+        self.with_startup(self.key_refresh_for_request(headers))
+    }
+
+    fn with_startup(&self, keys: Option<BoxFuture<'static, ()>>) -> Option<BoxFuture<'static, ()>> {
+        let Some(registry) = self.startup.as_ref().and_then(startup::StartupGate::wait) else { return keys };
+        Some(Box::pin(async move {
+            if let Some(keys) = keys {
+                keys.await;
+            }
+            registry.await;
+        }))
+    }
+
+    fn key_refresh(&self, token: Option<&str>) -> Option<BoxFuture<'static, ()>> {
         let token = token.filter(|_| self.is_enforced)?;
         self.providers.of(token)?.refresh_for(token)
     }
 
-    /// Like [`Authenticator::key_refresh`], for the token that [`Authenticator::authenticate_request`] will use.
-    pub fn key_refresh_for_request(&self, headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
+    fn key_refresh_for_request(&self, headers: &HeaderMap) -> Option<BoxFuture<'static, ()>> {
         if !self.is_enforced || self.providers.0.is_empty() {
             return None;
         }
@@ -314,7 +341,11 @@ impl Authenticator {
         if let Some(token) = token {
             let unreadable =
                 || error(ErrorCode::Unauthenticated, "malformed token: Weft tokens have the form weft_ID_SECRET");
-            return Token::read(token).ok_or_else(unreadable)?.authenticate(&self.view.borrow().registry);
+            let caller = Token::read(token).ok_or_else(unreadable)?.authenticate(&self.view.borrow().registry);
+            if let (Err(_), Some(startup)) = (&caller, &self.startup) {
+                startup.check()?;
+            }
+            return caller;
         }
         // A client cannot use a name that is reserved for nodes, handlers or groups, even with a valid certificate.
         let certified = certified.filter(|name| check_principal(name).is_ok());

@@ -64,7 +64,7 @@ impl Authenticator {
                 biased;
                 Ok(()) = renewal.changed() => {
                     offered = Some(renewal.borrow().clone());
-                    if let Some(refresh) = self.key_refresh(offered.as_deref()) {
+                    if let Some(refresh) = self.pending_refresh(offered.as_deref()) {
                         refresh.await;
                     }
                 }

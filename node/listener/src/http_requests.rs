@@ -76,7 +76,7 @@ where
         Err(problem) => return problem.into_response(),
     };
     peer.origin.rewrite(request.headers_mut());
-    if let Some(refresh) = listener.access.key_refresh_for_request(request.headers()) {
+    if let Some(refresh) = listener.access.pending_refresh_for_request(request.headers()) {
         refresh.await;
     }
     let caller = match request::caller(listener, request.headers_mut(), peer) {

@@ -67,13 +67,13 @@ pub(super) fn dispatch(
         return false;
     };
     let open = RequestGuard::new(listener.clone(), grant).with_window(window);
-    let Some(refresh) = listener.access.key_refresh_for_request(request.headers()) else {
+    let Some(refresh) = listener.access.pending_refresh_for_request(request.headers()) else {
         serve(listener, request, respond, peer, open, Some(bundle));
         return true;
     };
     let waiting = listener.clone();
     let peer = peer.clone();
-    listener.tasks.spawn("request that waits for signing keys", async move {
+    listener.tasks.spawn("request that waits for its authentication", async move {
         refresh.await;
         serve(&waiting, request, respond, &peer, open, None);
     });

@@ -169,7 +169,7 @@ impl ClientListener {
             .ok_or_else(|| overloaded(RejectReason::Memory, "api.memory_max", listener.config.memory_max.as_u64()))?;
 
         let token = Some(&*request.token).filter(|token| !token.is_empty());
-        if let Some(refresh) = listener.access.key_refresh(token) {
+        if let Some(refresh) = listener.access.pending_refresh(token) {
             refresh.await;
         }
         let caller = listener.access.caller(token, peer.certified.as_ref(), peer.remote)?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use tokio::sync::mpsc::Receiver;
+use tokio::sync::watch;
 use weft_auth::{AuditLog, AuditRecord, Authenticator, IdentityProviders};
 use weft_cluster_routing::observed_access::AccessLedger;
 
@@ -34,7 +35,15 @@ impl AuthComponents {
         let providers = IdentityProviders::start(host, &config.access, on_expiry, reload.clone(), tasks).await;
         let providers = providers.map_err(anyhow::Error::msg)?;
         metrics.register(|registry| providers.register(registry));
-        let access = Authenticator::new(peers.view.clone()).with(providers, audit.clone());
+
+        let (caught_up, has_caught_up) = watch::channel(false);
+        let registry = peers.registry.clone();
+        tasks.spawn("authentication startup", async move {
+            registry.ready().await;
+            caught_up.send_replace(true);
+        });
+        let access =
+            Authenticator::new(peers.view.clone()).with(providers, audit.clone()).starting_until(has_caught_up);
         Ok(AuthComponents { access, audit, audit_records })
     }
 }

@@ -191,3 +191,21 @@ fn visitors_use_what_is_public_and_see_nothing_else() {
     }
     run_scenario(Plan { enforces_access: true, ..plan(7501, ms(10_000), Vec::new()) }, client);
 }
+
+#[test]
+fn a_starting_node_accepts_a_token_that_was_created_while_it_was_down() {
+    let faults = vec![(ms(0), Fault::Kill { node: 2, away: ms(AWAY_MS) })];
+    run_scenario(Plan { enforces_access: true, ..plan(1019, ms(6_000), faults) }, |shared| async move {
+        let admin = shared.connect_pinned(0).await;
+        admin.access().grant("admin", "cart").await?;
+        shared.phase.send_replace(Phase::Storm);
+        sleep(ms(AWAY_MS / 2)).await;
+        let token = Token::new(&admin.access().create_token("cart", Vec::new(), None).await?.text)?;
+
+        while turmoil::net::TcpStream::connect(shared.servers[2].as_str()).await.is_err() {
+            sleep(ms(1)).await;
+        }
+        shared.connect_as(2, &token).await?.topics().list().await?;
+        Ok(())
+    });
+}

@@ -287,7 +287,7 @@ impl ThriftConnection<'_> {
             routed.request.client = self.client_info(&envelope);
         }
         if let Some(refresh) =
-            routed.as_ref().ok().and_then(|routed| frontend.access.key_refresh(routed.token.as_deref()))
+            routed.as_ref().ok().and_then(|routed| frontend.access.pending_refresh(routed.token.as_deref()))
         {
             refresh.await;
         }

@@ -137,7 +137,7 @@ impl<'a> Identity<'a> {
         let namespace = namespace.unwrap_or(&self.frontend.config.namespace);
         names::check("namespace", namespace).map_err(|reason| self.reject(reason.to_string()))?;
 
-        if let Some(refresh) = access.key_refresh(Some(token)) {
+        if let Some(refresh) = access.pending_refresh(Some(token)) {
             refresh.await;
         }
         let caller = access.caller(Some(token), None, self.remote).map_err(|mut failure| {
