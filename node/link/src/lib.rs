@@ -620,8 +620,11 @@ impl Links {
     }
 
     /// Probes `node` immediately with three pings, 20 ms apart, for example because a peer reported it dead.
-    pub fn probe(&self, node: NodeId) {
-        if let Some(link) = self.inner.slot(node).and_then(|slot| slot.current()) {
+    ///
+    /// Ignores a report about an earlier `generation`. Every restart causes those, and a starting node can be too busy for a probe.
+    pub fn probe(&self, node: NodeId, generation: Generation) {
+        let current = self.inner.slot(node).and_then(|slot| slot.current());
+        if let Some(link) = current.filter(|link| link.peer.generation <= generation) {
             link.probe.notify_one();
         }
     }

@@ -605,10 +605,25 @@ async fn probing_live_peer_changes_nothing() {
     let (a, b) = pair().await;
     let mut verdicts = a.links.verdicts();
     verdicts.mark_unchanged();
-    a.links.probe(b.id());
+    a.links.probe(b.id(), Generation(1));
     tokio::time::sleep(Duration::from_millis(150)).await;
     assert!(!verdicts.has_changed().expect("links live"));
     assert_eq!(a.request(b.id(), b"x").await, Ok(Bytes::from_static(b"x")));
+}
+
+#[tokio::test]
+async fn only_a_report_about_the_current_generation_starts_a_probe() {
+    let ca = authority();
+    let a = node(&ca, 1, "n1").await;
+    // It answers no probe, like a node that is busy starting.
+    let busy = RawPeer::connect(&ca, "n2", me(2, "n2", 2), a.at()).await;
+    assert!(busy.accepted().await);
+    a.links.probe(NodeId(2), Generation(1));
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    assert_eq!(busy.connection.close_reason(), None);
+
+    a.links.probe(NodeId(2), Generation(2));
+    a.until(NodeId(2), 2, Verdict::Dead).await;
 }
 
 #[tokio::test]

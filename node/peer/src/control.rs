@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_base::ids::{InstanceId, Millis, NodeId, PartitionId, RaftGroup, TopicId};
+use weft_cluster_base::ids::{Generation, InstanceId, Millis, NodeId, PartitionId, RaftGroup, TopicId};
 use weft_control::metadata::services::Holder;
 use weft_link::FrameParts;
 use weft_proto::internal::v1::control_request::Request;
@@ -43,7 +43,7 @@ async fn dispatch(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -
         }
         Request::LogEnds(request) => Response::LogEnds(replicas.log_ends(from, &request)),
         Request::Dead(notice) => {
-            links.probe(NodeId(notice.node));
+            links.probe(NodeId(notice.node), Generation(notice.generation));
             done
         }
         Request::Owned(notice) => {

@@ -94,7 +94,7 @@ async fn answer(replicas: &ReplicaManager, from: NodeId, request: Request) -> Re
         }
         Request::LogEnds(request) => Response::LogEnds(replicas.log_ends(from, &request)),
         Request::Dead(notice) => {
-            replicas.context.links.probe(NodeId(notice.node));
+            replicas.context.links.probe(NodeId(notice.node), Generation(notice.generation));
             done
         }
         Request::Owned(notice) => {

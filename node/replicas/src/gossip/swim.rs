@@ -410,7 +410,7 @@ impl Swim {
                 self.metrics.downs.inc();
                 // A host that lost power closes no TCP liveness connection. If the probe also gets no response, the
                 // peer is dead.
-                self.links.probe(member.node);
+                self.links.probe(member.node, member.generation);
             }
             OwnedNotification::Rename(_, member) => self.links.learn_address(member.node, member.address),
             OwnedNotification::Rejoin(member) => {
