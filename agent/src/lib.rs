@@ -6,6 +6,7 @@
 
 mod captured;
 mod inbound;
+mod liveness;
 mod nodes;
 mod outbound;
 mod registration;
@@ -112,6 +113,7 @@ impl Agent {
     ) -> Result<(), AgentError> {
         let nodes = Arc::new(NodeDialer::new(host.clone(), &self)?);
         listeners.tasks.spawn("nodes", nodes.clone().refresh_periodically());
+        listeners.tasks.spawn("node liveness", liveness::check_periodically(nodes.clone()));
         listeners.tasks.spawn("token renewals", nodes.clone().renew_tokens());
         let router = Arc::new(CaptureRouter::new(nodes.clone(), self.servers));
         for (listener, destination) in self.upstreams {

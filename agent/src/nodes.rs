@@ -14,12 +14,13 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
-use weft_common::address::host_without_port;
+use weft_common::address::{connect_first, host_without_port};
 use weft_common::rng::SeededRng;
 use weft_host::{Host, Io};
 use weft_sdk::{ErrorCode, Tls};
 use weft_tunnel::{TunnelRequest, TunnelResponse};
 
+use crate::liveness::{ActiveNodes, NodeActivity};
 use crate::{Agent, Destination, socket};
 
 /// The timeout for connecting to a node, including TLS.
@@ -57,6 +58,7 @@ pub(crate) enum TunnelError {
 pub(crate) struct Tunnel {
     pub(crate) io: Box<dyn Io>,
     pub(crate) is_tcp_service: bool,
+    pub(crate) node: Arc<NodeActivity>,
 }
 
 pub(crate) struct NodeDialer {
@@ -66,6 +68,7 @@ pub(crate) struct NodeDialer {
     pub(crate) destinations: Mutex<KnownDestinations>,
     /// Set while no node can tell whether an address is an alias, so that connections out of the mesh do not each wait for them.
     pub(crate) is_cut_off: AtomicBool,
+    pub(crate) active: ActiveNodes,
     /// The fields that all requests share.
     template: TunnelRequest,
     tls_files: Option<Tls>,
@@ -127,6 +130,7 @@ impl NodeDialer {
             node_cas: watch::Sender::default(),
             destinations: Mutex::default(),
             is_cut_off: AtomicBool::new(false),
+            active: ActiveNodes::default(),
             template: TunnelRequest {
                 namespace: agent.namespace.clone(),
                 agent_id: agent_id.into(),
@@ -148,6 +152,25 @@ impl NodeDialer {
         self.nodes.lock().members.keys().cloned().collect()
     }
 
+    /// Returns whether the cluster has listed a usable node at this address.
+    pub(crate) fn is_member(&self, address: &str) -> bool {
+        self.nodes.lock().members.contains_key(address)
+    }
+
+    /// Returns whether a node responds on a new connection, or refuses it, as it does while it finishes its last calls.
+    pub(crate) async fn responds(&self, address: &str) -> bool {
+        let request = TunnelRequest { captures: false, ..self.template.clone() };
+        let responds = match timeout(CONNECT_TIMEOUT, self.request(address, &request)).await {
+            Ok(Ok(_)) => true,
+            Ok(Err(error)) => error.kind() == io::ErrorKind::ConnectionRefused,
+            Err(_) => false,
+        };
+        if !responds {
+            self.nodes.lock().failed.insert(address.to_owned());
+        }
+        responds
+    }
+
     /// Opens a tunnel. The node advertises `broker_address` to a Kafka client.
     pub(crate) async fn open(&self, destination: &str, broker_address: &str) -> Result<Tunnel, TunnelError> {
         let request = TunnelRequest {
@@ -155,10 +178,10 @@ impl NodeDialer {
             broker_address: broker_address.to_owned(),
             ..self.template.clone()
         };
-        self.open_at_any(&request).await.map(|(io, response)| Tunnel { io, is_tcp_service: response.is_tcp_service })
+        self.open_at_any(&request).await.map(|(tunnel, _)| tunnel)
     }
 
-    async fn open_at_any(&self, request: &TunnelRequest) -> Result<(Box<dyn Io>, TunnelResponse), TunnelError> {
+    async fn open_at_any(&self, request: &TunnelRequest) -> Result<(Tunnel, TunnelResponse), TunnelError> {
         let candidates = self.nodes.lock().candidates(self.host.random_id());
         let mut failures = Vec::new();
         let mut service_failure = None;
@@ -175,11 +198,7 @@ impl NodeDialer {
         Err(service_failure.unwrap_or_else(|| TunnelError::NodeFailed(failures.join("; "))))
     }
 
-    async fn open_at(
-        &self,
-        address: &str,
-        request: &TunnelRequest,
-    ) -> Result<(Box<dyn Io>, TunnelResponse), TunnelError> {
+    async fn open_at(&self, address: &str, request: &TunnelRequest) -> Result<(Tunnel, TunnelResponse), TunnelError> {
         let failed = |reason: String| {
             self.nodes.lock().failed.insert(address.to_owned());
             TunnelError::NodeFailed(reason)
@@ -192,7 +211,9 @@ impl NodeDialer {
             if !request.destination.is_empty() {
                 self.nodes.lock().used.insert(address.to_owned());
             }
-            return Ok((io, response));
+            // A load balancer must detect the loss of the nodes behind it.
+            let node = if self.is_member(address) { self.active.get_or_insert(address) } else { Arc::default() };
+            return Ok((Tunnel { io, is_tcp_service: response.is_tcp_service, node }, response));
         };
         Err(match error.code() {
             ErrorCode::UnknownService => TunnelError::UnknownDestination(error.message),
@@ -211,7 +232,8 @@ impl NodeDialer {
     }
 
     async fn connect(&self, address: &str) -> io::Result<Box<dyn Io>> {
-        let io = self.host.connect_to(address).await.map_err(io::Error::other)?.io;
+        let resolved = self.host.resolve(address).await?;
+        let io = connect_first(resolved, |at| self.host.connect(at), sleep).await?.io;
         let Some(config) = self.tls.lock().clone() else { return Ok(io) };
         let name = ServerName::try_from(host_without_port(address).to_owned()).map_err(io::Error::other)?;
         Ok(Box::new(TlsConnector::from(config).connect(name, socket::for_tls(io)).await?))

@@ -49,7 +49,11 @@ impl Upstream {
             Ok(Some(tunnel)) => {
                 // The other protocols detect truncation themselves, and a reset could discard their last complete response.
                 socket.resets_on_drop = tunnel.is_tcp_service;
-                weft_tunnel::relay_to_node(workload, tunnel.io, renewals).await
+                tokio::select! {
+                    biased;
+                    ended = weft_tunnel::relay_to_node(workload, tunnel.node.track(tunnel.io), renewals) => ended,
+                    () = tunnel.node.lost.cancelled() => Err(io::Error::other("its node is down")),
+                }
             }
             Ok(None) => self.relay_directly(workload, remote).await,
             Err(error) => {
