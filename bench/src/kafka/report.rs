@@ -11,7 +11,7 @@ use crate::table;
 const RATIO_TARGETS: [(Operation, System, f64); 4] = [
     (Operation::Produce, System::KafkaFsync, 1.5),
     (Operation::Produce, System::Kafka, 1.0),
-    (Operation::Fetch, System::Kafka, 0.7),
+    (Operation::Fetch, System::Kafka, 1.0),
     (Operation::Transact, System::KafkaFsync, 1.0),
 ];
 /// Weft's maximum time from the kill of a leader to the next acknowledgement.

@@ -52,15 +52,18 @@ impl<P: Protocol> CallProxy<P> {
             None => (call, head),
         };
         let mut record = CallRecord::new(&self.router, call, head.path(), span);
-        let result = self.check_and_proxy(head, body, client, &mut record).await;
+        let upload = UploadProgress::new(record.began);
+        let mut request = ReplayableRequest::new(head, call.deadline, TrackedBody { source: body, upload: &upload });
+        let result = self.check_and_proxy(&mut request, &upload, client, &mut record).await;
         record.finish(Some(&result));
         result
     }
 
+    /// Takes only references. With a larger argument, the compiler copies the whole future twice.
     async fn check_and_proxy(
         &self,
-        head: &P::Request,
-        body: impl BodySource<P>,
+        request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
+        upload: &UploadProgress,
         client: &mut impl CallClient<P>,
         record: &mut CallRecord<'_>,
     ) -> Result<(), CallError> {
@@ -69,14 +72,12 @@ impl<P: Protocol> CallProxy<P> {
         let _open = GaugeGuard::new(&router.shared.metrics.open);
         router.check_hops(call)?;
         router.check_quota(call, path, began)?;
-        let upload = UploadProgress::new(began);
-        let mut request = ReplayableRequest::new(head, call.deadline, TrackedBody { source: body, upload: &upload });
         request.timer = client.run_limits().map(|limits| RunTimer::new(limits.timeout));
         request.gather()?;
 
         let mut fallback = None;
         let result = {
-            let mut attempts = pin!(self.proxy_with_retries(&mut request, &upload, client, record, &mut fallback));
+            let mut attempts = pin!(self.proxy_with_retries(request, upload, client, record, &mut fallback));
             if router.enforces_access {
                 let denied = Box::pin(router.denied(call, path));
                 tokio::select! {

@@ -214,10 +214,8 @@ fn client_listener(
     let NodeContext { config, tasks, reload, metrics, .. } = context;
     let proxy = GrpcProxy::new(planes.calls.grpc.clone()).with_durable(planes.durable.clone());
     let memory = state.memory.clone();
-    let calls: weft_listener::CallHandler = Arc::new(move |request, respond, caller| {
-        let serving = proxy.clone().handle(request, respond, caller);
-        Box::pin(serving)
-    });
+    let calls: weft_listener::CallHandler =
+        Arc::new(move |request, respond, caller| proxy.clone().handle(request, respond, caller));
     let router = weft_frontend_http::router(state, &config.api.cors_origins);
     let matcher = router.clone();
     let http_matcher: weft_listener::HttpRouteMatcher = Arc::new(move |uri, headers| matcher.matches(uri, headers));

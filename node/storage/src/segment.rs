@@ -538,7 +538,7 @@ impl Segment {
     }
 
     pub(super) fn check(&self, header: &Header, batch: &[u8], at: u64) -> io::Result<()> {
-        if crc32c::crc32c(&batch[HEADER_BYTES..]) != header.body_crc {
+        if crc_fast::crc32_iscsi(&batch[HEADER_BYTES..]) != header.body_crc {
             return Err(damaged(&self.path, at, "the batch's CRC does not match"));
         }
         if !self.owns(header) {

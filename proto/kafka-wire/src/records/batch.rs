@@ -61,7 +61,7 @@ impl<'a> RecordBatch<'a> {
         let (batch, rest) = end.and_then(|end| bytes.split_at_checked(end)).ok_or(RecordsError::Truncated)?;
 
         let stated = u32::from_be_bytes(field(header, at::CRC));
-        let computed = crc32c::crc32c(&batch[at::ATTRIBUTES..]);
+        let computed = crc_fast::crc32_iscsi(&batch[at::ATTRIBUTES..]);
         if stated != computed {
             return Err(RecordsError::Crc { stated, computed });
         }

@@ -48,7 +48,7 @@ fn sample(count: i64) -> Vec<OwnedRecord> {
 fn sealed(mut batch: Vec<u8>) -> Vec<u8> {
     let length = (batch.len() - at::LEADER_EPOCH) as i32;
     batch[at::LENGTH..at::LEADER_EPOCH].copy_from_slice(&length.to_be_bytes());
-    let crc = crc32c::crc32c(&batch[at::ATTRIBUTES..]);
+    let crc = crc_fast::crc32_iscsi(&batch[at::ATTRIBUTES..]);
     batch[at::CRC..at::ATTRIBUTES].copy_from_slice(&crc.to_be_bytes());
     batch
 }
@@ -110,7 +110,7 @@ fn writes_the_layout_of_the_specification() {
         &67_i32.to_be_bytes(),
         &(-1_i32).to_be_bytes(),
         &[2],
-        &crc32c::crc32c(&batch[21..]).to_be_bytes(),
+        &crc_fast::crc32_iscsi(&batch[21..]).to_be_bytes(),
         &0_i16.to_be_bytes(),
         &1_i32.to_be_bytes(),
         &5_i64.to_be_bytes(),

@@ -30,7 +30,7 @@ pub fn mark_append_time(mut batches: &mut [u8]) {
     while let Some(length) = batches.get(at::LENGTH..).and_then(<[u8]>::first_chunk::<4>).copied() {
         let (batch, rest) = batches.split_at_mut(at::LEADER_EPOCH + u32::from_be_bytes(length) as usize);
         batch[at::ATTRIBUTES + 1] |= APPEND_TIME_BIT.to_be_bytes()[1];
-        let crc = crc32c::crc32c(&batch[at::ATTRIBUTES..]);
+        let crc = crc_fast::crc32_iscsi(&batch[at::ATTRIBUTES..]);
         batch[at::CRC..at::ATTRIBUTES].copy_from_slice(&crc.to_be_bytes());
         batches = rest;
     }
@@ -48,7 +48,7 @@ pub fn compress_batch(batch: &[u8], codec: Codec) -> Option<Vec<u8>> {
     let length = (compressed.len() - at::LEADER_EPOCH) as u32;
     compressed[at::LENGTH..at::LEADER_EPOCH].copy_from_slice(&length.to_be_bytes());
     compressed[at::ATTRIBUTES + 1] |= codec as u8;
-    let crc = crc32c::crc32c(&compressed[at::ATTRIBUTES..]);
+    let crc = crc_fast::crc32_iscsi(&compressed[at::ATTRIBUTES..]);
     compressed[at::CRC..at::ATTRIBUTES].copy_from_slice(&crc.to_be_bytes());
     Some(compressed)
 }
@@ -168,7 +168,7 @@ impl<'a> BatchWriter<'a> {
         put(at::PRODUCER_EPOCH, &producer.epoch.to_be_bytes());
         put(at::BASE_SEQUENCE, &producer.base_sequence.to_be_bytes());
         put(at::COUNT, &self.count.to_be_bytes());
-        let crc = crc32c::crc32c(&batch[at::ATTRIBUTES..]);
+        let crc = crc_fast::crc32_iscsi(&batch[at::ATTRIBUTES..]);
         batch[at::CRC..at::ATTRIBUTES].copy_from_slice(&crc.to_be_bytes());
     }
 

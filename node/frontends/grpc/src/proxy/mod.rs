@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use tonic::body::Body;
 use weft_cluster_base::caller::Caller;
 use weft_durable::{DurableCalls, may_be_durable};
+use weft_host::BoxFuture;
 use weft_mesh::{BodySource, CallClient, CallError, CallProxy, Http2Pool};
 
 use client::H2Client;
@@ -44,7 +45,18 @@ impl GrpcProxy {
     }
 
     /// Proxies one request, with exactly one outcome. Dropping the future resets the client's stream and cancels the call.
-    pub async fn handle(self, request: Request<RecvStream>, respond: SendResponse<Bytes>, caller: Caller) {
+    pub fn handle(
+        self,
+        request: Request<RecvStream>,
+        respond: SendResponse<Bytes>,
+        caller: Caller,
+    ) -> BoxFuture<'static, ()> {
+        // Allocating first lets the compiler build the large future in place.
+        let serving = Box::write(Box::new_uninit(), self.serve(request, respond, caller));
+        Box::into_pin(serving)
+    }
+
+    async fn serve(self, request: Request<RecvStream>, respond: SendResponse<Bytes>, caller: Caller) {
         let mut client = H2Client::new(respond);
         let (head, body) = request.into_parts();
         let source = self.calls.source(body);
