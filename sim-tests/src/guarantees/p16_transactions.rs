@@ -74,10 +74,16 @@ impl TransactionHistory {
 
     fn check_atomicity(&self, visible: &BTreeMap<u32, Vec<u32>>) -> Vec<String> {
         let check = |(attempt, index): (&Attempt, u32)| {
+            // The last record is in a compacted topic, where the writer's next transaction supersedes it.
+            let is_superseded =
+                visible.range(index + 1..).any(|(later, _)| self.attempts[*later as usize].writer == attempt.writer);
             let problem = match visible.get(&index) {
                 None if attempt.commit_acknowledged.is_some() => "was committed, and is lost",
                 None => return None,
                 Some(_) if attempt.commit_sent.is_none() => "was never committed, and is visible",
+                Some(positions) if is_superseded && positions.iter().copied().eq(0..attempt.records - 1) => {
+                    return None;
+                }
                 Some(positions) if !positions.iter().copied().eq(0..attempt.records) => "is torn or has duplicates",
                 Some(_) => return None,
             };
@@ -149,6 +155,7 @@ fn the_checker_reports_each_kind_of_violation() {
     };
     reports("is lost", |it| it.log.clear());
     reports("is torn", |it| it.log.truncate(1));
+    reports("is torn", |it| it.log = vec![(0, 0)]);
     reports("duplicates", |it| it.log.push((0, 0)));
     reports("never committed", |it| it.log.push((1, 0)));
     reports("has offset 2", |it| it.offsets = vec![2]);
