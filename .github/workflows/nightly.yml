@@ -43,7 +43,7 @@ jobs:
         run: |
           apt-get update
           apt-get install --yes --no-install-recommends aardvark-dns buildah crun haproxy iproute2 iptables netavark nginx podman systemd
-          apt-get install --yes --no-install-recommends nftables postgresql redis-server tcpdump
+          apt-get install --yes --no-install-recommends haproxy nftables postgresql redis-server tcpdump
       - if: matrix.name == 'end-to-end'
         uses: ./.github/actions/sdk-toolchains
       - if: matrix.name == 'artifacts'

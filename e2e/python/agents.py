@@ -19,16 +19,13 @@ from pathlib import Path
 import agents_site as site
 import grpc
 import thriftpy2
-from agents_site import NODES, admin, healthy, ip, run, start, stop, until
+from agents_site import APP, NODES, VIRTUAL, admin, healthy, ip, run, start, stop, until
 from cases import run_cases
 from thriftpy2.rpc import client_context
 from websockets.sync.client import connect
 
 SECRET = "card-4111-1111"
-# No host has this address, like a Kubernetes ClusterIP.
-VIRTUAL = "192.0.2.200"
 APPS = ["app0", "app1"]
-APP = f"{sys.executable} -B {Path(__file__).with_name('agents_app.py')}"
 PORTS = {"http:web": 8080, "rpc": 8081, "http:chat": 8082, "tcp:digest": 8083, "tcp:redis": 6379, "tcp:pg": 5432, "thrift:Hello": 8084}
 APP_FLAGS = "--serve http:web=8080,http:/health --serve rpc=8081 --serve http:chat=8082"
 DB_FLAGS = "--serve tcp:digest=8083 --serve tcp:redis=6379 --serve tcp:pg=5432 --serve other-rpc=8081 --serve thrift:Hello=8084"
@@ -42,8 +39,8 @@ API = thriftpy2.load(str(ROOT / "proto/thrift/weft.thrift"))
 
 class Shop:
     def __init__(self, fault):
-        site.create_network()
-        site.create_credentials()
+        site.create_network([*NODES, *APPS, "db"])
+        site.create_credentials(NODES)
         self.nodes = {node: site.start_node(node) for node in NODES}
         self.apps = {host: start(host, "server", f"{APP} {host}") for host in [*APPS, "db", "outside"]}
         start_databases()

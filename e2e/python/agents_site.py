@@ -7,16 +7,26 @@ import json
 import os
 import shlex
 import subprocess
+import sys
 import time
 from pathlib import Path
 
-HOSTS = {"n0": 10, "n1": 11, "n2": 12, "app0": 20, "app1": 21, "db": 30, "front": 40, "outside": 50}
+# The last byte of a host's address is that of its kind, plus the digit at the end of its name.
+KINDS = {"n": 10, "app": 20, "db": 30, "front": 40, "outside": 50, "standby": 60, "balancer": 70}
 NODES = ["n0", "n1", "n2"]
+# No host has this address, like a Kubernetes ClusterIP.
+VIRTUAL = "192.0.2.200"
+APP = f"{sys.executable} -B {Path(__file__).with_name('agents_app.py')}"
 AGENT_USER = 65533
 
 
 def ip(host):
-    return f"192.0.2.{HOSTS[host]}"
+    kind = host.rstrip("0123456789")
+    return f"192.0.2.{KINDS[kind] + int(host[len(kind) :] or 0)}"
+
+
+def urls(hosts):
+    return ",".join(f"https://{ip(host)}:7400" for host in hosts)
 
 
 def as_user(user):
@@ -29,7 +39,7 @@ def command_at(host, command):
 
 def run(host, command, stdin=None):
     done = subprocess.run(command_at(host, command), input=stdin, capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode == 0, f"{command}: {done.stderr}"
+    assert done.returncode == 0, f"{command}: {done.stderr}{done.stdout}"
     return done.stdout
 
 
@@ -43,8 +53,8 @@ def stop(process):
     assert process.wait(120) == 0, f"{process.args} failed"
 
 
-def until(condition):
-    deadline = time.monotonic() + 90
+def until(condition, seconds=90):
+    deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, f"timed out in line {condition.__code__.co_firstlineno}"
         time.sleep(0.2)
@@ -58,12 +68,12 @@ def healthy(service):
     return sum(it["instances_healthy"] for it in json.loads(admin("service list --json")) if it["name"] == service)
 
 
-def create_network():
+def create_network(hosts):
     assert os.getpid() == 1, "this program changes the network, so it needs its own namespaces"
     run("front", "mount -t tmpfs tmpfs /run")
     run("front", "ip netns add switch")
     run("switch", "ip link add hub up type bridge")
-    for host in HOSTS:
+    for host in "front", "outside", *hosts:
         if host != "front":
             run("front", f"ip netns add {host}")
         run(host, f"ip link add eth0 type veth peer name to-{host} netns switch")
@@ -71,29 +81,34 @@ def create_network():
         run(host, "ip -batch -", f"link set lo up\naddress add {ip(host)}/24 dev eth0\nlink set eth0 up\n")
 
 
-def create_credentials():
-    run("front", "./weft ca init --dir cluster")
-    run("front", "./weft ca init --for-clients --dir ports")
-    for node in NODES:
-        for directory in "cluster", "ports":
-            run("front", f"./weft ca issue {node} --ip {ip(node)} --dir {directory}")
-    Path("cluster/ca.key").unlink()
+def issue_certificates(authority, nodes, flags=""):
+    """Puts certificates into the directory `authority`, whose key stays in `keys`."""
+    Path(authority).mkdir(exist_ok=True)
+    for node in nodes:
+        run("front", f"./weft ca issue {node} --ip {ip(node)} --dir keys/{authority} --out {authority} --replace {flags}")
+    Path(authority, "ca.pem").write_text(Path("keys", authority, "ca.pem").read_text())
+
+
+def create_credentials(nodes):
+    run("front", "./weft ca init --dir keys/cluster")
+    run("front", "./weft ca init --for-clients --dir keys/ports")
+    for authority in "cluster", "ports":
+        issue_certificates(authority, nodes)
     Path("ca.pem").write_text(Path("ports/ca.pem").read_text())
     Path("admin.token").write_text(run("front", "./weft token generate"))
-    servers = ",".join(f"https://{ip(node)}:7400" for node in NODES)
-    os.environ.update(WEFT_SERVER=servers, WEFT_TLS_CA="ca.pem")
+    os.environ.update(WEFT_SERVER=urls(nodes), WEFT_TLS_CA="ca.pem")
 
 
-def start_node(node):
-    settings = ["access.mode=enforce", "access.admin_token_file=admin.token", f"api.public_listen={ip(node)}:8443"]
-    settings += ["raft.shards=2", "storage.journal_slot_bytes=4MiB", "storage.ballast_bytes=0", "node.stop_timeout=60s"]
+def start_node(node, seeds=NODES, settings=("raft.shards=2",), zone=None):
+    settings = [*settings, "access.mode=enforce", "access.admin_token_file=admin.token", f"api.public_listen={ip(node)}:8443"]
+    settings += ["storage.journal_slot_bytes=4MiB", "storage.ballast_bytes=0", "node.stop_timeout=60s"]
     settings += [f"kafka.listen={ip(node)}:9092", f"thrift.listen={ip(node)}:7402", "handlers.webhook_local=false"]
     for table in "api.tls", "api.public_tls", "kafka.tls", "thrift.tls":
         settings += [f"{table}.cert=ports/{node}.pem", f"{table}.key=ports/{node}.key"]
-    flags = [f"--set {setting}" for setting in settings] + [f"--seed {ip(seed)}:7401" for seed in NODES]
-    flags += [f"--listen {ip(node)}:7400 --peer-listen {ip(node)}:7401 --admin-listen 127.0.0.1:7403 --bootstrap-expect 3"]
+    flags = [f"--set {setting}" for setting in settings] + [f"--seed {ip(seed)}:7401" for seed in seeds]
+    flags += [f"--listen {ip(node)}:7400 --peer-listen {ip(node)}:7401 --admin-listen 0.0.0.0:7403 --bootstrap-expect {len(seeds)}"]
     flags += [f"--ca-cert cluster/ca.pem --cert cluster/{node}.pem --key cluster/{node}.key"]
-    return start(node, "node", f"env -i ./weft start --name {node} --zone {node} --dir {node} " + " ".join(flags))
+    return start(node, "node", f"env -i ./weft start --name {node} --zone {zone or node} --dir {node} " + " ".join(flags))
 
 
 def await_node(node):

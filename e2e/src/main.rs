@@ -23,6 +23,7 @@ mod bytes_codec;
 mod command_line;
 mod console;
 mod containers;
+mod deployment;
 mod drain;
 mod durable_calls;
 mod examples;
@@ -40,6 +41,7 @@ mod kafka;
 mod kubernetes;
 mod limits;
 mod mesh;
+mod namespaced;
 mod observe;
 mod peer_network;
 mod pipeline;
@@ -94,6 +96,8 @@ enum Check {
     Mesh(mesh::Args),
     /// An unmodified application with Redis and PostgreSQL, secured by agents in network namespaces. Needs root.
     Agents(agents::Args),
+    /// The production checklist's deployment, through restarts, rotation, growth, a zone outage and a switch. Needs root.
+    Deployment(deployment::Args),
     /// Idempotency keys and queued calls: their rules, a backup, and a bank whose totals stay exact through faults.
     DurableCalls(durable_calls::Args),
     /// The SDKs of all languages through the same faults, rejected events and slow handlers.
@@ -171,6 +175,7 @@ async fn main() -> ExitCode {
         Check::Web(args) => web::run(args).await.print(),
         Check::Mesh(args) => mesh::run(args).await.print(),
         Check::Agents(args) => agents::run(&args).print(),
+        Check::Deployment(args) => deployment::run(&args).print(),
         Check::DurableCalls(args) => durable_calls::run(args).await.print(),
         Check::Sdk(args) => sdk::run(args).await.print(),
         Check::SdkDriver => match sdk_driver::run().await {

@@ -179,7 +179,14 @@ pub(super) const CHECKS: [Check; 29] = [
 ];
 
 /// The checks that need third-party suites, the container image or released binaries.
-pub(super) const LONG_CHECKS: [Check; 4] = [
+pub(super) const LONG_CHECKS: [Check; 5] = [
+    Check::new(
+        "deployment",
+        Exclusive,
+        &[("abrupt", "requests failed: "), ("unplanned", "acknowledged orders are lost")],
+    )
+    .reading(&["e2e/kafka/ci.sh", "e2e/kafka/python", "sdk/python/src"])
+    .covering(&["agent", "backup", "cluster", "node"]),
     Check::new("interop", Exclusive, &[("unregistered", "interop one hop")]).covering(&[
         "node/frontends/grpc",
         "node/listener",

@@ -1,0 +1,262 @@
+"""Operates the reference deployment under continuous load: deployment.py DIRECTORY FAULT. The directory contains `weft`."""
+
+import contextlib
+import itertools
+import json
+import os
+import shutil
+import signal
+import sys
+import time
+from http.client import HTTPConnection
+from pathlib import Path
+
+from agents_site import APP, VIRTUAL, admin, healthy, ip, run, start, stop, until, urls
+from cases import run_cases
+from deployment_site import (
+    ADDED,
+    AGENTS,
+    APPS,
+    CLIENTS,
+    PRIMARY,
+    STANDBY,
+    TOPICS,
+    Deployment,
+    amounts,
+    issue_port_certificates,
+    metric,
+    operations,
+    query,
+    start_balancer,
+    zone_of,
+)
+
+FAULT = sys.argv[2]
+RECOVERY_SECONDS_MAX = 300
+# The manual's wait between the introduction of a cluster CA and its use.
+AGENT_TRUST_SECONDS = 35
+
+
+def await_progress():
+    """Waits until each client has had three successes in a row."""
+    since = len(operations())
+
+    def stalled():
+        recent = operations(since)
+        return [client for client in CLIENTS if ["result" in it for it in recent if it["client"] == client][-3:] != [True] * 3]
+
+    with contextlib.suppress(AssertionError):
+        until(lambda: not stalled(), RECOVERY_SECONDS_MAX)
+    assert not stalled(), f"no progress: {stalled()}"
+
+
+def await_health(nodes):
+    """A healthy cluster must have each shard on a running node in every zone."""
+    for node in nodes:
+        until(lambda node=node: query("cluster status", [node])["healthy"], RECOVERY_SECONDS_MAX)
+    for shard in query("cluster shards", nodes):
+        assert len({zone_of(node) for node in shard["replicas"] if node in nodes}) == 3, f"reported as healthy: {shard}"
+
+
+def await_report_of(lost):
+    for node in set(PRIMARY) - set(lost):
+        until(lambda node=node: query("cluster status", [node])["members_alive"] == len(PRIMARY) - len(lost))
+        status = query("cluster status", [node])
+        assert not status["healthy"], status
+        assert sorted(status["members_down"]) == lost, status
+
+
+@contextlib.contextmanager
+def planned():
+    """No request may fail, and neither may a backup that runs meanwhile."""
+    since = len(operations())
+    backup = start("outside", "backup", "./weft --token-file admin.token backup create --to backups")
+    yield
+    await_progress()
+    errors = [it for it in operations(since) if "error" in it]
+    assert not errors, f"{len(errors)} requests failed: {errors[:8]}"
+    assert backup.wait(120) == 0, Path("outside-backup.log").read_text()
+
+
+def the_deployment_passes_its_check(_):
+    await_progress()
+    await_health(PRIMARY)
+    for node in PRIMARY:
+        run(node, f"./weft --server {urls([node])} --token-file admin.token check --admin-listen 127.0.0.1:7403")
+
+
+def a_rolling_restart_fails_no_request(shop):
+    with planned():
+        for node in PRIMARY:
+            if FAULT == "abrupt":
+                shop.nodes[node].kill()
+            else:
+                stop(shop.nodes[node])
+            await_report_of([node])
+            shop.start_nodes([node])
+            await_health(PRIMARY)
+
+
+def an_application_deployment_fails_no_request(shop):
+    with planned():
+        for host in APPS:
+            stop(shop.agents[host])
+            shop.apps[host].kill()
+            shop.apps[host].wait()
+            shop.apps[host] = start(host, "server", f"{APP} {host}-v2")
+            shop.start_agents([host])
+    assert [it for it in operations() if it["client"] == "grpc"][-1]["result"].endswith("-v2")
+
+
+def certificate_rotation_fails_no_request(shop):
+    def reload(name, is_applied):
+        for node, process in shop.nodes.items():
+            process.send_signal(signal.SIGHUP)
+            until(lambda node=node: is_applied(metric(node, name)))
+
+    def rotate(step):
+        before = metric(PRIMARY[0], "weft_link_authority")
+        run("outside", f"./weft ca rotate {step} --dir keys/cluster --out cluster")
+        reload("weft_link_authority", lambda values: values != before)
+
+    with planned():
+        issue_port_certificates(days=365)
+        reload("weft_api_certificate_days_left", lambda days: min(days.values()) > 360)
+        rotate("begin")
+        time.sleep(AGENT_TRUST_SECONDS)
+        rotate("renew")
+        rotate("finish")
+    shop.baseline = shop.resources()
+
+
+def a_damaged_disk_is_repaired_and_replaced(shop):
+    node = PRIMARY[1]
+    with planned():
+        segments = [path for path in Path(node).rglob("*.seg") if path.stat().st_size]
+        assert segments
+        for path in segments:
+            path.unlink()
+        until(lambda: sum(metric(node, "weft_storage_segments_repaired_total").values()) >= len(segments))
+        await_health(PRIMARY)
+
+        stop(shop.nodes[node])
+        shutil.rmtree(node)
+        shop.start_nodes([node])
+        await_health(PRIMARY)
+
+
+def growing_and_shrinking_fail_no_request(shop):
+    with planned():
+        shop.start_nodes(ADDED)
+        until(lambda: all(member["replicas"] and member["shards_owned"] for member in query("cluster members")), RECOVERY_SECONDS_MAX)
+        await_health(PRIMARY + ADDED)
+        for node in ADDED:
+            admin(f"cluster remove {node}")
+            assert shop.nodes.pop(node).wait(120) == 0
+        await_health(PRIMARY)
+
+
+def clients_continue_through_a_long_zone_outage(_):
+    lost = [node for node in PRIMARY if zone_of(node) == "zone2"]
+    for host in *lost, "app2":
+        run("switch", f"ip link set to-{host} nomaster")
+    try:
+        await_report_of(lost)
+        until(lambda: healthy("http:web") == len(APPS) - 1)
+        await_progress()
+        with planned():
+            until(lambda: not any(set(lost) & set(shard["replicas"]) for shard in query("cluster shards")), RECOVERY_SECONDS_MAX)
+            await_report_of(lost)
+    finally:
+        for host in *lost, "app2":
+            run("switch", f"ip link set to-{host} master hub")
+
+    with planned():
+        until(lambda: healthy("http:web") == len(APPS))
+        await_health(PRIMARY)
+
+
+def memory_and_open_files_return_to_their_level(shop):
+    def grown():
+        pairs = {key: (shop.baseline[key], now) for key, now in shop.resources().items() if key in shop.baseline}
+        assert pairs
+        return {key: (then, now) for key, (then, now) in pairs.items() if any(b > a * 1.25 + 16 for a, b in zip(then, now, strict=True))}
+
+    with contextlib.suppress(AssertionError):
+        until(lambda: not grown(), 120)
+    assert not grown(), f"open files and MiB, before and after: {grown()}"
+
+
+def call_later(method, path):
+    with contextlib.closing(HTTPConnection(VIRTUAL, 80, timeout=60)) as connection:
+        connection.request(method, path, headers={"prefer": "respond-async"})
+        response = connection.getresponse()
+        return response.headers["location"], json.load(response)["state"]
+
+
+def the_standby_takes_over(shop):
+    assert shop.mirror.poll() is None, Path("outside-mirror.log").read_text()
+    admin(f"--server {urls(STANDBY)} mirror status --check")
+    queued, _ = call_later("POST", "/")
+    since = len(operations())
+    admin(f"--server {urls(STANDBY)} mirror promote" if FAULT == "unplanned" else f"mirror switch {shop.mirror_flags}")
+
+    shop.load.kill()
+    for host in AGENTS:
+        stop(shop.agents[host])
+    shop.balancer.kill()
+    shop.balancer.wait()
+    shop.balancer = start_balancer(STANDBY)
+    shop.start_agents(AGENTS)
+    shop.start_load(1_000_000)
+    await_progress()
+    await_health(STANDBY)
+    errors = [it for it in operations(since) if "error" in it]
+    assert not errors, f"{len(errors)} requests failed: {errors[:8]}"
+
+    start("outside", "server", f"{APP} later")
+    admin(f"service register http:later --address {ip('outside')}:8080")
+    assert call_later("GET", f"{queued}?waitMs=50000")[1].endswith("COMPLETED")
+
+
+def totals_are_exact(shop):
+    shop.load.send_signal(signal.SIGUSR1)
+    with contextlib.suppress(AssertionError):
+        until(lambda: amounts("ledger") == amounts("orders"))
+    acknowledged = {it["result"] for it in operations() if it["client"] == "orders" and "result" in it}
+    orders = amounts("orders")
+    assert not acknowledged - set(orders), f"{len(acknowledged - set(orders))} acknowledged orders are lost"
+    assert len(orders) == len(set(orders)), "an order is repeated"
+    for topic in TOPICS[1:]:
+        assert amounts(topic) == orders, f"{topic} has {len(amounts(topic))} events for {len(orders)} orders"
+
+
+def the_last_backup_is_a_consistent_cut(_):
+    topics = " ".join(f"--topic shop/{topic}" for topic in TOPICS)
+    run("outside", f"./weft --token-file admin.token backup restore --from backups {topics} --into restored")
+    for inputs, outputs in itertools.pairwise(amounts(topic, "restored") for topic in TOPICS):
+        assert 0 < len(outputs) == len(set(outputs) & set(inputs)), "an output is repeated, or lacks its input"
+
+
+CASES = {
+    "": [
+        the_deployment_passes_its_check,
+        a_rolling_restart_fails_no_request,
+        an_application_deployment_fails_no_request,
+        certificate_rotation_fails_no_request,
+        a_damaged_disk_is_repaired_and_replaced,
+        growing_and_shrinking_fail_no_request,
+        clients_continue_through_a_long_zone_outage,
+        memory_and_open_files_return_to_their_level,
+        the_standby_takes_over,
+        totals_are_exact,
+        the_last_backup_is_a_consistent_cut,
+    ],
+    "abrupt": [the_deployment_passes_its_check, a_rolling_restart_fails_no_request],
+    "unplanned": [the_deployment_passes_its_check, the_standby_takes_over, totals_are_exact],
+}
+
+if __name__ == "__main__":
+    os.chdir(sys.argv[1])
+    os.umask(0o022)
+    run_cases(CASES[FAULT], Deployment())
