@@ -51,9 +51,7 @@ impl GrpcProxy {
         respond: SendResponse<Bytes>,
         caller: Caller,
     ) -> BoxFuture<'static, ()> {
-        // Allocating first lets the compiler build the large future in place.
-        let serving = Box::write(Box::new_uninit(), self.serve(request, respond, caller));
-        Box::into_pin(serving)
+        Box::pin(self.serve(request, respond, caller))
     }
 
     async fn serve(self, request: Request<RecvStream>, respond: SendResponse<Bytes>, caller: Caller) {
