@@ -91,7 +91,7 @@ pub(super) async fn serve(
     let mut leaving = false;
     let mut stopped = Box::pin(async {
         stop.cancelled().await;
-        if awaits_last_request {
+        if awaits_last_request || state.requests() == 0 {
             state.is_closing.store(true, Ordering::Relaxed);
             let _delays_shutdown = listener.budget.take(0).map(|grant| RequestGuard::new(listener.clone(), grant));
             sleep(LAST_REQUEST_WAIT).await;

@@ -110,6 +110,9 @@ pub struct ClientRoutes {
 const FINISHED_POLL: Duration = Duration::from_millis(10);
 /// How long shutdown waits for clients to disconnect once no request is in flight.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stopping node waits for the first request on a connection that it has accepted. Neither a load balancer nor an agent can
+/// repeat that request elsewhere.
+const FIRST_REQUEST_WAIT: Duration = Duration::from_millis(500);
 
 const PLAINTEXT_MESSAGE: &str = "this port requires TLS (api.tls): use https://";
 
@@ -240,6 +243,8 @@ impl ClientListener {
     /// transit until then. Returns the number of unfinished requests and calls.
     pub async fn finished(&self, deadline: Instant) -> u32 {
         let requests = || self.inner.requests.load(Ordering::Relaxed);
+        // Connections in their handshake count only once they have noticed the shutdown.
+        tokio::time::sleep(FINISHED_POLL).await;
         let mut busy_at = Instant::now();
         while self.connections() > 0 {
             let now = Instant::now();
@@ -268,10 +273,15 @@ impl ClientListener {
         // `serve_client`.
         let records = listener.budget.take(TLS_BUFFER_BYTES);
         let handshake = permit.handshake(listener.config.handshake_timeout, detect_protocol(connection, tls));
+        let stopped = async {
+            stop.cancelled().await;
+            let _delays_shutdown = ConnectionSlot::take(listener);
+            tokio::time::sleep(FIRST_REQUEST_WAIT).await;
+        };
         let outcome = tokio::select! {
             biased;
             outcome = handshake => outcome,
-            () = stop.cancelled() => return,
+            () = stopped => return,
         };
         let mut client = match outcome {
             Some(Ok(client)) => client,

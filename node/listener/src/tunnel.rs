@@ -3,7 +3,6 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderValue;
@@ -26,8 +25,6 @@ use super::{ClientListener, ConnectionSlot, PLAINTEXT_MESSAGE};
 
 /// The memory of a tunnel that is not served as HTTP: its relay's buffers, and the TLS records of its instance.
 const TUNNEL_BYTES: u64 = 64 << 10;
-/// How long a stopping node waits for the first request in a new tunnel, which its agent cannot repeat elsewhere.
-const FIRST_REQUEST_WAIT: Duration = Duration::from_millis(500);
 
 /// Resolves the destinations of tunnels.
 pub trait TunnelBackend: Send + Sync {
@@ -202,7 +199,7 @@ impl ClientListener {
     ) {
         let stopped = async {
             stop.cancelled().await;
-            sleep(FIRST_REQUEST_WAIT).await;
+            sleep(super::FIRST_REQUEST_WAIT).await;
         };
         // A client's pool may open a connection long before it has a request.
         let sniffed = tokio::select! {

@@ -106,3 +106,19 @@ async fn a_listener_has_finished_when_its_clients_have_hung_up() {
     server.hang_up.cancel();
     server.wait_until(|server| server.held() == (0, 0, 0, 0)).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_accepted_connection_gets_a_response_to_its_first_request() {
+    let server = TestServer::open(ApiConfig::default());
+    let mut stream = server.connect().await;
+    let pause = || tokio::time::sleep(Duration::from_millis(100));
+    pause().await;
+    server.stop.cancel();
+    for part in ["GET / HTTP/1.1\r\n", "host: n\r\n\r\n"] {
+        pause().await;
+        stream.write_all(part.as_bytes()).await.expect("it is still open");
+    }
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.expect("an orderly close");
+    assert!(response.starts_with("HTTP/1.1 200") && response.contains("connection: close"), "{response}");
+}
