@@ -404,6 +404,11 @@ impl Swim {
                 for cards in packets {
                     self.send_cards(&[member.address], &cards);
                 }
+                // Calls cannot use a member without its card, and would time out before the next periodic request.
+                if self.store.cards().get(member.node).is_none() {
+                    let digest = self.store.cards().digest();
+                    self.send(member.address, KIND_DIGEST, &digest);
+                }
             }
             OwnedNotification::MemberDown(member) => {
                 tracing::info!(node = %member.node, address = %member.address, "member down");
