@@ -41,6 +41,15 @@ struct StoredBatch {
     body_at: usize,
 }
 
+impl StoredBatch {
+    /// Any topic but the first, the publishers', may be compacted. A keeper would then drop batches that the other nodes still need,
+    /// so it keeps the whole partition.
+    fn keeper_index(&self) -> usize {
+        let Header { topic, partition, raft_index, .. } = self.header;
+        if topic == 1 { raft_index as usize % 2 } else { (topic ^ partition) as usize % 2 }
+    }
+}
+
 impl FileFaults {
     pub(crate) fn new(plan: &Plan, cluster: &Cluster<'_>, history: &History) -> FileFaults {
         assert_eq!(plan.nodes, 3, "every node must have a replica of every shard");
@@ -117,8 +126,7 @@ impl FileFaults {
         let covered =
             keepers.map(|keeper| checkpointed_index(&self.nodes[keeper].disk, shard_dir)).into_iter().min().flatten();
         let mut batches = locate_batches(&self.nodes[node].disk, path);
-        batches
-            .retain(|it| Some(it.header.raft_index) <= covered && keepers[it.header.raft_index as usize % 2] != node);
+        batches.retain(|it| Some(it.header.raft_index) <= covered && keepers[it.keeper_index()] != node);
         if batches.is_empty() {
             return;
         }

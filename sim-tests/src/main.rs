@@ -142,7 +142,12 @@ fn run_seed(seed: u64, args: &RunArgs) -> Result<ExitCode> {
     }
     let plan = args.plan.plan(seed);
     eprintln!("{} nodes, expecting {:?}, with [{}]", plan.nodes, plan.expects, names(&plan.activities));
-    let verdict = run(&plan, &Outputs { history: args.history.clone(), trace: args.trace.clone() })?;
+    let outputs = Outputs { history: args.history.clone(), trace: args.trace.clone() };
+    // A thread keeps the keys of its first hash map, and this one has drawn them before the seed is set.
+    let verdict = std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().stack_size(8 << 20).spawn_scoped(scope, || run(&plan, &outputs))?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })?;
     if !verdict.broken.is_empty() {
         plan.settings.iter().for_each(|(key, value)| eprintln!("setting: {key} = {value}"));
     }
