@@ -58,11 +58,11 @@ def await_health(nodes):
         assert len({zone_of(node) for node in shard["replicas"] if node in nodes}) == 3, f"reported as healthy: {shard}"
 
 
-def await_report_of(lost):
+def await_report_of(lost, is_rebuilt=False):
     for node in set(PRIMARY) - set(lost):
         until(lambda node=node: query("cluster status", [node])["members_alive"] == len(PRIMARY) - len(lost))
         status = query("cluster status", [node])
-        assert not status["healthy"], status
+        assert is_rebuilt or (not status["healthy"] and status["shards_failures_max"] == 0), status
         assert sorted(status["members_down"]) == lost, status
 
 
@@ -166,7 +166,7 @@ def clients_continue_through_a_long_zone_outage(_):
         await_progress()
         with planned():
             until(lambda: not any(set(lost) & set(shard["replicas"]) for shard in query("cluster shards")), RECOVERY_SECONDS_MAX)
-            await_report_of(lost)
+            await_report_of(lost, is_rebuilt=True)
     finally:
         for host in *lost, "app2":
             run("switch", f"ip link set to-{host} master hub")
