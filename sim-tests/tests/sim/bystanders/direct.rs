@@ -99,8 +99,9 @@ fn all_nodes_together_keep_an_instances_limit_and_one_can_use_all_of_it() {
 #[test]
 fn direct_calls_use_at_most_half_of_a_nodes_connections() {
     let settings = settings(&[("calls.direct", "all"), ("calls.connections_total_max", "4")]);
-    for protocol in [Protocol::Http, Protocol::Grpc] {
-        run_scenario(Plan { settings: settings.clone(), ..direct_plan(794, Vec::new()) }, move |shared| async move {
+    for seed in [794, 795] {
+        run_scenario(Plan { settings: settings.clone(), ..direct_plan(seed, Vec::new()) }, |shared| async move {
+            let protocol = [Protocol::Http, Protocol::Grpc][shared.seed() as usize % 2];
             let service = start(&shared, protocol).await?;
             service.add_instance(&shared, 2, "v1", 100, Reply::Succeed).await?;
             service.add_instance(&shared, 3, "v1", 100, Reply::Succeed).await?;
