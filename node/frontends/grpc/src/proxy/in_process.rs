@@ -14,7 +14,7 @@ pub(super) async fn proxy_call(proxy: GrpcProxy, request: Request<Body>, caller:
     let work = |mut client: HttpResponseSink| async move {
         // An error in the request body means that the caller has abandoned the call.
         let body = HttpBodySource::new(body, |_| CallError::Gone);
-        match proxy.proxy(Request::from_parts(head, ()), caller, body, &mut client).await {
+        match proxy.proxy(&mut Request::from_parts(head, ()), caller, body, &mut client).await {
             Ok(()) | Err(CallError::Gone) => Ok(()),
             Err(CallError::Reset(code)) => {
                 fail(&mut client, &Status::from_error(Box::new(h2::Error::from(h2::Reason::from(code))))).await

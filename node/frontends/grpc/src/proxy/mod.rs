@@ -51,18 +51,18 @@ impl GrpcProxy {
         respond: SendResponse<Bytes>,
         caller: Caller,
     ) -> BoxFuture<'static, ()> {
-        Box::pin(self.serve(request, respond, caller))
-    }
-
-    async fn serve(self, request: Request<RecvStream>, respond: SendResponse<Bytes>, caller: Caller) {
         let mut client = H2Client::new(respond);
         let (head, body) = request.into_parts();
         let source = self.calls.source(body);
-        match self.proxy(Request::from_parts(head, ()), caller, source, &mut client).await {
-            Ok(()) | Err(CallError::Gone) => {}
-            Err(CallError::Reset(code)) => client.reset(code.into()),
-            Err(CallError::Failed(failed)) => client.fail(failed.error),
-        }
+        let mut head = Request::from_parts(head, ());
+        // The future of an `async fn` would hold each of these values twice.
+        Box::pin(async move {
+            match self.proxy(&mut head, caller, source, &mut client).await {
+                Ok(()) | Err(CallError::Gone) => {}
+                Err(CallError::Reset(code)) => client.reset(code.into()),
+                Err(CallError::Failed(failed)) => client.fail(failed.error),
+            }
+        })
     }
 
     /// Proxies an in-process request. Dropping the response cancels the call.
@@ -77,13 +77,13 @@ impl GrpcProxy {
     /// Fails if the request is not valid gRPC, if the deadline passes, or if the mesh fails the call.
     async fn proxy(
         &self,
-        mut head: Request<()>,
+        head: &mut Request<()>,
         caller: Caller,
         source: impl BodySource<Http2Pool>,
         client: &mut impl CallClient<Http2Pool>,
     ) -> Result<(), CallError> {
-        let aliased = alias::resolve(&self.calls.view().registry, &mut head)?;
-        let outcome = match request::parse_call(&mut head, caller, Instant::now()) {
+        let aliased = alias::resolve(&self.calls.view().registry, head)?;
+        let outcome = match request::parse_call(head, caller, Instant::now()) {
             Ok((mut call, head)) => {
                 if let Some(service) = &aliased {
                     alias::redirect(&mut call, service);
