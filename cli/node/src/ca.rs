@@ -39,6 +39,7 @@ pub fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
             let key = out.join(format!("{name}.key"));
             let valid = Duration::from_secs(u64::from(days) * 86_400);
             let issued = authority.issue_for(&host, &name, &dns, &ips, valid)?;
+            disk.create_dir_all(&out)?;
             match replace {
                 true => issued.replace(&*disk, &cert, &key)?,
                 false => issued.store(&*disk, &cert, &key)?,

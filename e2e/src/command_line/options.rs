@@ -70,9 +70,9 @@ pub(super) fn certificate_days() -> Result<()> {
     let end_s = || anyhow::Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + DAYS * 86_400);
     weft(&["ca", "init", "--dir", dir])?;
     let earliest = end_s()?;
-    weft(&["ca", "issue", "n1", "--dir", dir, "--days", &DAYS.to_string()])?;
+    weft(&["ca", "issue", "n1", "--dir", dir, "--out", &format!("{dir}/new"), "--days", &DAYS.to_string()])?;
     let latest = end_s()?;
-    let [ca, cert, key, data] = ["ca.pem", "n1.pem", "n1.key", "data"].map(|name| format!("{dir}/{name}"));
+    let [ca, cert, key, data] = ["ca.pem", "new/n1.pem", "new/n1.key", "data"].map(|name| format!("{dir}/{name}"));
     let node = ["--name", "n1", "--dir", &data, "--listen", "127.0.0.1:7400", "--peer-listen", "127.0.0.1:7401"];
     let files = ["--ca-cert", &ca, "--cert", &cert, "--key", &key];
     let checked: Value = serde_json::from_str(&weft(&[&["config", "check", "--json"][..], &node, &files].concat())?)?;

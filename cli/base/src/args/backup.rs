@@ -91,7 +91,7 @@ Examples:
         /// ID of the backup to restore. Default: the newest.
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
-        /// Restore only this topic. Repeatable. Default: everything in the backup.
+        /// Restore only this topic, given as NAME or NAMESPACE/NAME. Repeatable. Default: everything in the backup.
         #[arg(long = "topic", value_name = "TOPIC")]
         topics: Vec<String>,
         /// Do not restore this topic, for example the audit topic. Repeatable.
