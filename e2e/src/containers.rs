@@ -12,7 +12,7 @@ use weft_e2e::cluster::{free_ports, memory_mib, weft};
 
 use crate::python::Python;
 use crate::report::Report;
-use crate::{drain, harness, python_harness, steady_load};
+use crate::{harness, python_harness, rolling_restart, steady_load};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// The container that runs `weft dev`.
@@ -37,7 +37,7 @@ pub(crate) struct Args {
     #[arg(long, default_value = "weft:latest")]
     image: String,
     #[command(flatten)]
-    frame: harness::Args<drain::Break>,
+    frame: harness::Args<rolling_restart::Break>,
 }
 
 /// Runs the check.

@@ -24,7 +24,6 @@ mod command_line;
 mod console;
 mod containers;
 mod deployment;
-mod drain;
 mod durable_calls;
 mod examples;
 mod faults;
@@ -49,6 +48,7 @@ mod python;
 mod python_harness;
 mod report;
 mod retention;
+mod rolling_restart;
 mod sdk;
 mod sdk_driver;
 mod steady_load;
@@ -124,8 +124,6 @@ enum Check {
     Console(console::Args),
     /// Metrics, dashboards, alerts, traces and `weft check`, before and after a node is killed.
     Observe(observe::Args),
-    /// A rolling restart of three nodes under load, without client errors.
-    Drain(drain::Args),
     /// A rolling replacement of three containers under load, without client errors.
     Containers(containers::Args),
     /// Nodes join and are drained, removed and replaced under load, without client errors.
@@ -194,7 +192,6 @@ async fn main() -> ExitCode {
         Check::Stories(args) => examples::run(args).print(),
         Check::Console(args) => console::run(args).await.print(),
         Check::Observe(args) => observe::run(args).await.print(),
-        Check::Drain(args) => drain::run(args).await.print(),
         Check::Containers(args) => containers::run(args).await.print(),
         Check::Grow(args) => grow::run(args).await.print(),
         Check::Limits(args) => limits::run(args).await.print(),

@@ -15,7 +15,7 @@ use crate::flights::TOPIC;
 use crate::flights::load::Load;
 use crate::python::Python;
 use crate::report::Report;
-use crate::{drain, harness, python_harness, steady_load};
+use crate::{harness, python_harness, rolling_restart, steady_load};
 
 /// Part of both errors of a node that is too old for its cluster: the registry's rejection, and the one it exits with if it reads
 /// the cluster's feature level first.
@@ -36,7 +36,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     previous: PathBuf,
     #[command(flatten)]
-    frame: harness::Args<drain::Break>,
+    frame: harness::Args<rolling_restart::Break>,
 }
 
 /// Runs the check.
@@ -79,7 +79,7 @@ async fn check(
     create_group(&client, "by-the-release").await?;
 
     cluster.change_version(None);
-    report.figure("there_stop_s", drain::restart(false, cluster).await.context("to this version")?);
+    report.figure("there_stop_s", rolling_restart::restart(false, cluster).await.context("to this version")?);
     load.wait_for_progress().await?;
     create_group(&client, "by-this-version").await?;
     check_ack_deadlines(&client).await.context("after the upgrade")?;
@@ -94,7 +94,9 @@ async fn check(
     // replaced.
     cluster.change_version(Some(&args.previous));
     let back = async |report: &mut Report| {
-        let stops = drain::restart(args.frame.how.is_some(), cluster).await.context("back to the previous version")?;
+        let stops = rolling_restart::restart(args.frame.how.is_some(), cluster)
+            .await
+            .context("back to the previous version")?;
         report.figure("back_stop_s", stops);
         Ok(())
     };
@@ -104,7 +106,7 @@ async fn check(
     check_ack_deadlines(&client).await.context("after the rollback")?;
 
     cluster.change_version(None);
-    report.figure("again_stop_s", drain::restart(false, cluster).await.context("to this version once more")?);
+    report.figure("again_stop_s", rolling_restart::restart(false, cluster).await.context("to this version once more")?);
     weft(&["--server", &nodes[0], "cluster", "upgrade", "finalize"])?;
     if is_new {
         client.topics().create_with("ids", 1, 0, Duration::from_secs(60)).await.context("after the upgrade")?;

@@ -13,7 +13,7 @@ use super::connection::{KafkaConnection, KafkaError};
 use super::endpoint::{Endpoint, KafkaClient, Position};
 use super::jobs::{Job, TIMEOUT, eventually};
 use super::node_kill::find_coordinator;
-use crate::drain;
+use crate::rolling_restart;
 
 const VERIFIABLE_TOPIC: &str = "failover.verifiable";
 const IDEMPOTENT_TOPIC: &str = "failover.idempotent";
@@ -40,7 +40,7 @@ pub(super) async fn check(kafka: &Endpoint<'_>, cluster: &mut Cluster, fault: Op
     cluster.start_node(coordinator)?;
     cluster.wait_healthy(TIMEOUT).await?;
 
-    drain::restart(false, cluster).await?;
+    rolling_restart::restart(false, cluster).await?;
     load.wait_for_progress().await.context("after the rolling restart")?;
 
     if fault == Some(Break::Rebalance) {

@@ -91,7 +91,7 @@ pub(super) const AREAS: &[Area] = &[
                     stale_reads successors transfers \
                     upgrades voters",
         seeds: true,
-        checks: &[FAULTS, "drain", "grow", FLIGHTS],
+        checks: &[FAULTS, "grow", FLIGHTS],
         ..NONE
     },
     Area {
@@ -198,7 +198,7 @@ pub(super) const AREAS: &[Area] = &[
         paths: &["node"],
         scenarios: "drain edges",
         seeds: true,
-        checks: &["command-line", "drain", "observe"],
+        checks: &["command-line", "grow", "observe"],
         ..NONE
     },
     // Code that everything uses.

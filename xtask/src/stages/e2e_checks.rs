@@ -56,7 +56,7 @@ const CALLS_FAILED: &str = "calls failed: ";
 const WRONG_ROW_COUNT: &str = "the log holds ";
 
 /// The checks that need only the dev build. Long ones come first, so that short ones fill the gaps at the end.
-pub(super) const CHECKS: [Check; 29] = [
+pub(super) const CHECKS: [Check; 28] = [
     Check::new(
         "stories",
         Light,
@@ -143,7 +143,6 @@ pub(super) const CHECKS: [Check; 29] = [
         ],
     ),
     Check::new("grow", Heavy, &[("abrupt", CALLS_FAILED)]),
-    Check::new("drain", Heavy, &[("abrupt", CALLS_FAILED)]),
     Check::new(
         "thrift",
         Heavy,
