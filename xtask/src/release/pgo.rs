@@ -21,10 +21,12 @@ use crate::stages::build;
 
 /// The training runs, as arguments for `weft-bench`. They cover every protocol, because a branch that no run takes is optimised for
 /// size.
-const TRAINING: [&str; 9] = [
+const TRAINING: [&str; 11] = [
     "kafka --rounds 1 --warm-up-rounds 0 --kills 0 --records 500000",
+    "kafka --bytes",
     "http --quick --rounds 1",
     "calls --seconds 2 --rounds 1 --way Weft",
+    "agents --quick --rounds 1",
     "thrift --quick --rounds 1 --way Weft",
     "access --quick --rounds 1",
     "work --quick --only handler",
