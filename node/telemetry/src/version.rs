@@ -13,7 +13,7 @@ pub fn set_commit(commit: &'static str) {
     COMMIT.get_or_init(|| commit);
 }
 
-/// Returns the version with the commit as SemVer build metadata, such as `0.4.0+1a2b3c4d`, or without if the commit is unknown.
+/// Returns the version with the commit as SemVer build metadata, such as `0.5.0+1a2b3c4d`, or without if the commit is unknown.
 pub fn version_with_commit() -> String {
     COMMIT.get().map_or_else(|| VERSION.to_owned(), |commit| format!("{VERSION}+{commit}"))
 }
