@@ -89,7 +89,7 @@ fn supports_packed_relocations(libc: &str) -> bool {
     version.ge([2, 36])
 }
 
-/// Compiles `resolver.c`, which keeps the static glibc from loading shared libraries for name resolution.
+/// Compiles `resolver.c`, which keeps the static glibc from loading shared libraries to look up hosts and users.
 fn resolver() -> Result<PathBuf> {
     let object = target_directory().join("resolver.o");
     let compiler = std::env::var_os("CC").unwrap_or_else(|| "cc".into());

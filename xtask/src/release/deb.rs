@@ -68,6 +68,8 @@ pub(crate) fn verify() -> Result<()> {
     let weft = directory.join("usr/bin/weft");
     let unit = directory.join("usr/lib/systemd/system/weft.service");
     run(Command::new(&weft).arg("--version"))?;
+    // Without HOME, a user who is not in /etc/passwd must not be looked up in the other sources of /etc/nsswitch.conf.
+    run(Command::new("unshare").args(["--map-user=54321", "env", "-i"]).arg(&weft).args(["context", "list"]))?;
     // systemd checks that the unit's executable exists, so the unit must point to the unpacked one.
     let text = fs::read_to_string(&unit).context("read the package's unit")?;
     fs::write(&unit, text.replace("=/usr/bin/weft ", &format!("={} ", weft.display())))?;

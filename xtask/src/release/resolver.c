@@ -1,8 +1,11 @@
 /*
- * Names of hosts are looked up in /etc/hosts and by DNS, whatever /etc/nsswitch.conf says. Where that names more, as systemd's
- * `resolve` or `myhostname`, glibc loads libraries for it, also into a static binary, and those of another glibc than the
- * binary was built with end it by a signal.
+ * Restricts lookups to the sources that are built into glibc, whatever /etc/nsswitch.conf says. For any other source, such as
+ * `systemd` or `myhostname`, glibc loads a shared library, which can crash a static binary.
  */
 #include <nss.h>
 
-__attribute__((constructor)) static void look_up_hosts_alone(void) { __nss_configure_lookup("hosts", "files dns"); }
+__attribute__((constructor)) static void use_built_in_sources(void) {
+    __nss_configure_lookup("hosts", "files dns");
+    /* Used to find the home directory if HOME is not set. */
+    __nss_configure_lookup("passwd", "files");
+}
