@@ -24,7 +24,7 @@ pub(super) fn target() -> String {
 /// Builds `weft` and `weft.debug` into `dist`, and returns the path of `weft`.
 pub(super) fn build(dist: &Path) -> Result<PathBuf> {
     let profile = Profile::load()?;
-    let built = compile(profile.as_ref().map(Profile::flag))?;
+    let built = compile(profile.iter().flat_map(Profile::flags))?;
     match profile {
         Some(profile) => profile.report(&fs::read(&built).context("read the binary")?),
         None => println!("there is no execution profile for {}; `cargo xtask pgo` records one", target()),
@@ -67,6 +67,8 @@ pub(super) fn compile(extra_flags: impl IntoIterator<Item = String>) -> Result<P
         &flags,
         "--",
         &resolver,
+        // Inlining a larger function across crates saves little time, even at a hot call. LLVM's defaults are 3,000 and 525.
+        "-Cllvm-args=-hot-callsite-threshold=600 -locally-hot-callsite-threshold=100",
     ];
     // Rust links with lld on x86-64. Elsewhere it uses GNU ld, which cannot fold identical code.
     if cfg!(target_arch = "x86_64") {

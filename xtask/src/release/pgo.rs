@@ -38,6 +38,11 @@ const TRAINING: [&str; 11] = [
 /// Symbols depend on the Cargo profile, so the instrumented build uses the same one, and turns off its slow parts with flags.
 const INSTRUMENTED: [&str; 4] = ["-Cprofile-generate", "-Clto=off", "-Clinker-plugin-lto=no", "-Cdebuginfo=0"];
 
+/// Limits inlining at calls that the profile does not show to be hot, to keep the binary small. LLVM's defaults are 250, 325 and 45.
+/// Hot calls have their own, much higher limit.
+const INLINING_LIMITS: [&str; 3] =
+    ["-inline-threshold=25", "-inlinehint-threshold=50", "-inline-cold-callsite-threshold=15"];
+
 /// Below this share of its functions in the binary, a profile is reported as outdated. A new one has about 50%, because functions that
 /// are always inlined leave no symbol.
 const MATCHED_PERCENT_MIN: usize = 25;
@@ -67,8 +72,9 @@ impl Profile {
         Ok(Some(Profile { path, bytes }))
     }
 
-    pub(super) fn flag(&self) -> String {
-        format!("-Cprofile-use={}", self.path.display())
+    /// The compiler flags for a build with this profile.
+    pub(super) fn flags(&self) -> [String; 2] {
+        [format!("-Cprofile-use={}", self.path.display()), format!("-Cllvm-args={}", INLINING_LIMITS.join(" "))]
     }
 
     /// Prints how much of the profile applied to an unstripped binary.
