@@ -11,6 +11,8 @@ def run_cases(cases: Iterable[Callable[..., None]], *arguments: object) -> None:
         why = ""
         try:
             case(*arguments)
-        except Exception:  # noqa: BLE001 - any exception fails only this case
-            why = traceback.format_exc(limit=-1)[:4_000]
+        except Exception as error:  # noqa: BLE001 - any exception fails only this case
+            # A stage with an injected fault looks for the expected failure in the first line.
+            frame = traceback.format_tb(error.__traceback__, limit=-1)[0]
+            why = f"{type(error).__name__}: {str(error)[:4_000]}\n{frame}"
         print(json.dumps({"case": case.__name__, "passed": not why, "why": why}), flush=True)
