@@ -237,7 +237,9 @@ async fn wait_for_leadership(registry: &RegistryHandle, wanted: bool) {
         let is_silent = is_leader_silent(&view.borrow_and_update());
         let replica = group.borrow_and_update().clone();
         let known = states.borrow_and_update().node(registry.inner.me).map(|node| node.registry_replica_id);
-        let replica = replica.filter(|_| known != Some(0) && !is_silent);
+        // A higher ID means that the node has lost its seat and was given a new one.
+        let is_listed = |running: u64| known.is_none_or(|listed| (1..=running).contains(&listed));
+        let replica = replica.filter(|replica| is_listed(replica.replica().0) && !is_silent);
         if replica.is_none() && !wanted {
             return;
         }
