@@ -7,7 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use weft_cluster_base::ids::{PartitionId, RaftGroup};
+use weft_cluster_base::ids::{Offset, PartitionId, RaftGroup};
 use weft_cluster_membership::range_repair::RepairFailure;
 
 use super::envelope::invalid;
@@ -68,6 +68,15 @@ impl Segments {
     /// Returns the replica's damaged segments, in the order in which they were found.
     pub fn damaged(&self) -> Vec<DamagedSegment> {
         self.files().map(|files| files.damaged()).unwrap_or_default()
+    }
+
+    /// Returns the earlier segments of a damaged segment's partition, in order, for a repair that must replace them too.
+    pub fn preceding(&self, damaged: &DamagedSegment) -> Vec<DamagedSegment> {
+        let Ok(files) = self.files() else { return Vec::new() };
+        let all = files.segments_from(damaged.partition, Offset(0)).into_iter();
+        all.take_while(|segment| segment.base.0 < damaged.offsets.start)
+            .map(|segment| DamagedSegment { offsets: segment.base.0..segment.all().end.0, segment, ..damaged.clone() })
+            .collect()
     }
 }
 

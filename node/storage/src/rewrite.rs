@@ -50,6 +50,15 @@ impl Segments {
         self.files().map_or(0, |files| files.snapshots())
     }
 
+    /// If the partition's last segment has events below `below`, makes the next batch begin a new one, so that they can be rewritten.
+    pub fn close_below(&self, partition: PartitionId, below: Offset) {
+        let segment =
+            self.files().ok().and_then(|files| files.segment_from(partition, Offset(below.0.checked_sub(1)?)));
+        if let Some(segment) = segment.filter(|segment| segment.base < below) {
+            segment.close();
+        }
+    }
+
     /// Rewrites segments. Readers see the removed events until their segment is replaced. Returns false if a snapshot
     /// was installed meanwhile, which makes the work obsolete.
     ///

@@ -97,6 +97,8 @@ struct SegmentState {
     evicted: u64,
     /// Whether compaction replaced this segment. New readers do not use it.
     replaced: bool,
+    /// Whether the next batch must begin a new segment. This is not stored.
+    closed: bool,
     /// The part that a restart keeps.
     durable: Extent,
     index: SegmentIndex,
@@ -239,6 +241,14 @@ impl Segment {
 
     pub(super) fn is_replaced(&self) -> bool {
         self.state.lock().replaced
+    }
+
+    pub(super) fn close(&self) {
+        self.state.lock().closed = true;
+    }
+
+    pub(super) fn takes_batches(&self) -> bool {
+        !self.is_damaged() && !self.state.lock().closed
     }
 
     /// Describes the prefix `extent` for a snapshot.

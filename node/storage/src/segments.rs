@@ -152,7 +152,7 @@ impl ShardFiles {
     /// Also returns how many more bytes of bodies that segment can take.
     pub(super) fn body_file_for(&self, partition: PartitionId) -> (Option<Arc<BodyFile>>, u64) {
         let last = self.state.lock().partitions.get(&partition).and_then(|segments| segments.last().cloned());
-        let last = last.filter(|segment| !segment.is_damaged());
+        let last = last.filter(|segment| segment.takes_batches());
         // In this order, because a concurrent flush can claim the file.
         let unclaimed = self.bodies.unclaimed(partition);
         let file = last.as_ref().and_then(|segment| segment.layout.body_file()).or(unclaimed);
@@ -187,7 +187,7 @@ impl ShardFiles {
             let mut state = self.state.lock();
             let segments = state.partitions.entry(partition).or_default();
             let last = segments.last().map(|last| (Arc::clone(last), last.all()));
-            let begins = begins || last.as_ref().is_some_and(|(last, _)| last.is_damaged());
+            let begins = begins || last.as_ref().is_some_and(|(last, _)| !last.takes_batches());
             match last {
                 Some((_, all)) if base < all.end || base > all.end && gaps == Gaps::Rejected => {
                     return Err(invalid(format!("{partition}: offset {base} cannot follow {}", all.end)));

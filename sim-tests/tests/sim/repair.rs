@@ -277,6 +277,38 @@ fn a_segment_is_repaired_from_replicas_that_have_compacted_it() {
 }
 
 #[test]
+fn a_repair_from_replicas_without_the_tombstones_keeps_keys_deleted() {
+    run(Plan { settings: Vec::new(), ..scrubbed(7342) }, |bench| async move {
+        let topics = bench.client.topics();
+        topics.create("lost", 1).await?;
+        for (topic, event) in [("lost", weft_sdk::event("", payload(9_000))), (TOPIC, weft_sdk::tombstone("0"))] {
+            bench.client.producer(topic).open().await?.send(event).await?.await?;
+        }
+        bench.publish(EVENTS + 1..2 * EVENTS).await;
+        sleep(ms(7_000)).await;
+        // A loss elsewhere in the shard rules out a rebuild.
+        (0..3).for_each(|node| bench.corrupt(node, 9_000));
+        bench.expect_problem("--first 0 --last 0").await;
+
+        bench.inject(Fault::Kill { node: 2, away: ms(20_000) });
+        sleep(ms(100)).await;
+        [EVENTS - 1, EVENTS + 1, EVENTS + 2].into_iter().for_each(|offset| bench.corrupt(2, offset));
+        let retention = Retention { compacted: Some(true), tombstones_ms: Some(1_000), ..Retention::default() };
+        topics.retention(TOPIC, retention).await?;
+        sleep(ms(9_000)).await;
+        bench.publish(2 * EVENTS..4 * EVENTS).await;
+
+        eventually("the segment is repaired", async || bench.copies(2).into_iter().find(|it| it.0 == EVENTS + 2)).await;
+        sleep(ms(5_000)).await;
+        transfer_leadership(&bench.client, TOPIC, "n3").await;
+        let (mut offsets, error) = bench.read(0).await;
+        offsets.retain(|offset| offset.is_multiple_of(2));
+        assert_eq!(offsets, Vec::from_iter((2..4 * EVENTS).step_by(2).filter(|it| *it != EVENTS)), "{error:?}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_replica_is_rebuilt_if_its_peers_cannot_serve_ranges() {
     run(Plan { feature_level: 4, ..scrubbed(7351) }, |bench| async move {
         bench.corrupt(1, 4);

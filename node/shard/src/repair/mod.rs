@@ -59,7 +59,13 @@ async fn repair_replica(replica: &ShardReplica) {
     }
     for segment in replica.segments.damaged() {
         let DamagedSegment { partition, reason, .. } = &segment;
-        let missing = match repair(replica, &segment).await {
+        let repaired = match repair(replica, &segment).await {
+            Err(RepairError::Missing(missing)) if missing.cause == MissingCause::Incompatible => {
+                adopt_compaction(replica, &segment, missing).await
+            }
+            repaired => repaired,
+        };
+        let missing = match repaired {
             Ok(()) => continue,
             Err(RepairError::Missing(missing)) => missing,
             Err(RepairError::Disk(error)) => {
@@ -102,6 +108,45 @@ async fn repair(replica: &ShardReplica, segment: &DamagedSegment) -> Result<(), 
     Ok(())
 }
 
+/// Replaces the segment and all earlier ones with copies that are compacted further.
+///
+/// Damage stops a replica's compaction, while its peers go on to delete tombstones. Their copies are safe only once the values that
+/// those tombstones deleted are gone here too, so the oldest segment comes first.
+async fn adopt_compaction(
+    replica: &ShardReplica,
+    segment: &DamagedSegment,
+    missing: MissingRange,
+) -> Result<(), RepairError> {
+    let partition = segment.partition;
+    let local = source::progress(&replica.state().shard, partition);
+    if local.tombstones_below <= local.rewritten {
+        return Err(RepairError::Missing(missing));
+    }
+    let trust = Trust::CompactedTo(local.tombstones_below);
+    // The segment has a copy, so a rebuild may still repair it.
+    let incompatible = |range| RepairError::Missing(MissingRange { cause: MissingCause::Incompatible, ..range });
+    let probe = RangeSearch { trust, ..RangeSearch::compatible(replica, partition, 1) };
+    for lacked in segment.failure.iter().map(|failure| &failure.missing).chain([&missing]) {
+        probe.find(lacked.offsets.clone()).await.map_err(incompatible)?;
+    }
+
+    let _turn = replica.shared.compacting.lock().await;
+    let snapshots = replica.segments.snapshots();
+    for next in replica.segments.preceding(segment).iter().chain([segment]) {
+        let replacement = assemble(replica, next, trust).await.map_err(|error| match error {
+            RepairError::Missing(range) => incompatible(range),
+            RepairError::Disk(_) => error,
+        })?;
+        // A snapshot may have brought back the earlier values.
+        if replica.segments.snapshots() != snapshots || !install(replica, next, replacement) {
+            break;
+        }
+        replica.shared.keys.forget(partition);
+        replica.shared.cache.forget(partition);
+    }
+    Ok(())
+}
+
 /// Writes the batches of the segment's offsets to a new file.
 async fn assemble(
     replica: &ShardReplica,
@@ -125,11 +170,13 @@ async fn assemble(
     Ok(replacement)
 }
 
-/// Installs a replacement, unless the segment has changed meanwhile. The next round then starts over.
-fn install(replica: &ShardReplica, segment: &DamagedSegment, replacement: SegmentReplacement) {
+/// Installs a replacement. Returns false if the segment has changed meanwhile; the next round then starts over.
+fn install(replica: &ShardReplica, segment: &DamagedSegment, replacement: SegmentReplacement) -> bool {
     // The lock keeps entries from being applied.
     let state = replica.state();
-    if !state.installing && replacement.install(state.shard.may_end_early(segment.partition)) {
+    let is_installed = !state.installing && replacement.install(state.shard.may_end_early(segment.partition));
+    if is_installed {
         tracing::info!(partition = %segment.partition, offsets = ?segment.offsets, "repaired a segment");
     }
+    is_installed
 }

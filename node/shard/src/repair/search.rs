@@ -31,6 +31,9 @@ pub(super) enum Trust {
     Any,
     /// Only running replicas whose compaction agrees with this one's, without aborted batches. This node's damaged copy comes last.
     Compatible,
+    /// Like `Compatible`, as if this replica had compacted up to this offset. The caller must have taken all earlier events of the
+    /// partition with the same trust.
+    CompactedTo(u64),
 }
 
 /// The parameters of a search in one partition.
@@ -131,7 +134,7 @@ impl<'a> RangeSearch<'a> {
     async fn adopt(self, range: FetchedRange, offsets: &Range<u64>, node: NodeId) -> Result<FoundPiece, MissingCause> {
         let source = match self.trust {
             Trust::Any => None,
-            Trust::Compatible => Some(range.source.ok_or(MissingCause::Unproven)?),
+            Trust::Compatible | Trust::CompactedTo(_) => Some(range.source.ok_or(MissingCause::Unproven)?),
         };
         let aborted = source.as_ref().map_or(&[][..], |source| &source.aborted);
         let piece = cut(range.batches, offsets, aborted).map_err(unavailable)?;
@@ -146,7 +149,9 @@ impl<'a> RangeSearch<'a> {
 
     /// Whether the state describes this very copy.
     fn is_own_copy(self, node: NodeId, source: &RangeSource) -> bool {
-        let Some(snapshot) = self.snapshot else { return node == self.replica.shared.me() };
+        let Some(snapshot) = self.snapshot else {
+            return node == self.replica.shared.me() && self.trust == Trust::Compatible;
+        };
         node == snapshot.leader && source.rewritten_below == source::progress(snapshot.state, self.partition).rewritten
     }
 
@@ -162,7 +167,10 @@ impl<'a> RangeSearch<'a> {
             tombstones_below: source.tombstones_below,
             stable: source.stable_offset,
         };
-        let local = self.with_state(|state| source::progress(state, self.partition));
+        let mut local = self.with_state(|state| source::progress(state, self.partition));
+        if let Trust::CompactedTo(offset) = self.trust {
+            local.rewritten = local.rewritten.max(offset);
+        }
         if local.accepts(&theirs, &offsets) { Ok(()) } else { Err(MissingCause::Incompatible) }
     }
 

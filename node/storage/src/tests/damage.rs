@@ -305,3 +305,18 @@ fn recovers_from_corrupt_current_or_manifest() {
         });
     }
 }
+
+#[test]
+fn a_segment_that_holds_back_compaction_is_closed_once() {
+    run_process(&MemoryDisk::default(), &small(), async |storage, _, _| {
+        storage.create_group(GROUP, 1).await.unwrap();
+        let segments = storage.segments(GROUP);
+        let part = partition(4);
+        for (base, below) in (0..).zip([0, 0, 1, 1, 2]) {
+            segments.close_below(part, Offset(below));
+            let (header, body) = batch(part, base, 10);
+            segments.append(part, Offset(base), header, body).unwrap();
+        }
+        assert_eq!(segments.list(part).iter().map(|segment| segment.end.0).collect::<Vec<_>>(), [2, 5]);
+    });
+}
