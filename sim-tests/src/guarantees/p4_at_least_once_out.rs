@@ -2,11 +2,15 @@
 //! acked must be in the dead-letter topic, exactly once.
 //!
 //! A network partition can delay a delivery until after the ack of a later attempt. Its (epoch, dispatch, attempt)
-//! shows that it was dispatched earlier, so only a delivery newer than the acked one is a violation.
+//! shows that it was dispatched earlier, so only a delivery newer than the acked one is a violation. The exception is
+//! a later attempt of the same dispatch, sent while the ack was on its way: the confirmation can overtake it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{DeliveryOrder, Entry, HistoryEvent, LogPosition, final_log};
+
+/// How long after a confirmation an attempt that it has overtaken can arrive.
+const IN_TRANSIT_US_MAX: u64 = 50_000;
 
 /// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
@@ -28,7 +32,10 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
                 let this = (*epoch, *given);
                 let newest = delivered.entry(position).or_default();
                 *newest = this.max(*newest);
-                if let Some((at, _)) = acked.get(&position).filter(|(_, newest)| this > *newest) {
+                let Some((at, known @ (acked_epoch, (acked_dispatch, _)))) = acked.get(&position) else { continue };
+                let is_same_dispatch = (epoch, &given.0) == (acked_epoch, acked_dispatch);
+                let was_in_transit = is_same_dispatch && entry.at_us - at <= IN_TRANSIT_US_MAX;
+                if this > *known && !was_in_transit {
                     broken.push(format!(
                         "{partition}/{offset} was delivered to {} at {} us (epoch {epoch}, dispatch {}, attempt {}), its \
                          ack was confirmed at {at} us",
@@ -115,6 +122,10 @@ mod tests {
         };
         assert_eq!(check(&history(vec![again((1, 2)), acked(0, 1), again((2, 1))])).len(), 1);
         assert!(check(&history(vec![again((2, 1)), acked(0, 1), again((1, 2))])).is_empty());
+        let mut overtaken = history(vec![again((1, 1)), acked(0, 1), again((1, 2))]);
+        assert!(check(&overtaken).is_empty());
+        overtaken[2].at_us += super::IN_TRANSIT_US_MAX;
+        assert_eq!(check(&overtaken).len(), 1);
         assert_eq!(check(&history(vec![delivered(1, 0, 1), stored(1, 0), stored(2, 1)])).len(), 1);
         let spared = HistoryEvent::Spared { partition: 0, offset: 1 };
         assert_eq!(check(&history(vec![delivered(1, 0, 1), spared, stored(2, 1), stored(3, 2)])).len(), 1);

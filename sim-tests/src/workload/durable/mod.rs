@@ -75,8 +75,10 @@ pub async fn keyed_client(shared: WorkloadContext, number: u64) {
         let context = shared.clone();
         retries.push(tokio::task::spawn_local(async move {
             let mut outcomes = 0;
+            // The node repeats an idempotent call that aborts, so its outcome takes several runs.
+            let patience = ms(7_000 + if transfer.aborts { 3 * transfer.work_ms } else { 0 });
             for node in node + 2.. {
-                outcomes += u32::from(request(&context, transfer, node, ms(7_000)).await);
+                outcomes += u32::from(request(&context, transfer, node, patience).await);
                 if outcomes == 2 {
                     return;
                 }
