@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::Protocol;
 
@@ -27,13 +28,26 @@ impl Process {
         let children = fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
         std::iter::once(id).chain(children.split_whitespace().filter_map(|child| child.parse().ok())).collect()
     }
+
+    /// Sends SIGTERM until the process exits, for up to 10 s. Returns whether it did.
+    fn terminate(&mut self) -> bool {
+        (0..200).any(|_| {
+            let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
+            std::thread::sleep(Duration::from_millis(50));
+            matches!(self.0.try_wait(), Ok(Some(_)))
+        })
+    }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
+        // An instrumented agent writes its profile when it exits, but not when it is killed.
+        if std::env::var_os("LLVM_PROFILE_FILE").is_some() && self.terminate() {
+            return;
+        }
         for id in self.tree() {
-            let pid = i32::try_from(id).ok().and_then(rustix::process::Pid::from_raw);
-            let _ = pid.map(|pid| rustix::process::kill_process(pid, rustix::process::Signal::KILL));
+            let pid = i32::try_from(id).ok().and_then(Pid::from_raw);
+            let _ = pid.map(|pid| kill_process(pid, Signal::KILL));
         }
         let _ = self.0.wait();
     }
