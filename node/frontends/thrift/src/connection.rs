@@ -4,11 +4,12 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::future::Either;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use weft_api::{error, reason};
 use weft_cluster_base::caller::Caller;
@@ -36,6 +37,9 @@ use super::{ListenerState, ThriftTunnel};
 const CONNECTION_BYTES: u64 = (16 << 10) + AHEAD_BYTES_MAX as u64;
 /// The buffer capacity to reserve before each read.
 const READ_BYTES: usize = 8 << 10;
+/// A stopping node closes a connection after its next response, or once it has been idle this long. Closing a busy connection between
+/// two calls would fail a call that is on its way.
+const LAST_CALL_WAIT: Duration = Duration::from_secs(2);
 
 /// Serves a connection until either side closes it.
 pub(super) async fn serve(
@@ -132,6 +136,7 @@ pub(super) enum NextStep {
 
 impl ThriftConnection<'_> {
     async fn run(&mut self, permit: &ConnectionPermit, stop: &CancellationToken) -> Result<(), CloseReason> {
+        let _delays_shutdown = self.frontend.open.subscribe();
         let Some(transport) = self.detect(permit, stop).await? else { return Ok(()) };
         let mut messages = MessageDecoder::new(transport, self.frontend.limits());
         loop {
@@ -141,8 +146,6 @@ impl ThriftConnection<'_> {
                     self.write(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
                     NextStep::Continue
                 }
-                // During shutdown, a partly received call is still served.
-                Err(wire::Error::Incomplete) if stop.is_cancelled() && self.buffer.is_empty() => NextStep::Close,
                 Err(wire::Error::Incomplete) => self.read(stop).await?,
                 Err(reason) => errors::reject_message(self, transport, reason).await?,
             };
@@ -233,7 +236,7 @@ impl ThriftConnection<'_> {
     }
 
     /// Reads more bytes into the buffer. Returns `Close` if the client has disconnected, or if the node is shutting
-    /// down and no message is partly received.
+    /// down and the connection is idle.
     pub(super) async fn read(&mut self, stop: &CancellationToken) -> Result<NextStep, CloseReason> {
         if !self.grant.resize(self.bytes()) {
             return Err(CloseReason::Memory);
@@ -243,10 +246,15 @@ impl ThriftConnection<'_> {
         let (limit, reason) =
             if begun { (config.read_timeout, CloseReason::Slow) } else { (config.idle_timeout, CloseReason::Idle) };
         self.buffer.reserve(READ_BYTES);
+        let began = Instant::now();
+        let stopped = async {
+            stop.cancelled().await;
+            sleep_until(began + LAST_CALL_WAIT).await;
+        };
         let read = tokio::select! {
             biased;
             read = timeout(limit, self.io.read_buf(&mut self.buffer)) => read,
-            () = stop.cancelled(), if !begun => return Ok(NextStep::Close),
+            () = stopped, if !begun => return Ok(NextStep::Close),
             never = drive_session(&mut self.api_session) => match never {},
         };
         match read {
@@ -266,7 +274,7 @@ impl ThriftConnection<'_> {
         };
         let frontend = self.frontend;
         frontend.metrics.called(head.protocol, transport);
-        let _open = (frontend.open.subscribe(), GaugeGuard::new(&frontend.metrics.open));
+        let _open = GaugeGuard::new(&frontend.metrics.open);
         let mut routed = match self.tls_error() {
             Some(rejection) => Err(rejection),
             None => RoutedCall::read(
@@ -434,8 +442,13 @@ impl ThriftConnection<'_> {
         if head.kind != MessageType::Oneway {
             payload = MessageHeader { kind: answer.kind, name, ..*head }.join(result);
         }
-        let keep_alive = !self.is_closing && !matches!(&envelope, Envelope::Http(http) if !http.keep_alive);
-        let envelope = envelope.into_response(answer.info);
+        // During shutdown, calls that have begun to arrive are still served.
+        let mut keep_alive = !self.is_closing && (!self.stop.is_cancelled() || !self.buffer.is_empty());
+        let mut envelope = envelope.into_response(answer.info);
+        if let Envelope::Http(http) = &mut envelope {
+            keep_alive &= http.keep_alive;
+            http.keep_alive = keep_alive;
+        }
         // Over HTTP, even a oneway call gets a response, with an empty body.
         if !payload.is_empty() || matches!(envelope, Envelope::Http(_)) {
             self.write(&envelope.wrap(payload)).await?;

@@ -73,7 +73,7 @@ struct ListenerState {
     tasks: Tasks,
     /// `None` if TLS is disabled.
     tls: Option<Arc<ServerTls>>,
-    /// Each call in flight holds a receiver, so that shutdown can count them and wait for them.
+    /// Each connection holds a receiver, so that shutdown can count them and wait for them.
     open: watch::Sender<()>,
 }
 
@@ -135,7 +135,7 @@ impl ThriftListener {
         }
     }
 
-    /// Starts a task that accepts connections. After `stop`, each connection closes once its call has finished.
+    /// Starts a task that accepts connections. After `stop`, each connection closes after its next response, or when it is idle.
     ///
     /// Calls that name no service go to `service`, or to Weft's own API if it is empty.
     pub fn serve(&self, mut listener: Box<dyn Listener>, service: String, stop: CancellationToken) {
@@ -166,7 +166,7 @@ impl ThriftListener {
         })
     }
 
-    /// After the stop, waits until all calls have finished or until `deadline`. Returns the number of unfinished calls.
+    /// After the stop, waits until all connections have closed or until `deadline`. Returns the number of open ones.
     pub async fn finished(&self, deadline: Instant) -> u32 {
         let open = &self.inner.open;
         let _ = timeout_at(deadline, open.closed()).await;

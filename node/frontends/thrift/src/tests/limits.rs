@@ -142,3 +142,24 @@ async fn a_listener_that_stops_waits_for_its_calls() {
     assert_eq!((frontend.finished(began + 60 * SECOND).await, began.elapsed().as_secs()), (0, 5));
     assert!(client.outcome().await.is_err_and(|message| message.starts_with("DEADLINE: ")));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_listener_that_stops_announces_the_close_to_a_busy_http_client() {
+    let (net, node) = home(&[80]).await;
+    serve(&net, 80, Transport::Framed);
+    let stop = CancellationToken::new();
+    let frontend = frontend(&node, ThriftConfig::default());
+    let [mut busy, mut idle] = [(); 2].map(|()| Client::connect_to(&frontend, Transport::Http, "Echo", stop.clone()));
+    sleep(10 * SECOND).await;
+    let request = Http::request("h", "/Echo", &call(Protocol::Binary, "echo", 1, TEA));
+    busy.send(&request).await;
+    assert!(matches!(busy.next().await.expect("a response").envelope, Envelope::Http(http) if http.keep_alive));
+
+    let began = Instant::now();
+    stop.cancel();
+    assert_eq!((idle.next().await.is_none(), began.elapsed().as_secs()), (true, 0));
+    assert_eq!(frontend.finished(began + SECOND).await, 1);
+    busy.send(&request).await;
+    assert!(matches!(busy.next().await.expect("a response").envelope, Envelope::Http(http) if !http.keep_alive));
+    assert_eq!((frontend.finished(began + 60 * SECOND).await, began.elapsed().as_secs()), (0, 1));
+}
