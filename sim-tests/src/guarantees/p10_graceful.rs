@@ -16,6 +16,7 @@ const ABANDONED_WORK_MS: [u64; 3] = [calls::LONG_WORK_MS, thrift::LONG_WORK_MS, 
 
 /// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
+    let has_run = |id| entries.iter().any(|it| matches!(it.what, HistoryEvent::CallRan { call, .. } if call == id));
     let mut awaited = BTreeSet::new();
     let mut delayed = BTreeSet::new();
     let mut broken = Vec::new();
@@ -34,6 +35,8 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
             HistoryEvent::CallFail { call, error } if awaited.contains(call) && !error.ends_with(calls::RECONNECT) => {
                 error
             }
+            // A Thrift socket cannot say which calls it took, so the instances' records decide.
+            HistoryEvent::CallUnknown { call, error } if error == thrift::CLOSED && !has_run(*call) => continue,
             HistoryEvent::CallUnknown { call, error } if awaited.contains(call) && error != thrift::ONEWAY => error,
             HistoryEvent::PublishFail { error, .. } | HistoryEvent::ClientError { error } => error,
             HistoryEvent::Fault { text } if text.contains(" ended: ") && !text.ends_with(" ended: stopped") => text,
@@ -59,6 +62,18 @@ mod tests {
         let invoke = |call, work_ms| HistoryEvent::CallInvoke { call, idempotent: false, work_ms, timeout_ms: 0 };
         check(&history(vec![HistoryEvent::Expecting { expects }, invoke(1, 10), invoke(2, calls::LONG_WORK_MS), what]))
             .len()
+    }
+
+    #[test]
+    fn a_thrift_connection_may_close_only_before_its_call_runs() {
+        let mut events = vec![
+            HistoryEvent::Expecting { expects: Expectation::NoErrors },
+            HistoryEvent::CallInvoke { call: 1, idempotent: false, work_ms: 10, timeout_ms: 0 },
+            HistoryEvent::CallUnknown { call: 1, error: thrift::CLOSED.into() },
+        ];
+        assert_eq!(check(&history(events.clone())).len(), 0);
+        events.push(HistoryEvent::CallRan { call: 1, instance: "i1".into() });
+        assert_eq!(check(&history(events)).len(), 1);
     }
 
     #[test]

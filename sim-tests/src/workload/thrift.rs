@@ -34,6 +34,8 @@ pub const LONG_WORK_MS: u64 = 5_000;
 pub const ONEWAY: &str = "oneway";
 /// The error text for a call whose client disconnected.
 pub const ABANDONED: &str = "abandoned";
+/// The error of a call whose connection ended before the response.
+pub const CLOSED: &str = "the node closed the connection";
 
 /// One call: `echo(1: i64 id, 2: i64 work_ms)`, which returns the id.
 #[derive(Clone, Copy, Debug)]
@@ -138,7 +140,7 @@ async fn exchange(io: &mut SimTcp, reading: &mut MessageReader, call: Call) -> R
     if is_oneway {
         return Ok(HistoryEvent::CallUnknown { call: id, error: ONEWAY.into() });
     }
-    let answer = reading.next(io).await?.context("the node closed the connection")?;
+    let answer = reading.next(io).await?.context(CLOSED)?;
     let (head, body) = MessageHeader::split(&answer)?;
     if head.kind == MessageType::Reply {
         anyhow::ensure!(number(&body, 0) == Some(id), "the response of another call");
