@@ -9,8 +9,11 @@ use crate::plan::{Expectation, Fault, Plan};
 
 /// A node's zone is its number modulo this.
 const ZONES: usize = 3;
-/// The data that moves have to copy, and the time for publishing it.
+/// The data that moves have to copy.
 const BURST_BYTES: usize = 6 << 20;
+/// The data if disks are small. The fifth of a disk that moves leave free must hold what the workloads write during the run.
+const SMALL_DISK_BURST_BYTES: usize = 24 << 20;
+/// The time for publishing the data.
 const BURST_TIME: Duration = Duration::from_secs(8);
 /// How long the workload continues after the zone has returned.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
@@ -51,10 +54,11 @@ pub fn outage_plan(seed: u64) -> Plan {
         faults.push((operation_time(false), Fault::Drain { node: 0 }));
     }
     if rng.random_bool(0.5) {
+        faults[0].1 = Fault::Burst { bytes: SMALL_DISK_BURST_BYTES };
         for node in 0..nodes - late {
             faults.push((
                 BURST_TIME,
-                Fault::FullDisk { node, free_bytes: rng.random_range(3 << 20..4 << 20), lasts: storm },
+                Fault::FullDisk { node, free_bytes: rng.random_range(9 << 20..13 << 20), lasts: storm },
             ));
         }
     }
