@@ -83,7 +83,7 @@ impl Family {
 
     /// Whether backups include the contents.
     pub(super) fn is_backed_up(self) -> bool {
-        !matches!(self, Family::Tokens | Family::Instances | Family::RegistryBytes)
+        !matches!(self, Family::Instances | Family::RegistryBytes)
     }
 }
 
