@@ -386,6 +386,9 @@ fn collect_garbage(inner: &Inner, number: u64, groups: &[Arc<StoredReplica>]) {
         let (files, kept) = std::mem::take(&mut counts.meta_garbage).into_iter().partition::<Vec<_>, _>(is_old);
         counts.meta_garbage = kept;
         let (dirs, kept) = std::mem::take(&mut counts.dir_garbage).into_iter().partition::<Vec<_>, _>(is_old);
+        if !kept.is_empty() {
+            inner.checkpoint_due.notify_one();
+        }
         counts.dir_garbage = kept;
         (files, dirs)
     };

@@ -263,11 +263,12 @@ impl Inner {
         Ok(Some(group.files.dir.clone()))
     }
 
-    /// Schedules a replica's directory for deletion.
+    /// Schedules a replica's directory for deletion. The checkpoints that this takes run at once, because a move may need the space.
     pub(super) fn discard_dir(&self, dir: PathBuf) {
         let mut counts = self.checkpoints.lock();
         let last = counts.number + 1;
         counts.dir_garbage.push((dir, last));
+        self.checkpoint_due.notify_one();
     }
 
     pub(super) fn retired_dirs(&self, group: RaftGroup) -> Vec<PathBuf> {

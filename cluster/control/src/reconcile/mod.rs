@@ -75,11 +75,19 @@ pub fn is_left_over(state: &State, group: RaftGroup, node: NodeId, replica: u64)
     }
 }
 
-/// Whether the files of a node's earlier replicas of a group can be deleted, because all of the group's replicas are complete and
+/// Whether the files of a node's earlier replicas of a group can be deleted, because all of the group's voters are complete and
 /// none is known to be damaged. `running` is the replica that the node runs now.
 pub fn is_replacement_complete(view: &ClusterView, group: RaftGroup, running: Option<u64>) -> bool {
     let state = &view.registry;
-    state.is_settled(group) && replica_on(state, group, view.me) == running && !is_damaged_elsewhere(view, group)
+    let is_rebuilt_here = state.is_settled(group) && replica_on(state, group, view.me) == running;
+    // A shard that left during an outage can move back before the node has deleted it. The planner counts on that space.
+    let serves_elsewhere = |replica: &ReplicaRecord| {
+        let node = NodeId(replica.node);
+        node != view.me && view.usable(node) && replica_on(state, group, node) == Some(replica.replica_id)
+    };
+    let row = group.shard().and_then(|shard| state.shard(shard));
+    let is_rebuilt_elsewhere = row.is_some_and(|row| row.replicas.iter().all(serves_elsewhere));
+    (is_rebuilt_here || is_rebuilt_elsewhere) && !is_damaged_elsewhere(view, group)
 }
 
 /// Whether another node reports damaged segments in its replica of a group.

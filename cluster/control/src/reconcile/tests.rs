@@ -117,6 +117,20 @@ fn the_table_gives_each_node_its_replica() {
 }
 
 #[test]
+fn an_earlier_replica_is_kept_only_while_its_shard_lacks_a_complete_one() {
+    let is_released = |replicas, target, down: &[u64]| {
+        let view = view(&state(4, &[(replicas, target)]), down);
+        is_replacement_complete(&view, SHARD, Some(31))
+    };
+    let (elsewhere, here) = (&[(12, 2), (13, 3), (24, 4)][..], &[(12, 2), (13, 3), (31, 1)][..]);
+    assert!(is_released(here, &[][..], &[]));
+    assert!(is_released(elsewhere, here, &[]), "the shard moves back");
+    assert!(!is_released(elsewhere, here, &[2]), "a voter is down");
+    assert!(!is_released(elsewhere, &[(32, 2), (13, 3), (31, 1)], &[]), "a voter is being rebuilt");
+    assert!(!is_released(&[(11, 1), (12, 2), (13, 3)], here, &[]), "this replica is being rebuilt");
+}
+
+#[test]
 fn absence_counts_from_when_it_was_seen_and_ends_with_a_return() {
     let state = state(3, &[]);
     let start = origin();

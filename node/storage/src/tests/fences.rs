@@ -92,6 +92,20 @@ fn a_retired_replica_serves_ranges_until_it_is_released() {
 }
 
 #[test]
+fn a_deleted_replica_frees_its_space_before_the_next_periodic_checkpoint() {
+    let disk = filled_disk();
+    run_process(&disk, &small(), async |storage, _, _| {
+        storage.delete_group(GROUP).await.unwrap();
+        let freed = async {
+            while !may_block(|| files_named(&disk, ".seg")).is_empty() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), freed).await.expect("the segments are deleted");
+    });
+}
+
+#[test]
 fn a_journal_file_that_is_corrupted_under_a_running_process_is_replaced() {
     let config = StorageConfig { log_cache_bytes: ByteSize::mib(4), ..small() };
     let entries = vec![entry(1, 0, b"small"), entry(1, 1, &vec![7; 300_000])];
