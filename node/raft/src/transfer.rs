@@ -48,7 +48,7 @@ impl RaftReplica {
             }
             let replica = self.voter_on(to).ok_or(ProposeError::NotLeader(before.leader))?;
             let mut successor = self.inner.network.client(replica, to);
-            self.check_following(&mut successor).await?;
+            self.check_following(&mut successor, before.epoch).await?;
             let deposed = tokio::select! {
                 biased;
                 deposed = timeout(GATE_TIMEOUT, self.depose(&successor, replica, before.epoch)) => deposed,
@@ -66,8 +66,12 @@ impl RaftReplica {
     }
 
     /// Checks that the successor follows this leader, by sending it an empty heartbeat.
-    async fn check_following(&self, successor: &mut Client) -> Result<(), ProposeError> {
+    async fn check_following(&self, successor: &mut Client, epoch: Epoch) -> Result<(), ProposeError> {
         let vote = self.inner.raft.server_metrics().borrow_watched().vote;
+        // The published leadership lags. A deposed leader must not send a heartbeat with the new leader's vote.
+        if !vote.committed || vote.leader_id.term != epoch.0 {
+            return Err(ProposeError::NotLeader(None));
+        }
         let heartbeat = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         match timeout(FOLLOW_CHECK_TIMEOUT, successor.append_entries(heartbeat, RPCOption::new(FOLLOW_CHECK_TIMEOUT)))
             .await
