@@ -141,7 +141,8 @@ async fn retries(nodes: Vec<String>) -> TestResult<()> {
     }
 
     let timeout = Policy { method: "Echo".into(), timeout_ms: 200, ..Policy::default() };
-    service.configure(Balance::RoundRobin, vec![timeout]).await?;
+    let outlier_detection = Some(OutlierDetection { disabled: true, ..OutlierDetection::default() });
+    service.configure(Balance::RoundRobin, vec![Policy { outlier_detection, ..Policy::default() }, timeout]).await?;
     let failures = service.calls(PLAIN, 3, 3).await;
     assert!(failures.len() == 1 && failures[0].starts_with("Deadline"), "the method's timeout: {failures:?}");
 
