@@ -21,7 +21,7 @@ POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"))
 MANIFEST = Template((HERE / "inject_app.yaml").read_text()).substitute(
     PYTHON=APP[0], APP=APP[-1], POSTGRES=POSTGRES, REDIS=shutil.which("redis-server")
 )
-FAULT = sys.argv[2]
+MODE = "--permissive" if sys.argv[2] == "permissive" else ""
 CA = "/run/ports/ca.pem"
 
 
@@ -43,8 +43,8 @@ def admin(arguments: str) -> str:
     return run(f"./weft --namespace store --token-file admin.token {arguments}")
 
 
-def deploy(manifest: str, namespace: str = "store") -> None:
-    kubectl(f"apply -n {namespace} -f -", run("./weft inject -", manifest))
+def deploy(manifest: str, flags: str = MODE, namespace: str = "store") -> None:
+    kubectl(f"apply -n {namespace} -f -", run(f"./weft inject - {flags}", manifest))
 
 
 def pod_ips(app: str) -> list[str]:
@@ -63,12 +63,6 @@ def client(app: str, mode: str) -> str:
 def await_rollout(name: str) -> None:
     kubectl(f"rollout status deployment/{name} --timeout 180s")
     until(lambda: len(pod_ips(name)) == 1)
-
-
-def make_redis_permissive() -> None:
-    # A permissive web pod would keep its HTTPS and gRPC probes, which the stub kubelet cannot run.
-    kubectl("apply -l tier=cache -f -", run("./weft inject - --permissive", MANIFEST))
-    await_rollout("redis")
 
 
 def status(connection: HTTPConnection, path: str) -> int:
@@ -104,8 +98,6 @@ def install() -> None:
     deploy(MANIFEST)
     kubectl("wait --for condition=Available deployments --all --timeout 180s")
     kubectl("wait --for condition=Ready pods --all --timeout 180s")
-    if FAULT == "permissive":
-        make_redis_permissive()
 
 
 def a_job_and_its_init_container_use_every_protocol_without_plaintext() -> None:
@@ -199,7 +191,8 @@ def rolling_the_application_or_the_nodes_fails_no_call() -> None:
 
 
 def permissive_pods_also_accept_clients_without_agents() -> None:
-    make_redis_permissive()
+    kubectl("apply -l tier=cache -f -", run("./weft inject - --permissive", MANIFEST))
+    await_rollout("redis")
     ping = "redis-cli -h redis.store ping"
     assert run(ping) == run(in_pod("front", ping)) == "PONG\n"
 

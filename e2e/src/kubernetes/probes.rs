@@ -1,14 +1,19 @@
-//! A container's HTTP startup, readiness and liveness probes.
+//! A container's startup, readiness and liveness probes, over HTTP, HTTPS or gRPC.
 
 use std::net::{IpAddr, SocketAddr};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::process::Command;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
+
+/// A framed `HealthCheckResponse` with the status `SERVING`.
+const SERVING: [u8; 7] = [0, 0, 0, 0, 2, 8, 1];
 
 /// A state change detected by the probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +24,14 @@ pub(super) enum ProbeEvent {
     Dead,
 }
 
+enum Protocol {
+    Http,
+    Https,
+    Grpc { service: String },
+}
+
 struct Probe {
+    protocol: Protocol,
     address: SocketAddr,
     path: String,
     period: Duration,
@@ -78,13 +90,19 @@ impl Probe {
         if probe.is_null() {
             return Ok(None);
         }
-        let get = &probe["httpGet"];
-        ensure!(get.is_object(), "{key}: only httpGet is supported");
+        let get = probe.get("grpc").unwrap_or(&probe["httpGet"]);
+        ensure!(get.is_object(), "{key}: only httpGet and grpc are supported");
+        let protocol = match probe.get("grpc") {
+            Some(grpc) => Protocol::Grpc { service: grpc["service"].as_str().unwrap_or_default().to_owned() },
+            None if get["scheme"] == "HTTPS" => Protocol::Https,
+            None => Protocol::Http,
+        };
         let ports = container["ports"].as_array().into_iter().flatten();
         let named = ports.clone().find(|port| port["name"] == get["port"]).map(|port| &port["containerPort"]);
         let port = named.unwrap_or(&get["port"]).as_u64().with_context(|| format!("{key}: no such port"))?;
         let number = |key: &str, default: u64| probe[key].as_u64().unwrap_or(default);
         Ok(Some(Probe {
+            protocol,
             address: SocketAddr::new(address, u16::try_from(port)?),
             path: get["path"].as_str().unwrap_or("/").to_owned(),
             period: Duration::from_secs(number("periodSeconds", 10)),
@@ -98,6 +116,29 @@ impl Probe {
     }
 
     async fn request(&self) -> Result<bool> {
+        let mut curl = Command::new("curl");
+        curl.args(["-sf", "--noproxy", "*"]).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        match &self.protocol {
+            Protocol::Http => self.get().await,
+            Protocol::Https => {
+                // A kubelet does not verify the certificate.
+                curl.args(["--insecure", &format!("https://{}{}", self.address, self.path)]);
+                Ok(curl.output().await?.status.success())
+            }
+            Protocol::Grpc { service } => {
+                ensure!(service.len() < 128, "the service's length must fit one byte of a varint");
+                let length = u8::try_from(service.len())?;
+                let request = [&[0, 0, 0, 0, length + 2, 0x0a, length], service.as_bytes()].concat();
+                curl.args(["--http2-prior-knowledge", "-H", "content-type: application/grpc", "-H", "te: trailers"]);
+                curl.args(["--data-binary", "@-", &format!("http://{}/grpc.health.v1.Health/Check", self.address)]);
+                let mut child = curl.spawn()?;
+                child.stdin.take().context("stdin is piped")?.write_all(&request).await?;
+                Ok(child.wait_with_output().await?.stdout == SERVING)
+            }
+        }
+    }
+
+    async fn get(&self) -> Result<bool> {
         let mut stream = TcpStream::connect(self.address).await?;
         let request = format!("GET {} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n", self.path, self.address);
         stream.write_all(request.as_bytes()).await?;
