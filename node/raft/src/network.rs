@@ -29,7 +29,7 @@ use super::confirmations::Confirmations;
 use super::convert;
 use super::machine::{Machine, Snapshot};
 use super::pipeline::{PipelineDepth, pipeline};
-use super::probe::Probes;
+use super::probe::{Probes, UNPROBED_BYTES_MAX};
 use super::snapshots::{ResumeIndexes, SnapshotSender, SnapshotTransfers};
 use super::types::{Append, Committed, LogId, ReplicaAddress, TypeConfig, Vote};
 use super::voting::VotingSteps;
@@ -331,7 +331,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
             // After a later vote, another leader may have replaced the entries.
             let is_current = move || log.state().vote.is_some_and(|vote| vote.term == term);
             let term_at = move |index| log.term_at(index).filter(|_| is_current());
-            client.probes.append(append, term_at, move |append| client.append(append, timeout))
+            // A probe is valid without these entries, so errors are left to the read that needs them.
+            let read = move |range| async move {
+                let entries = log.read(range, UNPROBED_BYTES_MAX).await.ok().filter(|_| is_current());
+                entries.iter().flatten().map_while(|entry| convert::entry_from_log(entry).ok()).collect()
+            };
+            client.probes.append(append, term_at, read, move |append| client.append(append, timeout))
         };
         let depth = move || client.network.depth.for_follower(client.network.lane.links.round_trip(client.node));
         // Polling `input` reads entries, possibly from disk, so it must not begin for a node that cannot receive them.

@@ -3,7 +3,11 @@
 //! openraft searches for it with appends that carry entries. A follower has nearly all of them from the previous leader, so after a
 //! failover under load each group would read and send megabytes before it commits again. An empty append answers the same question:
 //! by Raft's log matching property, a follower that has an entry has all earlier ones.
+//!
+//! A follower that lacks the last entries would receive them in several consecutive probes, and fsync each. A probe near the end of the
+//! log therefore also carries the remaining entries, if they are small.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft::raft::AppendEntriesResponse;
@@ -11,14 +15,16 @@ use weft_cluster_base::ids::LogPosition;
 
 use super::convert::log_id;
 use super::network::Failure;
-use super::types::{Append, LogId, TypeConfig, command_bytes};
+use super::types::{Append, Entry, LogId, TypeConfig, command_bytes};
 
 /// Up to this many bytes, sending entries is cheaper than another round trip.
-const UNPROBED_BYTES_MAX: usize = 64 << 10;
+pub(super) const UNPROBED_BYTES_MAX: usize = 64 << 10;
 /// The entries to probe, as distances from the newest candidate. A follower is rarely more than one round behind.
 const DISTANCES: [u64; 3] = [0, 1, 3];
 /// The size of the range that openraft probes (its private `MAX_ENTRIES_PER_PROBE`). It asserts that no acknowledgement goes beyond.
 const PROBE_ENTRIES_MAX: u64 = 8;
+/// The most entries to add to a probe. Probes further from the end of the log rarely carry an entry that the follower lacks.
+const TAIL_ENTRIES_MAX: u64 = 4 * PROBE_ENTRIES_MAX;
 
 /// One leader's probing state for one follower.
 pub(super) struct Probes {
@@ -34,13 +40,19 @@ impl Probes {
 
     /// Sends an append through `send`, omitting entries of earlier terms that probes show the follower to have. If the
     /// follower has entries beyond the append, the response is a `PartialSuccess` with the last one found. `term_at`
-    /// returns the term of an index in the leader's log.
-    pub(super) async fn append<F: Future<Output = Result<AppendEntriesResponse<TypeConfig>, Failure>>>(
+    /// returns the term of an index in the leader's log, and `read` returns a prefix of a range of it.
+    pub(super) async fn append<R, F>(
         &self,
         mut append: Append,
         term_at: impl Fn(u64) -> Option<u64>,
+        read: impl FnOnce(Range<u64>) -> R,
         send: impl Fn(Append) -> F,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
+    ) -> Result<AppendEntriesResponse<TypeConfig>, Failure>
+    where
+        R: Future<Output = Vec<Entry>>,
+        F: Future<Output = Result<AppendEntriesResponse<TypeConfig>, Failure>>,
+    {
+        let tail = tail_after(&append, &term_at);
         for candidate in self.candidates(&append, term_at) {
             let Append { vote, leader_commit, .. } = append;
             let empty = Append { vote, prev_log_id: Some(candidate), entries: Vec::new(), leader_commit };
@@ -56,6 +68,14 @@ impl Probes {
                     break;
                 }
                 response => return Ok(response),
+            }
+        }
+        if let Some(tail) = tail {
+            let entries = Box::pin(read(tail.clone())).await;
+            let is_contiguous = entries.first().is_some_and(|first| first.log_id.index == tail.start);
+            if is_contiguous && command_bytes(&entries) <= UNPROBED_BYTES_MAX {
+                // openraft takes a success as an acknowledgement of the entries that it requested.
+                append.entries.extend(entries);
             }
         }
         let previous = append.prev_log_id;
@@ -87,6 +107,17 @@ impl Probes {
     }
 }
 
+/// Returns the indexes of the rest of the log, if `append` is a full probe near its end.
+fn tail_after(append: &Append, term_at: impl Fn(u64) -> Option<u64>) -> Option<Range<u64>> {
+    let first = append.entries.first()?.log_id;
+    if append.entries.len() as u64 != PROBE_ENTRIES_MAX || first.leader_id.term == append.vote.leader_id.term {
+        return None;
+    }
+    let start = first.index + PROBE_ENTRIES_MAX;
+    let end = (start..=start + TAIL_ENTRIES_MAX).find(|index| term_at(*index).is_none())?;
+    (start < end).then_some(start..end)
+}
+
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
@@ -96,7 +127,9 @@ mod tests {
     use openraft::impls::leader_id_std::LeaderId;
 
     use super::*;
-    use crate::types::{Command, Entry, Vote};
+    use crate::types::{Command, Vote};
+
+    const LEADER_LAST: u64 = 45;
 
     /// Simulates a leader of term 2 that appends the entries after `prev` up to `last`, each of `bytes` bytes, to a
     /// follower whose log ends at index `has`. Entries up to index 20 are of term 1.
@@ -120,7 +153,9 @@ mod tests {
             let answer = if prev <= has { AppendEntriesResponse::Success } else { AppendEntriesResponse::Conflict };
             std::future::ready(Ok(answer))
         };
-        let response = probes.append(append, |index| Some(term(index)), follower).now_or_never();
+        let term_at = |index| (index <= LEADER_LAST).then(|| term(index));
+        let read = |range: Range<u64>| std::future::ready(range.map(entry).collect());
+        let response = probes.append(append, term_at, read, follower).now_or_never();
         let acknowledged = match response.expect("nothing waits").expect("nothing fails") {
             AppendEntriesResponse::Success => Some(last),
             AppendEntriesResponse::PartialSuccess(matched) => matched.map(|id| id.index),
@@ -145,6 +180,15 @@ mod tests {
         assert_eq!(first_probe(19), (vec![(20, 0), (19, 0)], Some(19)));
         assert_eq!(first_probe(18), (vec![(20, 0), (19, 0), (17, 0)], Some(17)));
         assert_eq!(first_probe(15), (vec![(20, 0), (19, 0), (17, 0), (14, 0)], Some(14)));
+    }
+
+    #[test]
+    fn a_probe_near_the_end_carries_the_rest_of_the_log() {
+        let probe = |prev, bytes| sent(&Probes::new(), (prev, prev + 8), bytes, prev + 2);
+        assert_eq!(probe(5, 100), (vec![(5, 40)], Some(13)));
+        assert_eq!(probe(4, 100), (vec![(4, 8)], Some(12)), "too many entries remain");
+        assert_eq!(probe(5, 4 << 10), (vec![(5, 8)], Some(13)), "too many bytes remain");
+        assert_eq!(probe(20, 100), (vec![(20, 8)], Some(28)), "the leader's own entries are pipelined");
     }
 
     #[test]
