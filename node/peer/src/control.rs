@@ -78,7 +78,7 @@ async fn dispatch(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -
         }
         Request::ReleaseLease(lease) => {
             let holder = Holder { id: lease.holder, is_named: lease.is_named };
-            let is_shared = instances.release_here(InstanceId(lease.instance), holder).await;
+            let is_shared = instances.release_here(InstanceId(lease.instance), holder).await?;
             Response::ReleaseLease(ReleaseLeaseAnswer { is_shared })
         }
         Request::Loans(request) => Response::Loans(match request.protocol() {

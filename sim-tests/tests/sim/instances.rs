@@ -198,11 +198,15 @@ async fn accept_connections() -> TestResult<()> {
     }
 }
 
-/// Workers register one address through different nodes. Like the SDKs of release 3, they name no holder.
-async fn share_address(nodes: Vec<String>) -> TestResult<()> {
-    let address = format!("{}:{PORT}", turmoil::lookup(CLIENTS));
+fn shared_address() -> String {
+    format!("{}:{PORT}", turmoil::lookup(CLIENTS))
+}
+
+/// Registers the shared address as a new worker. Like the SDKs of release 3, it names no holder.
+async fn join(node: &str) -> (ServicesClient<Channel>, DeregisterInstanceRequest) {
+    let address = shared_address();
     let request = RegisterInstanceRequest { service: SERVICE.into(), address, ttl_ms: 10_000, ..Default::default() };
-    let join = async |node: &str| loop {
+    loop {
         // Retry while the cluster is bootstrapping.
         if let Ok(mut worker) = connect(node).await
             && let Ok(registered) = worker.register_instance(request.clone()).await
@@ -211,15 +215,17 @@ async fn share_address(nodes: Vec<String>) -> TestResult<()> {
             return (worker, DeregisterInstanceRequest { instance, ..Default::default() });
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
-    };
+    }
+}
 
-    let address = request.address.clone();
+/// Workers register one address through different nodes.
+async fn share_address(nodes: Vec<String>) -> TestResult<()> {
+    let address = shared_address();
     let by_address = DeregisterInstanceRequest { service: SERVICE.into(), address, ..Default::default() };
 
     // Each registration moves the home node, which must learn of the earlier workers before they renew.
     for order in [[0, 1, 2], [2, 1, 0]] {
         let mut workers = [join(&nodes[0]).await, join(&nodes[1]).await, join(&nodes[2]).await];
-        tokio::time::sleep(Duration::from_millis(300)).await;
         for (closed, index) in (1..).zip(order) {
             let (worker, deregister) = &mut workers[index];
             worker.deregister_instance(if index == 1 { by_address.clone() } else { deregister.clone() }).await?;
@@ -251,6 +257,86 @@ fn shared_address_stays_until_its_last_worker_deregisters() {
         let nodes = cluster.client_addresses();
         cluster.sim.client(CLIENTS, share_address(nodes));
         while !cluster.tick(false).expect("the client passes") {}
+    });
+}
+
+/// Runs a client for each pair of nodes, with enough latency that messages overtake each other.
+fn for_each_node_pair(client: impl AsyncFn(&str, &str) -> TestResult<()> + Send + 'static) {
+    seeded(12, || {
+        let mut cluster = Cluster::new(&Plan::calm(12), History::default()).expect("a cluster");
+        let nodes = cluster.client_addresses();
+        for (a, b) in [("n1", "n2"), ("n1", "n3"), ("n2", "n3")] {
+            cluster.sim.set_link_max_message_latency(a, b, Duration::from_millis(60));
+        }
+        cluster.sim.client(CLIENTS, async move {
+            for first in &nodes {
+                for second in &nodes {
+                    client(first, second).await?;
+                }
+            }
+            Ok(())
+        });
+        while !cluster.tick(false).expect("the client passes") {}
+    });
+}
+
+/// Deregisters the workers in order, and checks that only the last one removes the instance.
+async fn leave_in_order(
+    node: &str,
+    workers: [(ServicesClient<Channel>, DeregisterInstanceRequest); 2],
+) -> TestResult<()> {
+    for ((mut worker, deregister), stays) in workers.into_iter().zip([true, false]) {
+        worker.deregister_instance(deregister).await?;
+        assert_eq!(describe_instance(node).await?.is_some(), stays, "whether the instance is registered");
+    }
+    Ok(())
+}
+
+#[test]
+fn old_worker_deregisters_right_after_a_new_one_registers() {
+    for_each_node_pair(async |first, second| leave_in_order(first, [join(first).await, join(second).await]).await);
+}
+
+#[test]
+fn new_worker_deregisters_right_after_it_registers() {
+    for_each_node_pair(async |first, second| {
+        let old = join(first).await;
+        leave_in_order(first, [join(second).await, old]).await
+    });
+}
+
+#[test]
+fn workers_that_register_concurrently_both_hold_the_lease() {
+    for_each_node_pair(async |first, second| {
+        leave_in_order(first, tokio::join!(join(first), join(second)).into()).await
+    });
+}
+
+#[test]
+fn deregistration_does_not_remove_a_concurrent_registration() {
+    for_each_node_pair(async |first, second| {
+        for delay_ms in [0, 5, 10, 20, 40] {
+            let (mut old, deregister) = join(first).await;
+            let leave = async {
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                old.deregister_instance(deregister).await
+            };
+            let (left, (mut new, deregister)) = tokio::join!(leave, join(second));
+            left?;
+            assert!(describe_instance(first).await?.is_some(), "the new worker holds the lease");
+            new.deregister_instance(deregister).await?;
+            assert!(describe_instance(first).await?.is_none(), "no worker holds the lease");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn sole_worker_deregisters_without_waiting_for_others() {
+    for_each_node_pair(async |node, _| {
+        let (mut worker, deregister) = join(node).await;
+        tokio::time::timeout(Duration::from_millis(500), worker.deregister_instance(deregister)).await??;
+        Ok(())
     });
 }
 

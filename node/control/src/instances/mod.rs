@@ -232,10 +232,13 @@ impl InstanceManager {
     /// # Errors
     /// `NOT_FOUND` if the instance does not exist. `NO_OWNER` or `OUTCOME_UNKNOWN` if the registry timed out.
     pub fn deregister<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>> {
-        Box::pin(async move {
-            let remove = RemoveInstance { id: id.0, reason: "deregistered".into(), ..Default::default() };
-            self.change(caller, Command::RemoveInstance(remove), CHANGE_TIMEOUT).await.map(drop)
-        })
+        Box::pin(self.remove(caller, id, 0))
+    }
+
+    /// Removes an instance if it was last registered at `registered_ms`, or if that is 0.
+    async fn remove(&self, caller: &Caller, id: InstanceId, registered_ms: i64) -> Result<(), v1::Error> {
+        let remove = RemoveInstance { id: id.0, reason: "deregistered".into(), registered_ms, ..Default::default() };
+        self.change(caller, Command::RemoveInstance(remove), CHANGE_TIMEOUT).await.map(drop)
     }
 
     /// Moves this node's instances to other nodes before shutdown, and rejects further registrations.

@@ -1,6 +1,6 @@
 //! The task that drives the `weft_cluster_routing::home` state machine and performs its effects.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,9 +12,10 @@ use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::home::{Effect, Holder, Home, Homes, Input};
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{InstanceFlip, InstanceHealth, RemoveInstance};
+use weft_proto::internal::v1::{InstanceFlip, InstanceHealth, InstanceRecord, RemoveInstance};
 use weft_proto::v1::ErrorCode;
 
+use super::leases::TRANSFER_TIME;
 use super::{InstanceManager, check};
 
 /// Interval between checks for dead home nodes, in addition to the check on each view change.
@@ -25,12 +26,20 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A message for the monitor task.
 pub(super) enum MonitorMessage {
     Input(Input),
-    /// Renews a lease, for the holder with this ID unless it is 0. The reply is false if the lease has already expired.
-    Renew(InstanceId, u64, oneshot::Sender<bool>),
-    /// Ends a holder's share of a lease. The reply is true if other holders remain.
-    Release(InstanceId, Holder, oneshot::Sender<bool>),
+    /// Gets no reply unless this node is the instance's home.
+    Lease(InstanceId, LeaseRequest),
     /// An attempt to move the instances of this dead home node has finished, successfully or not.
     Rehomed(NodeId),
+}
+
+/// A request about an instance's lease.
+pub(super) enum LeaseRequest {
+    /// Renews the lease, for the holder with this ID unless it is 0. The reply is false if the lease has already expired.
+    Renew(u64, oneshot::Sender<bool>),
+    /// Ends a holder's share of the lease. The reply is true if other holders remain.
+    Release(Holder, oneshot::Sender<bool>),
+    /// Asks until when further holders may arrive.
+    TransferDeadline(oneshot::Sender<Option<Instant>>),
 }
 
 pub(super) struct InstanceMonitor {
@@ -41,11 +50,21 @@ pub(super) struct InstanceMonitor {
     seen: Arc<State>,
     view: watch::Receiver<Arc<ClusterView>>,
     rehoming: BTreeSet<NodeId>,
+    transfer_deadlines: BTreeMap<InstanceId, Instant>,
     effects: Vec<Effect>,
 }
 
 fn now() -> std::time::Instant {
     Instant::now().into_std()
+}
+
+/// Whether an instance has just moved or was registered again.
+fn may_have_unknown_holders(was: Option<&Arc<InstanceRecord>>, is: &InstanceRecord) -> bool {
+    match was {
+        Some(was) => was.home != is.home || was.registered_ms != is.registered_ms,
+        // One state can contain several registrations. The first sets both times.
+        None => is.health_since_ms != is.registered_ms,
+    }
 }
 
 impl InstanceMonitor {
@@ -58,6 +77,7 @@ impl InstanceMonitor {
             seen: Arc::default(),
             view,
             rehoming: BTreeSet::new(),
+            transfer_deadlines: BTreeMap::new(),
             effects: Vec::new(),
         }
     }
@@ -90,10 +110,7 @@ impl InstanceMonitor {
             self.follow(state);
             match message {
                 Some(MonitorMessage::Input(input)) => self.handle(input),
-                Some(MonitorMessage::Renew(id, holder, reply)) => drop(reply.send(self.renew(id, holder))),
-                Some(MonitorMessage::Release(id, holder, reply)) => {
-                    let _ = reply.send(self.home.release(now(), id, holder));
-                }
+                Some(MonitorMessage::Lease(id, request)) => self.serve(id, request),
                 Some(MonitorMessage::Rehomed(home)) => drop(self.rehoming.remove(&home)),
                 None => {}
             }
@@ -111,6 +128,17 @@ impl InstanceMonitor {
         self.home.handle(now(), input, &mut self.effects);
     }
 
+    fn serve(&mut self, id: InstanceId, request: LeaseRequest) {
+        if self.home.record(id).is_none() {
+            return;
+        }
+        match request {
+            LeaseRequest::Renew(holder, reply) => drop(reply.send(self.renew(id, holder))),
+            LeaseRequest::Release(holder, reply) => drop(reply.send(self.home.release(now(), id, holder))),
+            LeaseRequest::TransferDeadline(reply) => drop(reply.send(self.transfer_deadlines.get(&id).copied())),
+        }
+    }
+
     fn renew(&mut self, id: InstanceId, holder: u64) -> bool {
         let is_renewed = self.home.renew(now(), id);
         if is_renewed && holder != 0 {
@@ -125,12 +153,15 @@ impl InstanceMonitor {
         let me = self.instances.inner.me;
         for (was, is) in state.instances_since(&seen) {
             let Some(id) = was.or(is).map(|record| InstanceId(record.id)) else { continue };
-            let home = |record: Option<&Arc<_>>| {
-                record.map(|record: &Arc<weft_proto::internal::v1::InstanceRecord>| NodeId(record.home))
-            };
+            let home = |record: Option<&Arc<InstanceRecord>>| record.map(|record| NodeId(record.home));
             self.homes.moved(id, home(was), home(is));
             match is.filter(|_| home(is) == Some(me)) {
-                Some(record) => self.handle(Input::Put(record.clone())),
+                Some(record) => {
+                    if may_have_unknown_holders(was, record) {
+                        self.transfer_deadlines.insert(id, Instant::now() + TRANSFER_TIME);
+                    }
+                    self.handle(Input::Put(record.clone()));
+                }
                 None if home(was) == Some(me) => {
                     let holders = self.home.holders(now(), id);
                     // A registration through another node may have added a holder there.
@@ -139,6 +170,7 @@ impl InstanceMonitor {
                     if is.is_some() && holders.len() + usize::from(is_registered_again) > 1 {
                         self.instances.transfer_holders(id, holders);
                     }
+                    self.transfer_deadlines.remove(&id);
                     self.handle(Input::Gone(id));
                 }
                 None => {}

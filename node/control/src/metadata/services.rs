@@ -27,8 +27,13 @@ pub trait InstanceBackend: Send + Sync + 'static {
     -> BoxFuture<'a, Result<InstanceRecord, v1::Error>>;
     /// Renews a lease for a holder's ID, which may be 0, and returns its duration in milliseconds.
     fn renew<'a>(&'a self, caller: &'a Caller, id: InstanceId, holder: u64) -> BoxFuture<'a, Result<u32, v1::Error>>;
-    /// Ends a holder's share of a lease, and returns whether other holders remain.
-    fn release(&self, id: InstanceId, holder: Holder) -> BoxFuture<'_, bool>;
+    /// Ends a holder's share of a lease, and deregisters the instance unless other holders remain.
+    fn release<'a>(
+        &'a self,
+        caller: &'a Caller,
+        id: InstanceId,
+        holder: Holder,
+    ) -> BoxFuture<'a, Result<(), v1::Error>>;
     /// Deregisters an instance.
     fn deregister<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>>;
 }
@@ -46,8 +51,13 @@ impl InstanceBackend for InstanceManager {
         Box::pin(InstanceManager::renew(self, caller, id, holder))
     }
 
-    fn release(&self, id: InstanceId, holder: Holder) -> BoxFuture<'_, bool> {
-        Box::pin(InstanceManager::release(self, id, holder))
+    fn release<'a>(
+        &'a self,
+        caller: &'a Caller,
+        id: InstanceId,
+        holder: Holder,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        Box::pin(InstanceManager::release(self, caller, id, holder))
     }
 
     fn deregister<'a>(&'a self, caller: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>> {
@@ -145,12 +155,10 @@ impl ServiceAdmin {
                     || error(ErrorCode::NotFound, format!("service {service:?} has no instance at {address}"));
                 known.instance_at(&address).ok_or_else(missing)?
             };
-            if let Some(holder) = holder
-                && self.instances.release(id, holder).await
-            {
-                return Ok(());
+            match holder {
+                Some(holder) => self.instances.release(caller, id, holder).await,
+                None => self.instances.deregister(caller, id).await,
             }
-            self.instances.deregister(caller, id).await
         })
     }
 

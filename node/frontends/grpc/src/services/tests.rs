@@ -51,8 +51,13 @@ impl backend::InstanceBackend for Fake {
         Box::pin(async move { known.ok_or_else(|| error(ErrorCode::NotFound, "gone")) })
     }
 
-    fn release(&self, _: InstanceId, _: backend::Holder) -> BoxFuture<'_, bool> {
-        Box::pin(async { false })
+    fn release<'a>(
+        &'a self,
+        caller: &'a Caller,
+        id: InstanceId,
+        _: backend::Holder,
+    ) -> BoxFuture<'a, Result<(), v1::Error>> {
+        self.deregister(caller, id)
     }
 
     fn deregister<'a>(&'a self, _: &'a Caller, id: InstanceId) -> BoxFuture<'a, Result<(), v1::Error>> {

@@ -54,8 +54,13 @@ impl services::InstanceBackend for StubBackend {
         Box::pin(async { Err(weft_api::error(ErrorCode::NotFound, "it has run out")) })
     }
 
-    fn release(&self, _: InstanceId, _: services::Holder) -> BoxFuture<'_, bool> {
-        Box::pin(async { false })
+    fn release<'a>(
+        &'a self,
+        caller: &'a Caller,
+        id: InstanceId,
+        _: services::Holder,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        self.deregister(caller, id)
     }
 
     fn deregister<'a>(&'a self, _: &'a Caller, _: InstanceId) -> BoxFuture<'a, Result<(), Error>> {
