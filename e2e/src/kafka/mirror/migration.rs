@@ -39,7 +39,7 @@ pub(in crate::kafka) async fn check(weft: &Endpoint<'_>, server: &str, fault: Op
     let process = mirror.with(&broker.login("scram-sha-256")).run()?;
     change(kafka).await?;
     word_count::prepare(kafka).await?;
-    word_count::write_round(kafka).await?;
+    word_count::write_round(kafka, 1).await?;
     let application = word_count::count(kafka, "first-state", 1).await.context("Streams on Kafka")?;
     mirror.await_copies(&process, &["unusual", "compacted", word_count::OUTPUT]).await.context("changes")?;
 
@@ -48,12 +48,12 @@ pub(in crate::kafka) async fn check(weft: &Endpoint<'_>, server: &str, fault: Op
     expect_failure(switch.switch()?, "still has members").await?;
     drop(process);
     application.terminate().await?;
-    word_count::write_round(kafka).await?;
+    word_count::write_round(kafka, 2).await?;
     eventually(async || switch.switch()?.output().await).await.context("the switch")?;
     check_switched(&switch).await.context("after the switch")?;
 
     word_count::count(weft, "first-state", 2).await.context("Streams with its state")?.terminate().await?;
-    word_count::write_round(weft).await?;
+    word_count::write_round(weft, 3).await?;
     word_count::count(weft, "second-state", 3).await.context("Streams without its state").map(drop)
 }
 

@@ -10,7 +10,8 @@ use crate::kafka::jobs::{Job, eventually, script};
 
 const INPUT: &str = "app.lines";
 pub(super) const OUTPUT: &str = "app.counts";
-const WORDS: [&str; 6] = ["one", "two", "three", "four", "five", "six"];
+/// The line that each round repeats. The second omits words, whose counts the third can restore only from the first round's changelog.
+const ROUNDS: [&str; 3] = ["one two three four five six", "one two three", "one two three four five six"];
 const LINES: usize = 10;
 
 pub(super) async fn prepare(kafka: &Endpoint<'_>) -> Result<()> {
@@ -19,9 +20,9 @@ pub(super) async fn prepare(kafka: &Endpoint<'_>) -> Result<()> {
     kafka.create_topic(OUTPUT, 2, &[]).await
 }
 
-/// Writes one round of input, in which each line has every word.
-pub(super) async fn write_round(cluster: &Endpoint<'_>) -> Result<()> {
-    let lines = Vec::from_iter((0..LINES).map(|number| Record::new(&number.to_string(), &WORDS.join(" "))));
+/// Writes one round of input. The first round is 1.
+pub(super) async fn write_round(cluster: &Endpoint<'_>, round: usize) -> Result<()> {
+    let lines = Vec::from_iter((0..LINES).map(|number| Record::new(&number.to_string(), ROUNDS[round - 1])));
     cluster.write(INPUT, &lines).await.map(drop)
 }
 
@@ -34,17 +35,23 @@ pub(super) async fn count(cluster: &Endpoint<'_>, state: &str, rounds: usize) ->
     command.arg(format!("state.dir={}", cluster.jobs.path(state)));
     let application = cluster.jobs.spawn("streams", &mut command)?;
 
+    let mut expected: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+    for word in ROUNDS[..rounds].iter().flat_map(|line| line.split(' ')) {
+        let counts = expected.entry(word.to_owned()).or_default();
+        counts.extend(counts.len() + 1..=counts.len() + LINES);
+    }
+    let total: usize = expected.values().map(Vec::len).sum();
+
     let records = eventually(async || {
         application.check_running()?;
         let records = cluster.read(OUTPUT).await?;
-        ensure!(records.len() >= rounds * LINES * WORDS.len(), "the application wrote {} counts", records.len());
+        ensure!(records.len() >= total, "the application wrote {} counts", records.len());
         Ok(records)
     });
     let mut counts: BTreeMap<String, Vec<usize>> = BTreeMap::new();
     for Record { key, value, .. } in records.await?.into_iter().map(|stored| stored.record) {
         counts.entry(key.unwrap_or_default()).or_default().push(value.unwrap_or_default().parse()?);
     }
-    let expected = Vec::from_iter(1..=rounds * LINES);
-    ensure!(counts.values().all(|counts| *counts == expected), "the counts did not continue: {counts:?}");
+    ensure!(counts == expected, "the counts did not continue: {counts:?}");
     Ok(application)
 }
