@@ -41,7 +41,7 @@ fn run_selected(harness: impl Fn() -> Command + Sync, args: &[String]) -> Result
     let listed = list(harness().args(args))?;
     let includes_ignored = args.iter().any(|arg| arg == INCLUDE_IGNORED);
     let ignored = if includes_ignored { BTreeSet::new() } else { list(harness().args(args).arg("--ignored"))? };
-    let names: Vec<&String> = listed.difference(&ignored).collect();
+    let names: Vec<&String> = listed.difference(&ignored).filter(|name| is_selected(name, args)).collect();
     ensure!(!names.is_empty(), "no scenario matches {args:?}");
 
     let next = AtomicUsize::new(0);
@@ -62,6 +62,13 @@ fn run_selected(harness: impl Fn() -> Command + Sync, args: &[String]) -> Result
     );
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
+}
+
+/// Narrows the test harness's selection if all filters are modules, so that `calls::` does not match `durable_calls::`.
+fn is_selected(name: &str, args: &[String]) -> bool {
+    let path = format!("::{name}");
+    let mut filters = args.iter().filter(|arg| *arg != INCLUDE_IGNORED).peekable();
+    filters.peek().is_none() || filters.any(|it| !it.ends_with("::") || path.contains(&format!("::{it}")))
 }
 
 /// Returns the names of the tests that a test executable would run.
@@ -107,6 +114,14 @@ mod tests {
     fn runs_ignored_scenarios_on_request_and_reports_their_output() {
         assert_eq!(run_with(&[]), Ok(()));
         assert_eq!(run_with(&[INCLUDE_IGNORED.into()]), Err("long failed with exit status: 101:its output\n".into()));
+    }
+
+    #[test]
+    fn a_module_filter_matches_whole_names() {
+        let names = ["calls::retry", "durable_calls::retry", "zones::calls::local"];
+        let selected = |filter: &str| names.map(|name| is_selected(name, &[INCLUDE_IGNORED.into(), filter.into()]));
+        assert_eq!(selected("calls::"), [true, false, true]);
+        assert_eq!(selected("calls"), [true; 3]);
     }
 
     #[test]
