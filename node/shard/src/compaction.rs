@@ -72,8 +72,6 @@ fn compaction_target(replica: &ShardReplica, id: PartitionId) -> Option<(Compact
     }
     let wanted = state.shard.to_rewrite(id)?;
     // Damage ends a leader's segment early. A replica that does not compact as far could not repair the others.
-    replica.segments.close_below(id, wanted.below);
-    let closed = replica.segments.list(id).iter().nth_back(1).map(|segment| segment.end)?;
-    let below = wanted.below.min(closed);
+    let below = replica.segments.close_below(id, wanted.below)?;
     (wanted.rewritten < below).then(|| (Compaction { below, ..wanted }, replica.segments.snapshots()))
 }

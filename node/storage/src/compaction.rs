@@ -113,7 +113,7 @@ impl Segments {
     }
 
     /// Finds the newest offset of each key in the first batches that end within `offsets`, up to `keys_max` keys. Returns `None` if
-    /// there is no such batch.
+    /// that covers no offset.
     async fn gather_keys(&self, pass: &CompactionPass, offsets: Range<Offset>) -> io::Result<Option<NewestOffsets>> {
         let mut newest = NewestOffsets::new(pass.tombstones_below);
         let Range { start: mut next, end: below } = offsets;
@@ -141,6 +141,8 @@ impl CompactionPass {
         for batch in batches {
             let batch = Batch::parse(batch)?;
             if batch.header().end_offset() > below.0 {
+                // A gap counts as compacted, or this replica would stay behind those that had batches in it.
+                newest.skip_to(below.min(Offset(batch.header().base_offset)));
                 return Ok(true);
             }
             match (self.is_aborted)(batch.header()) {

@@ -31,8 +31,8 @@ pub struct Rewrite {
     pub partition: PartitionId,
     /// Only segments that start at or after this offset are rewritten.
     pub from: Offset,
-    /// Only segments that start before this offset are rewritten. The partition's last segment never is, because it
-    /// still grows.
+    /// Only segments that start before this offset are rewritten. The partition's last segment is included only after
+    /// [`Segments::close_below`]; `retain` must then keep the events from this offset on.
     pub below: Offset,
     /// Called for each batch, and a second time for some batches of a segment that loses events.
     pub retain: RetainFilter,
@@ -51,12 +51,14 @@ impl Segments {
     }
 
     /// If the partition's last segment has events below `below`, makes the next batch begin a new one, so that they can be rewritten.
-    pub fn close_below(&self, partition: PartitionId, below: Offset) {
-        let segment =
-            self.files().ok().and_then(|files| files.segment_from(partition, Offset(below.0.checked_sub(1)?)));
+    /// Returns the offset, at most `below`, up to which a rewrite is possible. No batch may be appended during this call.
+    pub fn close_below(&self, partition: PartitionId, below: Offset) -> Option<Offset> {
+        let files = self.files().ok()?;
+        let segment = files.segment_from(partition, Offset(below.0.checked_sub(1)?));
         if let Some(segment) = segment.filter(|segment| segment.base < below) {
             segment.close();
         }
+        files.rewritable_below(partition, below)
     }
 
     /// Rewrites segments. Readers see the removed events until their segment is replaced. Returns false if a snapshot

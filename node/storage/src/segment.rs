@@ -247,8 +247,12 @@ impl Segment {
         self.state.lock().closed = true;
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.state.lock().closed
+    }
+
     pub(super) fn takes_batches(&self) -> bool {
-        !self.is_damaged() && !self.state.lock().closed
+        !self.is_damaged() && !self.is_closed()
     }
 
     /// Describes the prefix `extent` for a snapshot.

@@ -356,6 +356,13 @@ impl ShardFiles {
         all.map(|all| retention::Segment { end: all.end, bytes: all.bytes, newest: None }).collect()
     }
 
+    /// Returns the offset at which a rewrite up to `below` ends.
+    pub(super) fn rewritable_below(&self, partition: PartitionId, below: Offset) -> Option<Offset> {
+        let state = self.state.lock();
+        let segments = state.partitions.get(&partition)?;
+        Some(segments.get(rewritable(segments, below).len()).map_or(below, |excluded| excluded.base.min(below)))
+    }
+
     /// Returns the next run of closed segments to rewrite. It starts with the first segment whose base is in
     /// `from..below`, and includes later ones in that range while the total exceeds neither `bytes_max` nor
     /// `segment_bytes`.
@@ -368,8 +375,7 @@ impl ShardFiles {
     ) -> Vec<Arc<Segment>> {
         let state = self.state.lock();
         let segments = state.partitions.get(&partition).map(Vec::as_slice).unwrap_or_default();
-        // The last segment is still being appended to.
-        let closed = segments.split_last().map(|(_, closed)| closed).unwrap_or_default();
+        let closed = rewritable(segments, below);
         let first = closed.partition_point(|segment| segment.base < from);
         let mut bytes = 0;
         let fits = |(index, segment): &(usize, &Arc<Segment>)| {
@@ -393,6 +399,10 @@ impl ShardFiles {
             return false;
         }
         old.iter().for_each(|segment| segment.set_replaced());
+        // A repair must not reopen a segment that a running compaction has yet to rewrite.
+        if old.last().is_some_and(|segment| segment.is_closed()) {
+            new.close();
+        }
         // An empty segment has no file.
         let new = (new.all().bytes > 0).then(|| Arc::clone(new));
         garbage.extend(segments.splice(range, new).map(|segment| (segment, None)));
@@ -554,5 +564,14 @@ impl ShardFiles {
             state.partitions.entry(segment.partition).or_default().push(segment);
         }
         state.partitions.values_mut().for_each(|series| series.sort_by_key(|segment| segment.base));
+    }
+}
+
+/// Returns those of a partition's segments that a rewrite up to `below` may replace. The last one must be closed, and must keep its
+/// last event, which the next batch follows.
+fn rewritable(segments: &[Arc<Segment>], below: Offset) -> &[Arc<Segment>] {
+    match segments.split_last() {
+        Some((last, earlier)) if !last.is_closed() || last.all().end <= below => earlier,
+        _ => segments,
     }
 }

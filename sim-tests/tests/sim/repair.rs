@@ -309,6 +309,43 @@ fn a_repair_from_replicas_without_the_tombstones_keeps_keys_deleted() {
 }
 
 #[test]
+fn an_idle_compacted_partition_is_repaired_from_a_replica_with_a_longer_last_segment() {
+    /// The last segment is not full at this offset.
+    const CUT: u64 = EVENTS + 10;
+    run(Plan { settings: Vec::new(), ..scrubbed(7343) }, |bench| async move {
+        bench.publish(EVENTS..CUT).await;
+        sleep(ms(7_000)).await;
+
+        // Damage ends the last segment early on two replicas.
+        bench.inject(Fault::Kill { node: 2, away: ms(10_000) });
+        sleep(ms(100)).await;
+        (0..2).for_each(|node| bench.corrupt(node, CUT - 4));
+        sleep(ms(8_000)).await;
+        bench.publish(CUT..CUT + 1).await;
+        sleep(ms(4_000)).await;
+        bench.expect_repaired(0..=CUT).await;
+
+        transfer_leadership(&bench.client, TOPIC, "n1").await;
+        bench.client.topics().retention(TOPIC, Retention { compacted: Some(true), ..Retention::default() }).await?;
+        sleep(ms(12_000)).await;
+        let kept = || (0..=CUT).filter(|it| it.is_multiple_of(2) || *it == CUT - 1);
+        assert_eq!(bench.read(0).await.0, Vec::from_iter(kept()));
+
+        (0..2).for_each(|node| bench.corrupt(node, CUT - 4));
+        bench.expect_repaired(kept()).await;
+
+        // New events follow the compacted last segment, also after a restart.
+        transfer_leadership(&bench.client, TOPIC, "n3").await;
+        bench.publish(CUT + 1..CUT + 2).await;
+        bench.kill(&[0, 1, 2]).await;
+        sleep(ms(5_000)).await;
+        bench.publish(CUT + 2..CUT + 3).await;
+        bench.expect_repaired(kept().chain(CUT + 1..CUT + 3)).await;
+        Ok(())
+    });
+}
+
+#[test]
 fn a_replica_is_rebuilt_if_its_peers_cannot_serve_ranges() {
     run(Plan { feature_level: 4, ..scrubbed(7351) }, |bench| async move {
         bench.corrupt(1, 4);

@@ -60,6 +60,45 @@ fn result_does_not_depend_on_the_keys_in_memory() {
     }
 }
 
+/// Replicas purge aborted batches independently, and repair each other only if they have compacted equally far.
+#[test]
+fn a_pass_reaches_a_boundary_that_follows_a_gap() {
+    for keys_max in [1, usize::MAX] {
+        run_shard(&MemoryDisk::default(), 5, async |shard| {
+            for base in [0, 1, 9] {
+                shard.append(&stored(base, &[value("key", 9)], Compression::None), true);
+            }
+            for offsets in [0..5, 5..9] {
+                let pass = pass(shard, offsets, keys_max);
+                assert_eq!(shard.segments.close_below(partition(0), pass.offsets.end), Some(pass.offsets.end));
+                assert_eq!(shard.segments.compact(&pass).await.unwrap(), Some(pass.offsets.end));
+                assert_eq!(describe_keys(&shard.segments, 0, false).await.len(), 2);
+            }
+        });
+    }
+}
+
+#[test]
+fn a_closed_last_segment_is_compacted_in_several_passes_and_grows_after_a_restart() {
+    let disk = MemoryDisk::default();
+    let batch_at = |base| stored(base, &[value("key", 3_000)], Compression::None);
+    run_shard(&disk, 5, async |shard| {
+        (0..6).for_each(|base| shard.append(&batch_at(base), false));
+        assert_eq!(shard.segments.close_below(partition(0), Offset(6)), Some(Offset(0)), "no event follows");
+        assert_eq!(shard.segments.close_below(partition(0), Offset(4)), Some(Offset(4)));
+        for (offsets, remaining) in [(0..2, 5), (2..4, 3)] {
+            shard.segments.compact(&pass(shard, offsets, 9)).await.unwrap();
+            assert_eq!(describe_keys(&shard.segments, 0, false).await.len(), remaining);
+        }
+        shard.checkpoint().await;
+    });
+    run_shard(&disk, 5, async |shard| {
+        shard.append(&batch_at(6), false);
+        shard.checkpoint().await;
+    });
+    run_shard(&disk, 5, async |shard| assert_eq!(describe_keys(&shard.segments, 0, false).await.len(), 4));
+}
+
 /// Appends distinct keys in batches of 100, and starts another segment.
 async fn fill_distinct(shard: &IndexedShard, keys: u64) {
     for base in (0..=keys).step_by(100) {
