@@ -175,8 +175,13 @@ test("a batch is passed on when it is full or due, and settles what its handler 
     const stream = await acceptSubscriber(node);
     assert.equal(stream.open.prefetch, 3);
     stream.deliver(["a", "b", "c", "d", "e"]);
-    const frames = [await stream.read(), await stream.read(), await stream.read(), await stream.read()];
-    assert.deepEqual(frames.sort(), ["ack 1-2@1.1", "ack 4-4@1.1", "nack() 0-0@1.1", "nack() 3-3@1.1"]);
+    // If the second batch is due by the time the first one runs, their acks share a frame.
+    const settled: string[] = [];
+    while (settled.length < 4) {
+        const [kind, ...ranges] = (await stream.read()).split(" ");
+        settled.push(...ranges.map((range) => `${kind} ${range}`));
+    }
+    assert.deepEqual(settled.sort(), ["ack 1-2@1.1", "ack 4-4@1.1", "nack() 0-0@1.1", "nack() 3-3@1.1"]);
     await client.close();
 });
 
