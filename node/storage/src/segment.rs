@@ -510,7 +510,7 @@ impl Segment {
         let at = verified.bytes;
         let end = whole.bytes;
         if at == 0 {
-            self.layout.verify(&self.path, &shard.files)?;
+            self.layout.verify(&self.path, &shard.files, end)?;
             self.verify_index_file(&shard.files)?;
             self.verify_key_file(&shard.files)?;
         }

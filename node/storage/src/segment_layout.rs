@@ -35,7 +35,7 @@ pub(super) const REFERENCE_BYTES: usize = 20;
 pub(super) type OpenFile<'a> = &'a dyn Fn(&Path) -> io::Result<Arc<dyn DiskFile>>;
 
 /// A batch whose body is in the body file.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Reference {
     /// The batch's position in the segment.
     pub(super) at: u64,
@@ -256,13 +256,23 @@ impl SegmentLayout {
         Ok(())
     }
 
-    /// Reads the references from the segment's file, whose corruption the index file would hide.
-    pub(super) fn verify(&self, path: &Path, files: &Files) -> io::Result<()> {
-        let Some((bytes, record)) = self.state.lock().opened else { return Ok(()) };
+    /// Reads the references in the first `written` bytes from the segment's file. Their copies in memory and in the index file would
+    /// hide its corruption.
+    pub(super) fn verify(&self, path: &Path, files: &Files, written: u64) -> io::Result<()> {
+        let state = self.state.lock();
+        let opened_bytes = state.opened.map_or(0, |(bytes, _)| bytes);
+        let bytes = written.max(opened_bytes);
+        let Some(record) = state.record(bytes) else { return Ok(()) };
+        let appended = state.references[state.count_below(opened_bytes)..state.count_below(bytes)].to_vec();
+        drop(state);
+
         let scanned = scan_references(path, &*files.open(path)?, KnownReferences::default(), bytes, record);
-        let references = scanned.map_err(truncated(path, 0))?;
+        let mut references = scanned.map_err(truncated(path, 0))?;
+        if references.split_off(references.partition_point(|it| it.at < opened_bytes)) != appended {
+            return Err(damaged(path, 0, "it does not have the references that were written"));
+        }
         files.indexing.loaded(size_of_val(&references[..]));
-        self.install(bytes, references);
+        self.install(opened_bytes, references);
         Ok(())
     }
 

@@ -46,6 +46,30 @@ fn references_are_loaded_from_the_index_and_verified_by_the_scrub() {
 }
 
 #[test]
+fn the_scrub_verifies_references_that_are_still_in_memory() {
+    let disk = MemoryDisk::default();
+    run_process(&disk, &large_segments(), async |storage, _, _| {
+        let mut shard = Shard::open(storage, 5).await;
+        // In the second round, the new references follow unloaded ones.
+        for _ in 0..2 {
+            commit_mixed(&mut shard, 2).await;
+            let files = Arc::clone(shard.segments.files().unwrap());
+            let segment = files.live().remove(0);
+            let verify = || may_block(|| segment.verify(&files, segment::Extent::default(), segment.written(), 1));
+            let path = files_with(&disk, "seg").remove(0);
+            let last = disk.bytes(&path).unwrap().windows(4).rposition(|it| it == b"WREF").unwrap();
+            for at in last..last + crate::segment_layout::REFERENCE_BYTES {
+                disk.flip_bit(&path, at as _, 0);
+                assert!(verify().is_err(), "byte {at}");
+                disk.flip_bit(&path, at as _, 0);
+                verify().unwrap();
+            }
+            indexer::limit_memory(&shard.storage.inner, 0);
+        }
+    });
+}
+
+#[test]
 fn fuzz_index_files() {
     let disk = MemoryDisk::default();
     run_process(&disk, &large_segments(), async |storage, _, _| {
