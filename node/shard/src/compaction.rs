@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use weft_cluster_base::ids::{Offset, PartitionId};
 use weft_cluster_base::retention::compaction::{KEYS_MAX, join_bytes};
@@ -40,10 +41,11 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
 
 /// Compacts a partition up to the target offset, in several passes if its keys fit neither in memory nor on the disk.
 async fn compact(replica: &Arc<ShardReplica>, id: PartitionId) -> io::Result<()> {
-    loop {
-        let Some((wanted, snapshots)) = compaction_target(replica, id) else { return Ok(()) };
+    while compaction_target(replica, id).is_some() {
         // One pass at a time across all shards, because each holds its keys in memory.
         let _turn = replica.shared.compacting.lock().await;
+        // A repair may have rewound the progress during the wait.
+        let Some((wanted, snapshots)) = compaction_target(replica, id) else { break };
         let aborted = aborted_below(replica, id, Offset(u64::MAX));
         let pass = CompactionPass {
             partition: id,
@@ -55,13 +57,31 @@ async fn compact(replica: &Arc<ShardReplica>, id: PartitionId) -> io::Result<()>
             bytes_per_second: replica.shared.config.compaction_bytes_per_second.as_u64(),
             snapshots,
         };
-        let Some(done) = replica.segments.compact(&pass).await? else { return Ok(()) };
+        let Some(done) = replica.segments.compact(&pass).await? else { break };
         let mut state = replica.state();
         // Check under the state lock, because a snapshot installed meanwhile brings its own compaction progress.
         if replica.segments.snapshots() == snapshots {
             state.shard.rewritten(id, done);
         }
     }
+    Ok(())
+}
+
+/// Marks the events from `from` on as not compacted, so that a repair can take them from a replica that has compacted less. Returns
+/// whether that changed anything.
+///
+/// It does not go back past deleted tombstones, because no later pass would delete their values.
+pub(super) async fn rewind(replica: &ShardReplica, id: PartitionId, from: Offset) -> bool {
+    let _turn = replica.shared.compacting.lock().await;
+    let mut state = replica.state();
+    let Some(progress) = state.shard.partition(id).map(|partition| *partition.compaction()) else { return false };
+    let from = from.max(progress.tombstones_below);
+    if state.installing || from >= progress.rewritten {
+        return false;
+    }
+    state.shard.rewritten(id, from);
+    replica.purges.fetch_add(1, Ordering::Release);
+    true
 }
 
 /// Returns the compaction target, limited to closed segments, and the snapshot counter of the files that it refers to.

@@ -47,6 +47,13 @@ impl Cursor {
         }
     }
 
+    /// Makes a watch depend on the tombstones of all superseded values that the replica holds. It may have compacted less than the
+    /// leader at the start of the watch, and a repair can bring such values back.
+    fn follow_compaction(&mut self, replica: &ShardReplica) {
+        let rewritten = || replica.state().shard.partition(self.partition).map_or(0, |it| it.compaction().rewritten.0);
+        self.deletions_from = self.deletions_from.map(|from| rewritten().min(from));
+    }
+
     /// Reads the next batches. Also returns whether the cursor has skipped deleted events before them.
     async fn read(
         &mut self,
@@ -54,7 +61,9 @@ impl Cursor {
         bytes_max: usize,
         shared: bool,
     ) -> Result<(StableRead, bool), Error> {
+        self.follow_compaction(replica);
         let stable = replica.read_stable(self.partition, self.next, bytes_max).await;
+        self.follow_compaction(replica);
         let stable = stable.map_err(|error| unreadable(self.partition, &error))?;
         check_deletions(replica, self, &stable.batches)?;
         let skipped = skip_deleted(replica, self, &stable, shared)? || std::mem::take(&mut self.starts_later);
@@ -289,10 +298,8 @@ fn cursors(
         let partition = PartitionId { topic: TopicId(open.topic), index: *index };
         let next = start_offset(partition, *requested, replica.start(partition), open.shared)?;
         let register = || ObserverRegistration::new(replica, partition, next, member.clone(), open.shared);
-        // This replica may still hold superseded values that the leader at the start of the watch did not.
-        let rewritten = || replica.state().shard.partition(partition).map_or(0, |it| it.compaction().rewritten.0);
         Ok(Cursor {
-            deletions_from: open.deletions_from.get(index).map(|from| rewritten().min(*from)),
+            deletions_from: open.deletions_from.get(index).copied(),
             partition,
             next,
             starts_later: next > *requested,

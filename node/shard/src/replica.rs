@@ -70,7 +70,7 @@ pub(super) struct ShardReplica {
     pub(super) settled: watch::Sender<()>,
     /// Signals that a Kafka transaction may have become active.
     pub(super) transactions_changed: Notify,
-    /// Incremented, under the state lock, whenever the state forgets aborted ranges other than by retention.
+    /// Incremented, under the state lock, whenever the state forgets aborted ranges other than by retention, or compaction progress.
     pub(super) purges: AtomicU64,
     /// Outcomes that were reported to publishers. The next proposal deletes them from the state.
     pub(super) reported_outcomes: Mutex<Vec<HandledTold>>,

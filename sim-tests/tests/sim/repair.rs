@@ -346,6 +346,30 @@ fn an_idle_compacted_partition_is_repaired_from_a_replica_with_a_longer_last_seg
 }
 
 #[test]
+fn a_compacted_partition_is_repaired_from_a_replica_that_needs_a_snapshot() {
+    run(Plan { settings: settings(&[("raft.entries_kept", "1")]), ..scrubbed(7344) }, |bench| async move {
+        bench.inject(Fault::Kill { node: 2, away: ms(30_000) });
+        sleep(ms(3_000)).await;
+        bench.publish(EVENTS..2 * EVENTS).await;
+        bench.client.topics().retention(TOPIC, Retention { compacted: Some(true), ..Retention::default() }).await?;
+        sleep(ms(12_000)).await;
+        let (kept, _) = bench.read(0).await;
+        assert!(kept.starts_with(&[0, 2, 4, 6]), "{kept:?}");
+
+        // The third replica can compact only after a snapshot, which includes the damaged segment.
+        (0..2).for_each(|node| bench.corrupt(node, 4));
+        let is_healthy = async || bench.client.cluster().status().await.ok().filter(|it| it.healthy);
+        eventually("all replicas are repaired and in sync", is_healthy).await;
+        for node in 0..3 {
+            let is_compacted = async || bench.copies(node).iter().all(|it| it.0 != 5).then_some(());
+            eventually("the superseded events are deleted again", is_compacted).await;
+        }
+        bench.expect_repaired(kept.into_iter()).await;
+        Ok(())
+    });
+}
+
+#[test]
 fn a_replica_is_rebuilt_if_its_peers_cannot_serve_ranges() {
     run(Plan { feature_level: 4, ..scrubbed(7351) }, |bench| async move {
         bench.corrupt(1, 4);

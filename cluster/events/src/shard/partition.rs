@@ -49,7 +49,7 @@ pub struct Compaction {
     /// See `cleared_below`.
     pub cleared_since: Millis,
     /// The offset up to which this replica's segments have been rewritten. This is the only field that differs between
-    /// replicas.
+    /// replicas. A repair can lower it.
     pub rewritten: Offset,
     /// Below this offset, no value awaits its expiry and the registry knows of any misplaced key. A new leader checks only the rest.
     pub keys_checked_below: Offset,

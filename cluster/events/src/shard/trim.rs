@@ -38,7 +38,7 @@ impl State {
     /// Records that this replica's segments are compacted up to `below`. This is local state, not a replicated command.
     pub fn rewritten(&mut self, id: PartitionId, below: Offset) {
         if let Some(partition) = self.partitions.get_mut(&id) {
-            partition.sparse.compaction.rewritten = partition.sparse.compaction.rewritten.max(below);
+            partition.sparse.compaction.rewritten = below;
         }
     }
 

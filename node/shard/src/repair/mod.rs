@@ -11,6 +11,7 @@ mod source;
 use std::io;
 use std::time::Duration;
 
+use weft_cluster_base::ids::Offset;
 use weft_cluster_membership::range_repair::{MissingCause, MissingRange, RepairFailure};
 use weft_storage::{DamagedSegment, SegmentReplacement};
 
@@ -19,8 +20,8 @@ pub(super) use reads::{missing_range, unreadable};
 use search::{RangeSearch, Trust};
 pub(super) use source::serve;
 
-use super::ShardManager;
 use super::replica::ShardReplica;
+use super::{ShardManager, compaction};
 
 /// The bytes of batches that are requested and written at a time.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
@@ -61,7 +62,12 @@ async fn repair_replica(replica: &ShardReplica) {
         let DamagedSegment { partition, reason, .. } = &segment;
         let repaired = match repair(replica, &segment).await {
             Err(RepairError::Missing(missing)) if missing.cause == MissingCause::Incompatible => {
-                adopt_compaction(replica, &segment, missing).await
+                // Waiting for the source to compact could deadlock: it may need a snapshot with this segment first.
+                if compaction::rewind(replica, *partition, Offset(segment.offsets.start)).await {
+                    repair(replica, &segment).await
+                } else {
+                    adopt_compaction(replica, &segment, missing).await
+                }
             }
             repaired => repaired,
         };
