@@ -47,6 +47,9 @@ enum Command {
     Rules,
     /// Run simulated clusters with `--seed N` or `--seeds A..B`. `weft-sim run --help` lists all options.
     Sim {
+        /// Use an optimised build without debug assertions, for long runs. Must precede the other arguments.
+        #[arg(long)]
+        release: bool,
         /// Arguments for weft-sim.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         rest: Vec<String>,
@@ -104,7 +107,7 @@ fn main() -> Result<ExitCode> {
         Command::Unit { name, rest } => stages::unit(&name, &rest),
         Command::Scenarios { rest } => stages::run_scenarios(&rest),
         Command::Rules => rules::check(),
-        Command::Sim { rest } => tasks::sim(&rest),
+        Command::Sim { release, rest } => tasks::sim(release, &rest),
         Command::E2e { rest } => tasks::e2e(&rest),
         Command::Bench { rest } => tasks::bench(&rest),
         Command::Fuzz { seconds } => tasks::fuzz(seconds),
