@@ -3,6 +3,8 @@
 //! Two questions are separate. The identity that a request claims selects its record, which prevents a second run. Only the identity
 //! that it proves unlocks the record's response. The digests are stored, so their inputs must not change between versions.
 
+mod random_id;
+
 use bytes::Bytes;
 use weft_auth::{claimed_audiences, claimed_subject, unverified_claim};
 use weft_cluster_base::caller::ANONYMOUS;
@@ -12,6 +14,7 @@ use weft_common::address::{host_without_port, is_local};
 use weft_proto::internal::v1::CallOwner;
 use weft_proto::v1::DurableCalls;
 
+use self::random_id::has_random_id;
 use crate::fingerprint::{FieldHasher, fingerprint};
 use crate::request::BufferedCall;
 
@@ -35,7 +38,6 @@ const CREDENTIALS: [&str; 13] = [
 ];
 /// The credentials in the fingerprint of a record without an owner, unless the service names its own headers.
 const OWNERLESS_CREDENTIALS: [&str; 2] = [COOKIE, "x-api-key"];
-const UUID_CHARS: usize = 36;
 
 /// The host names of a request, without those that only address a node: a retry can use another node.
 #[derive(Default)]
@@ -106,8 +108,8 @@ impl<'a> CallerIdentity<'a> {
         let mut hasher = FieldHasher::default();
         hasher.add(call.caller.principal.as_bytes());
         if !self.is_configured() {
-            // Two callers do not draw the same UUID, so another opaque token is more likely a renewed one.
-            add_claimed(&mut hasher, call.header_values(AUTHORIZATION), has_random_uuid(key));
+            // Two callers do not draw the same random ID, so another opaque token is more likely a renewed one.
+            add_claimed(&mut hasher, call.header_values(AUTHORIZATION), has_random_id(key));
         }
         for name in &settings.caller_headers {
             add_claimed(&mut hasher, call.header_values(name), false);
@@ -228,17 +230,6 @@ fn token_in(value: &[u8]) -> Option<&str> {
 /// Servers differ in which of several values they use, so repeated credentials prove nothing.
 fn only<T>(mut values: impl Iterator<Item = T>) -> Option<T> {
     values.next().filter(|_| values.next().is_none())
-}
-
-/// Returns whether a key contains a UUID of a version that is not derived from a name (RFC 9562).
-fn has_random_uuid(key: &str) -> bool {
-    key.as_bytes().windows(UUID_CHARS).any(|text| {
-        text.iter().enumerate().all(|(index, byte)| match index {
-            8 | 13 | 18 | 23 => *byte == b'-',
-            14 => b"1467".contains(byte),
-            _ => byte.is_ascii_hexdigit(),
-        })
-    })
 }
 
 #[cfg(test)]

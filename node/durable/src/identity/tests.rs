@@ -101,6 +101,29 @@ fn a_changed_header_never_exposes_a_response_and_a_renewed_token_never_runs_agai
 }
 
 #[test]
+fn another_opaque_token_is_another_caller_only_if_callers_can_share_the_key() {
+    for (key, expected) in [
+        ("5d1f0c9e7b1a4c558a0e2f6b3c9d4e71", Rejected),
+        ("pay:0194F3A27B1A7C55BA0E2F6B3C9D4E71:1", Rejected),
+        ("01KDZ3NDEKTSV4RRFFQ69G5FAV", Rejected),
+        ("order_01kdz3ndektsv4rrffq69g5fav", Rejected),
+        // UUIDs of version 5, and MD5 and SHA-256 digests.
+        ("5d1f0c9e-7b1a-5c55-8a0e-2f6b3c9d4e71", Runs),
+        ("5d1f0c9e7b1a5c558a0e2f6b3c9d4e71", Runs),
+        ("5d1f0c9e7b1a4c55ca0e2f6b3c9d4e71", Runs),
+        ("5d1f0c9e7b1a4c558a0e2f6b3c9d4e715d1f0c9e7b1a4c558a0e2f6b3c9d4e71", Runs),
+        // As long as a ULID.
+        ("00000000000000000000000042", Runs),
+        ("0d1f0c9e7b1a4c558a0e2f6b3c", Runs),
+        ("01monthlyInvoiceForJanuary", Runs),
+        ("payment2027fee3rd4thweek12", Runs),
+    ] {
+        let [old, new] = [[(AUTHORIZATION, "Bearer old")], [(AUTHORIZATION, "Bearer new")]];
+        assert_eq!(second(&DurableCalls::default(), key, &old, &new), expected, "{key}");
+    }
+}
+
+#[test]
 fn digests_keep_their_values() {
     let hex = |bytes: Bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let settings = &DurableCalls::default();
