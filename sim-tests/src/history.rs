@@ -71,6 +71,8 @@ pub enum HistoryEvent {
     Observed { partition: u32, offset: u64, epoch: u64, id: u64, intact: bool },
     /// A consumer of the group received an event.
     Delivered { partition: u32, offset: u64, epoch: u64, given: DeliveryOrder, id: u64, key: String, intact: bool },
+    /// A shard leader sent a consumer of the group an attempt other than the first.
+    Redispatched { partition: u32, offset: u64, epoch: u64, given: DeliveryOrder },
     /// A consumer left the group gracefully, so its unacked events go to other consumers.
     Left,
     /// A consumer sent an ack.

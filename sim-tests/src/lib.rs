@@ -27,6 +27,7 @@ mod file_faults;
 pub mod guarantees;
 pub mod history;
 pub mod host;
+pub mod logs;
 pub mod mix;
 pub mod net;
 mod network;

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand, ValueEnum};
-use tracing_subscriber::fmt::format::Writer;
 use weft_sim::guarantees::coverage::{Counts, Coverage, LONG_RUN_SEEDS};
 use weft_sim::mix::{self, Activity};
 use weft_sim::plan::Plan;
@@ -129,20 +128,9 @@ fn main() -> Result<ExitCode> {
 
 fn run_seed(seed: u64, args: &RunArgs) -> Result<ExitCode> {
     eprintln!("{}", args.plan.rerun_hint(seed));
-    if let Some(filter) = &args.log {
-        let filter = tracing_subscriber::EnvFilter::try_new(filter).context("--log")?;
-        let time: fn(&mut Writer<'_>) -> std::fmt::Result =
-            |writer| write!(writer, "{:?}", turmoil::sim_elapsed().unwrap_or_default());
-        tracing_subscriber::fmt()
-            .with_env_filter(filter)
-            .with_writer(std::io::stderr)
-            .with_timer(time)
-            .with_ansi(false)
-            .init();
-    }
     let plan = args.plan.plan(seed);
     eprintln!("{} nodes, expecting {:?}, with [{}]", plan.nodes, plan.expects, names(&plan.activities));
-    let outputs = Outputs { history: args.history.clone(), trace: args.trace.clone() };
+    let outputs = Outputs { history: args.history.clone(), trace: args.trace.clone(), log: args.log.clone() };
     // A thread keeps the keys of its first hash map, and this one has drawn them before the seed is set.
     let verdict = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(8 << 20).spawn_scoped(scope, || run(&plan, &outputs))?;

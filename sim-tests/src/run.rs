@@ -13,7 +13,7 @@ use crate::history::{Entry, History, HistoryEvent};
 use crate::mix::Activity;
 use crate::plan::{Expectation, Plan};
 use crate::workload::{self, Phase, WorkloadContext};
-use crate::{entropy, guarantees, trace};
+use crate::{entropy, guarantees, logs, trace};
 
 /// The simulated time allowed for bootstrapping.
 const BOOTSTRAP_MAX: Duration = Duration::from_secs(60);
@@ -56,24 +56,27 @@ pub struct RunReport {
     pub history: Vec<Entry>,
 }
 
-/// The optional output files of a run.
+/// The optional output of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Outputs {
     /// The history, as JSON lines.
     pub history: Option<PathBuf>,
     /// One line per message.
     pub trace: Option<PathBuf>,
+    /// A filter, such as `info`, for the logs that are printed.
+    pub log: Option<String>,
 }
 
 /// Runs a plan on this thread, which must not have run another.
 ///
 /// # Errors
-/// An output file cannot be written. Violations are not errors: the report lists them.
+/// An output file cannot be written, or the log filter is invalid. Violations are not errors: the report lists them.
 pub fn run(plan: &Plan, outputs: &Outputs) -> Result<RunReport> {
     let started = Instant::now();
     entropy::seed(plan.seed);
     trace::start(outputs.trace.as_deref())?;
     let history = History::default();
+    let _logs = logs::capture(outputs.log.as_deref(), history.clone())?;
     let mut cluster = Cluster::new(plan, history.clone())?;
     let outcome = run_phases(plan, &mut cluster, &history);
     let simulated_s = cluster.sim.elapsed().as_secs_f64();

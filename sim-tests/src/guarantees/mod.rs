@@ -60,7 +60,11 @@ const CHECKERS: &[Checker] = {
         Checker {
             guarantee: "P4",
             check: p4_at_least_once_out::check,
-            subjects: &[("acks", count!(AckOk { .. })), ("dead letters", count!(Parked { .. }))],
+            subjects: &[
+                ("acks", count!(AckOk { .. })),
+                ("redeliveries", count!(Redispatched { .. })),
+                ("dead letters", count!(Parked { .. })),
+            ],
         },
         Checker { guarantee: "P4", check: handled::check, subjects: &[("handled receipts", count!(Handled { .. }))] },
         Checker { guarantee: "P5", check: p5_ordered::check, subjects: &[("deliveries", count!(Delivered { .. }))] },

@@ -3,14 +3,11 @@
 //!
 //! A network partition can delay a delivery until after the ack of a later attempt. Its (epoch, dispatch, attempt)
 //! shows that it was dispatched earlier, so only a delivery newer than the acked one is a violation. The exception is
-//! a later attempt of the same dispatch, sent while the ack was on its way: the confirmation can overtake it.
+//! a later attempt of the same dispatch that the leader sent before the confirmation, which can overtake it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{DeliveryOrder, Entry, HistoryEvent, LogPosition, final_log};
-
-/// How long after a confirmation an attempt that it has overtaken can arrive.
-const IN_TRANSIT_US_MAX: u64 = 50_000;
 
 /// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
@@ -18,9 +15,16 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
     // When the ack was confirmed, and the newest delivery by then.
     let mut acked: BTreeMap<LogPosition, (u64, (u64, DeliveryOrder))> = BTreeMap::new();
     let mut delivered: BTreeMap<LogPosition, (u64, DeliveryOrder)> = BTreeMap::new();
+    let mut sent_before_ack = BTreeSet::new();
     let mut spared = BTreeSet::new();
     for entry in entries {
         match &entry.what {
+            HistoryEvent::Redispatched { partition, offset, epoch, given } => {
+                let position = (*partition, *offset);
+                if !acked.contains_key(&position) {
+                    sent_before_ack.insert((position, (*epoch, *given)));
+                }
+            }
             HistoryEvent::Spared { partition, offset } => drop(spared.insert((*partition, *offset))),
             HistoryEvent::AckOk { partition, offset, .. } => {
                 let position = (*partition, *offset);
@@ -34,7 +38,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
                 *newest = this.max(*newest);
                 let Some((at, known @ (acked_epoch, (acked_dispatch, _)))) = acked.get(&position) else { continue };
                 let is_same_dispatch = (epoch, &given.0) == (acked_epoch, acked_dispatch);
-                let was_in_transit = is_same_dispatch && entry.at_us - at <= IN_TRANSIT_US_MAX;
+                let was_in_transit = is_same_dispatch && sent_before_ack.contains(&(position, this));
                 if this > *known && !was_in_transit {
                     broken.push(format!(
                         "{partition}/{offset} was delivered to {} at {} us (epoch {epoch}, dispatch {}, attempt {}), its \
@@ -122,10 +126,14 @@ mod tests {
         };
         assert_eq!(check(&history(vec![again((1, 2)), acked(0, 1), again((2, 1))])).len(), 1);
         assert!(check(&history(vec![again((2, 1)), acked(0, 1), again((1, 2))])).is_empty());
-        let mut overtaken = history(vec![again((1, 1)), acked(0, 1), again((1, 2))]);
+        // Only the time of sending decides whether a later attempt was in transit.
+        let sent = |given| HistoryEvent::Redispatched { partition: 0, offset: 0, epoch: 1, given };
+        let mut overtaken = history(vec![again((1, 1)), sent((1, 2)), acked(0, 1), again((1, 2))]);
+        overtaken[3].at_us += 10_000_000;
         assert!(check(&overtaken).is_empty());
-        overtaken[2].at_us += super::IN_TRANSIT_US_MAX;
-        assert_eq!(check(&overtaken).len(), 1);
+        assert_eq!(check(&history(vec![again((1, 1)), acked(0, 1), sent((1, 2)), again((1, 2))])).len(), 1);
+        assert_eq!(check(&history(vec![again((1, 1)), sent((1, 2)), acked(0, 1), again((1, 3))])).len(), 1);
+        assert_eq!(check(&history(vec![again((1, 1)), sent((2, 2)), acked(0, 1), again((2, 2))])).len(), 1);
         assert_eq!(check(&history(vec![delivered(1, 0, 1), stored(1, 0), stored(2, 1)])).len(), 1);
         let spared = HistoryEvent::Spared { partition: 0, offset: 1 };
         assert_eq!(check(&history(vec![delivered(1, 0, 1), spared, stored(2, 1), stored(3, 2)])).len(), 1);

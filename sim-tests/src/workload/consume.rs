@@ -11,7 +11,7 @@ use crate::history::{HistoryEvent, LogPosition};
 use crate::mix::Activity;
 
 /// The group's name.
-pub(super) const GROUP: &str = "workers";
+pub(crate) const GROUP: &str = "workers";
 
 /// Runs a member of the group. It works briefly on each event. During the storm it sometimes ignores, nacks or
 /// dead-letters one, or leaves and rejoins.

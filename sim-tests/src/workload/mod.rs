@@ -33,6 +33,7 @@ use rand::{RngExt as _, SeedableRng};
 use tokio::sync::watch;
 use weft_sdk::{Builder, Client, Connector, Event, StartAt, Token};
 
+pub(crate) use self::consume::GROUP;
 use self::mixed::MixedWorkloads;
 use self::operator::Operations;
 use crate::guarantees;
@@ -328,7 +329,7 @@ pub async fn drained(shared: WorkloadContext) {
 async fn group_is_done(shared: &WorkloadContext) -> Result<bool, weft_sdk::Error> {
     let client = shared.connect(1, false, Duration::from_secs(5)).await?;
     let topic = client.topics().describe(TOPIC).await?;
-    let cursors = topic.groups.iter().find(|group| group.name == consume::GROUP).map(|group| &group.cursors);
+    let cursors = topic.groups.iter().find(|group| group.name == GROUP).map(|group| &group.cursors);
     Ok(cursors
         .is_some_and(|cursors| cursors.len() == topic.partitions.len() && cursors.iter().all(|cursor| cursor.lag == 0)))
 }

@@ -125,6 +125,28 @@ fn redelivers_promptly_when_consumers_node_shuts_down() {
     assert!(waited < ms(1_000), "{waited:?}: {held:?}");
 }
 
+/// The P4 checker relies on these entries to recognise an attempt that an ack's confirmation has overtaken.
+#[test]
+fn the_history_records_when_each_redelivery_was_sent() {
+    let group = ConsumerBehaviour { nacks_per_mille: 200, ..ConsumerBehaviour::default() };
+    let verdict = run_checked(Plan { group, producers: 1, ..plan(40, ms(2_000), Vec::new()) });
+    let mut sent = BTreeSet::new();
+    let mut redeliveries = 0;
+    for entry in &verdict.history {
+        match entry.what {
+            HistoryEvent::Redispatched { partition, offset, epoch, given } => {
+                sent.insert((partition, offset, epoch, given));
+            }
+            HistoryEvent::Delivered { partition, offset, epoch, given: given @ (_, 2..), .. } => {
+                assert!(sent.contains(&(partition, offset, epoch, given)), "{entry:?}");
+                redeliveries += 1;
+            }
+            _ => {}
+        }
+    }
+    assert!(redeliveries > 0);
+}
+
 /// The members are connected to different nodes, and each shard assigns its deliveries independently.
 #[test]
 fn members_get_the_same_share() {

@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tracing_subscriber::EnvFilter;
 use weft_host::blocking::may_block;
 use weft_host::{Host, OpenMode, SocketBuffers};
+use weft_sim::history::History;
 use weft_sim::host::{NodeControl, SimHost};
-use weft_sim::{entropy, trace};
+use weft_sim::{entropy, logs, trace};
+
+use super::scenarios::log_filter;
 
 const BUFFERS: SocketBuffers = SocketBuffers { receive_bytes: 1 << 20, send_bytes: 1 << 20 };
 
@@ -49,9 +51,7 @@ pub(crate) fn seeded<T: Send + 'static>(seed: u64, work: impl FnOnce() -> T + Se
     std::thread::spawn(move || {
         entropy::seed(seed);
         trace::start(None).expect("no file is involved");
-        let filter = EnvFilter::new(std::env::var("RUST_LOG").unwrap_or_else(|_| "off".into()));
-        let logger = tracing_subscriber::fmt().with_env_filter(filter).without_time().with_test_writer();
-        let _logger = tracing::subscriber::set_default(logger.finish());
+        let _logs = logs::capture(log_filter().as_deref(), History::default()).expect("WEFT_SIM_LOG is valid");
         work()
     })
     .join()

@@ -21,7 +21,7 @@ use weft_sim::workload::WorkloadContext;
 
 use super::dead_letters::{connect, eventually};
 use super::host::seeded;
-use super::scenarios::{log_if_requested, ms, plan, seeds, settings, transfer_leadership};
+use super::scenarios::{ms, plan, seeds, settings, transfer_leadership};
 
 const TOPIC: &str = "kept";
 const EVENTS: u64 = 120;
@@ -51,7 +51,6 @@ fn scrubbed(seed: u64) -> Plan {
 }
 
 fn run<F: Future<Output = turmoil::Result> + 'static>(plan: Plan, scenario: fn(Bench) -> F) {
-    log_if_requested();
     seeded(plan.seed, move || {
         let history = History::default();
         let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");

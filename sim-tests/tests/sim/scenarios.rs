@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tracing_subscriber::fmt::format::Writer;
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::{History, HistoryEvent, LogPosition};
 use weft_sim::plan::{ConsumerBehaviour, Fault, Plan, YEAR_MS};
@@ -37,20 +36,16 @@ pub(crate) fn seeds<T, const N: usize>(all: [T; N]) -> impl Iterator<Item = T> {
     all.into_iter().take(count)
 }
 
-/// Prints the nodes' logs with the simulated time, if `WEFT_SIM_LOG` has a filter such as `info`.
-pub(crate) fn log_if_requested() {
-    let Ok(filter) = std::env::var("WEFT_SIM_LOG") else { return };
-    let time: fn(&mut Writer<'_>) -> std::fmt::Result =
-        |writer| write!(writer, "{:?}", turmoil::sim_elapsed().unwrap_or_default());
-    // This fails from a scenario's second run on, which keeps the first subscriber.
-    let _ = tracing_subscriber::fmt().with_env_filter(filter).with_timer(time).with_ansi(false).try_init();
+/// Returns the filter in `WEFT_SIM_LOG`, such as `info`, which selects the nodes' logs to print.
+pub(crate) fn log_filter() -> Option<String> {
+    std::env::var("WEFT_SIM_LOG").ok()
 }
 
 /// Runs a plan with the standard workload. Uses a new thread, because the seed is thread-local.
 pub(crate) fn run_unchecked(plan: Plan) -> RunReport {
-    log_if_requested();
-    let verdict = std::thread::spawn(move || run(&plan, &Outputs::default())).join().expect("the simulation ends");
-    verdict.expect("no file is involved")
+    let outputs = Outputs { log: log_filter(), ..Outputs::default() };
+    let verdict = std::thread::spawn(move || run(&plan, &outputs)).join().expect("the simulation ends");
+    verdict.expect("WEFT_SIM_LOG is valid")
 }
 
 /// Runs a plan with the standard workload, and asserts that all guarantees hold.
@@ -86,7 +81,6 @@ pub(crate) fn run_scenario_then<F>(plan: Plan, client: fn(WorkloadContext) -> F,
 where
     F: Future<Output = turmoil::Result> + 'static,
 {
-    log_if_requested();
     seeded(plan.seed, move || {
         let history = History::default();
         let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");

@@ -2,6 +2,7 @@
 
 mod ack_publish;
 mod damage;
+mod redelivery_log;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -603,6 +604,8 @@ impl DispatchTask {
 
     /// Hands a frame to the consumer's stream.
     fn send(&mut self, consumer: ConsumerId, mut frame: DeliveryFrame) {
+        self.log_redeliveries(&frame);
+
         // The events are copied, so that a frame that waits does not keep their whole batches in memory.
         let mut copies = BytesMut::with_capacity(frame.deliveries.iter().map(|delivery| delivery.event.len()).sum());
         for delivery in &mut frame.deliveries {

@@ -71,7 +71,7 @@ pub(super) fn zone(node: usize) -> String {
     format!("z{}", node % 3)
 }
 
-/// Runs a scenario. `RUST_LOG=info` prints the nodes' logs.
+/// Runs a scenario. `WEFT_SIM_LOG=info` prints the nodes' logs.
 pub(super) fn run<F: Future<Output = turmoil::Result> + 'static>(plan: Plan, scenario: fn(Site) -> F) {
     seeded(plan.seed, move || {
         let history = History::default();

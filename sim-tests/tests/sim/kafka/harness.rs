@@ -44,7 +44,7 @@ enum Command {
 
 /// Runs the steps and the plan's own faults, for at least `plan.storm`. Returns the simulator's notes about faults and restarts.
 ///
-/// `RUST_LOG=weft_sim::workload::kafka=debug` logs every operation of the clients.
+/// `WEFT_SIM_LOG=weft_sim::workload::kafka=debug` logs every operation of the clients.
 pub(super) fn run(plan: Plan, membership: Membership, steps: Vec<Step>) -> Vec<String> {
     run_with(Protocol::Classic, plan, membership, steps)
 }

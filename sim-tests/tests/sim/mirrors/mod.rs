@@ -28,7 +28,7 @@ use weft_sim::workload::kafka::{KafkaWorkload, PORT};
 use weft_sim::workload::queries::{connect, eventually, read_all};
 
 use crate::host::seeded;
-use crate::scenarios::{log_if_requested, ms, settings};
+use crate::scenarios::{ms, settings};
 
 const NAME: &str = "default";
 const RUN_MAX: Duration = ms(300_000);
@@ -55,7 +55,6 @@ fn run<F: Future<Output = turmoil::Result> + 'static>(
 ) {
     let settings = settings(&[("shards.retention_interval", "500ms"), ("events.schedule_interval_min", "1s")]);
     let plan = Plan { nodes: 2 * nodes, standby_nodes: nodes, kafka_port: Some(PORT), settings, ..Plan::calm(seed) };
-    log_if_requested();
     seeded(seed, move || {
         let mut cluster = Cluster::new(&plan, History::default()).expect("two clusters");
         let servers = cluster.client_addresses();
