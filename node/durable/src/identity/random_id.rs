@@ -1,7 +1,7 @@
 //! Recognises idempotency keys that no two callers share.
 //!
-//! The result selects a call's record, so it must not change between versions. Formats that a digest or a name can have are
-//! omitted, because two callers can derive the same key from equal requests.
+//! The result selects a call's record, so it must not change between versions. The formats are narrow, because two callers can
+//! derive the same digest or name from equal requests.
 
 const UUID_CHARS: usize = 36;
 const COMPACT_UUID_CHARS: usize = 32;
