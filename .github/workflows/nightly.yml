@@ -57,7 +57,7 @@ jobs:
         uses: actions/cache@v4
         with:
           path: ~/.cache/weft-proof/releases
-          key: releases-${{ hashFiles('compat/releases/*/commit.txt') }}
+          key: releases-${{ hashFiles('checks/compat/releases/*/commit.txt') }}
           restore-keys: releases-
       - name: Run the proof, with seeds that no earlier run has used
         run: cargo xtask proof --all --first-seed "$((GITHUB_RUN_NUMBER * 100000))" --seed-minutes 120 ${{ matrix.stages }}

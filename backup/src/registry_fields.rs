@@ -1,6 +1,6 @@
 //! A test that every field of the registry is either backed up or excluded for a stated reason.
 //!
-//! After adding a field, restore it, set it in the round trip (`e2e/src/backup/round_trip`), and list it here.
+//! After adding a field, restore it, set it in the round trip (`checks/e2e/src/backup/round_trip`), and list it here.
 
 use std::collections::BTreeSet;
 

@@ -27,7 +27,7 @@ lint() {
     staticcheck=$(program staticcheck 2026.1 honnef.co/go/tools/cmd/staticcheck@v0.7.0)
     tool go vet -tags=grpcnotrace,proof ./...
     tool "$staticcheck" ./...
-    list_api "$repo" | "$repo/compat/check-api.sh" go
+    list_api "$repo" | "$repo/checks/compat/check-api.sh" go
 }
 
 # Prints the public API of the SDK in the checkout $1.

@@ -88,7 +88,7 @@ compile_tests() {
 # `prepare` has linted the tests and the driver, and has generated weft.v1 from the current .proto files.
 lint() {
   compile "$scratch/lint" "$(class_path)" "$sdk/src/main" "$sdk/api"
-  list_api "$build" | "$root/compat/check-api.sh" java
+  list_api "$build" | "$root/checks/compat/check-api.sh" java
 }
 
 # Prints the public API of the SDK in the build directory $1.

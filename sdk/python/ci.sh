@@ -46,7 +46,7 @@ lint() {
     extract_samples README.md "$build/lint/readme"
     "$python" -m mypy --cache-dir "$build/mypy" src conformance bench scripts \
         "$root"/examples/events/*.py "$build"/lint/*.py
-    "$python" scripts/list_api.py | "$root/compat/check-api.sh" python
+    "$python" scripts/list_api.py | "$root/checks/compat/check-api.sh" python
 
     generate "$build/lint"
     for package in v1 demo; do

@@ -62,7 +62,7 @@ lint)
     prepare
     node "$sdk/scripts/generate.mjs" --check
     cd "$package" && node_modules/.bin/eslint --max-warnings 0 .
-    node scripts/list-api.mjs . | "$repository/compat/check-api.sh" typescript
+    node scripts/list-api.mjs . | "$repository/checks/compat/check-api.sh" typescript
     ;;
 api)
     prepare

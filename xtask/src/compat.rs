@@ -8,7 +8,7 @@ use crate::commands::{dev_binary, output, run};
 use crate::release::{binary_of, with_checkout};
 use crate::stages::build;
 
-/// Builds `revision` and records its fixtures in a new directory of `compat/releases`.
+/// Builds `revision` and records its fixtures in a new directory of `checks/compat/releases`.
 pub(crate) fn add_release(revision: &str) -> Result<()> {
     let commit = output("git", &["rev-parse", "--verify", &format!("{revision}^{{commit}}")])?;
     let commit = commit.trim();

@@ -88,7 +88,7 @@ enum Command {
         #[arg(long, default_value = "release")]
         profile: String,
     },
-    /// Record a released commit in compat/releases, for the compatibility gate.
+    /// Record a released commit in checks/compat/releases, for the compatibility gate.
     AddRelease {
         /// The commit or its tag.
         commit: String,

@@ -44,7 +44,7 @@ pub(crate) fn e2e_with_inputs(rest: &[String]) -> Result<()> {
     exec(Command::new(dev_binary("weft-e2e")).args(rest))
 }
 
-/// Checks the rolling upgrade from the release with this number in `compat/releases`.
+/// Checks the rolling upgrade from the release with this number in `checks/compat/releases`.
 pub(crate) fn upgrade(number: usize, rest: &[String]) -> Result<()> {
     let commits = release::released_commits()?;
     let commit = commits.get(number.wrapping_sub(1)).with_context(|| format!("there is no release {number}"))?;

@@ -18,7 +18,7 @@ import java.util.jar.JarFile;
 import java.util.stream.Collectors;
 
 /**
- * Prints the public API of the jar {@code args[0]}, in the format of compat/check-api.sh. The jar must be on the class
+ * Prints the public API of the jar {@code args[0]}, in the format of checks/compat/check-api.sh. The jar must be on the class
  * path.
  */
 public final class ListApi {

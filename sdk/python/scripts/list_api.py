@@ -1,4 +1,4 @@
-"""Prints the public API of the installed `weft` package, in the format of compat/check-api.sh."""
+"""Prints the public API of the installed `weft` package, in the format of checks/compat/check-api.sh."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-// Prints the public API of the compiled package in the directory argv[2], in the format of compat/check-api.sh.
+// Prints the public API of the compiled package in the directory argv[2], in the format of checks/compat/check-api.sh.
 import { readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import process from "node:process";

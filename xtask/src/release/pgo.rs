@@ -90,7 +90,7 @@ impl Profile {
 /// Runs the benchmarks on an instrumented binary, and replaces the committed profile.
 pub(crate) fn record() -> Result<()> {
     let profdata = find_llvm_profdata()?;
-    let jars = ["--quiet", "--file", "bench/kafka", "dependency:copy-dependencies"];
+    let jars = ["--quiet", "--file", "checks/bench/kafka", "dependency:copy-dependencies"];
     run(Command::new("mvn").args(jars).current_dir(root()))?;
     build::binaries()?;
     let instrumented = binary::compile(INSTRUMENTED.map(str::to_owned))?;

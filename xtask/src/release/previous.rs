@@ -1,4 +1,4 @@
-//! The binaries of the releases in `compat/releases`, each built once from its own commit and then cached.
+//! The binaries of the releases in `checks/compat/releases`, each built once from its own commit and then cached.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,12 +10,12 @@ use crate::commands::{cache_directory, cargo_command, output, root, run, target_
 /// Returns the commit of every release, oldest first.
 pub(crate) fn released_commits() -> Result<Vec<String>> {
     let mut releases = Vec::new();
-    for entry in fs::read_dir(root().join("compat/releases")).context("list compat/releases")? {
+    for entry in fs::read_dir(root().join("checks/compat/releases")).context("list checks/compat/releases")? {
         let entry = entry?;
         let number: u32 = entry.file_name().to_string_lossy().parse().context("parse a release number")?;
         releases.push((number, fs::read_to_string(entry.path().join("commit.txt")).context("read commit.txt")?));
     }
-    ensure!(!releases.is_empty(), "compat/releases is empty");
+    ensure!(!releases.is_empty(), "checks/compat/releases is empty");
     releases.sort();
     Ok(releases.into_iter().map(|(_, commit)| commit.trim().to_owned()).collect())
 }

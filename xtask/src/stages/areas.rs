@@ -220,13 +220,13 @@ pub(super) const AREAS: &[Area] = &[
     Area { paths: &["examples"], checks: &["stories"], readers: &["weft-cli"], ..NONE },
     Area { paths: &["examples/events"], sdks: &["python"], readers: &["weft-cli"], ..NONE },
     Area { paths: &["examples/flights"], checks: &[FLIGHTS], readers: &["weft-cli"], ..NONE },
-    // Tests and tools. A module in `e2e/src` or `sim-tests/tests/sim` selects only itself.
+    // Tests and tools. A module in `checks/e2e/src` or `sim-tests/tests/sim` selects only itself.
     Area { paths: &["sim-tests"], scenarios: ALL, seeds: true, ..NONE },
-    Area { paths: &["e2e"], checks: &[ALL], ..NONE },
-    Area { paths: &["e2e/kafka"], checks: &["kafka"], ..NONE },
+    Area { paths: &["checks/e2e"], checks: &[ALL], ..NONE },
+    Area { paths: &["checks/e2e/kafka"], checks: &["kafka"], ..NONE },
     // The SDKs' linters compare their interfaces with those of the releases.
-    Area { paths: &["compat"], sdks: ALL_SDKS, ..NONE },
-    Area { paths: &["bench", "fuzz", "xtask"], ..NONE },
+    Area { paths: &["checks/compat"], sdks: ALL_SDKS, ..NONE },
+    Area { paths: &["checks/bench", "checks/fuzz", "xtask"], ..NONE },
     // Files that are not code. A page of the manual also selects its own commands.
     Area { paths: &["docs"], readers: &["weft-cli", "weft-node"], ..NONE },
     Area { paths: &["docs/reference"], readers: &["weft-api", "weft-cli", "weft-node", "weft-transcode"], ..NONE },

@@ -112,11 +112,11 @@ impl Scope {
             self.scenarios.insert(module.to_owned());
             return Ok(true);
         }
-        if path == "e2e/src/faults/kubernetes_services.rs" {
+        if path == "checks/e2e/src/faults/kubernetes_services.rs" {
             self.add_checks([KUBERNETES]);
             return Ok(true);
         }
-        let module = module_in("e2e/src");
+        let module = module_in("checks/e2e/src");
         let checks: Vec<_> =
             CHECKS.iter().filter(|check| Some(check.module) == module).map(|check| check.args).collect();
         self.add_checks(checks.iter().copied());

@@ -6,7 +6,7 @@ use super::stage::Load::{self, Exclusive, Heavy, Light};
 pub(super) struct Check {
     /// The subcommand and its options, separated by spaces.
     pub(super) args: &'static str,
-    /// The module in `e2e/src` that implements the check.
+    /// The module in `checks/e2e/src` that implements the check.
     pub(super) module: &'static str,
     pub(super) load: Load,
     /// The files and directories outside all crates that the check reads.
@@ -117,7 +117,8 @@ pub(super) const CHECKS: [Check; 28] = [
         ],
     ),
     Check::new("durable-calls", Heavy, &[("key", "was applied twice")]).in_module("durable_calls"),
-    Check::new("agents", Heavy, &[("permissive", "a direct connection was accepted")]).reading(&["e2e/kafka/ci.sh"]),
+    Check::new("agents", Heavy, &[("permissive", "a direct connection was accepted")])
+        .reading(&["checks/e2e/kafka/ci.sh"]),
     Check::new("access", Light, &[("open", "an unauthenticated publish: None")]),
     Check::new("observe", Light, &[("silent", "there is no span")]).reading(&["deploy"]),
     Check::new("full", Light, &[("stay", "no disk is full")]),
@@ -184,7 +185,7 @@ pub(super) const LONG_CHECKS: [Check; 5] = [
         Exclusive,
         &[("abrupt", "requests failed: "), ("unplanned", "acknowledged orders are lost")],
     )
-    .reading(&["e2e/kafka/ci.sh", "e2e/kafka/python", "sdk/python/src"])
+    .reading(&["checks/e2e/kafka/ci.sh", "checks/e2e/kafka/python", "sdk/python/src"])
     .covering(&["agent", "backup", "cluster", "node"]),
     Check::new("interop", Exclusive, &[("unregistered", "interop one hop")]).covering(&[
         "node/frontends/grpc",
@@ -201,7 +202,7 @@ pub(super) const LONG_CHECKS: [Check; 5] = [
 
 /// The rolling upgrade from the last release.
 pub(super) const UPGRADE: Check =
-    Check::new("upgrade", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["compat/releases"]).covering(&[
+    Check::new("upgrade", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["checks/compat/releases"]).covering(&[
         "proto/proto",
         "proto/common",
         "cluster/registry",
@@ -241,7 +242,7 @@ pub(super) const MIRROR: Check = Check::new("mirror", Heavy, &[("unplanned", "ac
 pub(super) const KAFKA_DIFFERENTIAL: Check =
     Check::new("kafka --only differential", Heavy, &[("stray", "has an undocumented difference")])
         .in_module("kafka")
-        .reading(&["docs/reference/kafka.md", "bench/kafka"]);
+        .reading(&["docs/reference/kafka.md", "checks/bench/kafka"]);
 
 /// The cheapest family of `weft-e2e limits`, which also runs with a fault.
 pub(super) const LIMITS: Check =

@@ -1,4 +1,4 @@
-//! The stages that install, build and lint the Kafka clients in `e2e/kafka`.
+//! The stages that install, build and lint the Kafka clients in `checks/e2e/kafka`.
 
 use std::process::Command;
 
@@ -28,11 +28,11 @@ pub(super) fn lint() -> Stage {
     xtask("kafka clients lint", Light, &["step", "kafka-clients", "lint"]).needs(BUILD)
 }
 
-/// Runs a step of `e2e/kafka/ci.sh`. Outside CI, skips it if a toolchain is not installed.
+/// Runs a step of `checks/e2e/kafka/ci.sh`. Outside CI, skips it if a toolchain is not installed.
 pub(super) fn run_step(step: &str) -> Result<()> {
     if let Some(missing) = TOOLCHAINS.into_iter().find(|tool| Command::new(tool).arg("--version").output().is_err()) {
         ensure!(!in_ci(), "{missing} is not installed");
         return skip(&format!("{missing} is not installed"));
     }
-    run(Command::new(root().join("e2e/kafka/ci.sh")).arg(step))
+    run(Command::new(root().join("checks/e2e/kafka/ci.sh")).arg(step))
 }

@@ -96,10 +96,15 @@ mod tests {
 
     #[test]
     fn checks_new_files_and_type_checks_only_sources() {
-        let files =
-            ["e2e/python/client.py", "e2e/python/new.py", "examples/new.py", "sdk/python/new.py", "e2e/node/new.js"];
+        let files = [
+            "checks/e2e/python/client.py",
+            "checks/e2e/python/new.py",
+            "examples/new.py",
+            "sdk/python/new.py",
+            "checks/e2e/node/new.js",
+        ];
         let python = checked_files(&files, &["py"]);
-        assert_eq!(python, ["e2e/python/new.py", "examples/new.py"]);
+        assert_eq!(python, ["checks/e2e/python/new.py", "examples/new.py"]);
         assert_eq!(python.into_iter().map(is_test).collect::<Vec<_>>(), [true, false]);
     }
 

@@ -31,7 +31,7 @@ pub(crate) enum Step {
         language: String,
         step: String,
     },
-    /// Runs a step of `e2e/kafka/ci.sh`.
+    /// Runs a step of `checks/e2e/kafka/ci.sh`.
     KafkaClients {
         step: String,
     },

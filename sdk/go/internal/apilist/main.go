@@ -1,4 +1,4 @@
-// Command apilist prints the public API of the module in the working directory, in the format of compat/check-api.sh.
+// Command apilist prints the public API of the module in the working directory, in the format of checks/compat/check-api.sh.
 package main
 
 import (

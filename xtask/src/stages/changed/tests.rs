@@ -63,15 +63,15 @@ fn kafka_groups_do_not_rebuild_tls_or_storage() {
 
 #[test]
 fn a_dev_dependency_selects_only_the_tests_that_use_it() {
-    let scope = scope(&["fuzz/golden/card.bin"]);
+    let scope = scope(&["checks/fuzz/golden/card.bin"]);
     assert!(scope.packages.contains("weft-batch") && !scope.packages.contains("weft-bench"));
     assert!(scope.checks.is_empty() && scope.scenarios.is_empty() && !scope.compatibility);
 }
 
 #[test]
 fn a_check_or_scenario_selects_itself_and_the_shared_harness_selects_all() {
-    assert_eq!(scope(&["e2e/src/tls/rollover.rs", "e2e/src/tls.rs"]).checks, ["tls"]);
-    assert_eq!(scope(&["e2e/src/report.rs"]).checks.len(), CHECKS.len());
+    assert_eq!(scope(&["checks/e2e/src/tls/rollover.rs", "checks/e2e/src/tls.rs"]).checks, ["tls"]);
+    assert_eq!(scope(&["checks/e2e/src/report.rs"]).checks.len(), CHECKS.len());
     assert_eq!(Vec::from_iter(scope(&["sim-tests/tests/sim/kafka/mod.rs"]).scenarios), ["kafka"]);
     assert!(scope(&["sim-tests/src/lib.rs"]).scenarios.len() > 40);
 }
@@ -127,7 +127,7 @@ fn the_tables_name_existing_paths_scenarios_and_packages() -> Result<()> {
         }
     }
     for check in CHECKS.iter().chain(&crate::stages::e2e_checks::LONG_CHECKS) {
-        let module = root().join("e2e/src").join(check.module);
+        let module = root().join("checks/e2e/src").join(check.module);
         assert!(module.is_dir() || module.with_extension("rs").exists(), "{}", check.module);
     }
     Ok(())

@@ -64,7 +64,7 @@ pub(crate) struct ProofArgs {
 /// Runs the selected stages that have not passed, and lists all that still have not.
 pub(crate) fn run(args: &ProofArgs) -> Result<ExitCode> {
     let releases = release::released_commits()?;
-    let last_release = releases.last().context("compat/releases is empty")?;
+    let last_release = releases.last().context("checks/compat/releases is empty")?;
     let mut all = plan::stages(&PlanOptions {
         first_seed: args.first_seed,
         seed_minutes: args.seed_minutes,

@@ -19,13 +19,13 @@ use crate::stages::stage::Stage;
 use crate::stages::{kafka_clients, scenarios, sdks};
 
 pub(super) const RELEASE: &str = "release";
-const E2E_SOURCES: &str = "e2e/src";
+const E2E_SOURCES: &str = "checks/e2e/src";
 const LONG_MINUTES: u64 = 120;
 
 /// The code that exists for releases before the last one.
 const OLD_RELEASE_FILES: [&str; 3] =
     ["cluster/registry/src/registry/release_1.rs", "node/link/src/hello.rs", "node/storage/src/identity.rs"];
-const LIMIT_FILES: [&str; 2] = ["cluster/registry/src/registry/limits.rs", "e2e/src/limits"];
+const LIMIT_FILES: [&str; 2] = ["cluster/registry/src/registry/limits.rs", "checks/e2e/src/limits"];
 const REPRODUCIBILITY_FILES: [&str; 4] =
     ["xtask/src/release/binary.rs", "xtask/src/release/image.rs", "deploy/Dockerfile", "proto/build.rs"];
 
@@ -172,7 +172,7 @@ impl ProofPlan<'_> {
         Ok(())
     }
 
-    /// The work per operation, against `bench/counts.json`. Counting needs a dynamically linked binary, so it uses a release build.
+    /// The work per operation, against `checks/bench/counts.json`. Counting needs a dynamically linked binary, so it uses a release build.
     fn add_counts(&mut self) {
         let stage = xtask("bench counts", Exclusive, &["bench", "counts", "--check"]).timeout_minutes(LONG_MINUTES);
         let inputs = Inputs::new(&["weft-cli"], &["bench", "node/broker", "node/mesh", "node/net"]);
@@ -180,7 +180,9 @@ impl ProofPlan<'_> {
 
         let mut calls = stage;
         calls.args.extend(["--only".into(), "call".into()]);
-        for (stage, sources) in [(calls, "bench/src/counts"), (plan::instruction_counts(), "bench/src/check")] {
+        for (stage, sources) in
+            [(calls, "checks/bench/src/counts"), (plan::instruction_counts(), "checks/bench/src/check")]
+        {
             let fault = stage.with_fault("slower", "instructions, up from");
             self.add_extended(fault.inputs(Inputs::new(&[], &[sources])), &[sources]);
         }
@@ -208,10 +210,10 @@ impl ProofPlan<'_> {
     /// An injected fault tests the check, not the product, so it depends only on the check's own code and client programs.
     fn add_faults(&mut self, stage: &Stage, check: &Check) {
         let mut paths = Vec::from(module_paths(E2E_SOURCES, check.module));
-        paths.push(format!("e2e/{}", check.module));
+        paths.push(format!("checks/e2e/{}", check.module));
         paths.extend(check.reads.iter().filter(|path| path.starts_with("examples")).map(|path| (*path).to_owned()));
         for script in self.e2e.scripts_of(check.module) {
-            paths.extend([format!("e2e/python/{script}"), format!("e2e/node/{script}")]);
+            paths.extend([format!("checks/e2e/python/{script}"), format!("checks/e2e/node/{script}")]);
         }
 
         for (fault, failure) in check.faults {

@@ -93,12 +93,12 @@ fn a_change_invalidates_only_the_stages_that_depend_on_it() -> Result<()> {
     for (file, expected) in [
         ("node/shard/src/lib.rs", &["sim seeds", "release"][..]),
         ("node/mesh/src/lib.rs", &["e2e mesh", "release"]),
-        ("e2e/python/mesh_server.py", &["e2e mesh", "e2e mesh break split", "e2e command-line"]),
+        ("checks/e2e/python/mesh_server.py", &["e2e mesh", "e2e mesh break split", "e2e command-line"]),
         ("Cargo.lock", &["e2e mesh", "e2e command-line", "sim seeds", "release"]),
         ("cli/src/main.rs", &["e2e command-line", "release"]),
-        ("e2e/src/mesh/traffic.rs", &["e2e mesh", "e2e mesh break split"]),
-        ("e2e/src/report.rs", &["e2e mesh", "e2e command-line"]),
-        ("e2e/src/upgrade.rs", &[]),
+        ("checks/e2e/src/mesh/traffic.rs", &["e2e mesh", "e2e mesh break split"]),
+        ("checks/e2e/src/report.rs", &["e2e mesh", "e2e command-line"]),
+        ("checks/e2e/src/upgrade.rs", &[]),
         ("docs/start/overview.md", &["e2e command-line", "book"]),
         ("sim-tests/tests/sim/work.rs", &[]),
         ("CHANGELOG.md", &[]),
@@ -117,10 +117,10 @@ fn a_check_depends_on_the_other_checks_that_it_uses() -> Result<()> {
         ("sim scenarios combinations", "sim-tests/tests/sim/combinations/events.rs", true),
         ("sim scenarios combinations", "sim-tests/tests/sim/dead_letters.rs", true),
         ("sim scenarios dead_letters", "sim-tests/tests/sim/combinations/events.rs", false),
-        ("e2e limits --only roles", "e2e/src/limits/mod.rs", true),
-        ("e2e flood-long", "e2e/src/faults/flood.rs", true),
-        ("e2e chart", "e2e/src/kubernetes/chart.rs", true),
-        ("e2e flood-long", "e2e/src/limits/mod.rs", false),
+        ("e2e limits --only roles", "checks/e2e/src/limits/mod.rs", true),
+        ("e2e flood-long", "checks/e2e/src/faults/flood.rs", true),
+        ("e2e chart", "checks/e2e/src/kubernetes/chart.rs", true),
+        ("e2e flood-long", "checks/e2e/src/limits/mod.rs", false),
     ] {
         let hash = |digest| tree(&[(file, digest)]).hash(&workspace, &named(stage), "aa");
         assert_eq!(hash("old") != hash("new"), is_input, "{stage}, {file}");
@@ -160,8 +160,8 @@ fn checks_of_the_product_use_the_distribution_binary() {
 #[test]
 fn an_extended_stage_runs_if_its_files_changed_or_it_is_named() -> Result<()> {
     for (name, file) in [
-        ("e2e mesh break split", "e2e/src/mesh/traffic.rs"),
-        ("e2e kafka break commit", "e2e/kafka/ci.sh"),
+        ("e2e mesh break split", "checks/e2e/src/mesh/traffic.rs"),
+        ("e2e kafka break commit", "checks/e2e/kafka/ci.sh"),
         ("e2e limits --only shards", "cluster/registry/src/registry/limits.rs"),
         ("system release 3 upgrade", "node/link/src/hello.rs"),
         ("reproducible image", "deploy/Dockerfile"),
