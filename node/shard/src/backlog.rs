@@ -7,10 +7,10 @@ use weft_batch::Header;
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, ShardId, TopicId};
 use weft_cluster_events::flow;
 use weft_proto::internal::v1::FlowCounts;
-use weft_telemetry::topic_metrics::GroupBacklog;
 
 use super::ShardManager;
 use super::replica::ShardReplica;
+use super::topic_metrics::GroupBacklog;
 
 /// The maximum number of batches read per scrape to determine event ages. The rest are read by later scrapes.
 const READS_MAX: usize = 256;
@@ -101,45 +101,4 @@ fn group_partitions(replica: &ShardReplica) -> Vec<GroupPartition> {
 async fn log_time_at(replica: &Arc<ShardReplica>, partition: PartitionId, offset: u64) -> Option<Millis> {
     let batch = replica.read(partition, offset, 1).await.ok()?.into_iter().next()?;
     Header::read(&batch).ok().map(|header| Millis(header.log_time_ms))
-}
-
-#[cfg(test)]
-mod tests {
-    use prometheus_client::registry::Registry;
-    use weft_cluster_events::flow;
-    use weft_proto::internal::v1::FlowCounts;
-    use weft_telemetry::topic_metrics::TopicMetrics;
-
-    use super::*;
-
-    #[test]
-    fn exports_group_flow_metrics() {
-        let page = |stored| {
-            let worked_us = 5_000_000;
-            let response_us = 7_500_000;
-            let counts = FlowCounts {
-                over_ms: 10_000,
-                stored,
-                consumed: 10,
-                timed: 10,
-                worked_us,
-                response_us,
-                ..Default::default()
-            };
-            let waiting = GroupBacklog::of_flow(&flow::report("", &[vec![counts]], 0, 1, 0));
-            let named = TopicMetrics::new(1);
-            let mut registry = Registry::default();
-            let mut page = String::new();
-            named.update(&Default::default(), [((TopicId(1), GroupId(1)), waiting)].into());
-            named.register(&mut registry);
-            prometheus_client::encoding::text::encode(&mut page, &registry).expect("it is text");
-            page
-        };
-        let value =
-            |stored, name: &str| weft_console::measures::value(&page(stored), &format!("weft_shard_group_{name}"));
-        // One event a second, and half a second of work on each.
-        assert_eq!(value(10, "utilisation"), Some(0.5));
-        assert_eq!((value(10, "response_seconds"), value(10, "predicted_seconds")), (Some(0.75), Some(1.0)));
-        assert_eq!(value(30, "predicted_seconds"), Some(f64::INFINITY));
-    }
 }

@@ -39,6 +39,7 @@ mod append_group;
 mod queue;
 
 mod batch_bodies;
+mod cache;
 mod readpoint;
 mod replica;
 mod stable;
@@ -61,6 +62,7 @@ mod stalls;
 mod state_gauges;
 mod tickets;
 mod timer;
+mod topic_metrics;
 mod truncation;
 
 mod backlog;
@@ -95,7 +97,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1;
 use weft_raft::{AnyMachine, RaftReplica};
-use weft_storage::{Storage, TailCache};
+use weft_storage::Storage;
 use weft_telemetry::{GaugeGuard, SpanKind, Telemetry, Tracer};
 
 pub use config::ShardConfig;
@@ -108,6 +110,7 @@ pub use stalls::StallTracker;
 pub use transactions::TransactionClient;
 
 use append_group::AppendGroup;
+use cache::TailCache;
 use keys::KeyIndexes;
 use queue::QueueBudget;
 use replica::ShardReplica;

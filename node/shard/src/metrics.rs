@@ -4,10 +4,10 @@ use prometheus_client::metrics::{counter::Counter, gauge::Gauge, histogram::Hist
 use prometheus_client::registry::Registry;
 use weft_cluster_events::flow::Timed;
 use weft_cluster_events::shard::TrimmedPartition;
-use weft_telemetry::topic_metrics::TopicMetrics;
 
 use super::kafka_groups::KafkaGroupMetrics;
 use super::state_gauges::StateGauges;
+use super::topic_metrics::TopicMetrics;
 use super::transactions::TransactionMetrics;
 
 /// Metrics of shard leaders. Cheap to clone.

@@ -21,13 +21,13 @@ use weft_host::{BoxFuture, Stage};
 use weft_proto::internal::v1::{Append as AppendCommand, KafkaGroupError, ShardEntry, Skipped};
 use weft_proto::v1::{Ack as AckLevel, Error, ErrorCode, Receipt, RestoreProgress};
 use weft_raft::{Command, CommittedProposal, Leadership, ProposeError, RaftReplica};
-use weft_telemetry::topic_metrics::TopicCounterCache;
 
 use super::append_group::{AppendOutcome, Witnesses};
 use super::queue::{Ack, Append, KafkaGroupWrite, OutboxProgress, Restore, TimerWork, Trim, Work};
 use super::replica::ShardReplica;
 use super::settings::{self, SETTINGS_MAX};
 use super::state_gauges::ShardGaugeShare;
+use super::topic_metrics::TopicCounterCache;
 use super::{bytes_of, conditions};
 
 /// How long to wait for the outcome of proposals in flight after leadership is lost. Callers that can retry safely do

@@ -80,7 +80,6 @@ mod space;
 mod split_entry;
 mod staging;
 mod starts;
-mod tail_cache;
 #[cfg(test)]
 mod tests;
 mod time_search;
@@ -108,7 +107,6 @@ pub use replacement::SegmentReplacement;
 pub use rewrite::{RetainFilter, Rewrite};
 pub use space::{FULL_PAUSE, describe_shortage, is_full};
 pub use staging::Staging;
-pub use tail_cache::TailCache;
 
 use group::StoredReplica;
 use inner::Inner;

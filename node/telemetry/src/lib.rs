@@ -22,7 +22,6 @@ mod log_targets;
 mod process;
 mod resource;
 mod span_queue;
-pub mod topic_metrics;
 mod trace;
 mod version;
 

@@ -15,8 +15,7 @@ use prometheus_client::registry::Registry;
 use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_cluster_registry::registry::State;
 use weft_proto::v1::GroupFlow;
-
-use crate::{LabelLimiter, OTHER};
+use weft_telemetry::{LabelLimiter, OTHER};
 
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
@@ -52,24 +51,24 @@ impl Default for GroupLabels {
 
 /// A group's backlog and flow on the partitions that this node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct GroupBacklog {
+pub(super) struct GroupBacklog {
     /// The number of unprocessed events.
-    pub lag: u64,
+    pub(super) lag: u64,
     /// The number of unprocessed events that are with consumers.
-    pub in_flight: u64,
+    pub(super) in_flight: u64,
     /// The age of the oldest unprocessed event.
-    pub oldest_seconds: f64,
+    pub(super) oldest_seconds: f64,
     /// The fraction of time that the group's consumers spend working on these partitions.
-    pub utilisation: f64,
+    pub(super) utilisation: f64,
     /// The recent mean time from storing an event to its ack.
-    pub response_seconds: f64,
+    pub(super) response_seconds: f64,
     /// The response time predicted by an M/M/c queue model. Infinite if the queue would grow without bound.
-    pub predicted_seconds: f64,
+    pub(super) predicted_seconds: f64,
 }
 
 impl GroupBacklog {
     /// Merges in the values of another partition or group.
-    pub fn add(&mut self, other: GroupBacklog) {
+    pub(super) fn add(&mut self, other: GroupBacklog) {
         self.lag += other.lag;
         self.in_flight += other.in_flight;
         self.oldest_seconds = self.oldest_seconds.max(other.oldest_seconds);
@@ -79,7 +78,7 @@ impl GroupBacklog {
     }
 
     /// Returns a backlog with flow measurements and no events.
-    pub fn of_flow(flow: &GroupFlow) -> GroupBacklog {
+    pub(super) fn of_flow(flow: &GroupFlow) -> GroupBacklog {
         let unsteady = if flow.utilisation >= 1.0 { f64::INFINITY } else { 0.0 };
         GroupBacklog {
             utilisation: flow.utilisation,
@@ -92,7 +91,7 @@ impl GroupBacklog {
 
 /// Metrics by topic and group. Cheap to clone.
 #[derive(Clone)]
-pub struct TopicMetrics {
+pub(crate) struct TopicMetrics {
     topics: LabelLimiter<TopicLabels>,
     groups: LabelLimiter<GroupLabels>,
     events: Family<TopicLabels, Counter>,
@@ -103,7 +102,7 @@ pub struct TopicMetrics {
 
 impl TopicMetrics {
     /// Gives up to `label_sets_max` topics, and as many groups, their own labels.
-    pub fn new(label_sets_max: usize) -> TopicMetrics {
+    pub(super) fn new(label_sets_max: usize) -> TopicMetrics {
         TopicMetrics {
             topics: LabelLimiter::new(label_sets_max),
             groups: LabelLimiter::new(label_sets_max),
@@ -142,12 +141,12 @@ impl TopicMetrics {
     }
 
     /// The counter of a group's parked events.
-    pub fn parked(&self, registry: &State, topic: TopicId, group: GroupId) -> Counter {
+    pub(super) fn parked(&self, registry: &State, topic: TopicId, group: GroupId) -> Counter {
         self.parked.get_or_create_owned(&self.group(registry, topic, group))
     }
 
     /// Replaces the backlogs of all groups, and removes the series of deleted topics and groups.
-    pub fn update(&self, registry: &State, groups: BTreeMap<(TopicId, GroupId), GroupBacklog>) {
+    pub(super) fn update(&self, registry: &State, groups: BTreeMap<(TopicId, GroupId), GroupBacklog>) {
         for gone in self.topics.sweep(|labels| registry.topic(&labels.namespace, &labels.topic).is_some()) {
             self.events.remove(&gone);
             self.bytes.remove(&gone);
@@ -166,7 +165,7 @@ impl TopicMetrics {
         *self.waiting.lock() = waiting;
     }
 
-    pub fn register(&self, registry: &mut Registry) {
+    pub(super) fn register(&self, registry: &mut Registry) {
         registry.register("weft_shard_topic_events", "Number of events committed, by topic", self.events.clone());
         registry.register("weft_shard_topic_bytes", "Bytes committed, by topic", self.bytes.clone());
         registry.register(
@@ -243,21 +242,60 @@ struct TopicCounters {
 
 /// The counters of the topics that a shard's owner appends to. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct TopicCounterCache(Arc<BTreeMap<TopicId, TopicCounters>>);
+pub(super) struct TopicCounterCache(Arc<BTreeMap<TopicId, TopicCounters>>);
 
 impl TopicCounterCache {
     /// Caches a topic's counters, unless they are already cached.
-    pub fn register(&mut self, id: TopicId, metrics: &TopicMetrics, registry: &State) {
+    pub(super) fn register(&mut self, id: TopicId, metrics: &TopicMetrics, registry: &State) {
         if !self.0.contains_key(&id) {
             Arc::make_mut(&mut self.0).insert(id, metrics.topic(registry, id));
         }
     }
 
     /// Counts a stored batch. Does nothing if `register` was not called for the topic.
-    pub fn stored(&self, id: TopicId, events: u32, bytes: usize) {
+    pub(super) fn stored(&self, id: TopicId, events: u32, bytes: usize) {
         if let Some(stored) = self.0.get(&id) {
             stored.events.inc_by(events.into());
             stored.bytes.inc_by(bytes as u64);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_cluster_events::flow;
+    use weft_proto::internal::v1::FlowCounts;
+
+    use super::*;
+
+    #[test]
+    fn exports_group_flow_metrics() {
+        let page = |stored| {
+            let worked_us = 5_000_000;
+            let response_us = 7_500_000;
+            let counts = FlowCounts {
+                over_ms: 10_000,
+                stored,
+                consumed: 10,
+                timed: 10,
+                worked_us,
+                response_us,
+                ..Default::default()
+            };
+            let waiting = GroupBacklog::of_flow(&flow::report("", &[vec![counts]], 0, 1, 0));
+            let named = TopicMetrics::new(1);
+            let mut registry = Registry::default();
+            let mut page = String::new();
+            named.waiting.lock().insert(GroupLabels::default(), waiting);
+            named.register(&mut registry);
+            prometheus_client::encoding::text::encode(&mut page, &registry).expect("it is text");
+            page
+        };
+        let value =
+            |stored, name: &str| weft_console::measures::value(&page(stored), &format!("weft_shard_group_{name}"));
+        // One event a second, and half a second of work on each.
+        assert_eq!(value(10, "utilisation"), Some(0.5));
+        assert_eq!((value(10, "response_seconds"), value(10, "predicted_seconds")), (Some(0.75), Some(1.0)));
+        assert_eq!(value(30, "predicted_seconds"), Some(f64::INFINITY));
     }
 }

@@ -9,7 +9,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use weft_cluster_base::ids::PartitionId;
 
 /// A cached batch, as its separate header and body.
-struct TailBatch {
+pub(super) struct TailBatch {
     base: u64,
     // The offset after its last event.
     end: u64,
@@ -36,7 +36,7 @@ impl TailBatch {
 }
 
 /// Caches batches of all partitions, and evicts the oldest first.
-pub struct TailCache {
+pub(super) struct TailCache {
     tails: Mutex<Tails>,
     bytes_max: usize,
     gauge: Gauge,
@@ -52,13 +52,13 @@ struct Tails {
 
 impl TailCache {
     /// Creates an empty cache, whose size in bytes `gauge` reports.
-    pub fn new(bytes_max: usize, gauge: Gauge) -> Self {
+    pub(super) fn new(bytes_max: usize, gauge: Gauge) -> Self {
         TailCache { tails: Mutex::default(), bytes_max, gauge }
     }
 
     /// Caches a batch with the offsets `base..end`. If it does not follow the partition's last cached batch, the
     /// earlier ones are dropped.
-    pub fn push(&self, partition: PartitionId, base: u64, end: u64, header: Bytes, body: Bytes) {
+    pub(super) fn push(&self, partition: PartitionId, base: u64, end: u64, header: Bytes, body: Bytes) {
         let batch = Arc::new(TailBatch { base, end, header, body, whole: OnceLock::new() });
         let mut tails = self.lock();
         let follows = tails.partitions.get(&partition).and_then(|tail| tail.back()).is_none_or(|last| last.end == base);
@@ -74,7 +74,7 @@ impl TailCache {
 
     /// Reads batches below offset `end`, starting with the one that contains `from`, up to `bytes_max` but at least
     /// one. Returns `None` on a cache miss.
-    pub fn read(&self, partition: PartitionId, from: u64, end: u64, bytes_max: usize) -> Option<Vec<Bytes>> {
+    pub(super) fn read(&self, partition: PartitionId, from: u64, end: u64, bytes_max: usize) -> Option<Vec<Bytes>> {
         let found: Vec<Arc<TailBatch>> = {
             let tails = self.lock();
             let tail = tails.partitions.get(&partition)?;
@@ -97,7 +97,7 @@ impl TailCache {
     }
 
     /// Drops a partition's cached batches.
-    pub fn forget(&self, partition: PartitionId) {
+    pub(super) fn forget(&self, partition: PartitionId) {
         let mut tails = self.lock();
         tails.forget(partition);
         self.gauge.set(i64::try_from(tails.bytes).unwrap_or(i64::MAX));
