@@ -23,11 +23,8 @@ use weft_cli_base::output::{Output, wants_json};
 use weft_cli_base::server::Target;
 use weft_cli_base::{context, help};
 use weft_cli_client::{
-    access, apply, call, check, cluster, health, login, namespace, schema, service, tap, thrift, top, user, why,
-};
-use weft_cli_events::{
-    backup, event, file, flow, get, group, handler, lock, mirror, publish, request, schedule, subscribe, topic,
-    transaction,
+    access, apply, backup, call, check, cluster, event, file, flow, get, group, handler, health, lock, login, mirror,
+    namespace, publish, request, schedule, schema, service, subscribe, tap, thrift, top, topic, transaction, user, why,
 };
 use weft_cli_kubernetes::inject;
 use weft_cli_node::{agent, bundle, ca, config, dev, pre_stop, recover, shard, start};

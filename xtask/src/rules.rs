@@ -17,7 +17,7 @@ use crate::commands::root;
 pub(crate) fn check() -> Result<()> {
     let mut violations = Vec::new();
     let crates = packages::workspace_members()?;
-    let files = sources::check(&crates, &mut violations)?;
+    let files = sources::check(&mut violations)?;
     packages::check(&crates, &mut violations)?;
     pages::check(&crates, &mut violations)?;
     book::check(&mut violations)?;

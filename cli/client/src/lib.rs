@@ -1,4 +1,4 @@
-//! The commands of `weft` that act on the services, settings and nodes of a running cluster, one module per command.
+//! The commands of `weft` that act on a running cluster, one module per command.
 //!
 //! Each module's `run` takes its arguments, the `Target` to connect to and the `Output` for results, and calls the
 //! cluster through `weft-sdk`, or a node's admin port through [`admin_port`]. The commands run on one thread, apart
@@ -12,21 +12,38 @@ extern crate weft_cli_base;
 pub mod access;
 pub mod admin_port;
 pub mod apply;
+pub mod backup;
 pub mod call;
 mod call_stats;
 pub mod check;
 pub mod cluster;
 pub mod demo;
+pub mod event;
+pub mod file;
+pub mod flow;
+pub mod get;
+pub mod group;
+pub mod handler;
 pub mod health;
+pub mod lock;
 pub mod login;
+pub mod mirror;
 pub mod namespace;
+mod owners;
+pub mod publish;
+pub mod request;
+mod retention;
 pub mod scaling;
+pub mod schedule;
 pub mod schema;
 mod secret_input;
 pub mod service;
 mod slots;
+pub mod subscribe;
 pub mod tap;
 pub mod thrift;
 pub mod top;
+pub mod topic;
+pub mod transaction;
 pub mod user;
 pub mod why;

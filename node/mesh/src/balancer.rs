@@ -4,7 +4,6 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use weft_call_stats::{CallStats, ServiceMeter};
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::registry::Service;
 use weft_cluster_registry::view::ClusterView;
@@ -22,6 +21,7 @@ use super::instance_stats::InstanceStats;
 use super::metrics::{CallDurations, MeshMetrics};
 use super::overload::{OverloadState, ServiceLimits};
 use super::sampling::IntervalSampler;
+use crate::stats::{CallStats, ServiceMeter};
 
 /// This node's state for a service, which outlives views.
 pub(super) struct ServiceState {

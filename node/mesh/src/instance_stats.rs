@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
-use weft_call_stats::InstanceMeter;
+use crate::stats::InstanceMeter;
 use weft_cluster_routing::route::{self, Candidate, FailureRate, Latency};
 
 /// The state that balancing reads for every call. Fields are updated one by one, so a choice can be a sample behind.

@@ -29,6 +29,7 @@ mod call;
 mod call_checks;
 mod commit_index;
 mod concurrency;
+mod config;
 mod direct;
 mod ejection;
 mod failure;
@@ -58,6 +59,7 @@ mod run_limits;
 mod sampling;
 mod selection;
 mod shutdown;
+mod stats;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -75,7 +77,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use weft_auth::AuditLog;
-use weft_call_stats::StatsParts;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::policy::CallTarget;
 use weft_cluster_registry::view::ClusterView;
@@ -91,7 +92,6 @@ use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{Error, ErrorCode};
 use weft_telemetry::decisions::DecisionLog;
 use weft_telemetry::{GaugeGuard, Telemetry, Tracer};
-use weft_upstream::config;
 
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -114,16 +114,17 @@ pub use ownership::{HeldSlots, MethodKindQuery, OwnershipMetrics};
 pub use protocol::{Fields, Head, Protocol};
 pub use pushback::parse_retry_after;
 pub use run_limits::RunLimits;
+#[cfg(any(test, feature = "testing"))]
+pub use stats::ServiceLabel;
+pub use stats::{CallStats, TapSession};
 pub use thrift::{ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse};
 pub use trusted::{Fence, TrustedHeaders, is_trusted_header};
-#[cfg(any(test, feature = "testing"))]
-pub use weft_call_stats::ServiceLabel;
-pub use weft_call_stats::{CallStats, TapSession};
 
 use balancer::BalancerPools;
 use commit_index::CommitIndexFetcher;
 use remote::Continuations;
 use sampling::IntervalSampler;
+use stats::StatsParts;
 
 /// Interval between sweeps for idle connections and changed instances. It is short enough to notice an unhealthy
 /// instance before it recovers.

@@ -10,7 +10,6 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use weft_call_stats::ServiceLabel;
 use weft_cluster_base::errors::reason;
 use weft_proto::v1::ErrorCode;
 use weft_telemetry::LabelLimiter;
@@ -18,6 +17,7 @@ use weft_telemetry::LabelLimiter;
 use super::failure::CallError;
 use super::outcome::OK;
 use super::overload::OverloadMetrics;
+use crate::stats::ServiceLabel;
 
 /// The histogram buckets for call durations, in seconds.
 const SECONDS: [f64; 14] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0];

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::time::Instant;
-use weft_call_stats::FinishedCall;
 use weft_cluster_base::errors::reason;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy::ResponseStatus;
@@ -21,6 +20,7 @@ use super::failure::CallError;
 use super::overload::Admission;
 use super::pushback::Pushback;
 use super::verdict::{Verdict, is_at_deadline};
+use crate::stats::FinishedCall;
 
 /// The code of a successful call.
 pub(crate) const OK: &str = "OK";

@@ -10,11 +10,11 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 use tonic::transport::{Endpoint, Uri};
-use weft_sdk_transport::{AddressRotation, Greeting, GreetingReader, Liveness, WatchedIo};
 
 use crate::error::{Error, ErrorCode, chain, root_cause};
 use crate::tls::{self, Tls, TlsDialer};
 use crate::token::{Channel, Token};
+use crate::transport::{AddressRotation, Greeting, GreetingReader, Liveness, WatchedIo};
 
 /// The flow-control window of one gRPC stream. With tonic's default, bulk transfers use twice the CPU.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use tonic_types::StatusExt;
 use weft_batch::codes::{code_of, reason, retry_name, retry_of, row_of};
 use weft_proto::v1;
-use weft_sdk_transport::transport_message;
-pub(crate) use weft_sdk_transport::{chain, is_refused_stream, root_cause};
+
+use crate::transport::transport_message;
+pub(crate) use crate::transport::{chain, is_refused_stream, root_cause};
 
 pub use weft_proto::v1::{ErrorCode, Retry};
 

@@ -8,11 +8,11 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, StatusCode};
 use tower::{BoxError, Service, ServiceExt};
-use weft_sdk_transport::PeekedBody;
 
 use crate::client::Client;
 use crate::connect::is_forbidden;
 use crate::error::{Error, was_not_processed};
+use crate::transport::PeekedBody;
 
 const NAMESPACE_HEADER: &str = "weft-namespace";
 /// How often a call is repeated if no server has accepted it, as when a proxy retires the connection.

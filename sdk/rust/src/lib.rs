@@ -80,6 +80,7 @@ mod serializer;
 mod telemetry;
 mod tls;
 mod token;
+mod transport;
 
 pub mod access;
 pub mod backups;

@@ -10,12 +10,12 @@ use weft_common::Backoff;
 use weft_common::rng::SeededRng;
 use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::{Member, MemberState, WatchMembersRequest, WatchMembersResponse};
-use weft_sdk_transport::{Liveness, Nodes};
 
 use crate::connect::{self, Connector, Timing};
 use crate::connection_state::StateReporter;
 use crate::error::{Error, ErrorCode, is_refused_stream};
 use crate::token::{Channel, Token};
+use crate::transport::{Liveness, Nodes};
 
 /// The delay after every known node has failed.
 const ROUND_BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(1));

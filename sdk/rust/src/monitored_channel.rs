@@ -7,9 +7,9 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::transport;
 use tower::Service;
-use weft_sdk_transport::MonitoredBody;
 
 use crate::token::Channel;
+use crate::transport::MonitoredBody;
 
 /// A channel whose responses fail if they go silent. Its requests must enable heartbeats.
 pub(crate) struct MonitoredChannel(pub(crate) Channel);

@@ -10,10 +10,10 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
-pub(crate) use weft_sdk_transport::tls_failure::{explain, is_tls_failure, wants_certificate, wants_tls};
 
 use crate::connect::Io;
 use crate::error::Error;
+pub(crate) use crate::transport::tls_failure::{explain, is_tls_failure, wants_certificate, wants_tls};
 
 /// HTTP/2 as ALPN names it. Source: RFC 9113 §3.1.
 const HTTP2: &[u8] = b"h2";

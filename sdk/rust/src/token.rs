@@ -11,9 +11,9 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::transport;
 use tower::Service;
-use weft_sdk_transport::{Greeting, Liveness};
 
 use crate::error::{Error, ErrorCode, Retry};
+use crate::transport::{Greeting, Liveness};
 
 /// The header that carries the token. `authorization` is left to the services that are called through Weft.
 const HEADER: &str = "weft-token";

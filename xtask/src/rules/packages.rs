@@ -43,8 +43,7 @@ const LOW_LEVEL: &[(&str, &[&str])] = &[
         "node/console",
         &["weft-batch", BASE, "weft-cluster-control", "weft-cluster-events", REGISTRY, ROUTING, COMMON, "weft-proto"],
     ),
-    ("sdk/rust-transport", &[COMMON]),
-    ("sdk/rust", &["weft-batch", COMMON, "weft-proto", "weft-sdk-transport"]),
+    ("sdk/rust", &["weft-batch", COMMON, "weft-proto"]),
     ("agent", &[COMMON, "weft-host", "weft-sdk", "weft-tls", "weft-tunnel"]),
     ("backup", &["weft-batch", COMMON, "weft-proto", "weft-sdk"]),
 ];
@@ -68,7 +67,7 @@ const BELOW_FRONTENDS: &[&str] = &[
 /// The other node crates that each one may depend on. The mesh and the broker are independent.
 const NODE_LAYERS: &[(&str, &[&str])] = &[
     ("node/listener", &["weft-auth"]),
-    ("node/mesh", &["weft-auth", "weft-call-stats", "weft-upstream"]),
+    ("node/mesh", &["weft-auth"]),
     ("node/replicas", &["weft-registry", "weft-shard"]),
     // Only the broker's test fixture uses `weft-replicas`.
     ("node/broker", &["weft-auth", "weft-registry", "weft-replicas", "weft-shard"]),

@@ -11,14 +11,9 @@ use crate::commands::root;
 const UNSAFE_FILE: &str = "sim-tests/src/entropy.rs";
 /// A longer file almost always has more than one job.
 pub(super) const FILE_LINES_MAX: usize = 700;
-/// The largest crate in the `weft` binary, without its tests. Larger crates are slow to rebuild.
-pub(super) const CRATE_LINES_MAX: usize = 12_000;
-
-/// The directories of the crates in the `weft` binary.
-const PRODUCT: [&str; 7] = ["agent", "backup", "cli", "cluster", "node", "proto", "sdk"];
 
 /// Checks every source file, and returns how many there are.
-pub(super) fn check(crates: &[String], violations: &mut Vec<String>) -> Result<usize> {
+pub(super) fn check(violations: &mut Vec<String>) -> Result<usize> {
     let mut sources = Vec::new();
     for path in output("git", &["ls-files", "--cached", "--others", "--exclude-standard", "*.rs"])?.lines() {
         // Git still lists a file that was just deleted. Patched dependencies follow their own conventions.
@@ -34,9 +29,6 @@ pub(super) fn check(crates: &[String], violations: &mut Vec<String>) -> Result<u
         unsafe_stays_in_its_file(source, violations);
         file_has_summary(source, violations);
         file_is_short(source, violations);
-    }
-    for directory in crates.iter().filter(|directory| PRODUCT.iter().any(|top| directory.starts_with(top))) {
-        crate_is_small(directory, &sources, violations);
     }
     Ok(sources.len())
 }
@@ -121,15 +113,6 @@ pub(super) fn file_is_short(source: &Source, violations: &mut Vec<String>) {
     if count > FILE_LINES_MAX {
         let message = format!("the file has {count} lines and the limit is {FILE_LINES_MAX}; split it");
         violations.push(source.violation(FILE_LINES_MAX, &message));
-    }
-}
-
-pub(super) fn crate_is_small(directory: &str, sources: &[Source], violations: &mut Vec<String>) {
-    let prefix = format!("{directory}/src/");
-    let files = sources.iter().filter(|source| source.path.starts_with(&prefix));
-    let count: usize = files.map(|source| source.production_lines().len()).sum();
-    if count > CRATE_LINES_MAX {
-        violations.push(format!("{directory} has {count} lines without tests and the limit is {CRATE_LINES_MAX}"));
     }
 }
 

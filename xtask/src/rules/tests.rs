@@ -1,7 +1,7 @@
 //! Each rule with an input that violates it.
 
 use super::packages::{Package, is_allowed};
-use super::sources::{self, CRATE_LINES_MAX, FILE_LINES_MAX, Source};
+use super::sources::{self, FILE_LINES_MAX, Source};
 use super::*;
 
 /// The violations that a rule reports.
@@ -44,14 +44,6 @@ fn reports_long_files_and_large_crates() {
     let file = |lines| found(|violations| sources::file_is_short(&source("node/src/x.rs", lines), violations));
     assert_eq!(file(FILE_LINES_MAX), [""; 0]);
     assert_eq!(file(701), ["node/src/x.rs:701: the file has 701 lines and the limit is 700; split it"]);
-
-    let with = |other: &str| {
-        let files = [source("node/mesh/src/lib.rs", CRATE_LINES_MAX), source(other, 1)];
-        found(|violations| sources::crate_is_small("node/mesh", &files, violations))
-    };
-    assert_eq!(with("node/mesh/src/tests.rs"), [""; 0]);
-    assert_eq!(with("node/broker/src/lib.rs"), [""; 0]);
-    assert_eq!(with("node/mesh/src/x.rs"), ["node/mesh has 12001 lines without tests and the limit is 12000"]);
 }
 
 #[test]

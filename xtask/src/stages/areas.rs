@@ -130,7 +130,7 @@ pub(super) const AREAS: &[Area] = &[
     Area { paths: &["proto/schemas"], scenarios: "schemas", checks: &["work --only schemas"], ..NONE },
     // Calls.
     Area {
-        paths: &["node/mesh", "node/upstream", "node/call-stats", "cluster/routing"],
+        paths: &["node/mesh", "cluster/routing"],
         scenarios: "bystanders call_stats calls failing_instances loops overload owned_serial services slot_watch splits",
         checks: &["mesh --only failures,canary,rate-limits,routing", "grpc"],
         ..NONE
@@ -207,12 +207,7 @@ pub(super) const AREAS: &[Area] = &[
     Area { paths: &["agent", "proto/tunnel", "cli/node/src/agent"], scenarios: "agents", checks: &["agents"], ..NONE },
     Area { paths: &["cli", "node/declarative"], checks: &["command-line"], ..NONE },
     Area { paths: &["backup"], scenarios: "backups mirrors", checks: &["backup", ROUND_TRIP, "backup-s3"], ..NONE },
-    Area {
-        paths: &["sdk/rust", "sdk/rust-transport"],
-        scenarios: "groups slot_watch",
-        checks: &["sdk --language rust", FLIGHTS],
-        ..NONE
-    },
+    Area { paths: &["sdk/rust"], scenarios: "groups slot_watch", checks: &["sdk --language rust", FLIGHTS], ..NONE },
     Area { paths: &["sdk/python"], checks: &["sdk --language python"], sdks: &["python"], ..NONE },
     Area { paths: &["sdk/typescript"], checks: &["sdk --language typescript"], sdks: &["typescript"], ..NONE },
     Area { paths: &["sdk/go"], checks: &["sdk --language go"], sdks: &["go"], ..NONE },

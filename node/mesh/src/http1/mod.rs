@@ -4,7 +4,10 @@ pub(super) mod bodies;
 mod connection;
 mod exchange;
 mod head;
+mod hop_by_hop;
+mod instance_io;
 mod interim;
+mod keep_alive;
 mod pool;
 mod request_body;
 mod tcp;
@@ -18,7 +21,6 @@ mod upgrade;
 use http::{Extensions, HeaderName};
 use weft_cluster_base::Feature;
 use weft_net::http1::RawTarget;
-use weft_upstream::{hop_by_hop, instance_io, keep_alive};
 
 pub use head::HttpRequest;
 pub use hop_by_hop::strip_hop_by_hop;

@@ -2,6 +2,7 @@
 
 mod body;
 mod connect;
+mod connection;
 mod connections;
 mod exchange;
 mod failure;
@@ -11,8 +12,6 @@ mod read_ahead;
 mod request;
 mod response;
 pub(super) mod unary;
-
-use weft_upstream::connection;
 
 use h2::RecvStream;
 use weft_net::http2::hops;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use weft_call_stats::ServiceMeter;
+
+use crate::stats::ServiceMeter;
 use weft_cluster_base::errors::{error, with_retry_after};
 use weft_cluster_routing::route::{self, CallTraits, Circuit, CircuitChange, CircuitOutcome, CircuitPass};
 use weft_proto::internal::v1::ServiceRecord;

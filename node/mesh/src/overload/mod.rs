@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use weft_call_stats::ServiceMeter;
 use weft_cluster_registry::registry::Service;
 use weft_cluster_routing::route::{self, CallTraits, CircuitOutcome};
 use weft_proto::v1::{Error, Policy};
@@ -21,6 +20,7 @@ use super::authorization::is_reflection;
 use super::balancer::BalancerPool;
 use super::call::CallSpec;
 use super::protocol::Head;
+use crate::stats::ServiceMeter;
 use breaker::{Breaker, BreakerPass};
 pub(crate) use metrics::OverloadMetrics;
 use slots::{CallSlot, CallSlots};

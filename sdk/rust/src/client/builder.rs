@@ -7,7 +7,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use weft_common::rng::SeededRng;
 use weft_proto::v1::Compression;
-use weft_sdk_transport::Nodes;
 
 use super::{Client, Clock, Inner};
 use crate::connect::{Connector, Timing, resolve_transport};
@@ -18,6 +17,7 @@ use crate::producer::ProducerPool;
 use crate::telemetry::Metrics;
 use crate::tls::Tls;
 use crate::token::Token;
+use crate::transport::Nodes;
 
 /// Connection settings for a [`Client`]. Created by [`Client::builder`].
 #[derive(Clone)]

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use tonic::Streaming;
 use weft_proto::v1::ownership_client::OwnershipClient;
 use weft_proto::v1::{SlotEpoch, SlotsUpdate, WatchSlotsRequest};
-use weft_sdk_transport::HEARTBEAT_MS;
 
 use crate::client::Client;
 use crate::error::{Error, ErrorCode};
 use crate::monitored_channel::MonitoredChannel;
+use crate::transport::HEARTBEAT_MS;
 
 /// The epoch of each owned slot.
 type OwnedSlots = BTreeMap<u32, u64>;

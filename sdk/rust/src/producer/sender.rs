@@ -13,7 +13,6 @@ use weft_proto::v1::publish_stream_request::Frame;
 use weft_proto::v1::{
     PublishAnswer, PublishBatches, PublishOpen, PublishStreamRequest, PublishStreamResponse, publish_answer,
 };
-use weft_sdk_transport::{HEARTBEAT_MS, with_keep_alives};
 
 use super::open_identity;
 use super::session::Session;
@@ -22,6 +21,7 @@ use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, ErrorCode, Retry};
 use crate::manager::Connection;
 use crate::monitored_channel::MonitoredChannel;
+use crate::transport::{HEARTBEAT_MS, with_keep_alives};
 
 /// The number of frames queued for the connection, ahead of its flow control.
 const FRAMES_AHEAD: usize = 16;

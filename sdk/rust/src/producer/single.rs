@@ -12,7 +12,6 @@ use weft_proto::v1::{
     Ack, Condition, Event, EventBatch, PublishAnswer, PublishBatches, PublishOpen, PublishStreamRequest, Receipt,
     RejectedEvent, Topic, publish_answer,
 };
-use weft_sdk_transport::HEARTBEAT_MS;
 
 use super::open_identity;
 use super::partition_queue::Identity;
@@ -21,6 +20,7 @@ use crate::error::{Error, ErrorCode, Retry};
 use crate::monitored_channel::MonitoredChannel;
 use crate::telemetry;
 use crate::token::Channel;
+use crate::transport::HEARTBEAT_MS;
 
 /// Idle sessions that a client keeps for reuse.
 const IDLE_SESSIONS_MAX: usize = 256;

@@ -12,7 +12,6 @@ use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
 use weft_proto::v1::{SubscribeOpen, SubscribeRequest, SubscribeResponse, SubscribeSettings};
-use weft_sdk_transport::with_keep_alives;
 
 use super::consumer::ConsumerShared;
 use super::leases::Leases;
@@ -21,6 +20,7 @@ use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, Retry};
 use crate::manager::Connection;
 use crate::monitored_channel::MonitoredChannel;
+use crate::transport::with_keep_alives;
 
 /// The number of frames queued for the connection, ahead of its flow control.
 const FRAMES_AHEAD: usize = 16;

@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft_proto::v1::{self, SubscribeOpen};
-use weft_sdk_transport::HEARTBEAT_MS;
 
 pub use consumer::{Consumer, Delivery, Handle};
 pub use consumer_builder::ConsumerBuilder;
@@ -25,6 +24,7 @@ pub use runner::HandlerError;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::transport::HEARTBEAT_MS;
 
 /// How long one node may take to open a subscription. It exceeds the node's own waits for the registry and shard owners
 /// (`events.open_timeout`, 8 s) and for a new group to reach all shards (3 s), so that the node's more specific error

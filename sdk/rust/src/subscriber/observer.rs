@@ -15,13 +15,13 @@ use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
 use weft_proto::v1::{Event, PackedFrame, StartAt, SubscribeOpen, SubscribeRequest, SubscribeResponse, Topic};
-use weft_sdk_transport::with_keep_alives;
 
 use super::{OPEN_TIMEOUT, SubscriberBuilder, keep_alive};
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, ErrorCode, Retry};
 use crate::manager::Connection;
 use crate::monitored_channel::MonitoredChannel;
+use crate::transport::with_keep_alives;
 
 /// The default prefetch limit, in bytes.
 const CREDIT_BYTES: u64 = 4 << 20;

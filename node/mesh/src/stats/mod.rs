@@ -25,7 +25,7 @@ use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
 use weft_telemetry::decisions::DecisionLog;
 
 pub use gather::TapSession;
-pub use meters::{FinishedCall, InstanceMeter, ServiceMeter};
+pub(crate) use meters::{FinishedCall, InstanceMeter, ServiceMeter};
 pub use metrics::ServiceLabel;
 
 use metrics::StatsMetrics;

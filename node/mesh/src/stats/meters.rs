@@ -20,7 +20,7 @@ use weft_proto::v1::{CallResult, CallSummary, ErrorCode};
 
 use super::StatsContext;
 use super::counters::CallCounters;
-use crate::metrics::ServiceLabel;
+use super::metrics::ServiceLabel;
 
 /// Only a call can readmit an instance or close a circuit. If none comes for this long after it could, the state is no longer
 /// reported.

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use weft_common::rng::SeededRng;
 
-use crate::zone::ZonePreference;
+use super::zone::ZonePreference;
 
 /// At most this many learned addresses are kept.
 const LEARNED_MAX: usize = 256;
 
 /// The addresses to try in rotation: the configured ones, then the discovered ones.
-pub struct Nodes {
+pub(crate) struct Nodes {
     seeds: Vec<String>,
     learned: Vec<String>,
     seeds_only: bool,
@@ -28,7 +28,7 @@ pub struct Nodes {
 
 impl Nodes {
     /// `seeds` must not be empty. With `seeds_only`, no address is learned.
-    pub fn new(mut seeds: Vec<String>, seeds_only: bool, mut rng: Option<SeededRng>) -> Nodes {
+    pub(crate) fn new(mut seeds: Vec<String>, seeds_only: bool, mut rng: Option<SeededRng>) -> Nodes {
         shuffle(&mut seeds, &mut rng);
         Nodes {
             seeds,
@@ -44,17 +44,21 @@ impl Nodes {
     }
 
     /// Prefers the nodes in `zone`, unless it is empty.
-    pub fn in_zone(self, zone: String) -> Nodes {
+    pub(crate) fn in_zone(self, zone: String) -> Nodes {
         Nodes { zone, ..self }
     }
 
     /// Whether the nodes of a zone are preferred.
-    pub fn has_zone(&self) -> bool {
+    pub(crate) fn has_zone(&self) -> bool {
         !self.zone.is_empty() && !self.seeds_only
     }
 
     /// Replaces the live nodes, each given by its zone and address.
-    pub fn learn_zones<'a>(&mut self, live: impl Iterator<Item = (&'a String, &'a String)>, rng: &mut SeededRng) {
+    pub(crate) fn learn_zones<'a>(
+        &mut self,
+        live: impl Iterator<Item = (&'a String, &'a String)>,
+        rng: &mut SeededRng,
+    ) {
         let near = live.filter(|(zone, address)| self.has_zone() && **zone == self.zone && !address.is_empty());
         let mut addresses: Vec<String> = near.take(LEARNED_MAX).map(|(_, address)| address.clone()).collect();
         addresses.sort_by_cached_key(|_| rng.draw());
@@ -62,13 +66,13 @@ impl Nodes {
     }
 
     /// Counts a message of the member stream from `address`, and returns whether to leave that node for the client's zone.
-    pub fn should_leave(&mut self, address: &str) -> bool {
+    pub(crate) fn should_leave(&mut self, address: &str) -> bool {
         self.first_choices = self.preference.first_choices(address);
         self.preference.should_leave(address)
     }
 
     /// Returns the address to try next.
-    pub fn next_address(&mut self) -> String {
+    pub(crate) fn next_address(&mut self) -> String {
         if let Some(address) = self.first_choices.pop() {
             return address;
         }
@@ -81,7 +85,7 @@ impl Nodes {
     }
 
     /// True when every address was tried since the last success or round.
-    pub fn round_over(&mut self) -> bool {
+    pub(crate) fn round_over(&mut self) -> bool {
         let over = self.tried >= self.seeds.len() + self.learned.len();
         if over {
             self.tried = 0;
@@ -90,12 +94,12 @@ impl Nodes {
     }
 
     /// Starts a new round, after a success.
-    pub fn reset_round(&mut self) {
+    pub(crate) fn reset_round(&mut self) {
         self.tried = 0;
     }
 
     /// Replaces the learned addresses.
-    pub fn learn<'a>(&mut self, learned: impl Iterator<Item = &'a String>) {
+    pub(crate) fn learn<'a>(&mut self, learned: impl Iterator<Item = &'a String>) {
         if self.seeds_only {
             return;
         }

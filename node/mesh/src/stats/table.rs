@@ -16,7 +16,7 @@ use weft_proto::v1::{Error, ErrorCode, OpenCircuit};
 use super::StatsContext;
 use super::meters::{InstanceMeter, ServiceMeter};
 use super::metrics::InstanceLabel;
-use crate::metrics::ServiceLabel;
+use super::metrics::ServiceLabel;
 
 /// Metadata values can be kilobytes long, and a label is repeated in every series of its instance.
 const SUBSET_LABEL_BYTES_MAX: usize = 128;

@@ -6,12 +6,12 @@ use rustls::{AlertDescription, CertificateError};
 const TLS_FAILURE_PREFIX: &str = "TLS with ";
 
 /// Returns whether a message describes such a TLS failure.
-pub fn is_tls_failure(why: &str) -> bool {
+pub(crate) fn is_tls_failure(why: &str) -> bool {
     why.starts_with(TLS_FAILURE_PREFIX)
 }
 
 /// Explains a failed handshake. Returns `None` if rustls's own message is sufficient.
-pub fn explain(address: &str, error: &rustls::Error) -> Option<String> {
+pub(crate) fn explain(address: &str, error: &rustls::Error) -> Option<String> {
     let why = match error {
         rustls::Error::InvalidCertificate(error) => format!("its certificate {}", certificate_problem(error)),
         rustls::Error::InvalidMessage(_) => "the server does not use TLS: put http:// before its address".to_owned(),
@@ -38,14 +38,14 @@ fn certificate_problem(error: &CertificateError) -> String {
 }
 
 /// The message for a node that requires a client certificate.
-pub fn wants_certificate(address: &str) -> String {
+pub(crate) fn wants_certificate(address: &str) -> String {
     format!(
         "{TLS_FAILURE_PREFIX}{address}: the server requires a client certificate; pass one with --tls-cert FILE --tls-key FILE"
     )
 }
 
 /// The message for a node that requires TLS.
-pub fn wants_tls(address: &str) -> String {
+pub(crate) fn wants_tls(address: &str) -> String {
     format!(
         "{TLS_FAILURE_PREFIX}{address}: the server requires TLS; put https:// before its address, or pass its CA certificate \
              with --tls-ca FILE"

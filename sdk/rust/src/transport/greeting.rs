@@ -15,7 +15,7 @@ const GOAWAY: u8 = 7;
 
 /// How a node responded to the latest connection of a channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Greeting {
+pub(crate) enum Greeting {
     /// Nothing has arrived yet.
     Pending,
     /// Anything but a rejection, including the end of the stream.
@@ -25,7 +25,7 @@ pub enum Greeting {
 }
 
 /// A connection that reports its [`Greeting`].
-pub struct GreetingReader<S> {
+pub(crate) struct GreetingReader<S> {
     io: S,
     /// The node's address and where to report to, until the first read.
     pending: Option<(String, watch::Sender<Greeting>)>,
@@ -33,7 +33,7 @@ pub struct GreetingReader<S> {
 
 impl<S> GreetingReader<S> {
     /// Wraps a new connection to `address`.
-    pub fn new(io: S, address: String, greeting: watch::Sender<Greeting>) -> GreetingReader<S> {
+    pub(crate) fn new(io: S, address: String, greeting: watch::Sender<Greeting>) -> GreetingReader<S> {
         GreetingReader { io, pending: Some((address, greeting)) }
     }
 }

@@ -12,7 +12,7 @@ const MARGIN: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the idle timeout after a response with these headers, from `Keep-Alive: timeout=SECONDS` if present.
-pub fn idle_timeout(headers: &HeaderMap) -> Duration {
+pub(crate) fn idle_timeout(headers: &HeaderMap) -> Duration {
     let values =
         headers.get_all(const { HeaderName::from_static("keep-alive") }).iter().filter_map(|value| value.to_str().ok());
     let parameters = values.flat_map(|value| value.split([',', ';'])).filter_map(|parameter| parameter.split_once('='));

@@ -15,7 +15,7 @@ use weft_telemetry::GaugeGuard;
 
 /// Controls the writes of an [`InstanceIo`] that hyper owns. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct RequestLineRewriter(Arc<Mutex<WriteState>>);
+pub(crate) struct RequestLineRewriter(Arc<Mutex<WriteState>>);
 
 #[derive(Default)]
 struct WriteState {
@@ -27,12 +27,12 @@ struct WriteState {
 
 impl RequestLineRewriter {
     /// Returns whether hyper has written all of the previous request, so that its next write starts a request line.
-    pub fn is_between_requests(&self) -> bool {
+    pub(crate) fn is_between_requests(&self) -> bool {
         !self.0.lock().has_unflushed_writes
     }
 
     /// Replaces the target in the next request line, if `request` has a raw one.
-    pub fn prepare<B>(&self, request: &Request<B>) {
+    pub(crate) fn prepare<B>(&self, request: &Request<B>) {
         let Some(target) = request.extensions().get::<RawTarget>().filter(|target| target.matches(request.uri()))
         else {
             return;
@@ -46,9 +46,9 @@ impl RequestLineRewriter {
 }
 
 /// A connection to an HTTP/1.1 instance.
-pub struct InstanceIo {
-    pub wire: OpenConnection<GaugeGuard>,
-    pub rewriter: RequestLineRewriter,
+pub(crate) struct InstanceIo {
+    pub(crate) wire: OpenConnection<GaugeGuard>,
+    pub(crate) rewriter: RequestLineRewriter,
 }
 
 impl AsyncRead for InstanceIo {

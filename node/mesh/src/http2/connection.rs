@@ -28,13 +28,13 @@ const GATHERED_CALLS_MIN: usize = 4;
 const RESETS_AT_ONCE: usize = 10;
 
 /// The handle to a connection that its calls and its pool share.
-pub struct Connection {
-    pub sender: SendRequest<Bytes>,
-    pub stats: Arc<IoStats>,
+pub(crate) struct Connection {
+    pub(crate) sender: SendRequest<Bytes>,
+    pub(crate) stats: Arc<IoStats>,
     /// The send window that the calls share.
-    pub window: Arc<SendWindow>,
+    pub(crate) window: Arc<SendWindow>,
     /// The instance's address.
-    pub remote: SocketAddr,
+    pub(crate) remote: SocketAddr,
     calls: AtomicUsize,
     closed: AtomicBool,
     idle_since: Mutex<Instant>,
@@ -52,7 +52,7 @@ struct Stalled {
 /// Cancelled calls whose reset has not been sent yet. The connection's task also holds this, because it outlives the
 /// handle.
 #[derive(Default)]
-pub struct PendingResets {
+pub(crate) struct PendingResets {
     streams: Mutex<VecDeque<SendBody>>,
     task: AtomicWaker,
 }
@@ -73,7 +73,7 @@ impl PendingResets {
 }
 
 impl Connection {
-    pub fn new(
+    pub(crate) fn new(
         sender: SendRequest<Bytes>,
         stats: Arc<IoStats>,
         remote: SocketAddr,
@@ -94,28 +94,28 @@ impl Connection {
     }
 
     /// Returns the number of calls on the connection.
-    pub fn calls(&self) -> usize {
+    pub(crate) fn calls(&self) -> usize {
         self.calls.load(Ordering::Relaxed)
     }
 
     /// Whether the connection can take another call now.
-    pub fn has_capacity(&self) -> bool {
+    pub(crate) fn has_capacity(&self) -> bool {
         self.calls() < self.stats.streams_max() as usize && !self.is_stalled()
     }
 
     /// Whether the instance has stopped reading request data, so that another call would soon block.
-    pub fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.window.is_stalled()
     }
 
     /// Returns how long the connection has been stalled, or zero if it is not.
-    pub fn stalled_for(&self, now: Instant) -> Duration {
+    pub(crate) fn stalled_for(&self, now: Instant) -> Duration {
         self.stalled.lock().as_ref().map_or(Duration::ZERO, |stalled| now.saturating_duration_since(stalled.since))
     }
 
     /// Aborts the requests that the instance is not reading, and closes the connection to new calls. Calls that only
     /// wait for their response continue.
-    pub fn shed(&self) {
+    pub(crate) fn shed(&self) {
         self.close();
         self.window.shed();
     }
@@ -131,34 +131,34 @@ impl Connection {
     }
 
     /// Counts a new call.
-    pub fn enter(&self) {
+    pub(crate) fn enter(&self) {
         self.calls.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts the end of a call.
-    pub fn leave(&self) {
+    pub(crate) fn leave(&self) {
         if self.calls.fetch_sub(1, Ordering::Relaxed) == 1 {
             *self.idle_since() = Instant::now();
         }
     }
 
     /// Queues the reset of a cancelled call. The call counts against the connection until the reset is sent.
-    pub fn queue_reset(&self, stream: SendBody) {
+    pub(crate) fn queue_reset(&self, stream: SendBody) {
         self.pending_resets.streams.lock().push_back(stream);
         self.pending_resets.task.wake();
     }
 
     /// Closes the connection to new calls.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
     }
 
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
 
     /// Whether the connection has had no call for `timeout`.
-    pub fn is_idle(&self, now: Instant, timeout: Duration) -> bool {
+    pub(crate) fn is_idle(&self, now: Instant, timeout: Duration) -> bool {
         self.calls() == 0 && now.saturating_duration_since(*self.idle_since()) >= timeout
     }
 
@@ -169,7 +169,7 @@ impl Connection {
 
 /// Drives a connection until it ends, batching the frames of concurrent calls into shared writes. Calls `freed` when
 /// the connection regains capacity.
-pub async fn run(
+pub(crate) async fn run(
     mut running: h2::client::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
     outbox: WriteBuffer,
     stream_window: u32,

@@ -13,10 +13,10 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::liveness::Liveness;
+use super::liveness::Liveness;
 
 /// The heartbeat interval that every long-lived stream requests.
-pub const HEARTBEAT_MS: u32 = 1_000;
+pub(crate) const HEARTBEAT_MS: u32 = 1_000;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Silence is counted in ticks while the stream is read, so that a paused or busy client does not blame the node.
 const SILENT_TICKS_MAX: u32 = 5;
@@ -30,7 +30,7 @@ fn every(period: Duration) -> Interval {
 }
 
 /// Returns `frames` with copies of `keep_alive`, a request without effect, so that no proxy takes the client for idle.
-pub fn with_keep_alives<T: Clone>(
+pub(crate) fn with_keep_alives<T: Clone>(
     liveness: Arc<Liveness>,
     mut frames: mpsc::Receiver<T>,
     keep_alive: T,
@@ -53,7 +53,7 @@ pub fn with_keep_alives<T: Clone>(
 /// A response body that fails if it goes silent.
 ///
 /// Any data counts as activity, because a large message can take long on a slow network.
-pub struct MonitoredBody {
+pub(crate) struct MonitoredBody {
     body: Body,
     liveness: Arc<Liveness>,
     ticks: Interval,
@@ -62,7 +62,7 @@ pub struct MonitoredBody {
 
 impl MonitoredBody {
     /// Wraps a response on the channel that `liveness` belongs to.
-    pub fn new(body: Body, liveness: Arc<Liveness>) -> MonitoredBody {
+    pub(crate) fn new(body: Body, liveness: Arc<Liveness>) -> MonitoredBody {
         // An application that has raised its keep-alive interval tolerates longer silence.
         let tick = (liveness.keep_alive / 2).max(Duration::from_millis(HEARTBEAT_MS.into()));
         MonitoredBody { body, liveness, ticks: every(tick), ticks_left: OPEN_TICKS_MAX }

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use weft_host::InvalidSetting;
 
 /// Upper bound for `hops_max`, because nodes encode the hop count with two digits.
-pub const HOPS_MOST: u32 = 99;
+pub(crate) const HOPS_MOST: u32 = 99;
 /// Upper bound for `header_bytes_max`.
-pub const HEADER_BYTES_MOST: u64 = 128 << 10;
+pub(crate) const HEADER_BYTES_MOST: u64 = 128 << 10;
 
 /// Which gRPC and HTTP calls go straight to their instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

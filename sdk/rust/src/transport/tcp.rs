@@ -10,14 +10,14 @@ use tokio::net::TcpStream;
 
 /// Starts each connection to a name at the next of its addresses, because a frozen process still accepts connections.
 #[derive(Default)]
-pub struct AddressRotation(Mutex<BTreeMap<String, usize>>);
+pub(crate) struct AddressRotation(Mutex<BTreeMap<String, usize>>);
 
 impl AddressRotation {
     /// Connects with `TCP_NODELAY` to whichever address of `name` accepts first.
     ///
     /// # Errors
     /// The name cannot be resolved, or no address accepts.
-    pub async fn connect(&self, name: &str) -> io::Result<TcpStream> {
+    pub(crate) async fn connect(&self, name: &str) -> io::Result<TcpStream> {
         let found = tokio::net::lookup_host(name).await?.collect();
         connect(self.order(name, found)).await
     }

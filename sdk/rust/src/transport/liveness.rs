@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Shared between a channel's socket and its watchdog.
 #[derive(Debug, Default)]
-pub struct Liveness {
+pub(crate) struct Liveness {
     /// The interval between the channel's HTTP/2 pings.
     pub(crate) keep_alive: Duration,
     has_heartbeats: AtomicBool,
@@ -24,39 +24,39 @@ pub struct Liveness {
 
 impl Liveness {
     /// Creates the state of a channel that pings at this interval.
-    pub fn new(keep_alive: Duration) -> Liveness {
+    pub(crate) fn new(keep_alive: Duration) -> Liveness {
         Liveness { keep_alive, ..Liveness::default() }
     }
 
     /// Records that the node supports heartbeats.
-    pub fn expect_heartbeats(&self) {
+    pub(crate) fn expect_heartbeats(&self) {
         self.has_heartbeats.store(true, Ordering::Relaxed);
     }
 
     /// Older nodes send no heartbeats. HTTP/2 pings detect their silence.
-    pub fn has_heartbeats(&self) -> bool {
+    pub(crate) fn has_heartbeats(&self) -> bool {
         self.has_heartbeats.load(Ordering::Relaxed)
     }
 
     /// Returns whether bytes have arrived since the last call.
     ///
     /// Any bytes count, because on a slow network a heartbeat can wait behind a large event.
-    pub fn take_activity(&self) -> bool {
+    pub(crate) fn take_activity(&self) -> bool {
         self.has_received.swap(false, Ordering::Relaxed)
     }
 
     /// Records that the client has moved to a nearer node. The channel's calls continue.
-    pub fn retire(&self) {
+    pub(crate) fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
     }
 
     /// Whether streams that can resume elsewhere should do so.
-    pub fn is_retired(&self) -> bool {
+    pub(crate) fn is_retired(&self) -> bool {
         self.is_retired.load(Ordering::Relaxed)
     }
 
     /// Fails the socket, and every later one of this channel.
-    pub fn abort(&self) {
+    pub(crate) fn abort(&self) {
         self.is_aborted.store(true, Ordering::SeqCst);
         self.waker.wake();
     }
@@ -66,7 +66,7 @@ impl Liveness {
     /// # Errors
     ///
     /// `TimedOut` if it was aborted.
-    pub fn check(&self) -> io::Result<()> {
+    pub(crate) fn check(&self) -> io::Result<()> {
         match self.is_aborted.load(Ordering::SeqCst) {
             true => Err(io::Error::new(io::ErrorKind::TimedOut, "the node stopped responding")),
             false => Ok(()),
@@ -83,11 +83,11 @@ impl Liveness {
 }
 
 /// A socket that reports to a [`Liveness`].
-pub struct WatchedIo<S> {
+pub(crate) struct WatchedIo<S> {
     /// The socket.
-    pub io: S,
+    pub(crate) io: S,
     /// The state of the socket's channel.
-    pub liveness: Arc<Liveness>,
+    pub(crate) liveness: Arc<Liveness>,
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for WatchedIo<S> {

@@ -11,7 +11,7 @@ use tonic::body::Body;
 type NextFrame = Poll<Option<Result<Frame<Bytes>, Status>>>;
 
 /// A request body that can be sent again if it was complete from the start, like that of a unary call.
-pub struct PeekedBody {
+pub(crate) struct PeekedBody {
     /// The results of the first two polls. `Pending` stands for none.
     peeked: [NextFrame; 2],
     rest: Body,
@@ -19,7 +19,7 @@ pub struct PeekedBody {
 
 impl PeekedBody {
     /// Takes up to two frames that are ready, without waiting.
-    pub fn new(mut rest: Body) -> PeekedBody {
+    pub(crate) fn new(mut rest: Body) -> PeekedBody {
         let mut cx = Context::from_waker(Waker::noop());
         let first = Pin::new(&mut rest).poll_frame(&mut cx);
         let second = match first {
@@ -30,7 +30,7 @@ impl PeekedBody {
     }
 
     /// Returns a copy if the whole body is one frame that was ready.
-    pub fn try_clone(&self) -> Option<PeekedBody> {
+    pub(crate) fn try_clone(&self) -> Option<PeekedBody> {
         let [Poll::Ready(Some(Ok(frame))), Poll::Ready(None)] = &self.peeked else { return None };
         let copy = Frame::data(frame.data_ref()?.clone());
         Some(PeekedBody { peeked: [Poll::Ready(Some(Ok(copy))), Poll::Ready(None)], rest: Body::empty() })
