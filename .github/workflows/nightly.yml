@@ -60,7 +60,7 @@ jobs:
           key: releases-${{ hashFiles('checks/compat/releases/*/commit.txt') }}
           restore-keys: releases-
       - name: Run the proof, with seeds that no earlier run has used
-        run: cargo xtask proof --all --first-seed "$((GITHUB_RUN_NUMBER * 100000))" --seed-minutes 120 ${{ matrix.stages }}
+        run: cargo xtask proof --all --first-seed "$((GITHUB_RUN_NUMBER * 100000))" --seeds 800 ${{ matrix.stages }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

@@ -40,7 +40,7 @@ enum Command {
         #[arg(value_name = "FILTER", trailing_var_arg = true, allow_hyphen_values = true)]
         rest: Vec<String>,
     },
-    /// Run the long checks that have not passed for the release candidate: simulations, end-to-end checks, upgrades and artifacts.
+    /// Check a release candidate: simulations, then end-to-end checks and the upgrade on the distribution binary.
     Proof(stages::proof::ProofArgs),
     /// Check the repository's rules: dependencies, licences, file layout and links in the manual.
     #[command(alias = "walls")]

@@ -11,13 +11,10 @@ use crate::commands::{cargo, cargo_command, dev_binary, output, root, run, targe
 use crate::release;
 use crate::stages::build;
 
-/// Runs `weft-sim run` with `rest`, on the dev build or a release build.
+/// Runs `weft-sim run` with `rest`, on the dev build or an optimised one.
 pub(crate) fn sim(is_release: bool, rest: &[String]) -> Result<()> {
     let binary = if is_release {
-        let mut build = cargo_command(&["build", "--locked", "--release", "--package=weft-sim", "--bin=weft-sim"]);
-        // A simulated node aborts by unwinding, which must not end the simulator.
-        run(build.env("CARGO_PROFILE_RELEASE_PANIC", "unwind"))?;
-        target_directory().join("release/weft-sim")
+        build::optimised_simulator()?
     } else {
         build::binaries()?;
         dev_binary("weft-sim")

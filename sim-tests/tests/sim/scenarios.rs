@@ -30,7 +30,7 @@ pub(crate) fn random(seed: u64) -> Plan {
     Plan { nodes, shards, partitions, ..plan(seed, storm, faults) }
 }
 
-/// Returns the first seed, or all seeds if `WEFT_SIM_SEEDS=all` is set, as in `cargo xtask proof`.
+/// Returns the first seed, or all seeds if `WEFT_SIM_SEEDS=all` is set, as in `cargo xtask proof --all`.
 pub(crate) fn seeds<T, const N: usize>(all: [T; N]) -> impl Iterator<Item = T> {
     let count = if std::env::var("WEFT_SIM_SEEDS").is_ok_and(|which| which == "all") { N } else { 1 };
     all.into_iter().take(count)

@@ -39,7 +39,7 @@ fn reports_forbidden_names_in_sources() {
 }
 
 #[test]
-fn reports_long_files_and_large_crates() {
+fn reports_long_files() {
     let source = |path: &str, lines: usize| Source::new(path, &"//! X.\n".repeat(lines));
     let file = |lines| found(|violations| sources::file_is_short(&source("node/src/x.rs", lines), violations));
     assert_eq!(file(FILE_LINES_MAX), [""; 0]);

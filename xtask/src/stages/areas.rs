@@ -1,10 +1,8 @@
-//! The areas of the repository, and the slow checks that cover each. `test --changed`, and `proof` after a fix, select from this table.
+//! The areas of the repository, and the slow checks that cover each. `test --changed` selects from this table.
 //!
 //! Unit tests, the compatibility gate and the instruction counts are not listed: they follow Cargo's dependency graph.
 
 use std::path::Path;
-
-use super::e2e_checks::subcommand;
 
 /// The slow checks that cover some files.
 pub(super) struct Area {
@@ -20,33 +18,6 @@ pub(super) struct Area {
     pub(super) sdks: &'static [&'static str],
     /// Packages whose unit tests read the files.
     pub(super) readers: &'static [&'static str],
-}
-
-/// A slow check, as areas list it.
-#[derive(Clone, Debug)]
-pub(super) enum AreaCheck {
-    /// A subcommand of `weft-e2e`.
-    EndToEnd(String),
-    /// A module of scenarios.
-    Scenarios(String),
-    Seeds,
-    /// A check that no area lists.
-    Unlisted,
-}
-
-impl AreaCheck {
-    /// Whether the area of a file lists this check. A file outside all areas concerns every check.
-    pub(super) fn covers(&self, file: &str) -> bool {
-        let Some((area, _)) = area_of(file) else { return true };
-        match self {
-            AreaCheck::EndToEnd(name) => area.checks.iter().any(|args| *args == ALL || subcommand(args) == name),
-            AreaCheck::Scenarios(name) => {
-                area.scenarios.split_whitespace().any(|module| module == ALL || module == name)
-            }
-            AreaCheck::Seeds => area.seeds,
-            AreaCheck::Unlisted => false,
-        }
-    }
 }
 
 pub(super) const ALL: &str = "*";

@@ -17,6 +17,8 @@ use crate::commands::{cargo_command, root, run, target_directory};
 
 /// A package without code, whose dev-dependencies enable every feature of the workspace build.
 pub(super) const FEATURES_PACKAGE: &str = "workspace-features";
+/// The Cargo profile of long simulations.
+const SIMULATION_PROFILE: &str = "simulation";
 
 /// Which test executables of a package to run.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,6 +32,32 @@ pub(super) enum TestKind {
 pub(crate) fn binaries() -> Result<()> {
     // --examples enables the features of dev-dependencies. Without them, the tests would rebuild many libraries.
     cargo_build(&["--workspace", "--bins", "--examples"]).map(drop)
+}
+
+/// Builds the executables of `packages`, and only the libraries that those link.
+pub(crate) fn binaries_of(packages: &[&str]) -> Result<()> {
+    cargo_build(&[&selection(packages)[..], &["--bins", "--examples"]].concat()).map(drop)
+}
+
+/// Builds the optimised simulator, and returns its path.
+pub(crate) fn optimised_simulator() -> Result<PathBuf> {
+    optimised(&["--examples"])?;
+    Ok(optimised_simulator_path())
+}
+
+pub(super) fn optimised_simulator_path() -> PathBuf {
+    target_directory().join(SIMULATION_PROFILE).join("weft-sim")
+}
+
+/// Builds the optimised simulator and its scenarios.
+pub(super) fn optimised_scenarios() -> Result<TestBuild> {
+    optimised(&["--test", "sim"])
+}
+
+fn optimised(targets: &[&str]) -> Result<TestBuild> {
+    cargo_build(
+        &[&selection(&[scenarios::PACKAGE])[..], &["--profile", SIMULATION_PROFILE, "--bins"], targets].concat(),
+    )
 }
 
 /// Builds the test executables of `packages`, and only the libraries that those link.
@@ -101,8 +129,8 @@ pub(super) fn test_command(executable: &Path, directory: &Path) -> Command {
     command
 }
 
-fn selection(packages: &[String]) -> Vec<&str> {
-    packages.iter().map(String::as_str).chain([FEATURES_PACKAGE]).flat_map(|name| ["--package", name]).collect()
+fn selection(packages: &[impl AsRef<str>]) -> Vec<&str> {
+    packages.iter().map(AsRef::as_ref).chain([FEATURES_PACKAGE]).flat_map(|name| ["--package", name]).collect()
 }
 
 fn wrapped_cargo(args: &[&str]) -> Command {

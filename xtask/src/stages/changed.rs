@@ -153,7 +153,7 @@ pub(super) fn paths(since: Option<&str>) -> Result<Vec<String>> {
 }
 
 /// The files that differ from `commit`, including untracked ones.
-pub(super) fn paths_since(commit: &str) -> Result<Vec<String>> {
+fn paths_since(commit: &str) -> Result<Vec<String>> {
     let modified = output("git", &["diff", "--name-only", "--no-renames", "-z", commit, "--"])?;
     let untracked = output("git", &["ls-files", "--others", "--exclude-standard", "-z"])?;
     Ok((modified + &untracked).split_terminator('\0').map(str::to_owned).collect())

@@ -76,11 +76,6 @@ impl<'a> RunningStage<'a> {
         }))
     }
 
-    /// Stops the stage because the run's time limit has passed.
-    pub(super) fn postpone(self) -> StageResult {
-        StageResult { elapsed: self.started.elapsed(), ..StageResult::not_run(&self.stage.name, Outcome::Postponed) }
-    }
-
     /// Kills the stage's process and all its descendants.
     fn kill(&mut self) {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();

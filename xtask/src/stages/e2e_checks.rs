@@ -1,4 +1,4 @@
-//! The end-to-end checks: the load of each, and the faults that `proof` injects to show that it can fail.
+//! The end-to-end checks: the load of each, and the faults that `proof --all` injects to show that it can fail.
 
 use super::stage::Load::{self, Exclusive, Heavy, Light};
 
@@ -9,10 +9,6 @@ pub(super) struct Check {
     /// The module in `checks/e2e/src` that implements the check.
     pub(super) module: &'static str,
     pub(super) load: Load,
-    /// The files and directories outside all crates that the check reads.
-    pub(super) reads: &'static [&'static str],
-    /// The product's files that the check covers, besides the areas that list it.
-    pub(super) covers: &'static [&'static str],
     /// Values of `--break`, each with a part of the failure message that it must cause.
     pub(super) faults: &'static [(&'static str, &'static str)],
 }
@@ -20,19 +16,11 @@ pub(super) struct Check {
 impl Check {
     /// A check whose module is named after its subcommand.
     const fn new(args: &'static str, load: Load, faults: &'static [(&'static str, &'static str)]) -> Check {
-        Check { args, module: args, load, reads: &[], covers: &[], faults }
+        Check { args, module: args, load, faults }
     }
 
     const fn in_module(self, module: &'static str) -> Check {
         Check { module, ..self }
-    }
-
-    const fn covering(self, covers: &'static [&'static str]) -> Check {
-        Check { covers, ..self }
-    }
-
-    const fn reading(self, reads: &'static [&'static str]) -> Check {
-        Check { reads, ..self }
     }
 }
 
@@ -40,9 +28,7 @@ impl Check {
 pub(super) fn load_of(args: &str) -> Option<Load> {
     let exact = CHECKS.iter().find(|check| check.args == args);
     exact
-        .or_else(|| {
-            CHECKS.iter().chain([&LIMITS, &PIPELINE, &MIRROR]).find(|check| subcommand(check.args) == subcommand(args))
-        })
+        .or_else(|| CHECKS.iter().chain([&LIMITS]).find(|check| subcommand(check.args) == subcommand(args)))
         .map(|check| check.load)
 }
 
@@ -72,9 +58,8 @@ pub(super) const CHECKS: [Check; 28] = [
             ("capacity", "capacity: a guarantee does not hold"),
         ],
     )
-    .in_module("examples")
-    .reading(&["examples"]),
-    Check::new("command-line", Light, &[]).in_module("command_line").reading(&["docs", "deploy"]),
+    .in_module("examples"),
+    Check::new("command-line", Light, &[]).in_module("command_line"),
     Check::new("faults --group concurrent", Heavy, &[]).in_module("faults"),
     Check::new(
         "work",
@@ -117,10 +102,9 @@ pub(super) const CHECKS: [Check; 28] = [
         ],
     ),
     Check::new("durable-calls", Heavy, &[("key", "was applied twice")]).in_module("durable_calls"),
-    Check::new("agents", Heavy, &[("permissive", "a direct connection was accepted")])
-        .reading(&["checks/e2e/kafka/ci.sh"]),
+    Check::new("agents", Heavy, &[("permissive", "a direct connection was accepted")]),
     Check::new("access", Light, &[("open", "an unauthenticated publish: None")]),
-    Check::new("observe", Light, &[("silent", "there is no span")]).reading(&["deploy"]),
+    Check::new("observe", Light, &[("silent", "there is no span")]),
     Check::new("full", Light, &[("stay", "no disk is full")]),
     Check::new("tls", Light, &[("authority", "CERTIFICATE_VERIFY_FAILED")]),
     Check::new(
@@ -133,7 +117,7 @@ pub(super) const CHECKS: [Check; 28] = [
         ],
     ),
     Check::new("behaviour", Light, &[("id", "receipt of a retry"), ("crash", "still redelivered")]),
-    Check::new("chart", Light, &[]).in_module("kubernetes").reading(&["deploy", "docs/deploy/kubernetes.md"]),
+    Check::new("chart", Light, &[]).in_module("kubernetes"),
     Check::new(
         "console",
         Heavy,
@@ -160,8 +144,7 @@ pub(super) const CHECKS: [Check; 28] = [
         "flights",
         Heavy,
         &[("drop", WRONG_ROW_COUNT), ("swap", "of the same key"), ("duplicate", WRONG_ROW_COUNT)],
-    )
-    .reading(&["examples/flights"]),
+    ),
     Check::new("backup", Heavy, &[("flip", "weft backup verify")]),
     Check::new("backup-round-trip", Heavy, &[("retention", "settings: was ")]).in_module("backup"),
     Check::new("backup-s3", Light, &[]).in_module("backup"),
@@ -173,8 +156,7 @@ pub(super) const CHECKS: [Check; 28] = [
         "sdk",
         Exclusive,
         &[("resequence", "duplicate"), ("no-watchdog", "python, pause: "), ("no-extend", "was not extended")],
-    )
-    .reading(&["sdk"]),
+    ),
     Check::new("faults --group exclusive", Exclusive, &[]).in_module("faults"),
 ];
 
@@ -184,33 +166,12 @@ pub(super) const LONG_CHECKS: [Check; 5] = [
         "deployment",
         Exclusive,
         &[("abrupt", "requests failed: "), ("unplanned", "acknowledged orders are lost")],
-    )
-    .reading(&["checks/e2e/kafka/ci.sh", "checks/e2e/kafka/python", "sdk/python/src"])
-    .covering(&["agent", "backup", "cluster", "node"]),
-    Check::new("interop", Exclusive, &[("unregistered", "interop one hop")]).covering(&[
-        "node/frontends/grpc",
-        "node/listener",
-        "node/mesh/src/http2",
-        "node/net",
-    ]),
-    Check::new("kubernetes", Exclusive, &[("volumes", "volume: "), ("permissive", "a direct connection was accepted")])
-        .reading(&["deploy"])
-        .covering(&["node/src", "node/auth", "cli/node", "cli/kubernetes", "agent"]),
-    Check::new("containers", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["deploy"]).covering(&["cli/node"]),
-    UPGRADE,
+    ),
+    Check::new("interop", Exclusive, &[("unregistered", "interop one hop")]),
+    Check::new("kubernetes", Exclusive, &[("volumes", "volume: "), ("permissive", "a direct connection was accepted")]),
+    Check::new("containers", Exclusive, &[("abrupt", CALLS_FAILED)]),
+    Check::new("upgrade", Exclusive, &[("abrupt", CALLS_FAILED)]),
 ];
-
-/// The rolling upgrade from the last release.
-pub(super) const UPGRADE: Check =
-    Check::new("upgrade", Exclusive, &[("abrupt", CALLS_FAILED)]).reading(&["checks/compat/releases"]).covering(&[
-        "proto/proto",
-        "proto/common",
-        "cluster/registry",
-        "node/link",
-        "node/raft",
-        "node/replicas",
-        "node/storage",
-    ]);
 
 /// Kafka applications, most of them through a node kill.
 pub(super) const KAFKA_APPLICATIONS: [Check; 11] = [
@@ -229,27 +190,13 @@ pub(super) const KAFKA_APPLICATIONS: [Check; 11] = [
     Check::new("kafka --only sarama", Heavy, &[("skip", "sarama did not consume")]).in_module("kafka"),
 ];
 
-/// Exactly-once processing with acks that publish.
-pub(super) const PIPELINE: Check = Check::new("pipeline", Heavy, &[("separate", "the ledger's total is ")])
-    .covering(&["cluster/events", "node/broker", "node/shard"]);
-
-/// Switches to a standby cluster.
-pub(super) const MIRROR: Check = Check::new("mirror", Heavy, &[("unplanned", "acknowledged orders are lost")])
-    .in_module("backup")
-    .covering(&["backup", "cluster/events", "node/shard"]);
-
 /// The comparison with Apache Kafka.
 pub(super) const KAFKA_DIFFERENTIAL: Check =
-    Check::new("kafka --only differential", Heavy, &[("stray", "has an undocumented difference")])
-        .in_module("kafka")
-        .reading(&["docs/reference/kafka.md", "checks/bench/kafka"]);
+    Check::new("kafka --only differential", Heavy, &[("stray", "has an undocumented difference")]).in_module("kafka");
 
 /// The cheapest family of `weft-e2e limits`, which also runs with a fault.
 pub(super) const LIMITS: Check =
-    Check::new("limits --only roles", Exclusive, &[("early", "after the restore, n1 reports 0")])
-        .in_module("limits")
-        .reading(&["docs/reference/limits.md"])
-        .covering(&["cluster/registry", "node/registry"]);
+    Check::new("limits --only roles", Exclusive, &[("early", "after the restore, n1 reports 0")]).in_module("limits");
 
 /// The other families of `weft-e2e limits`, separated by spaces.
 pub(super) const LIMIT_FAMILIES: &str = "tokens schemas schedules services slots handlers groups cursors topics partitions instances \

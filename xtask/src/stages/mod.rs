@@ -8,7 +8,6 @@ mod changed;
 mod child;
 mod e2e_checks;
 mod features;
-mod inputs;
 mod kafka_clients;
 mod kubernetes;
 mod linters;
@@ -25,16 +24,13 @@ mod workspace;
 
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::Result;
 
 use self::build::TestKind;
 use self::changed::Scope;
-use self::scheduler::Limits;
 use self::stage::Stage;
 pub(crate) use self::step::Step;
-use self::summary::{StageResult, Summary};
 use self::workspace::Workspace;
 use crate::commands::target_directory;
 
@@ -77,13 +73,7 @@ pub(crate) fn test(args: &TestArgs) -> Result<ExitCode> {
         Scope::sample(&workspace)?
     };
     let stages = stage::select(plan::test(&workspace, &scope), &args.run.only, &args.run.exclude)?;
-    if args.run.list {
-        stages.iter().for_each(|stage| println!("{}", stage.name));
-        return Ok(ExitCode::SUCCESS);
-    }
-    let summary = execute(&stages, &args.run, None, |_, _| Ok(()))?;
-    print!("{summary}");
-    Ok(if summary.has_failures() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    execute(&stages, &args.run)
 }
 
 /// Builds, runs and lints the tests of one crate. `args` are passed to the test harness.
@@ -102,13 +92,16 @@ pub(crate) fn run_scenarios(args: &[String]) -> Result<()> {
     scenarios::run(&build::tests(&[scenarios::PACKAGE.to_owned()])?, args)
 }
 
-fn execute(
-    stages: &[Stage],
-    args: &RunArgs,
-    time: Option<Duration>,
-    on_exit: impl FnMut(&Stage, &StageResult) -> Result<()>,
-) -> Result<Summary> {
+/// Runs or lists stages.
+fn execute(stages: &[Stage], args: &RunArgs) -> Result<ExitCode> {
+    if args.list {
+        stages.iter().for_each(|stage| println!("{}", stage.name));
+        return Ok(ExitCode::SUCCESS);
+    }
+
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let capacity = (!args.serial).then(|| scheduler::capacity(cores));
-    scheduler::run(stages, Limits { capacity, time }, &target_directory().join("stage-logs"), on_exit)
+    let summary = scheduler::run(stages, capacity, &target_directory().join("stage-logs"))?;
+    print!("{summary}");
+    Ok(if summary.has_failures() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

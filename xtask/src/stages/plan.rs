@@ -125,12 +125,12 @@ pub(super) fn xtask(name: &str, load: Load, args: &[&str]) -> Stage {
     Stage::new(name, load, program, args)
 }
 
-pub(super) fn build_binaries() -> Stage {
+fn build_binaries() -> Stage {
     xtask(BUILD_BINARIES, Heavy, &["step", "build-binaries"]).timeout_minutes(60)
 }
 
 /// Follows the executables, so that tools can be installed and checks can start while the tests compile.
-pub(super) fn build_tests<'a>(packages: impl IntoIterator<Item = &'a str>) -> Stage {
+fn build_tests<'a>(packages: impl IntoIterator<Item = &'a str>) -> Stage {
     let args: Vec<&str> = ["step", "build-tests"].into_iter().chain(packages).collect();
     xtask(BUILD_TESTS, Heavy, &args).needs(BUILD_BINARIES).timeout_minutes(60)
 }
@@ -154,14 +154,7 @@ fn sample_of_seeds() -> [Stage; 2] {
     ]
 }
 
-pub(super) fn seeds(first: u64, count: u64) -> [Stage; 2] {
-    [
-        simulator("sim seeds", &["run", "--seeds", &format!("{first}..{}", first.saturating_add(count))]),
-        simulator("sim determinism", &["meta", "--seed", &first.saturating_add(1).to_string()]),
-    ]
-}
-
-pub(super) fn scenarios<'a>(modules: impl IntoIterator<Item = &'a str>) -> Stage {
+fn scenarios<'a>(modules: impl IntoIterator<Item = &'a str>) -> Stage {
     let mut stage = xtask("sim scenarios", Background, &["step", "scenarios"]);
     stage.args.extend(modules.into_iter().map(|module| format!("{module}::")));
     stage.needs(BUILD_TESTS).timeout_minutes(BACKGROUND_MINUTES)

@@ -39,25 +39,10 @@ fn fits(load: Load, running: &[Load], capacity: Option<usize>) -> bool {
     running.iter().copied().map(weight).sum::<usize>() + weight(load) <= capacity
 }
 
-/// The resources of a run.
-#[derive(Clone, Copy)]
-pub(super) struct Limits {
-    /// See [`capacity`]. `None` allows one stage at a time.
-    pub(super) capacity: Option<usize>,
-    /// After this time, the running stages are stopped and no others start.
-    pub(super) time: Option<Duration>,
-}
-
 /// Runs all stages, and continues after failures. Of the stages that are ready and fit, the earliest starts first.
 ///
-/// `on_exit` is called as soon as a stage has ended, so that an interrupted run keeps its results.
-pub(super) fn run(
-    stages: &[Stage],
-    limits: Limits,
-    log_directory: &Path,
-    mut on_exit: impl FnMut(&Stage, &StageResult) -> Result<()>,
-) -> Result<Summary> {
-    let started = Instant::now();
+/// A `capacity` of `None` allows one stage at a time.
+pub(super) fn run(stages: &[Stage], capacity: Option<usize>, log_directory: &Path) -> Result<Summary> {
     std::fs::create_dir_all(log_directory).with_context(|| format!("create {}", log_directory.display()))?;
     println!("running {} stages; logs are in {}", stages.len(), log_directory.display());
     let mut summary = Summary::start();
@@ -67,11 +52,6 @@ pub(super) fn run(
 
     // Terminates because every stage has a timeout.
     while !waiting.is_empty() || !running.is_empty() {
-        if limits.time.is_some_and(|limit| started.elapsed() >= limit) {
-            running.into_iter().for_each(|stage| summary.record(stage.postpone()));
-            waiting.iter().for_each(|stage| summary.record(StageResult::not_run(&stage.name, Outcome::Postponed)));
-            break;
-        }
         for stage in std::mem::take(&mut waiting) {
             let loads: Vec<Load> = running.iter().map(|other| other.stage.load).collect();
             if stage.prerequisites().any(|name| summary.outcome(name).is_none()) {
@@ -79,7 +59,7 @@ pub(super) fn run(
             } else if let Some(name) = stage.needs.iter().find(|name| summary.outcome(name) != Some(&Outcome::Passed)) {
                 let outcome = Outcome::Skipped(format!("requires the stage {name:?}, which did not pass"));
                 summary.record(StageResult::not_run(&stage.name, outcome));
-            } else if fits(stage.load, &loads, limits.capacity) {
+            } else if fits(stage.load, &loads, capacity) {
                 summary.announce(&format!("{}: started", stage.name));
                 match RunningStage::start(stage, log_directory) {
                     Ok(started) => running.push(started),
@@ -98,7 +78,6 @@ pub(super) fn run(
         for mut stage in std::mem::take(&mut running) {
             match stage.poll()? {
                 Some(result) => {
-                    on_exit(stage.stage, &result)?;
                     summary.record(result);
                     last_output = Instant::now();
                 }
@@ -123,10 +102,6 @@ mod tests {
 
     fn shell(name: &str, script: &str) -> Stage {
         Stage::new(name, Light, "sh", &["-c", script])
-    }
-
-    fn run(stages: &[Stage], capacity: Option<usize>, directory: &Path) -> Result<Summary> {
-        super::run(stages, Limits { capacity, time: None }, directory, |_, _| Ok(()))
     }
 
     fn scratch_directory(test: &str) -> PathBuf {
@@ -199,17 +174,6 @@ mod tests {
             ensure!(Instant::now() < deadline, "the stage's child process is still running");
             std::thread::sleep(POLL_INTERVAL);
         }
-        Ok(std::fs::remove_dir_all(directory)?)
-    }
-
-    #[test]
-    fn the_time_limit_postpones_running_and_waiting_stages() -> Result<()> {
-        let directory = scratch_directory("limit");
-        let stages = [shell("slow", "sleep 600"), shell("later", "true").after("slow")];
-        let limits = Limits { capacity: Some(2), time: Some(Duration::from_secs(1)) };
-        let summary = super::run(&stages, limits, &directory, |stage, _| anyhow::bail!("{} ended", stage.name))?;
-        assert_eq!([summary.outcome("slow"), summary.outcome("later")], [Some(&Outcome::Postponed); 2]);
-        assert!(summary.ran_out_of_time() && !summary.has_failures());
         Ok(std::fs::remove_dir_all(directory)?)
     }
 

@@ -5,10 +5,8 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use super::areas::AreaCheck;
 use super::build::{self, FEATURES_PACKAGE, TestKind};
 use super::e2e_checks::subcommand;
-use super::inputs::Inputs;
 use super::linters::skip;
 use super::plan::xtask;
 use super::stage::Load::{Heavy, Light};
@@ -35,9 +33,7 @@ pub(super) fn checks((language, build): (&str, &'static str), binaries: &'static
 
 /// An SDK's long checks, with real application servers and other versions of its dependencies.
 pub(super) fn proof((language, build): (&str, &'static str), binaries: &'static str) -> Stage {
-    let inputs = Inputs::new(&["weft-cli"], &[&format!("sdk/{language}"), "examples", "docs/clients"])
-        .in_areas_of(AreaCheck::EndToEnd("sdk".into()));
-    Stage { load: Heavy, ..step(language, "proof") }.timeout_minutes(60).needs(build).needs(binaries).inputs(inputs)
+    Stage { load: Heavy, ..step(language, "proof") }.timeout_minutes(60).needs(build).needs(binaries)
 }
 
 /// Lints and tests the Rust SDK with its Cargo feature, which the shared build omits.

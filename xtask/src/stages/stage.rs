@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::inputs::Inputs;
-
 /// The time limit of a stage that does not set its own.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(15 * 60);
 
@@ -41,8 +39,6 @@ pub(super) struct Stage {
     pub(super) timeout: Duration,
     /// If set, the stage passes only if the command reports a failure that contains this text.
     pub(super) expected_failure: Option<&'static str>,
-    /// What the result depends on, if `proof` records it. `None` for a stage that only prepares others.
-    pub(super) inputs: Option<Inputs>,
 }
 
 impl Stage {
@@ -57,7 +53,6 @@ impl Stage {
             after: Vec::new(),
             timeout: TIMEOUT_DEFAULT,
             expected_failure: None,
-            inputs: None,
         }
     }
 
@@ -81,11 +76,6 @@ impl Stage {
         self
     }
 
-    pub(super) fn inputs(mut self, inputs: Inputs) -> Stage {
-        self.inputs = Some(inputs);
-        self
-    }
-
     /// Returns this stage with the fault `fault` injected. It passes only if the check then reports `failure`.
     pub(super) fn with_fault(&self, fault: &str, failure: &'static str) -> Stage {
         let mut stage = self.clone();
@@ -101,7 +91,7 @@ impl Stage {
     }
 
     /// Whether the stage matches one of `only`, unless that is empty, and none of `exclude`.
-    pub(super) fn is_selected(&self, only: &[String], exclude: &[String]) -> bool {
+    fn is_selected(&self, only: &[String], exclude: &[String]) -> bool {
         let matches_any = |patterns: &[String]| patterns.iter().any(|pattern| self.matches(pattern));
         (only.is_empty() || matches_any(only)) && !matches_any(exclude)
     }

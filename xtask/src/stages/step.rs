@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use super::build::{self, TestBuild, TestKind};
 use super::{features, kafka_clients, kubernetes, linters, scenarios, scripts, sdks};
@@ -12,6 +12,13 @@ use crate::{release, tasks};
 #[derive(clap::Subcommand)]
 pub(crate) enum Step {
     BuildBinaries,
+    /// Builds the programs that test another `weft` binary.
+    BuildChecks,
+    /// Builds the optimised simulator and its scenarios.
+    BuildSimulator,
+    BuildLastRelease,
+    /// Runs every scenario on the optimised build.
+    AllScenarios,
     BuildTests {
         packages: Vec<String>,
     },
@@ -66,6 +73,12 @@ impl Step {
     pub(crate) fn run(self) -> Result<()> {
         match self {
             Step::BuildBinaries => build::binaries(),
+            Step::BuildChecks => build::binaries_of(&["weft-e2e", "hello", "quickstart"]),
+            Step::BuildSimulator => build::optimised_scenarios().map(drop),
+            Step::BuildLastRelease => {
+                release::binary_of(release::released_commits()?.last().context("there is no release")?).map(drop)
+            }
+            Step::AllScenarios => scenarios::run(&build::optimised_scenarios()?, &[scenarios::INCLUDE_IGNORED.into()]),
             Step::BuildTests { packages } => build::tests_for_stages(&packages),
             Step::Lint => TestBuild::saved()?.lint(),
             Step::Features => features::check(),

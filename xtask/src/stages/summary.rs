@@ -14,8 +14,6 @@ pub(super) enum Outcome {
     Passed,
     Failed(String),
     Skipped(String),
-    /// The time limit of the whole run passed before the stage ended.
-    Postponed,
 }
 
 impl fmt::Display for Outcome {
@@ -24,7 +22,6 @@ impl fmt::Display for Outcome {
             Outcome::Passed => write!(formatter, "passed"),
             Outcome::Failed(reason) => write!(formatter, "FAILED: {reason}"),
             Outcome::Skipped(reason) => write!(formatter, "SKIPPED: {reason}"),
-            Outcome::Postponed => write!(formatter, "SKIPPED: out of time"),
         }
     }
 }
@@ -88,10 +85,6 @@ impl Summary {
 
     pub(super) fn has_failures(&self) -> bool {
         self.count(|outcome| matches!(outcome, Outcome::Failed(_))) > 0
-    }
-
-    pub(super) fn ran_out_of_time(&self) -> bool {
-        self.count(|outcome| *outcome == Outcome::Postponed) > 0
     }
 
     fn count(&self, matches: impl Fn(&Outcome) -> bool) -> usize {

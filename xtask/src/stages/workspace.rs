@@ -54,7 +54,8 @@ impl Workspace {
     }
 
     /// The names of a package and of all workspace packages that it links, directly or not.
-    pub(super) fn dependencies<'a>(&'a self, name: &'a str) -> BTreeSet<&'a str> {
+    #[cfg(test)]
+    fn dependencies<'a>(&'a self, name: &'a str) -> BTreeSet<&'a str> {
         let mut found = BTreeSet::new();
         let mut pending = vec![name];
         while let Some(next) = pending.pop() {
