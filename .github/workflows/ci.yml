@@ -14,7 +14,7 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 env:
-  # The instruction counts in checks/bench/instructions.json are for this compiler.
+  # The execution profile of releases is for this compiler.
   RUSTUP_TOOLCHAIN: 1.95.0
 
 jobs:

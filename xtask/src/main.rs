@@ -60,7 +60,7 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
         rest: Vec<String>,
     },
-    /// Run one benchmark on a release build, for example `bench spine`. `bench check` counts instructions.
+    /// Run one benchmark on a release build, for example `bench spine`. `bench counts` counts instructions.
     Bench {
         /// Arguments for weft-bench.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]

@@ -53,12 +53,8 @@ pub(crate) fn upgrade(number: usize, rest: &[String]) -> Result<()> {
     )
 }
 
-/// Runs `weft-bench` on a release build, or on the binary that `WEFT_BIN` names. `check` uses the dev build.
+/// Runs `weft-bench` on a release build, or on the binary that `WEFT_BIN` names.
 pub(crate) fn bench(rest: &[String]) -> Result<()> {
-    if rest.first().is_some_and(|name| name == "check") {
-        build::binaries()?;
-        return exec(Command::new(dev_binary("weft-bench")).args(rest));
-    }
     build_optimised(std::env::var_os("WEFT_BIN").is_none())?;
     exec(Command::new(target_directory().join("release/weft-bench")).args(rest))
 }

@@ -9,14 +9,13 @@
 //! - `LoadClient` is a client with one request in flight at a time.
 //! - `Rounds` compares systems that were measured in alternating rounds.
 //!
-//! Load runs on a multi-threaded Tokio runtime, and CPU and memory use come from `/proc`. The `check` and `counts`
-//! subcommands count instructions under Valgrind instead, which gives stable results on a busy machine.
+//! Load runs on a multi-threaded Tokio runtime, and CPU and memory use come from `/proc`. The `counts`
+//! subcommand counts instructions under Valgrind instead, which gives stable results on a busy machine.
 
 mod access;
 mod backup;
 mod budget;
 mod calls;
-mod check;
 mod closed_loop;
 mod counts;
 mod events;
@@ -82,13 +81,8 @@ enum Bench {
     Mirror(kafka::mirror::Args),
     /// Compare the Python, TypeScript, Go and Java SDKs with the NATS client for each language.
     Sdk(peers::sdks::Args),
-    /// Count the instructions of hot code paths with Valgrind, and compare them with the baseline.
-    Check(check::Args),
     /// Count instructions, task polls, allocations, system calls and disk bytes per operation, on real nodes under Valgrind.
     Counts(counts::Args),
-    /// Run each code path that `check` counts for this many iterations.
-    #[command(hide = true)]
-    Pieces { turns: u64 },
     /// Run the echo server that the call benchmarks use.
     #[command(hide = true)]
     Echo { protocol: Protocol },
@@ -112,9 +106,7 @@ async fn main() -> Result<ExitCode> {
         Bench::Kafka(args) => kafka::run(args).await,
         Bench::Mirror(args) => kafka::mirror::run(args).await,
         Bench::Sdk(args) => peers::sdks::run(args).await,
-        Bench::Check(args) => return check::run(&args),
         Bench::Counts(args) => return counts::run(args).await,
-        Bench::Pieces { turns } => check::pieces::run(turns),
         Bench::Echo { protocol } => calls::echo(protocol).await,
     }?;
     Ok(ExitCode::SUCCESS)

@@ -92,7 +92,7 @@ pub(crate) fn record() -> Result<()> {
     let profdata = find_llvm_profdata()?;
     let jars = ["--quiet", "--file", "checks/bench/kafka", "dependency:copy-dependencies"];
     run(Command::new("mvn").args(jars).current_dir(root()))?;
-    build::binaries()?;
+    build::binaries_of(&["weft-bench"])?;
     let instrumented = binary::compile(INSTRUMENTED.map(str::to_owned))?;
 
     let raw = empty_directory("pgo")?;

@@ -1,6 +1,6 @@
 //! The areas of the repository, and the slow checks that cover each. `test --changed` selects from this table.
 //!
-//! Unit tests, the compatibility gate and the instruction counts are not listed: they follow Cargo's dependency graph.
+//! Unit tests and the compatibility gate are not listed: they follow Cargo's dependency graph.
 
 use std::path::Path;
 

@@ -28,10 +28,10 @@ pub(super) enum TestKind {
     Integration,
 }
 
-/// Builds all executables.
+/// Builds all executables, except for the benchmarks, which no test runs.
 pub(crate) fn binaries() -> Result<()> {
     // --examples enables the features of dev-dependencies. Without them, the tests would rebuild many libraries.
-    cargo_build(&["--workspace", "--bins", "--examples"]).map(drop)
+    cargo_build(&["--workspace", "--exclude", "weft-bench", "--bins", "--examples"]).map(drop)
 }
 
 /// Builds the executables of `packages`, and only the libraries that those link.
@@ -135,7 +135,7 @@ fn selection(packages: &[impl AsRef<str>]) -> Vec<&str> {
 
 fn wrapped_cargo(args: &[&str]) -> Command {
     let mut command = cargo_command(args);
-    // Cargo hashes the wrapper's path into symbol names, which affects code generation. With a bare name, instruction counts do not
+    // Cargo hashes the wrapper's path into symbol names, which affects code generation. With a bare name, the build does not
     // depend on the location of the checkout.
     let mut path = std::env::var_os("PATH").unwrap_or_default();
     path.push(":");

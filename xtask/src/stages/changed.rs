@@ -34,8 +34,6 @@ pub(super) struct Scope {
     pub(super) sdks: BTreeSet<&'static str>,
     /// Whether the compatibility gate runs.
     pub(super) compatibility: bool,
-    /// Whether the instruction counts are checked.
-    pub(super) instructions: bool,
 }
 
 impl Scope {
@@ -74,7 +72,6 @@ impl Scope {
     fn add_sample(&mut self, workspace: &Workspace) -> Result<()> {
         self.packages.extend(workspace.packages.iter().map(|package| package.name.clone()));
         self.compatibility = true;
-        self.instructions = true;
         self.add_area(&SAMPLE)
     }
 
@@ -132,7 +129,6 @@ impl Scope {
             }
         }
         self.compatibility |= rebuilt.contains("weft-cli") || rebuilt.contains("weft-compat");
-        self.instructions |= rebuilt.contains("weft-bench");
     }
 }
 

@@ -55,9 +55,6 @@ pub(super) fn test(workspace: &Workspace, scope: &Scope) -> Vec<Stage> {
     if scope.seeds {
         stages.extend(sample_of_seeds());
     }
-    if scope.instructions {
-        stages.push(instruction_counts());
-    }
     stages.extend(end_to_end(scope));
     stages.extend(unit_tests(&tested));
     if scope.compatibility {
@@ -69,9 +66,8 @@ pub(super) fn test(workspace: &Workspace, scope: &Scope) -> Vec<Stage> {
 /// The stages that install, build and test code in other languages. They run while the Rust code compiles.
 fn clients(scope: &Scope) -> Vec<Stage> {
     let mut stages = Vec::new();
-    if !scope.checks.is_empty() || scope.instructions {
-        let checks = scope.checks.iter().map(|args| subcommand(args));
-        stages.push(tools(checks.chain(scope.instructions.then_some("bench"))));
+    if !scope.checks.is_empty() {
+        stages.push(tools(scope.checks.iter().map(|args| subcommand(args))));
     }
     let drivers = scope.checks.iter().flat_map(|args| sdks::used_by(args)).map(|(language, _)| language);
     let built = Vec::from_iter(drivers.chain(scope.sdks.iter().copied()).collect::<BTreeSet<_>>());
@@ -158,11 +154,6 @@ fn scenarios<'a>(modules: impl IntoIterator<Item = &'a str>) -> Stage {
     let mut stage = xtask("sim scenarios", Background, &["step", "scenarios"]);
     stage.args.extend(modules.into_iter().map(|module| format!("{module}::")));
     stage.needs(BUILD_TESTS).timeout_minutes(BACKGROUND_MINUTES)
-}
-
-pub(super) fn instruction_counts() -> Stage {
-    let stage = Stage::new("bench check", Background, dev_binary("weft-bench"), &["check"]);
-    stage.needs(BUILD_BINARIES).after(TOOLS).timeout_minutes(BACKGROUND_MINUTES)
 }
 
 /// Runs `weft-e2e` with `args`, which are separated by spaces.

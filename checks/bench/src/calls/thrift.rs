@@ -120,7 +120,7 @@ fn arguments(protocol: Protocol, bytes: usize) -> Vec<u8> {
 }
 
 /// Encodes a complete call whose string has length `bytes`.
-pub(crate) fn call(wire: Wire, bytes: usize) -> (Transport, Vec<u8>) {
+fn call(wire: Wire, bytes: usize) -> (Transport, Vec<u8>) {
     let (protocol, transport, envelope) = match wire {
         Wire::FramedBinary => (Protocol::Binary, Transport::Framed, Envelope::Framed),
         Wire::UnframedCompact => (Protocol::Compact, Transport::Unframed, Envelope::Unframed),
@@ -155,7 +155,7 @@ pub(super) fn heads(time: Duration) -> Result<Vec<Figure>> {
 }
 
 /// Takes the first call from a buffer, as the Thrift frontend does on a new connection.
-pub(crate) fn read_head(buffer: &mut BytesMut) -> Result<()> {
+fn read_head(buffer: &mut BytesMut) -> Result<()> {
     let Opening::Thrift(transport) = weft_thrift_wire::detect(black_box(&buffer[..]))? else {
         anyhow::bail!("the call was detected as TLS")
     };

@@ -4,6 +4,7 @@
 //! therefore repeat on a busy machine.
 
 mod baseline;
+mod callgrind;
 mod clock;
 mod nodes;
 mod profile;
@@ -15,10 +16,10 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, ensure};
 
 use self::baseline::{Baseline, HOW_TO_BLESS};
+use self::callgrind::Callgrind;
 use self::nodes::{CountedNodes, STEP_TIMEOUT};
 use self::publishes::{Layout, WORKLOADS};
 use crate::calls::{self, Protocol};
-use crate::check::{self, Callgrind};
 use crate::closed_loop::LoadClient;
 use crate::figure::Figure;
 use crate::http1::PostClient;
@@ -89,9 +90,12 @@ pub(crate) async fn run(args: Args) -> Result<ExitCode> {
 async fn run_here(args: &Args) -> Result<ExitCode> {
     let baseline = args.check.then(|| Baseline::read(&args.baseline)).transpose()?;
     let callgrind = Callgrind::find()?;
-    let conditions = check::conditions(&callgrind);
+    let conditions = callgrind.conditions();
     if let Some(differences) = baseline.as_ref().map(|it| it.differences(&conditions)).filter(|it| !it.is_empty()) {
-        return check::skip(&format!("the baseline is for another build: {}", differences.join("; ")), HOW_TO_BLESS);
+        let reason = format!("the baseline is for another build: {}", differences.join("; "));
+        ensure!(!weft_e2e::machine::in_ci(), "cannot skip the check when CI=true: {reason}; {HOW_TO_BLESS}");
+        eprintln!("SKIPPED: {reason}");
+        return Ok(ExitCode::from(SKIPPED));
     }
 
     let mut figures = Box::pin(count_publishes(args, &callgrind)).await?;

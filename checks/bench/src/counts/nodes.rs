@@ -9,9 +9,9 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use weft_e2e::cluster::{Cluster, SMALL_DATA_DIRS};
 
+use super::callgrind::Callgrind;
 use super::clock::SlowClock;
 use super::profile::Totals;
-use crate::check::Callgrind;
 use crate::figure::Figure;
 use crate::process::{is_idle, written_bytes};
 
