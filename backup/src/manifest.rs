@@ -196,7 +196,7 @@ impl Manifest {
             format: self.format(),
             id: id.to_owned(),
             created_ms,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            version: weft_common::version().to_owned(),
             cluster: cluster.to_owned(),
             topics: self.topics.len(),
             events: objects().map(Object::events).sum(),
@@ -254,7 +254,7 @@ impl BackupSummary {
             let message = format!(
                 "backup {id} was created by Weft {version} in format {format}; this version ({}) reads format {FORMAT}: \
              use that version of `weft` or a newer one",
-                env!("CARGO_PKG_VERSION")
+                weft_common::version()
             );
             return Err(Error::Refused(message));
         }

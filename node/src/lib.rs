@@ -50,7 +50,7 @@ use crate::config::Config;
 pub use crate::kubernetes::{StatefulSetError, StatefulSetPod};
 pub use weft_auth::{AccessFileError, read_admin_token};
 pub use weft_replicas::recover;
-pub use weft_telemetry::{LogError, LogLevels, VERSION, set_commit, start_log, version_with_commit};
+pub use weft_telemetry::{LogError, LogLevels, set_version, start_log, version, version_with_commit};
 
 /// How long tasks may take to notice that they are cancelled.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -21,7 +21,7 @@ use weft_proto::opentelemetry::proto::trace::v1::{ResourceSpans, ScopeSpans, Spa
 
 use super::span_queue::SpanQueue;
 use super::trace::{TraceMetrics, Tracer};
-use super::{TelemetryConfig, VERSION, resource};
+use super::{TelemetryConfig, resource, version};
 
 /// How long a span waits for a full batch.
 const LINGER: Duration = Duration::from_millis(500);
@@ -145,7 +145,7 @@ impl Exporter {
     }
 
     fn request(&self, spans: Vec<Span>) -> ExportTraceServiceRequest {
-        let scope = Some(InstrumentationScope { name: "weft".into(), version: VERSION.into(), ..Default::default() });
+        let scope = Some(InstrumentationScope { name: "weft".into(), version: version().into(), ..Default::default() });
         ExportTraceServiceRequest {
             resource_spans: vec![ResourceSpans {
                 resource: Some(self.resource.clone()),

@@ -23,7 +23,6 @@ mod process;
 mod resource;
 mod span_queue;
 mod trace;
-mod version;
 
 use parking_lot::Mutex;
 use std::borrow::Borrow;
@@ -43,7 +42,7 @@ pub use log::check_filter;
 pub use log::{LogError, LogLevels, start as start_log};
 pub use process::ProcessMetrics;
 pub use trace::{SpanKind, TRACEPARENT, TRACESTATE, TraceSpan, Tracer, trace_of};
-pub use version::{VERSION, set_commit, version_with_commit};
+pub use weft_common::{set_version, version, version_with_commit};
 
 /// The content type of the output of [`MetricsRegistry::encode`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -77,7 +76,7 @@ impl MetricsRegistry {
     /// Creates a registry that contains only `weft_build_info{version, node}`.
     pub fn new(node: &str) -> MetricsRegistry {
         let mut registry = Registry::default();
-        let labels = vec![("version", VERSION.to_string()), ("node", node.to_string())];
+        let labels = vec![("version", version().to_string()), ("node", node.to_string())];
         registry.register(
             "weft_build",
             "Build information: the Weft version and the node name, as labels",
@@ -144,7 +143,7 @@ mod tests {
         events.inc_by(3);
         let page = metrics.encode();
         assert!(page.contains("weft_test_events_total 3\n"), "{page}");
-        assert!(page.contains(&format!("weft_build_info{{version=\"{VERSION}\",node=\"n1\"}} 1")), "{page}");
+        assert!(page.contains(&format!("weft_build_info{{version=\"{}\",node=\"n1\"}} 1", version())), "{page}");
         assert!(page.ends_with("# EOF\n"));
     }
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use percent_encoding::percent_decode_str;
 use weft_proto::opentelemetry::proto::resource::v1::Resource;
 
-use super::VERSION;
 use super::trace::text;
+use super::version;
 
 const SERVICE_NAME: &str = "OTEL_SERVICE_NAME";
 const ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
@@ -17,7 +17,7 @@ const ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
 ///
 /// `OTEL_SERVICE_NAME` overrides `OTEL_RESOURCE_ATTRIBUTES`, which overrides the defaults.
 pub(super) fn of_node(node: &str, variable: impl Fn(&str) -> Option<String>) -> Resource {
-    let defaults = [("service.name", "weft"), ("service.instance.id", node), ("service.version", VERSION)];
+    let defaults = [("service.name", "weft"), ("service.instance.id", node), ("service.version", version())];
     let mut attributes = BTreeMap::from(defaults.map(|(name, value)| (name.to_owned(), value.to_owned())));
     match parse_attributes(&variable(ATTRIBUTES).unwrap_or_default()) {
         Some(configured) => attributes.extend(configured),

@@ -6,6 +6,7 @@
 //! - [`Feature`] has the feature level of each format and behaviour.
 //! - [`rng`] is a seeded random number generator, so that simulated runs repeat.
 //! - [`text`] decodes text files, and escapes text for terminals.
+//! - [`version()`] is the version of the running executable.
 //!
 //! The crate starts no threads or tasks. Callers pass in time, randomness and sockets.
 
@@ -15,6 +16,8 @@ pub mod call_topics;
 mod feature;
 pub mod rng;
 pub mod text;
+mod version;
 
 pub use backoff::Backoff;
 pub use feature::{FEATURE_LEVEL, Feature};
+pub use version::{set_version, version, version_with_commit};

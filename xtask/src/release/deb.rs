@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use flate2::{Compression, GzBuilder};
 
 use super::binary::Pages;
-use super::{VERSION, empty_directory};
+use super::{empty_directory, version};
 use crate::commands::{run, target_directory};
 
 /// Debian's name for this machine's architecture.
@@ -23,7 +23,7 @@ fn architecture() -> &'static str {
 
 /// The package's file name, in the form that `apt` expects.
 pub(super) fn file_name() -> String {
-    format!("weft_{VERSION}_{}.deb", architecture())
+    format!("weft_{}_{}.deb", version(), architecture())
 }
 
 /// A file in an archive, owned by root.
@@ -110,9 +110,10 @@ fn files(weft: &[u8], pages: &Pages, root: &Path) -> Result<Vec<File>> {
 /// The control files: metadata, the list of configuration files, and the maintainer scripts.
 fn control(files: &[File], root: &Path) -> Result<Vec<File>> {
     let kib: usize = files.iter().map(|file| file.bytes.len().div_ceil(1024)).sum();
+    let version = version();
     let fields = format!(
         "Package: weft
-Version: {VERSION}
+Version: {version}
 Architecture: {architecture}
 Maintainer: Weft contributors <contributors@weft.invalid>
 Installed-Size: {kib}
@@ -227,7 +228,7 @@ mod tests {
             assert!(control[script].0 == 0o755 && control[script].1.starts_with(b"#!/bin/sh\nset -e\n"), "{script}");
         }
         let fields = String::from_utf8(control["control"].1.clone()).expect("text");
-        assert!(fields.contains(&format!("\nVersion: {VERSION}\n")) && fields.ends_with('\n'), "{fields}");
+        assert!(fields.contains(&format!("\nVersion: {}\n", version())) && fields.ends_with('\n'), "{fields}");
         // The unit runs the installed binary as the user that the package creates.
         let text = |path: &str| String::from_utf8(data[path].1.clone()).expect("text");
         let unit = text("usr/lib/systemd/system/weft.service");

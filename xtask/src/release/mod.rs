@@ -23,8 +23,11 @@ pub(crate) use previous::{binary_of, released_commits, with_checkout};
 
 use crate::commands::{output, root, target_directory};
 
-/// The version of everything in this workspace.
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// Returns the version of the release, which is that of the `weft` executable.
+fn version() -> String {
+    let manifest: toml::Table = include_str!("../../../cli/Cargo.toml").parse().expect("Cargo has parsed it");
+    manifest["package"]["version"].as_str().expect("the executable has its own version").to_owned()
+}
 
 /// Builds all artifacts into `target/dist`, and prints their sizes.
 pub(crate) fn release() -> Result<()> {

@@ -48,6 +48,9 @@ const CALLS: usize = 100;
 const WARM_UP_CALLS: usize = 20;
 const CALL_BYTES: usize = 100;
 
+/// The exit code of a check that could not run on this machine.
+const SKIPPED: u8 = 77;
+
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Count only the workloads whose name starts with this prefix: one, many, bulk, call. Can be repeated.

@@ -25,7 +25,7 @@ type Warnings = BTreeSet<String>;
 pub fn run(args: Inject, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let invalid = |error: anyhow::Error| Failure::invalid(format!("{error:#}"));
     let settings = AgentSettings {
-        image: args.image.unwrap_or_else(|| concat!("weft:", env!("CARGO_PKG_VERSION")).into()),
+        image: args.image.unwrap_or_else(|| format!("weft:{}", weft_common::version())),
         server: args.agent_server,
         ca_pem: target.tls.ca().map(input::certificates).transpose().map_err(invalid)?,
         is_permissive: args.permissive,

@@ -7,7 +7,7 @@ use http::uri::Scheme;
 use http::{Method, StatusCode, Uri};
 use weft_api::Problem;
 use weft_cluster_registry::registry::names::shown;
-use weft_telemetry::VERSION;
+use weft_telemetry::version;
 
 /// `GET /`.
 pub(super) async fn index(scheme: Option<Extension<Scheme>>, headers: HeaderMap) -> Response {
@@ -56,9 +56,10 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 }
 
 fn plain(is_encrypted: bool) -> String {
+    let version = version();
     let flags = if is_encrypted { "-cacert FILE" } else { "-plaintext" };
     format!(
-        "This is Weft {VERSION}: a node's client port.\n\n\
+        "This is Weft {version}: a node's client port.\n\n\
          It serves gRPC and HTTP. On this node, as on every node of the cluster:\n\
          \x20 - applications publish and handle events          weft publish TOPIC --data hello\n\
          \x20 - applications call each other's gRPC services    weft service list\n\

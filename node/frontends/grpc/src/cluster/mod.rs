@@ -11,7 +11,7 @@ use weft_cluster_registry::operate;
 use weft_control::metadata::cluster as backend;
 use weft_proto::v1;
 use weft_proto::v1::cluster_server::{self, ClusterServer};
-use weft_telemetry::VERSION;
+use weft_telemetry::version;
 
 type RpcResult<T> = Result<Response<T>, tonic::Status>;
 
@@ -121,7 +121,7 @@ impl cluster_server::Cluster for ClusterService {
     async fn get_version(&self, _: Request<v1::GetVersionRequest>) -> RpcResult<v1::Version> {
         let view = self.cluster.current_view();
         Ok(Response::new(v1::Version {
-            version: VERSION.into(),
+            version: version().into(),
             feature_level: view.registry.level(),
             node: view.name_of(view.me),
             cluster_id: view.registry.cluster_id(),

@@ -20,7 +20,7 @@ use prost_reflect::DescriptorPool;
 use serde_json::Value;
 use weft_api::Problem;
 use weft_cluster_registry::registry::names::shown;
-use weft_telemetry::VERSION;
+use weft_telemetry::version;
 use weft_transcode::{Api, RouteError, document, weft};
 
 pub(super) use call::call;
@@ -40,7 +40,7 @@ static TABLE: LazyLock<Api> = LazyLock::new(|| {
 /// The OpenAPI document.
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
     let mut rest: Value = serde_json::from_str(REST).expect("openapi.json is valid");
-    rest["info"]["version"] = VERSION.into();
+    rest["info"]["version"] = version().into();
     document(&TABLE, rest).to_string()
 });
 

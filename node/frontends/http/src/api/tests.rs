@@ -10,7 +10,7 @@ use super::*;
 #[test]
 fn the_document_has_all_routes_and_no_others() {
     let document: Value = serde_json::from_str(&DOCUMENT).expect("JSON");
-    assert_eq!(document["info"]["version"], VERSION);
+    assert_eq!(document["info"]["version"], version());
     let described: BTreeSet<&str> = document["paths"].as_object().expect("paths").keys().map(String::as_str).collect();
     // The frontend's own routes are found by scanning the source files that build the routers.
     let router = concat!(include_str!("../lib.rs"), include_str!("../events/mod.rs"), include_str!("../files/mod.rs"));
