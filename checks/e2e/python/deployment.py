@@ -150,9 +150,13 @@ def growing_and_shrinking_fail_no_request(shop):
         shop.start_nodes(ADDED)
         until(lambda: all(member["replicas"] and member["shards_owned"] for member in query("cluster members")), RECOVERY_SECONDS_MAX)
         await_health(PRIMARY + ADDED)
-        for node in ADDED:
-            admin(f"cluster remove {node}")
+        admin("cluster drain n6")
+        drained = next(member for member in query("cluster members") if member["name"] == "n6")
+        assert drained["replicas"] == drained["instances"] == 0, drained
+        for node, command in zip(ADDED, ["remove n6", "replace n7 n1", "remove n8"]):
+            admin(f"cluster {command}")
             assert shop.nodes.pop(node).wait(120) == 0
+        assert json.loads(admin("--json cluster rebalance --watch").splitlines()[-1])["event"] == "done"
         await_health(PRIMARY)
 
 

@@ -30,7 +30,6 @@ mod faults;
 mod flights;
 mod full;
 mod go;
-mod grow;
 mod grpc;
 mod harness;
 mod http;
@@ -43,11 +42,9 @@ mod mesh;
 mod namespaced;
 mod observe;
 mod peer_network;
-mod pipeline;
 mod python;
 mod python_harness;
 mod report;
-mod retention;
 mod rolling_restart;
 mod sdk;
 mod sdk_driver;
@@ -57,7 +54,6 @@ mod tls;
 mod tools;
 mod upgrade;
 mod web;
-mod work;
 
 use std::process::ExitCode;
 
@@ -115,8 +111,8 @@ enum Check {
     BackupRoundTrip(backup::round_trip::Args),
     /// Backups to an S3 store whose responses stall, through proxies, and under unusual prefixes.
     BackupS3,
-    /// A pipeline keeps its total across a restore, a planned switch and a promotion. A standby follows access rules.
-    Mirror(harness::Args<backup::mirror::Break>),
+    /// A standby follows its source's access rules, and stops if the source's disk is rolled back.
+    Mirror,
     /// The programs in `examples`: Thrift programs in three languages, and the guarantees that they rely on.
     #[command(visible_alias = "examples")]
     Stories(examples::Args),
@@ -126,8 +122,6 @@ enum Check {
     Observe(observe::Args),
     /// A rolling replacement of three containers under load, without client errors.
     Containers(containers::Args),
-    /// Nodes join and are drained, removed and replaced under load, without client errors.
-    Grow(grow::Args),
     /// A cluster is filled to one family of its limits. Then nodes join, are rebuilt and restart, and a backup is restored.
     Limits(limits::Args),
     /// A rolling upgrade of three nodes from the previous version, a rollback and a second upgrade, under load.
@@ -137,12 +131,6 @@ enum Check {
     /// One disk and then all disks fill suddenly. No node exits, nothing is lost, and the cluster resumes once space is
     /// free.
     Full(full::Args),
-    /// Size-based retention keeps disks small and a group consuming, while nodes are killed.
-    Retention(retention::Args),
-    /// Retries, dead letters and other event features, while a shard leader is killed.
-    Work(work::Args),
-    /// Three stages that ack with outputs keep an exact total through kills, pauses and a partition.
-    Pipeline(pipeline::Args),
     /// The Helm chart on a real Kubernetes API: installation, crashes, rolling updates, scaling and a lost volume.
     Kubernetes(kubernetes::Args),
     /// The Helm chart rendered without a cluster, with valid and invalid values.
@@ -187,20 +175,16 @@ async fn main() -> ExitCode {
         Check::Access(args) => access::run(args).await.print(),
         Check::Backup(args) => backup::run(args).await.print(),
         Check::BackupRoundTrip(args) => backup::round_trip::run(args).await.print(),
-        Check::Mirror(args) => Box::pin(backup::mirror::run(args)).await.print(),
+        Check::Mirror => backup::mirror::run().await.print(),
         Check::BackupS3 => backup::s3::run().await.print(),
         Check::Stories(args) => examples::run(args).print(),
         Check::Console(args) => console::run(args).await.print(),
         Check::Observe(args) => observe::run(args).await.print(),
         Check::Containers(args) => containers::run(args).await.print(),
-        Check::Grow(args) => grow::run(args).await.print(),
         Check::Limits(args) => limits::run(args).await.print(),
         Check::Upgrade(args) => upgrade::run(args).await.print(),
         Check::Faults(args) => faults::run(args).await.print(),
         Check::Full(args) => full::run(args).await.print(),
-        Check::Retention(args) => retention::run(args).await.print(),
-        Check::Work(args) => work::run(args).await.print(),
-        Check::Pipeline(args) => pipeline::run(args).await.print(),
         Check::Kubernetes(args) => kubernetes::run(args).await.print(),
         Check::Chart => kubernetes::chart::run().print(),
         Check::CommandLine => command_line::run().await.print(),

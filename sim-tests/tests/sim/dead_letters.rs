@@ -49,6 +49,25 @@ fn timed(key: &str, data: &str) -> Event {
     Event { time_ms: 1, ..weft_sdk::event(key.to_owned(), data.to_owned()) }
 }
 
+#[test]
+fn the_list_has_a_filter_and_its_deleted_topic_is_recreated() {
+    run_scenario(Plan::calm(615), |shared| async move {
+        let client = connect(&shared).await;
+        shared.phase.send_replace(Phase::Storm);
+        client.topics().create(TOPIC, 1).await?;
+        publish(&client, TOPIC, [timed("a", "1"), timed("b", "2")]).await?;
+        park(&client, TOPIC, 2).await?;
+        listed(&client, TOPIC, 2).await;
+        assert_eq!(client.groups().parked(TOPIC, GROUP, "key = b").await?.events.len(), 1);
+
+        client.topics().delete(&format!("{TOPIC}.{GROUP}.parked")).await?;
+        publish(&client, TOPIC, [timed("c", "3")]).await?;
+        park(&client, TOPIC, 1).await?;
+        listed(&client, TOPIC, 1).await;
+        Ok(())
+    });
+}
+
 /// The group that tracks the list of `stuck` cannot be created while the dead-letter topic has its maximum number of groups.
 #[test]
 fn a_blocked_destination_is_reported_and_blocks_no_other() {

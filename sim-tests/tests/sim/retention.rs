@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::sleep;
-use weft_sdk::{Client, GroupCursor, GroupSettings, Retention, StartAt, TopicDescription};
+use weft_sdk::{Client, ErrorCode, GroupCursor, GroupSettings, Retention, StartAt, TopicDescription};
 use weft_sim::cluster::Cluster;
 use weft_sim::history::LogPosition;
 use weft_sim::host::NodeControl;
@@ -140,6 +140,10 @@ async fn client(shared: WorkloadContext, kept_bytes: u64) -> turmoil::Result {
     done(&client).await;
     assert_eq!(*seen.lock().expect("no holder panics"), expected, "a seek redelivers the retained events");
     consumer.abort();
+
+    let read_trimmed =
+        async { client.subscriber(TOPIC).partition(0).start(StartAt::Offset(1)).observe().await?.next().await };
+    assert_eq!(Box::pin(read_trimmed).await.err().map(|error| error.code()), Some(ErrorCode::OffsetTrimmed));
     Ok(())
 }
 

@@ -53,7 +53,7 @@ pub(super) const AREAS: &[Area] = &[
         paths: &["node/storage"],
         scenarios: "catch_up compaction indexes old_disks repair retention proposals scenarios",
         seeds: true,
-        checks: &["faults --only damaged-folder --only old-folder --only foreign-folder", "full", "retention", FLIGHTS],
+        checks: &["faults --only damaged-folder --only old-folder --only foreign-folder", "full", FLIGHTS],
         ..NONE
     },
     Area {
@@ -62,7 +62,7 @@ pub(super) const AREAS: &[Area] = &[
                     stale_reads successors transfers \
                     upgrades voters",
         seeds: true,
-        checks: &[FAULTS, "grow", FLIGHTS],
+        checks: &[FAULTS, FLIGHTS],
         ..NONE
     },
     Area {
@@ -76,7 +76,7 @@ pub(super) const AREAS: &[Area] = &[
         paths: &["node/registry", "cluster/registry"],
         scenarios: "access commands drain edges instances registry_leader transfers upgrades voters zones",
         seeds: true,
-        checks: &["command-line", "grow", ROUND_TRIP],
+        checks: &["command-line", ROUND_TRIP],
         ..NONE
     },
     // Events.
@@ -85,20 +85,25 @@ pub(super) const AREAS: &[Area] = &[
         scenarios: "added_partitions combinations compaction dead_letters event_batches feeds filters groups kafka key_expiry key_value observers outputs prefetch \
                     restores retention proposals shared_producers survivors timers transfers truncation work",
         seeds: true,
-        checks: &["behaviour", "work", "retention", FLIGHTS],
+        checks: &["behaviour", FLIGHTS],
         ..NONE
     },
     Area {
         paths: &["node/broker"],
-        scenarios: "added_partitions dead_letters event_batches feeds groups observers prefetch quotas requests schemas uploads work",
-        checks: &["behaviour", "work"],
+        scenarios: "added_partitions compression dead_letters event_batches feeds groups observers prefetch quotas requests schemas uploads work",
+        checks: &["behaviour"],
         ..NONE
     },
     Area { paths: &["node/shard/src/repair"], scenarios: "repair", seeds: true, ..NONE },
     Area { paths: &["node/files"], scenarios: "uploads", checks: &["command-line", "http"], ..NONE },
-    Area { paths: &["proto/batch"], scenarios: "event_batches combinations", checks: &["behaviour", "work"], ..NONE },
+    Area {
+        paths: &["proto/batch"],
+        scenarios: "event_batches combinations compression",
+        checks: &["behaviour"],
+        ..NONE
+    },
     Area { paths: &["proto/formats"], scenarios: "http", checks: &["http", "stories"], ..NONE },
-    Area { paths: &["proto/schemas"], scenarios: "schemas", checks: &["work --only schemas"], ..NONE },
+    Area { paths: &["proto/schemas"], scenarios: "schemas", ..NONE },
     // Calls.
     Area {
         paths: &["node/mesh", "cluster/routing"],
@@ -149,8 +154,8 @@ pub(super) const AREAS: &[Area] = &[
     // The rest of the node.
     Area {
         paths: &["node/control", "node/api"],
-        scenarios: "commands handlers instances owned_serial timers",
-        checks: &["command-line", "json", "work --only handlers"],
+        scenarios: "commands handler_results handlers instances owned_serial timers",
+        checks: &["command-line", "json"],
         ..NONE
     },
     Area { paths: &["node/auth", "cluster/registry/src/access"], scenarios: "access", checks: &["access"], ..NONE },
@@ -165,19 +170,18 @@ pub(super) const AREAS: &[Area] = &[
     Area { paths: &["node/telemetry"], checks: &["observe", "faults --only why"], ..NONE },
     Area { paths: &["node/console"], checks: &["console"], ..NONE },
     Area { paths: &["node/src/kubernetes"], checks: &[KUBERNETES], ..NONE },
-    Area {
-        paths: &["node"],
-        scenarios: "drain edges",
-        seeds: true,
-        checks: &["command-line", "grow", "observe"],
-        ..NONE
-    },
+    Area { paths: &["node"], scenarios: "drain edges", seeds: true, checks: &["command-line", "observe"], ..NONE },
     // Code that everything uses.
     Area { paths: &["cluster/base", "proto", "proto/common", "stand-ins"], ..SAMPLE },
     // Clients.
     Area { paths: &["agent", "proto/tunnel", "cli/node/src/agent"], scenarios: "agents", checks: &["agents"], ..NONE },
     Area { paths: &["cli", "node/declarative"], checks: &["command-line"], ..NONE },
-    Area { paths: &["backup"], scenarios: "backups mirrors", checks: &["backup", ROUND_TRIP, "backup-s3"], ..NONE },
+    Area {
+        paths: &["backup"],
+        scenarios: "backups mirrors",
+        checks: &["backup", ROUND_TRIP, "backup-s3", "mirror"],
+        ..NONE
+    },
     Area { paths: &["sdk/rust"], scenarios: "groups slot_watch", checks: &["sdk --language rust", FLIGHTS], ..NONE },
     Area { paths: &["sdk/python"], checks: &["sdk --language python"], sdks: &["python"], ..NONE },
     Area { paths: &["sdk/typescript"], checks: &["sdk --language typescript"], sdks: &["typescript"], ..NONE },

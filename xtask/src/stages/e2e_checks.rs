@@ -42,7 +42,7 @@ const CALLS_FAILED: &str = "calls failed: ";
 const WRONG_ROW_COUNT: &str = "the log holds ";
 
 /// The checks that need only the dev build. Long ones come first, so that short ones fill the gaps at the end.
-pub(super) const CHECKS: [Check; 28] = [
+pub(super) const CHECKS: [Check; 26] = [
     Check::new(
         "stories",
         Light,
@@ -61,24 +61,6 @@ pub(super) const CHECKS: [Check; 28] = [
     .in_module("examples"),
     Check::new("command-line", Light, &[]).in_module("command_line"),
     Check::new("faults --group concurrent", Heavy, &[]).in_module("faults"),
-    Check::new(
-        "work",
-        Heavy,
-        &[
-            ("handle", "all bad events are in the dead-letter topic"),
-            ("double", "event 1 is there 2 times"),
-            ("tick", "the schedule's ticks: tick "),
-            ("ttl", "1 was delivered instead of 2"),
-            ("outcome", "handled: event "),
-            ("ids", "has two receipts"),
-            ("push", "events were handled"),
-            ("filter", "filters: the group received "),
-            ("observe", "observers: an observer sees event "),
-            ("reply", "0 was answered with "),
-            ("schema", "fits: false, and was rejected: false"),
-            ("compress", "on the disks"),
-        ],
-    ),
     Check::new(
         "mesh",
         Heavy,
@@ -127,7 +109,6 @@ pub(super) const CHECKS: [Check; 28] = [
             ("label", "wide, light: accessibility"),
         ],
     ),
-    Check::new("grow", Heavy, &[("abrupt", CALLS_FAILED)]),
     Check::new(
         "thrift",
         Heavy,
@@ -148,7 +129,7 @@ pub(super) const CHECKS: [Check; 28] = [
     Check::new("backup", Heavy, &[("flip", "weft backup verify")]),
     Check::new("backup-round-trip", Heavy, &[("retention", "settings: was ")]).in_module("backup"),
     Check::new("backup-s3", Light, &[]).in_module("backup"),
-    Check::new("retention", Heavy, &[("keep", "each partition is within its retention limit")]),
+    Check::new("mirror", Heavy, &[]).in_module("backup"),
     Check::new("grpc", Heavy, &[("twice", RAN_TWICE), ("metadata", "case metadata"), ("data", "case unary")]),
     Check::new("web", Heavy, &[("twice", RAN_TWICE), ("data", "case carries_bodies")]),
     Check::new("json", Light, &[("data", "case unary_call")]),

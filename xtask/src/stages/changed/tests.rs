@@ -78,7 +78,7 @@ fn a_check_or_scenario_selects_itself_and_the_shared_harness_selects_all() {
 
 #[test]
 fn a_whole_check_replaces_its_parts() {
-    assert_eq!(scope(&["proto/schemas/src/lib.rs", "node/broker/src/lib.rs"]).checks, ["behaviour", "work"]);
+    assert_eq!(scope(&["proto/thrift/src/lib.rs", "node/broker/src/lib.rs"]).checks, ["thrift", "behaviour"]);
 }
 
 #[test]

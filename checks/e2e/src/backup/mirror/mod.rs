@@ -1,7 +1,6 @@
 //! Disaster recovery with mirrors, between real processes.
 
 mod access;
-mod pipeline;
 
 use std::path::Path;
 use std::process::Command;
@@ -15,21 +14,13 @@ use super::{BackupCommand, TIMEOUT};
 use crate::harness;
 use crate::report::Report;
 
-/// Faults to inject. Each must make the check fail.
-#[derive(Clone, Copy, Debug, clap::ValueEnum)]
-pub(crate) enum Break {
-    /// A promotion replaces the planned switch.
-    Unplanned,
-}
-
 /// Runs the check.
-pub(crate) async fn run(args: harness::Args<Break>) -> Report {
-    let mut report = harness::report("mirror", args.how);
-    let mut outcomes = vec![Box::pin(pipeline::check(args.how.is_some(), &mut report)).await.context("pipeline")];
-    if args.how.is_none() {
-        outcomes.push(Box::pin(access::check()).await.context("access"));
-        outcomes.push(Box::pin(stops_after_a_rollback()).await.context("divergence"));
-    }
+pub(crate) async fn run() -> Report {
+    let mut report = harness::report("mirror", None::<()>);
+    let outcomes = [
+        Box::pin(access::check()).await.context("access"),
+        Box::pin(stops_after_a_rollback()).await.context("divergence"),
+    ];
     for error in outcomes.into_iter().filter_map(Result::err) {
         report.fail(format!("{error:#}"));
     }

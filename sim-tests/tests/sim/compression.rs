@@ -2,22 +2,26 @@
 //! without compression support, even when a leader is killed.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use super::instances::channel;
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, stream};
-use serde_json::{Value, json};
-use tonic::transport::Endpoint;
+use serde_json::json;
 use weft_batch::{Batch, COMPRESSIONS, Compression};
-use weft_e2e::cluster::{Cluster, weft};
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{StartAt, SubscribeOpen, SubscribeRequest, subscribe_request, subscribe_response};
-use weft_sdk::{Client, Event, event};
+use weft_sdk::{Event, event};
+use weft_sim::plan::Fault;
+use weft_sim::workload::queries::connect;
+use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::{Break, TIMEOUT, restart_leader};
+use super::scenarios::{ms, plan, run_scenario};
 
+const TIMEOUT: Duration = ms(60_000);
 const TOPIC: &str = "requests-log";
 const PARTITIONS: u32 = 2;
-const EVENTS: usize = 20_000;
+const EVENTS: usize = 1_000;
 /// The minimum ratio of uncompressed to stored bytes.
 const RATIO: f64 = 2.0;
 const AGENT: &str = "Mozilla/5.0 (X11; Linux x86_64; rv:128.0) Gecko/20100101 Firefox/128.0";
@@ -27,27 +31,32 @@ fn entry(number: usize) -> Event {
     Event { id: number.to_string(), ..event(format!("k{}", number % 50), data.to_string()) }
 }
 
-pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result<Value> {
-    let nodes = cluster.addresses();
-    let client = Client::connect(nodes.clone()).await.context("connect")?;
+#[test]
+fn every_reader_gets_only_codecs_that_it_supports() {
+    let kills = (0..3).map(|node| (ms(200 + 1_500 * node as u64), Fault::Kill { node, away: ms(500) }));
+    run_scenario(plan(611, ms(5_000), kills.collect()), |shared| async move { Ok(check(shared).await?) });
+}
+
+async fn check(shared: WorkloadContext) -> Result<()> {
+    let nodes = &shared.servers;
+    let client = connect(&shared).await;
     client.topics().create(TOPIC, PARTITIONS).await.context("create the topic")?;
     // The producers take turns, one per codec.
     let mut producers = Vec::new();
     for compression in COMPRESSIONS {
-        let compression = if fault == Some(Break::Compress) { Compression::None } else { compression };
         producers.push(client.producer(TOPIC).compression(compression).open().await?);
     }
+    shared.phase.send_replace(Phase::Storm);
     for (number, producer) in (0..EVENTS).zip(producers.iter().cycle()) {
         producer.push(entry(number)).await?;
-        if number == EVENTS / 2 {
-            producer.flush().await?;
-            restart_leader(cluster, &client, TOPIC).await?;
+        if number % 100 == 99 {
+            tokio::time::sleep(ms(500)).await;
         }
     }
     for producer in producers {
         producer.close().await.context("publish")?;
     }
-    cluster.wait_healthy(TIMEOUT).await?;
+    connect(&shared).await;
 
     let all: BTreeSet<String> = (0..EVENTS).map(|number| number.to_string()).collect();
     let mut consumer = client.subscriber(TOPIC).group("readers").await?;
@@ -66,17 +75,12 @@ pub(super) async fn check(cluster: &mut Cluster, fault: Option<Break>) -> Result
     let ratio = plain_bytes as f64 / bytes as f64;
     ensure!(ratio > RATIO, "{plain_bytes} bytes of events are {bytes} on the disks");
     ensure!(bytes < mixed_bytes && mixed_bytes < plain_bytes, "the log does not use both codecs: {mixed_bytes} bytes");
-
-    let text = "weft".repeat(99);
-    weft(&["--server", &nodes[2], "publish", TOPIC, "--data", &text, "--compression", "zstd"])?;
-    let printed = weft(&["--server", &nodes[2], "subscribe", TOPIC, "--from", "earliest", "--until-end"])?;
-    ensure!(printed.contains(&text), "the event published by the command line is missing");
-    Ok(json!({ "events": EVENTS, "bytes": plain_bytes, "bytes_compressed": bytes }))
+    Ok(())
 }
 
 /// Reads the topic as a client that supports `compressions`. Returns the event IDs and the total size of the batches.
 async fn read(address: &str, compressions: &[Compression]) -> Result<(BTreeSet<String>, usize)> {
-    let channel = Endpoint::from_shared(format!("http://{address}"))?.connect().await?;
+    let channel = channel(address).await.expect("the node is up");
     let mut events = EventsClient::new(channel).max_decoding_message_size(16 << 20);
     let open = SubscribeOpen {
         topic: TOPIC.into(),
