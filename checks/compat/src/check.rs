@@ -68,9 +68,12 @@ fn check_interfaces(binary: &Path, release: Release) -> Result<Results> {
         ("peer messages", peer::check_decoding(&peer_messages)),
         ("gossip", peer::check_gossip(&sandbox, &peer_messages)),
     ];
-    // Release 1 has no `checks/fuzz/golden`.
+    // Release 1 has no golden files.
     if release.0 > 1 {
-        results.push(("golden bytes", compare(release, release::GOLDEN_BYTES, peer::golden_bytes(&repository()))));
+        results.push((
+            "golden bytes",
+            compare(release, release::GOLDEN_BYTES, peer::golden_bytes(&repository().join(peer::GOLDEN_DIRECTORY))),
+        ));
     }
     Ok(results)
 }

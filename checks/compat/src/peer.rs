@@ -104,10 +104,12 @@ pub(crate) fn check_gossip(sandbox: &Sandbox, messages: &Facts) -> Result<()> {
     })
 }
 
-/// The bytes that a checkout's own tests pin in `checks/fuzz/golden`. Comparing them with a release's detects files that were rewritten.
-pub(crate) fn golden_bytes(source: &Path) -> Result<Facts> {
+pub(crate) const GOLDEN_DIRECTORY: &str = "checks/fuzz/golden";
+
+/// The bytes that a checkout's own tests pin in `directory`. Comparing them with a release's detects files that were rewritten.
+pub(crate) fn golden_bytes(directory: &Path) -> Result<Facts> {
     let mut facts = Facts::new();
-    for entry in std::fs::read_dir(source.join("checks/fuzz/golden"))? {
+    for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let hex = std::fs::read_to_string(entry.path())?.replace('\n', "");
         facts.insert(format!("{} = {hex}", entry.file_name().display()));

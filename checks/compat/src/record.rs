@@ -22,8 +22,9 @@ pub(crate) fn run(commit: &str, binary: &Path, source: &Path) -> Result<()> {
     release.write_facts(release::KEYS, &configuration::keys(&release.read(release::CONFIGURATION)?)?)?;
     release.write_facts(release::FLAGS, &flags::list(&Sandbox::new(binary)?)?)?;
     fs::write(release.path(release::DESCRIPTORS), descriptors::compile(source)?)?;
-    if source.join("checks/fuzz/golden").exists() {
-        release.write_facts(release::GOLDEN_BYTES, &peer::golden_bytes(source)?)?;
+    let golden = source.join(if release.0 <= 5 { "fuzz/golden" } else { peer::GOLDEN_DIRECTORY });
+    if golden.exists() {
+        release.write_facts(release::GOLDEN_BYTES, &peer::golden_bytes(&golden)?)?;
     }
     sdk_api::record(release, source)?;
 

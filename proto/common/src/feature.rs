@@ -4,7 +4,7 @@
 //! level, so no node receives data that it cannot read. `docs/operations/upgrades.md` lists the levels for operators.
 
 /// The highest feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = 5;
+pub const FEATURE_LEVEL: u32 = 6;
 
 /// Declares [`Feature`] from a table, because an enum's discriminants cannot repeat.
 macro_rules! features {
@@ -28,7 +28,7 @@ macro_rules! features {
     };
 }
 
-// The level of a released feature never changes.
+// The level of a released feature never changes. Add a feature only for a new stored format or peer message.
 features! {
     /// Registry commands with an ID. Older nodes would run such a command again on each retry.
     CommandIds = 2,
