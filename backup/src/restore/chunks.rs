@@ -7,8 +7,8 @@ use crate::error::Error;
 use crate::object::{Object, batches};
 use crate::{BackupLocation, location, run_hashing};
 
-/// The size of a request, unless a single batch is larger.
-const CHUNK_BYTES: usize = 1 << 20;
+/// The size of a request, unless a single batch is larger. Nodes of 0.5.0 accept 1 MiB from a mirror, including the framing.
+const CHUNK_BYTES: usize = (1 << 20) - 8 * RESTORE_BATCHES_MAX;
 
 /// Returns the batches of an object, after checking its hash.
 pub(super) async fn read_object(

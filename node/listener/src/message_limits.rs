@@ -19,8 +19,9 @@ pub(super) const HEAD_BYTES: usize = 5;
 pub(super) const SMALL_BYTES: usize = 64 << 10;
 /// The service whose messages hold events, and may be as large as `api.message_bytes_max`.
 const EVENTS: &str = "/weft.v1.Events/";
-/// The one other method whose messages hold events.
+/// The other methods whose messages hold events.
 const RESTORE_PATH: &str = "/weft.v1.Backups/RestorePartition";
+const MIRROR_PATH: &str = "/weft.v1.Backups/MirrorPartition";
 
 /// The maximum count of a repeated field in one message. `fields` is the path of field numbers that leads to it.
 struct Rule {
@@ -60,6 +61,10 @@ const RESTORE: &[Rule] = &[
     rule(&[4, 3], "restore_batches_max", RESTORE_BATCHES_MAX),
     rule(&[4, 4], "restore_batches_max", RESTORE_BATCHES_MAX),
 ];
+const MIRROR: &[Rule] = &[
+    rule(&[3, 3], "restore_batches_max", RESTORE_BATCHES_MAX),
+    rule(&[3, 4], "restore_batches_max", RESTORE_BATCHES_MAX),
+];
 const SUBSCRIBE: &[Rule] = &[
     rule(&[3, 2], "ack_ranges_max", ACK_RANGES_MAX),
     rule(&[4, 1], "ack_ranges_max", ACK_RANGES_MAX),
@@ -97,10 +102,11 @@ impl MessageLimiter {
             Some("Request") => REQUEST,
             Some("Reply") => REPLY,
             None if path == RESTORE_PATH => RESTORE,
+            None if path == MIRROR_PATH => MIRROR,
             None if path == "/weft.v1.Handlers/FinishEvent" => FINISH_EVENT,
             _ => &[],
         };
-        let (limit, bytes_max) = match path.starts_with(EVENTS) || path == RESTORE_PATH {
+        let (limit, bytes_max) = match path.starts_with(EVENTS) || [RESTORE_PATH, MIRROR_PATH].contains(&path) {
             true => ("api.message_bytes_max", message_bytes_max),
             false => ("request_bytes_max", REQUEST_BYTES_MAX),
         };

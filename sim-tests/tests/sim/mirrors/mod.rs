@@ -1,5 +1,6 @@
 //! Mirrors between two clusters with different shard counts (guarantee P19).
 
+mod backlogs;
 mod faults;
 mod stops;
 mod switches;
