@@ -21,6 +21,8 @@ mod writer;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{ChangeMirrorRequest, ChangeMirrorResponse, MirrorStatus};
@@ -95,11 +97,22 @@ struct MirrorHandle {
     name: String,
     /// 0 unless this process copies.
     holder: u64,
+    /// When the running round began, or last wrote to the standby. `None` between rounds.
+    progressed_at: watch::Sender<Option<Instant>>,
 }
 
 impl MirrorHandle {
     fn new(client: &Client, name: &str) -> MirrorHandle {
-        MirrorHandle { client: client.clone(), name: name.to_owned(), holder: 0 }
+        MirrorHandle {
+            client: client.clone(),
+            name: name.to_owned(),
+            holder: 0,
+            progressed_at: watch::Sender::default(),
+        }
+    }
+
+    fn record_progress(&self) {
+        self.progressed_at.send_replace(Some(Instant::now()));
     }
 
     async fn change(&self, change: Change) -> Result<ChangeMirrorResponse, Error> {

@@ -16,6 +16,8 @@ use crate::Error;
 use crate::create::random;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// A round that writes nothing for this long is reported as failing.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The number of cuts that a round tries to copy before it counts as failed.
 const CUTS_MAX: usize = 4;
@@ -182,6 +184,7 @@ impl<'a> MirrorProcess<'a> {
     }
 
     async fn round(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
+        self.mirror.record_progress();
         let mut session = match self.session.take() {
             Some(session) => session,
             None => Box::pin(self.attach(source)).await?,
@@ -199,6 +202,7 @@ impl<'a> MirrorProcess<'a> {
         if self.is_switch && !refused.is_empty() {
             return Err(Error::Refused(refused));
         }
+        self.mirror.progressed_at.send_replace(None);
         self.set_problem(refused);
         self.session = Some(session);
         Ok(())
@@ -251,7 +255,11 @@ impl<'a> MirrorProcess<'a> {
 /// Reports that the process runs, also during a long round. The rounds notice any failure.
 async fn report(mirror: MirrorHandle, mut problems: watch::Receiver<String>) {
     while !matches!(timeout(REPORT_INTERVAL, problems.changed()).await, Ok(Err(_))) {
-        let problem = problems.borrow_and_update().clone();
+        let mut problem = problems.borrow_and_update().clone();
+        let waited = mirror.progressed_at.borrow().map(|at| at.elapsed()).unwrap_or_default();
+        if problem.is_empty() && waited >= STALLED_AFTER {
+            problem = format!("it has copied nothing for {} s; see the output of its process", waited.as_secs());
+        }
         let _ = mirror.change(Change::Report(MirrorReport { problem, ..MirrorReport::default() })).await;
     }
 }

@@ -156,6 +156,7 @@ impl Standby {
         request.step.get_or_insert_default().epoch = self.epoch;
         self.known().progress.remove(&key);
         let progress = api::mirror_partition(self.client(), request).await?;
+        self.mirror.record_progress();
         self.known().progress.insert(key, progress);
         Ok(progress)
     }

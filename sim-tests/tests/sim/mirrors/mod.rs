@@ -154,7 +154,8 @@ impl Sites {
 
     /// Copies the events of one round, and ends before its checkpoint.
     async fn copy_without_checkpoint(&self) {
-        let outcome = mirror::run(&self.standby.client, &mut LostSource(self.weft_source()), &options()).await;
+        let mut source = LostSource { source: self.weft_source(), hangs_for: Duration::ZERO };
+        let outcome = mirror::run(&self.standby.client, &mut source, &options()).await;
         assert_eq!(outcome.expect_err("the source ends it").to_string(), LOST);
     }
 
@@ -187,27 +188,31 @@ fn now_ms() -> i64 {
 const LOST: &str = "the source is lost";
 
 /// A source that fails at the end of its first round.
-struct LostSource(WeftSource);
+struct LostSource {
+    source: WeftSource,
+    hangs_for: Duration,
+}
 
 impl MirrorSource for LostSource {
     async fn identity(&mut self) -> Result<String, Error> {
-        self.0.identity().await
+        self.source.identity().await
     }
 
     async fn copy(&mut self, standby: &Standby) -> Result<Checkpoint, Error> {
-        self.0.copy(standby).await?;
+        self.source.copy(standby).await?;
+        tokio::time::sleep(self.hangs_for).await;
         Err(Error::Stopped(LOST.into()))
     }
 
     async fn stop_writes(&mut self, drain: Duration) -> Result<(), Error> {
-        self.0.stop_writes(drain).await
+        self.source.stop_writes(drain).await
     }
 
     async fn confirm_stopped(&mut self) -> Result<(), Error> {
-        self.0.confirm_stopped().await
+        self.source.confirm_stopped().await
     }
 
     async fn resume_writes(&mut self) -> Result<(), Error> {
-        self.0.resume_writes().await
+        self.source.resume_writes().await
     }
 }

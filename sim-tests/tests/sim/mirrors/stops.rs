@@ -6,7 +6,7 @@ use weft_sdk::Retention;
 use weft_sim::plan::Fault;
 use weft_sim::workload::queries::{create_topic, eventually};
 
-use super::{NAME, Sites, run};
+use super::{LostSource, NAME, Sites, options, run};
 use crate::scenarios::ms;
 
 async fn wait_for_problem(sites: &Sites, text: &str) {
@@ -31,6 +31,19 @@ async fn stops_until_deleted(sites: &Sites, topic: &str, cause: &str) -> turmoil
     sites.copy().await;
     assert_eq!(sites.standby.events(topic).await.last(), sites.source.events(topic).await.last());
     Ok(())
+}
+
+#[test]
+fn reports_a_round_that_makes_no_progress() {
+    run(2044, 1, |sites| async move {
+        let mut source = LostSource { source: sites.weft_source(), hangs_for: ms(100_000) };
+        let options = options();
+        tokio::select! {
+            biased;
+            () = async { sleep(ms(30_000)).await; wait_for_problem(&sites, "is failing: it has copied nothing").await } => Ok(()),
+            outcome = Box::pin(mirror::run(&sites.standby.client, &mut source, &options)) => panic!("{outcome:?}"),
+        }
+    });
 }
 
 #[test]
