@@ -10,7 +10,7 @@ use weft_proto::v1::{Error, ErrorCode, Retry};
 use super::FileId;
 use super::file::StoredFile;
 use super::history::History;
-use super::log::{CHUNK, LogPosition, PROGRESS, UploadLog, chunk};
+use super::log::{CHUNK, FILE, LogPosition, PROGRESS, UploadLog, chunk};
 use super::progress::{Progress, Turn};
 use super::window::StoredPrefix;
 use super::writer::superseded;
@@ -26,18 +26,49 @@ impl UploadLookup {
     /// Finds an upload or file, and replays its progress events.
     ///
     /// # Errors
-    /// `NOT_FOUND` or `OFFSET_TRIMMED`. Also fails if its events cannot be read.
+    /// `NOT_FOUND`, `OFFSET_TRIMMED`, or `FAILED_PRECONDITION` if several files have the ID. Also fails if its events cannot be read.
     pub(super) async fn read(opener: &SubscriptionOpener, caller: &Caller, id: FileId) -> Result<UploadLookup, Error> {
         let mut first_error = None;
+        let mut confirmed = Vec::new();
+        let mut unconfirmed = Vec::new();
         for topic in topics(opener, id).await?.into_iter().filter(|topic| id.partition < topic.partitions) {
             match UploadLookup::read_in(opener, caller, id, topic).await {
-                Ok(found) => return Ok(found),
+                Ok(found) => match found.issued_topic_id(opener, caller).await? {
+                    Some(issued) if issued == id.topic => confirmed.push(found),
+                    Some(_) => {}
+                    None => unconfirmed.push(found),
+                },
                 // After a transient error the file may still be in this topic, and another topic may hold another file.
                 Err(error) if error.retry() != Retry::Never => return Err(error),
                 Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        Err(first_error.unwrap_or_else(|| not_found(id)))
+
+        let mut matches = if confirmed.is_empty() { unconfirmed } else { confirmed }.into_iter();
+        let first = matches.next().ok_or_else(|| first_error.unwrap_or_else(|| not_found(id)))?;
+        // Copies of one topic hold the same upload.
+        match matches.find(|other| other.history.key != first.history.key) {
+            Some(other) => Err(ambiguous(id, &first.topic, &other.topic)),
+            None => Ok(first),
+        }
+    }
+
+    /// Returns the topic ID with which this upload's ID was issued, or `None` if that is unknown.
+    ///
+    /// A restore can give a topic the ID that another one had at the source. Only a file's announcement records its original ID.
+    async fn issued_topic_id(&self, opener: &SubscriptionOpener, caller: &Caller) -> Result<Option<u32>, Error> {
+        if self.topic.former_ids.is_empty() {
+            return Ok(Some(self.topic.id));
+        }
+        if !self.history.is_complete() {
+            return Ok(None);
+        }
+
+        let from = LogPosition { topic: &self.topic, partition: self.id.partition, offset: self.history.offset + 1 };
+        let mut log = UploadLog::open(opener, caller, from, Some((&self.history.key, Some(FILE)))).await?;
+        let Some((_, announcement)) = log.next().await? else { return Ok(None) };
+        let file: serde_json::Value = serde_json::from_slice(&announcement.data).unwrap_or_default();
+        Ok(file["id"].as_str().and_then(FileId::parse).map(|id| id.topic))
     }
 
     async fn read_in(
@@ -117,6 +148,14 @@ impl UploadLookup {
 
 fn not_found(id: FileId) -> Error {
     error(ErrorCode::NotFound, format!("there is no file {id}"))
+}
+
+fn ambiguous(id: FileId, one: &TopicRecord, other: &TopicRecord) -> Error {
+    let message = format!(
+        "file ID {id} is ambiguous, because topics {} and {} both had its topic ID; use a token that can read only one of them",
+        one.name, other.name
+    );
+    error(ErrorCode::FailedPrecondition, message)
 }
 
 /// The topics that can hold a file: the one that its ID names, and those that were restored from a topic with that ID.

@@ -21,7 +21,12 @@ const PIECE_BYTES: usize = 2_000_000;
 const PART_BYTES: usize = 100_000;
 
 /// Sends a request to one node on a new connection. The body is sent slowly, so that crashes interrupt it.
-async fn send_slowly(server: &str, request: Builder, path: &str, body: &[u8]) -> anyhow::Result<(Parts, Vec<u8>)> {
+pub(crate) async fn send_slowly(
+    server: &str,
+    request: Builder,
+    path: &str,
+    body: &[u8],
+) -> anyhow::Result<(Parts, Vec<u8>)> {
     let address: SocketAddr = server.parse()?;
     let stream = timeout(ms(1_000), TcpStream::connect(address)).await??;
     let (sender, connection) = h2::client::handshake(stream).await?;

@@ -2,6 +2,7 @@
 
 mod backlogs;
 mod faults;
+mod files;
 mod stops;
 mod switches;
 mod topics;
