@@ -101,8 +101,12 @@ pub(crate) async fn mirror_partition(
 }
 
 /// Restricts or allows writes in the whole cluster.
-pub(crate) async fn set_write_mode(client: &Client, mode: v1::WriteMode) -> Result<(), Error> {
-    let request = v1::SetWriteModeRequest { mode: mode.into() };
+pub(crate) async fn set_write_mode(
+    client: &Client,
+    mode: v1::WriteMode,
+    switch: Option<&v1::SwitchId>,
+) -> Result<(), Error> {
+    let request = v1::SetWriteModeRequest { mode: mode.into(), switch_id: switch.cloned() };
     client
         .backups()
         .call("set the write mode", request, |mut rpc, request| async move { rpc.set_write_mode(request).await })

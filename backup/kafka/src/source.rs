@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use weft_backup::Error;
-use weft_backup::mirror::{Checkpoint, KafkaOffset, KafkaOffsets, MirrorSource, SourceTopic, Standby};
+use weft_backup::mirror::{Checkpoint, KafkaOffset, KafkaOffsets, MirrorSource, SourceState, SourceTopic, Standby};
 use weft_kafka_mapping::topic_config::TopicConfig;
-use weft_proto::v1::Topic;
+use weft_proto::v1::{SwitchId, Topic};
 
 use crate::brokers::BrokerPool;
 use crate::connection::KafkaAccess;
@@ -219,24 +219,30 @@ impl MirrorSource for KafkaSource {
         Ok(format!("kafka:{}/{}", self.cluster_id.as_deref().unwrap_or_default(), self.namespace))
     }
 
+    async fn state(&mut self) -> Result<SourceState, Error> {
+        let layout = self.retry(async |source| source.layout().await).await?;
+        let topics = layout.topics.keys().map(|name| format!("{}/{name}", self.namespace)).collect();
+        Ok(SourceState { topics, is_read_only: None })
+    }
+
     async fn copy(&mut self, standby: &Standby) -> Result<Checkpoint, Error> {
         Ok(self.retry(async |source| source.round(standby).await).await?)
     }
 
     /// The mirror cannot make Kafka read-only, so it checks that no client is active for `drain`.
-    async fn stop_writes(&mut self, drain: Duration) -> Result<(), Error> {
+    async fn stop_writes(&mut self, switch: &SwitchId, drain: Duration) -> Result<(), Error> {
         self.stopped = Some(self.retry(async |source| source.idle_snapshot().await).await?);
         sleep(drain.max(IDLE_MIN)).await;
         self.settings_expire_at = Instant::now();
-        self.confirm_stopped().await
+        self.confirm_stopped(switch).await
     }
 
-    async fn confirm_stopped(&mut self) -> Result<(), Error> {
+    async fn confirm_stopped(&mut self, _switch: &SwitchId) -> Result<(), Error> {
         let latest = self.retry(async |source| source.idle_snapshot().await).await?;
         Ok(latest.check_unchanged(self.stopped.as_ref().expect("a switch stops writes first"))?)
     }
 
-    async fn resume_writes(&mut self) -> Result<(), Error> {
+    async fn resume_writes(&mut self, _switch: Option<&SwitchId>) -> Result<(), Error> {
         Ok(())
     }
 }

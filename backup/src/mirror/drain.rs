@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use weft_proto::v1::{KafkaTransactionState, WriteMode};
+use weft_proto::v1::{KafkaTransactionState, SwitchId, WriteMode};
 use weft_sdk::Client;
 
 use crate::concurrent::try_all;
@@ -14,22 +14,27 @@ use crate::{Error, WaitNotice, api};
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// Waits up to `drain` for the acks of consumer groups, and as long for the commits of Kafka's consumers and producers.
-pub(super) async fn stop_writes(client: &Client, drain: Duration, on_notice: &WaitNotice) -> Result<(), Error> {
+pub(super) async fn stop_writes(
+    client: &Client,
+    switch: Option<&SwitchId>,
+    drain: Duration,
+    on_notice: &WaitNotice,
+) -> Result<(), Error> {
     // If an earlier attempt has sealed the cluster, nothing more can be acked.
     if client.cluster().status().await?.write_mode() != WriteMode::Sealed {
         // Consumers may still publish, because their work can depend on it.
-        api::set_write_mode(client, WriteMode::Draining).await?;
+        api::set_write_mode(client, WriteMode::Draining, switch).await?;
         if !wait_until(drain, async || are_deliveries_acked(client).await).await {
             on_notice(&format!("some deliveries were not acked within {drain:?}; the standby will repeat them"));
         }
-        api::set_write_mode(client, WriteMode::ReadOnly).await?;
+        api::set_write_mode(client, WriteMode::ReadOnly, switch).await?;
         if !wait_until(drain, async || has_kafka_committed(client).await).await {
             on_notice(&format!(
                 "some Kafka clients were not done within {drain:?}; they will continue from their last commits"
             ));
         }
     }
-    api::set_write_mode(client, WriteMode::Sealed).await?;
+    api::set_write_mode(client, WriteMode::Sealed, switch).await?;
 
     // These can no longer commit. If an abort fails, the last round waits for the transaction's timeout.
     let open = client.in_namespace("*").kafka_transactions().list_open().await.unwrap_or_default();

@@ -15,6 +15,7 @@ mod process;
 mod promote;
 mod session;
 mod standby;
+mod switch_checks;
 mod weft_source;
 mod writer;
 
@@ -25,7 +26,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_proto::v1::change_mirror_request::Change;
-use weft_proto::v1::{ChangeMirrorRequest, ChangeMirrorResponse, MirrorStatus};
+use weft_proto::v1::{ChangeMirrorRequest, ChangeMirrorResponse, MirrorStatus, SwitchId};
 use weft_sdk::Client;
 
 pub use crate::manifest::{KafkaOffset, KafkaOffsets};
@@ -42,17 +43,28 @@ pub trait MirrorSource {
     /// Returns the cluster's kind and ID, such as `weft:5904de866606ad00`. A mirror stops if they change.
     fn identity(&mut self) -> impl Future<Output = Result<String, Error>>;
 
+    /// Returns the state that a switch verifies. Call [`Self::identity`] first.
+    fn state(&mut self) -> impl Future<Output = Result<SourceState, Error>>;
+
     /// Takes a cut, and copies its events. [`Error::Stopped`] ends the mirror, and other errors are retried.
     fn copy(&mut self, standby: &Standby) -> impl Future<Output = Result<Checkpoint, Error>>;
 
     /// Stops writes for a planned switch. Consumers get the time `drain` to finish.
-    fn stop_writes(&mut self, drain: Duration) -> impl Future<Output = Result<(), Error>>;
+    fn stop_writes(&mut self, switch: &SwitchId, drain: Duration) -> impl Future<Output = Result<(), Error>>;
 
     /// Checks that nothing has been written since the last cut.
-    fn confirm_stopped(&mut self) -> impl Future<Output = Result<(), Error>>;
+    fn confirm_stopped(&mut self, switch: &SwitchId) -> impl Future<Output = Result<(), Error>>;
 
-    /// Undoes [`Self::stop_writes`].
-    fn resume_writes(&mut self) -> impl Future<Output = Result<(), Error>>;
+    /// Undoes [`Self::stop_writes`]. Without `switch`, whichever switch has stopped them.
+    fn resume_writes(&mut self, switch: Option<&SwitchId>) -> impl Future<Output = Result<(), Error>>;
+}
+
+/// The result of [`MirrorSource::state`].
+pub struct SourceState {
+    /// The topics to copy, as `NAMESPACE/NAME`.
+    pub topics: Vec<String>,
+    /// Whether a switch has restricted writes. `None` for a source that only its operator can stop.
+    pub is_read_only: Option<bool>,
 }
 
 /// The options of a mirror's process.
@@ -118,6 +130,11 @@ impl MirrorHandle {
     async fn change(&self, change: Change) -> Result<ChangeMirrorResponse, Error> {
         let request = ChangeMirrorRequest { name: self.name.clone(), holder: self.holder, change: Some(change) };
         Ok(api::change_mirror(&self.client, request).await?)
+    }
+
+    async fn switch_id(&self, epoch: u64) -> Result<SwitchId, Error> {
+        let standby_cluster_id = self.client.cluster().status().await?.cluster_id;
+        Ok(SwitchId { standby_cluster_id, mirror: self.name.clone(), epoch })
     }
 
     /// Returns `None` if the mirror does not exist.

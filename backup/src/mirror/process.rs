@@ -10,6 +10,7 @@ use weft_proto::v1::{AttachMirror, MirrorPhase, MirrorPromotion, MirrorReport, M
 use weft_sdk::{Client, ErrorCode, Retry};
 
 use super::session::MirrorSession;
+use super::switch_checks::{check_can_begin, check_is_repetition, check_standby_is_writable};
 use super::weft_source::identity_of;
 use super::{MirrorHandle, MirrorOptions, MirrorSource, PromoteReport, promote};
 use crate::Error;
@@ -53,18 +54,11 @@ pub async fn switch(
     options: &MirrorOptions,
 ) -> Result<PromoteReport, Error> {
     let mut process = MirrorProcess::new(target, options, true);
-    if !process.mirror.status().await?.as_ref().is_some_and(is_promoted) {
-        let copied = options.stop.run_until_cancelled(Box::pin(process.copy_all(source))).await;
-        if let Err(cause) = copied.unwrap_or_else(|| Err(Error::Refused("the switch was interrupted".into()))) {
-            if process.reports.take().is_none() {
-                return Err(cause);
-            }
-            return Err(Error::Refused(match cancel_as(&process.mirror, source).await {
-                Ok(()) => format!("{cause}; the switch is cancelled, and the source accepts writes"),
-                Err(error) => {
-                    format!("{cause}; the source may still be read-only, because `weft mirror cancel` failed: {error}")
-                }
-            }));
+    match process.mirror.status().await? {
+        Some(status) if is_promoted(&status) => Box::pin(check_is_repetition(target, source, &status)).await?,
+        status => {
+            Box::pin(check_can_begin(target, source, status.as_ref())).await?;
+            Box::pin(process.copy_all_or_cancel(source)).await?;
         }
     }
     Box::pin(promote::complete(&process.mirror, MirrorPromotion::Planned, false)).await
@@ -88,7 +82,7 @@ async fn cancel_as(mirror: &MirrorHandle, source: &mut impl MirrorSource) -> Res
             mirror.name, status.source
         )));
     }
-    source.resume_writes().await
+    source.resume_writes(Some(&mirror.switch_id(status.epoch).await?)).await
 }
 
 fn is_promoted(status: &MirrorStatus) -> bool {
@@ -155,6 +149,23 @@ impl<'a> MirrorProcess<'a> {
         Ok(true)
     }
 
+    async fn copy_all_or_cancel(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
+        let cause = match self.options.stop.run_until_cancelled(Box::pin(self.copy_all(source))).await {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(cause)) => cause,
+            None => Error::Refused("the switch was interrupted".into()),
+        };
+        if self.reports.take().is_none() {
+            return Err(cause);
+        }
+        Err(Error::Refused(match cancel_as(&self.mirror, source).await {
+            Ok(()) => format!("{cause}; the switch is cancelled, and the source accepts writes"),
+            Err(error) => {
+                format!("{cause}; the source may still be read-only, because `weft mirror cancel` failed: {error}")
+            }
+        }))
+    }
+
     async fn copy_all(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
         let mut previous = Duration::MAX;
         loop {
@@ -166,10 +177,14 @@ impl<'a> MirrorProcess<'a> {
             }
             previous = took;
         }
+
+        let epoch = self.session.as_ref().expect("a round has succeeded").epoch();
+        let switch = self.mirror.switch_id(epoch).await?;
         (self.options.on_notice)("stopping writes at the source");
-        source.stop_writes(self.options.drain).await?;
+        source.stop_writes(&switch, self.options.drain).await?;
         self.round_with_retries(source).await?;
-        source.confirm_stopped().await?;
+        source.confirm_stopped(&switch).await?;
+        check_standby_is_writable(&self.mirror.client).await?;
         self.mirror.change(Change::Promote(MirrorPromotion::Planned.into())).await.map(drop)
     }
 

@@ -33,6 +33,10 @@ impl MirrorSession {
         Ok(session)
     }
 
+    pub(super) fn epoch(&self) -> u64 {
+        self.standby.epoch
+    }
+
     /// Copies a cut, commits its checkpoint, and reveals its events.
     pub(super) async fn round(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
         self.standby.forget_other_topics(&self.present_topics().await?);

@@ -7,12 +7,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use weft_common::Feature;
-use weft_proto::v1::{self, MirrorBounds, WriteMode};
+use weft_proto::v1::{self, MirrorBounds, SwitchId, WriteMode};
 use weft_sdk::{Client, ErrorCode};
 
 use super::checkpoint::{PartitionCheckpoint, TopicCheckpoint};
 use super::partition_copy::PartitionCopy;
-use super::{Checkpoint, MirrorSource, SourceTopic, Standby, StandbyTopic, drain};
+use super::switch_checks::{is_read_only, topic_names};
+use super::{Checkpoint, MirrorSource, SourceState, SourceTopic, Standby, StandbyTopic, drain};
 use crate::cut::ConsistentCut;
 use crate::definitions::{self, TopicSnapshot};
 use crate::manifest::Cluster;
@@ -34,6 +35,7 @@ pub struct WeftSource {
     excluded: BTreeSet<String>,
     on_notice: WaitNotice,
     cluster_id: u64,
+    feature_level: u32,
     /// Those of the last round, if it has succeeded.
     definitions: Option<Definitions>,
     /// Whether cuts must be final.
@@ -63,7 +65,14 @@ impl MirrorSource for WeftSource {
             )));
         }
         self.cluster_id = status.cluster_id;
+        self.feature_level = status.feature_level;
         Ok(identity_of(status.cluster_id))
+    }
+
+    async fn state(&mut self) -> Result<SourceState, Error> {
+        let mut topics = topic_names(&self.client).await?;
+        topics.retain(|name| !self.excluded.contains(name));
+        Ok(SourceState { topics: Vec::from_iter(topics), is_read_only: Some(is_read_only(&self.client).await?) })
     }
 
     async fn copy(&mut self, standby: &Standby) -> Result<Checkpoint, Error> {
@@ -80,21 +89,25 @@ impl MirrorSource for WeftSource {
         copied
     }
 
-    async fn stop_writes(&mut self, drain: Duration) -> Result<(), Error> {
+    async fn stop_writes(&mut self, switch: &SwitchId, drain: Duration) -> Result<(), Error> {
         self.is_stopped = true;
-        Box::pin(drain::stop_writes(&self.client, drain, &self.on_notice)).await
+        Box::pin(drain::stop_writes(&self.client, self.if_supported(Some(switch)), drain, &self.on_notice)).await
     }
 
-    async fn confirm_stopped(&mut self) -> Result<(), Error> {
-        if self.client.cluster().status().await?.write_mode() == WriteMode::Unspecified {
+    async fn confirm_stopped(&mut self, switch: &SwitchId) -> Result<(), Error> {
+        if !is_read_only(&self.client).await? {
             return Err(Error::Refused("the source was made writable during the switch".into()));
+        }
+        if let Some(switch) = self.if_supported(Some(switch)) {
+            // This fails if the source was made writable, and another switch has stopped it again.
+            api::set_write_mode(&self.client, WriteMode::Sealed, Some(switch)).await?;
         }
         Ok(())
     }
 
-    async fn resume_writes(&mut self) -> Result<(), Error> {
+    async fn resume_writes(&mut self, switch: Option<&SwitchId>) -> Result<(), Error> {
         self.is_stopped = false;
-        Ok(api::set_write_mode(&self.client, WriteMode::Unspecified).await?)
+        Ok(api::set_write_mode(&self.client, WriteMode::Unspecified, self.if_supported(switch)).await?)
     }
 }
 
@@ -104,7 +117,19 @@ impl WeftSource {
         let qualified =
             |name: &String| if name.contains('/') { name.clone() } else { format!("{}/{name}", client.namespace()) };
         let excluded = excluded.iter().map(qualified).collect();
-        WeftSource { client, excluded, on_notice, cluster_id: 0, definitions: None, is_stopped: false }
+        WeftSource {
+            client,
+            excluded,
+            on_notice,
+            cluster_id: 0,
+            feature_level: 0,
+            definitions: None,
+            is_stopped: false,
+        }
+    }
+
+    fn if_supported<'a>(&self, switch: Option<&'a SwitchId>) -> Option<&'a SwitchId> {
+        if self.feature_level >= Feature::WriteModeOwner.level() { switch } else { None }
     }
 
     async fn copy_cut(&mut self, standby: &Standby, known: Option<Definitions>) -> Result<Checkpoint, Error> {

@@ -89,7 +89,7 @@ async fn perform(
         }
         SourceAction::Cancel { source_only } => {
             match source_only {
-                true => source.resume_writes().await?,
+                true => source.resume_writes(None).await?,
                 false => mirror::cancel(&target.connect().await?, &mut source, &options).await?,
             }
             output.print_result(

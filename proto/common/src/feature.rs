@@ -166,4 +166,6 @@ features! {
     ZstdBatches = 5,
     /// Nodes exchange which calls were encrypted, and who used which topic.
     ObservedAccess = 5,
+    /// The registry records which switch has restricted writes.
+    WriteModeOwner = 6,
 }

@@ -134,7 +134,7 @@ impl State {
             Command::MarkTopic(command) => self.mark_topic(command),
             Command::RestoreTokens(command) => self.restore_tokens(command),
             Command::ChangeMirror(command) => self.change_mirror(command),
-            Command::SetWriteMode(command) => self.set_write_mode(command.mode()),
+            Command::SetWriteMode(command) => self.set_write_mode(command.mode(), command.switch_id.as_ref()),
             Command::DeleteTopic(command) => self.delete_topic(command),
             Command::OpenProducer(command) => self.open_producer(command),
             Command::CreateGroup(command) => self.create_group(command),

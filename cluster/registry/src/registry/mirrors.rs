@@ -15,7 +15,7 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{
     AttachMirror, ChangeMirrorRequest, Error, ErrorCode, MirrorPhase, MirrorPromotion, MirrorReport, MirrorStatus,
-    MirroredHistory, MirroredSchedule, MirroredTopic, WriteMode,
+    MirroredHistory, MirroredSchedule, MirroredTopic, SwitchId, WriteMode,
 };
 
 use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
@@ -47,12 +47,32 @@ impl State {
         self.write_mode
     }
 
-    pub(super) fn set_write_mode(&mut self, mode: WriteMode) -> CommandResult {
+    pub(super) fn set_write_mode(&mut self, mode: WriteMode, switch: Option<&SwitchId>) -> CommandResult {
+        if let Some(switch) = switch {
+            self.check_write_mode_owner(switch)?;
+            self.write_mode_owner = Some(switch.clone());
+        }
+        if mode == WriteMode::Unspecified {
+            self.write_mode_owner = None;
+        }
         // A delayed or repeated step of a switch must not make a sealed cluster writable.
         if mode > self.write_mode.mode() || mode == WriteMode::Unspecified {
             self.write_mode = WriteModeRecord { mode: mode.into(), index: self.applied_index() };
         }
         DONE
+    }
+
+    /// Only the standby that has restricted writes knows whether it has been promoted, so no other may continue or cancel.
+    fn check_write_mode_owner(&self, switch: &SwitchId) -> Result<(), Error> {
+        names::check("mirror", &switch.mirror).map_err(invalid)?;
+        let Some(SwitchId { standby_cluster_id, mirror, epoch }) = &self.write_mode_owner else { return Ok(()) };
+        if *standby_cluster_id == switch.standby_cluster_id && *mirror == switch.mirror && *epoch <= switch.epoch {
+            return Ok(());
+        }
+        Err(failed_precondition(format!(
+            "the source is read-only because of another switch, by mirror {mirror} of cluster {standby_cluster_id:016x}; \
+             run `weft mirror status` there"
+        )))
     }
 
     /// Rejects the definitions that a switch would leave behind, and those that a promotion has yet to restore.

@@ -133,6 +133,7 @@ pub struct State {
     history: history::History,
     mirrors: OrdMap<String, Arc<weft_proto::v1::MirrorStatus>>,
     write_mode: weft_proto::internal::v1::WriteModeRecord,
+    write_mode_owner: Option<weft_proto::v1::SwitchId>,
     // Derived from the tables above, and rebuilt with them.
     node_names: OrdMap<String, NodeId>,
     topic_names: OrdMap<String, OrdMap<String, TopicId>>,

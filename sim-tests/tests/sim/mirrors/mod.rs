@@ -3,6 +3,7 @@
 mod backlogs;
 mod faults;
 mod files;
+mod mistakes;
 mod stops;
 mod switches;
 mod topics;
@@ -17,9 +18,9 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use weft_backup::Error;
 use weft_backup::mirror::{
-    self, Checkpoint, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, Standby, WeftSource,
+    self, Checkpoint, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, SourceState, Standby, WeftSource,
 };
-use weft_proto::v1::MirrorStatus;
+use weft_proto::v1::{MirrorStatus, SwitchId};
 use weft_sdk::{Ack, Client, Event, Receipt};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
@@ -199,21 +200,25 @@ impl MirrorSource for LostSource {
         self.source.identity().await
     }
 
+    async fn state(&mut self) -> Result<SourceState, Error> {
+        self.source.state().await
+    }
+
     async fn copy(&mut self, standby: &Standby) -> Result<Checkpoint, Error> {
         self.source.copy(standby).await?;
         tokio::time::sleep(self.hangs_for).await;
         Err(Error::Stopped(LOST.into()))
     }
 
-    async fn stop_writes(&mut self, drain: Duration) -> Result<(), Error> {
-        self.source.stop_writes(drain).await
+    async fn stop_writes(&mut self, switch: &SwitchId, drain: Duration) -> Result<(), Error> {
+        self.source.stop_writes(switch, drain).await
     }
 
-    async fn confirm_stopped(&mut self) -> Result<(), Error> {
-        self.source.confirm_stopped().await
+    async fn confirm_stopped(&mut self, switch: &SwitchId) -> Result<(), Error> {
+        self.source.confirm_stopped(switch).await
     }
 
-    async fn resume_writes(&mut self) -> Result<(), Error> {
-        self.source.resume_writes().await
+    async fn resume_writes(&mut self, switch: Option<&SwitchId>) -> Result<(), Error> {
+        self.source.resume_writes(switch).await
     }
 }

@@ -65,7 +65,7 @@ fn only_a_cancellation_lowers_the_write_mode() {
     use v1::WriteMode::{Draining, Sealed, Unspecified};
     let mut log = at_level_5();
     for (mode, expected) in [(Draining, Draining), (Sealed, Sealed), (Draining, Sealed), (Unspecified, Unspecified)] {
-        log.ok(Command::SetWriteMode(v1::SetWriteModeRequest { mode: mode.into() }));
+        log.ok(Command::SetWriteMode(v1::SetWriteModeRequest { mode: mode.into(), switch_id: None }));
         assert_eq!(log.state.write_mode().mode(), expected);
     }
 }
@@ -84,7 +84,7 @@ fn commands_and_state_need_level_5_and_do_not_change() {
         promote(0, MirrorPromotion::LastCut),
         history.clone(),
         history,
-        Command::SetWriteMode(v1::SetWriteModeRequest { mode: v1::WriteMode::Sealed.into() }),
+        Command::SetWriteMode(v1::SetWriteModeRequest { mode: v1::WriteMode::Sealed.into(), switch_id: None }),
     ] {
         Log::bootstrapped().refused_with(command.clone(), ErrorCode::FeatureLevel, "level 5");
         encoded.extend(level::command(command.clone()).encode_length_delimited_to_vec());
@@ -96,4 +96,40 @@ fn commands_and_state_need_level_5_and_do_not_change() {
     encoded.extend(RegistryState { mirrors, write_mode, topics, ..Default::default() }.encode_to_vec());
     weft_fuzz::golden("registry-mirrors", &encoded);
     assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
+}
+
+fn set_mode(mode: v1::WriteMode, standby_cluster_id: u64, mirror: &str, epoch: u64) -> Command {
+    let switch_id = Some(v1::SwitchId { standby_cluster_id, mirror: mirror.into(), epoch });
+    Command::SetWriteMode(v1::SetWriteModeRequest { mode: mode.into(), switch_id })
+}
+
+#[test]
+fn only_its_own_standby_continues_or_cancels_a_switch() {
+    use v1::WriteMode::{Draining, Sealed, Unspecified};
+    let mut log = at_level_5();
+    let begin = set_mode(Draining, 1, "dr", 5);
+    log.refused_with(begin.clone(), ErrorCode::FeatureLevel, "level 6");
+    log.state.level = Feature::WriteModeOwner.level();
+    log.ok(begin.clone());
+
+    let stored = RegistryState { write_mode_owner: log.state.to_proto().write_mode_owner, ..Default::default() };
+    weft_fuzz::golden(
+        "registry-write-mode-owner",
+        &[level::command(begin).encode_to_vec(), stored.encode_to_vec()].concat(),
+    );
+    assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
+
+    // Another standby, another mirror, and the delayed cancellation of an earlier switch.
+    for (standby, mirror, epoch) in [(2, "dr", 9), (1, "other", 9), (1, "dr", 4)] {
+        for mode in [Unspecified, Draining, Sealed] {
+            log.refused_with(set_mode(mode, standby, mirror, epoch), ErrorCode::FailedPrecondition, "another switch");
+        }
+    }
+    log.ok(set_mode(Unspecified, 1, "dr", 6));
+    log.ok(set_mode(Sealed, 2, "dr", 1));
+
+    // `--source-only` names no switch.
+    log.ok(Command::SetWriteMode(v1::SetWriteModeRequest::default()));
+    assert_eq!(log.state.write_mode().mode(), Unspecified);
+    log.ok(set_mode(Sealed, 1, "dr", 7));
 }

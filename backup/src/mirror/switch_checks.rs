@@ -1,0 +1,93 @@
+//! The checks that keep a planned switch from leaving both clusters writable or neither, and from reporting a false success.
+
+use std::collections::BTreeSet;
+
+use weft_common::call_topics::CHECKPOINTS_PREFIX;
+use weft_proto::v1::{MirrorPhase, MirrorPromotion, MirrorStatus, WriteMode};
+use weft_sdk::Client;
+
+use super::MirrorSource;
+use crate::Error;
+
+/// Checks both clusters before a switch changes either.
+pub(super) async fn check_can_begin(
+    standby: &Client,
+    source: &mut impl MirrorSource,
+    mirror: Option<&MirrorStatus>,
+) -> Result<(), Error> {
+    check_standby_is_writable(standby).await?;
+
+    source.identity().await?;
+    let was_interrupted = mirror.is_some_and(|mirror| mirror.phase() == MirrorPhase::Switching);
+    if !was_interrupted && source.state().await?.is_read_only == Some(true) {
+        return Err(Error::Refused(
+            "the source is read-only because of an earlier switch; use the standby of that switch as the source, or run \
+             `weft mirror cancel` there"
+                .into(),
+        ));
+    }
+    Ok(())
+}
+
+/// A promotion cannot be cancelled, and cannot complete in a read-only cluster.
+pub(super) async fn check_standby_is_writable(standby: &Client) -> Result<(), Error> {
+    if is_read_only(standby).await? {
+        return Err(Error::Refused(
+            "the standby is read-only, because it was the source of an earlier switch; switch to an empty cluster"
+                .into(),
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that a mirror's promotion is the result of the switch that is being repeated.
+pub(super) async fn check_is_repetition(
+    standby: &Client,
+    source: &mut impl MirrorSource,
+    mirror: &MirrorStatus,
+) -> Result<(), Error> {
+    let name = &mirror.name;
+    match find_difference(standby, source, mirror).await {
+        Ok(None) => Ok(()),
+        Ok(Some(difference)) => Err(Error::Refused(format!(
+            "mirror {name} was already promoted, and {difference}; nothing was copied, so pass another --name for a new switch"
+        ))),
+        Err(error) => Err(Error::Refused(format!(
+            "mirror {name} was already promoted, and cannot be compared with the source: {error}; `weft mirror promote` \
+             completes an interrupted promotion without the source"
+        ))),
+    }
+}
+
+async fn find_difference(
+    standby: &Client,
+    source: &mut impl MirrorSource,
+    mirror: &MirrorStatus,
+) -> Result<Option<String>, Error> {
+    let identity = source.identity().await?;
+    if identity != mirror.source {
+        return Ok(Some(format!("its source was {}, not {identity}", mirror.source)));
+    }
+    if mirror.promotion() != MirrorPromotion::Planned {
+        return Ok(Some("that promotion did not stop the source".into()));
+    }
+
+    let state = source.state().await?;
+    if state.is_read_only == Some(false) {
+        return Ok(Some("the source accepts writes again".into()));
+    }
+    let present = topic_names(standby).await?;
+    let missing = state.topics.iter().find(|topic| !present.contains(*topic));
+    Ok(missing.map(|topic| format!("the standby lacks topic {topic}")))
+}
+
+pub(super) async fn is_read_only(client: &Client) -> Result<bool, Error> {
+    Ok(client.cluster().status().await?.write_mode() != WriteMode::Unspecified)
+}
+
+/// Returns a cluster's topics as `NAMESPACE/NAME`, without the checkpoints of its mirrors.
+pub(super) async fn topic_names(client: &Client) -> Result<BTreeSet<String>, Error> {
+    let mut topics = client.in_namespace("*").topics().list().await?;
+    topics.retain(|topic| !topic.name.starts_with(CHECKPOINTS_PREFIX));
+    Ok(topics.iter().map(|topic| format!("{}/{}", topic.namespace, topic.name)).collect())
+}

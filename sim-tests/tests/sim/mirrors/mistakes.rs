@@ -1,0 +1,85 @@
+//! An operator's mistakes leave exactly one cluster writable, and are not reported as successes.
+
+use weft_backup::mirror::{self, MirrorOptions, WeftSource};
+use weft_proto::v1::WriteMode;
+
+use super::{Sites, options, run};
+
+async fn switch_orders(sites: &Sites) -> turmoil::Result {
+    sites.source.client.topics().create("orders", 1).await?;
+    sites.source.publish("orders", "first").await?;
+    sites.switch().await?;
+    Ok(())
+}
+
+async fn assert_only_the_standby_is_writable(sites: &Sites) -> turmoil::Result {
+    assert_eq!(sites.source.client.cluster().status().await?.write_mode(), WriteMode::Sealed);
+    sites.standby.publish("orders", "later").await?;
+    Ok(())
+}
+
+#[test]
+fn another_mirror_cannot_reopen_a_retired_source() {
+    run(2081, 1, |sites| async move {
+        switch_orders(&sites).await?;
+        let standby = &sites.standby.client;
+        let other = MirrorOptions { name: "other".into(), ..options() };
+        let mut source = sites.weft_source();
+        Box::pin(mirror::switch(standby, &mut source, &other)).await.expect_err("the source is retired");
+        assert_only_the_standby_is_writable(&sites).await?;
+
+        Box::pin(mirror::run(standby, &mut source, &other)).await.expect_err("the topic exists");
+        let error = Box::pin(mirror::cancel(standby, &mut source, &other)).await.expect_err("it has no switch");
+        assert!(error.to_string().contains("by mirror default"), "{error}");
+        assert_only_the_standby_is_writable(&sites).await
+    });
+}
+
+#[test]
+fn a_switch_into_the_retired_source_stops_nothing() {
+    run(2082, 1, |sites| async move {
+        switch_orders(&sites).await?;
+        sites.source.client.topics().delete("orders").await?;
+        let mut back = WeftSource::new(sites.standby.client.clone(), &[], options().on_notice);
+        let error =
+            Box::pin(mirror::switch(&sites.source.client, &mut back, &options())).await.expect_err("it is sealed");
+        assert!(error.to_string().contains("the standby is read-only"), "{error}");
+        assert_only_the_standby_is_writable(&sites).await
+    });
+}
+
+#[test]
+fn a_repeated_switch_succeeds_only_with_the_same_source_and_topics() {
+    run(2083, 1, |sites| async move {
+        let switch = async |client: &weft_sdk::Client, excluded: &[String]| {
+            let mut source = WeftSource::new(client.clone(), excluded, options().on_notice);
+            Box::pin(mirror::switch(&sites.standby.client, &mut source, &options())).await
+        };
+        for topic in ["orders", "payments"] {
+            sites.source.client.topics().create(topic, 1).await?;
+        }
+        for _ in 0..2 {
+            switch(&sites.source.client, &["payments".into()]).await?;
+        }
+
+        for (source, cause) in [(&sites.source, "lacks topic default/payments"), (&sites.standby, "its source was")] {
+            let error = switch(&source.client, &[]).await.expect_err("nothing is copied");
+            assert!(error.to_string().contains(cause), "{error}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_switch_after_a_rehearsed_promotion_fails() {
+    run(2084, 1, |sites| async move {
+        sites.source.client.topics().create("orders", 1).await?;
+        sites.copy().await;
+        sites.promote(false).await?;
+
+        let error = sites.switch().await.expect_err("nothing is copied");
+        assert!(error.to_string().contains("did not stop the source"), "{error}");
+        sites.source.publish("orders", "later").await?;
+        Ok(())
+    });
+}
