@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use futures::StreamExt;
 use tokio_util::task::AbortOnDropHandle;
 use weft_common::Feature;
+use weft_proto::v1::MirrorPhase;
 use weft_sdk::{Client, ErrorCode};
 
 use crate::concurrent::try_all;
@@ -77,7 +78,16 @@ pub async fn create(
     };
     let report = Box::pin(run.complete(&lock)).await;
     lock.release().await;
-    report
+
+    let mut report = report?;
+    for mirror in status.mirrors.iter().filter(|mirror| mirror.phase() != MirrorPhase::Promoted) {
+        report.warnings.push(format!(
+            "the cluster is a standby, so the backup lacks the groups, delayed events, schedules, handlers and services that \
+             mirror {} keeps for its promotion; back up its source, {}",
+            mirror.name, mirror.source
+        ));
+    }
+    Ok(report)
 }
 
 struct BackupRun<'a> {

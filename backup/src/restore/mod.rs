@@ -1,6 +1,7 @@
 //! Restores a backup, or topics of it, into a cluster.
 
 pub(crate) mod chunks;
+mod default_backup;
 pub(crate) mod definitions;
 mod events;
 mod exact;

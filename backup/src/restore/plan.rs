@@ -7,6 +7,7 @@ use weft_common::call_topics::holds_calls;
 use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
+use super::default_backup::default_backup;
 use super::{RestoreOptions, events, exact};
 use crate::concurrent::try_all;
 use crate::definitions::describe_fully;
@@ -77,9 +78,11 @@ impl RestorePlan {
         location: &BackupLocation,
         options: &RestoreOptions,
     ) -> Result<RestorePlan, Error> {
+        let status = client.cluster().status().await?;
+        let mut warnings = Vec::new();
         let backup = match &options.backup {
             Some(id) => id.clone(),
-            None => list(location).await?.pop().map(|newest| newest.id).unwrap_or_default(),
+            None => default_backup(&list(location).await?, status.cluster_id, options, &mut warnings)?,
         };
         let (head, manifest) = location.manifest(&backup).await?;
         let Manifest { topics, cluster } = manifest;
@@ -91,8 +94,7 @@ impl RestorePlan {
             Err(error) if error.code() == ErrorCode::PermissionDenied => None,
             quotas => Some(quotas?),
         };
-        let mut warnings = Vec::new();
-        let level = client.cluster().status().await?.feature_level;
+        let level = status.feature_level;
         let method = choose_method(level, options, quotas.is_some(), &mut warnings);
         if let Some(cluster) = &mut cluster
             && let Some(mut credentials) =

@@ -1,6 +1,7 @@
 //! Mirrors between two clusters with different shard counts (guarantee P19).
 
 mod backlogs;
+mod backups;
 mod faults;
 mod files;
 mod mistakes;

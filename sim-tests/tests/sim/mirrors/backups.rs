@@ -1,0 +1,46 @@
+//! Backups and restores that involve two clusters.
+
+use std::sync::Arc;
+
+use weft_backup::{BackupLocation, RestoreOptions};
+
+use super::run;
+use crate::backups::back_up;
+
+#[test]
+fn a_backup_of_a_standby_warns_until_its_promotion() {
+    run(2091, 1, |sites| async move {
+        let location = BackupLocation::in_memory();
+        sites.source.client.topics().create("orders", 1).await?;
+        sites.copy().await;
+        let warnings = back_up(&sites.standby.client, &location).await?.warnings;
+        assert!(warnings.concat().contains("lacks the groups"), "{warnings:?}");
+
+        sites.switch().await?;
+        assert_eq!(back_up(&sites.standby.client, &location).await?.warnings, [""; 0]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_restore_does_not_choose_the_backup_of_the_replacement() {
+    run(2092, 1, |sites| async move {
+        let location = BackupLocation::in_memory();
+        let mut ids = Vec::new();
+        for (site, topic) in [(&sites.source, "orders"), (&sites.standby, "audit")] {
+            site.client.topics().create(topic, 1).await?;
+            site.publish(topic, "first").await?;
+            ids.push(back_up(&site.client, &location).await?.head.id);
+        }
+
+        let restore = async |backup| {
+            let options = RestoreOptions { backup, ..RestoreOptions::default() };
+            Box::pin(weft_backup::restore(&sites.standby.client, &location, &options, Arc::new(|_| ()))).await
+        };
+        let error = restore(None).await.expect_err("the choice is not clear");
+        assert!(error.to_string().contains(&ids[0]), "{error}");
+        restore(Some(ids[0].clone())).await?;
+        assert_eq!(sites.standby.values("orders").await, ["first"]);
+        Ok(())
+    });
+}
