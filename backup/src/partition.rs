@@ -77,7 +77,8 @@ impl PartitionBackup {
         }
         let objects = objects?;
 
-        let end = if self.is_transactional { objects.last().map_or(self.start, |last| last.end) } else { self.end };
+        let copied_end = objects.last().map_or(self.start, |last| last.end);
+        let end = if self.is_transactional { copied_end } else { copied_end.min(self.end) };
         let log_end = (end < self.end).then_some(self.end);
         Ok(CopiedPartition {
             partition: Partition { start: Some(self.start), end, log_end, objects, ..exported },
@@ -129,10 +130,15 @@ impl PartitionBackup {
         let reused_end = at;
         while at < self.end || last.is_some() {
             let Some(stored) = observer.next_batch().await? else {
-                if !self.is_transactional || last.is_some() {
+                let readable_end = observer.ended().get(&partition).copied().unwrap_or(0);
+                if at >= self.end || !self.is_transactional && readable_end < observed_end {
                     break;
                 }
-                // The remaining offsets have no events. Compaction may have removed some, like those of any other gap.
+                if let Some(last) = last {
+                    self.existing.retain(|object| *object != last);
+                    return Ok(None);
+                }
+                // The remaining events were aborted, lost or compacted away.
                 gaps |= at < observed_end;
                 at = at.max(observed_end);
                 if self.follows_compaction() && std::mem::take(&mut gaps) {
@@ -202,12 +208,9 @@ impl PartitionBackup {
         true
     }
 
-    /// Reads from an offset on. Only a compacted partition is followed past its end, and only if an event is certain to arrive.
+    /// Reads from an offset to the partition's current end.
     async fn observe(&self, from: u64) -> Result<Observer, Error> {
-        let subscriber = self.reader.subscriber(from);
-        let subscriber =
-            if self.follows_compaction() && !self.is_transactional { subscriber } else { subscriber.until_end() };
-        Ok(subscriber.observe().await?)
+        Ok(self.reader.subscriber(from).until_end().observe().await?)
     }
 
     /// Writes the gathered batches, if any, as an object in `directory`.

@@ -2,9 +2,11 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use weft_backup::BackupLocation;
 use weft_sdk::Event;
 
 use super::*;
+use crate::backups::{back_up, restore};
 use crate::http::request_events;
 
 impl Bench {
@@ -31,6 +33,27 @@ impl Bench {
         })
         .await;
     }
+}
+
+#[test]
+fn a_backup_has_the_events_before_an_accepted_loss_at_the_end() {
+    run(scrubbed(7381), |bench| async move {
+        bench.lose(EVENTS - 1);
+        bench.accept(EVENTS - 1, EVENTS - 1).await;
+        bench.expect_repaired(0..EVENTS - 1).await;
+
+        // The second backup reuses the objects of the first.
+        let location = BackupLocation::in_memory();
+        for number in 0..2 {
+            let id = back_up(&bench.client, &location).await?.head.id;
+            let copy = restore(&bench.client, &location, &id, number).await;
+            let offsets =
+                weft_sim::workload::queries::read_all(&copy, TOPIC).await.into_iter().map(|(_, offset, _)| offset);
+            assert_eq!(Vec::from_iter(offsets), Vec::from_iter(0..EVENTS - 1));
+            copy.topics().delete(TOPIC).await?;
+        }
+        Ok(())
+    });
 }
 
 #[test]
