@@ -51,6 +51,11 @@ impl ConcurrencyLimit {
         }
     }
 
+    /// Returns how many more calls could start now.
+    pub(super) fn available(&self) -> usize {
+        self.permits.available_permits()
+    }
+
     fn used(&self) -> usize {
         self.size.load(Ordering::Relaxed).saturating_sub(self.permits.available_permits())
     }

@@ -4,6 +4,7 @@
 
 mod formats;
 mod instances;
+mod isolation;
 mod limits;
 mod threads;
 mod traffic;

@@ -23,12 +23,26 @@ const READ_BYTES: usize = 16 << 10;
 /// Bytes that each message may buffer outside the budget.
 const FREE_BYTES: usize = 64 << 10;
 
+/// The client whose calls a connection carries. A server can keep state, such as a login, on a connection.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ConnectionUser {
+    /// A client's connection to a node.
+    Client(u64),
+    /// A principal whose calls have no connection of their own, such as queued calls.
+    Principal(Arc<str>),
+    /// All clients of an instance that is declared stateless.
+    Anyone,
+}
+
 /// An open connection.
 pub(super) struct Connection {
     io: Box<dyn Io>,
     buffer: BytesMut,
     messages: MessageDecoder,
     seqid: i32,
+    pub(super) user: ConnectionUser,
+    /// Whether the server has responded to everything that was sent.
+    is_answered: bool,
     pub(super) format: Arc<ThriftInstance>,
     pub(super) age: ConnectionAge,
     pub(super) opened: Instant,
@@ -39,6 +53,7 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn new(
         io: Box<dyn Io>,
+        user: ConnectionUser,
         format: Arc<ThriftInstance>,
         messages: MessageDecoder,
         age: ConnectionAge,
@@ -50,6 +65,8 @@ impl Connection {
             buffer: BytesMut::new(),
             messages,
             seqid: 0,
+            user,
+            is_answered: false,
             format,
             age,
             opened,
@@ -71,6 +88,7 @@ impl Connection {
 
     /// Records that its call has finished.
     pub(super) fn mark_idle(&mut self) {
+        self.is_answered = true;
         self.idle_since = Instant::now();
         self.age.mark_idle(self.idle_since);
     }
@@ -88,6 +106,7 @@ impl Connection {
     /// # Errors
     /// The error states accurately whether any byte was sent.
     pub(super) async fn send(&mut self, message: &[u8]) -> Result<(), CallError> {
+        self.is_answered = false;
         let mut sent = 0;
         while sent < message.len() {
             match self.io.write(&message[sent..]).await {
@@ -138,6 +157,17 @@ impl Connection {
                     return Err(CallError::unknown(format!("the connection to the instance failed: {error}")));
                 }
             }
+        }
+    }
+}
+
+impl Drop for Connection {
+    /// With many clients, connections are replaced so often that sockets in TIME_WAIT would exhaust the ports. A reset avoids that
+    /// state, and the server still reads the orderly end of the stream that precedes it.
+    fn drop(&mut self) {
+        if self.is_answered {
+            let _ = self.io.shutdown().now_or_never();
+            weft_net::endpoint::reset(std::mem::replace(&mut self.io, Box::new(tokio::io::empty())));
         }
     }
 }

@@ -11,7 +11,7 @@ use weft_net::endpoint::thrift;
 use weft_proto::v1::{ErrorCode, ThriftInstance};
 use weft_thrift_wire::{Envelope, Error, Message, MessageHeader, MessageType, translate};
 
-use super::connection::{BYTES_MAX, MessageBuffer, unreadable};
+use super::connection::{BYTES_MAX, ConnectionUser, MessageBuffer, unreadable};
 use super::head::{ThriftRequest, ThriftResponse};
 use super::oneway;
 use super::pool::{Lease, ThriftPool};
@@ -30,7 +30,11 @@ pub(super) async fn proxy_call(
     // Get the connection first: until the arguments are read from their source, the call can be retried elsewhere
     // whatever their size.
     let head = request.head();
-    let mut lease = while_connected(client, pin!(pool.lease(head))).await??;
+    let user = match head.client {
+        Some(client) => ConnectionUser::Client(client.connection()),
+        None => ConnectionUser::Principal(trusted.caller.principal.clone()),
+    };
+    let mut lease = while_connected(client, pin!(pool.lease(head, &user))).await??;
     let now = Instant::now();
     let deadline = request.time_left(now)?.and_then(|left| now.checked_add(left));
     request.start_timer();
@@ -51,7 +55,7 @@ pub(super) async fn proxy_call(
         if trusted.is_serial() {
             Box::pin(oneway::finish_serial(pool, lease)).await?;
         } else {
-            Box::pin(oneway::finish(pool, lease, head, deadline)).await;
+            Box::pin(oneway::finish(pool, lease, user, deadline)).await;
         }
         Ok((ThriftResponse { kind: MessageType::Oneway, info: Vec::new() }, ResultBody(None), true))
     };

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use weft_net::endpoint::thrift;
 use weft_thrift_wire::Transport;
 
-use super::head::{ThriftClientInfo, ThriftRequest};
+use super::connection::ConnectionUser;
 use super::pool::{Lease, ThriftPool};
 use crate::failure::CallError;
 
@@ -37,7 +37,7 @@ type Claim = oneshot::Sender<Lease>;
 /// The state of oneway calls to one instance.
 pub(super) struct OnewayCalls {
     /// The reserved connections, by client connection. Each holds a slot of `calls.thrift_connections_max`.
-    reserved: Mutex<BTreeMap<u64, oneshot::Sender<Claim>>>,
+    reserved: Mutex<BTreeMap<ConnectionUser, oneshot::Sender<Claim>>>,
     /// The rate limit's virtual time: each drain advances it by `DRAIN_INTERVAL`.
     drained_until: Mutex<Instant>,
     /// Whether the HTTP server failed to respond to the last oneway call.
@@ -54,8 +54,8 @@ impl OnewayCalls {
     }
 
     /// Takes the connection on which this client's oneway calls may still be running, or waits until it is drained.
-    pub(super) async fn claim(&self, request: &ThriftRequest) -> Option<Lease> {
-        let holder = self.reserved.lock().remove(&client_of(request))?;
+    pub(super) async fn claim(&self, client: &ConnectionUser) -> Option<Lease> {
+        let holder = self.reserved.lock().remove(client)?;
         let (claim, lease) = oneshot::channel();
         holder.send(claim).ok()?;
         lease.await.ok()
@@ -72,16 +72,11 @@ impl OnewayCalls {
     }
 }
 
-/// Calls that do not identify their connection count as one client.
-fn client_of(request: &ThriftRequest) -> u64 {
-    request.client.map_or(0, ThriftClientInfo::connection)
-}
-
 /// Returns when the client's next call can be sent after the oneway call on `lease`, and in any case before `deadline`.
 pub(super) async fn finish(
     pool: &Arc<ThriftPool>,
     mut lease: Lease,
-    request: &ThriftRequest,
+    client: ConnectionUser,
     deadline: Option<Instant>,
 ) {
     // The call was delivered, so it must not be reported as having timed out.
@@ -92,7 +87,7 @@ pub(super) async fn finish(
     } else if pool.oneway.may_drain() || pool.idle.must_yield(&lease.connection) {
         let _ = timeout(wait_max, lease.connection.drain()).await;
     } else {
-        reserve(pool, lease, client_of(request));
+        reserve(pool, lease, client);
     }
 }
 
@@ -112,7 +107,7 @@ pub(super) async fn finish_serial(pool: &ThriftPool, mut lease: Lease) -> Result
 }
 
 /// Holds a connection until its client claims it, and drains it if it is idle for too long.
-fn reserve(pool: &Arc<ThriftPool>, mut lease: Lease, client: u64) {
+fn reserve(pool: &Arc<ThriftPool>, mut lease: Lease, client: ConnectionUser) {
     let (holder, mut claims) = oneshot::channel::<Claim>();
     pool.oneway.reserved.lock().insert(client, holder);
     let owner = pool.clone();

@@ -1,4 +1,4 @@
-//! Pools Thrift connections to one instance: opened on demand and closed when idle.
+//! Pools Thrift connections to one instance: opened on demand for each client, and closed when idle.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::ThriftInstance;
 use weft_thrift_wire::{Envelope, Limits, MessageDecoder};
 
-use super::connection::Connection;
+use super::connection::{Connection, ConnectionUser};
 use super::exchange;
 use super::format::InstanceFormat;
 use super::head::{NoTrailers, ThriftRequest, ThriftResponse};
@@ -24,11 +24,15 @@ use crate::idle::ConnectionAge;
 use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
+/// The metadata entry with which an instance declares that it keeps no state on its connections.
+const SHARED: (&str, &str) = ("thrift-connections", "shared");
+
 /// The Thrift connections to one instance.
 pub struct ThriftPool {
     id: InstanceId,
     pub(super) endpoint: InstanceEndpoint,
     format: Arc<InstanceFormat>,
+    is_stateless: bool,
     pub(super) shared: Arc<PoolContext>,
     pub(super) idle: Arc<IdleConnections>,
     pub(super) oneway: OnewayCalls,
@@ -55,6 +59,7 @@ impl Protocol for ThriftPool {
             endpoint: InstanceEndpoint::of(instance),
             format: InstanceFormat::new(instance, shared.clone()),
             idle: IdleConnections::new(config.thrift_idle_timeout.min(config.idle_timeout), shared.tasks.clone()),
+            is_stateless: is_stateless(instance),
             oneway: OnewayCalls::new(),
             concurrency: ConcurrencyLimit::new("calls.thrift_connections_max", config.thrift_connections_max),
             shared,
@@ -62,7 +67,7 @@ impl Protocol for ThriftPool {
     }
 
     fn matches_record(&self, instance: &InstanceRecord) -> bool {
-        self.endpoint.matches(instance) && self.format.is_of(instance)
+        self.endpoint.matches(instance) && self.format.is_of(instance) && self.is_stateless == is_stateless(instance)
     }
 
     fn send(
@@ -79,6 +84,10 @@ impl Protocol for ThriftPool {
     }
 }
 
+fn is_stateless(instance: &InstanceRecord) -> bool {
+    instance.metadata.get(SHARED.0).is_some_and(|value| value == SHARED.1)
+}
+
 impl Drop for ThriftPool {
     fn drop(&mut self) {
         self.idle.sweep(false);
@@ -86,28 +95,29 @@ impl Drop for ThriftPool {
 }
 
 impl ThriftPool {
-    /// Returns a connection for a call: the one reserved for its client, an idle one, or a new one.
+    /// Returns a connection for a call: the one reserved for its client, an idle one that it has used, or a new one.
     ///
     /// # Errors
     /// `UNREACHABLE` if no connection can be opened or the format cannot be detected. `OVERLOADED` if too many calls are
     /// waiting, or this one has waited for `calls.room_timeout`. In each case the call was not sent.
-    pub(super) async fn lease(&self, request: &ThriftRequest) -> Result<Lease, CallError> {
+    pub(super) async fn lease(&self, request: &ThriftRequest, client: &ConnectionUser) -> Result<Lease, CallError> {
         let format = self.format.get(request).await.map_err(|error| self.unreachable(&error.to_string()))?;
-        if let Some(lease) = self.oneway.claim(request).await {
+        if let Some(lease) = self.oneway.claim(client).await {
             return Ok(lease);
         }
         let slot = self.concurrency.acquire(&self.shared, &self.endpoint).await?;
-        let (connection, unserved) = match self.idle.take(&format) {
+        let user = if self.is_stateless { &ConnectionUser::Anyone } else { client };
+        let (connection, unserved) = match self.idle.take(user, &format) {
             Some(connection) => (connection, None),
             None => {
-                let unserved = self.idle.opened();
-                (self.open(format).await?, Some(unserved))
+                let unserved = self.idle.opened(self.concurrency.available());
+                (self.open(user.clone(), format).await?, Some(unserved))
             }
         };
         Ok(Lease { connection, idle: self.idle.clone(), unserved, _slot: slot })
     }
 
-    async fn open(&self, format: Arc<ThriftInstance>) -> Result<Connection, CallError> {
+    async fn open(&self, user: ConnectionUser, format: Arc<ThriftInstance>) -> Result<Connection, CallError> {
         let shared = &self.shared;
         let within = shared.config.connect_timeout;
         let opened = timeout(within, shared.dialer.open(&self.endpoint, AppProtocol::Other)).await;
@@ -117,7 +127,7 @@ impl ThriftPool {
         shared.metrics.connects.inc();
         let messages = MessageDecoder::new(thrift::transport(&format), self.limits());
         let age = ConnectionAge::new(&self.endpoint, &shared.config);
-        Ok(Connection::new(io, format, messages, age, shared.metrics.connections_open.clone()))
+        Ok(Connection::new(io, user, format, messages, age, shared.metrics.connections_open.clone()))
     }
 
     fn unreachable(&self, reason: &str) -> CallError {

@@ -36,6 +36,15 @@ pub struct InstanceEndpoint {
     pub tls_name: String,
 }
 
+/// Closes a connection from [`Dialer::open`] with a TCP reset, also beneath TLS.
+pub fn reset(mut io: Box<dyn Io>) {
+    let stream: &mut dyn std::any::Any = &mut *io;
+    match stream.downcast_mut::<tokio_rustls::client::TlsStream<Box<dyn Io>>>() {
+        Some(tls) => weft_host::reset(std::mem::replace(tls.get_mut().0, Box::new(tokio::io::empty()))),
+        None => weft_host::reset(io),
+    }
+}
+
 /// The application protocol to offer by ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppProtocol {

@@ -78,6 +78,18 @@ async fn more_clients_than_threads_are_all_served_promptly() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn successive_clients_of_one_thread_do_not_each_wait_for_an_idle_connection() {
+    let (net, node) = home(&[80]).await;
+    serve_with_threads(&net, 80, 1, &Finished::default());
+    let frontend = frontend(&node, ThriftConfig::default());
+    let began = Instant::now();
+    for _ in 0..100 {
+        assert_eq!(Client::connect(&frontend, Transport::Framed).invoke("echo", TEA).await, Ok(()));
+    }
+    assert!(began.elapsed() < 200 * MILLISECOND, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_health_check_gets_the_only_thread_while_the_pool_is_busy_or_idle() {
     let (net, node) = home(&[80]).await;
     serve_with_threads(&net, 80, 1, &Finished::default());
