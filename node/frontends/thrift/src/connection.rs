@@ -1,5 +1,7 @@
 //! Serves one client connection, one call at a time.
 
+mod closing;
+
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -51,48 +53,49 @@ pub(super) async fn serve(
     stop: CancellationToken,
 ) {
     let Connection { mut io, remote } = connection;
-    let mut fault = None;
-    let outcome = match frontend.budget.take(CONNECTION_BYTES) {
-        Some(grant) => {
-            let buffer = BytesMut::new();
-            let is_encrypted = tunnel.is_some();
-            let certified = None;
-            let api_session = None;
-            let shutdown = stop.clone();
-            let connected = frontend.access.connected();
-            let mut state = ThriftConnection {
-                frontend,
-                io,
-                is_encrypted,
-                certified,
-                remote,
-                connected,
-                id: None,
-                service,
-                tunnel,
-                buffer,
-                grant,
-                api_session,
-                stop: shutdown,
-                fault: None,
-                is_closing: false,
-            };
-            let outcome = state.run(permit, &stop).await;
-            (io, fault) = (state.io, state.fault);
-            outcome
-        }
-        None => Err(CloseReason::Memory),
-    };
-    if let Err(close_reason) = outcome {
+    let report = |close_reason: CloseReason, fault: Option<&str>| {
         frontend.metrics.ended(close_reason);
-        let reason = fault.as_deref().unwrap_or(close_reason.reason());
+        let reason = fault.unwrap_or(close_reason.reason());
         tracing::info!(%remote, service, reason, "closing a Thrift client's connection");
-        if close_reason == CloseReason::Handshake {
-            // Free the connection slot at once. No response was sent, so there is nothing for the client to read.
-            return;
-        }
+    };
+    let Some(grant) = frontend.budget.take(CONNECTION_BYTES) else {
+        report(CloseReason::Memory, None);
+        return hang_up(&mut io).await;
+    };
+
+    let mut state = ThriftConnection {
+        frontend,
+        io,
+        is_encrypted: tunnel.is_some(),
+        certified: None,
+        remote,
+        connected: frontend.access.connected(),
+        transport: None,
+        id: None,
+        service,
+        tunnel,
+        buffer: BytesMut::new(),
+        grant,
+        api_session: None,
+        stop: stop.clone(),
+        fault: None,
+        is_closing: false,
+    };
+    let outcome = state.run(permit, &stop).await;
+    if let Err(close_reason) = outcome {
+        report(close_reason, state.fault.as_deref());
     }
-    // Close gracefully, so that the client can still read the last response.
+
+    match outcome {
+        // Free the connection slot at once. No response was sent, so there is nothing for the client to read.
+        Err(CloseReason::Handshake) => return,
+        Err(CloseReason::Idle) => state.linger().await,
+        Ok(()) if stop.is_cancelled() => state.linger().await,
+        _ => {}
+    }
+    // Close gracefully, so that the client can still read the last response. That needs no memory reservation.
+    let mut io = state.take_io();
+    drop(state);
     hang_up(&mut io).await;
 }
 
@@ -106,6 +109,8 @@ pub(super) struct ThriftConnection<'a> {
     certified: Option<Arc<str>>,
     pub(super) remote: SocketAddr,
     connected: connections::Connection,
+    /// `None` until it has been detected.
+    transport: Option<Transport>,
     /// Identifies the connection to home nodes. Assigned with its first call.
     id: Option<u64>,
     /// The port's default service, for calls that do not name one.
@@ -138,9 +143,14 @@ impl ThriftConnection<'_> {
     async fn run(&mut self, permit: &ConnectionPermit, stop: &CancellationToken) -> Result<(), CloseReason> {
         let _delays_shutdown = self.frontend.open.subscribe();
         let Some(transport) = self.detect(permit, stop).await? else { return Ok(()) };
+        self.transport = Some(transport);
         let mut messages = MessageDecoder::new(transport, self.frontend.limits());
         loop {
             let step = match messages.next(&mut self.buffer) {
+                Ok(message) if stop.is_cancelled() && self.has_only_oneway_calls(&message, transport) => {
+                    self.close_and_deliver(message, messages, transport).await;
+                    return Ok(());
+                }
                 Ok(message) => self.handle(message, transport).await?,
                 Err(wire::Error::Incomplete) if messages.take_expects_continue() => {
                     self.write(b"HTTP/1.1 100 Continue\r\n\r\n").await?;

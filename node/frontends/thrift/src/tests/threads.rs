@@ -171,3 +171,32 @@ async fn a_oneway_call_with_message_type_call_needs_the_setting_that_its_timeout
     node.configure(|service| service.oneway_methods = vec!["thrift:Echo/note".into()]);
     check_order(&mut client, MessageType::Call, 2, 10, &finished).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_delivers_every_oneway_call_that_was_sent_without_an_error() {
+    // Faster than the server, slower, and so slow that the connection is idle when it closes.
+    for (kind, pause_ms) in
+        [(MessageType::Oneway, 1), (MessageType::Oneway, 20), (MessageType::Call, 20), (MessageType::Oneway, 2_500)]
+    {
+        let (net, node) = home(&[80]).await;
+        node.configure(|service| service.oneway_methods = vec!["thrift:Echo/note".into()]);
+        let finished = Finished::default();
+        serve_with_threads(&net, 80, 10, &finished);
+        let stop = CancellationToken::new();
+        let frontend = frontend(&node, ThriftConfig::default());
+        let mut client = Client::connect_to(&frontend, Transport::Framed, "Echo", stop.clone());
+
+        let mut sent = 0;
+        while client.io.write_all(&note(kind, sent)).await.is_ok() {
+            sent += 1;
+            assert!(sent < 1_000, "the client never notices the stop");
+            sleep(pause_ms * MILLISECOND / 2).await;
+            if sent == 50 {
+                stop.cancel();
+            }
+            sleep(pause_ms * MILLISECOND / 2).await;
+        }
+        assert_eq!(frontend.finished(Instant::now() + 10_000 * MILLISECOND).await, 0);
+        assert!(*finished.lock() == Vec::from_iter((0..sent).map(numbered)), "{kind:?} every {pause_ms} ms");
+    }
+}
