@@ -22,6 +22,7 @@ use weft_tunnel::{WORKLOAD_CONNECTED, agent_tls_name};
 
 use crate::Offer;
 use crate::socket::{self, PlainSocket};
+use crate::workload::WorkloadPort;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -35,18 +36,12 @@ pub(crate) struct InboundRelay {
     config: watch::Sender<Option<Arc<ServerConfig>>>,
 }
 
-struct WorkloadPort {
-    address: SocketAddr,
-    /// Whether the service is a TCP service. The other protocols detect truncation themselves.
-    is_tcp: bool,
-}
-
 impl InboundRelay {
     pub(crate) fn new(host: Arc<dyn Host>, offer: &Offer) -> Result<InboundRelay, PkiError> {
         let mut ports = BTreeMap::new();
         for port in &offer.ports {
             let name = agent_tls_name(offer.client.namespace(), &port.service);
-            ports.insert(name, WorkloadPort { address: port.address, is_tcp: port.service.starts_with("tcp:") });
+            ports.insert(name, WorkloadPort::new(port));
         }
         let authority = Authority::create(&*host, "agent")?;
         let certificate = authority.issue(&*host, "agent", &Vec::from_iter(ports.keys().cloned()), &[])?;
@@ -93,7 +88,7 @@ impl InboundRelay {
 
     pub(crate) async fn relay(self: Arc<Self>, connection: Connection, permit: ConnectionPermit) {
         let ended = match permit.handshake(HANDSHAKE_TIMEOUT, Box::pin(self.accept(connection.io))).await {
-            Some(Ok(node)) => self.relay_to_workload(node).await,
+            Some(Ok(node)) => self.relay_to_workload(node, connection.remote).await,
             Some(Err(error)) => Err(error),
             None => Err(io::ErrorKind::TimedOut.into()),
         };
@@ -107,17 +102,17 @@ impl InboundRelay {
     }
 
     /// The node sends nothing before the confirmation. If the workload is down, health checks therefore fail, and calls are retried.
-    async fn relay_to_workload(&self, mut node: Box<TlsStream<Box<dyn Io>>>) -> io::Result<()> {
+    async fn relay_to_workload(&self, mut node: Box<TlsStream<Box<dyn Io>>>, remote: SocketAddr) -> io::Result<()> {
         let port = node.get_ref().1.server_name().and_then(|name| self.ports.get(name));
         let port = port.ok_or_else(|| io::Error::other("unknown TLS server name"))?;
-        let io = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.host.connect(port.address)).await??.io;
+        let io = tokio::time::timeout(HANDSHAKE_TIMEOUT, port.connect(&self.host, remote)).await??;
         node.write_u8(WORKLOAD_CONNECTED).await?;
         node.flush().await?;
 
         // A health check sends nothing, and a reset after each would fill the server's log.
         let mut workload = PlainSocket { io, resets_on_drop: false };
         let PlainSocket { io, resets_on_drop } = &mut workload;
-        weft_tunnel::relay(node, InspectWriter::new(io, |_| *resets_on_drop = port.is_tcp)).await?;
+        weft_tunnel::relay(node, InspectWriter::new(io, |_| *resets_on_drop = port.is_tcp())).await?;
         workload.close();
         Ok(())
     }

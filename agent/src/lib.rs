@@ -6,11 +6,13 @@
 
 mod captured;
 mod inbound;
+mod listeners;
 mod liveness;
 mod nodes;
 mod outbound;
 mod registration;
 mod socket;
+mod workload;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -76,8 +78,10 @@ pub struct Offer {
 pub struct ServedPort {
     /// The service's name, such as `http:reviews`.
     pub service: String,
-    /// Where the workload listens.
+    /// The port, with its loopback address.
     pub address: SocketAddr,
+    /// Whether connections use that address even if the server also listens on the host's own.
+    pub is_loopback_forced: bool,
     /// The health check, which nodes run through the agent.
     pub check: HealthCheck,
 }

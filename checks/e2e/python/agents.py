@@ -76,6 +76,9 @@ def start_databases():
     programs = f"{site.as_user(65534)} {max(Path('/usr/lib/postgresql').glob('*/bin'))}"
     run("db", "install -d -o 65534 pg")
     run("db", f"{programs}/initdb -D pg -U shop --no-sync --no-locale")
+    run("db", f"{programs}/postgres --single -D pg postgres", "alter role shop password 'shop'")
+    with Path("pg/pg_hba.conf").open("a") as rules:
+        rules.write("host all all all scram-sha-256\n")
     start("db", "postgres", f"{programs}/postgres -D pg -h 0.0.0.0 -k '' -F")
 
 
@@ -163,7 +166,7 @@ def every_protocol_works_without_plaintext(_):
         chat.send(SECRET)
         assert chat.recv(60) == SECRET
     assert SECRET in run("front", f"redis-cli -h {VIRTUAL} echo {SECRET}")
-    assert SECRET in run("front", f"psql -h {VIRTUAL} -U shop postgres", f"select '{SECRET}'")
+    assert SECRET in run("front", f"psql postgresql://shop:shop@{VIRTUAL}/postgres", f"select '{SECRET}'")
     assert say(VIRTUAL, 8084) == SECRET
     publish_and_consume()
 
@@ -371,6 +374,15 @@ def a_queued_call_needs_its_token(_: Shop) -> None:
             assert report["state"].endswith(state), report
 
 
+def callers_are_local_only_to_a_server_on_loopback(_):
+    assert "no password supplied" in run("front", f"sh -c 'psql -w -h {VIRTUAL} -U shop -l 2>&1 || true'")
+    assert f" addr={ip('db')}:" in run("front", f"redis-cli -h {VIRTUAL} client info")
+    for bind, seen in ("127.0.0.1", "127.0.0.1"), ("0.0.0.0", ip("db")):
+        assert "OK" in run("db", f"redis-cli config set bind {bind}")
+        assert f" addr={seen}:" in run("front", f"redis-cli -h {VIRTUAL} client info")
+    assert "listens only on loopback" in Path("db-db.log").read_text()
+
+
 def a_dead_application_is_unhealthy(shop):
     shop.apps["app0"].kill()
     until(lambda: healthy("http:web") == healthy("http:chat") == 1)
@@ -397,6 +409,7 @@ CASES = [
     every_protocol_works_without_plaintext,
     requests_have_the_identity_of_their_agent,
     forbidden_callers_are_denied,
+    callers_are_local_only_to_a_server_on_loopback,
     half_closes_and_slow_readers_lose_nothing,
     an_aborted_connection_does_not_look_complete,
     unusual_http_clients_work,

@@ -94,7 +94,7 @@ class Deployment:
         define_application()
 
         self.apps = {host: start(host, "server", f"{APP} {host}") for host in APPS}
-        start("db", "redis", "redis-server --save ''")
+        start("db", "redis", "redis-server --save '' --protected-mode no")
         self.agents = {}
         for host, flags in AGENTS.items():
             site.install_rules(host, flags)

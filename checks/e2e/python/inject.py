@@ -95,6 +95,8 @@ def install() -> None:
 
     run("install -d -o 65534 /run/pg")
     run(f"env -C /run setpriv --reuid=65534 {POSTGRES}/initdb -D pg -U postgres --no-sync --no-locale")
+    with Path("/run/pg/pg_hba.conf").open("a") as rules:
+        rules.write("host all all samenet trust\n")
     deploy(MANIFEST)
     kubectl("wait --for condition=Available deployments --all --timeout 180s")
     kubectl("wait --for condition=Ready pods --all --timeout 180s")

@@ -19,7 +19,7 @@ pub(crate) fn run(args: &Args) -> Report {
     let check = NamespacedCheck {
         name: "agents",
         script: "agents.py",
-        cases: 14,
+        cases: 15,
         probe: "which ip tcpdump redis-server psql && ls /usr/lib/postgresql/*/bin/initdb && nft list tables",
         packages: "iproute2, nftables, tcpdump, redis-server and postgresql",
     };

@@ -99,7 +99,12 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
     tokio::spawn(echo(listen(SERVER_PORT).await?));
     tokio::spawn(echo(listen(ALIASED_PORT).await?));
     let (tokens, token) = watch::channel(token(&admin, "shop", 600_000).await?);
-    let ports = vec![ServedPort { service: SERVICE.into(), address: address(SERVER_PORT), check: Default::default() }];
+    let ports = vec![ServedPort {
+        service: SERVICE.into(),
+        address: address(SERVER_PORT),
+        is_loopback_forced: true,
+        check: Default::default(),
+    }];
     let offer = Offer {
         client: admin.clone(),
         address: address(INBOUND_PORT).to_string(),

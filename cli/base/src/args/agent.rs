@@ -18,7 +18,8 @@ pub struct Agent {
     /// destinations `weft`, `weft-kafka` and `weft-thrift` are Weft's own APIs. Repeatable.
     #[arg(long = "upstream", value_name = "[IP:]PORT=ALIAS", value_parser = parse_upstream)]
     pub upstreams: Vec<(SocketAddr, String)>,
-    /// Service that the application offers on a loopback port, such as tcp:redis=6379 or http:reviews=9080,http:/health.
+    /// Service that the application offers on a port, such as tcp:redis=6379 or http:reviews=9080,http:/health.
+    /// Callers arrive from the host's own address. With a loopback IP, they arrive from loopback, which many servers trust.
     /// CHECK is as in `weft service register`, and tcp by default. Repeatable.
     #[arg(long = "serve", value_name = "SERVICE=[IP:]PORT[,CHECK]", value_parser = parse_port)]
     pub ports: Vec<AgentPort>,
@@ -55,6 +56,8 @@ pub struct Agent {
 pub struct AgentPort {
     pub service: String,
     pub address: SocketAddr,
+    /// Whether the flag names an IP address.
+    pub is_loopback_forced: bool,
     pub check: Kind,
 }
 
@@ -72,6 +75,7 @@ fn parse_port(text: &str) -> Result<AgentPort, String> {
     Ok(AgentPort {
         service: service.to_owned(),
         address: parse_loopback(local)?,
+        is_loopback_forced: local.contains(':'),
         check: check_kind(check).map_err(|error| error.to_string())?,
     })
 }

@@ -72,7 +72,7 @@ fn inject_object(objects: &mut [Value], index: usize, settings: &AgentSettings, 
         return Ok(());
     };
 
-    for name in ["open-ports", "bypass-ports"] {
+    for name in ["open-ports", "bypass-ports", "loopback-ports"] {
         let is_misplaced = !pointer.is_empty() && !object::annotation(object, name).is_null();
         ensure!(!is_misplaced, "weft.dev/{name} has no effect here: move it to the pod template");
     }

@@ -66,9 +66,11 @@ pub(super) fn add(pod: &mut Value, offer: &PodOffer, settings: &AgentSettings, w
     let closed = if settings.is_permissive { BTreeSet::new() } else { closed_ports(pod, offer, &served, warnings)? };
 
     let mut flags = vec!["agent".to_owned(), format!("--capture={CAPTURE_PORT}")];
+    let on_loopback = annotated_ports(pod, "loopback-ports")?.unwrap_or_default();
     for (name, ServedPort { port, check }) in &offer.services {
         let check = check.as_ref().map(|check| format!(",{check}")).unwrap_or_default();
-        flags.push(format!("--serve={name}={port}{check}"));
+        let ip = if on_loopback.contains(port) { "127.0.0.1:" } else { "" };
+        flags.push(format!("--serve={name}={ip}{port}{check}"));
     }
     let mut rule_flags = flags.clone();
     rule_flags.push(format!("--install-rules={USER}"));

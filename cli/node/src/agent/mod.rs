@@ -114,8 +114,13 @@ fn check_ports(args: &args::Agent) -> Result<(), Failure> {
     Ok(())
 }
 
-fn served_port(AgentPort { service, address, check }: AgentPort) -> ServedPort {
-    ServedPort { service, address, check: HealthCheck { kind: Some(check), ..HealthCheck::default() } }
+fn served_port(AgentPort { service, address, is_loopback_forced, check }: AgentPort) -> ServedPort {
+    ServedPort {
+        service,
+        address,
+        is_loopback_forced,
+        check: HealthCheck { kind: Some(check), ..HealthCheck::default() },
+    }
 }
 
 async fn listen(host: &dyn Host, address: SocketAddr) -> Result<Box<dyn Listener>, Failure> {

@@ -1,0 +1,111 @@
+//! Connects to a port of the workload.
+//!
+//! Many servers trust callers on loopback: PostgreSQL asks them for no password. Connections therefore go from and to the host's own
+//! address, and use loopback only if the server listens nowhere else.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use weft_host::{Host, Io};
+
+use crate::{ServedPort, listeners};
+
+/// Reading the kernel's socket tables takes about a millisecond, so their result is reused for this long.
+const LISTENERS_TTL: Duration = Duration::from_secs(1);
+
+pub(crate) struct WorkloadPort {
+    service: String,
+    loopback: SocketAddr,
+    is_loopback_forced: bool,
+    /// The last address that was used instead of the host's own, and when it was chosen.
+    fallback: Mutex<Option<(IpAddr, Instant)>>,
+}
+
+impl WorkloadPort {
+    pub(crate) fn new(port: &ServedPort) -> WorkloadPort {
+        WorkloadPort {
+            service: port.service.clone(),
+            loopback: port.address,
+            is_loopback_forced: port.is_loopback_forced,
+            fallback: Mutex::new(None),
+        }
+    }
+
+    /// Whether the service is a TCP service. The other protocols detect truncation themselves.
+    pub(crate) fn is_tcp(&self) -> bool {
+        self.service.starts_with("tcp:")
+    }
+
+    /// Opens a connection for the node at `node`.
+    pub(crate) async fn connect(&self, host: &Arc<dyn Host>, node: SocketAddr) -> io::Result<Box<dyn Io>> {
+        if self.is_loopback_forced || node.ip().to_canonical().is_loopback() {
+            return Ok(host.connect(self.loopback).await?.io);
+        }
+
+        let port = self.loopback.port();
+        let refused = match host.connect(SocketAddr::new(host.source_ip(node)?.to_canonical(), port)).await {
+            Ok(connection) => return Ok(connection.io),
+            Err(error) => error,
+        };
+        // A refusal alone proves nothing: a server that is restarting would accept the next attempt, from loopback.
+        let ip = self.fallback_ip(host).await?.ok_or(refused)?;
+        Ok(host.connect(SocketAddr::new(ip, port)).await?.io)
+    }
+
+    async fn fallback_ip(&self, host: &Arc<dyn Host>) -> io::Result<Option<IpAddr>> {
+        if let Some((ip, chosen_at)) = *self.fallback.lock()
+            && chosen_at.elapsed() < LISTENERS_TTL
+        {
+            return Ok(Some(ip));
+        }
+
+        let port = self.loopback.port();
+        let bound = host.run_blocking(move || listeners::addresses_of(port)).await?;
+        let Some(ip) = choose_fallback(&bound, self.loopback.ip()) else { return Ok(None) };
+        let previous = self.fallback.lock().replace((ip, Instant::now()));
+        if ip.is_loopback() && previous.is_none_or(|(previous, _)| previous != ip) {
+            tracing::warn!(
+                service = self.service,
+                port,
+                "the server listens only on loopback, so it treats all callers as local; make it listen on the host's address"
+            );
+        }
+        Ok(Some(ip))
+    }
+}
+
+/// Chooses among the addresses that are `bound` to a port, after the host's own address has refused a connection.
+fn choose_fallback(bound: &[IpAddr], loopback: IpAddr) -> Option<IpAddr> {
+    if !bound.contains(&loopback) {
+        return None;
+    }
+    if bound.iter().all(IpAddr::is_loopback) {
+        return Some(loopback);
+    }
+    bound.iter().copied().find(|ip| !ip.is_loopback() && !ip.is_unspecified())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_is_used_only_if_the_server_listens_nowhere_else() {
+        let parse = |text: &str| text.parse::<IpAddr>().expect("an address");
+        for (bound, expected) in [
+            ("", None),
+            ("0.0.0.0", None),
+            ("127.0.1.1", None),
+            ("127.0.0.1 ::", None),
+            ("127.0.0.1 ::1", Some("127.0.0.1")),
+            ("127.0.0.1 192.0.2.7", Some("192.0.2.7")),
+        ] {
+            let addresses: Vec<IpAddr> = bound.split_whitespace().map(parse).collect();
+            assert_eq!(choose_fallback(&addresses, parse("127.0.0.1")), expected.map(parse), "{bound}");
+        }
+    }
+}
