@@ -13,6 +13,7 @@ use weft_proto::v1::{ErrorCode, ThriftInstance};
 use weft_telemetry::GaugeGuard;
 use weft_thrift_wire::{Error, Message, MessageDecoder};
 
+use super::close_budget::CloseBudget;
 use crate::failure::CallError;
 use crate::idle::ConnectionAge;
 
@@ -43,6 +44,7 @@ pub(super) struct Connection {
     pub(super) user: ConnectionUser,
     /// Whether the server has responded to everything that was sent.
     is_answered: bool,
+    closes: Arc<CloseBudget>,
     pub(super) format: Arc<ThriftInstance>,
     pub(super) age: ConnectionAge,
     pub(super) opened: Instant,
@@ -54,6 +56,7 @@ impl Connection {
     pub(super) fn new(
         io: Box<dyn Io>,
         user: ConnectionUser,
+        closes: Arc<CloseBudget>,
         format: Arc<ThriftInstance>,
         messages: MessageDecoder,
         age: ConnectionAge,
@@ -67,6 +70,7 @@ impl Connection {
             seqid: 0,
             user,
             is_answered: false,
+            closes,
             format,
             age,
             opened,
@@ -165,7 +169,7 @@ impl Drop for Connection {
     /// With many clients, connections are replaced so often that sockets in TIME_WAIT would exhaust the ports. A reset avoids that
     /// state, and the server still reads the orderly end of the stream that precedes it.
     fn drop(&mut self) {
-        if self.is_answered {
+        if self.is_answered && !self.closes.try_spend() {
             let _ = self.io.shutdown().now_or_never();
             weft_net::endpoint::reset(std::mem::replace(&mut self.io, Box::new(tokio::io::empty())));
         }

@@ -2,6 +2,7 @@
 //!
 //! Each connection carries one call at a time, because Thrift clients and servers cannot match interleaved responses.
 
+mod close_budget;
 mod connection;
 mod exchange;
 mod format;

@@ -16,14 +16,11 @@ use tokio::time::{Instant, timeout};
 use weft_net::endpoint::thrift;
 use weft_thrift_wire::Transport;
 
+use super::close_budget::CloseBudget;
 use super::connection::ConnectionUser;
 use super::pool::{Lease, ThriftPool};
 use crate::failure::CallError;
 
-/// The sustained rate of drained connections, 100 per second, keeps sockets in TIME_WAIT well below the ephemeral port range.
-const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
-/// Allows bursts of 1,000 drained connections.
-const DRAIN_BURST: Duration = Duration::from_secs(10);
 /// The longest wait for a server to finish its oneway calls.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the next call waits for an HTTP server's response to a oneway call. Node.js servers never send one.
@@ -38,19 +35,14 @@ type Claim = oneshot::Sender<Lease>;
 pub(super) struct OnewayCalls {
     /// The reserved connections, by client connection. Each holds a slot of `calls.thrift_connections_max`.
     reserved: Mutex<BTreeMap<ConnectionUser, oneshot::Sender<Claim>>>,
-    /// The rate limit's virtual time: each drain advances it by `DRAIN_INTERVAL`.
-    drained_until: Mutex<Instant>,
+    drains: CloseBudget,
     /// Whether the HTTP server failed to respond to the last oneway call.
     is_silent: AtomicBool,
 }
 
 impl OnewayCalls {
     pub(super) fn new() -> OnewayCalls {
-        OnewayCalls {
-            reserved: Mutex::default(),
-            drained_until: Mutex::new(Instant::now()),
-            is_silent: AtomicBool::new(false),
-        }
+        OnewayCalls { reserved: Mutex::default(), drains: CloseBudget::new(), is_silent: AtomicBool::new(false) }
     }
 
     /// Takes the connection on which this client's oneway calls may still be running, or waits until it is drained.
@@ -59,16 +51,6 @@ impl OnewayCalls {
         let (claim, lease) = oneshot::channel();
         holder.send(claim).ok()?;
         lease.await.ok()
-    }
-
-    fn may_drain(&self) -> bool {
-        let now = Instant::now();
-        let mut drained_until = self.drained_until.lock();
-        let is_allowed = *drained_until < now + DRAIN_BURST;
-        if is_allowed {
-            *drained_until = now.max(*drained_until) + DRAIN_INTERVAL;
-        }
-        is_allowed
     }
 }
 
@@ -84,7 +66,7 @@ pub(super) async fn finish(
         deadline.map_or(DRAIN_TIMEOUT, |deadline| deadline.saturating_duration_since(Instant::now()) * 9 / 10);
     if thrift::transport(&lease.connection.format) == Transport::Http {
         await_http_response(pool, lease, wait_max).await;
-    } else if pool.oneway.may_drain() || pool.idle.must_yield(&lease.connection) {
+    } else if pool.oneway.drains.try_spend() || pool.idle.must_yield(&lease.connection) {
         let _ = timeout(wait_max, lease.connection.drain()).await;
     } else {
         reserve(pool, lease, client);

@@ -11,6 +11,7 @@ use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::ThriftInstance;
 use weft_thrift_wire::{Envelope, Limits, MessageDecoder};
 
+use super::close_budget::CloseBudget;
 use super::connection::{Connection, ConnectionUser};
 use super::exchange;
 use super::format::InstanceFormat;
@@ -33,6 +34,7 @@ pub struct ThriftPool {
     pub(super) endpoint: InstanceEndpoint,
     format: Arc<InstanceFormat>,
     is_stateless: bool,
+    closes: Arc<CloseBudget>,
     pub(super) shared: Arc<PoolContext>,
     pub(super) idle: Arc<IdleConnections>,
     pub(super) oneway: OnewayCalls,
@@ -60,6 +62,7 @@ impl Protocol for ThriftPool {
             format: InstanceFormat::new(instance, shared.clone()),
             idle: IdleConnections::new(config.thrift_idle_timeout.min(config.idle_timeout), shared.tasks.clone()),
             is_stateless: is_stateless(instance),
+            closes: Arc::new(CloseBudget::new()),
             oneway: OnewayCalls::new(),
             concurrency: ConcurrencyLimit::new("calls.thrift_connections_max", config.thrift_connections_max),
             shared,
@@ -127,7 +130,15 @@ impl ThriftPool {
         shared.metrics.connects.inc();
         let messages = MessageDecoder::new(thrift::transport(&format), self.limits());
         let age = ConnectionAge::new(&self.endpoint, &shared.config);
-        Ok(Connection::new(io, user, format, messages, age, shared.metrics.connections_open.clone()))
+        Ok(Connection::new(
+            io,
+            user,
+            self.closes.clone(),
+            format,
+            messages,
+            age,
+            shared.metrics.connections_open.clone(),
+        ))
     }
 
     fn unreachable(&self, reason: &str) -> CallError {
