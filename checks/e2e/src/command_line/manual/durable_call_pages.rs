@@ -9,14 +9,15 @@ pub(super) const PAGES: &[Page] = &[
     Page {
         name: "services/idempotency",
         placeholders: SERVICES,
-        after: r#"curl -i -X POST $NODE/bank/transfers -H 'Idempotency-Key: invoice-17' | grep -i 'idempotent-replayed: true'
-weft call weft.demo.v1.Greeter/Greet --idempotency-key order-17 --data '{"name": "x"}' --json 2>&1 | grep KEY_REUSED
+        after: r#"transfer=3f2b8c1e-7a54-4d09-9b6e-51c0a8e4d2f7; order=a81d4e60-92cb-4f37-8c15-0e7b6d39f4a2
+curl -i -X POST $NODE/bank/transfers -H "Idempotency-Key: $transfer" | grep -i 'idempotent-replayed: true'
+weft call weft.demo.v1.Greeter/Greet --idempotency-key $order --data '{"name": "x"}' --json 2>&1 | grep KEY_REUSED
 curl $ADMIN/metrics | grep 'weft_durable_keyed_calls_total{result="replayed"} 2'
 greet() { curl -i $NODE/v1/call/weft.demo.v1.Greeter/Greet -H 'Idempotency-Key: as-json' --json '{"name": "x"}'; }
 greet | grep greeting
 greet | grep -i 'idempotent-replayed: true'
 weft service configure weft.demo.v1.Greeter --method Greet --idempotency-window 0s
-weft call weft.demo.v1.Greeter/Greet --idempotency-key order-17 2>&1 | grep 'no idempotency window'"#,
+weft call weft.demo.v1.Greeter/Greet --idempotency-key $order 2>&1 | grep 'no idempotency window'"#,
         ..PLAIN
     },
     Page {
