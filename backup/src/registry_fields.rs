@@ -50,7 +50,7 @@ const BACKED_UP: &[(&str, &str)] = &[
     ("RegistryState", "users"),
     ("UserTable", "saved"),
     ("SavedUsers", "users deleted"),
-    ("SavedUser", "id name kafka_namespace credentials"),
+    ("SavedUser", "id name kafka_namespace credentials has_separate_passwords"),
     ("ScramCredential", "mechanism iterations salt stored_key server_key"),
     ("Role", "name allows namespaces topics services methods"),
     ("Grant", "role to"),

@@ -1,7 +1,7 @@
 //! The features that need a feature level, and the level of each.
 //!
 //! A cluster runs at one level, and each node supports all levels up to its own. A feature is used only if the cluster runs at its
-//! level, so no node receives data that it cannot read. `docs/operations/upgrades.md` lists the levels for operators.
+//! level, so no node receives data that it cannot read. `docs/reference/upgrade-notes` lists the levels for operators.
 
 /// The highest feature level that this version supports.
 pub const FEATURE_LEVEL: u32 = 6;
@@ -168,4 +168,6 @@ features! {
     ObservedAccess = 5,
     /// The registry records which switch has restricted writes.
     WriteModeOwner = 6,
+    /// The registry records whether a user's SCRAM credentials are one password.
+    SeparatePasswords = 6,
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::{OrdMap, Vector};
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_proto::internal::v1::{AlterUser, RestoreUsers, UserTable};
 use weft_proto::v1::{Error, ErrorCode, SavedUser, SavedUsers, ScramCredential, ScramMechanism};
@@ -44,13 +45,15 @@ impl State {
 }
 
 impl Users {
-    pub(super) fn alter(&mut self, command: &AlterUser) -> CommandResult {
+    /// `level` is the cluster's feature level.
+    pub(super) fn alter(&mut self, command: &AlterUser, level: u32) -> CommandResult {
         let name = &command.name;
         let mut user = match self.by_name.get(name) {
             Some(user) => SavedUser::clone(user),
             None if command.credentials.is_empty() => return Err(unknown_user(name)),
             None => SavedUser { id: command.new_id, name: name.clone(), ..SavedUser::default() },
         };
+        let had_one_password = user.credentials.len() > 1 && !user.has_separate_passwords;
         for removed in &command.removed {
             let Some(position) = user.credentials.iter().position(|it| it.mechanism == *removed) else {
                 let message = format!("the user {} has no password for this mechanism", names::shown(name));
@@ -60,6 +63,14 @@ impl Users {
         }
 
         user.credentials.retain(|old| command.credentials.iter().all(|new| new.mechanism != old.mechanism));
+        let changes_password = !command.credentials.is_empty() || !command.removed.is_empty();
+        if changes_password && level >= Feature::SeparatePasswords.level() {
+            if had_one_password {
+                // The old password would stay valid under the mechanism that the command does not name.
+                user.credentials.clear();
+            }
+            user.has_separate_passwords = !user.credentials.is_empty();
+        }
         user.credentials.extend_from_slice(&command.credentials);
         user.credentials.sort_by_key(|credential| credential.mechanism);
         if user.credentials.is_empty() {
@@ -76,7 +87,7 @@ impl Users {
     }
 
     /// Applies all of the command or nothing.
-    pub(super) fn restore(&mut self, command: &RestoreUsers) -> CommandResult {
+    pub(super) fn restore(&mut self, command: &RestoreUsers, level: u32) -> CommandResult {
         let Some(saved) = &command.saved else { return DONE };
         if saved.users.len() > RESTORED_USERS_MAX || saved.deleted.len() > USERS_MAX {
             return Err(invalid(format!(
@@ -98,7 +109,8 @@ impl Users {
         for user in &saved.users {
             let is_free = restored.by_name.get(&user.name).is_none_or(|known| saved.replaces && known.id == user.id);
             if !deleted.contains(&user.id) && is_free {
-                restored.put(user.clone(), &command.decoy_key)?;
+                let has_separate_passwords = user.has_separate_passwords && level >= Feature::SeparatePasswords.level();
+                restored.put(SavedUser { has_separate_passwords, ..user.clone() }, &command.decoy_key)?;
             }
         }
         *self = restored;

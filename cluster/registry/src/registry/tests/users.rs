@@ -108,8 +108,13 @@ fn a_full_table_still_accepts_a_new_password() {
 
 #[test]
 fn commands_and_state_need_level_5_and_do_not_change() {
-    let user =
-        SavedUser { id: 8, name: "b".into(), kafka_namespace: "shop".into(), credentials: vec![credential(1, "s")] };
+    let user = SavedUser {
+        has_separate_passwords: false,
+        id: 8,
+        name: "b".into(),
+        kafka_namespace: "shop".into(),
+        credentials: vec![credential(1, "s")],
+    };
     let saved = SavedUsers { users: vec![user], deleted: vec![9], replaces: false };
     let mut log = at_level_5();
     let mut encoded = Vec::new();
@@ -124,4 +129,39 @@ fn commands_and_state_need_level_5_and_do_not_change() {
     encoded.extend(state.encode_length_delimited_to_vec());
     weft_fuzz::golden("registry-users", &encoded);
     assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
+}
+
+#[test]
+fn changing_one_mechanism_ends_a_password_that_was_set_for_both() {
+    let mut log = at_level_5();
+    for name in ["changed", "removed"] {
+        log.ok(set(name, 7, vec![credential(1, "leaked"), credential(2, "leaked")]));
+    }
+    log.state.level = Feature::SeparatePasswords.level();
+    log.ok(set("changed", 8, Vec::new()));
+    assert_eq!(log.state.user("changed").unwrap().credentials.len(), 2);
+
+    log.ok(set("changed", 8, vec![credential(2, "new")]));
+    assert_eq!(log.state.user("changed").unwrap().credentials, [credential(2, "new")]);
+    log.ok(remove("removed", 2));
+    assert_eq!(log.state.user("removed"), None);
+}
+
+#[test]
+fn passwords_that_were_set_separately_change_separately() {
+    let mut log = at_level_5();
+    log.state.level = Feature::SeparatePasswords.level();
+    for (mechanism, salt) in [(1, "a"), (2, "b"), (2, "c")] {
+        log.ok(set("app", 7, vec![credential(mechanism, salt)]));
+    }
+    assert_eq!(log.state.user("app").unwrap().credentials, [credential(1, "a"), credential(2, "c")]);
+    weft_fuzz::golden("registry-separate-passwords", &log.state.saved_users().encode_to_vec());
+
+    // Replicas of 0.5.0 would drop the field.
+    let mut older = at_level_5();
+    older.ok(restore(log.state.saved_users()));
+    assert!(!older.state.user("app").unwrap().has_separate_passwords);
+
+    log.ok(remove("app", 2));
+    assert_eq!(log.state.user("app").unwrap().credentials, [credential(1, "a")]);
 }
