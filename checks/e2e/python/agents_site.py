@@ -100,7 +100,7 @@ def create_credentials(nodes):
 
 
 def start_node(node, seeds=NODES, settings=("raft.shards=2",), zone=None):
-    settings = [*settings, "access.mode=enforce", "access.admin_token_file=admin.token", f"api.public_listen={ip(node)}:8443"]
+    settings = [*settings, "access.mode=enforce", "access.admin_token_file=admin.token", f"api.public_listen={ip(node)}:8443", "api.trusted_proxies=[]"]
     settings += ["storage.journal_slot_bytes=4MiB", "storage.ballast_bytes=0", "node.stop_timeout=60s"]
     settings += [f"kafka.listen={ip(node)}:9092", f"thrift.listen={ip(node)}:7402", "handlers.webhook_local=false"]
     for table in "api.tls", "api.public_tls", "kafka.tls", "thrift.tls":

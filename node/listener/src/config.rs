@@ -17,6 +17,8 @@ pub struct ApiConfig {
     pub public_listen: String,
     /// TLS on the public listener.
     pub public_tls: ServerTlsConfig,
+    /// The IP addresses and CIDR ranges whose forwarding headers are kept, or `*` for all.
+    pub trusted_proxies: Vec<String>,
     /// Maximum number of connections, including WebSockets over HTTP/2. Further connections get an error and are closed.
     pub connections_max: u32,
     /// Maximum number of connections that have not sent their first bytes or completed the TLS handshake. A new one displaces the
@@ -80,6 +82,7 @@ impl Default for ApiConfig {
         ApiConfig {
             tls: ServerTlsConfig::default(),
             public_listen: String::new(),
+            trusted_proxies: vec!["*".into()],
             public_tls: ServerTlsConfig::default(),
             connections_max: 10_000,
             handshakes_max: 1_000,
@@ -132,6 +135,11 @@ impl ApiConfig {
                 "api.public_listen",
                 "is not an address: use IP:PORT, such as 0.0.0.0:8443",
             ));
+        }
+        if let Err(entry) = crate::proxies::TrustedProxies::parse(&self.trusted_proxies) {
+            let message =
+                format!("has the invalid entry {entry:?}: use IP addresses or CIDR ranges, such as 10.0.0.0/24");
+            return Err(InvalidSetting::new("api.trusted_proxies", message));
         }
         self.check_sizes()?;
         let is_origin = |origin: &str| {

@@ -76,6 +76,7 @@ where
         Err(problem) => return problem.into_response(),
     };
     peer.origin.rewrite(request.headers_mut());
+    listener.proxies.filter(&mut request, peer.remote.ip(), peer.scheme());
     if let Some(refresh) = listener.access.pending_refresh_for_request(request.headers()) {
         refresh.await;
     }

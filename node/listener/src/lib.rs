@@ -37,6 +37,7 @@ mod http_requests;
 mod message_limits;
 mod metrics;
 mod origin;
+mod proxies;
 mod query_token;
 mod reject;
 mod renewals;
@@ -150,6 +151,7 @@ struct ListenerState {
     access: Authenticator,
     tunnels: Option<Arc<dyn TunnelBackend>>,
     renewals: renewals::TokenRenewals,
+    proxies: proxies::TrustedProxies,
 }
 
 impl ClientListener {
@@ -162,6 +164,11 @@ impl ClientListener {
         tasks: Tasks,
     ) -> ClientListener {
         let metrics = ListenerMetrics::with_budget(&budget);
+        let proxies =
+            proxies::TrustedProxies::parse(&config.trusted_proxies).expect("the configuration has been checked");
+        metrics
+            .trusts_visitors
+            .set((!config.public_listen.is_empty() && proxies == proxies::TrustedProxies::All).into());
         let inner = ListenerState {
             routes: routes.routes.prepare(),
             calls: routes.calls,
@@ -179,6 +186,7 @@ impl ClientListener {
             access: routes.access,
             tunnels: routes.tunnels,
             renewals: renewals::TokenRenewals::default(),
+            proxies,
             config,
         };
         ClientListener { inner: Arc::new(inner) }

@@ -56,6 +56,8 @@ struct CloseLabels {
 pub struct ListenerMetrics {
     refused: Family<RejectLabels, Counter>,
     ended: Family<CloseLabels, Counter>,
+    /// Whether any client of the public listener can set forwarding headers.
+    pub(super) trusts_visitors: Gauge,
     /// Requests to Weft's own services.
     pub requests: Counter,
     /// Calls to users' services.
@@ -110,6 +112,7 @@ impl ListenerMetrics {
 
     /// Registers the `weft_api_*` metrics.
     pub fn register(&self, registry: &mut Registry) {
+        registry.register("weft_api_trusts_visitors", "1 if the public listener accepts forwarding headers from any client, because api.trusted_proxies is not set", self.trusts_visitors.clone());
         registry.register("weft_api_refused", "Number of client connections rejected, by reason", self.refused.clone());
         registry.register(
             "weft_api_ended",

@@ -34,6 +34,7 @@ pub(super) fn measures(page: &str, members: &[Member]) -> Measures {
         free_bytes: value(page, "weft_storage_free_bytes").filter(|free| *free > 0.0),
         socket_bytes: receive.zip(send).map(|(receive, send)| receive.min(send)),
         mtu: mtu(),
+        trusts_visitors: value(page, "weft_api_trusts_visitors") == Some(1.0),
     }
 }
 
@@ -91,6 +92,7 @@ mod tests {
         assert_eq!(name(page), "n1");
         let found = measures(page, &[]);
         let wanted = Measures {
+            trusts_visitors: false,
             clocks: vec![("n2".into(), -0.25)],
             certificates: vec![("link".into(), 90.0)],
             files: Some((50.0, 1_024.0)),

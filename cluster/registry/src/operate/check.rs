@@ -309,12 +309,19 @@ pub struct Measures {
     pub socket_bytes: Option<f64>,
     /// `link.mtu`, and the MTU of the interface that leads to the peers.
     pub mtu: Option<(f64, f64)>,
+    /// Whether any client of the public listener can set forwarding headers.
+    pub trusts_visitors: bool,
 }
 
 /// Checks one node and its machine.
 pub fn node(measures: &Measures) -> Vec<Finding> {
-    let Measures { clocks, certificates, files, free_bytes, socket_bytes, mtu } = measures;
+    let Measures { clocks, certificates, files, free_bytes, socket_bytes, mtu, trusts_visitors } = measures;
     let mut found: Vec<Finding> = [clock(clocks), certificate(certificates)].into_iter().flatten().collect();
+    if *trusts_visitors {
+        let message = "any visitor of the public listener can choose X-Forwarded-Host and X-Forwarded-Proto";
+        let remedy = "set api.trusted_proxies to the addresses of your load balancers, or to [] if there are none";
+        found.push(finding("proxies", Verdict::Warn, message, remedy));
+    }
     found.extend(files.map(|(open, max)| {
         let verdict = worst(open > max * FILES_BAD, max < FILES_LIMIT);
         let message = format!("{open} of {max} file descriptors in use");
@@ -502,6 +509,7 @@ mod tests {
     #[test]
     fn each_fault_of_a_machine_is_found() {
         let good = Measures {
+            trusts_visitors: false,
             clocks: vec![("n2".into(), 0.001), ("n3".into(), -0.2)],
             certificates: vec![("link".into(), 300.0), ("api".into(), 31.0)],
             files: Some((100.0, 65_536.0)),
@@ -521,6 +529,7 @@ mod tests {
             (certificates(-1.0), ("certificates", Verdict::Bad)),
             (files(10.0, 1_024.0), ("open files", Verdict::Warn)),
             (files(1_000.0, 1_024.0), ("open files", Verdict::Bad)),
+            (Measures { trusts_visitors: true, ..Measures::default() }, ("proxies", Verdict::Warn)),
             (Measures { free_bytes: Some(1e9), ..Measures::default() }, ("disk", Verdict::Warn)),
             (Measures { socket_bytes: Some(212_992.0), ..Measures::default() }, ("UDP buffers", Verdict::Warn)),
             (Measures { mtu: Some((1_452.0, 1_450.0)), ..Measures::default() }, ("MTU", Verdict::Warn)),
