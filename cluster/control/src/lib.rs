@@ -14,3 +14,4 @@ pub mod health;
 pub mod mirrors;
 pub mod planner;
 pub mod reconcile;
+pub mod shrinking;

@@ -236,6 +236,12 @@ mod tests {
     }
 
     #[test]
+    fn verified_replicas_do_not_change() {
+        let health = weft_proto::internal::v1::NodeHealth { verified_replicas: vec![3, 300], ..Default::default() };
+        weft_fuzz::golden("control-verified-replicas", &health.encode_to_vec());
+    }
+
+    #[test]
     fn range_repair_messages_do_not_change() {
         use weft_proto::internal::v1::truncate_partition::Before;
         use weft_proto::internal::v1::{

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use weft_cluster_base::errors::error;
-use weft_cluster_base::ids::{Generation, NodeId};
+use weft_cluster_base::ids::{Generation, NodeId, ShardId};
 use weft_cluster_control::health::HealthInbox;
 use weft_cluster_registry::registry::{State, start_of};
 use weft_cluster_registry::view::{ClusterView, Member};
@@ -53,6 +53,8 @@ pub(super) struct Context {
     pub(super) first_reports: Notify,
     /// The planner's progress, while this node leads the registry.
     pub(super) moves: watch::Sender<Option<v1::MoveProgress>>,
+    /// The IDs of this node's replicas that have been scrubbed since their shards began to shrink.
+    pub(super) verified: Mutex<BTreeMap<ShardId, u64>>,
     /// The log of decisions that `weft why` reads.
     pub(super) decisions: DecisionLog,
     /// Set during a graceful shutdown. Stops balancing, because this node is transferring its leaderships away.
@@ -100,6 +102,7 @@ impl Context {
             health: Mutex::default(),
             first_reports: Notify::new(),
             moves: watch::Sender::default(),
+            verified: Mutex::default(),
             decisions: parts.decisions,
             draining: watch::Sender::default(),
             transfers: Semaphore::new(TRANSFERS_MAX),

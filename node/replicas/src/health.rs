@@ -165,6 +165,8 @@ impl HealthTask {
 
 fn sample(context: &Context, now: Instant, load: Option<NodeLoad>) -> NodeSample {
     let peers_registry_index = context.health.lock().registry_index_max();
+    // Read before the damage, so that a report never has the end of a scrub without its findings.
+    let verified_replicas = context.verified.lock().values().copied().collect();
     let replica = |group: RaftReplica| {
         let leader = group.leadership().borrow().leader;
         (group.id(), ReplicaSample { replica_id: group.replica().0, leader, progress: group.progress() })
@@ -177,6 +179,7 @@ fn sample(context: &Context, now: Instant, load: Option<NodeLoad>) -> NodeSample
         load,
         moves: *context.moves.borrow(),
         peers_registry_index,
+        verified_replicas,
         limits: context.tasks.capacity().recent(now),
         damaged: context.storage.damaged_groups().into_iter().filter_map(|group| damage_of(context, group)).collect(),
     }

@@ -42,6 +42,7 @@ mod state_transfers;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod verification;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -267,6 +268,7 @@ impl ReplicaManager {
             );
             tasks.spawn("bootstrap", bootstrap::run(context.clone()));
             tasks.spawn_vital("reconcile", reconcile::run(context.clone()));
+            tasks.spawn("replica verification", verification::run(context.clone()));
             Ok(())
         })
     }

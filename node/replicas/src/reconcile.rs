@@ -13,6 +13,7 @@ use weft_cluster_control::reconcile::{
     Absences, GroupBootstrap, RegistryMembership, Repair, Repairs, Successions, guards_zones, has_quorum_without,
     is_damaged_elsewhere, is_left_over, is_replacement_complete, plan_voters, replica_on, wanted, zones_of,
 };
+use weft_cluster_control::shrinking::awaits_verification;
 use weft_cluster_membership::range_repair::RepairFailure;
 use weft_cluster_registry::placement::{Membership, Move, next_move};
 use weft_cluster_registry::registry::{self, State};
@@ -267,6 +268,10 @@ fn change_memberships(context: &Arc<Context>, state: &Arc<State>, memory: &Recon
             continue;
         }
         let id = group.id();
+        let view = context.registry.view().borrow().clone();
+        if group.settled() && id.shard().is_some_and(|shard| awaits_verification(state, &view, shard)) {
+            continue;
+        }
         if !memory.busy.lock().insert(id) {
             continue;
         }

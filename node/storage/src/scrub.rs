@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 use weft_cluster_base::Feature;
+use weft_cluster_base::ids::RaftGroup;
 
 use super::group::StoredReplica;
 use super::scrub_progress::{ScrubProgress, SegmentKey};
 use super::segment::{Extent, Segment};
-use super::{Inner, audit, meta};
+use super::{Inner, Storage, audit, meta};
 
 /// The number of bytes verified per step.
 const PIECE_BYTES: usize = 256 << 10;
@@ -62,13 +63,7 @@ async fn pass(inner: &Arc<Inner>, per_second: u64) {
             if key <= resumed || segment.is_damaged() || !group.is_usable() {
                 continue;
             }
-            // The replica may have been deleted together with its directory.
-            if let Err(error) = scrub(inner, &group, &segment, per_second).await
-                && group.is_usable()
-            {
-                let error = group.files.read_failed(&segment, error);
-                tracing::warn!(group = %group.id, %error, "cannot verify a segment");
-            }
+            verify_segment(inner, &group, &segment, per_second).await;
             inner.scrub.lock().verified_through = key;
         }
         if group.is_usable() {
@@ -76,6 +71,37 @@ async fn pass(inner: &Arc<Inner>, per_second: u64) {
             inner.host.run_blocking(move || verify_state(&shared, &group)).await;
         }
     }
+}
+
+impl Storage {
+    /// Verifies a replica's segments now, at no more than `bytes_per_second`. Returns whether each is intact, or is recorded as damaged.
+    pub async fn scrub_replica(&self, group: RaftGroup, bytes_per_second: u64) -> bool {
+        let Some(group) = self.inner.group(group) else { return false };
+        let segments: Vec<_> = group.files.live().iter().map(Arc::downgrade).collect();
+        let mut is_complete = true;
+        for segment in segments {
+            let Some(segment) = segment.upgrade() else { continue };
+            is_complete &=
+                verify_segment(&self.inner, &group, &segment, bytes_per_second).await || segment.is_damaged();
+        }
+        is_complete && group.is_usable()
+    }
+}
+
+/// Returns whether a segment is intact, and records it if it is damaged.
+async fn verify_segment(
+    inner: &Arc<Inner>,
+    group: &Arc<StoredReplica>,
+    segment: &Arc<Segment>,
+    per_second: u64,
+) -> bool {
+    let Err(error) = scrub(inner, group, segment, per_second).await else { return true };
+    // The replica may have been deleted together with its directory.
+    if group.is_usable() {
+        let error = group.files.read_failed(segment, error);
+        tracing::warn!(group = %group.id, %error, "cannot verify a segment");
+    }
+    false
 }
 
 fn verify_state(inner: &Inner, group: &StoredReplica) {

@@ -170,4 +170,6 @@ features! {
     WriteModeOwner = 6,
     /// The registry records whether a user's SCRAM credentials are one password.
     SeparatePasswords = 6,
+    /// Health reports list verified replicas. They are not stored, so nodes that support this use it at any cluster level.
+    VerifiedReplicas = 6,
 }

@@ -35,6 +35,8 @@ pub struct NodeSample {
     pub limits: Vec<LimitReport>,
     /// In the order of their groups.
     pub damaged: Vec<DamagedReplica>,
+    /// See `NodeHealth.verified_replicas`.
+    pub verified_replicas: Vec<u64>,
     pub load: Option<NodeLoad>,
     /// The planner's progress, on the registry's leader.
     pub moves: Option<MoveProgress>,
@@ -106,6 +108,7 @@ impl HealthReporter {
             unreachable: unreachable.map(|node| node.0).collect(),
             limits: sample.limits,
             damaged: sample.damaged,
+            verified_replicas: sample.verified_replicas,
             moves: sample.moves,
             is_registry_stale,
         };
