@@ -43,12 +43,12 @@ pub struct Survey {
     /// The feature level in this node's copy of the registry. 0 without a copy, and from earlier releases.
     #[serde(default)]
     pub level: u32,
-    /// The fenced replicas of shards that can continue from their last checkpoint, which is their `last` position.
+    /// The fenced replicas that can continue from their last checkpoint, which is their `last` position.
     #[serde(default)]
     pub checkpoints: Vec<Survivor>,
 }
 
-/// Surveys a data directory. Also returns its copy of the registry, if any, with the whole log applied.
+/// Surveys a data directory. Also returns its copy of the registry, if any, with the whole log applied unless that is damaged.
 ///
 /// # Errors
 ///
@@ -64,6 +64,9 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
         if let Some(reason) = &found.fenced {
             damaged.push(format!("{}: {reason}", name_of(found.group)));
             checkpoints.extend(checkpoint_of(found, identity.node));
+            if let (RaftGroup::REGISTRY, Some((_, bytes))) = (found.group, &found.checkpoint) {
+                registry = Some(registry_of(bytes)?);
+            }
             continue;
         }
         let Some(log) = storage.log(found.group) else { continue };
@@ -104,8 +107,7 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
 }
 
 fn checkpoint_of(found: &RecoveredGroup, node: NodeId) -> Option<Survivor> {
-    // An outdated registry would delete the topics that it does not know.
-    let (last, state) = found.checkpoint.as_ref().filter(|_| found.group != RaftGroup::REGISTRY)?;
+    let (last, state) = found.checkpoint.as_ref()?;
     let members = offline::members_of(&membership_of(found.group, state).ok()?).ok()?;
     Some(Survivor { group: found.group, replica: found.replica, node, last: *last, members })
 }
@@ -138,6 +140,8 @@ pub struct Plan {
     pub fates: BTreeMap<RaftGroup, GroupRecovery>,
     /// The node whose copy of the registry is kept, and that copy's last position.
     pub registry: (NodeId, LogPosition),
+    /// Whether that copy's log is damaged, so that it lacks the changes since its last checkpoint.
+    pub is_registry_rewound: bool,
     /// Whether no group has lost quorum, as far as these nodes can determine.
     pub needless: bool,
     /// The lowest offset of new events in shards that may have lost some. 0 below feature level 4, where offsets are reused.
@@ -192,7 +196,9 @@ pub fn plan(surveys: &[Survey], now: Millis) -> Result<Plan, PlanError> {
     };
     let of_registry = survivors.iter().filter(|survivor| survivor.group == RaftGroup::REGISTRY);
     let left: BTreeSet<u64> = of_registry.clone().map(|survivor| survivor.replica).collect();
-    let chosen = of_registry.clone().find(|survivor| survivor.replica == *replica);
+    let checkpoints =
+        surveys.iter().flat_map(|survey| &survey.checkpoints).filter(|it| it.group == RaftGroup::REGISTRY);
+    let chosen = of_registry.chain(checkpoints).find(|survivor| survivor.replica == *replica);
     let chosen = chosen.ok_or(PlanError::MissingReplica)?;
     let whole = |(group, fate): (&RaftGroup, &GroupRecovery)| {
         *group == RaftGroup::REGISTRY || matches!(fate, GroupRecovery::Intact(_))
@@ -202,7 +208,15 @@ pub fn plan(surveys: &[Survey], now: Millis) -> Result<Plan, PlanError> {
     let cluster = next_cluster(clusters.into_iter().next().unwrap_or(0), starts);
     let has_floors = surveys.iter().any(|survey| survey.node == *node && survey.level >= Feature::Histories.level());
     let offset_floor = if has_floors { next_floor(0, now) } else { 0 };
-    Ok(Plan { cluster, nodes, registry: (*node, chosen.last), fates, needless, offset_floor })
+    Ok(Plan {
+        cluster,
+        nodes,
+        registry: (*node, chosen.last),
+        is_registry_rewound: left.is_empty(),
+        fates,
+        needless,
+        offset_floor,
+    })
 }
 
 impl Plan {

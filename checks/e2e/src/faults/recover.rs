@@ -18,6 +18,7 @@ const EVENTS: u32 = 500;
 pub(super) async fn check() -> Result<Value> {
     let one = one_of_three().await.context("one of three data directories is left")?;
     let two = two_of_five().await.context("two of five data directories are left")?;
+    damaged_journal().await.context("a single node has lost a block of its journal")?;
     Ok(json!({"one_of_three": one, "two_of_five": two}))
 }
 
@@ -68,6 +69,37 @@ async fn one_of_three() -> Result<Value> {
     let client = Client::connect(cluster.addresses()[1..].to_vec()).await?;
     ensure!(read(&client).await? == 2 * EVENTS as usize, "the new nodes lack events of the first one");
     Ok(json!({"alone_s": alone.as_secs_f64()}))
+}
+
+async fn damaged_journal() -> Result<()> {
+    const BLOCK_BYTES: usize = 4096;
+    let mut cluster = Cluster::start_with(1, &[("WEFT_STORAGE__CHECKPOINT_INTERVAL", "10m")]).await?;
+    let client = Client::connect(cluster.addresses()).await?;
+    publish(&client, 0).await?;
+    cluster.terminate(0, HEALTHY_MAX).await?;
+    cluster.start_node(0)?;
+    cluster.wait_healthy(HEALTHY_MAX).await?;
+    client.topics().create("recent", 1).await?;
+    for number in 0..20 {
+        client.send("recent", weft_sdk::event("", format!("<event {number}>"))).await?.await?;
+    }
+    cluster.kill(0)?;
+
+    for entry in fs::read_dir(cluster.data_dir(0).join("journal"))? {
+        let path = entry?.path();
+        let mut bytes = fs::read(&path)?;
+        if let Some(block) = bytes.chunks_mut(BLOCK_BYTES).find(|it| String::from_utf8_lossy(it).contains("<event 10>"))
+        {
+            block.fill(0);
+            fs::write(path, bytes)?;
+        }
+    }
+    let output = weft(&["recover", "--dir", &cluster.data_dir(0).display().to_string(), "--yes"])?;
+    ensure!(output.contains("returns to its last checkpoint"), "the loss is not reported: {output}");
+    cluster.start_node(0)?;
+    cluster.wait_healthy(HEALTHY_MAX).await?;
+    ensure!(read(&client).await? == EVENTS as usize, "checkpointed events are missing");
+    Ok(())
 }
 
 async fn two_of_five() -> Result<Value> {

@@ -184,7 +184,7 @@ fn print_plan(
             "nodes": surviving, "given_up": excluded, "registry": registry_of, "registry_at": plan.registry.1.to_string(),
             "shards_whole": whole, "shards_alone": alone,
             "shards_lost": before.map_or(Value::Null, |_| lost.iter().map(|shard| shard.0).collect()),
-            "partitions_lost": partitions, "damaged": damaged,
+            "partitions_lost": partitions, "damaged": damaged, "registry_rewound": plan.is_registry_rewound,
         }));
     }
     output.line(format_args!("{:<12} {} (new cluster ID {cluster})", "surviving", surviving.join(", ")))?;
@@ -217,6 +217,11 @@ fn print_plan(
             "{:<12} run `weft recover` on {registry_of} to list shards without a surviving replica",
             "lost"
         ))?,
+    }
+    if plan.is_registry_rewound {
+        let warning = "the registry returns to its last checkpoint: repeat later changes, such as revocations. Topics that were \
+                       created later remain only in the saved previous state";
+        output.line(format_args!("{:<12} {warning}", "warning"))?;
     }
     if plan.offset_floor == 0 {
         let remedy = "below feature level 4, the offsets of lost events are assigned again; restart all clients";
