@@ -4,7 +4,9 @@ use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::errors::error;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
-use super::{Resource, allows, authentication_required, decide, groups, roles, suggest_grant};
+use super::{
+    Resource, allows, authentication_required, check_registry_is_current, decide, groups, roles, suggest_grant,
+};
 use crate::policy::{CallTarget, MethodPattern};
 use crate::registry::names::shown;
 use crate::view::ClusterView;
@@ -23,6 +25,7 @@ pub fn check_call(
     if !view.enforces_access || caller.credential == Credential::Node {
         return Ok(());
     }
+    check_registry_is_current(view)?;
     let on = Resource::Service(namespace, service);
     let permits = |role: &Role| allows(role, Permission::Call, on) && covers(role, target);
     let who = &caller.principal;

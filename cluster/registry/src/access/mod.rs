@@ -106,6 +106,10 @@ fn decide(view: &ClusterView, caller: &Caller, wants: Permission, on: Resource<'
     if caller.credential == Credential::Node {
         return Ok(());
     }
+    // An isolated node already sends event clients elsewhere, in the way that each protocol expects.
+    if !matches!(wants, Permission::Publish | Permission::Subscribe) {
+        check_registry_is_current(view)?;
+    }
     let registry = &*view.registry;
     let groups = groups(view, caller)?;
     if may(registry, &caller.principal, groups, wants, on) {
@@ -119,6 +123,17 @@ fn decide(view: &ClusterView, caller: &Caller, wants: Permission, on: Resource<'
     let message =
         format!("{who} may not {action}: {}", suggest_grant(registry, who, on, |role| allows(role, wants, on)));
     Err(error(ErrorCode::PermissionDenied, message))
+}
+
+/// A stale registry may lack a revocation. Other nodes are known to be ahead, so the client can use one of them.
+fn check_registry_is_current(view: &ClusterView) -> Result<(), Error> {
+    if view.is_registry_stale() {
+        return Err(error(
+            ErrorCode::NotReady,
+            "this node's registry is stale, so it cannot check permissions; use another node",
+        ));
+    }
+    Ok(())
 }
 
 /// Describes a grant that would allow a request. For a topic or service it never recommends `admin`, which is the first

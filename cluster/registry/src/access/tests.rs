@@ -329,3 +329,20 @@ proptest! {
         prop_assert_eq!(check(&view, &caller, wants, on).is_ok(), expected);
     }
 }
+
+#[test]
+fn a_stale_registry_permits_no_call_or_change() {
+    let mut view = view(vec![role("all", &ALL, [&["*"], &["*"], &["*"]])], &[("all", "carol")]);
+    let carol = Caller { principal: "carol".into(), credential: Credential::Certificate, ..Caller::anonymous() };
+    let target = crate::policy::CallTarget { service: "shop.Cart", method: "Get", path: "" };
+    let outcomes = |view: &ClusterView| {
+        let call = check_call(view, &carol, "default", "shop.Cart", &target);
+        let change = check(view, &carol, Permission::Admin, Resource::Topic("default", "orders"));
+        [call, change].map(|outcome| outcome.map_err(|error| error.code()))
+    };
+    assert_eq!(outcomes(&view), [Ok(()); 2]);
+
+    let report = weft_proto::internal::v1::NodeHealth { is_registry_stale: true, ..Default::default() };
+    view.health.reports = Arc::new([(view.me, Arc::new(report))].into());
+    assert_eq!(outcomes(&view), [Err(ErrorCode::NotReady); 2]);
+}
