@@ -1,6 +1,6 @@
 //! The compatibility gate: records what a release stored and offered, and checks the current build against every such record.
 //!
-//! See `docs/operations/compatibility.md`.
+//! See `docs/reference/compatibility-gate.md`.
 
 mod archive;
 mod check;

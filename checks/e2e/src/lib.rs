@@ -1,6 +1,11 @@
 //! Starts clusters of real `weft` processes, for the end-to-end checks and the benchmarks.
+//!
+//! Code with unit tests also belongs here, so that the large executable is compiled only once.
 
 pub mod cluster;
+pub mod container;
+pub mod counter_store;
+pub mod exposition;
 pub mod machine;
 pub mod metrics;
 pub mod ports;

@@ -28,10 +28,13 @@ pub(super) enum TestKind {
     Integration,
 }
 
-/// Builds all executables, except for the benchmarks, which no test runs.
+/// Selects all executables, except for the benchmarks, which no test runs. `--examples` enables the features of dev-dependencies.
+/// Without them, the tests would rebuild many libraries.
+const EXECUTABLES: [&str; 5] = ["--workspace", "--exclude", "weft-bench", "--bins", "--examples"];
+
+/// Builds the executables that tests run.
 pub(crate) fn binaries() -> Result<()> {
-    // --examples enables the features of dev-dependencies. Without them, the tests would rebuild many libraries.
-    cargo_build(&["--workspace", "--exclude", "weft-bench", "--bins", "--examples"]).map(drop)
+    cargo_build(&EXECUTABLES).map(drop)
 }
 
 /// Builds the executables of `packages`, and only the libraries that those link.
@@ -68,7 +71,9 @@ pub(super) fn tests(packages: &[String]) -> Result<TestBuild> {
 /// Builds the test executables and examples of `packages`, and saves the result for later stages.
 pub(super) fn tests_for_stages(packages: &[String]) -> Result<()> {
     let build = cargo_build(&[&selection(packages)[..], &["--tests", "--examples"]].concat())?;
-    fs::write(messages_file(), build.messages).context("save Cargo's messages")
+    // The executables are up to date. This collects their warnings.
+    let executables = cargo_build(&EXECUTABLES)?;
+    fs::write(messages_file(), build.messages + &executables.messages).context("save Cargo's messages")
 }
 
 /// Runs the examples in the documentation comments of `packages`.
@@ -141,6 +146,8 @@ fn wrapped_cargo(args: &[&str]) -> Command {
     path.push(":");
     path.push(root().join(".ci"));
     command.env("PATH", path).env("RUSTC_WORKSPACE_WRAPPER", "rustc-wrapper");
+    // The compiler allocates with jemalloc. Huge pages save about 5% of its time.
+    command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
     command
 }
 

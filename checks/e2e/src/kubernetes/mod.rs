@@ -5,7 +5,6 @@
 
 mod api;
 pub(crate) mod chart;
-mod container;
 mod control_plane;
 mod discovered_service;
 mod inject;

@@ -5,7 +5,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{Seek, SeekFrom, Write};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,14 +13,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use anyhow::{Context, Result, bail};
+pub(super) use weft_e2e::container::API_SERVICE;
 
 /// This side of the bridge.
 pub(super) const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 98, 0, 1);
 const PODS: &str = "10.98.0.1/16";
 /// The address range for Services.
 pub(super) const SERVICES: &str = "10.97.0.0/24";
-/// The API server's address for pods: the first Service address.
-pub(super) const API_SERVICE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 97, 0, 1), 443);
 /// The environment variable that is set in the process inside the namespaces.
 const INSIDE: &str = "WEFT_E2E_INSIDE";
 

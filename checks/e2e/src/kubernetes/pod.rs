@@ -12,11 +12,11 @@ use tokio::process::Child;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::container::{self, Sandbox};
 use super::kubelet::Machines;
 use super::probes::{self, ProbeEvent};
 use super::sidecar::Sidecar;
 use super::volumes;
+use weft_e2e::container::{self, Sandbox};
 
 /// The delay before a failed mount or container is retried. A real kubelet backs off for 10 s or more.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::container::{self, Sandbox};
 use super::probes::{self, ProbeEvent};
+use weft_e2e::container::{self, Sandbox};
 
 /// Kubernetes' default grace period.
 const STOP_MAX: Duration = Duration::from_secs(30);

@@ -10,8 +10,8 @@ use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::container::{Sandbox, pod_field};
 use super::kubelet::Machines;
+use weft_e2e::container::{Sandbox, pod_field};
 
 /// The default storage class.
 const CLASS: &str = "folders";

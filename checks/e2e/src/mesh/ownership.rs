@@ -1,7 +1,6 @@
 //! Key ownership (P11) with real processes: an owned, serial counter service in Python, through planned handoffs and faults.
 
 mod load;
-mod store;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -19,7 +18,7 @@ use weft_sdk::Client;
 
 use crate::peer_network::PeerNetwork;
 use load::{CounterLoad, KEYS};
-use store::CounterStore;
+use weft_e2e::counter_store::CounterStore;
 
 const SERVICE: &str = "http:counter";
 /// Also the number of instances.

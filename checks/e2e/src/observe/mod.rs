@@ -3,7 +3,6 @@
 
 mod collector;
 mod dashboards;
-mod exposition;
 pub(crate) mod prometheus;
 
 use std::collections::BTreeSet;
@@ -24,8 +23,8 @@ use crate::grpc::callable;
 use crate::harness;
 use crate::report::Report;
 use collector::Collector;
-use exposition::Sample;
 use prometheus::Prometheus;
+use weft_e2e::exposition::{self, Sample};
 
 const GREETER: &str = "weft.demo.v1.Greeter";
 const BILLING: &str = "shop.Billing";

@@ -13,7 +13,7 @@ use super::parse_time;
   weft call shop.Cart/Get --data '{\"id\": \"c7\"}'
   weft call shop.Cart/Import --data '{\"id\": 1}' --data '{\"id\": 2}'
   cat lines.json | weft call shop.Cart/Import --data - --header tenant=blue
-  weft call shop.Cart/Checkout --idempotency-key order-17 --async   # prints the call's ID
+  weft call shop.Cart/Checkout --idempotency-key $(uuidgen) --async   # prints the call's ID
   weft call --get ID --wait 1m")]
 pub struct Call {
     /// Fully qualified gRPC service name and method. A service name alone lists its methods.

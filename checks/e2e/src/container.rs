@@ -1,7 +1,7 @@
 //! Runs a pod's container as a process, with its own root, network, user, environment and files.
 
 use std::fs::OpenOptions;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -9,21 +9,22 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tokio::process::{Child, Command};
 
-use super::network::API_SERVICE;
+/// The API server's address for pods: the first Service address.
+pub const API_SERVICE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 97, 0, 1), 443);
 
 /// The image of applications. Their arguments are a command of this machine, which runs in the pod's network.
 const HOST_IMAGE: &str = "host";
 
 /// The network, volumes and files that a pod's containers share.
-pub(super) struct Sandbox {
+pub struct Sandbox {
     /// The name of the pod's network namespace.
-    pub(super) network: String,
-    pub(super) address: Ipv4Addr,
+    pub network: String,
+    pub address: Ipv4Addr,
     /// Each volume's name and directory.
-    pub(super) volumes: Vec<(String, PathBuf)>,
-    pub(super) directory: PathBuf,
-    pub(super) hosts: PathBuf,
-    pub(super) log: PathBuf,
+    pub volumes: Vec<(String, PathBuf)>,
+    pub directory: PathBuf,
+    pub hosts: PathBuf,
+    pub log: PathBuf,
 }
 
 /// A script that builds an in-memory root like the image's, with only the program and the libraries that a debug build
@@ -60,7 +61,7 @@ exec chroot --userspec="$user" --groups="$groups" "$root" /weft "$@"
 ///
 /// # Errors
 /// The same as for `start`.
-pub(super) fn pre_stop(pod: &Value, container: &Value, sandbox: &Sandbox, program: &Path) -> Result<Option<Child>> {
+pub fn pre_stop(pod: &Value, container: &Value, sandbox: &Sandbox, program: &Path) -> Result<Option<Child>> {
     let Some(hook) = container.pointer("/lifecycle/preStop") else { return Ok(None) };
     if let Some(get) = hook.get("httpGet") {
         let url = format!("http://{}:{}{}", sandbox.address, get["port"], get["path"].as_str().unwrap_or("/"));
@@ -78,7 +79,7 @@ pub(super) fn pre_stop(pod: &Value, container: &Value, sandbox: &Sandbox, progra
 ///
 /// # Errors
 /// The container uses a feature that this stub kubelet does not support.
-pub(super) fn start(pod: &Value, container: &Value, sandbox: &Sandbox, program: &Path) -> Result<Child> {
+pub fn start(pod: &Value, container: &Value, sandbox: &Sandbox, program: &Path) -> Result<Child> {
     let name = container["name"].as_str().context("a container has a name")?;
     ensure!(container["command"].is_null(), "{name}: the image has one program, and that is its entrypoint");
     ensure!(container["envFrom"].is_null(), "{name}: envFrom is not known here");
@@ -148,7 +149,7 @@ fn field(pod: &Value, sandbox: &Sandbox, path: &str) -> Result<String> {
 }
 
 /// Resolves a field of the Pod object. A missing label or annotation is empty.
-pub(super) fn pod_field<'a>(pod: &'a Value, path: &str) -> Option<&'a str> {
+pub fn pod_field<'a>(pod: &'a Value, path: &str) -> Option<&'a str> {
     match path.strip_prefix("metadata.").and_then(|rest| rest.strip_suffix("']")?.split_once("['")) {
         Some((map, key)) => Some(pod["metadata"][map][key].as_str().unwrap_or_default()),
         None => pod.pointer(&format!("/{}", path.replace('.', "/")))?.as_str(),

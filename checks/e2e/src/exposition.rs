@@ -8,17 +8,17 @@ use anyhow::{Context, Result, bail, ensure};
 
 /// One value of one series.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Sample {
-    pub(super) name: String,
-    pub(super) labels: BTreeMap<String, String>,
-    pub(super) value: f64,
+pub struct Sample {
+    pub name: String,
+    pub labels: BTreeMap<String, String>,
+    pub value: f64,
 }
 
 /// Parses the body of a metrics response.
 ///
 /// # Errors
 /// The page violates the format. The error names the first violation.
-pub(super) fn read(page: &str) -> Result<Vec<Sample>> {
+pub fn read(page: &str) -> Result<Vec<Sample>> {
     let (lines, rest) = page.split_once("# EOF\n").context("the page does not end with # EOF")?;
     ensure!(rest.is_empty(), "there is text after # EOF");
     let mut samples = Vec::<Sample>::new();

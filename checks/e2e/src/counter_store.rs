@@ -9,25 +9,25 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// The database. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct CounterStore(Arc<Mutex<Ledger>>);
+pub struct CounterStore(Arc<Mutex<Ledger>>);
 
 /// The counters, and what the instances have done to them.
 #[derive(Default)]
-pub(super) struct Ledger {
-    pub(super) rows: BTreeMap<String, CounterRow>,
+pub struct Ledger {
+    pub rows: BTreeMap<String, CounterRow>,
     /// The instance of each slot and epoch.
-    pub(super) owners: BTreeMap<(u32, u64), String>,
+    pub owners: BTreeMap<(u32, u64), String>,
     /// Number of reads and writes that were rejected for a stale epoch.
-    pub(super) fenced: u64,
-    pub(super) violations: Vec<String>,
+    pub fenced: u64,
+    pub violations: Vec<String>,
 }
 
 #[derive(Default)]
-pub(super) struct CounterRow {
-    pub(super) value: u64,
-    pub(super) epoch: u64,
+pub struct CounterRow {
+    pub value: u64,
+    pub epoch: u64,
     /// The instance that read the row last.
-    pub(super) owner: String,
+    pub owner: String,
     /// Whether that read still lacks its write.
     is_updating: bool,
 }
@@ -61,12 +61,12 @@ impl Ledger {
 }
 
 impl CounterStore {
-    pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
+    pub fn ledger(&self) -> MutexGuard<'_, Ledger> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Serves the line protocol of `counter_server.py`.
-    pub(super) async fn serve(self, listener: TcpListener) {
+    pub async fn serve(self, listener: TcpListener) {
         while let Ok((stream, _)) = listener.accept().await {
             tokio::spawn(self.clone().session(stream));
         }
