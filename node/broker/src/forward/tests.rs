@@ -125,6 +125,13 @@ async fn events_are_stored_once_read_by_observers_and_handled_by_groups_across_a
     let numbers: Vec<Bytes> = (0..40u64).map(|number| number.to_string().into()).collect();
     assert_eq!(seen.values().collect::<Vec<_>>(), vec![&numbers]);
     let partitions: Vec<_> = (0..4).map(|index| PartitionId { topic, index }).collect();
+    // Only one partition has events, so nothing has waited for the shards of the others to elect a leader and create them.
+    let are_created = async {
+        while node1.forward.progress(&Caller::anonymous(), &partitions, TIMEOUT).await.len() < partitions.len() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(TIMEOUT, are_created).await.expect("every partition has a leader");
     let ends = node1.forward.stats(&Caller::anonymous(), &partitions, None, TIMEOUT).await;
     assert_eq!(ends.len(), 4, "a majority of one confirms its owner");
     assert_eq!(ends.iter().map(|stat| stat.end_offset).sum::<u64>(), 40);
