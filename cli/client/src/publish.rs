@@ -201,11 +201,12 @@ fn print_receipt(
 ) -> Result<(), Failure> {
     let Event { key, deliver_at_ms, .. } = event;
     if let Some(ticket) = receipt.ticket {
-        let sentence = format!(
-            "ticket {}/{ticket}: the event will be delivered at {}",
-            receipt.partition,
-            format_time(*deliver_at_ms)
-        );
+        let outcome = match receipt.batch.duplicate {
+            true => "the event is a duplicate, so that ticket is unchanged; check it with `weft event ticket show`"
+                .to_owned(),
+            false => format!("the event will be delivered at {}", format_time(*deliver_at_ms)),
+        };
+        let sentence = format!("ticket {}/{ticket}: {outcome}", receipt.partition);
         return output.print_result(&receipt_json(1, key, &Ok(receipt)), sentence);
     }
     let offset = receipt.offset.map_or_else(|| "not yet known".to_owned(), |offset| offset.to_string());

@@ -84,6 +84,11 @@ pub(super) fn event_id(node: &str) -> Result<()> {
     ensure!(repeated.contains("already stored"), "the duplicate is not reported: {repeated}");
     let stored = run(&["subscribe", "once", "--from", "earliest", "--until-end", "--format", "{id}"])?;
     ensure!(stored == "order-7\n", "the topic has {stored:?}");
+
+    let remind = |delay| run(&["publish", "once", "--id", "cart-7", "--data", "tea", "--delay", delay]);
+    remind("1h")?;
+    let repeated = remind("2s")?;
+    ensure!(repeated.contains("is a duplicate"), "a delivery is promised: {repeated}");
     Ok(())
 }
 
