@@ -1414,9 +1414,12 @@ type SavedUser struct {
 	// See `User.kafka_namespace`.
 	KafkaNamespace string `protobuf:"bytes,3,opt,name=kafka_namespace,json=kafkaNamespace,proto3" json:"kafka_namespace,omitempty"`
 	// At least one, in the order of their mechanisms.
-	Credentials   []*ScramCredential `protobuf:"bytes,4,rep,name=credentials,proto3" json:"credentials,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Credentials []*ScramCredential `protobuf:"bytes,4,rep,name=credentials,proto3" json:"credentials,omitempty"`
+	// The credentials were set one at a time, as Kafka's tools do. Otherwise they are one password, so changing or removing
+	// one of them removes the other. Requires feature level 6.
+	HasSeparatePasswords bool `protobuf:"varint,5,opt,name=has_separate_passwords,json=hasSeparatePasswords,proto3" json:"has_separate_passwords,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *SavedUser) Reset() {
@@ -1475,6 +1478,13 @@ func (x *SavedUser) GetCredentials() []*ScramCredential {
 		return x.Credentials
 	}
 	return nil
+}
+
+func (x *SavedUser) GetHasSeparatePasswords() bool {
+	if x != nil {
+		return x.HasSeparatePasswords
+	}
+	return false
 }
 
 type ExportUsersRequest struct {
@@ -1903,12 +1913,13 @@ const file_weft_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"stored_key\x18\x04 \x01(\fR\tstoredKey\x12\x1d\n" +
 	"\n" +
-	"server_key\x18\x05 \x01(\fR\tserverKey\"\x94\x01\n" +
+	"server_key\x18\x05 \x01(\fR\tserverKey\"\xca\x01\n" +
 	"\tSavedUser\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12'\n" +
 	"\x0fkafka_namespace\x18\x03 \x01(\tR\x0ekafkaNamespace\x12:\n" +
-	"\vcredentials\x18\x04 \x03(\v2\x18.weft.v1.ScramCredentialR\vcredentials\"\x14\n" +
+	"\vcredentials\x18\x04 \x03(\v2\x18.weft.v1.ScramCredentialR\vcredentials\x124\n" +
+	"\x16has_separate_passwords\x18\x05 \x01(\bR\x14hasSeparatePasswords\"\x14\n" +
 	"\x12ExportUsersRequest\"m\n" +
 	"\n" +
 	"SavedUsers\x12(\n" +

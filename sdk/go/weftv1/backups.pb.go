@@ -2865,8 +2865,11 @@ func (x *MirroredEvent) GetLogTimeMs() int64 {
 }
 
 type SetWriteModeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Mode          WriteMode              `protobuf:"varint,1,opt,name=mode,proto3,enum=weft.v1.WriteMode" json:"mode,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Mode  WriteMode              `protobuf:"varint,1,opt,name=mode,proto3,enum=weft.v1.WriteMode" json:"mode,omitempty"`
+	// The switch that makes the request. While another or a later switch restricts the cluster, the request fails with
+	// FAILED_PRECONDITION. If absent, the request applies whichever switch that is. Requires feature level 6.
+	SwitchId      *SwitchId `protobuf:"bytes,2,opt,name=switch_id,json=switchId,proto3" json:"switch_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2908,6 +2911,75 @@ func (x *SetWriteModeRequest) GetMode() WriteMode {
 	return WriteMode_WRITE_MODE_UNSPECIFIED
 }
 
+func (x *SetWriteModeRequest) GetSwitchId() *SwitchId {
+	if x != nil {
+		return x.SwitchId
+	}
+	return nil
+}
+
+// Identifies a planned switch.
+type SwitchId struct {
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	StandbyClusterId uint64                 `protobuf:"fixed64,1,opt,name=standby_cluster_id,json=standbyClusterId,proto3" json:"standby_cluster_id,omitempty"`
+	// The mirror's name and epoch in the standby.
+	Mirror        string `protobuf:"bytes,2,opt,name=mirror,proto3" json:"mirror,omitempty"`
+	Epoch         uint64 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SwitchId) Reset() {
+	*x = SwitchId{}
+	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SwitchId) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SwitchId) ProtoMessage() {}
+
+func (x *SwitchId) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SwitchId.ProtoReflect.Descriptor instead.
+func (*SwitchId) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *SwitchId) GetStandbyClusterId() uint64 {
+	if x != nil {
+		return x.StandbyClusterId
+	}
+	return 0
+}
+
+func (x *SwitchId) GetMirror() string {
+	if x != nil {
+		return x.Mirror
+	}
+	return ""
+}
+
+func (x *SwitchId) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 type SetWriteModeResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2916,7 +2988,7 @@ type SetWriteModeResponse struct {
 
 func (x *SetWriteModeResponse) Reset() {
 	*x = SetWriteModeResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	mi := &file_weft_v1_backups_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2928,7 +3000,7 @@ func (x *SetWriteModeResponse) String() string {
 func (*SetWriteModeResponse) ProtoMessage() {}
 
 func (x *SetWriteModeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	mi := &file_weft_v1_backups_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2941,7 +3013,7 @@ func (x *SetWriteModeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWriteModeResponse.ProtoReflect.Descriptor instead.
 func (*SetWriteModeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{40}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{41}
 }
 
 var File_weft_v1_backups_proto protoreflect.FileDescriptor
@@ -3186,9 +3258,14 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\rMirroredEvent\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1e\n" +
-	"\vlog_time_ms\x18\x03 \x01(\x03R\tlogTimeMs\"=\n" +
+	"\vlog_time_ms\x18\x03 \x01(\x03R\tlogTimeMs\"m\n" +
 	"\x13SetWriteModeRequest\x12&\n" +
-	"\x04mode\x18\x01 \x01(\x0e2\x12.weft.v1.WriteModeR\x04mode\"\x16\n" +
+	"\x04mode\x18\x01 \x01(\x0e2\x12.weft.v1.WriteModeR\x04mode\x12.\n" +
+	"\tswitch_id\x18\x02 \x01(\v2\x11.weft.v1.SwitchIdR\bswitchId\"f\n" +
+	"\bSwitchId\x12,\n" +
+	"\x12standby_cluster_id\x18\x01 \x01(\x06R\x10standbyClusterId\x12\x16\n" +
+	"\x06mirror\x18\x02 \x01(\tR\x06mirror\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"\x16\n" +
 	"\x14SetWriteModeResponse2\xf8\x06\n" +
 	"\aBackups\x12L\n" +
 	"\x0fExportPartition\x12\x1f.weft.v1.ExportPartitionRequest\x1a\x18.weft.v1.PartitionExport\x12K\n" +
@@ -3217,7 +3294,7 @@ func file_weft_v1_backups_proto_rawDescGZIP() []byte {
 	return file_weft_v1_backups_proto_rawDescData
 }
 
-var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
+var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_weft_v1_backups_proto_goTypes = []any{
 	(*ExportPartitionRequest)(nil),   // 0: weft.v1.ExportPartitionRequest
 	(*PartitionExport)(nil),          // 1: weft.v1.PartitionExport
@@ -3259,88 +3336,90 @@ var file_weft_v1_backups_proto_goTypes = []any{
 	(*MirroredPartition)(nil),        // 37: weft.v1.MirroredPartition
 	(*MirroredEvent)(nil),            // 38: weft.v1.MirroredEvent
 	(*SetWriteModeRequest)(nil),      // 39: weft.v1.SetWriteModeRequest
-	(*SetWriteModeResponse)(nil),     // 40: weft.v1.SetWriteModeResponse
-	nil,                              // 41: weft.v1.PartitionExport.DeliveredTicketsEntry
-	nil,                              // 42: weft.v1.CutPartition.OpenTransactionsEntry
-	nil,                              // 43: weft.v1.MirrorBounds.OpenTransactionsEntry
-	(Partitioner)(0),                 // 44: weft.v1.Partitioner
-	(*Retention)(nil),                // 45: weft.v1.Retention
-	(*GroupCursor)(nil),              // 46: weft.v1.GroupCursor
-	(MirrorPromotion)(0),             // 47: weft.v1.MirrorPromotion
-	(*MirrorStatus)(nil),             // 48: weft.v1.MirrorStatus
-	(*MirrorCheckpoint)(nil),         // 49: weft.v1.MirrorCheckpoint
-	(*Topic)(nil),                    // 50: weft.v1.Topic
-	(*Schedule)(nil),                 // 51: weft.v1.Schedule
-	(WriteMode)(0),                   // 52: weft.v1.WriteMode
+	(*SwitchId)(nil),                 // 40: weft.v1.SwitchId
+	(*SetWriteModeResponse)(nil),     // 41: weft.v1.SetWriteModeResponse
+	nil,                              // 42: weft.v1.PartitionExport.DeliveredTicketsEntry
+	nil,                              // 43: weft.v1.CutPartition.OpenTransactionsEntry
+	nil,                              // 44: weft.v1.MirrorBounds.OpenTransactionsEntry
+	(Partitioner)(0),                 // 45: weft.v1.Partitioner
+	(*Retention)(nil),                // 46: weft.v1.Retention
+	(*GroupCursor)(nil),              // 47: weft.v1.GroupCursor
+	(MirrorPromotion)(0),             // 48: weft.v1.MirrorPromotion
+	(*MirrorStatus)(nil),             // 49: weft.v1.MirrorStatus
+	(*MirrorCheckpoint)(nil),         // 50: weft.v1.MirrorCheckpoint
+	(*Topic)(nil),                    // 51: weft.v1.Topic
+	(*Schedule)(nil),                 // 52: weft.v1.Schedule
+	(WriteMode)(0),                   // 53: weft.v1.WriteMode
 }
 var file_weft_v1_backups_proto_depIdxs = []int32{
 	15, // 0: weft.v1.ExportPartitionRequest.since_cut:type_name -> weft.v1.CutTickets
 	2,  // 1: weft.v1.PartitionExport.redeliveries:type_name -> weft.v1.PendingRedeliveries
 	20, // 2: weft.v1.PartitionExport.histories:type_name -> weft.v1.OffsetHistory
 	2,  // 3: weft.v1.PartitionExport.unsent_dead_letters:type_name -> weft.v1.PendingRedeliveries
-	41, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
-	44, // 5: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
+	42, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
+	45, // 5: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
 	7,  // 6: weft.v1.RestorePartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
 	6,  // 7: weft.v1.RestorePartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	45, // 8: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
+	46, // 8: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
 	37, // 9: weft.v1.RestoreProgress.mirrored:type_name -> weft.v1.MirroredPartition
 	14, // 10: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
 	16, // 11: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
 	17, // 12: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
 	13, // 13: weft.v1.CutPage.schedules:type_name -> weft.v1.CutSchedule
 	6,  // 14: weft.v1.CutSchedule.ticks:type_name -> weft.v1.RestoredTicks
-	42, // 15: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
+	43, // 15: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
 	15, // 16: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
-	46, // 17: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
+	47, // 17: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
 	20, // 18: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
 	25, // 19: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
 	29, // 20: weft.v1.ChangeMirrorRequest.attach:type_name -> weft.v1.AttachMirror
 	30, // 21: weft.v1.ChangeMirrorRequest.report:type_name -> weft.v1.MirrorReport
 	31, // 22: weft.v1.ChangeMirrorRequest.put_topic:type_name -> weft.v1.MirroredTopic
-	47, // 23: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
+	48, // 23: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
 	32, // 24: weft.v1.ChangeMirrorRequest.begin_history:type_name -> weft.v1.MirroredHistory
 	33, // 25: weft.v1.ChangeMirrorRequest.put_schedule:type_name -> weft.v1.MirroredSchedule
-	48, // 26: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
-	49, // 27: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	50, // 28: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
+	49, // 26: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
+	50, // 27: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	51, // 28: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
 	20, // 29: weft.v1.MirroredTopic.histories:type_name -> weft.v1.OffsetHistory
-	51, // 30: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
+	52, // 30: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
 	7,  // 31: weft.v1.MirrorPartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
 	35, // 32: weft.v1.MirrorPartitionRequest.step:type_name -> weft.v1.MirrorStep
 	6,  // 33: weft.v1.MirrorPartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
 	36, // 34: weft.v1.MirrorStep.bounds:type_name -> weft.v1.MirrorBounds
-	43, // 35: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
+	44, // 35: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
 	38, // 36: weft.v1.MirroredPartition.last_event:type_name -> weft.v1.MirroredEvent
-	52, // 37: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
-	0,  // 38: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
-	3,  // 39: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
-	5,  // 40: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
-	9,  // 41: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
-	11, // 42: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
-	18, // 43: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
-	21, // 44: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
-	23, // 45: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
-	24, // 46: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
-	27, // 47: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
-	34, // 48: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
-	39, // 49: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
-	1,  // 50: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
-	4,  // 51: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
-	8,  // 52: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
-	10, // 53: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
-	12, // 54: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
-	19, // 55: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
-	22, // 56: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
-	24, // 57: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
-	26, // 58: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
-	28, // 59: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
-	8,  // 60: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
-	40, // 61: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
-	50, // [50:62] is the sub-list for method output_type
-	38, // [38:50] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	53, // 37: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
+	40, // 38: weft.v1.SetWriteModeRequest.switch_id:type_name -> weft.v1.SwitchId
+	0,  // 39: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
+	3,  // 40: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
+	5,  // 41: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
+	9,  // 42: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
+	11, // 43: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
+	18, // 44: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
+	21, // 45: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
+	23, // 46: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
+	24, // 47: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
+	27, // 48: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
+	34, // 49: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
+	39, // 50: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
+	1,  // 51: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
+	4,  // 52: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
+	8,  // 53: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
+	10, // 54: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
+	12, // 55: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
+	19, // 56: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
+	22, // 57: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
+	24, // 58: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
+	26, // 59: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
+	28, // 60: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
+	8,  // 61: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
+	41, // 62: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
+	51, // [51:63] is the sub-list for method output_type
+	39, // [39:51] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_backups_proto_init() }
@@ -3371,7 +3450,7 @@ func file_weft_v1_backups_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_backups_proto_rawDesc), len(file_weft_v1_backups_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   44,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -582,11 +582,16 @@ class SavedUser(google.protobuf.message.Message):
     NAME_FIELD_NUMBER: builtins.int
     KAFKA_NAMESPACE_FIELD_NUMBER: builtins.int
     CREDENTIALS_FIELD_NUMBER: builtins.int
+    HAS_SEPARATE_PASSWORDS_FIELD_NUMBER: builtins.int
     id: builtins.int
     """A random number that distinguishes the user from a deleted one with the same name."""
     name: builtins.str
     kafka_namespace: builtins.str
     """See `User.kafka_namespace`."""
+    has_separate_passwords: builtins.bool
+    """The credentials were set one at a time, as Kafka's tools do. Otherwise they are one password, so changing or removing
+    one of them removes the other. Requires feature level 6.
+    """
     @property
     def credentials(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___ScramCredential]:
         """At least one, in the order of their mechanisms."""
@@ -598,8 +603,9 @@ class SavedUser(google.protobuf.message.Message):
         name: builtins.str = ...,
         kafka_namespace: builtins.str = ...,
         credentials: collections.abc.Iterable[global___ScramCredential] | None = ...,
+        has_separate_passwords: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["credentials", b"credentials", "id", b"id", "kafka_namespace", b"kafka_namespace", "name", b"name"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["credentials", b"credentials", "has_separate_passwords", b"has_separate_passwords", "id", b"id", "kafka_namespace", b"kafka_namespace", "name", b"name"]) -> None: ...
 
 global___SavedUser = SavedUser
 

@@ -1236,15 +1236,48 @@ class SetWriteModeRequest(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     MODE_FIELD_NUMBER: builtins.int
+    SWITCH_ID_FIELD_NUMBER: builtins.int
     mode: weft.v1.cluster_pb2.WriteMode.ValueType
+    @property
+    def switch_id(self) -> global___SwitchId:
+        """The switch that makes the request. While another or a later switch restricts the cluster, the request fails with
+        FAILED_PRECONDITION. If absent, the request applies whichever switch that is. Requires feature level 6.
+        """
+
     def __init__(
         self,
         *,
         mode: weft.v1.cluster_pb2.WriteMode.ValueType = ...,
+        switch_id: global___SwitchId | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["mode", b"mode"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["switch_id", b"switch_id"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["mode", b"mode", "switch_id", b"switch_id"]) -> None: ...
 
 global___SetWriteModeRequest = SetWriteModeRequest
+
+@typing.final
+class SwitchId(google.protobuf.message.Message):
+    """Identifies a planned switch."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STANDBY_CLUSTER_ID_FIELD_NUMBER: builtins.int
+    MIRROR_FIELD_NUMBER: builtins.int
+    EPOCH_FIELD_NUMBER: builtins.int
+    standby_cluster_id: builtins.int
+    mirror: builtins.str
+    """The mirror's name and epoch in the standby."""
+    epoch: builtins.int
+    def __init__(
+        self,
+        *,
+        standby_cluster_id: builtins.int = ...,
+        mirror: builtins.str = ...,
+        epoch: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "mirror", b"mirror", "standby_cluster_id", b"standby_cluster_id"]) -> None: ...
+
+global___SwitchId = SwitchId
 
 @typing.final
 class SetWriteModeResponse(google.protobuf.message.Message):
