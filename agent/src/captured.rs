@@ -1,5 +1,6 @@
 //! Decides whether a redirected connection goes to a service, to Weft itself, or out of the mesh.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,11 +15,15 @@ use crate::nodes::{NodeDialer, Tunnel, TunnelError};
 /// How long the nodes' IP addresses are cached.
 const LOOKUP_TTL: Duration = Duration::from_secs(5);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of addresses that are remembered as belonging to the mesh.
+const REACHED_MAX: usize = 4_096;
 
 pub(crate) struct CaptureRouter {
     nodes: Arc<NodeDialer>,
     servers: Vec<String>,
     hosts: Mutex<Option<Arc<NodeHosts>>>,
+    /// The addresses that led to a service when they were last dialled. The nodes do not list all of an instance's addresses.
+    reached: Mutex<BTreeSet<SocketAddr>>,
 }
 
 /// The IP addresses of the configured servers and then of the nodes, each with its host name.
@@ -36,7 +41,7 @@ pub(crate) struct OwnPort {
 
 impl CaptureRouter {
     pub(crate) fn new(nodes: Arc<NodeDialer>, servers: Vec<String>) -> CaptureRouter {
-        CaptureRouter { nodes, servers, hosts: Mutex::new(None) }
+        CaptureRouter { nodes, servers, hosts: Mutex::new(None), reached: Mutex::default() }
     }
 
     /// Returns the port of Weft at `address`, if there is one. Fails if no node has ever described the cluster.
@@ -54,14 +59,18 @@ impl CaptureRouter {
 
     /// Opens a tunnel to the service at `address`, or returns `None` if there is no such service.
     ///
-    /// The nodes decide, so that a new alias applies at once. If none can, the aliases that they last reported do.
+    /// The nodes decide, so that a new alias applies at once. If none can, their last responses do.
     pub(crate) async fn open(&self, address: SocketAddr) -> Result<Option<Tunnel>, TunnelError> {
-        let is_known = self.is_known_alias(address);
+        let names = self.nodes.name_aliases.resolving_to(&self.nodes.host, address).await;
+        let is_known = !names.is_empty() || self.is_known_alias(address) || self.reached.lock().contains(&address);
         if !is_known && self.nodes.is_cut_off.load(Ordering::Relaxed) {
             return Ok(None);
         }
-        match self.nodes.open(&address.to_string(), "").await {
-            Err(TunnelError::UnknownDestination(_)) => Ok(None),
+        match self.nodes.open_captured(address, names).await {
+            Err(TunnelError::UnknownDestination(_)) => {
+                self.reached.lock().remove(&address);
+                Ok(None)
+            }
             Err(TunnelError::NodeFailed(error)) if !is_known => {
                 if !self.nodes.is_cut_off.swap(true, Ordering::Relaxed) {
                     tracing::warn!(error, "no node can resolve destinations; using the last known aliases");
@@ -70,11 +79,19 @@ impl CaptureRouter {
             }
             result => {
                 if matches!(result, Ok(_) | Err(TunnelError::ServiceFailed(_))) {
-                    self.nodes.destinations.lock().aliases.insert(address);
+                    self.remember(address);
                 }
                 result.map(Some)
             }
         }
+    }
+
+    fn remember(&self, address: SocketAddr) {
+        let mut reached = self.reached.lock();
+        if reached.len() >= REACHED_MAX && !reached.contains(&address) {
+            reached.pop_first();
+        }
+        reached.insert(address);
     }
 
     fn is_known_alias(&self, address: SocketAddr) -> bool {

@@ -8,6 +8,7 @@ mod captured;
 mod inbound;
 mod listeners;
 mod liveness;
+mod name_aliases;
 mod nodes;
 mod outbound;
 mod registration;
@@ -51,8 +52,8 @@ pub struct Agent {
     pub zone: String,
     /// The listeners that the workload connects to.
     pub upstreams: Vec<(Box<dyn Listener>, Destination)>,
-    /// The listener that nodes connect to, unless the workload is only a client.
-    pub inbound: Option<(Box<dyn Listener>, Offer)>,
+    /// The listeners that nodes connect to, unless the workload is only a client.
+    pub inbound: Option<(Vec<Box<dyn Listener>>, Offer)>,
     /// How long open connections can delay a stop.
     pub drain_timeout: Duration,
 }
@@ -84,6 +85,8 @@ pub struct ServedPort {
     pub is_loopback_forced: bool,
     /// The health check, which nodes run through the agent.
     pub check: HealthCheck,
+    /// The metadata of this port's instance, in addition to [`Offer::metadata`].
+    pub metadata: Vec<(String, String)>,
 }
 
 /// The reason why an agent cannot run.
@@ -131,11 +134,13 @@ impl Agent {
         }
 
         let mut registrations = Vec::new();
-        if let Some((listener, offer)) = self.inbound {
+        if let Some((sockets, offer)) = self.inbound {
             let inbound = Arc::new(InboundRelay::new(host, &offer)?);
             listeners.tasks.spawn("node CAs", inbound.clone().trust(nodes.node_cas.subscribe()));
-            let relay = inbound.clone();
-            listeners.serve(listener, move |connection, permit| relay.clone().relay(connection, permit));
+            for listener in sockets {
+                let relay = inbound.clone();
+                listeners.serve(listener, move |connection, permit| relay.clone().relay(connection, permit));
+            }
             registrations = registration::follow(&offer, &inbound, &self.zone, &stop).await?;
         }
         stop.cancelled().await;

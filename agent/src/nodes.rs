@@ -21,6 +21,7 @@ use weft_sdk::{ErrorCode, Tls};
 use weft_tunnel::{TunnelRequest, TunnelResponse};
 
 use crate::liveness::{ActiveNodes, NodeActivity};
+use crate::name_aliases::NameAliases;
 use crate::{Agent, Destination, socket};
 
 /// The timeout for connecting to a node, including TLS.
@@ -41,7 +42,7 @@ const NO_ALIAS: &str = "0.0.0.0:0";
 /// The reason why there is no tunnel. The workload's bytes have not been sent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TunnelError {
-    /// No service has the destination as an alias.
+    /// The destination is neither an alias nor an address of an instance.
     #[error("{0}")]
     UnknownDestination(String),
     /// Another node would respond in the same way.
@@ -66,6 +67,7 @@ pub(crate) struct NodeDialer {
     pub(crate) token: watch::Receiver<String>,
     pub(crate) node_cas: watch::Sender<Vec<CertificateDer<'static>>>,
     pub(crate) destinations: Mutex<KnownDestinations>,
+    pub(crate) name_aliases: NameAliases,
     /// Set while no node can tell whether an address is an alias, so that connections out of the mesh do not each wait for them.
     pub(crate) is_cut_off: AtomicBool,
     pub(crate) active: ActiveNodes,
@@ -129,6 +131,7 @@ impl NodeDialer {
             token: agent.token.clone(),
             node_cas: watch::Sender::default(),
             destinations: Mutex::default(),
+            name_aliases: NameAliases::default(),
             is_cut_off: AtomicBool::new(false),
             active: ActiveNodes::default(),
             template: TunnelRequest {
@@ -178,6 +181,16 @@ impl NodeDialer {
             broker_address: broker_address.to_owned(),
             ..self.template.clone()
         };
+        self.open_at_any(&request).await.map(|(tunnel, _)| tunnel)
+    }
+
+    /// Opens a tunnel for a redirected connection. `name_aliases` are the aliases that resolve to its address.
+    pub(crate) async fn open_captured(
+        &self,
+        address: SocketAddr,
+        name_aliases: Vec<String>,
+    ) -> Result<Tunnel, TunnelError> {
+        let request = TunnelRequest { destination: address.to_string(), name_aliases, ..self.template.clone() };
         self.open_at_any(&request).await.map(|(tunnel, _)| tunnel)
     }
 
@@ -296,6 +309,7 @@ impl NodeDialer {
         }
         let (_, cluster) = self.open_at_any(&self.template).await?;
         let aliases = cluster.captured_aliases.iter().filter_map(|alias| alias.parse().ok()).collect();
+        self.name_aliases.replace(cluster.name_aliases);
         *self.destinations.lock() = KnownDestinations { aliases, own_ports: cluster.own_ports };
         self.nodes.lock().members = cluster.zones;
         self.node_cas.send_replace(cluster.node_cas.iter().map(|ca| ca.to_vec().into()).collect());

@@ -17,7 +17,7 @@ pub enum Destination {
     /// To the service with this alias, or to one of Weft's own APIs, such as [`OWN_API`](crate::OWN_API).
     Fixed(String),
     /// To the address that the workload dialled before it was redirected, which the listener reports as the remote one. If that is
-    /// neither an alias nor a port of Weft, the agent dials it directly.
+    /// not an alias, an address of an instance or a port of Weft, the agent dials it directly.
     Original,
 }
 

@@ -50,7 +50,7 @@ async fn register_all(offer: &Offer, inbound: &InboundRelay, zone: &str) -> Resu
     let mut registering = Vec::new();
     for port in &offer.ports {
         let mut instance = offer.client.services().instance(&port.service, &offer.address);
-        for (name, value) in &offer.metadata {
+        for (name, value) in offer.metadata.iter().chain(&port.metadata) {
             instance = instance.metadata(name, value);
         }
         let name = weft_tunnel::agent_tls_name(offer.client.namespace(), &port.service);

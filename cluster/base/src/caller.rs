@@ -100,6 +100,8 @@ pub struct Caller {
     pub via: ConnectionHandle,
     /// Whether that connection is encrypted, for call statistics.
     pub transport: Transport,
+    /// The registered address of the instance that the client has dialled, if any. Its calls are not balanced to another.
+    pub dialled_instance: Option<Arc<str>>,
 }
 
 impl Caller {
@@ -114,6 +116,7 @@ impl Caller {
             remote: None,
             via: ConnectionHandle::default(),
             transport: Transport::Unknown,
+            dialled_instance: None,
         }
     }
 

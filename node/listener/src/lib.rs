@@ -71,7 +71,7 @@ use weft_tls::ServerTls;
 
 pub use config::ApiConfig;
 pub use metrics::ListenerMetrics;
-pub use tunnel::{TcpCall, TunnelBackend, TunnelFrontend, TunnelRejection, TunnelTarget};
+pub use tunnel::{RequestsTarget, TcpCall, TunnelBackend, TunnelFrontend, TunnelRejection, TunnelTarget};
 
 use budget::ConnectionBudget;
 use handshake::{DetectedConnection, HandshakeError, detect_protocol};

@@ -23,7 +23,7 @@ pub(super) enum Origin {
 pub(super) struct Workload {
     pub(super) caller: Caller,
     pub(super) namespace: HeaderValue,
-    /// An alias, or `None` for the node's own API.
+    /// An alias, the service of a dialled instance, or `None` for the node's own API.
     pub(super) destination: Option<HeaderValue>,
 }
 

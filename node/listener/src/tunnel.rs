@@ -28,8 +28,12 @@ const TUNNEL_BYTES: u64 = 64 << 10;
 
 /// Resolves the destinations of tunnels.
 pub trait TunnelBackend: Send + Sync {
-    /// Returns the nodes and their CAs.
-    fn describe<'a>(&'a self, request: &'a TunnelRequest) -> BoxFuture<'a, Result<TunnelResponse, Error>>;
+    /// Returns the nodes, their CAs, and the destinations that an agent captures.
+    fn describe<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: &'a TunnelRequest,
+    ) -> BoxFuture<'a, Result<TunnelResponse, Error>>;
     /// Finds the destination, and connects to it if it is a TCP service.
     fn connect<'a>(
         &'a self,
@@ -43,12 +47,20 @@ pub type TunnelFrontend = Box<dyn for<'a> FnOnce(Connection, &'a ConnectionPermi
 
 /// The receiver of a tunnel's bytes.
 pub enum TunnelTarget {
-    /// This listener, which routes HTTP and gRPC requests one by one.
-    Requests,
+    /// This listener, which routes HTTP and gRPC requests one by one. Without a target, they are for the node's own API.
+    Requests(Option<RequestsTarget>),
     /// An instance of a TCP service.
     Tcp(TcpCall),
     /// The Kafka or Thrift frontend.
     Frontend(TunnelFrontend),
+}
+
+/// The HTTP or gRPC service of all requests in a tunnel.
+pub struct RequestsTarget {
+    /// The value of the header that selects the service.
+    pub destination: HeaderValue,
+    /// The registered address of the instance that the workload has dialled, if any.
+    pub instance: Option<Arc<str>>,
 }
 
 /// The reason why a tunnel does not reach its destination.
@@ -112,8 +124,8 @@ impl ClientListener {
 
         let connected = listener.access.connected();
         let target = match &*request.destination {
-            "" => return finish(io, backend.describe(&request).await).await,
-            OWN_API => Ok(TunnelTarget::Requests),
+            "" => return finish(io, backend.describe(&tunnel.caller, &request).await).await,
+            OWN_API => Ok(TunnelTarget::Requests(None)),
             _ => backend.connect(Caller { via: connected.via(), ..tunnel.workload.caller.clone() }, &request).await,
         };
         let target = match target {
@@ -135,7 +147,7 @@ impl ClientListener {
         let mut ended = pin!(listener.access.session_ended(tunnel.caller.clone(), session, control.token.subscribe()));
         let serving = async {
             match target {
-                TunnelTarget::Requests => self.serve_tunnel_requests(io, peer, tunnel, stop).await,
+                TunnelTarget::Requests(target) => self.serve_tunnel_requests(io, peer, tunnel, target, stop).await,
                 TunnelTarget::Tcp(call) => self.relay_tunnel(io, call, tunnel).await,
                 TunnelTarget::Frontend(serve) => serve(Connection { io, remote: peer.remote }, permit).await,
             }
@@ -195,6 +207,7 @@ impl ClientListener {
         mut io: Box<dyn Io>,
         peer: Peer,
         tunnel: AdmittedTunnel,
+        target: Option<RequestsTarget>,
         stop: CancellationToken,
     ) {
         let stopped = async {
@@ -214,8 +227,13 @@ impl ClientListener {
         }
 
         drop((tunnel.slot, tunnel.memory));
+        let mut workload = tunnel.workload;
+        if let Some(RequestsTarget { destination, instance }) = target {
+            workload.destination = Some(destination);
+            workload.caller.dialled_instance = instance;
+        }
         // The application itself uses http://, and its server must not redirect it to https://.
-        let peer = Peer { is_encrypted: false, origin: Origin::Agent(Arc::new(tunnel.workload)), ..peer };
+        let peer = Peer { is_encrypted: false, origin: Origin::Agent(Arc::new(workload)), ..peer };
         self.serve_client(DetectedConnection { io, peer, protocol, first }, stop).await;
     }
 }

@@ -1,10 +1,11 @@
 //! Selects the instance for an attempt, among those that traffic policies allow.
 
+use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::registry::HttpKey;
+use weft_cluster_registry::registry::{HttpKey, Service, names};
 use weft_cluster_routing::route::{self, Availability};
 use weft_common::rng;
-use weft_proto::v1::{Balance, Error};
+use weft_proto::v1::{Balance, Error, ErrorCode};
 
 use super::balancer::{BalancerPool, Member};
 use super::call::CallSpec;
@@ -72,7 +73,7 @@ impl<'a, H: Head> Selection<'a, H> {
         }
 
         // A session's state is at its instance, so it must not overflow to another.
-        let is_session = key.is_some() && rotation.service.http_keys().any(|key| matches!(key, HttpKey::Cookie(_)));
+        let is_session = key.is_some() && has_sessions(&rotation.service);
         let mut chosen = None;
         for requirement in
             [Requirement::Warm, Requirement::Available, Requirement::AvailableOrTried, Requirement::Untried]
@@ -120,7 +121,22 @@ impl<'a, H: Head> Selection<'a, H> {
         }
     }
 
+    fn dialled_member(&self, address: &str) -> Result<usize, Error> {
+        self.rotation.members.iter().position(|member| member.instance.address == address).ok_or_else(|| {
+            let record = self.rotation.service.record();
+            let message = format!(
+                "the dialled instance {address} of service {}/{} is not available: see `weft service describe`",
+                record.namespace, record.name
+            );
+            error(ErrorCode::NoInstance, message)
+        })
+    }
+
     fn eligible(&self) -> Result<EligibleMembers<'a>, Error> {
+        if let Some(address) = &self.call.caller.dialled_instance {
+            return self.dialled_member(address).map(EligibleMembers::One);
+        }
+
         let availability = |index: usize| {
             let member = &self.rotation.members[index];
             let is_avoided = match self.tried {
@@ -141,11 +157,17 @@ impl<'a, H: Head> Selection<'a, H> {
     }
 }
 
+/// Returns whether the service's keys stand for clients, whose state is at one instance.
+fn has_sessions(service: &Service) -> bool {
+    service.record().name.starts_with(names::TCP) || service.http_keys().any(|key| matches!(key, HttpKey::Cookie(_)))
+}
+
 /// The members that a call may go to.
 #[derive(Clone, Copy)]
 enum EligibleMembers<'a> {
     All(usize),
     Subset(&'a [usize]),
+    One(usize),
 }
 
 impl EligibleMembers<'_> {
@@ -153,6 +175,7 @@ impl EligibleMembers<'_> {
         match self {
             EligibleMembers::All(count) => count,
             EligibleMembers::Subset(indexes) => indexes.len(),
+            EligibleMembers::One(_) => 1,
         }
     }
 
@@ -161,6 +184,7 @@ impl EligibleMembers<'_> {
         match self {
             EligibleMembers::All(_) => position,
             EligibleMembers::Subset(indexes) => indexes[position],
+            EligibleMembers::One(index) => index,
         }
     }
 }

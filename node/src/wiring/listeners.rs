@@ -30,6 +30,7 @@ use weft_tls::{CertificateMetrics, ServerTls};
 
 use super::NodeContext;
 use super::api::AdminApi;
+use super::instance_addresses::AddressVerifier;
 use super::local::Ports;
 use super::peers::Peers;
 use super::planes::DataPlanes;
@@ -67,6 +68,7 @@ pub(super) fn open(
     let tunnels = MeshTunnels {
         calls: planes.calls.http.clone(),
         host: host.clone(),
+        addresses: AddressVerifier::new(planes.dialer.clone()),
         ca_file: config.tls.ca.clone(),
         own_ports,
         kafka: kafka.clone(),

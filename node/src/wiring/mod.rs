@@ -2,6 +2,8 @@
 
 mod api;
 mod auth;
+mod destinations;
+mod instance_addresses;
 mod kafka;
 mod listeners;
 mod local;

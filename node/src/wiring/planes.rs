@@ -33,6 +33,7 @@ use super::peers::Peers;
 pub(super) struct DataPlanes {
     pub(super) shards: ShardManager,
     pub(super) instances: InstanceManager,
+    pub(super) dialer: Dialer,
     pub(super) calls: CallProxies,
     pub(super) durable: DurableCalls,
     pub(super) handlers: HandlerDispatcher,
@@ -97,7 +98,7 @@ impl DataPlanes {
         let shares = ShareExchange::new(limits.clone(), links.clone());
         context.metrics.register(|registry| shares.register(registry));
         tasks.spawn("limit shares", shares.clone().run(view.clone(), shards.clone()));
-        let calls = start_calls(context, peers, &instances, dialer, telemetry, audit.clone(), limits);
+        let calls = start_calls(context, peers, &instances, dialer.clone(), telemetry, audit.clone(), limits);
         let slots = calls.grpc.held_slots().clone();
         let stalls = shards.stalls().clone();
         weft_control::ownership::start(registry.clone(), slots, peers.decisions.clone(), stalls, &tasks.for_clients());
@@ -129,7 +130,7 @@ impl DataPlanes {
             caller: Caller::node(name),
             draining: context.stopping.draining.clone(),
         });
-        let planes = DataPlanes { shards, instances, calls, durable, handlers, forward, sessions };
+        let planes = DataPlanes { shards, instances, dialer, calls, durable, handlers, forward, sessions };
         planes.start_push_delivery(context, registry);
         planes.register(context);
         Ok(planes)

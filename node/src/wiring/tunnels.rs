@@ -1,32 +1,34 @@
 //! Connects agents' tunnels to the mesh, and to the Kafka and Thrift frontends.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use http::HeaderValue;
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_auth::AgentIdentity;
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::registry::{State, names};
-use weft_cluster_registry::view::ClusterView;
+use weft_cluster_registry::registry::names;
 use weft_cluster_routing::route;
 use weft_frontend_kafka::KafkaListener;
 use weft_frontend_thrift::{ThriftListener, ThriftTunnel};
 use weft_host::{BoxFuture, Host};
-use weft_listener::{TcpCall, TunnelBackend, TunnelRejection, TunnelTarget};
+use weft_listener::{RequestsTarget, TcpCall, TunnelBackend, TunnelRejection, TunnelTarget};
 use weft_mesh::{CallProxy, Http1Pool};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_tunnel::{KAFKA_API, OWN_API, THRIFT_API, TunnelRequest, TunnelResponse};
 
+use super::destinations::{self, TunnelDestination};
+use super::instance_addresses::AddressVerifier;
 use super::local::Ports;
 
 pub(super) struct MeshTunnels {
     pub(super) calls: CallProxy<Http1Pool>,
     pub(super) host: Arc<dyn Host>,
+    pub(super) addresses: AddressVerifier,
     /// `tls.ca`. It is read for each request, so that agents follow a rotation.
     pub(super) ca_file: PathBuf,
     pub(super) own_ports: BTreeMap<u32, String>,
@@ -41,15 +43,6 @@ pub(super) fn own_ports(Ports { addresses, .. }: &Ports) -> BTreeMap<u32, String
     let thrift = addresses.thrift.iter().map(|(socket, service)| (socket, format!("{THRIFT_API}/{service}")));
     let all = kafka.chain(thrift).chain([(&addresses.client, OWN_API.to_owned())]);
     all.map(|(socket, destination)| (socket.local_addr().port().into(), destination)).collect()
-}
-
-/// Returns the aliases that a redirected connection from `namespace` can match.
-fn captured_aliases(registry: &State, namespace: &str) -> Vec<String> {
-    let records = || registry.services_all().map(|service| service.record());
-    let configured = records().flat_map(|record| &record.policies).flat_map(|policy| &policy.aliases);
-    let discovered = records().flat_map(|record| &record.declaration).flat_map(|declaration| &declaration.aliases);
-    let addresses = configured.chain(discovered).filter(|alias| alias.parse::<SocketAddr>().is_ok());
-    addresses.filter(|alias| registry.service_at(namespace, alias).is_some()).cloned().collect()
 }
 
 impl MeshTunnels {
@@ -68,23 +61,36 @@ impl MeshTunnels {
         }))
     }
 
-    async fn alias_target(&self, agent: AgentIdentity, alias: &str) -> Result<TunnelTarget, TunnelRejection> {
-        let find = |view: &ClusterView| view.registry.service_at(&agent.namespace, alias).cloned();
-        let mut service = find(&self.calls.view());
-        if service.is_none() {
-            service = self.calls.find_newest(find).await?;
+    async fn find_destination(&self, caller: &Caller, request: &TunnelRequest) -> Result<TunnelDestination, Error> {
+        let view = self.calls.view().clone();
+        if let Some(found) = destinations::find(&view, &self.addresses, caller, request).await? {
+            return Ok(found);
         }
-        let service = service.ok_or_else(|| route::unknown_alias("service", &agent.namespace, alias))?;
+
+        // The alias or the instance may have just been added through another node.
+        let caught_up = self.calls.find_newest(|_| None::<()>).await;
+        let view = self.calls.view().clone();
+        match destinations::find(&view, &self.addresses, caller, request).await? {
+            Some(found) => Ok(found),
+            None => caught_up.and(Err(route::unknown_alias("service", &request.namespace, &request.destination))),
+        }
+    }
+
+    async fn service_target(&self, caller: Caller, request: &TunnelRequest) -> Result<TunnelTarget, TunnelRejection> {
+        let TunnelDestination { service, instance, header } = self.find_destination(&caller, request).await?;
+        let caller = Caller { dialled_instance: instance, ..caller };
 
         let record = service.record();
         if let Some(name) = record.name.strip_prefix(names::THRIFT) {
-            let agent = AgentIdentity { namespace: record.namespace.as_str().into(), ..agent };
+            let agent = AgentIdentity { caller, namespace: record.namespace.as_str().into() };
             return Ok(self.thrift_target(ThriftTunnel { agent, service: name.to_owned(), is_alias: true }));
         }
         if !record.name.starts_with(names::TCP) {
-            return Ok(TunnelTarget::Requests);
+            let destination = HeaderValue::try_from(header)
+                .map_err(|_| error(ErrorCode::InvalidArgument, "the tunnel's alias has control characters"))?;
+            return Ok(TunnelTarget::Requests(Some(RequestsTarget { destination, instance: caller.dialled_instance })));
         }
-        match self.calls.connect_tcp(agent.caller, service).await {
+        match self.calls.connect_tcp(caller, service, &request.agent_id).await {
             Ok((io, ended)) => Ok(TunnelTarget::Tcp(TcpCall { io, ended })),
             Err(error) => Err(TunnelRejection { error, is_tcp_service: true }),
         }
@@ -92,7 +98,11 @@ impl MeshTunnels {
 }
 
 impl TunnelBackend for MeshTunnels {
-    fn describe<'a>(&'a self, request: &'a TunnelRequest) -> BoxFuture<'a, Result<TunnelResponse, Error>> {
+    fn describe<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: &'a TunnelRequest,
+    ) -> BoxFuture<'a, Result<TunnelResponse, Error>> {
         Box::pin(async move {
             let view = self.calls.view().clone();
             if !view.registry.supports(Feature::Workloads) {
@@ -107,14 +117,17 @@ impl TunnelBackend for MeshTunnels {
             let file = self.ca_file.clone();
             let cas = self.host.run_blocking(move || weft_tls::read_certificates(&*disk, &file)).await;
             let cas = cas.map_err(|failure| error(ErrorCode::NotReady, failure.to_string()))?;
-            let aliases = request.captures.then(|| captured_aliases(&view.registry, &request.namespace));
-            Ok(TunnelResponse {
+            let mut response = TunnelResponse {
                 zones,
                 node_cas: cas.iter().map(|ca| ca.to_vec().into()).collect(),
-                captured_aliases: aliases.unwrap_or_default(),
                 own_ports: self.own_ports.clone(),
                 ..TunnelResponse::default()
-            })
+            };
+            if request.captures {
+                response.captured_aliases = destinations::captured_addresses(&view, caller, &request.namespace);
+                response.name_aliases = destinations::name_aliases(&view.registry, &request.namespace);
+            }
+            Ok(response)
         })
     }
 
@@ -133,7 +146,7 @@ impl TunnelBackend for MeshTunnels {
                 (THRIFT_API, service) => {
                     Ok(self.thrift_target(ThriftTunnel { agent, service: service.to_owned(), is_alias: false }))
                 }
-                _ => self.alias_target(agent, &request.destination).await,
+                _ => self.service_target(agent.caller, request).await,
             }
         })
     }

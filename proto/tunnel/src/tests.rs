@@ -50,6 +50,14 @@ fn descriptions_keep_their_bytes() {
 }
 
 #[test]
+fn name_aliases_keep_their_bytes() {
+    let request = TunnelRequest { name_aliases: vec!["a:1".into()], ..Default::default() };
+    let response = TunnelResponse { name_aliases: vec!["a:1".into()], ..Default::default() };
+    assert_eq!(request.encode_to_vec(), b"\x3a\x03a:1");
+    assert_eq!(response.encode_to_vec(), b"\x3a\x03a:1");
+}
+
+#[test]
 fn fuzz_frames() {
     weft_fuzz::run(&[GOLDEN.to_vec()], |input| {
         if let Ok((_, data, token)) = decode(input) {

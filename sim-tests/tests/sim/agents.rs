@@ -1,5 +1,7 @@
 //! A TCP service behind agents, while their node fails and their token expires.
 
+mod addresses;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -104,6 +106,7 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
         address: address(SERVER_PORT),
         is_loopback_forced: true,
         check: Default::default(),
+        metadata: Vec::new(),
     }];
     let offer = Offer {
         client: admin.clone(),
@@ -124,7 +127,7 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
             redirected(listen(CAPTURED_ALIAS_PORT).await?, ALIASED_PORT),
             redirected(listen(CAPTURED_OTHER_PORT).await?, SERVER_PORT),
         ],
-        inbound: Some((listen(INBOUND_PORT).await?, offer)),
+        inbound: Some((vec![listen(INBOUND_PORT).await?], offer)),
         drain_timeout: ms(1_000),
     };
     tokio::spawn(agent.run(host.clone(), CancellationToken::new()));

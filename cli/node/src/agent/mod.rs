@@ -1,11 +1,12 @@
 //! `weft agent`: binds the agent's ports, and runs it until a shutdown signal.
 
+mod addresses;
 mod capture;
 mod pod;
 mod rules;
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,13 +65,20 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
     if !args.ports.is_empty() {
         let local = args.pod.pod_ip.map_or(args.listen, |ip| SocketAddr::new(ip, args.listen.port()));
         let listener = listen(&*host, local).await?;
-        let address = match args.advertise {
-            Some(address) => address,
-            None => reachable_address(&*host, listener.local_addr(), &servers).await?.to_string(),
+        let bound = listener.local_addr();
+        let (address, own_ip) = match args.advertise {
+            Some(address) => (address, args.pod.pod_ip),
+            None => {
+                let own = reachable_address(&*host, bound, &servers).await?;
+                (own.to_string(), Some(own.ip()))
+            }
         };
-        let ports = args.ports.into_iter().map(served_port).collect();
+        let ips = addresses::of_workload(args.listen.ip(), own_ip);
+        let mut listeners = addresses::listen_on_others(&*host, bound, &ips).await;
+        listeners.push(listener);
+        let ports = args.ports.into_iter().map(|port| served_port(port, &ips, &args.metadata)).collect();
         inbound = Some((
-            listener,
+            listeners,
             Offer {
                 client: target.lazy_client(REQUEST_TIMEOUT)?,
                 address,
@@ -114,12 +122,14 @@ fn check_ports(args: &args::Agent) -> Result<(), Failure> {
     Ok(())
 }
 
-fn served_port(AgentPort { service, address, is_loopback_forced, check }: AgentPort) -> ServedPort {
+fn served_port(port: AgentPort, ips: &[IpAddr], metadata: &[(String, String)]) -> ServedPort {
+    let AgentPort { service, address, is_loopback_forced, check } = port;
     ServedPort {
         service,
         address,
         is_loopback_forced,
         check: HealthCheck { kind: Some(check), ..HealthCheck::default() },
+        metadata: Vec::from_iter(addresses::metadata(ips, address.port(), metadata)),
     }
 }
 

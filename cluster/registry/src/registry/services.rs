@@ -1,5 +1,6 @@
 //! Services and their instances.
 
+mod addresses;
 mod check;
 mod configure;
 mod declaration;
@@ -18,6 +19,8 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{Balance, Error, ErrorCode};
 
+pub(super) use addresses::AddressIndex;
+pub use addresses::{ADDRESSES_KEY, ADDRESSES_MAX, claimed_addresses};
 pub use check::{HttpKey, check_put};
 pub use configure::{check_service_settings, configure_command};
 pub(super) use destinations::DestinationIndex;
@@ -226,6 +229,7 @@ impl State {
             ));
         };
         self.instances.remove(&id);
+        self.instance_addresses.remove(&instance);
         let service = self.services.get_mut(&instance.namespace).and_then(|it| it.get_mut(&instance.service));
         let service = service.expect("an instance's service is there while the instance is");
         service.instances.remove(&instance.address);
@@ -298,6 +302,10 @@ impl State {
         let service = self.services.get_mut(&instance.namespace).and_then(|it| it.get_mut(&instance.service));
         let service = service.expect("the service is put before its instances");
         service.instances.insert(instance.address.clone(), id);
+        if let Some(previous) = self.instances.get(&id) {
+            self.instance_addresses.remove(previous);
+        }
+        self.instance_addresses.insert(&instance);
         self.instances.insert(id, Arc::new(instance));
     }
 

@@ -12,9 +12,10 @@ use tokio::sync::oneshot;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_registry::registry::Service;
+use weft_cluster_routing::route;
 use weft_host::{BoxFuture, Io, capacity};
 use weft_net::endpoint::{AppProtocol, OpenConnection};
-use weft_proto::v1::{Error, ErrorCode};
+use weft_proto::v1::{Balance, Error, ErrorCode};
 
 use super::{Http1Pool, HttpRequest};
 use crate::concurrency::stream_permit;
@@ -28,9 +29,19 @@ type OpenCall = (Box<dyn Io>, BoxFuture<'static, ()>);
 
 impl CallProxy<Http1Pool> {
     /// Connects to an instance of a TCP service. After an error, no instance has received anything.
-    pub fn connect_tcp(&self, caller: Caller, service: Service) -> BoxFuture<'static, Result<OpenCall, Error>> {
+    ///
+    /// With keyed balancing, all connections with the same `agent_id` reach the same instance.
+    pub fn connect_tcp(
+        &self,
+        caller: Caller,
+        service: Service,
+        agent_id: &[u8],
+    ) -> BoxFuture<'static, Result<OpenCall, Error>> {
+        // A key would also tie the agent to one side of a split.
+        let is_keyed = service.record().balance() == Balance::Keyed && !agent_id.is_empty();
+        let key = is_keyed.then(|| route::key_hash(agent_id));
         let calls = self.clone();
-        let started = start_response(|mut client| async move {
+        let started = start_response(move |mut client| async move {
             let call = CallSpec {
                 caller,
                 client: "",
@@ -40,7 +51,7 @@ impl CallProxy<Http1Pool> {
                 deadline: None,
                 idempotent: false,
                 once: true,
-                key: None,
+                key,
                 hops: 0,
             };
             let mut head = Request::new(());

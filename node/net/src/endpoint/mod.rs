@@ -16,6 +16,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncReadExt;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 use weft_cluster_registry::registry::names;
 use weft_host::{BoxFuture, Connection, Host, Io};
 use weft_proto::internal::v1::InstanceRecord;
@@ -184,6 +185,17 @@ impl Dialer {
         })
     }
 
+    /// Checks that the holder of a TLS endpoint's certificate responds at its address. An agent does even if its workload is down.
+    ///
+    /// # Errors
+    /// As for [`Dialer::open`].
+    pub fn verify<'a>(&'a self, endpoint: &'a InstanceEndpoint) -> BoxFuture<'a, Result<(), DialError>> {
+        Box::pin(async move {
+            let connection = self.host.connect_to(&endpoint.address).await.map_err(DialError)?;
+            self.handshake(connection.io, endpoint, AppProtocol::Other).await.map(drop)
+        })
+    }
+
     /// Resolves an endpoint's host name. Returns nothing if it is an IP address or the lookup fails.
     pub async fn look_up(&self, endpoint: &InstanceEndpoint) -> Vec<SocketAddr> {
         match endpoint.is_named() {
@@ -202,6 +214,25 @@ impl Dialer {
         endpoint: &InstanceEndpoint,
         protocol: AppProtocol,
     ) -> Result<Box<dyn Io>, DialError> {
+        let mut io = self.handshake(io, endpoint, protocol).await?;
+        if endpoint.is_agent() {
+            match io.read_u8().await {
+                Ok(weft_tunnel::WORKLOAD_CONNECTED) => {}
+                Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                    return Err(DialError(format!("the agent rejects this node's certificate: {error}")));
+                }
+                _ => return Err(DialError("the agent cannot connect to its application".into())),
+            }
+        }
+        Ok(Box::new(io))
+    }
+
+    async fn handshake(
+        &self,
+        io: Box<dyn Io>,
+        endpoint: &InstanceEndpoint,
+        protocol: AppProtocol,
+    ) -> Result<TlsStream<Box<dyn Io>>, DialError> {
         let alpn: &[&[u8]] = match protocol {
             AppProtocol::Http2 => &[weft_tls::HTTP2],
             AppProtocol::Http1 => &[weft_tls::HTTP1],
@@ -215,17 +246,7 @@ impl Dialer {
         }
         let name = endpoint.server_name().map_err(DialError)?;
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, io);
-        let mut io = connecting.await.map_err(|error| DialError(format!("TLS: {error}")))?;
-        if endpoint.is_agent() {
-            match io.read_u8().await {
-                Ok(weft_tunnel::WORKLOAD_CONNECTED) => {}
-                Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-                    return Err(DialError(format!("the agent rejects this node's certificate: {error}")));
-                }
-                _ => return Err(DialError("the agent cannot connect to its application".into())),
-            }
-        }
-        Ok(Box::new(io))
+        connecting.await.map_err(|error| DialError(format!("TLS: {error}")))
     }
 
     /// Returns the CAs trusted for an instance: those it was registered with, or else those of `calls.tls_ca`.

@@ -1,5 +1,6 @@
 //! Tests of registering, changing and rejecting services and instances.
 
+mod addresses;
 mod policies;
 
 use weft_cluster_base::ids::LogPosition;

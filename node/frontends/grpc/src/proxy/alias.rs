@@ -17,10 +17,13 @@ const DESTINATION: HeaderName = HeaderName::from_static(route::DESTINATION);
 pub(super) fn resolve(registry: &State, head: &mut Request<()>) -> Result<Option<Box<Service>>, Error> {
     let destination = head.headers_mut().remove(DESTINATION);
     let namespace = text(head.headers(), &NAMESPACE)?;
-    let at = |address| registry.service_at(namespace, address).filter(|it| names::is_grpc(&it.record().name));
+    let is_grpc = |service: &&Service| names::is_grpc(&service.record().name);
     let service = match destination.as_ref().map(|value| value.to_str().unwrap_or_default()) {
-        Some(address) => Some(at(address).ok_or_else(|| route::unknown_alias("gRPC service", namespace, address))?),
-        None => head.uri().authority().and_then(|authority| at(authority.as_str())),
+        Some(address) => {
+            let service = registry.service_of_destination(namespace, address).filter(is_grpc);
+            Some(service.ok_or_else(|| route::unknown_alias("gRPC service", namespace, address))?)
+        }
+        None => head.uri().authority().and_then(|it| registry.service_at(namespace, it.as_str())).filter(is_grpc),
     };
     if service.is_some_and(Service::is_external) {
         remove_origin_headers(head.headers_mut());

@@ -2,7 +2,7 @@
 
 use http::header::HOST;
 use http::{HeaderMap, HeaderName, Method, Uri};
-use weft_cluster_registry::registry::{HttpKey, names};
+use weft_cluster_registry::registry::{HttpKey, Service, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::affinity::AFFINITY_COOKIE;
 use weft_cluster_routing::route::http_key::{self, RequestKey};
@@ -31,11 +31,14 @@ pub(super) fn find(view: &ClusterView, method: &Method, uri: &Uri, headers: &Hea
     let registry = &view.registry;
     let namespace = text(headers, &NAMESPACE);
     let host = uri.authority().map_or_else(|| text(headers, &HOST), |authority| authority.as_str());
-    let at = |address| registry.service_at(namespace, address).filter(|it| it.record().name.starts_with(names::HTTP));
+    let is_http = |service: &&Service| service.record().name.starts_with(names::HTTP);
     let service = match text(headers, &DESTINATION) {
-        "" => at(host).or_else(|| route::http_service(registry, namespace, host, uri.path()))?,
+        "" => {
+            let aliased = registry.service_at(namespace, host).filter(is_http);
+            aliased.or_else(|| route::http_service(registry, namespace, host, uri.path()))?
+        }
         PUBLIC_ROUTES => route::public_service(registry, method.as_str(), host, uri.path())?,
-        destination => at(destination)?,
+        destination => registry.service_of_destination(namespace, destination).filter(is_http)?,
     };
     Some(HttpRoute {
         namespace: service.record().namespace.clone(),

@@ -1,0 +1,130 @@
+//! Finds the service and the instance at the address that a workload has dialled.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use weft_api::error;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::access::{self, Resource};
+use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
+use weft_cluster_registry::registry::{Service, State, claimed_addresses, names};
+use weft_cluster_registry::view::ClusterView;
+use weft_proto::internal::v1::ServiceRecord;
+use weft_proto::v1::{Error, ErrorCode, Permission};
+use weft_tunnel::TunnelRequest;
+
+use super::instance_addresses::{AddressVerifier, is_checked_at};
+
+/// The receiver of a workload's connection.
+pub(super) struct TunnelDestination {
+    pub(super) service: Service,
+    /// The registered address of the dialled instance, or `None` if any instance can serve the connection.
+    pub(super) instance: Option<Arc<str>>,
+    /// The value of the header `weft-destination` that selects the service.
+    pub(super) header: String,
+}
+
+fn may_call(view: &ClusterView, caller: &Caller, namespace: &str, service: &str) -> bool {
+    access::permits(view, caller, Permission::Call, Resource::Service(namespace, service))
+}
+
+fn configured_aliases(record: &ServiceRecord) -> impl Iterator<Item = &String> {
+    record.policies.iter().flat_map(|policy| &policy.aliases)
+}
+
+/// Returns the addresses that an agent must keep in the mesh while no node responds.
+pub(super) fn captured_addresses(view: &ClusterView, caller: &Caller, namespace: &str) -> Vec<String> {
+    let registry = &view.registry;
+    let mut addresses = Vec::new();
+    for service in registry.services_all() {
+        let record = service.record();
+        let discovered = record.declaration.iter().flat_map(|declaration| &declaration.aliases);
+        let aliases = configured_aliases(record).chain(discovered).filter(|alias| alias.parse::<SocketAddr>().is_ok());
+        addresses.extend(aliases.filter(|alias| registry.service_at(namespace, alias).is_some()).cloned());
+
+        if may_call(view, caller, &record.namespace, &record.name) {
+            for instance in registry.instances_of(service) {
+                let verified = claimed_addresses(instance).filter(|address| is_checked_at(instance, address.ip()));
+                addresses.extend(verified.map(|address| address.to_string()));
+            }
+        }
+    }
+    addresses
+}
+
+/// Returns the aliases whose host names an agent in `namespace` resolves.
+///
+/// A name can resolve to any IP address, so only the namespaces that could have that address as an alias count.
+pub(super) fn name_aliases(registry: &State, namespace: &str) -> Vec<String> {
+    let services = registry.services(namespace).chain(registry.services(NAMESPACE_DEFAULT));
+    let aliases = services.flat_map(|service| configured_aliases(service.record()));
+    let named = aliases.filter(|alias| alias.parse::<SocketAddr>().is_err());
+    let reached: BTreeSet<&String> = named.filter(|alias| registry.service_at(namespace, alias).is_some()).collect();
+    reached.into_iter().cloned().collect()
+}
+
+/// Returns the service that has the request's address as an alias, with that alias.
+///
+/// # Errors
+/// `NO_INSTANCE` if the names of several services resolve to the address.
+fn aliased_service<'a>(
+    registry: &'a State,
+    request: &'a TunnelRequest,
+) -> Result<Option<(&'a Service, &'a String)>, Error> {
+    if let Some(service) = registry.service_at(&request.namespace, &request.destination) {
+        return Ok(Some((service, &request.destination)));
+    }
+
+    let mut found: Option<(&Service, &String)> = None;
+    for alias in &request.name_aliases {
+        match (found, registry.service_at(&request.namespace, alias)) {
+            (None, Some(service)) => found = Some((service, alias)),
+            (Some((first, first_alias)), Some(service)) if !std::ptr::eq(first, service) => {
+                let message = format!(
+                    "the aliases {first_alias} and {alias} of different services both resolve to {}: give each name its own address",
+                    request.destination
+                );
+                return Err(error(ErrorCode::NoInstance, message));
+            }
+            _ => {}
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the destination of a tunnel, or `None` if its address is outside the mesh.
+///
+/// An instance's address selects that instance, unless it is an alias of another service or of one that balances requests.
+pub(super) async fn find(
+    view: &ClusterView,
+    verifier: &AddressVerifier,
+    caller: &Caller,
+    request: &TunnelRequest,
+) -> Result<Option<TunnelDestination>, Error> {
+    let registry = &*view.registry;
+    let aliased = aliased_service(registry, request);
+    if let Ok(address) = request.destination.parse::<SocketAddr>() {
+        let mut claimants: Vec<_> = registry.instances_claiming(address).collect();
+        if let Ok(Some((service, _))) = &aliased {
+            let ServiceRecord { namespace, name, .. } = service.record();
+            claimants.retain(|it| name.starts_with(names::TCP) && it.namespace == *namespace && it.service == *name);
+        }
+        // One port can be an instance of several services.
+        claimants.sort_by_cached_key(|it| !may_call(view, caller, &it.namespace, &it.service));
+
+        if let Some(instance) = verifier.choose(&claimants, address.ip()).await
+            && let Some(service) = registry.service(&instance.namespace, &instance.service)
+        {
+            let instance = Some(instance.address.as_str().into());
+            return Ok(Some(TunnelDestination {
+                service: service.clone(),
+                instance,
+                header: service.instance_destination(),
+            }));
+        }
+    }
+
+    let Some((service, alias)) = aliased? else { return Ok(None) };
+    Ok(Some(TunnelDestination { service: service.clone(), instance: None, header: alias.clone() }))
+}
