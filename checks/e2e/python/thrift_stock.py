@@ -14,6 +14,7 @@ import socket
 import subprocess
 import threading
 import time
+import types
 from concurrent.futures import ThreadPoolExecutor
 
 import hello
@@ -27,7 +28,13 @@ from thrift.protocol import (
 from thrift.server import THttpServer, TNonblockingServer, TServer
 from thrift.Thrift import TMessageType, TProcessor
 from thrift.TMultiplexedProcessor import TMultiplexedProcessor
-from thrift.transport import THeaderTransport, THttpClient, TSocket, TTransport
+from thrift.transport import (
+    THeaderTransport,
+    THttpClient,
+    TSocket,
+    TTransport,
+    TZlibTransport,
+)
 
 TIMEOUT_SECONDS = 20
 NODE_SERVER = pathlib.Path(__file__).parent.parent / "node" / "thrift_stock_server.js"
@@ -36,7 +43,14 @@ PROTOCOLS = {
     "compact": TCompactProtocol.TCompactProtocol,
     "json": TJSONProtocol.TJSONProtocol,
 }
-TRANSPORTS = {"framed": TTransport.TFramedTransport, "unframed": TTransport.TBufferedTransport}
+TRANSPORTS = {
+    "framed": TTransport.TFramedTransport,
+    "unframed": TTransport.TBufferedTransport,
+    "zlib": lambda io: TZlibTransport.TZlibTransport(TTransport.TBufferedTransport(io)),
+    "framed,zlib": lambda io: TTransport.TFramedTransport(TRANSPORTS["zlib"](io)),
+    "zlib-in-frames": lambda io: TZlibTransport.TZlibTransport(TTransport.TFramedTransport(io)),
+}
+SESSION = ("--metadata", "thrift-connections=session")
 HEADERS_ONLY = [THeaderTransport.THeaderClientType.HEADERS]
 HEADERS_OR_FRAMED = [*HEADERS_ONLY, THeaderTransport.THeaderClientType.FRAMED_BINARY]
 
@@ -79,7 +93,7 @@ def wait_until(condition, what):
         time.sleep(0.02)
 
 
-def start(kind, processor, protocol=None):
+def start(kind, processor, protocol=None, transport="unframed"):
     """Starts a server in this process and returns its port."""
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
@@ -93,7 +107,8 @@ def start(kind, processor, protocol=None):
     elif kind == "TNonblockingServer":
         server = TNonblockingServer.TNonblockingServer(processor, listener)
     else:
-        server = getattr(TServer, kind)(processor, listener, TTransport.TBufferedTransportFactory(), protocol)
+        factory = types.SimpleNamespace(getTransport=TRANSPORTS[transport])
+        server = getattr(TServer, kind)(processor, listener, factory, protocol)
     threading.Thread(target=server.serve, daemon=True).start()
 
     def is_listening():
@@ -235,7 +250,45 @@ def node_server(cluster, service, protocol, transport, multiplexed, client_forma
         assert server.poll() is None, "the server has crashed"
 
 
+def zlib_server(cluster, service, transport, flags):
+    cluster.register(service, start("TThreadedServer", hello.Processor(Handler()), transport=transport), *flags)
+    for client_transport in (transport, "framed"):
+        with cluster.client(service, transport=client_transport) as client:
+            for data in ("tea", "tea" * 100_000):
+                assert client.say("", data) == data
+
+
+def session_state(cluster, service, kind):
+    """Two multiplexed services share a login, which the server keeps on the connection's thread."""
+    connection = threading.local()
+
+    def say(id, data):
+        if id == "login":
+            connection.user = data
+        return getattr(connection, "user", "nobody")
+
+    handler = Handler()
+    handler.say = say
+    processor = TMultiplexedProcessor()
+    for name in "AB":
+        processor.registerProcessor(service + name, hello.Processor(handler))
+    port = start(kind, processor)
+    for name in "AB":
+        cluster.register(service + name, port, *SESSION)
+    with cluster.client(f"{service}A") as alice, cluster.client(f"{service}A") as guest:
+        alice.say("login", "alice")
+        # Longer than a pooled connection stays open.
+        time.sleep(0.3)
+        other_service = hello.Client(TMultiplexedProtocol.TMultiplexedProtocol(alice.wire, f"{service}B"))
+        users = [client.say("whoami", "") for client in (alice, other_service, guest)]
+        assert users == ["alice", "alice", "nobody"], users
+
+
 def cases():
+    yield session_state, "TThreadedServer"
+    for transport in ("zlib", "framed,zlib", "zlib-in-frames"):
+        yield zlib_server, transport, ()
+        yield zlib_server, transport, SESSION
     for kind in ("TSimpleServer", "TThreadPoolServer", "TThreadedServer", "TNonblockingServer"):
         yield concurrent_clients, kind
         yield oneway_order, kind

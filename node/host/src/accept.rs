@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -18,6 +19,8 @@ use super::{Connection, Listener, Tasks, capacity};
 
 /// The pause after `accept` fails, for example with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The most connections that a listener accepts after the stop, so that arriving clients cannot keep it open.
+const BACKLOG_MAX: usize = 1_024;
 /// A handshake is not displaced during this time, however many newer clients wait. Otherwise clients that arrive
 /// together, as after a restart, would displace each other forever.
 const HANDSHAKE_TIME_MIN: Duration = Duration::from_millis(500);
@@ -202,6 +205,13 @@ impl Acceptor {
     {
         let closed = CancellationToken::new();
         while let Some((connection, permit)) = self.next().await {
+            tasks.spawn(task_name, serve(connection, permit, closed.clone()));
+        }
+        // Closing the listener resets the connections in its backlog, whose clients may have sent a request.
+        for _ in 0..BACKLOG_MAX {
+            // The runtime learns of new connections only between polls of its tasks.
+            tokio::task::yield_now().await;
+            let Some((connection, permit)) = self.accept().now_or_never() else { break };
             tasks.spawn(task_name, serve(connection, permit, closed.clone()));
         }
         drop(self);

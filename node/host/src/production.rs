@@ -89,6 +89,19 @@ pub fn reset(io: Box<dyn Io>) {
     }
 }
 
+/// Makes a plain TCP socket fail once its peer's host has not responded for `silence`, whether or not data is unacknowledged. Without
+/// this, Linux retransmits for about 16 minutes. Has no effect on any other stream.
+pub fn fail_after_silence(io: &dyn Io, silence: Duration) {
+    let io: &dyn Any = io;
+    if let Some(stream) = io.downcast_ref::<TcpStream>() {
+        // These fail only if the connection has already ended.
+        let socket = SockRef::from(stream);
+        let _ = socket.set_tcp_keepalive(&keepalive(silence / 2, silence / 2));
+        #[cfg(target_os = "linux")]
+        let _ = socket.set_tcp_user_timeout(Some(silence));
+    }
+}
+
 impl Host for Production {
     fn disk(&self) -> Arc<dyn Disk> {
         self.disk.clone()

@@ -396,6 +396,13 @@ async fn a_node_that_stops_lets_calls_end() {
     stream.send_data(Bytes::from_static(b"one"), false).expect("open");
     let mut body = response.await.expect("a head").into_body();
     server.stop.cancel();
+    // The listener accepts its backlog before it sends GOAWAY.
+    let goaway = async {
+        while client.clone().ready().await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), goaway).await.expect("a GOAWAY");
     stream.send_data(Bytes::from_static(b"two"), true).expect("open");
     let mut echoed = BytesMut::new();
     while let Some(part) = body.data().await {

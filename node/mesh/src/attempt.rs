@@ -129,6 +129,13 @@ impl<P: Protocol> CallProxy<P> {
     }
 }
 
+impl<P: Protocol> AttemptContext<'_, P> {
+    /// Records an attempt that [`CallProxy::attempt`] did not make. `result` is `None` if it was cancelled.
+    pub(super) fn record(&self, start: AttemptStart, mut state: AttemptState, result: Option<&Result<(), CallError>>) {
+        AttemptRecorder { context: self, start, state: &mut state, is_recorded: false }.record(result);
+    }
+}
+
 /// Records an attempt once, also if its future is dropped.
 struct AttemptRecorder<'a, P: Protocol> {
     context: &'a AttemptContext<'a, P>,

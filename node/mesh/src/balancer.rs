@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use weft_cluster_base::ids::{InstanceId, NodeId};
-use weft_cluster_registry::registry::Service;
+use weft_cluster_registry::registry::{Service, ThriftConnections, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::{self, Budget, Subsets};
 
@@ -22,11 +22,14 @@ use super::metrics::{CallDurations, MeshMetrics};
 use super::overload::{OverloadState, ServiceLimits};
 use super::sampling::IntervalSampler;
 use crate::stats::{CallStats, ServiceMeter};
+use crate::thrift::mode_of;
 
 /// This node's state for a service, which outlives views.
 pub(super) struct ServiceState {
     /// The number of calls, without retries.
     pub(super) calls: AtomicU64,
+    /// The number of Thrift sessions that have been opened.
+    pub(super) sessions: AtomicU64,
     budget: Mutex<Budget>,
     pub(super) calls_metric: Counter,
     pub(super) retries_metric: Counter,
@@ -55,6 +58,8 @@ pub(super) struct BalancerPool {
     pub(super) subsets: Subsets,
     /// `None` if the service has neither limits nor a circuit breaker.
     pub(super) limits: Option<ServiceLimits>,
+    /// Whether an instance, healthy or not, is registered for Thrift sessions.
+    pub(super) uses_sessions: bool,
     pub(super) state: Arc<ServiceState>,
 }
 
@@ -123,7 +128,9 @@ impl BalancerPools {
         drop(seen);
         let subsets = Subsets::new(view, service, members.iter().map(|member| &*member.instance));
         let limits = ServiceLimits::new(service, &state.overload, &state.meter);
-        BalancerPool { view: view.clone(), service: service.clone(), members, subsets, limits, state }
+        let uses_sessions = service.record().grpc_services.iter().any(|name| name.starts_with(names::THRIFT))
+            && view.registry.instances_of(service).any(|instance| mode_of(instance) == ThriftConnections::Session);
+        BalancerPool { view: view.clone(), service: service.clone(), members, subsets, limits, uses_sessions, state }
     }
 
     fn service_state(&self, service: &Service) -> Arc<ServiceState> {
@@ -135,6 +142,7 @@ impl BalancerPools {
             let config = &self.config;
             Arc::new(ServiceState {
                 calls: AtomicU64::new(0),
+                sessions: AtomicU64::new(0),
                 budget: Mutex::new(Budget::new(config.retry_percent, config.retry_per_second_min, 0)),
                 calls_metric: self.metrics.calls.get_or_create_owned(&label),
                 retries_metric: self.metrics.retries.get_or_create_owned(&label),

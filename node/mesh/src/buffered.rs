@@ -32,7 +32,7 @@ impl<P: Protocol> CallProxy<P> {
         head: &P::Request,
         body: Bytes,
     ) -> Result<BufferedResponse<P>, CallError> {
-        let mut buffer = ResponseBuffer { head: None, data: BytesMut::new(), trailers: None };
+        let mut buffer = ResponseBuffer::new();
         self.proxy(call, head, Body(Some(body)), &mut buffer).await?;
         let ResponseBuffer { head, data, trailers } = buffer;
         Ok(BufferedResponse { head: head.expect("a response starts with its headers"), data: data.freeze(), trailers })
@@ -51,10 +51,17 @@ impl<P: Protocol> BodySource<P> for Body {
     fn release(&mut self, _: usize) {}
 }
 
-struct ResponseBuffer<P: Protocol> {
+/// A client that never cancels.
+pub(super) struct ResponseBuffer<P: Protocol> {
     head: Option<P::Response>,
     data: BytesMut,
     trailers: Option<P::Trailers>,
+}
+
+impl<P: Protocol> ResponseBuffer<P> {
+    pub(super) fn new() -> Self {
+        ResponseBuffer { head: None, data: BytesMut::new(), trailers: None }
+    }
 }
 
 impl<P: Protocol> BodySink<P> for ResponseBuffer<P> {

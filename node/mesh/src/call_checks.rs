@@ -38,7 +38,7 @@ impl<P: Protocol> CallProxy<P> {
 }
 
 impl CallRouter {
-    fn authorize(&self, view: &ClusterView, call: &CallSpec<'_>, path: &str) -> Result<(), Error> {
+    pub(super) fn authorize(&self, view: &ClusterView, call: &CallSpec<'_>, path: &str) -> Result<(), Error> {
         allowed_and_recorded(view, call, path, self.audit.ledger()).inspect_err(|denial| {
             self.audit.record(&call.caller, "call", || format!("service {}", shown(call.service)), Some(denial));
         })

@@ -122,6 +122,21 @@ impl InstanceStats {
         self.in_flight.fetch_add(1, Relaxed);
         InFlight(self)
     }
+
+    /// Counts a session like one call in flight until the guard is dropped.
+    pub(super) fn enter_session(self: &Arc<Self>) -> SessionLoad {
+        self.in_flight.fetch_add(1, Relaxed);
+        SessionLoad(self.clone())
+    }
+}
+
+/// An open session at an instance.
+pub(super) struct SessionLoad(Arc<InstanceStats>);
+
+impl Drop for SessionLoad {
+    fn drop(&mut self) {
+        self.0.in_flight.fetch_sub(1, Relaxed);
+    }
 }
 
 /// A call in flight at an instance.

@@ -117,7 +117,7 @@ pub use run_limits::RunLimits;
 #[cfg(any(test, feature = "testing"))]
 pub use stats::ServiceLabel;
 pub use stats::{CallStats, TapSession};
-pub use thrift::{ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse};
+pub use thrift::{SessionCall, ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse, ThriftSession};
 pub use trusted::{Fence, TrustedHeaders, is_trusted_header};
 
 use balancer::BalancerPools;
@@ -405,7 +405,9 @@ impl<P: Protocol> CallProxy<P> {
             self.router.balancer_pools.sweep(&view, self.router.now_us());
             self.sweep_direct(&view);
             let mut pools = self.pools.lock();
-            pools.retain(|id, _| view.registry.instance(*id).is_some_and(|it| NodeId(it.home) == view.me));
+            pools.retain(|id, pool| {
+                view.registry.instance(*id).is_some_and(|it| NodeId(it.home) == view.me || pool.has_detected_state())
+            });
             for (id, pool) in pools.iter() {
                 pool.sweep(view.registry.instance(*id).is_none_or(|instance| instance.healthy));
             }

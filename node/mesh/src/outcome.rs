@@ -67,7 +67,51 @@ pub(super) struct CallRecord<'a> {
     is_finished: bool,
 }
 
+/// A call in progress, without the references that tie a [`CallRecord`] to one future.
+pub(super) struct SuspendedRecord {
+    began: Instant,
+    span: Option<TraceSpan>,
+    tally: Option<(Arc<ServiceState>, CallerTicket)>,
+    admission: Option<Admission>,
+}
+
 impl<'a> CallRecord<'a> {
+    /// Sets a call aside while its only attempt runs.
+    pub(super) fn suspend(mut self) -> SuspendedRecord {
+        self.is_finished = true;
+        SuspendedRecord {
+            began: self.began,
+            span: self.span.take(),
+            tally: self.tally.take(),
+            admission: self.admission.take(),
+        }
+    }
+
+    /// Continues a suspended call, whose attempt has ended as `last`.
+    pub(super) fn resume(
+        router: &'a CallRouter,
+        call: &'a CallSpec<'a>,
+        path: &'a str,
+        suspended: SuspendedRecord,
+        last: AttemptState,
+    ) -> Self {
+        let SuspendedRecord { began, span, tally, admission } = suspended;
+        let history = AttemptHistory { attempts: 1, last, ..AttemptHistory::default() };
+        CallRecord {
+            router,
+            call,
+            path,
+            began,
+            span,
+            tally,
+            turn: 0,
+            admission,
+            is_over_limit: false,
+            history,
+            is_finished: false,
+        }
+    }
+
     pub(super) fn new(router: &'a CallRouter, call: &'a CallSpec<'a>, path: &'a str, span: Option<TraceSpan>) -> Self {
         CallRecord {
             router,

@@ -46,6 +46,12 @@ pub trait Protocol: Sized + Send + Sync + 'static {
         client: &mut impl CallClient<Self>,
     ) -> impl Future<Output = Result<(), CallError>> + Send;
 
+    /// Returns whether the pool knows something about the instance that is costly to learn again, so that nodes other than the home node
+    /// keep it too.
+    fn has_detected_state(&self) -> bool {
+        false
+    }
+
     /// Called periodically. Closes idle connections, or all of them if the instance is not `healthy`,
     /// because it may come back as another process.
     fn sweep(self: &Arc<Self>, healthy: bool);

@@ -212,7 +212,7 @@ impl<P: Protocol> CallProxy<P> {
     }
 
     /// Applies the policies that act once per call: limits and fault injection.
-    async fn apply_policies(
+    pub(super) async fn apply_policies(
         &self,
         rotation: &Arc<BalancerPool>,
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
@@ -249,7 +249,7 @@ async fn whole_body<P: Protocol>(
 
 impl CallRouter {
     /// Begins the call's span, if it is traced.
-    fn span(&self, call: &CallSpec<'_>) -> Option<TraceSpan> {
+    pub(super) fn span(&self, call: &CallSpec<'_>) -> Option<TraceSpan> {
         let span =
             self.tracer.begin(&call.caller.trace, SpanKind::Server, || format!("{}/{}", call.service, call.method))?;
         let namespace = names::namespace_or_default(call.namespace);

@@ -172,4 +172,6 @@ features! {
     SeparatePasswords = 6,
     /// Health reports list verified replicas. They are not stored, so nodes that support this use it at any cluster level.
     VerifiedReplicas = 6,
+    /// Thrift instances can be registered for sessions, and with the zlib transport.
+    ThriftSessions = 6,
 }

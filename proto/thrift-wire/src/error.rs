@@ -15,9 +15,11 @@ pub enum Error {
              binary, compact or JSON"
     )]
     Unknown(String),
-    /// TZlibTransport compresses a whole connection.
-    #[error("TZlibTransport is not supported: use THeader with its zlib transform, or no compression")]
-    Zlib,
+    /// TSaslTransport authenticates a connection from end to end, and may encrypt it.
+    #[error(
+        "the SASL transport cannot pass a Thrift port: register the server as a tcp: service, and call it through an agent"
+    )]
+    Sasl,
     /// A size limit is exceeded.
     #[error("{what} of {bytes} bytes, at most {max}")]
     TooLarge {

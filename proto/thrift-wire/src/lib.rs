@@ -5,7 +5,7 @@
 //! [`Limits`] before memory is allocated for it.
 //!
 //! ```text
-//! detect(first bytes) -> Transport      framed, unframed, THeader, HTTP, or TLS around one of them
+//! detect(first bytes) -> Transport      framed, unframed, THeader, HTTP, or TLS or zlib around one of them
 //! MessageDecoder::next(buffer)          a complete message and its transport metadata
 //! MessageHeader::split(payload)         the method, and its argument or result struct
 //! field(body, ids) -> its bytes         one field of the struct
@@ -34,7 +34,7 @@ mod typed_json;
 mod value;
 mod walk;
 
-pub use detect::{Opening, Transport, detect};
+pub use detect::{Opening, Transport, ZlibLayer, detect};
 pub use error::Error;
 pub use exception::{Exception, ExceptionType};
 pub use field::{field, is_field_repeated};

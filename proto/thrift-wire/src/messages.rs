@@ -26,6 +26,8 @@ pub enum Envelope {
     Framed,
     /// A THeader frame.
     Header(Header),
+    /// A THeader frame inside another frame: THeaderProtocol on TFramedTransport.
+    FramedHeader(Header),
     /// An HTTP request or response.
     Http(Http),
 }
@@ -37,6 +39,7 @@ impl Envelope {
             Envelope::Unframed => payload,
             Envelope::Framed => [&(payload.len() as u32).to_be_bytes(), payload.as_slice()].concat(),
             Envelope::Header(header) => header.write(&payload),
+            Envelope::FramedHeader(header) => Envelope::Framed.wrap(header.write(&payload)),
             Envelope::Http(http) => http.response(payload),
         }
     }
@@ -44,7 +47,7 @@ impl Envelope {
     /// Returns the THeader frame's header, also if the frame is inside HTTP.
     pub fn header(&self) -> Option<&Header> {
         match self {
-            Envelope::Header(header) => Some(header),
+            Envelope::Header(header) | Envelope::FramedHeader(header) => Some(header),
             Envelope::Http(http) => http.inner.as_ref()?.header(),
             Envelope::Unframed | Envelope::Framed => None,
         }
@@ -63,6 +66,7 @@ impl Envelope {
     pub fn into_response(self, headers: Headers) -> Envelope {
         match self {
             Envelope::Header(header) => Envelope::Header(Header { flags: 0, info: headers, ..header }),
+            Envelope::FramedHeader(header) => Envelope::FramedHeader(Header { flags: 0, info: headers, ..header }),
             Envelope::Http(http) => {
                 let inner = http.inner.map(|inner| Box::new(inner.into_response(headers.clone())));
                 Envelope::Http(Http { headers, inner, ..http })
@@ -103,7 +107,7 @@ impl MessageDecoder {
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Message, Error> {
         let message = match self.transport {
             Transport::Unframed => Message { payload: self.unframed(buffer)?, envelope: Envelope::Unframed },
-            Transport::Framed => Message { payload: self.frame(buffer)?, envelope: Envelope::Framed },
+            Transport::Framed => self.framed_message(self.frame(buffer)?)?,
             Transport::Header => {
                 let (header, payload) = Header::read(&self.frame(buffer)?, self.limits)?;
                 Message { payload, envelope: Envelope::Header(header) }
@@ -133,9 +137,18 @@ impl MessageDecoder {
         }
     }
 
+    /// Removes the THeader frame from a frame that consists of exactly one.
+    fn framed_message(&self, frame: Bytes) -> Result<Message, Error> {
+        if is_one_frame(&frame) && detect(&frame) == Ok(Opening::Thrift(Transport::Header)) {
+            let (header, payload) = Header::read(&frame.slice(4..), self.limits)?;
+            return Ok(Message { payload, envelope: Envelope::FramedHeader(header) });
+        }
+        Ok(Message { payload: frame, envelope: Envelope::Framed })
+    }
+
     /// Removes the frame or THeader frame from an HTTP body that consists of exactly one.
     fn http_message(&self, mut http: Http, body: Bytes) -> Result<Message, Error> {
-        let is_frame = body.first_chunk().is_some_and(|length| u32::from_be_bytes(*length) as usize == body.len() - 4);
+        let is_frame = is_one_frame(&body);
         let payload = match detect(&body) {
             Ok(Opening::Thrift(Transport::Header)) if is_frame => {
                 let (header, payload) = Header::read(&body.slice(4..), self.limits)?;
@@ -199,4 +212,9 @@ impl MessageDecoder {
         };
         Ok(buffer.split_to(end).freeze())
     }
+}
+
+/// Returns whether `bytes` begin with the length of the rest.
+fn is_one_frame(bytes: &[u8]) -> bool {
+    bytes.first_chunk().is_some_and(|length| u32::from_be_bytes(*length) as usize == bytes.len() - 4)
 }

@@ -58,7 +58,10 @@ fn decodes_every_captured_message() {
         let what = format!("{} {} {} {:?}", seen.protocol, seen.transport, seen.method, seen.kind);
         if seen.transport == "zlib" {
             // A connection is one zlib stream, so only its first message has the zlib header.
-            assert!(!seen.bytes.starts_with(&[0x78]) || detect(&seen.bytes) == Err(Error::Zlib), "{what}");
+            assert!(
+                !seen.bytes.starts_with(&[0x78]) || detect(&seen.bytes) == Ok(Opening::Zlib(ZlibLayer::Socket)),
+                "{what}"
+            );
             continue;
         }
         let Some(kind) = seen.kind else {
@@ -89,6 +92,16 @@ fn decodes_every_captured_message() {
         read_count += 1;
     }
     assert!(read_count > 450, "only {read_count} messages were read");
+}
+
+#[test]
+fn tells_zlib_and_sasl_from_the_transports_that_begin_alike() {
+    assert_eq!(detect(b"\0\0\0\x20\x78\xda"), Ok(Opening::Zlib(ZlibLayer::Frames)));
+    assert_eq!(detect(b"\0\0\0\x03xy"), Ok(Opening::Thrift(Transport::Unframed)));
+    assert_eq!(detect(b"\0\0\0\x01x\x01"), Ok(Opening::Thrift(Transport::Unframed)));
+    assert_eq!(detect(b"\x01\0\0\0\x05PLAIN"), Err(Error::Sasl));
+    assert_eq!(detect(b"\x01\0\0\0\x80\x01"), Ok(Opening::Thrift(Transport::Framed)));
+    assert_eq!(detect(b"\x01\0\0\0\x0f\xff"), Ok(Opening::Thrift(Transport::Header)));
 }
 
 #[test]
@@ -199,7 +212,8 @@ fn envelopes_are_read_as_they_were_written() {
     let payload = message(&[0]);
     let header = Header { flags: 1, seqid: 7, protocol: 0, info: vec![("service".into(), "shop.Cart".into())] };
     let http = Http { status: 200, keep_alive: true, ..Http::default() };
-    for envelope in [Envelope::Unframed, Envelope::Framed, Envelope::Header(header), Envelope::Http(http)] {
+    let nested = Envelope::FramedHeader(header.clone());
+    for envelope in [Envelope::Unframed, Envelope::Framed, Envelope::Header(header), nested, Envelope::Http(http)] {
         let (read, rest) = read(&envelope.wrap(payload.clone())).expect("a message");
         assert_eq!((read.payload, read.envelope, rest.len()), (payload.clone().into(), envelope, 0));
     }

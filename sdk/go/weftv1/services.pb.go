@@ -167,6 +167,14 @@ const (
 	ThriftTransport_THRIFT_TRANSPORT_HTTP ThriftTransport = 4
 	// One HTTP POST per call, whose body is a THeader frame. Requires feature level 3.
 	ThriftTransport_THRIFT_TRANSPORT_HEADER_HTTP ThriftTransport = 5
+	// TZlibTransport on a socket: the connection is one zlib stream. Like the following values, it requires feature level 6.
+	ThriftTransport_THRIFT_TRANSPORT_ZLIB ThriftTransport = 6
+	// TFramedTransport on TZlibTransport: the zlib stream contains frames.
+	ThriftTransport_THRIFT_TRANSPORT_FRAMED_ZLIB ThriftTransport = 7
+	// THeaderTransport on TZlibTransport.
+	ThriftTransport_THRIFT_TRANSPORT_HEADER_ZLIB ThriftTransport = 8
+	// TZlibTransport on TFramedTransport: the frames contain a zlib stream.
+	ThriftTransport_THRIFT_TRANSPORT_ZLIB_IN_FRAMES ThriftTransport = 9
 )
 
 // Enum value maps for ThriftTransport.
@@ -178,14 +186,22 @@ var (
 		3: "THRIFT_TRANSPORT_HEADER",
 		4: "THRIFT_TRANSPORT_HTTP",
 		5: "THRIFT_TRANSPORT_HEADER_HTTP",
+		6: "THRIFT_TRANSPORT_ZLIB",
+		7: "THRIFT_TRANSPORT_FRAMED_ZLIB",
+		8: "THRIFT_TRANSPORT_HEADER_ZLIB",
+		9: "THRIFT_TRANSPORT_ZLIB_IN_FRAMES",
 	}
 	ThriftTransport_value = map[string]int32{
-		"THRIFT_TRANSPORT_UNSPECIFIED": 0,
-		"THRIFT_TRANSPORT_FRAMED":      1,
-		"THRIFT_TRANSPORT_UNFRAMED":    2,
-		"THRIFT_TRANSPORT_HEADER":      3,
-		"THRIFT_TRANSPORT_HTTP":        4,
-		"THRIFT_TRANSPORT_HEADER_HTTP": 5,
+		"THRIFT_TRANSPORT_UNSPECIFIED":    0,
+		"THRIFT_TRANSPORT_FRAMED":         1,
+		"THRIFT_TRANSPORT_UNFRAMED":       2,
+		"THRIFT_TRANSPORT_HEADER":         3,
+		"THRIFT_TRANSPORT_HTTP":           4,
+		"THRIFT_TRANSPORT_HEADER_HTTP":    5,
+		"THRIFT_TRANSPORT_ZLIB":           6,
+		"THRIFT_TRANSPORT_FRAMED_ZLIB":    7,
+		"THRIFT_TRANSPORT_HEADER_ZLIB":    8,
+		"THRIFT_TRANSPORT_ZLIB_IN_FRAMES": 9,
 	}
 )
 
@@ -1798,14 +1814,18 @@ const file_weft_v1_services_proto_rawDesc = "" +
 	"\x1bTHRIFT_PROTOCOL_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16THRIFT_PROTOCOL_BINARY\x10\x01\x12\x1b\n" +
 	"\x17THRIFT_PROTOCOL_COMPACT\x10\x02\x12\x18\n" +
-	"\x14THRIFT_PROTOCOL_JSON\x10\x03*\xc9\x01\n" +
+	"\x14THRIFT_PROTOCOL_JSON\x10\x03*\xcd\x02\n" +
 	"\x0fThriftTransport\x12 \n" +
 	"\x1cTHRIFT_TRANSPORT_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17THRIFT_TRANSPORT_FRAMED\x10\x01\x12\x1d\n" +
 	"\x19THRIFT_TRANSPORT_UNFRAMED\x10\x02\x12\x1b\n" +
 	"\x17THRIFT_TRANSPORT_HEADER\x10\x03\x12\x19\n" +
 	"\x15THRIFT_TRANSPORT_HTTP\x10\x04\x12 \n" +
-	"\x1cTHRIFT_TRANSPORT_HEADER_HTTP\x10\x052\xf8\x03\n" +
+	"\x1cTHRIFT_TRANSPORT_HEADER_HTTP\x10\x05\x12\x19\n" +
+	"\x15THRIFT_TRANSPORT_ZLIB\x10\x06\x12 \n" +
+	"\x1cTHRIFT_TRANSPORT_FRAMED_ZLIB\x10\a\x12 \n" +
+	"\x1cTHRIFT_TRANSPORT_HEADER_ZLIB\x10\b\x12#\n" +
+	"\x1fTHRIFT_TRANSPORT_ZLIB_IN_FRAMES\x10\t2\xf8\x03\n" +
 	"\bServices\x12W\n" +
 	"\x10RegisterInstance\x12 .weft.v1.RegisterInstanceRequest\x1a!.weft.v1.RegisterInstanceResponse\x12N\n" +
 	"\rRenewInstance\x12\x1d.weft.v1.RenewInstanceRequest\x1a\x1e.weft.v1.RenewInstanceResponse\x12]\n" +

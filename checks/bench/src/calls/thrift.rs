@@ -61,7 +61,7 @@ async fn serve_connection(mut io: TcpStream) -> Result<()> {
     let transport = loop {
         match weft_thrift_wire::detect(&buffer) {
             Ok(Opening::Thrift(transport)) => break transport,
-            Ok(Opening::Tls) => anyhow::bail!("the echo server does not support TLS"),
+            Ok(other) => anyhow::bail!("the echo server does not support {other:?}"),
             Err(Error::Incomplete) => {
                 ensure!(io.read_buf(&mut buffer).await? > 0, "the connection closed before the first call")
             }

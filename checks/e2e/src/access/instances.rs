@@ -13,6 +13,8 @@ use super::probe::{Probe, ServedProbes};
 /// The names of the gRPC and Thrift services. The HTTP service has the path `/vault`.
 pub(super) const GRPC: &str = "vault.Vault";
 pub(super) const THRIFT: &str = "Vault";
+/// A Thrift service with sessions.
+pub(super) const THRIFT_SESSIONS: &str = "VaultSessions";
 /// The gRPC service's definition, which JSON calls need.
 const PROTO: &str = "syntax = \"proto3\"; package vault; message Key {} service Vault { rpc Open(Key) returns (Key); }";
 
@@ -34,7 +36,9 @@ impl Instances {
     pub(super) async fn start(cli: impl Fn(&[&str]) -> Result<String>) -> Result<Instances> {
         let instances = Instances::default();
         let thrift = format!("thrift:{THRIFT}");
-        for service in [&[GRPC][..], &["http:vault"], &[&thrift, "--thrift", "binary,header"]] {
+        let sessions = format!("thrift:{THRIFT_SESSIONS}");
+        let sessions = [&sessions, "--thrift", "binary,header", "--metadata", "thrift-connections=session"];
+        for service in [&[GRPC][..], &["http:vault"], &[&thrift, "--thrift", "binary,header"], &sessions] {
             let listener = TcpListener::bind("127.0.0.1:0").await?;
             let address = listener.local_addr()?.to_string();
             let noting = instances.clone();

@@ -14,7 +14,7 @@ use weft_proto::v1::{self, publish_answer, publish_result, publish_stream_reques
 use weft_sdk::event;
 use weft_thrift_wire::Tree;
 
-use super::instances::{GRPC, THRIFT, mark};
+use super::instances::{GRPC, THRIFT, THRIFT_SESSIONS, mark};
 use super::kafka::{self, KafkaRequest};
 use super::matrix::DENIED;
 use super::probe::{Outcome, Probe, check_status, check_text};
@@ -44,7 +44,7 @@ const fn operation(name: &'static str, needs: Permission, probe: ProbeFn) -> Ope
 }
 
 /// The operations of the client, Thrift and Kafka ports.
-pub(super) const FOR_CLIENTS: [Operation; 32] = [
+pub(super) const FOR_CLIENTS: [Operation; 33] = [
     operation("gRPC publish", Publish, |visit| Box::pin(grpc_publish(visit))),
     operation("gRPC publish stream", Publish, |visit| Box::pin(grpc_publish_stream(visit))),
     operation("gRPC observer", Subscribe, |visit| Box::pin(grpc_subscribe(visit, ""))),
@@ -76,7 +76,8 @@ pub(super) const FOR_CLIENTS: [Operation; 32] = [
     operation("Thrift publish", Publish, |visit| Box::pin(thrift_publish(visit))),
     operation("Thrift observer", Subscribe, |visit| Box::pin(thrift_poll(visit, "Weft:observe", None, 7))),
     operation("Thrift consumer", Subscribe, |visit| Box::pin(thrift_poll(visit, "Weft:poll", Some("thrift"), 4))),
-    operation("Thrift call", Call, |visit| Box::pin(thrift_call(visit))),
+    operation("Thrift call", Call, |visit| Box::pin(thrift_call(visit, THRIFT))),
+    operation("Thrift session", Call, |visit| Box::pin(thrift_call(visit, THRIFT_SESSIONS))),
     operation("Kafka produce", Publish, |visit| Box::pin(kafka::repeat(visit, KafkaRequest::Produce))),
     operation("Kafka fetch", Subscribe, |visit| Box::pin(kafka::repeat(visit, KafkaRequest::Fetch))),
     operation("Kafka commit", Subscribe, |visit| Box::pin(kafka::repeat(visit, KafkaRequest::Commit))),
@@ -309,8 +310,8 @@ async fn thrift_poll(probe: Probe, method: &str, group: Option<&'static str>, wa
     bail!("the long poll returned early")
 }
 
-async fn thrift_call(probe: Probe) -> Result<()> {
-    probe.thrift().await?.call(&format!("{THRIFT}:{}", mark(&probe)), Vec::new()).await
+async fn thrift_call(probe: Probe, service: &str) -> Result<()> {
+    probe.thrift().await?.call(&format!("{service}:{}", mark(&probe)), Vec::new()).await
 }
 
 async fn browse(probe: Probe, method: &str, path: &str, form: &'static str) -> Result<()> {

@@ -16,7 +16,7 @@ use super::table::OutcomeTable;
 use crate::report::Report;
 
 /// The operations whose probes each call a method of their own.
-const CALL_NEW_METHODS: [&str; 3] = ["gRPC call", "gRPC-Web call", "Thrift call"];
+const CALL_NEW_METHODS: [&str; 4] = ["gRPC call", "gRPC-Web call", "Thrift call", "Thrift session"];
 
 /// Runs the operations at the last node, and derives the roles at the first. Deletes all other roles.
 pub(super) async fn check(cluster: &Cluster, admin: &str, served: ServedProbes, report: &mut Report) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Stock Thrift servers with default settings: thread pools, oneway calls, format detection and THeader.
+//! Stock Thrift servers with default settings: thread pools, oneway calls, format detection, THeader, zlib and sessions.
 
 use anyhow::Result;
 use weft_e2e::cluster::binary;
@@ -7,7 +7,7 @@ use crate::python::Python;
 use crate::report::Report;
 
 /// The number of cases in `thrift_stock.py`.
-const CASES: usize = 20;
+const CASES: usize = 27;
 
 /// Runs the cases with clients at the first of `nodes`, whose Thrift port is `address`, and servers at the second.
 pub(super) fn check(python: &Python, nodes: &[String], address: &str, report: &mut Report) -> Result<()> {

@@ -88,11 +88,13 @@ pub struct RegisterService {
     /// Availability zone of the instance. Default: the zone of its home node.
     #[arg(long)]
     pub zone: Option<String>,
-    /// Metadata entry, such as version=v2, which selects the instance for subsets. Repeatable.
+    /// Metadata entry, such as version=v2, which selects the instance for subsets. Repeatable. For a Thrift server,
+    /// thrift-connections=session gives each client connection its own server connection.
     #[arg(long = "metadata", value_name = "NAME=VALUE", value_parser = parse_pair)]
     pub metadata: Vec<(String, String)>,
     /// Thrift services: comma-separated protocol (binary, compact or json), transport (framed, unframed, header,
-    /// http:/PATH, or both of the last two) and optionally `multiplexed`. Default: detected on the first call.
+    /// http:/PATH, both of the last two, or zlib-in-frames) and optionally `zlib` and `multiplexed`. Default: detected on the
+    /// first call.
     #[arg(long, value_name = "PROTOCOL,TRANSPORT", value_parser = thrift)]
     pub thrift: Option<ThriftInstance>,
     /// HTTP services: host name to route to the service. Default: any host.

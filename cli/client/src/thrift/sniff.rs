@@ -113,6 +113,7 @@ pub(super) fn messages(bytes: Bytes) -> Result<(Vec<SniffedMessage>, usize), Fai
     let transport = match detect(&bytes) {
         Ok(Opening::Thrift(transport)) => transport,
         Ok(Opening::Tls) => return Err(Failure::invalid("the input is TLS-encrypted and cannot be decoded")),
+        Ok(Opening::Zlib(_)) => return Err(Failure::invalid("the input is compressed with zlib: decompress it first")),
         Err(error) => return Err(Failure::invalid(format!("the input is not Thrift: {error}"))),
     };
     let mut decoder = MessageDecoder::new(transport, Limits::default());

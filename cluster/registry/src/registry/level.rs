@@ -9,7 +9,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::{Balance, GroupSettings, Partitioner, Policy, Retention, ThriftTransport};
 
-use super::names;
+use super::{ThriftConnections, names};
 
 /// Prepares a command for proposal, and tags it with the feature level that it needs.
 pub fn command(mut command: Command) -> RegistryCommand {
@@ -22,7 +22,14 @@ pub fn command(mut command: Command) -> RegistryCommand {
         // Naming the default must not require a higher level.
         create.set_partitioner(Partitioner::Unspecified);
     }
-    RegistryCommand { level: level_of(&command), command: Some(command), id: 0 }
+    let mut level = level_of(&command);
+    // Older nodes would store this metadata, but ignore it.
+    if let Command::PutInstance(PutInstance { service, instance: Some(instance), .. }) = &command
+        && ThriftConnections::of(service, instance) == Ok(ThriftConnections::Session)
+    {
+        level = level.max(Feature::ThriftSessions.level());
+    }
+    RegistryCommand { level, command: Some(command), id: 0 }
 }
 
 /// Returns the lowest feature level at which all nodes understand a command.
@@ -60,6 +67,9 @@ pub(super) fn level_of(command: &Command) -> u32 {
         // An older node would create the topic without its deduplication window or retention.
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,
+        Command::PutInstance(put) if thrift_transport(put) >= Some(ThriftTransport::Zlib) => {
+            Feature::ThriftSessions.level()
+        }
         Command::PutInstance(_) | Command::ConfigureService(_) | Command::DeclareService(_)
             if has_workload_settings(command) =>
         {

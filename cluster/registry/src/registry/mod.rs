@@ -44,6 +44,7 @@ mod services;
 mod shards;
 mod size;
 mod slots;
+mod thrift_sessions;
 mod topics;
 mod users;
 mod webhook;
@@ -78,6 +79,7 @@ pub use services::{
 pub(crate) use shards::rebuilding_node;
 pub use shards::{involved_replicas, wanted_replicas};
 pub use slots::{DRAIN_TIMEOUT_DEFAULT, SlotSettings, current_epoch};
+pub use thrift_sessions::ThriftConnections;
 pub use webhook::{Webhook, WebhookError};
 
 /// The registry's whole state.

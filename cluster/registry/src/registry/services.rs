@@ -185,6 +185,9 @@ impl State {
             grpc_services = check::all_names(&name, &grpc_services)?;
         }
         self.check_free(&namespace, &name, &grpc_services)?;
+        if let Some(known) = known {
+            self.check_thrift_sessions(known.record(), [&instance])?;
+        }
         match known.and_then(|service| service.instance_at(&instance.address)) {
             Some(id) => instance.id = id.0,
             None if self.instances.len() >= INSTANCES_MAX => return Err(full("instances", INSTANCES_MAX)),

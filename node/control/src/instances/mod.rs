@@ -185,6 +185,7 @@ impl InstanceManager {
         instance.service = put.service.clone();
         self.check_address(&instance.address).await?;
         if put.service.starts_with(THRIFT) {
+            weft_cluster_registry::registry::ThriftConnections::of(&put.service, instance)?;
             let level = inner.registry.state().level();
             instance.thrift = Some(thrift::format_to_register(&inner.dialer, instance, level).await?);
         }

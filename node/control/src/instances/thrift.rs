@@ -37,9 +37,9 @@ pub(super) async fn format_to_register(
 ///
 /// # Errors
 /// Returns the reason if there is no response, or it is a `TApplicationException`.
-pub(super) async fn check(mut io: Box<dyn Io>, record: &InstanceRecord, method: &str) -> Result<(), String> {
+pub(super) async fn check(io: Box<dyn Io>, record: &InstanceRecord, method: &str) -> Result<(), String> {
     let Some(format) = record.thrift.as_ref().filter(|format| thrift::is_complete(format)) else { return Ok(()) };
-    let response = thrift::call_without_arguments(&mut io, format, &record.address, idl_name(record), method).await;
+    let response = thrift::call_without_arguments(io, format, &record.address, idl_name(record), method).await;
     match response.map_err(|error| error.to_string())?.exception {
         None => Ok(()),
         Some(exception) => {

@@ -1,6 +1,8 @@
-//! Serves one client connection, one call at a time.
+//! Serves one client connection: one call at a time, or as a session.
 
 mod closing;
+mod opening;
+mod session;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -13,25 +15,27 @@ use futures::future::Either;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
-use weft_api::{error, reason};
+use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::connections;
-use weft_cluster_registry::registry::names::shown;
 use weft_cluster_routing::route;
 use weft_durable::IDEMPOTENCY_KEY;
 use weft_host::{Connection, ConnectionPermit, Io, hang_up};
 use weft_mesh::{CallError, CallSpec, Head, ThriftClientInfo, ThriftResponse};
 use weft_net::budget::MemoryGrant;
+use weft_net::endpoint::thrift::ZlibStream;
 use weft_proto::v1::{Error, ErrorCode, ThriftTransport};
 use weft_telemetry::GaugeGuard;
 use weft_thrift_wire::{
-    self as wire, Envelope, Message, MessageDecoder, MessageHeader, MessageType, Opening, Protocol, Transport,
+    self as wire, Envelope, Message, MessageDecoder, MessageHeader, MessageType, Protocol, Transport, ZlibLayer,
 };
 
+use self::session::OpenSession;
 use super::api;
 use super::client::{AHEAD_BYTES_MAX, Arguments, ResponseCollector};
 use super::errors;
 use super::metrics::CloseReason;
+use super::response::{self, ResponseParts};
 use super::route::RoutedCall;
 use super::{ListenerState, ThriftTunnel};
 
@@ -39,9 +43,11 @@ use super::{ListenerState, ThriftTunnel};
 const CONNECTION_BYTES: u64 = (16 << 10) + AHEAD_BYTES_MAX as u64;
 /// The buffer capacity to reserve before each read.
 const READ_BYTES: usize = 8 << 10;
+/// The interim response to a request with `Expect: 100-continue`.
+const HTTP_CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 /// A stopping node closes a connection after its next response, or once it has been idle this long. Closing a busy connection between
-/// two calls would fail a call that is on its way.
-const LAST_CALL_WAIT: Duration = Duration::from_secs(2);
+/// two calls would fail a call that is on its way. A client that stalls for this long does not delay the stop either.
+pub(super) const LAST_CALL_WAIT: Duration = Duration::from_secs(2);
 
 /// Serves a connection until either side closes it.
 pub(super) async fn serve(
@@ -71,17 +77,19 @@ pub(super) async fn serve(
         remote,
         connected: frontend.access.connected(),
         transport: None,
+        zlib: None,
         id: None,
         service,
         tunnel,
         buffer: BytesMut::new(),
         grant,
         api_session: None,
+        session: None,
         stop: stop.clone(),
         fault: None,
         is_closing: false,
     };
-    let outcome = state.run(permit, &stop).await;
+    let outcome = state.run(permit).await;
     if let Err(close_reason) = outcome {
         report(close_reason, state.fault.as_deref());
     }
@@ -89,14 +97,22 @@ pub(super) async fn serve(
     match outcome {
         // Free the connection slot at once. No response was sent, so there is nothing for the client to read.
         Err(CloseReason::Handshake) => return,
+        // Further calls must fail at once, also oneway calls.
+        Err(CloseReason::Instance) => return drop(timeout(LAST_CALL_WAIT, state.io.shutdown()).await),
         Err(CloseReason::Idle) => state.linger().await,
         Ok(()) if stop.is_cancelled() => state.linger().await,
         _ => {}
     }
     // Close gracefully, so that the client can still read the last response. That needs no memory reservation.
     let mut io = state.take_io();
+    let session = state.session.take();
     drop(state);
-    hang_up(&mut io).await;
+    let close_session = async {
+        if let Some(mut session) = session {
+            hang_up(&mut session.server).await;
+        }
+    };
+    tokio::join!(hang_up(&mut io), close_session);
 }
 
 /// The state of one client connection.
@@ -111,6 +127,8 @@ pub(super) struct ThriftConnection<'a> {
     connected: connections::Connection,
     /// `None` until it has been detected.
     transport: Option<Transport>,
+    /// Set if the client uses TZlibTransport.
+    pub(super) zlib: Option<ZlibLayer>,
     /// Identifies the connection to home nodes. Assigned with its first call.
     id: Option<u64>,
     /// The port's default service, for calls that do not name one.
@@ -122,6 +140,8 @@ pub(super) struct ThriftConnection<'a> {
     pub(super) grant: MemoryGrant,
     /// The session with Weft's own API, once the client has called it.
     pub(super) api_session: Option<api::ApiSession>,
+    /// A session with an instance whose relay has ended. It still takes the oneway calls that arrive while the connection closes.
+    session: Option<Box<OpenSession>>,
     /// Cancelled when the node shuts down.
     pub(super) stop: CancellationToken,
     /// The client's error that closes the connection, for the log.
@@ -139,92 +159,35 @@ pub(super) enum NextStep {
     Close,
 }
 
+/// The result of passing on a call.
+enum Dispatched {
+    Response(ResponseParts),
+    /// The call has opened a session, and has not been sent yet.
+    Session(Box<OpenSession>),
+}
+
 impl ThriftConnection<'_> {
-    async fn run(&mut self, permit: &ConnectionPermit, stop: &CancellationToken) -> Result<(), CloseReason> {
-        let _delays_shutdown = self.frontend.open.subscribe();
-        let Some(transport) = self.detect(permit, stop).await? else { return Ok(()) };
+    async fn run(&mut self, permit: &ConnectionPermit) -> Result<(), CloseReason> {
+        let Some(transport) = self.detect(permit).await? else { return Ok(()) };
         self.transport = Some(transport);
         let mut messages = MessageDecoder::new(transport, self.frontend.limits());
         loop {
             let step = match messages.next(&mut self.buffer) {
-                Ok(message) if stop.is_cancelled() && self.has_only_oneway_calls(&message, transport) => {
+                Ok(message) if self.stop.is_cancelled() && self.has_only_oneway_calls(&message, transport) => {
                     self.close_and_deliver(message, messages, transport).await;
                     return Ok(());
                 }
                 Ok(message) => self.handle(message, transport).await?,
                 Err(wire::Error::Incomplete) if messages.take_expects_continue() => {
-                    self.write(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
+                    self.write(HTTP_CONTINUE).await?;
                     NextStep::Continue
                 }
-                Err(wire::Error::Incomplete) => self.read(stop).await?,
+                Err(wire::Error::Incomplete) => self.read().await?,
                 Err(reason) => errors::reject_message(self, transport, reason).await?,
             };
             if step == NextStep::Close {
                 return Ok(());
             }
-        }
-    }
-
-    /// Detects the client's transport, after the TLS handshake if there is one. Returns `None` if the connection closes
-    /// first.
-    async fn detect(
-        &mut self,
-        permit: &ConnectionPermit,
-        stop: &CancellationToken,
-    ) -> Result<Option<Transport>, CloseReason> {
-        let opening = if self.lacks_required_tls() {
-            let handshake = permit.handshake(self.frontend.config.handshake_timeout, self.read_opening(stop)).await;
-            handshake.unwrap_or(Err(CloseReason::Handshake))?
-        } else {
-            // Clients open connections in advance and stay silent until their first call, so no handshake timeout
-            // applies.
-            permit.complete_handshake();
-            self.read_opening(stop).await?
-        };
-        // After a TLS handshake, detect again on the decrypted bytes.
-        let opening = if opening == Some(Opening::Tls) { self.read_opening(stop).await? } else { opening };
-        match opening {
-            Some(Opening::Thrift(transport)) => Ok(Some(transport)),
-            Some(Opening::Tls) => Err(CloseReason::Tls),
-            None => Ok(None),
-        }
-    }
-
-    /// Reads until the first bytes identify the protocol, and completes the handshake if it is TLS. Returns `None` if
-    /// the connection closes first.
-    async fn read_opening(&mut self, stop: &CancellationToken) -> Result<Option<Opening>, CloseReason> {
-        loop {
-            match wire::detect(&self.buffer) {
-                Ok(Opening::Tls) => return self.encrypt().await.map(|()| Some(Opening::Tls)),
-                Ok(opening) => return Ok(Some(opening)),
-                Err(wire::Error::Incomplete) => {
-                    if self.read(stop).await? == NextStep::Close {
-                        return Ok(None);
-                    }
-                }
-                Err(reason) => {
-                    self.fault = Some(reason.to_string());
-                    return Err(CloseReason::Protocol);
-                }
-            }
-        }
-    }
-
-    /// Completes the TLS handshake that the client has started, and switches the connection to the encrypted stream.
-    async fn encrypt(&mut self) -> Result<(), CloseReason> {
-        let frontend = self.frontend;
-        let tls = frontend.tls.as_ref().filter(|_| !self.is_encrypted).ok_or(CloseReason::Tls)?;
-        let io = std::mem::replace(&mut self.io, Box::new(tokio::io::empty()));
-        match timeout(frontend.config.handshake_timeout, tls.accept(self.buffer.split().freeze(), io)).await {
-            Ok(Ok((io, certified))) => {
-                (self.io, self.is_encrypted, self.certified) = (io, true, certified);
-                Ok(())
-            }
-            Ok(Err(error)) => {
-                self.fault = Some(format!("its TLS handshake failed: {error}"));
-                Err(CloseReason::Tls)
-            }
-            Err(_) => Err(CloseReason::Handshake),
         }
     }
 
@@ -236,18 +199,12 @@ impl ThriftConnection<'_> {
     /// Returns the connection's memory use between calls.
     fn bytes(&self) -> u64 {
         let waiting = self.buffer.len() + self.api_session.as_ref().map_or(0, api::ApiSession::bytes);
-        CONNECTION_BYTES + waiting as u64
-    }
-
-    /// Returns the error for calls on a connection that lacks the required TLS.
-    fn tls_error(&self) -> Option<Error> {
-        let message = "this port requires TLS (thrift.tls)";
-        self.lacks_required_tls().then(|| error(ErrorCode::FailedPrecondition, message))
+        CONNECTION_BYTES + self.zlib.map_or(0, |_| ZlibStream::MEMORY_BYTES) + waiting as u64
     }
 
     /// Reads more bytes into the buffer. Returns `Close` if the client has disconnected, or if the node is shutting
-    /// down and the connection is idle.
-    pub(super) async fn read(&mut self, stop: &CancellationToken) -> Result<NextStep, CloseReason> {
+    /// down and the client is idle or has stalled.
+    pub(super) async fn read(&mut self) -> Result<NextStep, CloseReason> {
         if !self.grant.resize(self.bytes()) {
             return Err(CloseReason::Memory);
         }
@@ -257,6 +214,7 @@ impl ThriftConnection<'_> {
             if begun { (config.read_timeout, CloseReason::Slow) } else { (config.idle_timeout, CloseReason::Idle) };
         self.buffer.reserve(READ_BYTES);
         let began = Instant::now();
+        let stop = &self.stop;
         let stopped = async {
             stop.cancelled().await;
             sleep_until(began + LAST_CALL_WAIT).await;
@@ -264,7 +222,7 @@ impl ThriftConnection<'_> {
         let read = tokio::select! {
             biased;
             read = timeout(limit, self.io.read_buf(&mut self.buffer)) => read,
-            () = stopped, if !begun => return Ok(NextStep::Close),
+            () = stopped => return Ok(NextStep::Close),
             never = drive_session(&mut self.api_session) => match never {},
         };
         match read {
@@ -276,47 +234,36 @@ impl ThriftConnection<'_> {
 
     /// Serves one message and sends its response.
     async fn handle(&mut self, message: Message, transport: Transport) -> Result<NextStep, CloseReason> {
+        if let Some(session) = self.session.take() {
+            return self.relay_session(session, message, transport).await;
+        }
         let Message { payload, envelope } = message;
         let (mut head, arguments) = match MessageHeader::split(&payload) {
             Ok(split) => split,
             Err(wire::Error::Fbthrift) => return errors::reject_fbthrift(self, envelope, &payload).await,
             Err(reason) => return errors::reject_message(self, transport, reason).await,
         };
+        if let Some((answer, result)) = response::decline_upgrade(&head) {
+            return self.respond(&head, envelope, answer, &result).await;
+        }
+
         let frontend = self.frontend;
-        frontend.metrics.called(head.protocol, transport);
-        let _open = GaugeGuard::new(&frontend.metrics.open);
-        let mut routed = match self.tls_error() {
-            Some(rejection) => Err(rejection),
-            None => RoutedCall::read(
-                &head,
-                &envelope,
-                self.service,
-                self.tunnel,
-                Instant::now(),
-                frontend.config.call_timeout,
-            ),
-        };
-        if let Ok(routed) = &mut routed {
-            // Go clients send oneway calls with message type CALL.
-            if frontend.calls.is_oneway(routed.namespace(), routed.service(), routed.method()) {
-                routed.request.is_oneway = true;
-                head.kind = MessageType::Oneway;
-            }
-            routed.request.client = self.client_info(&envelope);
-        }
-        if let Some(refresh) =
-            routed.as_ref().ok().and_then(|routed| frontend.access.pending_refresh(routed.token.as_deref()))
-        {
-            refresh.await;
-        }
+        let open = GaugeGuard::new(&frontend.metrics.open);
+        let routed = self.route(&mut head, &envelope);
         let outcome = match &routed {
-            Ok(routed) => match (self.caller(routed), frontend.api.as_ref().filter(|_| routed.is_builtin())) {
-                (Ok(caller), Some(api)) => self.call_builtin(api, caller, routed, &head, &arguments).await,
-                (Ok(caller), None) => self.proxy(caller, routed, arguments).await,
-                (Err(rejection), _) => Err(rejection.into()),
-            },
+            Ok(routed) => self.dispatch(routed, &head, arguments).await,
             Err(rejection) => Err(rejection.clone().into()),
         };
+        let outcome = match outcome {
+            Ok(Dispatched::Session(session)) => {
+                drop(open);
+                return self.relay_session(session, Message { payload, envelope }, transport).await;
+            }
+            Ok(Dispatched::Response(response)) => Ok(response),
+            Err(failure) => Err(failure),
+        };
+
+        frontend.metrics.called(head.protocol, transport);
         let service = routed.as_ref().map_or("", RoutedCall::service);
         let (answer, result) = match outcome {
             Ok(response) => response,
@@ -324,18 +271,64 @@ impl ThriftConnection<'_> {
                 frontend.calls.metrics().cancelled.inc();
                 return Ok(NextStep::Close);
             }
-            Err(CallError::Reset(_)) => {
-                self.report_failure(service, &head, error(ErrorCode::Internal, "Thrift has no resets"))
-            }
-            Err(CallError::Failed(failed)) => self.report_failure(service, &head, failed.error),
+            Err(failure) => frontend.report_failure(self.remote, service, &head, errors::of_call(failure)),
         };
         self.respond(&head, envelope, answer, &result).await
     }
 
+    /// Determines a call's destination, and marks `head` as oneway if the service's settings say so.
+    fn route(&mut self, head: &mut MessageHeader<'_>, envelope: &Envelope) -> Result<RoutedCall, Error> {
+        let frontend = self.frontend;
+        if self.lacks_required_tls() {
+            return Err(error(ErrorCode::FailedPrecondition, "this port requires TLS (thrift.tls)"));
+        }
+        let timeout = frontend.config.call_timeout;
+        let mut routed = RoutedCall::read(head, envelope, self.service, self.tunnel, Instant::now(), timeout)?;
+        // Go clients send oneway calls with message type CALL.
+        if frontend.calls.is_oneway(routed.namespace(), routed.service(), routed.method()) {
+            routed.request.is_oneway = true;
+            head.kind = MessageType::Oneway;
+        }
+        routed.request.client = self.client_info(envelope);
+        Ok(routed)
+    }
+
+    /// Passes a call to Weft's own API or to a pooled connection, or opens a session for it.
+    async fn dispatch(
+        &mut self,
+        routed: &RoutedCall,
+        head: &MessageHeader<'_>,
+        arguments: Bytes,
+    ) -> Result<Dispatched, CallError> {
+        let frontend = self.frontend;
+        let caller = self.authenticate(routed).await?;
+        if let Some(api) = frontend.api.as_ref().filter(|_| routed.is_builtin()) {
+            return self.call_builtin(api, caller, routed, head, &arguments).await.map(Dispatched::Response);
+        }
+
+        let uses_sessions = || frontend.calls.uses_sessions(routed.namespace(), routed.service());
+        if !uses_sessions() {
+            match self.proxy(caller.clone(), routed, arguments.clone()).await {
+                // This node learned of the service's instances only while the call waited for one.
+                Err(CallError::Failed(failed)) if failed.not_sent && uses_sessions() => {}
+                outcome => return outcome.map(Dispatched::Response),
+            }
+        }
+        let call = routed.spec(caller);
+        match frontend.calls.open_session(&call, &routed.request).await? {
+            Some((session, server)) => Ok(Dispatched::Session(Box::new(OpenSession { session, server }))),
+            None => self.proxy(call.caller, routed, arguments).await.map(Dispatched::Response),
+        }
+    }
+
     fn client_info(&mut self, envelope: &Envelope) -> Option<ThriftClientInfo> {
         let transport = match envelope {
+            _ if self.zlib == Some(ZlibLayer::Frames) => ThriftTransport::ZlibInFrames,
+            Envelope::Unframed if self.zlib.is_some() => ThriftTransport::Zlib,
+            Envelope::Framed | Envelope::FramedHeader(_) if self.zlib.is_some() => ThriftTransport::FramedZlib,
+            Envelope::Header(_) if self.zlib.is_some() => ThriftTransport::HeaderZlib,
             Envelope::Unframed => ThriftTransport::Unframed,
-            Envelope::Framed => ThriftTransport::Framed,
+            Envelope::Framed | Envelope::FramedHeader(_) => ThriftTransport::Framed,
             Envelope::Header(_) => ThriftTransport::Header,
             Envelope::Http(_) if envelope.header().is_some() => ThriftTransport::HeaderHttp,
             Envelope::Http(_) => ThriftTransport::Http,
@@ -359,8 +352,11 @@ impl ThriftConnection<'_> {
     }
 
     /// Authenticates a call's caller.
-    fn caller(&self, routed: &RoutedCall) -> Result<Caller, Error> {
+    async fn authenticate(&mut self, routed: &RoutedCall) -> Result<Caller, Error> {
         let access = &self.frontend.access;
+        if let Some(refresh) = access.pending_refresh(routed.token.as_deref()) {
+            refresh.await;
+        }
         let caller = match self.tunnel {
             Some(tunnel) => tunnel.agent.caller.clone(),
             None => access.caller(routed.token.as_deref(), self.certified.as_ref(), self.remote)?,
@@ -371,23 +367,38 @@ impl ThriftConnection<'_> {
         Ok(Caller { via: self.connected.via(), trace: routed.trace(), ..caller.over(self.is_encrypted) })
     }
 
-    /// Proxies a call to a user's service.
+    /// Describes a call to a user's service. Its deadline is the client's or the service's, if either has one.
+    ///
+    /// # Errors
+    /// Fails if the arguments could hide a call that the caller's roles do not permit.
+    fn checked_spec<'r>(
+        &self,
+        caller: Caller,
+        routed: &'r RoutedCall,
+        arguments: &Bytes,
+    ) -> Result<CallSpec<'r>, Error> {
+        let calls = &self.frontend.calls;
+        let mut call = routed.spec(caller);
+        if calls.is_limited_to_methods(&call)
+            && !wire::is_single_struct(routed.request.protocol, arguments, self.frontend.limits())
+        {
+            let message = "the call's arguments are not exactly one struct: send one call per frame";
+            return Err(error(ErrorCode::InvalidArgument, message));
+        }
+        let target = weft_cluster_registry::policy::CallTarget { service: call.service, method: call.method, path: "" };
+        call.deadline = routed.client_deadline().or_else(|| calls.default_deadline(call.namespace, &target));
+        Ok(call)
+    }
+
+    /// Proxies a call to a user's service over a pooled connection.
     async fn proxy(
         &mut self,
         caller: Caller,
         routed: &RoutedCall,
         arguments: Bytes,
-    ) -> Result<(ThriftResponse, Vec<u8>), CallError> {
-        let mut call = routed.spec(caller);
-        if self.frontend.calls.is_limited_to_methods(&call)
-            && !wire::is_single_struct(routed.request.protocol, &arguments, self.frontend.limits())
-        {
-            let message = "the call's arguments are not exactly one struct: send one call per frame";
-            return Err(error(ErrorCode::InvalidArgument, message).into());
-        }
-        let target = weft_cluster_registry::policy::CallTarget { service: call.service, method: call.method, path: "" };
-        let default = || self.frontend.calls.default_deadline(call.namespace, &target);
-        call.deadline = routed.client_deadline().or_else(default).or(call.deadline);
+    ) -> Result<ResponseParts, CallError> {
+        let mut call = self.checked_spec(caller, routed, &arguments)?;
+        let deadline = *call.deadline.get_or_insert(routed.deadline());
         call.key = self.key(&call, routed.request.protocol, &arguments)?;
         let io = (!call.once).then_some(&mut self.io);
         let bytes_max = self.frontend.limits().message_bytes_max;
@@ -401,7 +412,6 @@ impl ThriftConnection<'_> {
             }
             None => Either::Right(calls.proxy(&call, &routed.request, arguments, &mut client)),
         };
-        let deadline = call.deadline.unwrap_or_else(Instant::now);
         let proxied = timeout_at(deadline, pin!(proxied)).await.unwrap_or_else(|_| Err(CallError::deadline_exceeded()));
         client.finish(proxied).map_err(|mut failure| {
             if let CallError::Failed(failed) = &mut failure
@@ -415,29 +425,6 @@ impl ThriftConnection<'_> {
         })
     }
 
-    /// Logs and counts one of Weft's own errors, and encodes it as a Thrift exception.
-    pub(super) fn report_failure(
-        &self,
-        service: &str,
-        head: &MessageHeader<'_>,
-        failure: Error,
-    ) -> (ThriftResponse, Vec<u8>) {
-        let frontend = self.frontend;
-        frontend.calls.metrics().failed(failure.code());
-        let remote = self.remote;
-        let method = head.name;
-        let is_oneway = head.kind == MessageType::Oneway;
-        let service = shown(service);
-        let code = reason(failure.code());
-        tracing::info!(%remote, %service, method, is_oneway, code, reason = failure.message, "a Thrift call failed");
-        if is_oneway {
-            frontend.metrics.oneway_failures.inc();
-        }
-        let info = Vec::new();
-        let exception = errors::exception(&frontend.node, &failure).write(head.protocol);
-        (ThriftResponse { kind: MessageType::Exception, info }, exception)
-    }
-
     /// Sends a response in the protocol and transport of the request.
     pub(super) async fn respond(
         &mut self,
@@ -446,41 +433,22 @@ impl ThriftConnection<'_> {
         answer: ThriftResponse,
         result: &[u8],
     ) -> Result<NextStep, CloseReason> {
-        // The response to a multiplexed call names only the method, without the service prefix.
-        let name = head.name.rsplit(':').next().unwrap_or_default();
-        let mut payload = Vec::new();
-        if head.kind != MessageType::Oneway {
-            payload = MessageHeader { kind: answer.kind, name, ..*head }.join(result);
-        }
         // During shutdown, calls that have begun to arrive are still served.
-        let mut keep_alive = !self.is_closing && (!self.stop.is_cancelled() || !self.buffer.is_empty());
-        let mut envelope = envelope.into_response(answer.info);
-        if let Envelope::Http(http) = &mut envelope {
-            keep_alive &= http.keep_alive;
-            http.keep_alive = keep_alive;
-        }
-        // Over HTTP, even a oneway call gets a response, with an empty body.
-        if !payload.is_empty() || matches!(envelope, Envelope::Http(_)) {
-            self.write(&envelope.wrap(payload)).await?;
+        let keep_alive = !self.is_closing
+            && (!self.stop.is_cancelled() || !self.buffer.is_empty())
+            && !response::is_last_request(&envelope);
+        let response = response::encode(head, envelope, answer, result, keep_alive);
+        if !response.is_empty() {
+            self.write(&response).await?;
         }
         // Release the call's memory. Shrinking cannot fail.
         self.grant.resize(self.bytes());
         Ok(if keep_alive { NextStep::Continue } else { NextStep::Close })
     }
 
-    /// Writes `bytes`. Fails if the client reads nothing for `thrift.write_timeout`.
-    pub(super) async fn write(&mut self, mut bytes: &[u8]) -> Result<(), CloseReason> {
-        let within = self.frontend.config.write_timeout;
-        while !bytes.is_empty() {
-            match timeout(within, self.io.write(bytes)).await {
-                Ok(Ok(written)) if written > 0 => bytes = &bytes[written..],
-                // The client has disconnected, which the next read detects.
-                Ok(_) => return Ok(()),
-                Err(_) => return Err(CloseReason::Stalled),
-            }
-        }
-        let flushed = timeout(within, self.io.flush()).await;
-        flushed.map(drop).map_err(|_| CloseReason::Stalled)
+    /// Writes `bytes`. Fails if the client stops reading.
+    pub(super) async fn write(&mut self, bytes: &[u8]) -> Result<(), CloseReason> {
+        self.frontend.write(&mut self.io, bytes, &self.stop).await
     }
 }
 

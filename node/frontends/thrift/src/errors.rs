@@ -1,10 +1,9 @@
 //! Error responses for invalid messages and failed calls.
 
 use bytes::Buf;
-use tokio_util::sync::CancellationToken;
 use weft_api::{over, reason};
 use weft_cluster_base::errors::{Thrift, thrift_of};
-use weft_mesh::ThriftResponse;
+use weft_mesh::{CallError, ThriftResponse};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_thrift_wire::{
     self as wire, Envelope, Exception, Header, Http, MessageHeader, MessageType, NAME_BYTES_MAX, Transport,
@@ -22,6 +21,14 @@ const SKIP_FACTOR_MAX: u64 = 4;
 pub(super) fn exception(node: &str, failure: &Error) -> Exception {
     let code = failure.code();
     Exception { kind: thrift_of(code) as i32, message: format!("{}: {} (node {node})", reason(code), failure.message) }
+}
+
+/// Returns the error to report for a call that has no response.
+pub(super) fn of_call(failure: CallError) -> Error {
+    match failure {
+        CallError::Failed(failed) => failed.error,
+        CallError::Reset(_) | CallError::Gone => weft_api::error(ErrorCode::Internal, "the call was interrupted"),
+    }
 }
 
 /// Reports an invalid message to the client, if its head can be parsed.
@@ -62,7 +69,7 @@ pub(super) async fn reject_message(
                 (remaining, envelope) = (remaining - at, Envelope::Header(header));
             }
             Err(wire::Error::Incomplete) => {
-                if connection.read(&CancellationToken::new()).await? == NextStep::Close {
+                if connection.read().await? == NextStep::Close {
                     return Ok(NextStep::Close);
                 }
             }
@@ -71,7 +78,7 @@ pub(super) async fn reject_message(
     }
     // The response needs the head's method name, sequence ID and protocol.
     while remaining > 0 && matches!(MessageHeader::read(&connection.buffer), Err(wire::Error::Incomplete)) {
-        if connection.read(&CancellationToken::new()).await? == NextStep::Close {
+        if connection.read().await? == NextStep::Close {
             return Ok(NextStep::Close);
         }
     }
@@ -83,12 +90,13 @@ pub(super) async fn reject_message(
             Err(CloseReason::Protocol)
         };
     };
-    let is_recoverable = remaining > 0;
-    while remaining > 0 {
+    // Skipping would expand a thousand times the bytes that the client has sent.
+    let is_recoverable = remaining > 0 && connection.zlib.is_none();
+    while is_recoverable && remaining > 0 {
         let skipped = remaining.min(connection.buffer.len());
         connection.buffer.advance(skipped);
         remaining -= skipped;
-        if remaining > 0 && connection.read(&CancellationToken::new()).await? == NextStep::Close {
+        if remaining > 0 && connection.read().await? == NextStep::Close {
             return Ok(NextStep::Close);
         }
     }
@@ -104,7 +112,8 @@ pub(super) async fn reject_message(
     debug_assert_eq!(thrift_of(failure.code()), Thrift::ProtocolError);
     if is_recoverable {
         connection.fault = None;
-        let (response, exception) = connection.report_failure(connection.service, &head, failure);
+        let (response, exception) =
+            connection.frontend.report_failure(connection.remote, connection.service, &head, failure);
         return connection.respond(&head, envelope, response, &exception).await;
     }
     let response = ThriftResponse { kind: MessageType::Exception, info: Vec::new() };

@@ -8,9 +8,11 @@
 //! 3. Passes the call to the mesh, or to [`ThriftApi`], which uses the same backends as the gRPC API.
 //! 4. Buffers the whole response, and writes it in the client's protocol and transport.
 //!
-//! Thrift cannot match responses to concurrent requests, so a connection's calls run one at a time, in order. A failed
-//! call becomes a Thrift exception and leaves the connection open. An invalid message closes the connection, unless the
-//! start of the next message is still known (`errors`).
+//! These calls run one at a time, in order. A failed call becomes a Thrift exception and leaves the connection open. An
+//! invalid message closes the connection, unless the start of the next message is still known (`errors`).
+//!
+//! A call to a service with sessions instead ties the connection to one server connection, and from then on the task relays
+//! calls and responses concurrently (`connection::session`).
 //!
 //! Connections, buffered messages and responses count against `thrift.memory_max`. Subscriptions belong to their
 //! connection, so events that it has not acked are redelivered when it closes.
@@ -21,6 +23,7 @@ mod config;
 mod connection;
 mod errors;
 mod metrics;
+mod response;
 mod route;
 #[cfg(test)]
 mod tests;
@@ -145,10 +148,16 @@ impl ThriftListener {
         let acceptor = Acceptor::new("thrift", listener, limits, metrics, stop);
         let service: Arc<str> = service.into();
         let tasks = &self.inner.tasks;
+        // Shutdown must also wait for connections that are not accepted yet, or whose tasks have not started.
+        let accepting = frontend.open.subscribe();
         let serving = acceptor.serve(tasks.clone(), "thrift connection", move |connection, permit, stop| {
             let shared = frontend.clone();
             let service = service.clone();
-            async move { connection::serve(&shared, connection, &permit, &service, None, stop).await }
+            let delays_shutdown = accepting.clone();
+            async move {
+                connection::serve(&shared, connection, &permit, &service, None, stop).await;
+                drop(delays_shutdown);
+            }
         });
         tasks.spawn("thrift accept", serving);
     }
@@ -162,6 +171,7 @@ impl ThriftListener {
         stop: CancellationToken,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
+            let _delays_shutdown = self.inner.open.subscribe();
             connection::serve(&self.inner, connection, permit, &tunnel.service, Some(&tunnel), stop).await;
         })
     }

@@ -25,6 +25,8 @@ pub(super) enum CloseReason {
     Tls,
     /// The client sent invalid Thrift.
     Protocol,
+    /// The server connection of its session ended.
+    Instance,
 }
 
 impl CloseReason {
@@ -42,6 +44,7 @@ impl CloseReason {
                 "the client started a TLS handshake, but TLS is disabled (thrift.tls) or already established"
             }
             CloseReason::Protocol => "the client sent invalid Thrift",
+            CloseReason::Instance => "the instance closed the connection of its session",
         }
     }
 }

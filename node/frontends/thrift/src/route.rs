@@ -136,9 +136,21 @@ impl RoutedCall {
         Trace::received(value(TRACEPARENT), value(TRACESTATE))
     }
 
+    /// Frees the headers of a call that has been sent. Returns the size of the text that remains.
+    pub(super) fn discard_headers(&mut self) -> usize {
+        self.request.info = Vec::new();
+        self.token = None;
+        2 * (self.service.len() + self.method.len()) + self.namespace.len() + self.client.len()
+    }
+
     /// Whether the call is for Weft's own API.
     pub(super) fn is_builtin(&self) -> bool {
         self.service == THRIFT_OWN
+    }
+
+    /// Returns the client's deadline, or else the listener's default.
+    pub(super) fn deadline(&self) -> Instant {
+        self.deadline
     }
 
     /// Returns the deadline, if the client set one.

@@ -2,10 +2,12 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
+mod dialects;
 mod formats;
 mod instances;
 mod isolation;
 mod limits;
+mod sessions;
 mod threads;
 mod traffic;
 

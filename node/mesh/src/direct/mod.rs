@@ -21,7 +21,7 @@ use weft_proto::internal::v1::{CallProtocol, LoanDemand, LoansRequest};
 use weft_proto::v1::ErrorCode;
 
 use self::path::DirectPath;
-pub(crate) use self::reach::Reach;
+pub(crate) use self::reach::{Reach, is_host_scoped, shares_host};
 use crate::balancer::Member;
 use crate::{CallError, CallProxy, PoolContext, Protocol};
 

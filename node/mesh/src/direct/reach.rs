@@ -30,9 +30,7 @@ impl Reach {
         if instance.home == view.me.0 || instance.service.starts_with(names::TCP) {
             return Reach::Local;
         }
-        let host = |node| Some(view.members.get(&node)?.peer_address.parse::<SocketAddr>().ok()?.ip());
-        let hosts = host(view.me).zip(host(NodeId(instance.home)));
-        let shares_host = hosts.is_some_and(|(own, home)| own.is_loopback() && home.is_loopback());
+        let shares_host = shares_host(view, instance);
         let is_allowed = match setting {
             DirectCalls::Secure => instance.tls || shares_host,
             DirectCalls::All => true,
@@ -48,8 +46,15 @@ impl Reach {
     }
 }
 
+/// Returns whether every address means the same to this node and to the instance's home node.
+pub(crate) fn shares_host(view: &ClusterView, instance: &InstanceRecord) -> bool {
+    let host = |node| Some(view.members.get(&node)?.peer_address.parse::<SocketAddr>().ok()?.ip());
+    let hosts = host(view.me).zip(host(NodeId(instance.home)));
+    hosts.is_some_and(|(own, home)| own.is_loopback() && home.is_loopback())
+}
+
 /// Returns whether an address can lead to a different server from each host.
-pub(super) fn is_host_scoped(address: &SocketAddr) -> bool {
+pub(crate) fn is_host_scoped(address: &SocketAddr) -> bool {
     match address.ip().to_canonical() {
         IpAddr::V4(ip) => ip.is_loopback() || ip.is_unspecified() || ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_loopback() || ip.is_unspecified() || ip.is_unicast_link_local(),

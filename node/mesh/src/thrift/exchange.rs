@@ -97,7 +97,7 @@ async fn gather(
 ///
 /// # Errors
 /// The arguments cannot be translated to the instance's protocol.
-fn message(
+pub(super) fn message(
     pool: &ThriftPool,
     format: &ThriftInstance,
     request: &ThriftRequest,

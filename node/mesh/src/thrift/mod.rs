@@ -1,6 +1,7 @@
 //! Proxies Thrift calls, translating messages between the protocols of the client and the instance.
 //!
-//! Each connection carries one call at a time, because Thrift clients and servers cannot match interleaved responses.
+//! A pooled connection carries one call at a time, because a failure would leave the outcomes of all its calls unknown. A session is one
+//! client's own connection, which carries whatever that client sends.
 
 mod close_budget;
 mod connection;
@@ -10,6 +11,8 @@ mod head;
 mod idle;
 mod oneway;
 mod pool;
+mod session;
+mod session_setup;
 mod trusted;
 
 use weft_cluster_base::Feature;
@@ -17,6 +20,8 @@ use weft_cluster_routing::route;
 
 pub use head::{ThriftClientInfo, ThriftRequest, ThriftResponse};
 pub use pool::ThriftPool;
+pub(crate) use pool::mode_of;
+pub use session::{SessionCall, ThriftSession};
 
 use crate::CallProxy;
 

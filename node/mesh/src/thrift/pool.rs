@@ -5,10 +5,12 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use weft_cluster_base::ids::InstanceId;
+use weft_cluster_registry::registry::{ThriftConnections, names};
+use weft_host::Io;
 use weft_net::budget::MemoryBudget;
 use weft_net::endpoint::{AppProtocol, InstanceEndpoint, thrift};
 use weft_proto::internal::v1::InstanceRecord;
-use weft_proto::v1::ThriftInstance;
+use weft_proto::v1::{ErrorCode, ThriftInstance};
 use weft_thrift_wire::{Envelope, Limits, MessageDecoder};
 
 use super::close_budget::CloseBudget;
@@ -18,6 +20,7 @@ use super::format::InstanceFormat;
 use super::head::{NoTrailers, ThriftRequest, ThriftResponse};
 use super::idle::{IdleConnections, Unserved};
 use super::oneway::OnewayCalls;
+use super::session_setup::can_carry_session;
 use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::concurrency::ConcurrencyLimit;
 use crate::failure::CallError;
@@ -25,15 +28,12 @@ use crate::idle::ConnectionAge;
 use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
-/// The metadata entry with which an instance declares that it keeps no state on its connections.
-const SHARED: (&str, &str) = ("thrift-connections", "shared");
-
 /// The Thrift connections to one instance.
 pub struct ThriftPool {
     id: InstanceId,
     pub(super) endpoint: InstanceEndpoint,
     format: Arc<InstanceFormat>,
-    is_stateless: bool,
+    mode: ThriftConnections,
     closes: Arc<CloseBudget>,
     pub(super) shared: Arc<PoolContext>,
     pub(super) idle: Arc<IdleConnections>,
@@ -61,7 +61,7 @@ impl Protocol for ThriftPool {
             endpoint: InstanceEndpoint::of(instance),
             format: InstanceFormat::new(instance, shared.clone()),
             idle: IdleConnections::new(config.thrift_idle_timeout.min(config.idle_timeout), shared.tasks.clone()),
-            is_stateless: is_stateless(instance),
+            mode: mode_of(instance),
             closes: Arc::new(CloseBudget::new()),
             oneway: OnewayCalls::new(),
             concurrency: ConcurrencyLimit::new("calls.thrift_connections_max", config.thrift_connections_max),
@@ -70,7 +70,7 @@ impl Protocol for ThriftPool {
     }
 
     fn matches_record(&self, instance: &InstanceRecord) -> bool {
-        self.endpoint.matches(instance) && self.format.is_of(instance) && self.is_stateless == is_stateless(instance)
+        self.endpoint.matches(instance) && self.format.is_of(instance) && self.mode == mode_of(instance)
     }
 
     fn send(
@@ -82,13 +82,18 @@ impl Protocol for ThriftPool {
         exchange::proxy_call(self, request, trusted, client)
     }
 
+    fn has_detected_state(&self) -> bool {
+        self.mode == ThriftConnections::Session
+    }
+
     fn sweep(self: &Arc<Self>, healthy: bool) {
         self.idle.sweep(healthy);
     }
 }
 
-fn is_stateless(instance: &InstanceRecord) -> bool {
-    instance.metadata.get(SHARED.0).is_some_and(|value| value == SHARED.1)
+/// Returns the mode of a Thrift service's instance.
+pub(crate) fn mode_of(instance: &InstanceRecord) -> ThriftConnections {
+    ThriftConnections::of(names::THRIFT, instance).unwrap_or(ThriftConnections::Pooled)
 }
 
 impl Drop for ThriftPool {
@@ -104,12 +109,17 @@ impl ThriftPool {
     /// `UNREACHABLE` if no connection can be opened or the format cannot be detected. `OVERLOADED` if too many calls are
     /// waiting, or this one has waited for `calls.room_timeout`. In each case the call was not sent.
     pub(super) async fn lease(&self, request: &ThriftRequest, client: &ConnectionUser) -> Result<Lease, CallError> {
-        let format = self.format.get(request).await.map_err(|error| self.unreachable(&error.to_string()))?;
+        let format = self.format(request).await?;
+        // The client's node has not seen this registration yet. A login that ran here would be missing from the session.
+        if self.mode == ThriftConnections::Session && request.client.is_some() && can_carry_session(&format) {
+            let message = format!("{} has just been registered for sessions: call again", self.endpoint);
+            return Err(CallError::refused(ErrorCode::FailedPrecondition, message));
+        }
         if let Some(lease) = self.oneway.claim(client).await {
             return Ok(lease);
         }
         let slot = self.concurrency.acquire(&self.shared, &self.endpoint).await?;
-        let user = if self.is_stateless { &ConnectionUser::Anyone } else { client };
+        let user = if self.mode == ThriftConnections::Shared { &ConnectionUser::Anyone } else { client };
         let (connection, unserved) = match self.idle.take(user, &format) {
             Some(connection) => (connection, None),
             None => {
@@ -120,7 +130,13 @@ impl ThriftPool {
         Ok(Lease { connection, idle: self.idle.clone(), unserved, _slot: slot })
     }
 
-    async fn open(&self, user: ConnectionUser, format: Arc<ThriftInstance>) -> Result<Connection, CallError> {
+    /// Returns the format in which to send `request`, after detecting it if necessary.
+    pub(super) async fn format(&self, request: &ThriftRequest) -> Result<Arc<ThriftInstance>, CallError> {
+        self.format.get(request).await.map_err(|error| self.unreachable(&error.to_string()))
+    }
+
+    /// Opens a connection that is not counted towards the pool's limit.
+    pub(super) async fn dial(&self, format: &ThriftInstance) -> Result<Box<dyn Io>, CallError> {
         let shared = &self.shared;
         let within = shared.config.connect_timeout;
         let opened = timeout(within, shared.dialer.open(&self.endpoint, AppProtocol::Other)).await;
@@ -128,6 +144,12 @@ impl ThriftPool {
         let opened = opened.unwrap_or_else(|_| Err(format!("no connection within {within:?}")));
         let io = opened.map_err(|reason| self.unreachable(&reason))?.io;
         shared.metrics.connects.inc();
+        Ok(thrift::with_compression(io, format))
+    }
+
+    async fn open(&self, user: ConnectionUser, format: Arc<ThriftInstance>) -> Result<Connection, CallError> {
+        let shared = &self.shared;
+        let io = self.dial(&format).await?;
         let messages = MessageDecoder::new(thrift::transport(&format), self.limits());
         let age = ConnectionAge::new(&self.endpoint, &shared.config);
         Ok(Connection::new(

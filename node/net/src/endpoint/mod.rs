@@ -7,6 +7,7 @@ mod connection;
 pub mod testing;
 pub mod thrift;
 
+use std::any::Any;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -37,12 +38,23 @@ pub struct InstanceEndpoint {
     pub tls_name: String,
 }
 
-/// Closes a connection from [`Dialer::open`] with a TCP reset, also beneath TLS.
+/// Closes a connection from [`Dialer::open`] with a TCP reset, also beneath TLS or zlib.
 pub fn reset(mut io: Box<dyn Io>) {
-    let stream: &mut dyn std::any::Any = &mut *io;
-    match stream.downcast_mut::<tokio_rustls::client::TlsStream<Box<dyn Io>>>() {
-        Some(tls) => weft_host::reset(std::mem::replace(tls.get_mut().0, Box::new(tokio::io::empty()))),
-        None => weft_host::reset(io),
+    weft_host::reset(std::mem::replace(socket(&mut io), Box::new(tokio::io::empty())));
+}
+
+/// Returns the stream beneath a connection's zlib and TLS layers.
+pub fn socket(io: &mut Box<dyn Io>) -> &mut Box<dyn Io> {
+    type ClientTls = tokio_rustls::client::TlsStream<Box<dyn Io>>;
+    let stream: &dyn Any = &**io;
+    if stream.is::<thrift::ZlibStream>() {
+        let stream: &mut dyn Any = &mut **io;
+        socket(stream.downcast_mut::<thrift::ZlibStream>().expect("the type was checked").get_mut())
+    } else if stream.is::<ClientTls>() {
+        let stream: &mut dyn Any = &mut **io;
+        stream.downcast_mut::<ClientTls>().expect("the type was checked").get_mut().0
+    } else {
+        io
     }
 }
 

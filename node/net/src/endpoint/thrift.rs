@@ -3,14 +3,17 @@
 mod detect;
 mod formats;
 mod probe;
+mod zlib;
 
 use bytes::Bytes;
+use weft_host::Io;
 use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
-use weft_thrift_wire::{Envelope, Header, Http, Protocol, Transport};
+use weft_thrift_wire::{Envelope, Header, Http, Protocol, Transport, ZlibLayer};
 
 pub use detect::{DetectError, Detector};
 pub use formats::{DetectedFormats, Registration};
 pub use probe::{ProbeError, ProbeResponse, call_without_arguments};
+pub use zlib::ZlibStream;
 
 /// THeader's ID for the compact protocol. The binary protocol's is 0.
 const HEADER_COMPACT: u32 = 2;
@@ -27,10 +30,27 @@ pub fn protocol(format: &ThriftInstance) -> Protocol {
 /// Returns the instance's Thrift transport. The default is framed.
 pub fn transport(format: &ThriftInstance) -> Transport {
     match format.transport() {
-        ThriftTransport::Unspecified | ThriftTransport::Framed => Transport::Framed,
-        ThriftTransport::Unframed => Transport::Unframed,
-        ThriftTransport::Header => Transport::Header,
+        ThriftTransport::Unspecified | ThriftTransport::Framed | ThriftTransport::FramedZlib => Transport::Framed,
+        ThriftTransport::Unframed | ThriftTransport::Zlib | ThriftTransport::ZlibInFrames => Transport::Unframed,
+        ThriftTransport::Header | ThriftTransport::HeaderZlib => Transport::Header,
         ThriftTransport::Http | ThriftTransport::HeaderHttp => Transport::Http,
+    }
+}
+
+/// Returns the position of zlib in a transport, if it is compressed.
+pub fn zlib_layer(transport: ThriftTransport) -> Option<ZlibLayer> {
+    match transport {
+        ThriftTransport::Zlib | ThriftTransport::FramedZlib | ThriftTransport::HeaderZlib => Some(ZlibLayer::Socket),
+        ThriftTransport::ZlibInFrames => Some(ZlibLayer::Frames),
+        _ => None,
+    }
+}
+
+/// Adds the instance's compression, if any, to a new connection.
+pub fn with_compression(io: Box<dyn Io>, format: &ThriftInstance) -> Box<dyn Io> {
+    match zlib_layer(format.transport()) {
+        Some(layer) => Box::new(ZlibStream::new(io, layer, &[])),
+        None => io,
     }
 }
 
@@ -41,7 +61,7 @@ pub fn is_complete(format: &ThriftInstance) -> bool {
 
 /// Returns whether a transport has THeader frames.
 pub fn has_theader(transport: ThriftTransport) -> bool {
-    matches!(transport, ThriftTransport::Header | ThriftTransport::HeaderHttp)
+    matches!(transport, ThriftTransport::Header | ThriftTransport::HeaderHttp | ThriftTransport::HeaderZlib)
 }
 
 /// Returns a method's name on the wire, prefixed with the service if the instance is multiplexed.

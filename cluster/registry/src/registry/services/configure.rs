@@ -91,6 +91,7 @@ impl State {
         self.check_total_sizes(&previous, &record)?;
         self.check_subset_instances(known, &record, command)?;
         self.check_slots_total(&record)?;
+        self.check_thrift_sessions(&record, known.iter().flat_map(|it| self.instances_of(it)).map(|it| &**it))?;
         self.check_alias_holders(&record)?;
         let has_new_names = known.is_none() || command.set_routes || !command.grpc_services.is_empty();
         if has_new_names {

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod policies;
+mod thrift_sessions;
 
 use weft_cluster_base::ids::LogPosition;
 use weft_proto::internal::v1::registry_command::Command;

@@ -210,6 +210,13 @@ fn thrift_instances_do_not_change() {
     golden("registry-thrift", &entry(Command::PutInstance(put)));
 }
 
+#[test]
+fn zlib_transports_keep_their_numbers() {
+    use weft_proto::v1::ThriftTransport::{FramedZlib, HeaderZlib, Zlib, ZlibInFrames};
+    let encode = |transport: i32| ThriftInstance { transport, ..ThriftInstance::default() }.encode_to_vec();
+    golden("registry-thrift-zlib", &[Zlib, FramedZlib, HeaderZlib, ZlibInFrames].map(i32::from).map(encode).concat());
+}
+
 /// Pins the fields of edge nodes, which the older golden files lack.
 #[test]
 fn edge_nodes_keep_their_bytes() {

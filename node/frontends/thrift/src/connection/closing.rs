@@ -72,7 +72,7 @@ impl ThriftConnection<'_> {
         transport: Transport,
     ) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let _delays_shutdown = self.frontend.open.subscribe();
+            self.is_closing = true;
             loop {
                 // The runtime learns of new data only between polls of its tasks.
                 tokio::task::yield_now().await;
@@ -80,7 +80,7 @@ impl ThriftConnection<'_> {
                     break;
                 }
             }
-            weft_host::reset(self.take_io());
+            weft_net::endpoint::reset(self.take_io());
 
             let mut next = Some(first);
             while let Some(message) = next {

@@ -139,8 +139,9 @@ async fn a_listener_that_stops_waits_for_its_calls() {
     let _called = silent.recv().await;
     stop.cancel();
     assert_eq!(frontend.finished(began + SECOND).await, 1);
-    assert_eq!((frontend.finished(began + 60 * SECOND).await, began.elapsed().as_secs()), (0, 5));
     assert!(client.outcome().await.is_err_and(|message| message.starts_with("DEADLINE: ")));
+    drop(client);
+    assert_eq!((frontend.finished(began + 60 * SECOND).await, began.elapsed().as_secs()), (0, 5));
 }
 
 #[tokio::test(start_paused = true)]
@@ -158,8 +159,38 @@ async fn a_listener_that_stops_announces_the_close_to_a_busy_http_client() {
     let began = Instant::now();
     stop.cancel();
     assert_eq!((idle.next().await.is_none(), began.elapsed().as_secs()), (true, 0));
+    drop(idle);
     assert_eq!(frontend.finished(began + SECOND).await, 1);
     busy.send(&request).await;
     assert!(matches!(busy.next().await.expect("a response").envelope, Envelope::Http(http) if !http.keep_alive));
+    drop(busy);
     assert_eq!((frontend.finished(began + 60 * SECOND).await, began.elapsed().as_secs()), (0, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_client_does_not_delay_the_stop() {
+    let large = Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, &string(1 << 20)));
+    // One client reads no response, and the other sends half a call.
+    for sent in [&large[..], &large[..100]] {
+        let (_node, frontend) = echoing(ThriftConfig::default()).await;
+        let stop = CancellationToken::new();
+        let mut client = Client::connect_to(&frontend, Transport::Framed, "Echo", stop.clone());
+        client.send(sent).await;
+        stop.cancel();
+        assert_eq!(frontend.finished(Instant::now() + 4 * SECOND).await, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_serves_the_connections_in_the_backlog() {
+    let (_node, frontend) = echoing(ThriftConfig::default()).await;
+    let (near, far) = duplex(1 << 10);
+    let mut client = Client::over(near, Transport::Http);
+    client.send(&Http::request("h", "/Echo", &call(Protocol::Binary, "echo", 1, TEA))).await;
+    let stop = CancellationToken::new();
+    stop.cancel();
+    frontend.serve(Box::new(Port(vec![far])), "Echo".into(), stop);
+
+    assert_eq!(frontend.finished(Instant::now() + 4 * SECOND).await, 0);
+    assert_eq!(timeout(Duration::ZERO, client.outcome()).await, Ok(Ok(())));
 }

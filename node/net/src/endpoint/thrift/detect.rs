@@ -12,7 +12,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::timeout;
 use weft_proto::v1::ThriftInstance;
 use weft_proto::v1::ThriftProtocol::{self, Binary, Compact, Json};
-use weft_proto::v1::ThriftTransport::{self, Framed, Header, HeaderHttp, Http, Unframed};
+use weft_proto::v1::ThriftTransport::{
+    self, Framed, FramedZlib, Header, HeaderHttp, HeaderZlib, Http, Unframed, Zlib, ZlibInFrames,
+};
 use weft_thrift_wire::Transport;
 
 use super::probe;
@@ -27,7 +29,7 @@ const HTTP_HALF_CLOSE_AFTER: Duration = Duration::from_millis(500);
 /// The time limit for connecting, and for the response to one probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The default order. Node.js servers that use the binary protocol survive every probe up to their own format.
-const FORMATS: [(ThriftTransport, ThriftProtocol); 13] = [
+const FORMATS: [(ThriftTransport, ThriftProtocol); 24] = [
     (Framed, Binary),
     (Unframed, Binary),
     (Header, Binary),
@@ -41,6 +43,17 @@ const FORMATS: [(ThriftTransport, ThriftProtocol); 13] = [
     (Http, Json),
     (Header, Compact),
     (HeaderHttp, Compact),
+    (Zlib, Binary),
+    (Zlib, Compact),
+    (Zlib, Json),
+    (FramedZlib, Binary),
+    (FramedZlib, Compact),
+    (FramedZlib, Json),
+    (ZlibInFrames, Binary),
+    (ZlibInFrames, Compact),
+    (ZlibInFrames, Json),
+    (HeaderZlib, Binary),
+    (HeaderZlib, Compact),
 ];
 
 /// The reason why a format was not detected. No call has been sent, so a retry is safe.
@@ -133,6 +146,7 @@ impl Detector<'_> {
             _ if self.registered.transport() != ThriftTransport::Unspecified => None,
             (Http, Binary | Compact) => Some(HeaderHttp),
             (Framed | Unframed, Binary) => Some(Header),
+            (FramedZlib | Zlib, Binary | Compact) => Some(HeaderZlib),
             // A THeader frame would stop a compact Node.js server. That skips an empty frame, which THeader servers reject.
             (Framed, Compact) => matches!(self.probe(format, &[0; 4]).await?, Outcome::Rejected).then_some(Header),
             _ => None,
@@ -149,6 +163,8 @@ impl Detector<'_> {
             // The default order reaches these without stopping a server that has the client's format. Starting with them
             // would stop a framed binary Node.js server.
             (Unframed, Binary) | (Http | HeaderHttp, _) => None,
+            // Node.js has no zlib transport, and stops at the first byte of one.
+            _ if super::zlib_layer(transport).is_some() => None,
             client => Some(client),
         };
         let mut formats = FORMATS;
@@ -173,7 +189,8 @@ impl Detector<'_> {
         let opened = timeout(PROBE_TIMEOUT, self.dialer.open(self.endpoint, AppProtocol::Other)).await;
         let opened = opened.map(|dialed| dialed.map_err(String::from));
         let opened = opened.unwrap_or_else(|_| Err(format!("no connection within {PROBE_TIMEOUT:?}")));
-        let (mut reader, mut writer) = tokio::io::split(opened.map_err(DetectError::Unreachable)?.io);
+        let io = super::with_compression(opened.map_err(DetectError::Unreachable)?.io, format);
+        let (mut reader, mut writer) = tokio::io::split(io);
         let request = probe::request(format, &self.endpoint.address, self.service, UNKNOWN_METHOD);
 
         let exchange = async {

@@ -4,6 +4,7 @@ use std::{fmt, io};
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use weft_host::Io;
 use weft_proto::v1::ThriftInstance;
 use weft_thrift_wire::{Error, Exception, Limits, MessageDecoder, MessageHeader, MessageType, Protocol};
 
@@ -49,14 +50,15 @@ impl std::error::Error for ProbeError {}
 /// # Errors
 /// Fails if the server does not send a valid response in `format`.
 pub async fn call_without_arguments(
-    io: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    io: Box<dyn Io>,
     format: &ThriftInstance,
     address: &str,
     service: &str,
     method: &str,
 ) -> Result<ProbeResponse, ProbeError> {
-    send(io, &request(format, address, service, method)).await?;
-    receive(io, format).await
+    let mut io = super::with_compression(io, format);
+    send(&mut io, &request(format, address, service, method)).await?;
+    receive(&mut io, format).await
 }
 
 pub(super) fn request(format: &ThriftInstance, address: &str, service: &str, method: &str) -> Vec<u8> {

@@ -122,6 +122,14 @@ class _ThriftTransportEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper
     """One HTTP POST per call."""
     THRIFT_TRANSPORT_HEADER_HTTP: _ThriftTransport.ValueType  # 5
     """One HTTP POST per call, whose body is a THeader frame. Requires feature level 3."""
+    THRIFT_TRANSPORT_ZLIB: _ThriftTransport.ValueType  # 6
+    """TZlibTransport on a socket: the connection is one zlib stream. Like the following values, it requires feature level 6."""
+    THRIFT_TRANSPORT_FRAMED_ZLIB: _ThriftTransport.ValueType  # 7
+    """TFramedTransport on TZlibTransport: the zlib stream contains frames."""
+    THRIFT_TRANSPORT_HEADER_ZLIB: _ThriftTransport.ValueType  # 8
+    """THeaderTransport on TZlibTransport."""
+    THRIFT_TRANSPORT_ZLIB_IN_FRAMES: _ThriftTransport.ValueType  # 9
+    """TZlibTransport on TFramedTransport: the frames contain a zlib stream."""
 
 class ThriftTransport(_ThriftTransport, metaclass=_ThriftTransportEnumTypeWrapper): ...
 
@@ -137,6 +145,14 @@ THRIFT_TRANSPORT_HTTP: ThriftTransport.ValueType  # 4
 """One HTTP POST per call."""
 THRIFT_TRANSPORT_HEADER_HTTP: ThriftTransport.ValueType  # 5
 """One HTTP POST per call, whose body is a THeader frame. Requires feature level 3."""
+THRIFT_TRANSPORT_ZLIB: ThriftTransport.ValueType  # 6
+"""TZlibTransport on a socket: the connection is one zlib stream. Like the following values, it requires feature level 6."""
+THRIFT_TRANSPORT_FRAMED_ZLIB: ThriftTransport.ValueType  # 7
+"""TFramedTransport on TZlibTransport: the zlib stream contains frames."""
+THRIFT_TRANSPORT_HEADER_ZLIB: ThriftTransport.ValueType  # 8
+"""THeaderTransport on TZlibTransport."""
+THRIFT_TRANSPORT_ZLIB_IN_FRAMES: ThriftTransport.ValueType  # 9
+"""TZlibTransport on TFramedTransport: the frames contain a zlib stream."""
 global___ThriftTransport = ThriftTransport
 
 @typing.final

@@ -1,0 +1,59 @@
+//! Tests of the settings that Thrift sessions and the zlib transport exclude.
+
+use weft_proto::v1::{DurableCalls, Policy, RateLimit, RetryPolicy, ThriftTransport};
+
+use super::*;
+use crate::registry::command;
+
+const STORE: &str = "thrift:Store";
+
+fn register(mode: &str) -> Command {
+    let metadata = [("thrift-connections".into(), mode.into())].into();
+    put_with(STORE, &[], InstanceRecord { home: 1, address: "h:1".into(), metadata, ..Default::default() })
+}
+
+fn configure(balance: Balance, policies: Vec<Policy>) -> Command {
+    Command::ConfigureService(ConfigureService {
+        service: STORE.into(),
+        balance: balance.into(),
+        idempotent_methods: vec![format!("{STORE}/get")],
+        set_idempotent_methods: true,
+        policies,
+        set_policies: true,
+        ..ConfigureService::default()
+    })
+}
+
+#[test]
+fn sessions_and_settings_that_need_pooling_are_rejected_in_either_order() {
+    let retry = Policy { retry: Some(RetryPolicy { attempts_max: 3, ..Default::default() }), ..Policy::default() };
+    let durable = DurableCalls { idempotency_window_ms: 60_000, ..DurableCalls::default() };
+    for (settings, reason) in [
+        (configure(Balance::Keyed, Vec::new()), "for each call's key"),
+        (configure(Balance::Unspecified, vec![retry]), "a retry"),
+        (configure(Balance::Unspecified, vec![Policy { durable: Some(durable), ..Policy::default() }]), "idempotency"),
+    ] {
+        let mut log = Log::bootstrapped_at(6);
+        log.ok(register("session"));
+        log.refused(settings.clone(), ErrorCode::FailedPrecondition, reason);
+        log.ok(register("pooled"));
+        log.ok(settings);
+        log.refused(register("session"), ErrorCode::FailedPrecondition, reason);
+    }
+}
+
+#[test]
+fn sessions_accept_limits() {
+    let mut log = Log::bootstrapped_at(6);
+    log.ok(register("session"));
+    let rate_limits = vec![RateLimit { calls_per_second: 5, ..RateLimit::default() }];
+    log.ok(configure(Balance::RoundRobin, vec![Policy { rate_limits, ..Policy::default() }]));
+}
+
+#[test]
+fn sessions_and_zlib_wait_until_no_older_node_is_left() {
+    assert_eq!(command(register("shared")).level, 2);
+    assert_eq!(command(register("session")).level, 6);
+    let thrift = Some(ThriftInstance { transport: ThriftTransport::FramedZlib.into(), ..ThriftInstance::default() });
+    assert_eq!(command(put_with(STORE, &[], InstanceRecord { thrift, ..Default::default() })).level, 6);
+}

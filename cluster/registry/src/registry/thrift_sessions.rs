@@ -1,0 +1,87 @@
+//! How the clients of a Thrift instance use its connections, and the settings that sessions exclude.
+
+use weft_cluster_base::Feature;
+use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
+use weft_proto::v1::{Balance, Error, Policy};
+
+use super::State;
+use super::apply::{failed_precondition, invalid};
+use super::names::{THRIFT, shown};
+
+/// The metadata key that selects the mode.
+const KEY: &str = "thrift-connections";
+
+/// The relation between the connections of clients and those to a Thrift instance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ThriftConnections {
+    /// Each call is balanced, and takes a pooled connection that no other client has used.
+    Pooled,
+    /// Each call is balanced, and takes any pooled connection.
+    Shared,
+    /// Each client connection has one server connection, with the same lifetime. One such instance sets this for its whole service.
+    Session,
+}
+
+impl ThriftConnections {
+    /// Returns the mode in the metadata of an instance of `service`.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the value is unknown.
+    pub fn of(service: &str, instance: &InstanceRecord) -> Result<ThriftConnections, Error> {
+        if !service.starts_with(THRIFT) {
+            return Ok(ThriftConnections::Pooled);
+        }
+        match instance.metadata.get(KEY).map(String::as_str) {
+            None | Some("pooled") => Ok(ThriftConnections::Pooled),
+            Some("shared") => Ok(ThriftConnections::Shared),
+            Some("session") => Ok(ThriftConnections::Session),
+            Some(other) => Err(invalid(format!("metadata {KEY} is {}: use pooled, shared or session", shown(other)))),
+        }
+    }
+}
+
+impl State {
+    /// Rejects settings that need pooled connections, if one of `instances` is registered for sessions.
+    pub(super) fn check_thrift_sessions<'a>(
+        &self,
+        service: &ServiceRecord,
+        instances: impl IntoIterator<Item = &'a InstanceRecord>,
+    ) -> Result<(), Error> {
+        let name = &service.name;
+        if !name.starts_with(THRIFT) || !self.supports(Feature::ThriftSessions) {
+            return Ok(());
+        }
+        let Some(reason) = reason_for_pooling(service) else { return Ok(()) };
+        match instances.into_iter().find(|it| ThriftConnections::of(name, it) == Ok(ThriftConnections::Session)) {
+            None => Ok(()),
+            Some(instance) => Err(failed_precondition(format!(
+                "instance {} of {name} has {KEY}=session, so all calls of a client go to one connection, but {reason}: remove \
+                 that setting or the metadata",
+                instance.address
+            ))),
+        }
+    }
+}
+
+fn reason_for_pooling(service: &ServiceRecord) -> Option<&'static str> {
+    if matches!(service.balance(), Balance::Keyed | Balance::Owned) {
+        return Some("keyed and owned load balancing select an instance for each call's key");
+    }
+    service.policies.iter().find_map(policy_reason)
+}
+
+fn policy_reason(policy: &Policy) -> Option<&'static str> {
+    if policy.retry.as_ref().is_some_and(|retry| retry.attempts_max != 1 || retry.attempt_timeout_ms > 0) {
+        Some("a retry or a hedge sends a call to another instance")
+    } else if policy.mirror.is_some() {
+        Some("mirroring sends copies without the session's state")
+    } else if policy.durable.is_some() {
+        Some("idempotency keys and queued calls run a call apart from its client's connection")
+    } else if !policy.header_routes.is_empty() {
+        Some("a header route selects an instance for each call")
+    } else if !policy.method.is_empty() && (!policy.split.is_empty() || policy.zone_preference.is_some()) {
+        Some("a split or zone preference for one method selects an instance for each call")
+    } else {
+        None
+    }
+}
