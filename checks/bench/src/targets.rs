@@ -42,6 +42,8 @@ const TARGETS: &[Target] = &[
     target("unary 100 B, 64 in flight, HAProxy", "", CPU_RATIO, AtMost(1.4)),
     target("proxy 1 KiB, 64 connections, Weft, other node", "", "cpu_to_haproxy", AtMost(1.7)),
     target("unary 100 B, 64 in flight, Weft, other node", "", "cpu_to_haproxy", AtMost(1.2)),
+    target("framed binary 100 B, 64 connections, Weft, session", "", "rate_to_haproxy", AtLeast(1.0)),
+    target("framed binary 100 B, 64 connections, Weft, session", "", "cpu_to_haproxy", AtMost(1.2)),
     target("equal groups", WITH_SYNC, RATE_RATIO, AtLeast(1.5)),
     target("secured gRPC", "two Envoys", CPU_RATIO, AtMost(0.6)),
     target("secured HTTP/1.1", "two Envoys", CPU_RATIO, AtMost(0.9)),
@@ -52,7 +54,7 @@ const TARGETS: &[Target] = &[
 ];
 
 /// Measures in the order of [`print_measures`].
-const MEASURES: [&str; 23] = [
+const MEASURES: [&str; 24] = [
     "events_per_s",
     "percent_of_grpc",
     "calls_per_s",
@@ -61,6 +63,7 @@ const MEASURES: [&str; 23] = [
     "node_system_cpu_s_per_million",
     "client_cpu_s_per_million",
     "proxy_cpu_s_per_million",
+    "rate_to_haproxy",
     "cpu_to_haproxy",
     "added_p50_to_haproxy",
     "node_cpu_s_per_gb",

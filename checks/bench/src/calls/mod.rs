@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use self::load::Load;
-use self::routes::{DIRECT, HAPROXY, ONE_HOP, OTHER_NODE, Route, Routes, TWO_ENVOYS, TWO_HOPS};
+use self::routes::{DIRECT, HAPROXY, ONE_HOP, OTHER_NODE, Route, Routes, SESSION, TWO_ENVOYS, TWO_HOPS};
 use crate::figure::Figure;
 use crate::parts::{Parts, waits_for, with_timeout};
 use crate::process::Cpu;
@@ -175,7 +175,7 @@ async fn compare(name: &str, load: Load, routes: &[Route], rounds: u32, time: Du
     let rounds_of = |name: &str| routes.iter().position(|route| route.name == name).map(|index| &measured[index]);
     let summary = |name: &str| {
         let weft = match name {
-            ONE_HOP | OTHER_NODE | TWO_HOPS => None,
+            ONE_HOP | OTHER_NODE | TWO_HOPS | SESSION => None,
             TWO_ENVOYS => rounds_of(TWO_HOPS),
             _ => rounds_of(ONE_HOP),
         };
@@ -195,6 +195,7 @@ fn compare_with_haproxy(figure: &mut Figure, haproxy: &Figure, direct_us: Option
     let cpu = |figure: &Figure| figure.get("proxy_cpu_s_per_million");
     let added_us = |figure: &Figure| Some(figure.get("p50_us")? - direct_us?);
     let pairs = [
+        ("rate_to_haproxy", figure.get("calls_per_s").zip(haproxy.get("calls_per_s"))),
         ("cpu_to_haproxy", cpu(figure).zip(cpu(haproxy))),
         ("added_p50_to_haproxy", added_us(figure).zip(added_us(haproxy))),
     ];

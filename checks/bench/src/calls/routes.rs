@@ -26,6 +26,8 @@ pub(super) const TWO_ENVOYS: &str = "two Envoys";
 pub(super) const ONE_HOP: &str = "Weft, one hop";
 /// The route through another node, which calls the echo server directly.
 pub(super) const OTHER_NODE: &str = "Weft, other node";
+/// The route through another node, which has a Thrift session with the echo server.
+pub(super) const SESSION: &str = "Weft, session";
 /// The route through another node and then the home node.
 pub(super) const TWO_HOPS: &str = "Weft, two hops";
 
@@ -51,9 +53,9 @@ impl Routes {
         let directory = TempDir::with_prefix("weft-bench-calls-").context("create a directory for configurations")?;
         let (echo, address) = start_echo(protocol)?;
         let cluster = Cluster::start(3).await?;
-        register(&cluster.addresses()[0], &address, protocol)?;
-        let forwarding = Cluster::start_with(3, &[("WEFT_CALLS__DIRECT", "off")]).await?;
-        register(&forwarding.addresses()[0], &address, protocol)?;
+        register(&cluster.addresses()[0], &address, protocol, "pooled")?;
+        let second = Cluster::start_with(3, &[("WEFT_CALLS__DIRECT", "off")]).await?;
+        register(&second.addresses()[0], &address, protocol, "session")?;
         let mut processes = vec![echo];
         let mut all = vec![Route { name: DIRECT, address: address.clone(), processes: Vec::new() }];
         let mut proxies = Vec::new();
@@ -80,10 +82,15 @@ impl Routes {
                 Err(error) => eprintln!("skipping {name}: {error:#}"),
             }
         }
-        for (name, cluster, node) in [(ONE_HOP, &cluster, 0), (OTHER_NODE, &cluster, 1), (TWO_HOPS, &forwarding, 1)] {
+        let through_weft = match protocol {
+            Protocol::Grpc | Protocol::Http => {
+                [(ONE_HOP, &cluster, 0), (OTHER_NODE, &cluster, 1), (TWO_HOPS, &second, 1)]
+            }
+            Protocol::Thrift => [(ONE_HOP, &cluster, 0), (TWO_HOPS, &cluster, 1), (SESSION, &second, 1)],
+        };
+        for (name, cluster, node) in through_weft {
             let mut listeners = match protocol {
                 Protocol::Grpc | Protocol::Http => cluster.addresses(),
-                Protocol::Thrift if name == OTHER_NODE => continue,
                 Protocol::Thrift => cluster.thrift_addresses(),
             };
             all.push(Route { name, address: listeners.swap_remove(node), processes: cluster.pids() });
@@ -91,11 +98,11 @@ impl Routes {
         for route in &all {
             wait_until_ready(&route.address, protocol).await.with_context(|| format!("route {}", route.name))?;
         }
-        Ok(Routes { all, _clusters: [cluster, forwarding], _processes: processes, _directory: directory })
+        Ok(Routes { all, _clusters: [cluster, second], _processes: processes, _directory: directory })
     }
 }
 
-fn register(node: &str, echo: &str, protocol: Protocol) -> Result<()> {
+fn register(node: &str, echo: &str, protocol: Protocol, thrift_mode: &str) -> Result<()> {
     let register = |more: &[&str]| {
         weft(&[&["--server", node, "service", "register"], more, &["--address", echo, "--check", "tcp"]].concat())
     };
@@ -103,7 +110,8 @@ fn register(node: &str, echo: &str, protocol: Protocol) -> Result<()> {
         Protocol::Grpc => register(&[grpc::SERVICE]).map(drop),
         Protocol::Http => register(&["http:echo", "--host", ECHO_HOST]).map(drop),
         Protocol::Thrift => thrift::WIRES.into_iter().try_for_each(|wire| {
-            register(&[&format!("thrift:{}", wire.service()), "--thrift", wire.flag_value()]).map(drop)
+            let mode = format!("--metadata=thrift-connections={thrift_mode}");
+            register(&[&format!("thrift:{}", wire.service()), "--thrift", wire.flag_value(), &mode]).map(drop)
         }),
     }
 }
@@ -117,7 +125,7 @@ pub(crate) async fn start_behind(cluster: &Cluster) -> Result<Process> {
 pub(crate) async fn start_echo_behind(cluster: &Cluster, protocol: Protocol) -> Result<Process> {
     let (echo, address) = start_echo(protocol)?;
     let nodes = cluster.addresses();
-    register(&nodes[0], &address, protocol)?;
+    register(&nodes[0], &address, protocol, "pooled")?;
     for node in &nodes {
         wait_until_ready(node, protocol).await?;
     }
