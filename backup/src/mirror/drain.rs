@@ -1,4 +1,4 @@
-//! Stops a Weft cluster for a planned switch, in steps that let its consumers finish their work.
+//! Stops a Weft cluster for a planned switch, in steps that let its consumers and durable calls finish their work.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,24 +7,32 @@ use tokio::time::{sleep, timeout};
 use weft_proto::v1::{KafkaTransactionState, SwitchId, WriteMode};
 use weft_sdk::Client;
 
+use super::running_calls::RunningCalls;
 use crate::concurrent::try_all;
 use crate::definitions::describe_fully;
 use crate::{Error, WaitNotice, api};
 
-const POLL_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const POLL_PAUSE: Duration = Duration::from_millis(200);
 
-/// Waits up to `drain` for the acks of consumer groups, and as long for the commits of Kafka's consumers and producers.
+/// Waits up to `drain` for durable calls and the acks of consumer groups, and as long for the commits of Kafka's consumers and producers.
+///
+/// # Errors
+/// A request fails, or a call would lose its response.
 pub(super) async fn stop_writes(
     client: &Client,
     switch: Option<&SwitchId>,
     drain: Duration,
+    calls: &mut RunningCalls,
     on_notice: &WaitNotice,
 ) -> Result<(), Error> {
     // If an earlier attempt has sealed the cluster, nothing more can be acked.
     if client.cluster().status().await?.write_mode() != WriteMode::Sealed {
         // Consumers may still publish, because their work can depend on it.
         api::set_write_mode(client, WriteMode::Draining, switch).await?;
-        if !wait_until(drain, async || are_deliveries_acked(client).await).await {
+        let acked = wait_until(drain, async || are_deliveries_acked(client).await);
+        let (is_acked, ended) = futures::join!(acked, calls.wait(drain));
+        ended?;
+        if !is_acked {
             on_notice(&format!("some deliveries were not acked within {drain:?}; the standby will repeat them"));
         }
         api::set_write_mode(client, WriteMode::ReadOnly, switch).await?;

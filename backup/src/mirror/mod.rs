@@ -13,6 +13,7 @@ mod drain;
 mod partition_copy;
 mod process;
 mod promote;
+mod running_calls;
 mod session;
 mod standby;
 mod switch_checks;
@@ -49,7 +50,7 @@ pub trait MirrorSource {
     /// Takes a cut, and copies its events. [`Error::Stopped`] ends the mirror, and other errors are retried.
     fn copy(&mut self, standby: &Standby) -> impl Future<Output = Result<Checkpoint, Error>>;
 
-    /// Stops writes for a planned switch. Consumers get the time `drain` to finish.
+    /// Stops writes for a planned switch. Consumers and durable calls get the time `drain` to finish.
     fn stop_writes(&mut self, switch: &SwitchId, drain: Duration) -> impl Future<Output = Result<(), Error>>;
 
     /// Checks that nothing has been written since the last cut.
@@ -74,7 +75,7 @@ pub struct MirrorOptions {
     pub name: String,
     /// The minimum time between the starts of two rounds.
     pub interval: Duration,
-    /// How long a switch waits for consumers.
+    /// How long a switch waits for consumers, and for keyed and queued calls.
     pub drain: Duration,
     /// Receives messages for the operator.
     pub on_notice: WaitNotice,

@@ -12,6 +12,7 @@ use weft_sdk::{Client, ErrorCode};
 
 use super::checkpoint::{PartitionCheckpoint, TopicCheckpoint};
 use super::partition_copy::PartitionCopy;
+use super::running_calls::RunningCalls;
 use super::switch_checks::{is_read_only, topic_names};
 use super::{Checkpoint, MirrorSource, SourceState, SourceTopic, Standby, StandbyTopic, drain};
 use crate::cut::ConsistentCut;
@@ -40,6 +41,8 @@ pub struct WeftSource {
     definitions: Option<Definitions>,
     /// Whether cuts must be final.
     is_stopped: bool,
+    /// Set once a switch has stopped writes.
+    calls: Option<RunningCalls>,
 }
 
 struct Definitions {
@@ -91,7 +94,11 @@ impl MirrorSource for WeftSource {
 
     async fn stop_writes(&mut self, switch: &SwitchId, drain: Duration) -> Result<(), Error> {
         self.is_stopped = true;
-        Box::pin(drain::stop_writes(&self.client, self.if_supported(Some(switch)), drain, &self.on_notice)).await
+        let mut calls = RunningCalls::new(&self.client, &self.excluded, self.feature_level, &self.on_notice);
+        let switch = self.if_supported(Some(switch));
+        Box::pin(drain::stop_writes(&self.client, switch, drain, &mut calls, &self.on_notice)).await?;
+        self.calls = Some(calls);
+        Ok(())
     }
 
     async fn confirm_stopped(&mut self, switch: &SwitchId) -> Result<(), Error> {
@@ -101,6 +108,9 @@ impl MirrorSource for WeftSource {
         if let Some(switch) = self.if_supported(Some(switch)) {
             // This fails if the source was made writable, and another switch has stopped it again.
             api::set_write_mode(&self.client, WriteMode::Sealed, Some(switch)).await?;
+        }
+        if let Some(calls) = self.calls.take() {
+            Box::pin(calls.confirm_ended()).await?;
         }
         Ok(())
     }
@@ -125,6 +135,7 @@ impl WeftSource {
             feature_level: 0,
             definitions: None,
             is_stopped: false,
+            calls: None,
         }
     }
 

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use weft_cluster_base::Feature;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::policy::{CallTarget, route_matches};
-use weft_cluster_registry::registry::{CALL_QUEUE_GROUP, call_queue_topic, names};
+use weft_cluster_registry::registry::{CALL_QUEUE_GROUP, SWITCHED_MESSAGE, call_queue_topic, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::durable::{self, AttemptOutcome, BLOCKED_QUEUE_PREFIX, CLAIM_LEASE, DeliveryStep};
 use weft_cluster_routing::route::{self, Availability, RoutedCall, Subsets};
@@ -16,7 +16,6 @@ use weft_common::Backoff;
 use weft_proto::internal::v1::{CallWhole, KeyedCallRecord};
 use weft_proto::v1::{CallState, Error, GroupSettings, HeaderRoute};
 
-use crate::DurableCalls;
 use crate::attempt::{AttemptReport, AttemptRules, requested_pause};
 use crate::call_id::CallId;
 use crate::claim::KeyClaim;
@@ -25,6 +24,7 @@ use crate::plan::CallPlan;
 use crate::report::public_response;
 use crate::request::BufferedCall;
 use crate::store::{POLL_BACKOFF, RecordChange, STORE_TIMEOUT, StoredRecord};
+use crate::{DurableCalls, is_switching};
 
 /// The pauses before a consumer joins again, and before a call that did not run is tried again.
 pub(crate) const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(5));
@@ -142,6 +142,9 @@ impl QueuedDelivery {
             )
         };
         let turn = match next_step(Some(&read.record)) {
+            DeliveryStep::Claim if is_switching(&calls.view()) => {
+                return Ok(Progress::Blocked { reason: SWITCHED_MESSAGE.to_owned(), pause: Duration::ZERO });
+            }
             DeliveryStep::Claim => {
                 if let Some(failure) = self.empty_subset() {
                     return Ok(Progress::Blocked {
@@ -204,7 +207,8 @@ impl QueuedDelivery {
         }
 
         let turn = self.pacer.turn(Duration::from_micros(self.call.head.timeout_us)).await;
-        (is_open(&self.durable.view()) && self.empty_subset().is_none()).then_some(turn)
+        let view = self.durable.view();
+        (is_open(&view) && !is_switching(&view) && self.empty_subset().is_none()).then_some(turn)
     }
 
     /// Returns the mesh's error if the service has instances, but none for this call. In the mesh, the call would wait for one while it

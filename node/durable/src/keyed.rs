@@ -5,18 +5,19 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use weft_cluster_base::errors::error;
+use weft_cluster_registry::registry::SWITCHED_MESSAGE;
 use weft_cluster_routing::durable::{self, AttemptOutcome, DuplicateStep};
 use weft_mesh::{BodyPart, BodySource, CallClient, CallError, CallProxy, CallSpec, Fields, Head, Protocol};
 use weft_proto::internal::v1::{CallHeader, CallWhole, KeyedCallRecord};
 use weft_proto::v1::{Error, ErrorCode};
 
-use crate::DurableCalls;
 use crate::attempt::{AttemptReport, AttemptRules};
 use crate::claim::KeyClaim;
 use crate::headers::{self, IDEMPOTENCY_KEY, REPLAYED};
 use crate::plan::CallPlan;
 use crate::request::BufferedCall;
 use crate::store::{self, POLL_BACKOFF, RecordChange, STORE_TIMEOUT};
+use crate::{DurableCalls, is_switching};
 
 /// How long a retry waits for the earlier call with its key.
 const DUPLICATE_WAIT: Duration = Duration::from_secs(5);
@@ -26,7 +27,8 @@ impl DurableCalls {
     /// Dropping the future does not cancel such a call.
     ///
     /// # Errors
-    /// Also `CALL_IN_PROGRESS`, `IDEMPOTENCY_KEY_REUSED`, and the errors of the topic that holds the keys.
+    /// Also `CALL_IN_PROGRESS`, `IDEMPOTENCY_KEY_REUSED`, `NOT_READY` during a planned switch, and the errors of the topic that
+    /// holds the keys.
     pub async fn proxy<P: Protocol>(
         &self,
         calls: &CallProxy<P>,
@@ -111,14 +113,21 @@ impl DurableCalls {
                 before = record.cloned();
                 RecordChange::Put(durable::claimed(&lookup.new, id, now).into())
             };
-            let stored = self.update(key, known, since + STORE_TIMEOUT, &mut decide).await;
-            let stored = stored.map_err(store::unavailable)?.ok_or_else(durable::in_progress)?;
+            let is_read_only = is_switching(&self.view());
+            let stored = match is_read_only {
+                true => self.read_until(key, since + STORE_TIMEOUT).await,
+                false => self.update(key, known, since + STORE_TIMEOUT, &mut decide).await,
+            };
+            let Some(stored) = stored.map_err(store::unavailable)? else {
+                return Err(if is_read_only { switching() } else { durable::in_progress() });
+            };
             if durable::is_claimed_by(&stored.record, id) {
                 break KeyClaim { key, stored, since };
             }
             match durable::on_duplicate(&stored.record, &lookup.digests, is_idempotent, host.wall()) {
                 DuplicateStep::Replay(response) => return Ok((response.clone(), true)),
                 DuplicateStep::Reject(failure) => return Err(failure),
+                DuplicateStep::Repeat if is_read_only => return Err(switching()),
                 _ if Instant::now() >= wait_until || respond.is_closed() => return Err(durable::in_progress()),
                 DuplicateStep::Wait | DuplicateStep::Repeat => self.pause(POLL_BACKOFF, &mut polls).await,
             }
@@ -151,6 +160,10 @@ impl DurableCalls {
             }
         }
     }
+}
+
+fn switching() -> Error {
+    error(ErrorCode::NotReady, SWITCHED_MESSAGE)
 }
 
 /// Sends a stored response to a client.

@@ -14,6 +14,7 @@
 //!
 //! - A response is returned only after it is committed, unless it means that the call did not run.
 //! - A call whose key cannot be read or claimed is rejected, and never made unprotected.
+//! - No call starts during a planned switch, which waits for the running ones before it stops writes.
 //! - A queued request is acked only after its call's final record is committed, which keeps the calls of one key in order.
 
 mod attempt;
@@ -52,6 +53,7 @@ use weft_common::Backoff;
 use weft_host::{Host, Tasks};
 use weft_mesh::{CallProxy, Http1Pool, Http2Pool, ThriftPool};
 use weft_net::budget::MemoryBudget;
+use weft_proto::v1::WriteMode;
 use weft_registry::RegistryHandle;
 
 pub use call_id::CALL_ID_PREFIX;
@@ -103,6 +105,11 @@ struct DurableState {
     large_writes: Semaphore,
     /// Each claim holds a receiver, so that shutdown can wait for it.
     open: watch::Sender<()>,
+}
+
+/// Whether a planned switch has restricted writes, so that the response of a new call might not be stored.
+fn is_switching(view: &ClusterView) -> bool {
+    view.registry.write_mode().mode() >= WriteMode::Draining
 }
 
 impl DurableCalls {

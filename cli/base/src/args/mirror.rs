@@ -39,8 +39,8 @@ pub enum Mirror {
     Switch {
         #[command(flatten)]
         source: MirrorSourceArgs,
-        /// Maximum time to wait for the acks of consumer groups, and then for the commits of Kafka clients. With
-        /// --from-kafka, the time for which Kafka must be idle.
+        /// Time to wait for keyed and queued calls and the acks of consumer groups, and then for the commits of Kafka
+        /// clients. A call that keeps running cancels the switch. With --from-kafka, the time for which Kafka must be idle.
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = humantime::parse_duration)]
         drain: Duration,
     },

@@ -2,6 +2,7 @@
 
 mod backlogs;
 mod backups;
+mod calls;
 mod faults;
 mod files;
 mod mistakes;

@@ -10,7 +10,7 @@ use weft_sim::workload::queries::eventually;
 use super::{Sites, now_ms, options, run};
 use crate::scenarios::ms;
 
-async fn until_mode(sites: &Sites, mode: WriteMode) {
+pub(super) async fn until_mode(sites: &Sites, mode: WriteMode) {
     while !sites.source.client.cluster().status().await.is_ok_and(|status| status.write_mode() >= mode) {
         sleep(ms(1)).await;
     }
