@@ -350,6 +350,11 @@ impl Round {
             let detail = "a partition evicts the sessions of active producers, so it cannot deduplicate their retries";
             weft_host::capacity::reached(weft_cluster_events::shard::EVICTED_PRODUCER_LIMIT, detail);
         }
+        for _ in 0..outcome.evicted_transactional_ids {
+            let detail = "a shard evicts idle Kafka transactional IDs before they expire, so it cannot confirm their last commits; \
+                          reuse IDs, as Flink's POOLING strategy does";
+            weft_host::capacity::reached("kafka_transactional_ids_max", detail);
+        }
         for work in self.works {
             match work {
                 Work::Append(mut append) => {

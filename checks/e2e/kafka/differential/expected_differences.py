@@ -57,6 +57,7 @@ EXPECTED = {
     "Two mechanisms in one request": [r"AlterUserScramCredentials .*\(both mechanisms\) ErrorCode: Kafka 92, Weft 0"],
     "Reserved user names": [r"AlterUserScramCredentials .*\(reserved name\) ErrorCode: Kafka 0, Weft 93"],
     "Abort without a transaction": [r"EndTxn v[0-4] \(current, abort, Empty\) ErrorCode: Kafka 48, Weft 0"],
+    "Commit of an unknown producer": [r"EndTxn v\d \(other producer, commit, \w+\) ErrorCode: Kafka 49, Weft 59"],
     "State after fencing": [r"DescribeTransactions .*\(after (Ongoing|Empty)\) State: Kafka Empty, Weft CompleteAbort"],
     "Cluster operations": [r".* ClusterAuthorizedOperations: Kafka 8096, Weft 5408"],
     "Disk sizes": [r"DescribeLogDirs .*\.(Total|Usable)Bytes: Kafka \d+, Weft -1"],

@@ -34,6 +34,8 @@ pub struct Outcome {
     pub expired_producers: u64,
     /// Whether a full partition evicted the session of a producer that wrote recently.
     pub evicted_active_producer: bool,
+    /// The number of transactional IDs that the full shard evicted before they expired.
+    pub evicted_transactional_ids: u64,
 }
 
 /// A partition whose oldest events were deleted.

@@ -122,7 +122,11 @@ impl State {
                 TransactionResult::default()
             }
             Some(Command::End(end)) if end.commit && self.is_sealed() => result_with(TransactionError::NotReady),
-            _ => self.transactions.coordinator.apply(now, command),
+            _ => {
+                let outcome = self.transactions.coordinator.apply(now, command);
+                out.evicted_transactional_ids += outcome.evicted_ids;
+                outcome.result
+            }
         }
     }
 

@@ -28,7 +28,7 @@ use weft_proto::internal::v1::{OpenTransactionState, TransactionCommand, Transac
 pub use limits::{PARTICIPANTS_MAX, TRANSACTIONAL_ID_BYTES_MAX};
 pub use pending::PendingOffsets;
 pub use record::{check_producer, decision, is_active, is_overdue};
-pub use store::TransactionStore;
+pub use store::{CoordinatorOutcome, TransactionStore};
 
 /// Returns the shard that coordinates a transactional ID, or `None` before the cluster is bootstrapped.
 pub fn coordinator_shard(view: &ClusterView, namespace: &str, id: &str) -> Option<ShardId> {

@@ -12,6 +12,15 @@ use super::{record, result_with};
 /// A namespace and a transactional ID.
 type RecordKey = (String, String);
 
+/// The result of a command, and its effect on other IDs.
+#[derive(Clone, Debug)]
+pub struct CoordinatorOutcome {
+    /// The response to the command's sender.
+    pub result: TransactionResult,
+    /// The number of idle IDs that were evicted before they expired, because the shard is full.
+    pub evicted_ids: u64,
+}
+
 /// The transaction coordinator of one shard.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TransactionStore {
@@ -50,10 +59,15 @@ impl TransactionStore {
     }
 
     /// Applies a command for the coordinator at log time `now`.
-    pub fn apply(&mut self, now: Millis, command: &TransactionCommand) -> TransactionResult {
+    pub fn apply(&mut self, now: Millis, command: &TransactionCommand) -> CoordinatorOutcome {
         let key = (command.namespace.clone(), command.id.clone());
-        let Some(mut record) = self.take(&key) else { return self.create(now, key, command) };
-        let error = self.change(now, &mut record, command).err().unwrap_or_default();
+        let mut evicted_ids = 0;
+        let Some(mut record) = self.take(&key) else {
+            let result = self.create(now, key, command, &mut evicted_ids);
+            return CoordinatorOutcome { result, evicted_ids };
+        };
+
+        let error = self.change(now, &mut record, command, &mut evicted_ids).err().unwrap_or_default();
         if error == TransactionError::None {
             record.updated_ms = now.0;
         }
@@ -62,7 +76,7 @@ impl TransactionStore {
             _ => result_with(error),
         };
         self.insert(key, record);
-        result
+        CoordinatorOutcome { result, evicted_ids }
     }
 
     /// Restores the records that [`TransactionStore::records`] returned.
@@ -76,10 +90,16 @@ impl TransactionStore {
         store
     }
 
-    fn create(&mut self, now: Millis, key: RecordKey, command: &TransactionCommand) -> TransactionResult {
+    fn create(
+        &mut self,
+        now: Millis,
+        key: RecordKey,
+        command: &TransactionCommand,
+        evicted_ids: &mut u64,
+    ) -> TransactionResult {
         let Some(Command::Init(init)) = &command.command else { return result_with(TransactionError::UnknownProducer) };
         let mut record = TransactionRecord { updated_ms: now.0, ..record::first(command, init.timeout_ms) };
-        if let Err(error) = self.reserve(now, record::bytes(&record)) {
+        if let Err(error) = self.reserve(now, record::bytes(&record), evicted_ids) {
             return result_with(error);
         }
         let result = reported(TransactionError::None, &mut record);
@@ -93,6 +113,7 @@ impl TransactionStore {
         now: Millis,
         record: &mut TransactionRecord,
         command: &TransactionCommand,
+        evicted_ids: &mut u64,
     ) -> Result<(), TransactionError> {
         let is_bound = !record.principal.is_empty() && !command.principal.is_empty();
         if is_bound && record.principal != command.principal {
@@ -102,7 +123,7 @@ impl TransactionStore {
             Some(Command::Init(init)) => record::init(record, command, init.timeout_ms)?,
             Some(Command::Add(add)) => {
                 let (new, bytes) = record::check_add(record, command, &add.participants)?;
-                self.reserve(now, record::bytes(record) + bytes)?;
+                self.reserve(now, record::bytes(record) + bytes, evicted_ids)?;
                 record::add(record, new, now);
             }
             Some(Command::End(end)) => record::end(record, command, *end)?,
@@ -113,11 +134,14 @@ impl TransactionStore {
         Ok(())
     }
 
-    /// Evicts the idle IDs that have expired, and further ones, oldest first, until `bytes` are free.
-    fn reserve(&mut self, now: Millis, bytes: usize) -> Result<(), TransactionError> {
-        while let Some((used_ms, key)) = self.idle.first()
-            && (self.bytes + bytes > SHARD_RECORDS_BYTES_MAX || now.0.saturating_sub(*used_ms) >= IDLE_RETENTION_MS)
-        {
+    /// Evicts the idle IDs that have expired, and further ones, oldest first, until `bytes` are free. Counts the further ones.
+    fn reserve(&mut self, now: Millis, bytes: usize, evicted_ids: &mut u64) -> Result<(), TransactionError> {
+        while let Some((used_ms, key)) = self.idle.first() {
+            let has_expired = now.0.saturating_sub(*used_ms) >= IDLE_RETENTION_MS;
+            if !has_expired && self.bytes + bytes <= SHARD_RECORDS_BYTES_MAX {
+                break;
+            }
+            *evicted_ids += u64::from(!has_expired);
             let key = key.clone();
             self.take(&key);
         }

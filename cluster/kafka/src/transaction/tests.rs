@@ -26,6 +26,7 @@ struct Coordinator {
     commands: u64,
     id: String,
     principal: String,
+    evicted_ids: u64,
 }
 
 impl Coordinator {
@@ -44,7 +45,8 @@ impl Coordinator {
 
     /// Returns the producer after the command.
     fn apply(&mut self, command: &TransactionCommand) -> Result<TransactionalProducer, Error> {
-        let result = self.store.apply(Millis(self.now), command);
+        let CoordinatorOutcome { result, evicted_ids } = self.store.apply(Millis(self.now), command);
+        self.evicted_ids += evicted_ids;
         match result.error() {
             Error::None => Ok(result.record.and_then(|record| record.producer).expect("a producer")),
             error => Err(error),
@@ -226,7 +228,28 @@ fn idle_ids_expire() {
     coordinator.now = IDLE_RETENTION_MS;
     coordinator.id = "later".into();
     coordinator.init().unwrap();
-    assert_eq!(coordinator.store.len(), 1);
+    assert_eq!((coordinator.store.len(), coordinator.evicted_ids), (1, 0));
+}
+
+#[test]
+fn early_evictions_are_counted_and_no_commit_of_an_evicted_id_is_confirmed() {
+    for decide in [COMMIT, COMMIT_V2, FORCE_ABORT] {
+        let mut coordinator = Coordinator::default();
+        let stopped = coordinator.begin();
+        coordinator.run(stopped, decide).unwrap();
+        coordinator.complete();
+        for index in 0..4_000 {
+            coordinator.id = format!("{index:01000}");
+            coordinator.init().unwrap();
+        }
+        assert_eq!(coordinator.evicted_ids, 4_001 - coordinator.store.len() as u64);
+
+        coordinator.id.clear();
+        assert_eq!(coordinator.run(stopped, COMMIT), Err(UnknownProducer));
+        let next = coordinator.begin();
+        coordinator.run(next, COMMIT).unwrap();
+        assert_eq!(coordinator.run(stopped, COMMIT), Err(UnknownProducer), "the commit is another producer's");
+    }
 }
 
 #[test]

@@ -125,6 +125,11 @@ pub(crate) async fn end_txn(context: &RequestContext, request: EndTxnRequest) ->
         Ok((producer_id, producer_epoch)) => {
             EndTxnResponse { producer_id, producer_epoch, ..EndTxnResponse::default() }
         }
+        // The coordinator does not know the outcome: the ID was evicted, or belongs to the cluster before a restore or a switch. Both
+        // codes fail the commit, but a resuming Flink job, which repeats its last commit, survives only the second.
+        Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING) if request.committed => {
+            EndTxnResponse { error_code: ErrorCode::UNKNOWN_PRODUCER_ID, ..EndTxnResponse::default() }
+        }
         Err(error_code) => EndTxnResponse { error_code, ..EndTxnResponse::default() },
     }
 }
