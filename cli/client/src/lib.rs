@@ -29,6 +29,7 @@ pub mod lock;
 pub mod login;
 pub mod mirror;
 pub mod namespace;
+mod offsets;
 mod owners;
 pub mod publish;
 pub mod request;

@@ -10,8 +10,9 @@ use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{IDLE_FLUSH_DELAY, Output, wants_json};
 use weft_cli_base::server::Target;
 use weft_cli_base::template::Template;
-use weft_sdk::{Consumer, ErrorCode, Event, Observer, StartAt};
+use weft_sdk::{Client, Consumer, ErrorCode, Event, Observer, StartAt};
 
+use super::offsets;
 use super::owners::OwnerMonitor;
 
 /// Maximum events in flight for a consumer group. `--count` lowers it, so that no more are delivered than are printed.
@@ -38,8 +39,9 @@ pub(super) struct EventLine<'a> {
 
 pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
+    let mut owners = OwnerMonitor::new(&client, &subscribe.topic, subscribe.partition, subscribe.until_end);
     let mut subscriber = client.subscriber(&subscribe.topic);
-    if let Some(start) = start(&subscribe) {
+    if let Some(start) = owners.wait(start(&client, &subscribe)).await?? {
         subscriber = subscriber.start(start);
     }
     if let Some(partition) = subscribe.partition {
@@ -57,7 +59,6 @@ pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> 
     if subscribe.until_end {
         subscriber = subscriber.until_end();
     }
-    let mut owners = OwnerMonitor::new(&client, &subscribe.topic, subscribe.partition, subscribe.until_end);
     let form = match (&subscribe.format, subscribe.raw) {
         (Some(template), _) => EventFormat::Template(template.clone()),
         (None, true) => EventFormat::Raw,
@@ -98,9 +99,22 @@ pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> 
     }
 }
 
-fn start(subscribe: &Subscribe) -> Option<StartAt> {
-    let since = subscribe.since.map(|since| StartAt::Time(since.ms()));
-    subscribe.from.or(subscribe.last.map(StartAt::Last)).or(since)
+async fn start(client: &Client, subscribe: &Subscribe) -> Result<Option<StartAt>, Failure> {
+    let Subscribe { topic, partition, .. } = subscribe;
+    match subscribe.from {
+        Some(StartAt::Offset(offset)) if subscribe.kafka_offset => {
+            Ok(Some(StartAt::Offset(offsets::from_kafka(client, topic, *partition, offset).await?)))
+        }
+        // Nodes accept an offset in a gap from an observer, because one that outlives a restore resumes there.
+        Some(StartAt::Offset(offset)) if subscribe.group.is_none() => {
+            offsets::check(client, topic, partition.unwrap_or(0), offset).await?;
+            Ok(subscribe.from)
+        }
+        from => {
+            let since = subscribe.since.map(|since| StartAt::Time(since.ms()));
+            Ok(from.or(subscribe.last.map(StartAt::Last)).or(since))
+        }
+    }
 }
 
 async fn observe(

@@ -16,7 +16,7 @@ use weft_sdk::{
 };
 
 use super::owners::OwnerMonitor;
-use super::retention;
+use super::{offsets, retention};
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
@@ -139,8 +139,12 @@ fn differs(topic: &Topic, request: &CreateTopicRequest) -> String {
 }
 
 async fn truncate(client: &Client, arguments: TruncateTopic, output: &mut Output) -> Result<(), Failure> {
-    let TruncateTopic { name, before_offset, before_time, partition, yes, .. } = arguments;
+    let TruncateTopic { name, before_offset, kafka_offset, before_time, partition, yes, .. } = arguments;
     let (before, events) = match (before_offset, before_time) {
+        (Some(offset), _) if kafka_offset => {
+            let translated = offsets::from_kafka(client, &name, partition, offset).await?;
+            (StartAt::Offset(translated), format!("the events below Kafka offset {offset}"))
+        }
         (Some(offset), _) => (StartAt::Offset(offset), format!("the events below offset {offset}")),
         (None, Some(time)) => (StartAt::Time(time.ms()), "the events stored before that time".to_owned()),
         (None, None) => (StartAt::Now, "all events".to_owned()),

@@ -3,8 +3,9 @@
 //! Kafka clients compute with offsets, so the gaps between a topic's [histories](crate::history) are hidden from them. Each history
 //! is a leader epoch instead. Everything below the Kafka frontend uses Weft's offsets.
 
-use weft_proto::v1::OffsetHistory;
+use weft_proto::v1::{Error, ErrorCode, OffsetHistory};
 
+use crate::errors::error;
 use crate::history::first_epoch;
 
 /// Translates the offsets of one partition. For a topic without histories, it allocates nothing and changes no offset.
@@ -26,6 +27,38 @@ struct HiddenGap {
 /// Returns the current leader epoch of a topic's partitions.
 pub fn leader_epoch(histories: &[OffsetHistory]) -> i32 {
     histories.last().map_or(0, epoch_of)
+}
+
+/// Returns whether one of a topic's histories has this leader epoch.
+pub fn has_leader_epoch(histories: &[OffsetHistory], epoch: i32) -> bool {
+    // A topic that was created with a floor lists no ends, because nothing preceded that history.
+    let begins_with_epoch_0 = histories.first().is_none_or(|first| !first.ends.is_empty());
+    (epoch == 0 && begins_with_epoch_0) || histories.iter().any(|history| epoch_of(history) == epoch)
+}
+
+/// Checks an offset that a person has chosen for some partitions of a topic with these histories.
+///
+/// # Errors
+/// `INVALID_ARGUMENT` if it is inside a hidden gap. It may be a Kafka offset, but it cannot be taken for one, because clients of an
+/// earlier history hold the same numbers.
+pub fn check_outside_gaps(
+    histories: &[OffsetHistory],
+    partitions: impl IntoIterator<Item = u32>,
+    offset: u64,
+) -> Result<(), Error> {
+    for partition in partitions {
+        let numbering = KafkaNumbering::new(histories, partition);
+        if numbering.gaps.iter().any(|gap| gap.start < offset && offset < gap.start + gap.length) {
+            let message = format!(
+                "offset {offset} is in a gap of partition {partition}, which a restore or the re-creation of the topic has left; use \
+                 {} for the event that Kafka clients see at {offset}, or {} for the first event after the gap",
+                numbering.record_at(offset),
+                numbering.record_at(numbering.to_kafka(offset)),
+            );
+            return Err(error(ErrorCode::InvalidArgument, message));
+        }
+    }
+    Ok(())
 }
 
 fn epoch_of(history: &OffsetHistory) -> i32 {
@@ -80,6 +113,43 @@ impl KafkaNumbering {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn recreated() -> Vec<OffsetHistory> {
+        vec![OffsetHistory { floor: 5_000_000, ends: Vec::new() }]
+    }
+
+    fn restored() -> Vec<OffsetHistory> {
+        vec![
+            OffsetHistory { floor: 5_000_000, ends: vec![20, 3] },
+            OffsetHistory { floor: 9_000_000, ends: vec![5_000_010, 3] },
+        ]
+    }
+
+    #[test]
+    fn a_topic_has_only_the_leader_epochs_of_its_histories() {
+        for (histories, expected) in [(Vec::new(), vec![0]), (recreated(), vec![5]), (restored(), vec![0, 5, 9])] {
+            assert_eq!(Vec::from_iter((-1..12).filter(|epoch| has_leader_epoch(&histories, *epoch))), expected);
+        }
+    }
+
+    #[test]
+    fn rejects_only_offsets_inside_a_hidden_gap() {
+        for offset in [0, 7, 20, 5_000_000, 5_000_010, 9_000_000, u64::MAX] {
+            assert_eq!(check_outside_gaps(&restored(), [0], offset), Ok(()), "{offset}");
+            assert_eq!(check_outside_gaps(&[], 0..2, offset), Ok(()), "{offset}");
+        }
+        assert_eq!(check_outside_gaps(&recreated(), [0], 0), Ok(()));
+
+        let cases = [
+            (recreated(), 7, "partition 0", "use 5000007 ", "or 5000000 "),
+            (restored(), 21, "partition 0", "use 5000001 ", "or 5000000 "),
+            (restored(), 7, "partition 1", "use 9000004 ", "or 9000000 "),
+        ];
+        for (histories, offset, partition, kafka, after) in cases {
+            let message = check_outside_gaps(&histories, 0..2, offset).unwrap_err().message;
+            assert!([partition, kafka, after].iter().all(|part| message.contains(part)), "{message}");
+        }
+    }
 
     #[test]
     fn numbers_the_records_of_all_histories_consecutively() {

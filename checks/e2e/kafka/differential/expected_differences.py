@@ -9,6 +9,7 @@ HEADING = "## Responses that differ"
 # A pattern matches a whole report: "API vVERSION (CASE) PATH: Kafka VALUE, Weft VALUE".
 EXPECTED = {
     "Leader epochs": [r"(Metadata|DescribeTopicPartitions|ListOffsets) .*\.LeaderEpoch: Kafka \d+, Weft \d+"],
+    "Committed leader epochs": [r"OffsetFetch .*\.CommittedLeaderEpoch: Kafka 7, Weft -1"],
     "Timestamp type": [r"Fetch .*\(timestamp type changed, .*\.timestamp: Kafka (None, Weft \d+|\d+, Weft None)"],
     "Largest timestamp": [r"ListOffsets .*\(largest timestamp, truncated\) .*\.(Offset|Timestamp): .*"],
     "Default retention": [

@@ -84,6 +84,9 @@ pub struct SeekGroup {
     /// Move to this offset, or to the next stored event if it was deleted.
     #[arg(long, value_name = "OFFSET")]
     pub to_offset: Option<u64>,
+    /// Read --to-offset as the offset that Kafka clients see, which differs in a restored or recreated topic.
+    #[arg(long, requires = "to_offset")]
+    pub kafka_offset: bool,
     /// Move to the first event stored since this time: a duration ago, such as 10m, or a UTC time, such as
     /// 2026-03-01T08:00:00Z.
     #[arg(long, value_name = "AGO|DATE", value_parser = parse_since)]

@@ -46,6 +46,9 @@ pub struct SeekKafkaGroup {
     /// Move to this offset, or to the nearest end of the partition.
     #[arg(long, value_name = "OFFSET")]
     pub to_offset: Option<u64>,
+    /// Read --to-offset as the offset that Kafka clients see, which differs in a restored or recreated topic.
+    #[arg(long, requires = "to_offset")]
+    pub kafka_offset: bool,
     /// Move to the first event stored since this time: a duration ago, such as 10m, or a UTC time.
     #[arg(long, value_name = "AGO|DATE", value_parser = parse_since)]
     pub to_time: Option<Since>,

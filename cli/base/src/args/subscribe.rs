@@ -36,6 +36,9 @@ pub struct Subscribe {
     /// from its own position. Default: now, or earliest for a new group.
     #[arg(long, value_name = "earliest|now|OFFSET", value_parser = parse_start)]
     pub from: Option<weft_sdk::StartAt>,
+    /// Read --from as the offset that Kafka clients see, which differs in a restored or recreated topic.
+    #[arg(long, requires = "from", conflicts_with = "group")]
+    pub kafka_offset: bool,
     /// Start with the last N events of each partition.
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "group"])]
     pub last: Option<u64>,

@@ -138,6 +138,9 @@ pub struct TruncateTopic {
     /// Delete the events below this offset. Requires --partition if the topic has several.
     #[arg(long, value_name = "OFFSET")]
     pub before_offset: Option<u64>,
+    /// Read --before-offset as the offset that Kafka clients see, which differs in a restored or recreated topic.
+    #[arg(long, requires = "before_offset")]
+    pub kafka_offset: bool,
     /// Delete the events stored before this time: a duration ago, such as 30d, or a UTC time, such as
     /// 2026-03-01T08:00:00Z.
     #[arg(long, value_name = "AGO|DATE", value_parser = parse_since)]

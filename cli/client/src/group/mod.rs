@@ -11,6 +11,8 @@ use weft_cli_base::server::Target;
 use weft_proto::v1::{GroupCursor, GroupMember, GroupOrder, GroupSettings};
 use weft_sdk::{Group, GroupDescription, GroupPosition, StartAt};
 
+use super::offsets;
+
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
     match command {
@@ -48,7 +50,12 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             )
         }
         Command::Seek(seek) => {
-            let to = target_of(&seek);
+            let to = match target_of(&seek) {
+                StartAt::Offset(offset) if seek.kafka_offset => {
+                    StartAt::Offset(offsets::from_kafka(&client, &seek.topic, seek.partition, offset).await?)
+                }
+                to => to,
+            };
             let SeekGroup { topic, group, partition, .. } = seek;
             let positions = client.groups().seek(&topic, &group, partition, to).await?;
             print_positions(&topic, &group, &positions, output)

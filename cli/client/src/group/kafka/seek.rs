@@ -10,6 +10,8 @@ use weft_cli_base::output::Output;
 use weft_sdk::kafka_groups::KafkaGroupOffset;
 use weft_sdk::{Client, PartitionDescription, StartAt};
 
+use crate::offsets;
+
 /// Number of partitions that are searched for a time concurrently.
 const CONCURRENT_SEARCHES: usize = 8;
 
@@ -73,13 +75,21 @@ async fn target_offset(
              cluster status`"
         )));
     };
+    let to_offset = match seek.to_offset {
+        Some(offset) if seek.kafka_offset => Some(offsets::from_kafka(client, topic, Some(partition), offset).await?),
+        Some(offset) => {
+            offsets::check(client, topic, partition, offset).await?;
+            Some(offset)
+        }
+        None => None,
+    };
     let offset = match time_ms {
         Some(time_ms) => {
             let subscriber = client.subscriber(topic).partition(partition).start(StartAt::Time(time_ms)).until_end();
             subscriber.observe().await?.next().await?.map_or(end, |event| event.offset)
         }
         // A consumer would replace an offset outside the partition according to its `auto.offset.reset`.
-        None => seek.to_offset.unwrap_or(if seek.to_end { end } else { start }).max(start).min(end),
+        None => to_offset.unwrap_or(if seek.to_end { end } else { start }).max(start).min(end),
     };
     let offset = i64::try_from(offset).unwrap_or(i64::MAX);
     Ok(KafkaGroupOffset { topic: topic.to_owned(), partition, offset, ..KafkaGroupOffset::default() })

@@ -6,7 +6,7 @@ use weft_api::error;
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
-use weft_cluster_base::kafka_offsets::KafkaNumbering;
+use weft_cluster_base::kafka_offsets::{KafkaNumbering, has_leader_epoch};
 use weft_cluster_kafka::group::OFFSET_METADATA_BYTES_MAX;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::names;
@@ -30,7 +30,7 @@ pub struct ConsumableTopic {
     id: u32,
     pub(super) partitions: u32,
     has_added_partitions: bool,
-    histories: Vec<v1::OffsetHistory>,
+    pub(super) histories: Vec<v1::OffsetHistory>,
 }
 
 impl ConsumableTopic {
@@ -151,6 +151,10 @@ impl KafkaGroupAdmin {
                 if let Some(topic) = registry.topic_by_id(TopicId(offset.topic)) {
                     let numbering = KafkaNumbering::new(&topic.histories, offset.partition);
                     offset.offset = translated(offset.offset, |offset| numbering.to_kafka(offset));
+                    // An offset that was copied from another cluster can have that cluster's epoch. A consumer would wait for
+                    // Metadata to reach a higher one, and move back to the end of a lower one.
+                    offset.leader_epoch =
+                        offset.leader_epoch.filter(|epoch| has_leader_epoch(&topic.histories, *epoch));
                     by_topic.entry(&topic.name).or_default().insert(offset.partition, offset);
                 }
             }

@@ -43,7 +43,7 @@ async fn commit(context: &RequestContext, member: (&str, i32), offsets: &[(&str,
         partitions: vec![OffsetCommitRequestPartition {
             partition_index,
             committed_offset: 7,
-            committed_leader_epoch: 3,
+            committed_leader_epoch: 0,
             committed_metadata: Some(metadata.into()),
         }],
     };
@@ -230,7 +230,7 @@ async fn answers_each_group_of_a_batch() {
     let groups = offset_fetch(context, OffsetFetchRequest { groups, ..Default::default() }).await.groups;
     assert_eq!(Vec::from_iter(groups.iter().map(|it| it.error_code)), codes);
     let stored = &groups[0].topics[0].partitions[0];
-    assert_eq!((stored.committed_offset, stored.committed_leader_epoch, groups[2].topics.len()), (7, 3, 0));
+    assert_eq!((stored.committed_offset, stored.committed_leader_epoch, groups[2].topics.len()), (7, 0, 0));
 }
 
 #[tokio::test]

@@ -191,3 +191,39 @@ async fn a_lowered_size_limit_applies_only_to_new_records() {
     assert_eq!(large().await, ErrorCode::MESSAGE_TOO_LARGE);
     assert_eq!(fetch(context, 0).await.map(|(_, count, ..)| count), Ok(1));
 }
+
+/// Commits offset 7 with a leader epoch, and returns the offset and epoch that a consumer then gets.
+async fn commit_with_epoch(context: &RequestContext, committed_leader_epoch: i32) -> (i64, i32) {
+    let partition = OffsetCommitRequestPartition { committed_offset: 7, committed_leader_epoch, ..Default::default() };
+    let topics = vec![OffsetCommitRequestTopic { name: "t".into(), partitions: vec![partition] }];
+    let request =
+        OffsetCommitRequest { group_id: "g".into(), generation_id_or_member_epoch: -1, topics, ..Default::default() };
+    let committed = crate::groups::offset_commit(context, request).await;
+    assert_eq!(committed.topics[0].partitions[0].error_code, ErrorCode::NONE);
+
+    let topics = Some(vec![OffsetFetchRequestTopic { name: "t".into(), partition_indexes: vec![0] }]);
+    let request = OffsetFetchRequest { group_id: "g".into(), topics, ..OffsetFetchRequest::default() };
+    let fetched = crate::groups::offset_fetch(context, request).await.topics.remove(0).partitions.remove(0);
+    (fetched.committed_offset, fetched.committed_leader_epoch)
+}
+
+async fn recreate(context: &RequestContext) {
+    assert_eq!(delete(context, "t").await, ErrorCode::NONE);
+    assert_eq!(create(context, vec![topic("t", 1, &[])], false).await, [ErrorCode::NONE]);
+}
+
+#[tokio::test]
+async fn a_committed_offset_has_only_a_leader_epoch_of_its_topic() {
+    let (server, _) = with_topic(&[]).await;
+    // Later versions of OffsetFetch have a list of groups.
+    let context = &server.context(7);
+    assert_eq!(commit_with_epoch(context, 0).await, (7, 0));
+    assert_eq!(commit_with_epoch(context, 7).await, (7, -1));
+
+    recreate(context).await;
+    let current = describe(context, Some(&["t"]), false).await.topics[0].partitions[0].leader_epoch;
+    assert_eq!(commit_with_epoch(context, current).await, (7, current));
+    for foreign in [0, 7, current + 1] {
+        assert_eq!(commit_with_epoch(context, foreign).await, (7, -1), "epoch {foreign}");
+    }
+}
