@@ -167,6 +167,8 @@ impl Plan {
             selective: has(Activity::Selective),
             producers: if has(Activity::Selective) { 0 } else { self.producers },
             thrift: has(Activity::Thrift),
+            // A restarted instance is killed without ending its sessions first.
+            thrift_sessions: self.seed % 5 < 3 && !has(Activity::RestartInstances),
             counter_callers: if has(Activity::OwnedKeys) { 3 } else { 0 },
             kafka_port: (has(Activity::KafkaGroups) || has(Activity::Transactions)).then_some(kafka::PORT),
             enforces_access: has(Activity::RotateTokens),

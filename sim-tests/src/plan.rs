@@ -68,6 +68,8 @@ pub struct Plan {
     pub selective: bool,
     /// Adds Thrift clients and instances.
     pub thrift: bool,
+    /// Registers the Thrift instances for sessions.
+    pub thrift_sessions: bool,
     /// The value of `thrift.call_timeout`.
     pub thrift_timeout: Duration,
     /// The port of each node's Kafka listener. `None` disables the listener.
@@ -267,6 +269,7 @@ impl Plan {
             work: false,
             selective: false,
             thrift: false,
+            thrift_sessions: false,
             thrift_timeout: THRIFT_TIMEOUT,
             kafka_port: None,
             forget_after: FORGET_AFTER,
@@ -335,6 +338,7 @@ impl Plan {
             work: false,
             selective: false,
             thrift: false,
+            thrift_sessions: false,
             thrift_timeout: THRIFT_TIMEOUT,
             kafka_port: None,
             forget_after: FORGET_AFTER,

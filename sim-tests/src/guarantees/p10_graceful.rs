@@ -1,7 +1,9 @@
 //! P10: planned operations cause no client errors, and no node exits unless it is stopped.
 //!
 //! Clients must reconnect when a node closes their connection gracefully, so a call that such a connection did not take is not an error.
-//! Nor is an ack that a leadership transfer overtook (P5). The registry's writers know only one node, so the operator's requests stand
+//! A oneway call has no response, so it must run unless it crossed the close, and its client noticed that at once.
+//! An ack that a leadership transfer overtook is not an error either (P5).
+//! The registry's writers know only one node, so the operator's requests stand
 //! for theirs.
 
 use std::collections::BTreeSet;
@@ -14,6 +16,9 @@ use crate::workload::{calls, counter, thrift};
 /// The work times of the calls that their clients abandon on purpose.
 const ABANDONED_WORK_MS: [u64; 3] = [calls::LONG_WORK_MS, thrift::LONG_WORK_MS, counter::ABANDONED_WORK_MS];
 
+/// How long a Thrift client may need to notice a close: a round trip, and two of its pauses.
+const NOTICE_US_MAX: u64 = 200_000;
+
 /// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     let has_run = |id| entries.iter().any(|it| matches!(it.what, HistoryEvent::CallRan { call, .. } if call == id));
@@ -21,7 +26,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
     let mut delayed = BTreeSet::new();
     let mut broken = Vec::new();
     for entry in expecting(entries, Expectation::NoErrors) {
-        let error = match &entry.what {
+        let error: &str = match &entry.what {
             HistoryEvent::CallInvoke { call, work_ms, .. } if !ABANDONED_WORK_MS.contains(work_ms) => {
                 awaited.insert(call);
                 continue;
@@ -37,7 +42,13 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
             }
             // A Thrift socket cannot say which calls it took, so the instances' records decide.
             HistoryEvent::CallUnknown { call, error } if error == thrift::CLOSED && !has_run(*call) => continue,
-            HistoryEvent::CallUnknown { call, error } if awaited.contains(call) && error != thrift::ONEWAY => error,
+            HistoryEvent::CallUnknown { call, error } if error == thrift::ONEWAY => {
+                if !awaited.contains(call) || has_run(*call) || crossed_close(entry, entries) {
+                    continue;
+                }
+                "a oneway call was sent without an error, and never ran"
+            }
+            HistoryEvent::CallUnknown { call, error } if awaited.contains(call) => error,
             HistoryEvent::PublishFail { error, .. } | HistoryEvent::ClientError { error } => error,
             HistoryEvent::Fault { text } if text.contains(" ended: ") && !text.ends_with(" ended: stopped") => text,
             _ => continue,
@@ -45,6 +56,16 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
         broken.push(format!("{} at {} ms: {error}", entry.who, entry.at_us / 1_000));
     }
     broken
+}
+
+/// Returns whether the client of a oneway call found its connection closed right after sending it.
+fn crossed_close(sent: &Entry, entries: &[Entry]) -> bool {
+    let is_close = |entry: &Entry| match &entry.what {
+        HistoryEvent::CallUnknown { error, .. } => error == thrift::CLOSED,
+        _ => false,
+    };
+    let soon = sent.at_us..=sent.at_us + NOTICE_US_MAX;
+    entries.iter().any(|entry| soon.contains(&entry.at_us) && entry.who == sent.who && is_close(entry))
 }
 
 /// Counts the operator's actions during which no error was allowed.
@@ -77,6 +98,25 @@ mod tests {
     }
 
     #[test]
+    fn a_oneway_call_may_be_lost_only_if_its_client_notices_the_close_at_once() {
+        let count = |next: HistoryEvent, after_ms: u64| {
+            let mut entries = history(vec![
+                HistoryEvent::Expecting { expects: Expectation::NoErrors },
+                HistoryEvent::CallInvoke { call: 1, idempotent: false, work_ms: 10, timeout_ms: 0 },
+                HistoryEvent::CallUnknown { call: 1, error: thrift::ONEWAY.into() },
+                next,
+            ]);
+            entries[3].at_us += after_ms * 1_000;
+            check(&entries).len()
+        };
+        let closed = HistoryEvent::CallUnknown { call: 2, error: thrift::CLOSED.into() };
+        assert_eq!(count(HistoryEvent::CallRan { call: 1, instance: "i1".into() }, 900), 0);
+        assert_eq!(count(closed.clone(), 100), 0);
+        assert_eq!(count(closed, 900), 1);
+        assert_eq!(count(HistoryEvent::CallOk { call: 2 }, 0), 1);
+    }
+
+    #[test]
     fn finds_every_error_that_a_client_did_not_provoke() {
         for error in [
             HistoryEvent::PublishFail { id: 1, error: "NO_OWNER".into() },
@@ -91,7 +131,6 @@ mod tests {
         }
         for harmless in [
             HistoryEvent::CallFail { call: 1, error: calls::RECONNECT.into() },
-            HistoryEvent::CallUnknown { call: 1, error: thrift::ONEWAY.into() },
             HistoryEvent::CallUnknown { call: 2, error: thrift::ABANDONED.into() },
             HistoryEvent::Fault { text: "n1 ended: stopped".into() },
         ] {

@@ -18,6 +18,7 @@ use weft_thrift_wire::{
 use super::{Phase, RETRY_DELAY, WorkloadContext};
 use crate::history::{History, HistoryEvent};
 use crate::net::SimTcp;
+use crate::plan::Expectation;
 
 /// Where an instance listens.
 pub const PORT: u16 = 9_090;
@@ -34,7 +35,7 @@ pub const LONG_WORK_MS: u64 = 5_000;
 pub const ONEWAY: &str = "oneway";
 /// The error text for a call whose client disconnected.
 pub const ABANDONED: &str = "abandoned";
-/// The error of a call whose connection ended before the response.
+/// The error of a call whose connection ended before it was sent, or before its response.
 pub const CLOSED: &str = "the node closed the connection";
 
 /// One call: `echo(1: i64 id, 2: i64 work_ms)`, which returns the id.
@@ -45,6 +46,8 @@ struct Call {
     is_oneway: bool,
     /// The client disconnects after this time.
     cancel_after: Duration,
+    /// In a session, the number of calls on the connection, including this one.
+    position: Option<u64>,
 }
 
 /// Encodes a struct of `i64` fields, given as (field ID, value).
@@ -97,10 +100,12 @@ pub async fn instance(history: History, name: String) -> Result<()> {
     }
 }
 
-/// Records each call as run, waits for its work time, and returns its ID.
+/// Records each call as run, and waits for its work time. Returns its ID, and the number of calls on its connection.
 async fn serve(history: History, name: String, mut stream: turmoil::net::TcpStream) -> Result<()> {
     let mut reading = MessageReader::new();
+    let mut calls = 0;
     while let Some(message) = reading.next(&mut stream).await? {
+        calls += 1;
         let (head, body) = MessageHeader::split(&message)?;
         let call = number(&body, 0).context("an id")?;
         let work_ms = number(&body, 1).context("a time")?;
@@ -113,7 +118,7 @@ async fn serve(history: History, name: String, mut stream: turmoil::net::TcpStre
             }
         }
         if head.kind == MessageType::Call {
-            let answer = MessageHeader { kind: MessageType::Reply, ..head }.join(&numbers(&[(0, call)]));
+            let answer = MessageHeader { kind: MessageType::Reply, ..head }.join(&numbers(&[(0, call), (1, calls)]));
             stream.write_all(&Envelope::Framed.wrap(answer)).await?;
         }
     }
@@ -136,14 +141,19 @@ async fn exchange(io: &mut SimTcp, reading: &mut MessageReader, call: Call) -> R
     let kind = if is_oneway { MessageType::Oneway } else { MessageType::Call };
     let name = format!("{SERVICE}:echo");
     let head = MessageHeader { protocol: Protocol::Binary, kind, name: &name, seqid: 1 };
-    io.write_all(&Envelope::Framed.wrap(head.join(&numbers(&[(1, id), (2, work_ms)])))).await?;
+    io.write_all(&Envelope::Framed.wrap(head.join(&numbers(&[(1, id), (2, work_ms)])))).await.ok().context(CLOSED)?;
     if is_oneway {
         return Ok(HistoryEvent::CallUnknown { call: id, error: ONEWAY.into() });
     }
-    let answer = reading.next(io).await?.context(CLOSED)?;
+    let answer = match reading.next(io).await {
+        Err(error) if error.is::<std::io::Error>() => None,
+        answer => answer?,
+    };
+    let answer = answer.context(CLOSED)?;
     let (head, body) = MessageHeader::split(&answer)?;
     if head.kind == MessageType::Reply {
         anyhow::ensure!(number(&body, 0) == Some(id), "the response of another call");
+        assert!(call.position.is_none_or(|position| number(&body, 1) == Some(position)), "call {id} left its session");
         return Ok(HistoryEvent::CallOk { call: id });
     }
     let error = Exception::read(head.protocol, &body)?.message;
@@ -171,15 +181,22 @@ pub(super) async fn caller(shared: WorkloadContext) {
             continue;
         };
         let mut reading = MessageReader::new();
-        for _ in 0..rng.random_range(5..40) {
+        // A client that only logs never reads, so it cannot see a half-close.
+        let only_logs = shared.plan.expects == Expectation::NoErrors && rng.random_bool(0.3);
+        // Whether every call so far has gone to one server connection, as far as the client knows.
+        let mut is_session = shared.plan.thrift_sessions;
+        let count = rng.random_range(5..40);
+        for index in 0..count {
             // The drain phase would not wait for a call that begins after the storm.
             if shared.phase() != Phase::Storm {
                 break;
             }
             let id = shared.next_id();
-            let is_oneway = rng.random_bool(0.1);
-            let work_ms = rng.random_range(0..WORK_MS_MAX);
-            let mut next = Call { id, work_ms, is_oneway, cancel_after: TIMEOUT };
+            // The last call reveals whether the connection was still open for the oneway calls before it.
+            let is_oneway = index + 1 < count && (only_logs || rng.random_bool(0.1));
+            let work_ms = if only_logs { 0 } else { rng.random_range(0..WORK_MS_MAX) };
+            let position = (is_session && index > 0).then_some(index + 1);
+            let mut next = Call { id, work_ms, is_oneway, cancel_after: TIMEOUT, position };
             if !is_oneway && rng.random_bool(0.05) {
                 (next.work_ms, next.cancel_after) = (LONG_WORK_MS, Duration::from_millis(200));
             }
@@ -189,17 +206,13 @@ pub(super) async fn caller(shared: WorkloadContext) {
                 HistoryEvent::CallInvoke { call: id, idempotent: false, work_ms: next.work_ms, timeout_ms: 0 },
             );
             let (what, is_usable) = call(&mut io, &mut reading, next).await;
+            is_session &= matches!(what, HistoryEvent::CallOk { .. }) || (is_oneway && index > 0);
             shared.history.add(who, what);
             shared.open.fetch_sub(1, Ordering::Relaxed);
             if !is_usable {
                 break;
             }
-            tokio::select! {
-                biased;
-                // A stopping node closes idle connections.
-                _ = reading.next(&mut io) => break,
-                () = shared.pause(rng.random_range(0..60)) => {}
-            }
+            shared.pause(rng.random_range(0..60)).await;
         }
     }
     std::future::pending().await
@@ -216,7 +229,11 @@ pub(super) async fn register(shared: WorkloadContext, instances: Vec<IpAddr>) {
         let client = shared.connect_with_retry(if shared.plan.one_home { 0 } else { number }).await;
         let service = format!("thrift:{SERVICE}");
         let address = format!("{instance}:{PORT}");
-        let builder = client.services().instance(&service, &address).thrift(wire_format.clone()).ttl(Duration::ZERO);
+        let mut builder =
+            client.services().instance(&service, &address).thrift(wire_format.clone()).ttl(Duration::ZERO);
+        if shared.plan.thrift_sessions {
+            builder = builder.metadata("thrift-connections", "session");
+        }
         shared.deployed(number, &service, &address, &builder);
         while let Err(error) = builder.register_once().await {
             tracing::warn!(%error, "register a Thrift instance again");

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use weft_sim::plan::{Fault, Plan};
+use weft_sim::mix::Activity;
+use weft_sim::plan::{Expectation, Fault, Plan};
 use weft_sim::run::RunReport;
-use weft_sim::workload::thrift::{ABANDONED, LONG_WORK_MS, ONEWAY};
+use weft_sim::workload::thrift::{ABANDONED, CLOSED, LONG_WORK_MS, ONEWAY};
 
 use super::calls::{Call, answered_by, calls};
 use super::scenarios::{fault_time, ms, plan, run_checked};
@@ -93,5 +94,30 @@ fn thrift_call_ends_at_the_listeners_timeout() {
     for call in late {
         assert!(call.took() < ms(200) && call.ran.len() <= 1, "{call:?}");
         assert!(call.ran.is_empty() || call.cancelled.is_some(), "{call:?}");
+    }
+}
+
+/// The clients assert that all their calls share one server connection.
+#[test]
+fn a_session_ends_with_its_instance_and_never_moves() {
+    let faults = vec![
+        (ms(3_000), Fault::Kill { node: 0, away: ms(3_000) }),
+        (ms(9_000), Fault::Instance { instance: 0, away: ms(500) }),
+        (ms(9_000), Fault::Instance { instance: 1, away: ms(500) }),
+    ];
+    let (verdict, calls) = run(Plan { thrift_sessions: true, ..plan(76, ms(18_000), faults) });
+    let lost = fault_time(&verdict, "Instance").expect("the fault was recorded");
+    assert!(calls.iter().any(|call| call.error == CLOSED && call.ended >= Some(lost)), "{calls:#?}");
+    let answered = |from, to| answered_by(&calls, "i1", from, to) + answered_by(&calls, "i2", from, to);
+    assert!(answered(Duration::ZERO, lost) > 30 && answered(lost + ms(3_000), lost + ms(9_000)) > 20);
+}
+
+/// P10's checker requires every oneway call to run, unless its client noticed the close at once.
+#[test]
+fn a_rolling_restart_loses_no_thrift_call_in_either_mode() {
+    for thrift_sessions in [false, true] {
+        let plan = Plan { storm: ms(30_000), expects: Expectation::NoErrors, ..Plan::calm(77) };
+        let (_, calls) = run(Plan { thrift_sessions, ..plan.with_activities([Activity::RestartNodes]) });
+        assert!(calls.iter().filter(|call| call.error == ONEWAY).count() > 30);
     }
 }
