@@ -19,9 +19,17 @@ pub(crate) async fn from_kafka(
     Ok(KafkaNumbering::new(&histories(client, topic, partition).await?, partition).record_at(kafka_offset))
 }
 
-/// Rejects an offset inside a gap that is hidden from Kafka clients.
-pub(crate) async fn check(client: &Client, topic: &str, partition: u32, offset: u64) -> Result<(), Failure> {
-    check_outside_gaps(&histories(client, topic, partition).await?, [partition], offset)
+/// Rejects an offset that is inside a gap hidden from Kafka clients, in `partition` or else in every partition.
+///
+/// The API accepts such offsets, because programs that outlive a restore continue from them.
+pub(crate) async fn check(client: &Client, topic: &str, partition: Option<u32>, offset: u64) -> Result<(), Failure> {
+    // The command may not need the permission to read histories, and it reports other errors itself.
+    let Ok(histories) = histories(client, topic, partition.unwrap_or(0)).await else { return Ok(()) };
+    let partitions = match partition {
+        Some(partition) => partition..=partition,
+        None => 0..=client.topics().describe(topic).await?.partitions.len().saturating_sub(1) as u32,
+    };
+    check_outside_gaps(&histories, partitions, offset)
         .map_err(|error| Failure::invalid(error.message).and("--kafka-offset translates a Kafka offset"))
 }
 

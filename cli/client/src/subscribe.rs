@@ -105,9 +105,8 @@ async fn start(client: &Client, subscribe: &Subscribe) -> Result<Option<StartAt>
         Some(StartAt::Offset(offset)) if subscribe.kafka_offset => {
             Ok(Some(StartAt::Offset(offsets::from_kafka(client, topic, *partition, offset).await?)))
         }
-        // Nodes accept an offset in a gap from an observer, because one that outlives a restore resumes there.
         Some(StartAt::Offset(offset)) if subscribe.group.is_none() => {
-            offsets::check(client, topic, partition.unwrap_or(0), offset).await?;
+            offsets::check(client, topic, *partition, offset).await?;
             Ok(subscribe.from)
         }
         from => {

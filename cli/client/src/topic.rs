@@ -145,7 +145,10 @@ async fn truncate(client: &Client, arguments: TruncateTopic, output: &mut Output
             let translated = offsets::from_kafka(client, &name, partition, offset).await?;
             (StartAt::Offset(translated), format!("the events below Kafka offset {offset}"))
         }
-        (Some(offset), _) => (StartAt::Offset(offset), format!("the events below offset {offset}")),
+        (Some(offset), _) => {
+            offsets::check(client, &name, partition, offset).await?;
+            (StartAt::Offset(offset), format!("the events below offset {offset}"))
+        }
         (None, Some(time)) => (StartAt::Time(time.ms()), "the events stored before that time".to_owned()),
         (None, None) => (StartAt::Now, "all events".to_owned()),
     };

@@ -39,26 +39,29 @@ pub fn has_leader_epoch(histories: &[OffsetHistory], epoch: i32) -> bool {
 /// Checks an offset that a person has chosen for some partitions of a topic with these histories.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT` if it is inside a hidden gap. It may be a Kafka offset, but it cannot be taken for one, because clients of an
+/// `INVALID_ARGUMENT` if it is inside a hidden gap of each. It may be a Kafka offset, but it cannot be taken for one, because clients of an
 /// earlier history hold the same numbers.
 pub fn check_outside_gaps(
     histories: &[OffsetHistory],
     partitions: impl IntoIterator<Item = u32>,
     offset: u64,
 ) -> Result<(), Error> {
+    let mut rejection = None;
     for partition in partitions {
         let numbering = KafkaNumbering::new(histories, partition);
-        if numbering.gaps.iter().any(|gap| gap.start < offset && offset < gap.start + gap.length) {
-            let message = format!(
+        if !numbering.gaps.iter().any(|gap| gap.start < offset && offset < gap.start + gap.length) {
+            return Ok(());
+        }
+        rejection.get_or_insert_with(|| {
+            format!(
                 "offset {offset} is in a gap of partition {partition}, which a restore or the re-creation of the topic has left; use \
                  {} for the event that Kafka clients see at {offset}, or {} for the first event after the gap",
                 numbering.record_at(offset),
                 numbering.record_at(numbering.to_kafka(offset)),
-            );
-            return Err(error(ErrorCode::InvalidArgument, message));
-        }
+            )
+        });
     }
-    Ok(())
+    rejection.map_or(Ok(()), |message| Err(error(ErrorCode::InvalidArgument, message)))
 }
 
 fn epoch_of(history: &OffsetHistory) -> i32 {
@@ -139,14 +142,15 @@ mod tests {
             assert_eq!(check_outside_gaps(&[], 0..2, offset), Ok(()), "{offset}");
         }
         assert_eq!(check_outside_gaps(&recreated(), [0], 0), Ok(()));
+        assert_eq!(check_outside_gaps(&restored(), 0..2, 7), Ok(()), "partition 0 has an event there");
 
         let cases = [
-            (recreated(), 7, "partition 0", "use 5000007 ", "or 5000000 "),
-            (restored(), 21, "partition 0", "use 5000001 ", "or 5000000 "),
-            (restored(), 7, "partition 1", "use 9000004 ", "or 9000000 "),
+            (recreated(), 7, 0..2, "partition 0", "use 5000007 ", "or 5000000 "),
+            (restored(), 21, 0..2, "partition 0", "use 5000001 ", "or 5000000 "),
+            (restored(), 7, 1..2, "partition 1", "use 9000004 ", "or 9000000 "),
         ];
-        for (histories, offset, partition, kafka, after) in cases {
-            let message = check_outside_gaps(&histories, 0..2, offset).unwrap_err().message;
+        for (histories, offset, partitions, partition, kafka, after) in cases {
+            let message = check_outside_gaps(&histories, partitions, offset).unwrap_err().message;
             assert!([partition, kafka, after].iter().all(|part| message.contains(part)), "{message}");
         }
     }

@@ -54,6 +54,10 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 StartAt::Offset(offset) if seek.kafka_offset => {
                     StartAt::Offset(offsets::from_kafka(&client, &seek.topic, seek.partition, offset).await?)
                 }
+                StartAt::Offset(offset) => {
+                    offsets::check(&client, &seek.topic, seek.partition, offset).await?;
+                    StartAt::Offset(offset)
+                }
                 to => to,
             };
             let SeekGroup { topic, group, partition, .. } = seek;

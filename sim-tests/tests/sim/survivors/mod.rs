@@ -3,7 +3,6 @@
 //! The clients use a topic, and its latest events are then lost. Other clients repeat the same steps, so that the same numbers would
 //! be assigned again. Only then do the survivors reconnect. Each must continue correctly or get an error.
 
-mod gaps;
 mod kafka;
 
 use std::cell::RefCell;

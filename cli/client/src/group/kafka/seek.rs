@@ -78,7 +78,7 @@ async fn target_offset(
     let to_offset = match seek.to_offset {
         Some(offset) if seek.kafka_offset => Some(offsets::from_kafka(client, topic, Some(partition), offset).await?),
         Some(offset) => {
-            offsets::check(client, topic, partition, offset).await?;
+            offsets::check(client, topic, seek.partition, offset).await?;
             Some(offset)
         }
         None => None,

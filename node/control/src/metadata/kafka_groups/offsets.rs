@@ -30,7 +30,7 @@ pub struct ConsumableTopic {
     id: u32,
     pub(super) partitions: u32,
     has_added_partitions: bool,
-    pub(super) histories: Vec<v1::OffsetHistory>,
+    histories: Vec<v1::OffsetHistory>,
 }
 
 impl ConsumableTopic {

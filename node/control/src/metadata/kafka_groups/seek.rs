@@ -3,7 +3,6 @@
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
-use weft_cluster_base::kafka_offsets::check_outside_gaps;
 use weft_host::BoxFuture;
 use weft_proto::v1::{self, ErrorCode, StartAt};
 
@@ -14,7 +13,7 @@ impl KafkaGroupAdmin {
     /// a partition is replaced with the nearest one inside, because a consumer would apply its `auto.offset.reset` instead.
     ///
     /// # Errors
-    /// As for `set_offsets`, `INVALID_ARGUMENT` for an offset in a gap, or `NO_OWNER` if a partition's leader does not respond.
+    /// As for `set_offsets`, or `NO_OWNER` if a partition's leader does not respond.
     pub fn seek<'a>(
         &'a self,
         caller: &'a Caller,
@@ -26,9 +25,6 @@ impl KafkaGroupAdmin {
             for topic in self.consumable_topics(caller, group, &[seek.topic.as_str()]).await? {
                 let topic = topic?;
                 let indexes = seek.partition.map_or(0..=topic.partitions - 1, |only| only..=only);
-                if seek.to() == StartAt::Offset {
-                    check_outside_gaps(&topic.histories, indexes.clone(), seek.offset)?;
-                }
                 for index in indexes {
                     partitions
                         .push(PartitionId { topic: TopicId(topic.offset(index, 0, String::new())?.topic), index });

@@ -4,7 +4,6 @@ use weft_api::error;
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
-use weft_cluster_base::kafka_offsets::check_outside_gaps;
 use weft_cluster_registry::access::Resource;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::Settle;
@@ -17,8 +16,8 @@ impl TopicAdmin {
     /// Moves a group to the start, the end, an offset or a time, on one partition or on all. Returns the new positions.
     ///
     /// # Errors
-    /// As for `describe_group`, `UNKNOWN_PARTITION`, and `INVALID_ARGUMENT` for an offset in a gap. After an error from a
-    /// partition leader, other partitions may have moved.
+    /// As for `describe_group`, and `UNKNOWN_PARTITION`. After an error from a partition leader, other partitions may have
+    /// moved.
     pub fn seek_group<'a>(
         &'a self,
         caller: &'a Caller,
@@ -39,9 +38,6 @@ impl TopicAdmin {
                 return Err(error(ErrorCode::UnknownPartition, message));
             }
             let partitions = request.partition.map_or(0..topic.partitions, |index| index..index + 1);
-            if request.to() == StartAt::Offset {
-                check_outside_gaps(&topic.histories, partitions.clone(), request.offset)?;
-            }
             let one = |index: u32| async move {
                 let settle =
                     Settle { topic: topic.id, partition: index, group: group.id, seek, seek_ms, ..Settle::default() };

@@ -3,7 +3,6 @@
 use weft_api::{checks, error};
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_base::kafka_offsets::check_outside_gaps;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::{State, names};
 use weft_host::BoxFuture;
@@ -62,9 +61,6 @@ impl TopicAdmin {
             }
             None => 0..count,
         };
-        if let Some(Before::Offset(offset)) = before {
-            check_outside_gaps(&topic.histories, indexes.clone(), offset)?;
-        }
         let one = |partition| self.owners.truncate(TruncatePartition { topic: topic.id, partition, before });
         futures::future::join_all(indexes.map(one)).await.into_iter().collect()
     }
