@@ -48,7 +48,7 @@ mod yield_once;
 pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, ConnectionPermit};
 pub use bundle::Bundle;
 pub use hang_up::hang_up;
-pub use production::{fail_after_silence, reset};
+pub use production::{reset, set_keepalive, set_user_timeout};
 pub use setting::{ConnectionSettings, InvalidSetting};
 pub use stage::Stage;
 pub use subtask::{Subtask, Unordered};

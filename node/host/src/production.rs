@@ -89,17 +89,24 @@ pub fn reset(io: Box<dyn Io>) {
     }
 }
 
-/// Makes a plain TCP socket fail once its peer's host has not responded for `silence`, whether or not data is unacknowledged. Without
-/// this, Linux retransmits for about 16 minutes. Has no effect on any other stream.
-pub fn fail_after_silence(io: &dyn Io, silence: Duration) {
-    let io: &dyn Any = io;
-    if let Some(stream) = io.downcast_ref::<TcpStream>() {
-        // These fail only if the connection has already ended.
-        let socket = SockRef::from(stream);
-        let _ = socket.set_tcp_keepalive(&keepalive(silence / 2, silence / 2));
-        #[cfg(target_os = "linux")]
-        let _ = socket.set_tcp_user_timeout(Some(silence));
+/// Makes an idle plain TCP socket fail once its peer's host has not responded for `silence`. Has no effect on any other stream.
+pub fn set_keepalive(io: &dyn Io, silence: Duration) {
+    if let Some(stream) = (io as &dyn Any).downcast_ref::<TcpStream>() {
+        // This fails only if the connection has already ended.
+        let _ = SockRef::from(stream).set_tcp_keepalive(&keepalive(silence / 2, silence / 2));
     }
+}
+
+/// Makes a plain TCP socket on Linux fail once data has stayed unacknowledged for `timeout`, instead of about 16 minutes. That
+/// includes data that a live peer does not read. Has no effect on any other stream.
+pub fn set_user_timeout(io: &dyn Io, timeout: Option<Duration>) {
+    #[cfg(target_os = "linux")]
+    if let Some(stream) = (io as &dyn Any).downcast_ref::<TcpStream>() {
+        // This fails only if the connection has already ended.
+        let _ = SockRef::from(stream).set_tcp_user_timeout(timeout);
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = (io, timeout);
 }
 
 impl Host for Production {

@@ -12,7 +12,7 @@ use weft_host::Io;
 /// Fails all reads and writes after the expiry. Certificates cannot be revoked, so expiry is the only limit on a stolen
 /// one.
 pub(crate) struct ExpiringIo<T> {
-    io: T,
+    pub(crate) io: T,
     end: Pin<Box<Sleep>>,
 }
 

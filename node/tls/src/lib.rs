@@ -19,6 +19,7 @@ mod client_certificate;
 mod config;
 mod credentials;
 mod expiring;
+mod layers;
 mod metrics;
 mod prefixed_io;
 mod rollover;
@@ -36,6 +37,7 @@ pub use credentials::{
     Certificate, Credentials, RootsError, check, credentials, load, load_server, name_of, read_certificates, roots,
     roots_in, server_file_errors, system_roots, unreadable_files, verify,
 };
+pub use layers::beneath_tls;
 pub use metrics::CertificateMetrics;
 pub use prefixed_io::PrefixedIo;
 pub use rollover::Rollover;

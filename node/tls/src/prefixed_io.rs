@@ -11,7 +11,7 @@ use weft_host::Io;
 /// Yields a buffered prefix, then the rest of the stream.
 pub struct PrefixedIo {
     read: Bytes,
-    io: Box<dyn Io>,
+    pub(crate) io: Box<dyn Io>,
 }
 
 impl PrefixedIo {

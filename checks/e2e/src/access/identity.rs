@@ -19,7 +19,7 @@ use weft_sdk::{Access, ErrorCode};
 use weft_thrift_wire::{MessageHeader, MessageType, Protocol};
 
 use super::TIMEOUT;
-use super::instances::{GRPC, Instances, THRIFT, mark};
+use super::instances::{GRPC, Instances, THRIFT, THRIFT_SESSIONS, mark};
 use super::matrix::{DENIED, holder, role};
 use super::operations::{FOR_CLIENTS, Operation};
 use super::probe::{Credential, FORGED, FORGED_HEADERS, Outcome, Ports, Probe};
@@ -65,7 +65,8 @@ pub(super) async fn methods(ports: Ports, access: &Access, instances: &Instances
         let methods = methods.iter().map(|method| (*method).to_owned()).collect();
         holder(access, Role { methods, ..role(name, &[Call]) }).await.map(Credential::Token)
     };
-    let listed = limited("listed", &[&format!("{GRPC}/*"), &format!("thrift:{THRIFT}/*"), "/vault"]).await?;
+    let [pooled, sessions] = [THRIFT, THRIFT_SESSIONS].map(|service| format!("thrift:{service}/*"));
+    let listed = limited("listed", &[&format!("{GRPC}/*"), &pooled, &sessions, "/vault"]).await?;
     let others = limited("others", &["Close", "DELETE /vault", "/vault/public"]).await?;
     let mut table = OutcomeTable::new(calls(), ports.clone(), instances.served.clone());
     table.check_initial("listed methods", |_| (listed.clone(), Outcome::Served)).await;
@@ -82,10 +83,12 @@ pub(super) async fn methods(ports: Ports, access: &Access, instances: &Instances
     let call = |name: &str| {
         MessageHeader { protocol: Protocol::Binary, kind: MessageType::Call, name, seqid: 0 }.join(&empty_struct)
     };
-    let frame = [call(&format!("{THRIFT}:Close")), call("Open")].concat();
-    let outcome = timeout(TIMEOUT, probe.thrift().await?.send(frame)).await.map(Outcome::of);
-    let is_rejected = outcome == Ok(Outcome::Refused(ErrorCode::InvalidArgument));
-    report.check(is_rejected, || format!("a second Thrift call inside a permitted one: {outcome:?}"));
+    for service in [THRIFT, THRIFT_SESSIONS] {
+        let frame = [call(&format!("{service}:Close")), call("Open")].concat();
+        let outcome = timeout(TIMEOUT, probe.thrift().await?.send(frame)).await.map(Outcome::of);
+        let is_rejected = outcome == Ok(Outcome::Refused(ErrorCode::InvalidArgument));
+        report.check(is_rejected, || format!("a second call inside a permitted one to {service}: {outcome:?}"));
+    }
     Ok(())
 }
 

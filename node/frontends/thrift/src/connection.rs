@@ -88,6 +88,7 @@ pub(super) async fn serve(
         stop: stop.clone(),
         fault: None,
         is_closing: false,
+        last_call_at: None,
     };
     let outcome = state.run(permit).await;
     if let Err(close_reason) = outcome {
@@ -108,8 +109,8 @@ pub(super) async fn serve(
     let session = state.session.take();
     drop(state);
     let close_session = async {
-        if let Some(mut session) = session {
-            hang_up(&mut session.server).await;
+        if let Some(session) = session {
+            session.close(frontend.config.read_timeout).await;
         }
     };
     tokio::join!(hang_up(&mut io), close_session);
@@ -148,6 +149,8 @@ pub(super) struct ThriftConnection<'a> {
     pub(super) fault: Option<String>,
     /// Whether the connection closes after the current response.
     pub(super) is_closing: bool,
+    /// Once the node is stopping, the time after which no call that needs a response starts.
+    last_call_at: Option<Instant>,
 }
 
 /// The next step of a connection's loop.
@@ -316,7 +319,7 @@ impl ThriftConnection<'_> {
         }
         let call = routed.spec(caller);
         match frontend.calls.open_session(&call, &routed.request).await? {
-            Some((session, server)) => Ok(Dispatched::Session(Box::new(OpenSession { session, server }))),
+            Some((session, server)) => Ok(Dispatched::Session(Box::new(OpenSession::new(session, server)))),
             None => self.proxy(call.caller, routed, arguments).await.map(Dispatched::Response),
         }
     }
@@ -433,10 +436,7 @@ impl ThriftConnection<'_> {
         answer: ThriftResponse,
         result: &[u8],
     ) -> Result<NextStep, CloseReason> {
-        // During shutdown, calls that have begun to arrive are still served.
-        let keep_alive = !self.is_closing
-            && (!self.stop.is_cancelled() || !self.buffer.is_empty())
-            && !response::is_last_request(&envelope);
+        let keep_alive = !self.is_closing && self.takes_next_call() && !response::is_last_request(&envelope);
         let response = response::encode(head, envelope, answer, result, keep_alive);
         if !response.is_empty() {
             self.write(&response).await?;
@@ -444,6 +444,15 @@ impl ThriftConnection<'_> {
         // Release the call's memory. Shrinking cannot fail.
         self.grant.resize(self.bytes());
         Ok(if keep_alive { NextStep::Continue } else { NextStep::Close })
+    }
+
+    /// During shutdown, calls that have begun to arrive are still served, but not for long: a client with concurrent calls always has some.
+    fn takes_next_call(&mut self) -> bool {
+        if !self.stop.is_cancelled() {
+            return true;
+        }
+        let now = Instant::now();
+        !self.buffer.is_empty() && now < *self.last_call_at.get_or_insert(now + LAST_CALL_WAIT)
     }
 
     /// Writes `bytes`. Fails if the client stops reading.

@@ -465,6 +465,14 @@ async fn tls_port_accepts_plaintext_only_if_configured() {
         let response = echo(encrypted).await;
         assert_eq!(MessageHeader::split(&response.payload).expect("a message").0.kind, MessageType::Reply);
 
+        // A stop must be able to reset the socket.
+        let (near, far) = duplex(16 << 10);
+        let connecting = TlsConnector::from(client.clone()).connect("weft.example".try_into().expect("a name"), near);
+        let accepting = frontend.inner.tls.as_ref().expect("TLS is on").accept(Default::default(), Box::new(far));
+        let (_near, accepted) = tokio::join!(connecting, accepting);
+        let mut accepted = accepted.expect("a handshake").0;
+        assert!((&**weft_net::endpoint::socket(&mut accepted) as &dyn std::any::Any).is::<DuplexStream>());
+
         let response = echo(Client::connect(&frontend, Transport::Framed).io).await;
         if plain {
             assert_eq!(MessageHeader::split(&response.payload).expect("a message").0.kind, MessageType::Reply);

@@ -26,6 +26,7 @@ use weft_telemetry::decisions::DecisionLog;
 
 pub use gather::TapSession;
 pub(crate) use meters::{FinishedCall, InstanceMeter, ServiceMeter};
+#[cfg_attr(not(any(test, feature = "testing")), expect(unreachable_pub, reason = "exported only for tests"))]
 pub use metrics::ServiceLabel;
 
 use metrics::StatsMetrics;

@@ -8,6 +8,7 @@ mod connection;
 mod exchange;
 mod format;
 mod head;
+mod host_watch;
 mod idle;
 mod oneway;
 mod pool;

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_cluster_registry::policy::Outcome;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::RetryPlan;
 use weft_host::{BoxFuture, Io, capacity};
-use weft_net::endpoint::{self, thrift};
+use weft_net::endpoint::thrift;
 use weft_proto::v1::{ErrorCode, ThriftInstance};
 use weft_telemetry::GaugeGuard;
 use weft_thrift_wire::Transport;
 
+use super::host_watch::WatchedConnection;
 use super::{ThriftPool, ThriftRequest, ThriftSession};
 use crate::attempt::{AttemptContext, AttemptStart, AttemptState};
 use crate::balancer::{BalancerPool, Member};
@@ -25,10 +25,6 @@ use crate::outcome::CallRecord;
 use crate::selection::Alternatives;
 use crate::upload::UploadProgress;
 use crate::{CallError, CallProxy, CallSpec, Head};
-
-/// A session ends if the instance's host has not responded for this long. A busy server's kernel still responds, so this is not a
-/// limit on calls, and a failed health check does not end a session.
-const HOST_SILENCE_MAX: Duration = Duration::from_secs(25);
 
 /// A session and its connection to the instance, or `None` if the instance's calls must be pooled.
 type Opened = Option<(ThriftSession, Box<dyn Io>)>;
@@ -166,8 +162,7 @@ impl CallProxy<ThriftPool> {
             let message = "sessions and streams use three quarters of calls.connections_total_max".to_owned();
             capacity::overloaded("calls.connections_total_max", shared.config.connections_total_max.into(), message)
         })?;
-        let mut io = pool.dial(&format).await?;
-        weft_host::fail_after_silence(&**endpoint::socket(&mut io), HOST_SILENCE_MAX);
+        let io = WatchedConnection::new(pool.dial(&format).await?, self.router.view.clone(), member.id());
 
         let session = ThriftSession {
             calls: self.clone(),
@@ -177,6 +172,6 @@ impl CallProxy<ThriftPool> {
             format,
             _held: (load, permit, GaugeGuard::new(shared.metrics.connections_open.clone())),
         };
-        Ok(Some((session, io)))
+        Ok(Some((session, Box::new(io))))
     }
 }

@@ -38,24 +38,18 @@ pub struct InstanceEndpoint {
     pub tls_name: String,
 }
 
-/// Closes a connection from [`Dialer::open`] with a TCP reset, also beneath TLS or zlib.
+/// Closes a connection with a TCP reset, also beneath TLS or zlib.
 pub fn reset(mut io: Box<dyn Io>) {
     weft_host::reset(std::mem::replace(socket(&mut io), Box::new(tokio::io::empty())));
 }
 
 /// Returns the stream beneath a connection's zlib and TLS layers.
 pub fn socket(io: &mut Box<dyn Io>) -> &mut Box<dyn Io> {
-    type ClientTls = tokio_rustls::client::TlsStream<Box<dyn Io>>;
-    let stream: &dyn Any = &**io;
-    if stream.is::<thrift::ZlibStream>() {
-        let stream: &mut dyn Any = &mut **io;
-        socket(stream.downcast_mut::<thrift::ZlibStream>().expect("the type was checked").get_mut())
-    } else if stream.is::<ClientTls>() {
-        let stream: &mut dyn Any = &mut **io;
-        stream.downcast_mut::<ClientTls>().expect("the type was checked").get_mut().0
-    } else {
-        io
+    if !(&**io as &dyn Any).is::<thrift::ZlibStream>() {
+        return weft_tls::beneath_tls(io);
     }
+    let zlib = (&mut **io as &mut dyn Any).downcast_mut::<thrift::ZlibStream>().expect("the type was checked");
+    weft_tls::beneath_tls(zlib.get_mut())
 }
 
 /// The application protocol to offer by ALPN.

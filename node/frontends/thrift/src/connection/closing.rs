@@ -14,7 +14,9 @@ use weft_thrift_wire::{self as wire, Message, MessageDecoder, MessageHeader, Mes
 use super::{READ_BYTES, ThriftConnection};
 use crate::route::RoutedCall;
 
-/// How long a client may take to read its last response and close its side.
+/// A client has no backlog left to send if nothing has arrived for this long, which exceeds TCP's delayed acknowledgement.
+const QUIET: Duration = Duration::from_millis(50);
+/// How long a client may take to read its last response and close its side, or to send its backlog.
 const LINGER: Duration = Duration::from_secs(1);
 
 impl ThriftConnection<'_> {
@@ -64,7 +66,7 @@ impl ThriftConnection<'_> {
         }
     }
 
-    /// Reads what has arrived, resets the connection, and then delivers `first` and the oneway calls behind it.
+    /// Reads what the client has written, resets the connection, and then delivers `first` and the oneway calls behind it.
     pub(super) fn close_and_deliver(
         &mut self,
         first: Message,
@@ -73,6 +75,9 @@ impl ThriftConnection<'_> {
     ) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.is_closing = true;
+            // The calls in the client's send buffer were written without an error, and a reset would discard them.
+            let until = Instant::now() + LINGER;
+            while Instant::now() < until && timeout(QUIET, self.read_more()).await == Ok(Some(())) {}
             loop {
                 // The runtime learns of new data only between polls of its tasks.
                 tokio::task::yield_now().await;

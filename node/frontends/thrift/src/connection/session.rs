@@ -8,15 +8,17 @@ mod table;
 
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::io::split;
+use tokio::io::{AsyncWriteExt, copy, sink, split};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster_registry::policy::ResponseStatus;
-use weft_host::{BoxFuture, Io};
+use weft_host::{BoxFuture, Io, hang_up};
 use weft_mesh::{CallError, CallSpec, ThriftSession};
 use weft_proto::v1::ErrorCode;
 use weft_thrift_wire::{self as wire, Message, Transport};
@@ -30,8 +32,29 @@ use crate::{ListenerState, errors};
 
 /// A session, and its connection to the server.
 pub(super) struct OpenSession {
-    pub(super) session: ThriftSession,
-    pub(super) server: Box<dyn Io>,
+    session: ThriftSession,
+    server: Box<dyn Io>,
+    has_sent_oneway_call: bool,
+}
+
+impl OpenSession {
+    pub(super) fn new(session: ThriftSession, server: Box<dyn Io>) -> OpenSession {
+        OpenSession { session, server, has_sent_oneway_call: false }
+    }
+
+    /// Closes the server's connection. After oneway calls, waits up to `wait_max` for the server to close it too, which shows that it
+    /// has read them. A stopping node's network can disappear with the data that is still in its send buffers.
+    pub(super) async fn close(mut self, wait_max: Duration) {
+        if !self.has_sent_oneway_call {
+            return hang_up(&mut self.server).await;
+        }
+        let draining = async {
+            self.server.shutdown().await?;
+            copy(&mut self.server, &mut sink()).await
+        };
+        // An error also ends the connection.
+        let _ = timeout(wait_max, draining).await;
+    }
 }
 
 /// The state that the two directions share. They run on one task, so the lock is never contended.
@@ -48,6 +71,7 @@ struct Relay<'a> {
     stop: CancellationToken,
     /// Cancelled when the last response has been sent.
     finished: CancellationToken,
+    has_sent_oneway_call: AtomicBool,
 }
 
 impl ThriftConnection<'_> {
@@ -71,6 +95,7 @@ impl ThriftConnection<'_> {
                 // All connections would contend for the lock of the listener's token.
                 stop: self.stop.child_token(),
                 finished: CancellationToken::new(),
+                has_sent_oneway_call: AtomicBool::new(false),
             };
             let (input, output) = self.relay_both(&relay, &mut client, &mut open.server, first, transport).await;
             self.io = client;
@@ -85,6 +110,7 @@ impl ThriftConnection<'_> {
                 return Err(CloseReason::Instance);
             }
             relay.cancel_running_calls();
+            open.has_sent_oneway_call |= relay.has_sent_oneway_call.load(Ordering::Relaxed);
             drop(relay);
             self.session = Some(open);
             match (input, output) {

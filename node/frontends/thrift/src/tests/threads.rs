@@ -200,3 +200,44 @@ async fn a_stop_delivers_every_oneway_call_that_was_sent_without_an_error() {
         assert!(*finished.lock() == Vec::from_iter((0..sent).map(numbered)), "{kind:?} every {pause_ms} ms");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_ends_a_connection_that_always_has_more_calls() {
+    let (net, node) = home(&[80]).await;
+    let finished = Finished::default();
+    serve_with_threads(&net, 80, 10, &finished);
+    let stop = CancellationToken::new();
+    let mut client =
+        Client::connect_to(&frontend(&node, ThriftConfig::default()), Transport::Framed, "Echo", stop.clone());
+    let request = Envelope::Framed.wrap(call(Protocol::Binary, "echo", 1, TEA));
+    client.send(&request.repeat(20)).await;
+
+    let began = Instant::now();
+    let mut answered = 0;
+    while client.next().await.is_some() {
+        stop.cancel();
+        answered += 1;
+        assert!(began.elapsed() < 3_000 * MILLISECOND, "the node keeps starting calls");
+        client.send(&request).await;
+    }
+    assert!(answered > 20 && finished.lock().len() == answered, "{answered} were answered");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_delivers_the_backlog_in_the_clients_send_buffer() {
+    let (net, node) = home(&[80]).await;
+    let finished = Finished::default();
+    serve_with_threads(&net, 80, 10, &finished);
+    let stop = CancellationToken::new();
+    let frontend = frontend(&node, ThriftConfig::default());
+    let mut client = Client::connect_to(&frontend, Transport::Framed, "Echo", stop.clone());
+    client.send(&note(MessageType::Oneway, 0)).await;
+    stop.cancel();
+    // The client's kernel sends more whenever the node has made room.
+    for number in 1..20 {
+        sleep(10 * MILLISECOND).await;
+        client.send(&note(MessageType::Oneway, number)).await;
+    }
+    assert_eq!(frontend.finished(Instant::now() + 10_000 * MILLISECOND).await, 0);
+    assert_eq!(finished.lock().len(), 20);
+}

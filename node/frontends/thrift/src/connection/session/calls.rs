@@ -1,6 +1,7 @@
 //! The direction of a session from the client to the server.
 
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -196,6 +197,7 @@ impl ThriftConnection<'_> {
         let _open = GaugeGuard::new(relay.frontend.metrics.open.clone());
         let call = RunningCall { routed, caller, seqid: head.seqid, envelope, deadline, admitted, _open };
         if head.kind == MessageType::Oneway {
+            relay.has_sent_oneway_call.store(true, Ordering::Relaxed);
             append(&mut server.unsent, message);
             let nothing = (ThriftResponse { kind: MessageType::Oneway, info: Vec::new() }, Vec::new());
             relay.respond_to(&head, call.envelope.clone(), nothing);
