@@ -139,9 +139,15 @@ impl Operator {
         let topic = *topics.choose(rng)?;
 
         let before = self.request(async |client| client.topics().describe(topic).await).await.partitions.len();
-        let count = before as u32 + rng.random_range(1..3);
+        let wanted = before as u32 + rng.random_range(1..3);
         self.shared.history.add(WHO, HistoryEvent::AddingPartitions { topic: topic.to_owned() });
-        self.request(async |client| client.topics().partitions(topic, count).await).await;
+        let count = self
+            .request(async |client| {
+                // A node that is cut off describes the topic as it last saw it, so `wanted` can be too low.
+                let count = wanted.max(client.topics().describe(topic).await?.partitions.len() as u32);
+                client.topics().partitions(topic, count).await.map(|_| count)
+            })
+            .await;
         Some(format!("{topic} to {count}"))
     }
 
