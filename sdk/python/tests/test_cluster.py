@@ -143,6 +143,9 @@ async def test_joined_consumer_fills_batches_beyond_its_prefetch(cluster):
             await consumer.close()
 
         async with client.consume("batches", "billing", prefetch=2) as consumer:
+            # A delivery in transit counts as an attempt when the consumer joins again, which splits its batch.
+            while len(consumer._queue._waiting) < 2:
+                await asyncio.sleep(0.01)
             await consumer.run_batch(handle, max_events=6, max_wait=60)
         assert batches == [[0, 1, 2, 3, 4, 5], [1, 2, 3, 4, 5, 6]]
 
