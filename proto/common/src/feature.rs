@@ -174,4 +174,12 @@ features! {
     VerifiedReplicas = 6,
     /// Thrift instances can be registered for sessions, and with the zlib transport.
     ThriftSessions = 6,
+    /// A leader hands over its running deliveries, and their consumers claim them from the next one.
+    DeliveryClaims = 6,
+    /// A consumer can change its group's settings when it joins.
+    GroupChanges = 6,
+    /// An operator can start a scrub.
+    ScrubRequests = 6,
+    /// Kafka clients can send a user's password with SASL PLAIN.
+    PlainPasswords = 6,
 }
