@@ -42,6 +42,7 @@ mod subtask;
 pub mod tasks;
 pub mod testing;
 pub mod threads;
+mod time_wait;
 mod volatile;
 mod yield_once;
 
@@ -53,6 +54,7 @@ pub use setting::{ConnectionSettings, InvalidSetting};
 pub use stage::Stage;
 pub use subtask::{Subtask, Unordered};
 pub use tasks::Tasks;
+pub use time_wait::skip_time_wait;
 pub use volatile::VolatileDisk;
 pub use yield_once::YieldOnce;
 

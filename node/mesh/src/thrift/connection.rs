@@ -166,12 +166,10 @@ impl Connection {
 }
 
 impl Drop for Connection {
-    /// With many clients, connections are replaced so often that sockets in TIME_WAIT would exhaust the ports. A reset avoids that
-    /// state, and the server still reads the orderly end of the stream that precedes it.
+    /// With many clients, connections are replaced so often that sockets in TIME_WAIT would exhaust the ports.
     fn drop(&mut self) {
         if self.is_answered && !self.closes.try_spend() {
-            let _ = self.io.shutdown().now_or_never();
-            weft_net::endpoint::reset(std::mem::replace(&mut self.io, Box::new(tokio::io::empty())));
+            weft_net::endpoint::skip_time_wait(&mut self.io);
         }
     }
 }

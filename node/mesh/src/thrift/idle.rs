@@ -104,11 +104,6 @@ impl IdleConnections {
         self.idle_timeout
     }
 
-    /// Returns the number of idle connections.
-    pub(super) fn count(&self) -> usize {
-        self.connections.lock().len()
-    }
-
     /// Records that a connection is being opened, and closes the least recently used ones to leave at most `idle_max`.
     pub(super) fn opened(self: &Arc<Self>, idle_max: usize) -> Unserved {
         let mut state = self.state.lock();

@@ -1,10 +1,9 @@
 //! Pools Thrift connections to one instance: opened on demand for each client, and closed when idle.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::{ThriftConnections, names};
 use weft_host::Io;
@@ -29,19 +28,13 @@ use crate::idle::ConnectionAge;
 use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
-/// With more busy clients than connections, each call would replace one, and the closed sockets would exhaust the ports. Above the
-/// budget, a client therefore waits this long for its turn, while the others keep using their connections.
-const REPLACEMENT_DELAY: Duration = Duration::from_millis(250);
-
 /// The Thrift connections to one instance.
 pub struct ThriftPool {
     id: InstanceId,
     pub(super) endpoint: InstanceEndpoint,
     format: Arc<InstanceFormat>,
     mode: ThriftConnections,
-    closes: Arc<CloseBudget>,
-    /// Limits how often a connection of a full pool is replaced with another client's at once.
-    replacements: CloseBudget,
+    pub(super) closes: Arc<CloseBudget>,
     pub(super) shared: Arc<PoolContext>,
     pub(super) idle: Arc<IdleConnections>,
     pub(super) oneway: OnewayCalls,
@@ -70,7 +63,6 @@ impl Protocol for ThriftPool {
             idle: IdleConnections::new(config.thrift_idle_timeout.min(config.idle_timeout), shared.tasks.clone()),
             mode: mode_of(instance),
             closes: Arc::new(CloseBudget::new()),
-            replacements: CloseBudget::new(),
             oneway: OnewayCalls::new(),
             concurrency: ConcurrencyLimit::new("calls.thrift_connections_max", config.thrift_connections_max),
             shared,
@@ -126,16 +118,9 @@ impl ThriftPool {
         if let Some(lease) = self.oneway.claim(client).await {
             return Ok(lease);
         }
-        let mut slot = self.concurrency.acquire(&self.shared, &self.endpoint).await?;
+        let slot = self.concurrency.acquire(&self.shared, &self.endpoint).await?;
         let user = if self.mode == ThriftConnections::Shared { &ConnectionUser::Anyone } else { client };
-        let idle = self.idle.take(user, &format);
-        if idle.is_none() && self.idle.count() >= self.concurrency.available() && !self.replacements.try_spend() {
-            drop(slot);
-            sleep(REPLACEMENT_DELAY).await;
-            slot = self.concurrency.acquire(&self.shared, &self.endpoint).await?;
-        }
-
-        let (connection, unserved) = match idle {
+        let (connection, unserved) = match self.idle.take(user, &format) {
             Some(connection) => (connection, None),
             None => {
                 let unserved = self.idle.opened(self.concurrency.available());

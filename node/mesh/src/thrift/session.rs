@@ -11,6 +11,7 @@ use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::policy::ResponseStatus;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::RetryPlan;
+use weft_host::Io;
 use weft_net::endpoint::thrift;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{Error, ErrorCode, ThriftInstance};
@@ -192,6 +193,15 @@ impl ThriftSession {
             AttemptContext::<ThriftPool> { router, rotation: &rotation, call, head, upload: &upload, plan, turn: 0 };
         context.record(AttemptStart { choice: None, may_retry: false, at: sent }, state, Some(&result));
         CallRecord::resume(router, call, head.path(), record, state).finish(Some(&result));
+    }
+
+    /// Closes the session's connection to the instance. Many short sessions do not exhaust the ports.
+    pub async fn close(&self, mut server: Box<dyn Io>) {
+        if self.pool.closes.try_spend() {
+            weft_host::hang_up(&mut server).await;
+        } else {
+            weft_net::endpoint::skip_time_wait(&mut server);
+        }
     }
 
     /// Reports that the connection ended with calls in flight, so that the instance is health-checked immediately.

@@ -43,6 +43,11 @@ pub fn reset(mut io: Box<dyn Io>) {
     weft_host::reset(std::mem::replace(socket(&mut io), Box::new(tokio::io::empty())));
 }
 
+/// Makes a connection free its local port as soon as it is dropped, also beneath TLS or zlib.
+pub fn skip_time_wait(io: &mut Box<dyn Io>) {
+    weft_host::skip_time_wait(&**socket(io));
+}
+
 /// Returns the stream beneath a connection's zlib and TLS layers.
 pub fn socket(io: &mut Box<dyn Io>) -> &mut Box<dyn Io> {
     if !(&**io as &dyn Any).is::<thrift::ZlibStream>() {

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster_registry::policy::ResponseStatus;
-use weft_host::{BoxFuture, Io, hang_up};
+use weft_host::{BoxFuture, Io};
 use weft_mesh::{CallError, CallSpec, ThriftSession};
 use weft_proto::v1::ErrorCode;
 use weft_thrift_wire::{self as wire, Message, Transport};
@@ -46,7 +46,7 @@ impl OpenSession {
     /// has read them. A stopping node's network can disappear with the data that is still in its send buffers.
     pub(super) async fn close(mut self, wait_max: Duration) {
         if !self.has_sent_oneway_call {
-            return hang_up(&mut self.server).await;
+            return self.session.close(self.server).await;
         }
         let draining = async {
             self.server.shutdown().await?;

@@ -87,24 +87,3 @@ async fn more_clients_than_connections_stay_within_the_limit() {
     join_all((0..30).map(run)).await;
     assert!(connections.lock().iter().all(|methods| methods.len() == 1));
 }
-
-#[tokio::test(start_paused = true)]
-async fn more_busy_clients_than_connections_replace_few_enough_for_the_ports() {
-    let (net, node) = home_with(&[80], CallsConfig { thrift_connections_max: 4, ..CallsConfig::default() }).await;
-    let connections = serve_recording(&net);
-    let frontend = frontend(&node, ThriftConfig::default());
-    let end = tokio::time::Instant::now() + Duration::from_secs(2);
-    let run = async |_| {
-        let mut client = Client::connect(&frontend, Transport::Framed);
-        let mut calls = 0;
-        while tokio::time::Instant::now() < end {
-            assert_eq!(client.invoke("echo", TEA).await, Ok(()));
-            calls += 1;
-        }
-        calls
-    };
-    let calls: usize = join_all((0..8).map(run)).await.into_iter().sum();
-    // A burst of 1,000, then 100 per second and the delayed ones.
-    let opened = connections.lock().len();
-    assert!(opened < 1_400 && calls > 3_000, "{opened} connections for {calls} calls");
-}

@@ -124,8 +124,11 @@ impl ThriftConnection<'_> {
         if read.is_ok_and(|bytes| bytes > 0) {
             return Ok(());
         }
-        // If this fails the server has closed the connection, which the other direction reports.
-        let _ = server.io.shutdown().await;
+        // Otherwise the session ends now, and `OpenSession::close` decides how.
+        if relay.table.lock().owes_response() {
+            // If this fails the server has closed the connection, which the other direction reports.
+            let _ = server.io.shutdown().await;
+        }
         Err(InputEnd::Closed)
     }
 

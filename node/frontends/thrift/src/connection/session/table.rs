@@ -88,7 +88,12 @@ impl CallTable {
 
     /// Whether the client has all responses that it will get.
     pub(super) fn is_finished(&self) -> bool {
-        !self.accepts_calls && self.entries.iter().all(|entry| matches!(entry.state, EntryState::Failed(_)))
+        !self.accepts_calls && !self.owes_response()
+    }
+
+    /// Returns whether the client still waits for a response.
+    pub(super) fn owes_response(&self) -> bool {
+        self.entries.iter().any(|entry| !matches!(entry.state, EntryState::Failed(_)))
     }
 
     /// Adds a call whose text has `text_bytes`. Returns whether that has moved the next sweep.
