@@ -180,6 +180,8 @@ features! {
     GroupChanges = 6,
     /// An operator can start a scrub.
     ScrubRequests = 6,
+    /// A data directory has a second copy of its manifest, and of the state file of each group that has no other voter.
+    CheckpointCopies = 6,
     /// Kafka clients can send a user's password with SASL PLAIN.
     PlainPasswords = 6,
 }
