@@ -72,6 +72,7 @@ pub(super) struct Inner {
     pub(super) gate: RwLock<()>,
     /// Held by the first proposal that waits for `gate`, so that waiting proposals continue in arrival order.
     gate_queue: tokio::sync::Mutex<()>,
+    pub(super) transfer_hook: std::sync::OnceLock<super::TransferHook>,
     pub(super) network: Network,
     /// The newest term whose leader has contacted this process. A leader known only from the stored vote may be long
     /// gone.
@@ -141,6 +142,7 @@ impl RaftReplica {
                 config,
                 receiving: tokio::sync::Mutex::default(),
                 gate: RwLock::default(),
+                transfer_hook: std::sync::OnceLock::new(),
                 gate_queue: tokio::sync::Mutex::default(),
                 network,
                 leader_contact_term: watch::Sender::default(),

@@ -75,6 +75,7 @@ pub use group::RaftReplica;
 pub use groups::{MachineFactory, RaftDependencies, RaftGroups, StartedCallback};
 pub use metrics::Metrics;
 pub use snapshots::FailingSnapshots;
+pub use transfer::TransferHook;
 pub use types::Command;
 
 /// The part of a snapshot that is sent in the Raft message: the state, and a list of files that the receiver fetches

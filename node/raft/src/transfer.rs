@@ -29,7 +29,15 @@ const GATE_TIMEOUT: Duration = Duration::from_millis(1_800);
 /// How long to wait for a message from the new leader after the old one is deposed.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Runs before a transfer blocks proposals. The value that it returns is dropped when the transfer has ended.
+pub type TransferHook = Box<dyn Fn() -> BoxFuture<'static, Box<dyn Send>> + Send + Sync>;
+
 impl RaftReplica {
+    /// Sets the hook for this replica's transfers, unless it has one.
+    pub fn set_transfer_hook(&self, hook: TransferHook) {
+        self.inner.transfer_hook.get_or_init(|| hook);
+    }
+
     /// Transfers leadership to the voter on node `to`, and waits until it leads. If the successor does not start an
     /// election, or this future is dropped before it does, this replica remains the leader in the same epoch.
     ///
@@ -49,6 +57,10 @@ impl RaftReplica {
             let replica = self.voter_on(to).ok_or(ProposeError::NotLeader(before.leader))?;
             let mut successor = self.inner.network.client(replica, to);
             self.check_following(&mut successor, before.epoch).await?;
+            let _prepared = match self.inner.transfer_hook.get() {
+                Some(hook) => Some(hook().await),
+                None => None,
+            };
             let deposed = tokio::select! {
                 biased;
                 deposed = timeout(GATE_TIMEOUT, self.depose(&successor, replica, before.epoch)) => deposed,
