@@ -50,6 +50,8 @@ pub struct Claims {
     pub until: Millis,
     /// Set if the claims stand for the renewable Weft token of a connection.
     pub session_token: SessionToken,
+    /// The name of the pod that Kubernetes has bound a ServiceAccount's token to.
+    pub pod: Option<Arc<str>>,
 }
 
 /// The ID of a connection's current Weft token, for work that outlives the connection. Clones follow each renewal.
@@ -102,6 +104,8 @@ pub struct Caller {
     pub transport: Transport,
     /// The registered address of the instance that the client has dialled, if any. Its calls are not balanced to another.
     pub dialled_instance: Option<Arc<str>>,
+    /// Whether the request came through an agent's tunnel. It is not sent to other nodes.
+    pub has_agent: bool,
 }
 
 impl Caller {
@@ -117,6 +121,7 @@ impl Caller {
             via: ConnectionHandle::default(),
             transport: Transport::Unknown,
             dialled_instance: None,
+            has_agent: false,
         }
     }
 

@@ -249,7 +249,8 @@ fn validate_claims(claims: &Map<String, Value>, config: &JwtConfig, now: Millis)
     let subject = text("sub").unwrap_or_default();
     check_principal(subject)
         .map_err(|wrong| TokenRejection(RejectReason::Subject, format!("`sub`: {}", wrong.message)))?;
-    let claims = Claims { groups: groups(claims, &config.groups_claim), until, ..Claims::default() };
+    let pod = claims.get("kubernetes.io").and_then(|bound| bound["pod"]["name"].as_str()).map(Into::into);
+    let claims = Claims { groups: groups(claims, &config.groups_claim), until, pod, ..Claims::default() };
     Ok(Caller::authenticated(subject, Credential::Claims(claims.into())))
 }
 

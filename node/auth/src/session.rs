@@ -29,7 +29,8 @@ impl Authenticator {
         let groups = access::identity(&self.view.borrow(), caller).into_iter().skip(1).collect();
         let session_token = SessionToken::default();
         session_token.set(&caller.credential);
-        let credential = Credential::Claims(Arc::new(Claims { groups, until: Millis(i64::MAX), session_token }));
+        let pod = if let Credential::Claims(claims) = &caller.credential { claims.pod.clone() } else { None };
+        let credential = Credential::Claims(Arc::new(Claims { groups, until: Millis(i64::MAX), session_token, pod }));
         Caller { credential, ..caller.clone() }
     }
 

@@ -185,7 +185,7 @@ impl ClientListener {
         listener.access.check_known(&caller)?;
 
         let workload = Workload {
-            caller: listener.access.session_caller(&caller).over(peer.is_encrypted),
+            caller: Caller { has_agent: true, ..listener.access.session_caller(&caller).over(peer.is_encrypted) },
             namespace: header_value(&request.namespace)?,
             destination: Some(header_value(&request.destination)?).filter(|destination| destination != OWN_API),
         };
