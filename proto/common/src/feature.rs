@@ -182,6 +182,8 @@ features! {
     ScrubRequests = 6,
     /// A data directory has a second copy of its manifest, and of the state file of each group that has no other voter.
     CheckpointCopies = 6,
+    /// The leaders of a cluster that was below level 5 stay where they are until its nodes change.
+    KeptLeaders = 6,
     /// Kafka clients can send a user's password with SASL PLAIN.
     PlainPasswords = 6,
 }

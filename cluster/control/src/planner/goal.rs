@@ -74,7 +74,7 @@ impl<'a> Goal<'a> {
     /// Lists the repairs and the moves that operators have requested.
     pub(super) fn required(layout: &'a Layout<'a>) -> Goal<'a> {
         let is_weighted = layout.state.supports(Feature::MoveControl);
-        let sizes = layout.rows.iter().map(|row| if is_weighted { row.bytes } else { 0 });
+        let sizes = layout.rows.iter().map(|row| if is_weighted { row.balanced_bytes } else { 0 });
         let mut goal = Goal {
             layout,
             moves: Vec::new(),

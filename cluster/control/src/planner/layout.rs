@@ -77,6 +77,8 @@ pub(super) struct Row<'a> {
     /// The target of the move in progress, or else `current`.
     pub(super) wanted: Vec<usize>,
     pub(super) bytes: u64,
+    /// The size by which it is balanced: during a rebalance, its size when that began.
+    pub(super) balanced_bytes: u64,
     pub(super) bytes_per_second: u64,
     pub(super) is_leader_pinned: bool,
 }
@@ -156,6 +158,7 @@ impl<'a> Layout<'a> {
     }
 
     fn add_rows(&mut self, shards: &[ShardLoad]) {
+        let is_leader_pinned = self.state.leader_pins();
         for record in self.state.shards() {
             let shard = shards[record.shard as usize];
             for node in self.indexes(involved_replicas(record)) {
@@ -166,8 +169,9 @@ impl<'a> Layout<'a> {
                 current: self.indexes(record.replicas.iter()),
                 wanted: self.indexes(wanted_replicas(record).iter()),
                 bytes: shard.bytes,
+                balanced_bytes: shard.bytes,
                 bytes_per_second: shard.bytes_per_second,
-                is_leader_pinned: record.is_leader_pinned,
+                is_leader_pinned: is_leader_pinned(record),
             });
         }
     }

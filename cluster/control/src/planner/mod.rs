@@ -51,11 +51,21 @@ pub struct PlannerInput<'a> {
     pub gone: &'a BTreeSet<NodeId>,
 }
 
+/// The sizes of the shards when a rebalance began. They keep changing, and each change would justify further moves.
+#[derive(Debug)]
+struct InitialSizes {
+    /// The rebalance begins again if the nodes change, or if one comes up or goes down.
+    fingerprint: u64,
+    presences: Vec<Presence>,
+    bytes: Vec<u64>,
+}
+
 /// Plans the shard table during one term of the registry's leader.
 #[derive(Debug, Default)]
 pub struct ShardPlanner {
     scheduler: Scheduler,
     progress: MoveProgress,
+    initial_sizes: Option<InitialSizes>,
     /// Since when each live node has been without a report.
     unreported: BTreeMap<NodeId, Instant>,
     /// Whether replicas have moved since the leaders were balanced.
@@ -78,7 +88,7 @@ impl ShardPlanner {
         if is_formed && self.awaits_reports(now, input) {
             return None;
         }
-        let layout = Layout::new(state, load, |node| match gone.contains(&node) {
+        let mut layout = Layout::new(state, load, |node| match gone.contains(&node) {
             true => Presence::Lost,
             false if absences.is_down(node) || self.unreported.contains_key(&node) => Presence::Down,
             false => Presence::Up,
@@ -89,6 +99,11 @@ impl ShardPlanner {
 
         let is_weighted = state.supports(Feature::MoveControl);
         let is_rebalancing = state.balanced_for() != layout.fingerprint();
+        if is_weighted && is_rebalancing {
+            self.use_initial_sizes(&mut layout);
+        } else {
+            self.initial_sizes = None;
+        }
         let mut goal = Goal::required(&layout);
         if !is_weighted {
             goal.balance_counts();
@@ -115,6 +130,20 @@ impl ShardPlanner {
             return command(state, leaders::balance(&layout).shards, None);
         }
         if is_weighted { self.check_balance(now, &layout, goal) } else { None }
+    }
+
+    fn use_initial_sizes(&mut self, layout: &mut Layout<'_>) {
+        let fingerprint = layout.fingerprint();
+        let presences: Vec<Presence> = layout.nodes.iter().map(|node| node.presence).collect();
+        self.initial_sizes.take_if(|sizes| sizes.fingerprint != fingerprint || sizes.presences != presences);
+        let sizes = self.initial_sizes.get_or_insert_with(|| InitialSizes {
+            fingerprint,
+            presences,
+            bytes: layout.rows.iter().map(|row| row.bytes).collect(),
+        });
+        for (row, bytes) in layout.rows.iter_mut().zip(&sizes.bytes) {
+            row.balanced_bytes = *bytes;
+        }
     }
 
     fn awaits_reports(&mut self, now: Instant, input: PlannerInput<'_>) -> bool {

@@ -144,6 +144,9 @@ impl State {
                 format!("node {:?} supports feature levels up to {}; upgrade it first", node.name, node.level_max),
             ));
         }
+        if !self.supports(Feature::MoveControl) && level >= Feature::KeptLeaders.level() {
+            self.keep_leaders();
+        }
         self.level = level;
         DONE
     }

@@ -7,6 +7,7 @@ use weft_cluster_base::ids::{NodeId, ShardId};
 use weft_proto::internal::v1::change_placement::Change;
 use weft_proto::internal::v1::{ChangePlacement, PinReplica, PlanBalance, PlannedShard, ShardRecord};
 use weft_proto::v1::{ErrorCode, PlacementSettings};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::apply::{CommandResult, DONE, failed_precondition, invalid};
 use super::limits::REPLICATION_MAX;
@@ -31,12 +32,38 @@ impl State {
         self.placement.balanced_for
     }
 
+    /// Returns a test of whether balancing must leave a shard's preferred leader alone.
+    pub fn leader_pins(&self) -> impl Fn(&ShardRecord) -> bool + use<> {
+        let nodes_hash = self.nodes_hash();
+        move |row| row.is_leader_pinned || row.leader_kept_for == nodes_hash
+    }
+
+    /// Pins every leader until the nodes change. Below `Feature::MoveControl`, an operator's choice lasts that long, but the table
+    /// does not record which leaders were chosen.
+    pub(super) fn keep_leaders(&mut self) {
+        let leader_kept_for = self.nodes_hash();
+        for row in self.shards().cloned().collect::<Vec<_>>() {
+            self.put_shard(ShardRecord { leader_kept_for, ..row });
+        }
+    }
+
+    /// Hashes the nodes that hold replicas, with their zones and weights. Never 0. The result is stored, so it must not change.
+    fn nodes_hash(&self) -> u64 {
+        let mut hash = 0;
+        for node in self.nodes().filter(|node| holds_replicas(node)) {
+            let bytes = [&node.id.to_le_bytes()[..], &node.weight.to_le_bytes(), node.zone.as_bytes()].concat();
+            hash = xxh3_64_with_seed(&bytes, hash);
+        }
+        hash.max(1)
+    }
+
     pub(super) fn plan_balance(&mut self, command: &PlanBalance) -> CommandResult {
         self.plan_shards(command.plan.as_ref().ok_or_else(|| invalid("the command contains no plan"))?)?;
         if command.clears_pins {
-            let pinned = self.shards().filter(|row| row.is_leader_pinned || !row.pins.is_empty());
+            let pinned =
+                self.shards().filter(|row| row.is_leader_pinned || row.leader_kept_for != 0 || !row.pins.is_empty());
             for row in pinned.cloned().collect::<Vec<_>>() {
-                self.put_shard(ShardRecord { is_leader_pinned: false, pins: Vec::new(), ..row });
+                self.put_shard(ShardRecord { is_leader_pinned: false, leader_kept_for: 0, pins: Vec::new(), ..row });
             }
         }
         self.placement.balanced_for = command.balanced_for;

@@ -205,7 +205,10 @@ impl State {
             .collect();
 
         let mut record = ShardRecord { shard: row.shard, preferred: row.preferred, ..old.clone() };
-        record.is_leader_pinned &= old.preferred == row.preferred;
+        if old.preferred != row.preferred {
+            record.is_leader_pinned = false;
+            record.leader_kept_for = 0;
+        }
         let was_wanted = |node: u64| wanted_replicas(&old).iter().any(|replica| replica.node == node);
         record.pins.retain(|pin| row.nodes.contains(&pin.node) || !was_wanted(pin.node));
 

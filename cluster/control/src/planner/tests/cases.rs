@@ -1,7 +1,9 @@
 //! Individual outages, limits and requests.
 
+use weft_cluster_base::FEATURE_LEVEL;
+use weft_common::rng::SeededRng;
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{DrainNode, PreferLeader};
+use weft_proto::internal::v1::{DrainNode, PreferLeader, SetFeatureLevel};
 use weft_proto::v1::{ErrorCode, PlacementSettings};
 
 use super::model::{FORGET_TICKS, GIB, Model};
@@ -197,6 +199,56 @@ fn pins_hold_until_an_operator_rebalances() {
     model.rebalance();
     model.settle();
     assert!(model.shards_on(4).len() <= 6 && model.state.shards().filter(|row| row.preferred == 2).count() <= 4);
+}
+
+#[test]
+fn finalizing_keeps_the_leaders_that_were_pinned_before() {
+    let leaders = |model: &Model| model.state.shards().map(|row| row.preferred).collect::<Vec<_>>();
+    let ends: [fn(&mut Model); 2] = [Model::rebalance, |model| model.join("b")];
+    for end in ends {
+        let mut model = Model::at_level("abca", 16, 4);
+        for shard in model.shards_on(1) {
+            model.commit(Command::PreferLeader(PreferLeader { shard, node: 1 }));
+            model.sizes[shard as usize] = 4 * GIB;
+        }
+        model.traffic.fill(GIB);
+        let pinned = leaders(&model);
+
+        model.commit(Command::SetFeatureLevel(SetFeatureLevel { level: FEATURE_LEVEL }));
+        model.run(30);
+        model.replace_planner();
+        model.run(60);
+        assert_eq!(leaders(&model), pinned);
+
+        end(&mut model);
+        model.settle();
+        assert!(leaders(&model).iter().filter(|leader| **leader == 1).count() <= 5, "{:?}", leaders(&model));
+    }
+}
+
+/// Retention makes the sizes of five shards vary by a quarter. Each zone's best split is three to two, whichever they are.
+#[test]
+fn changing_sizes_add_no_moves_to_a_rebalance() {
+    let copies = |seed: Option<u64>| {
+        let mut rng = seed.map(SeededRng::new);
+        let mut model = Model::new("abc", 64);
+        model.sizes.fill(0);
+        model.sizes[..5].fill(33 << 20);
+        model.join("abc");
+        model.plan();
+        while model.progress() != Default::default() {
+            if let Some(rng) = &mut rng {
+                model.sizes[..5].fill_with(|| (29 + rng.below(9)) << 20);
+            }
+            model.advance(|| 2);
+            model.plan();
+        }
+        model.copies
+    };
+    let steady = copies(None);
+    for seed in 0..8 {
+        assert_eq!(copies(Some(seed)), steady, "seed {seed}");
+    }
 }
 
 #[test]

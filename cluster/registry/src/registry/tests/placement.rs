@@ -4,8 +4,8 @@ use prost::Message;
 use weft_proto::internal::v1::change_placement::Change;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
-    ChangePlacement, HealthNotice, NodeHealth, NodeLoad, PinReplica, PlacementRecord, PlanBalance, PlanShards,
-    RegistryState, ReplicaPin, ReplicaRecord, ShardLoad, ShardRecord,
+    ChangePlacement, HealthNotice, NodeHealth, NodeLoad, NodeRecord, PinReplica, PlacementRecord, PlanBalance,
+    PlanShards, RegistryState, ReplicaPin, ReplicaRecord, ShardLoad, ShardRecord,
 };
 use weft_proto::v1::{MoveProgress, PlacementSettings};
 
@@ -45,4 +45,19 @@ fn load_reports_do_not_change() {
         registry_index: 8,
     };
     weft_fuzz::golden("control-load", &notice.encode_to_vec());
+}
+
+#[test]
+fn kept_leaders_do_not_change() {
+    let node = NodeRecord { id: 5, name: "n5".into(), zone: "a".into(), weight: 100, ..NodeRecord::default() };
+    let state = RegistryState {
+        nodes: vec![node],
+        shards_total: 1,
+        shards: vec![ShardRecord::default()],
+        ..RegistryState::default()
+    };
+    let mut state = crate::registry::State::from_proto(state).expect("a valid state");
+    state.keep_leaders();
+    let rows: Vec<Vec<u8>> = state.shards().map(ShardRecord::encode_to_vec).collect();
+    weft_fuzz::golden("registry-kept-leaders", &rows.concat());
 }
