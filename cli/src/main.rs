@@ -178,7 +178,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Check(check) => check::run(check, &target, &mut output).await?,
         Command::Why { about, since } => why::run(&about, since, &target, &mut output).await?,
         Command::Health(health) => health::run(health, &mut output).await?,
-        Command::PreStop { pod, pause } => pre_stop::run(&pod, pause, &target, &mut output).await?,
+        Command::PreStop { pod, pause, wait } => pre_stop::run(&pod, pause, wait, &target, &mut output).await?,
         Command::Ca(command) => ca::run(command, &mut output)?,
         Command::Config(command) => config::run(command, &mut output)?,
         Command::Shard(command) => shard::run(command, &mut output)?,

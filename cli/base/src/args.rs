@@ -49,7 +49,7 @@ pub use backup::Backup;
 pub use ca::{Ca, CaDirectories, Rotate};
 pub use call::Call;
 pub use check::{Check, SupportBundle, Top};
-pub use cluster::{Cluster, Recover, Upgrade};
+pub use cluster::{Cluster, Recover, Scrub, Upgrade};
 pub use context::Context;
 pub use file::{File, Upload};
 pub use get::Get;
@@ -278,7 +278,7 @@ pub enum Command {
     /// Prepare a pod for shutdown (Kubernetes preStop hook).
     ///
     /// If the StatefulSet was scaled down, drains the node and removes it from the cluster, however long that takes.
-    /// Otherwise only waits for --pause.
+    /// Otherwise waits until the node is safe to stop, for at most --wait.
     PreStop {
         /// Pod name, which is also the node name.
         #[arg(env = "POD_NAME")]
@@ -286,6 +286,9 @@ pub enum Command {
         /// Minimum time to wait, so that load balancers stop sending new connections.
         #[arg(long, value_name = "TIME", default_value = "3s", value_parser = parse_time)]
         pause: Duration,
+        /// Maximum time to wait for other replicas to return or catch up, if the cluster needs this node for a quorum.
+        #[arg(long, value_name = "TIME", env = "PRE_STOP_WAIT", default_value = "0s", value_parser = parse_time)]
+        wait: Duration,
     },
     /// Create a certificate authority (CA) and issue certificates.
     #[command(subcommand)]

@@ -14,14 +14,16 @@ use weft_cluster_registry::operate::{absence, describe_moves};
 use weft_proto::v1::ReachedLimit;
 use weft_sdk::{Cluster, ClusterStatus, Member, PlacementSettings, Shard};
 
-use super::scaling;
+use super::{safe_to_stop, scaling, scrub};
 
 /// Polling interval while the command waits for the cluster to become healthy.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = match &command {
-        Command::Status { wait: Some(wait), .. } => target.lazy_client(*wait)?,
+        Command::Status { wait: Some(wait), .. } | Command::SafeToStop { wait: Some(wait), .. } => {
+            target.lazy_client(*wait)?
+        }
         _ => target.connect().await?,
     };
     let cluster = client.cluster();
@@ -40,6 +42,10 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 false => Err(Failure::failed(format!("not healthy: {}", found.problems.join("; ")))),
             }
         }
+        Command::SafeToStop { node, wait } => {
+            safe_to_stop::run(&cluster, &node, wait.unwrap_or_default(), output).await
+        }
+        Command::Scrub(command) => scrub::run(command, &cluster, output).await,
         Command::Drain { node, undo, detach, timeout } => {
             scaling::drain(&cluster, &node, (undo, detach), timeout, output).await
         }
@@ -150,7 +156,8 @@ pub fn status_json(status: &ClusterStatus) -> Value {
         "registry_leader": status.registry_leader, "registry_index": status.registry_index,
         "shards_total": status.shards_total, "shards_owned": status.shards_owned,
         "shards_underreplicated": status.shards_underreplicated, "topics": status.topics,
-        "feature_level": status.feature_level, "problems": status.problems,
+        "feature_level": status.feature_level, "problems": status.problems, "warnings": status.warnings,
+        "shards_zone_dependent": status.shards_zone_dependent,
         "registry_voters": status.registry_voters, "registry_failures_max": status.registry_failures_max,
         "shards_failures_max": status.shards_failures_max, "replicas_behind": status.replicas_behind,
         "moves": status.moves.map(|moves| json!({
@@ -199,6 +206,9 @@ fn status(status: &ClusterStatus, mut members: Vec<Member>, output: &mut Output)
     }
     for problem in &status.problems {
         output.line(format_args!("{:<16} {problem}", "problem"))?;
+    }
+    for warning in &status.warnings {
+        output.line(format_args!("{:<16} {warning}", "warning"))?;
     }
     for ReachedLimit { limit, nodes, .. } in &status.limits_reached {
         output.line(format_args!("{:<16} {limit} on {}", "limit reached", nodes.join(", ")))?;

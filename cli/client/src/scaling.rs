@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use weft_cli_base::args::Upgrade;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, plural};
-use weft_cluster_registry::operate::describe_moves;
+use weft_cluster_registry::operate::{describe_moves, replication_shortfall};
 use weft_sdk::{Cluster, Member, PlacementSettings, Shard};
 
 /// Interval between progress checks.
@@ -101,13 +101,18 @@ pub(super) async fn configure(
     } else {
         cluster.configure_placement(change).await?
     };
+    let nodes = cluster.members().await?.iter().filter(|member| !member.edge && !member.draining).count();
+    let warnings = Vec::from_iter(replication_shortfall(settings.replication(), nodes));
+    if !output.json {
+        warnings.iter().for_each(|warning| eprintln!("weft: {warning}"));
+    }
     let rate = match settings.move_bytes_per_second() {
         0 => "no limit".to_owned(),
         rate => format!("{}/s", bytesize::ByteSize(rate)),
     };
     let object = json!({
         "replication": settings.replication, "move_bytes_per_second": settings.move_bytes_per_second,
-        "moves_per_node_max": settings.moves_per_node_max,
+        "moves_per_node_max": settings.moves_per_node_max, "warnings": warnings,
     });
     let lines = [
         format!("replication      {}", settings.replication()),
@@ -281,7 +286,10 @@ async fn wait_until_drained(
         }
         if moved_last.elapsed() > STUCK_AFTER && !json {
             let reason = match member.draining {
-                true => cluster.status().await?.problems.join("; "),
+                true => {
+                    let status = cluster.status().await?;
+                    [status.problems, status.warnings].concat().join("; ")
+                }
                 false => format!("node {} has not joined the cluster yet; start it", member.successor),
             };
             if !reason.is_empty() && reason != reported {
@@ -300,7 +308,7 @@ async fn wait_until_drained(
 }
 
 /// Creates a progress bar on stderr. It is hidden with `--json` or if stderr is not a terminal.
-fn progress_bar(json: bool) -> ProgressBar {
+pub(super) fn progress_bar(json: bool) -> ProgressBar {
     if json || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

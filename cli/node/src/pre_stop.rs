@@ -2,7 +2,7 @@
 //!
 //! Every way of scaling down a StatefulSet (`helm upgrade`, `helm rollback`, `kubectl scale`, Argo CD) terminates its
 //! last pods. Their replicas must move to other nodes first, and this hook is the only point at which there is time for
-//! that.
+//! that. A pod that only restarts waits here while the cluster needs it, because a rolling update does not look at the other pods.
 
 use std::time::Duration;
 
@@ -10,8 +10,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
+use weft_cli_client::safe_to_stop::wait_for_replicas;
 use weft_cli_client::scaling::assignment_count;
-use weft_node::StatefulSetPod;
+use weft_node::{PodFate, StatefulSetPod};
 use weft_sdk::{Client, Cluster};
 
 /// Interval between checks of the drain's progress and of the StatefulSet's size.
@@ -19,27 +20,56 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Attempts to read the StatefulSet's size. If all fail, the pod is assumed to be restarting and is not drained.
 const ATTEMPTS_MAX: u32 = 3;
 
-pub async fn run(pod: &str, pause: Duration, target: &Target, output: &mut Output) -> Result<(), Failure> {
+pub async fn run(
+    pod: &str,
+    pause: Duration,
+    wait: Duration,
+    target: &Target,
+    output: &mut Output,
+) -> Result<(), Failure> {
     let balanced = Instant::now() + pause;
     let set = StatefulSetPod::of(pod).map_err(|error| Failure::failed(error.to_string()))?;
-    let mut beyond = set.is_scaled_away().await;
+    let mut fate = set.fate().await;
     for _ in 1..ATTEMPTS_MAX {
-        if beyond.is_err() {
+        if fate.is_err() {
             sleep(POLL_INTERVAL).await;
-            beyond = set.is_scaled_away().await;
+            fate = set.fate().await;
         }
     }
-    if let Ok(true) = beyond {
+
+    if let Ok(PodFate::ScaledAway) = fate {
         let client = target.lazy_client(POLL_INTERVAL)?;
         let removed = drain_and_remove(&set, pod, &client).await;
         let text = if removed { "was drained and removed" } else { "remains in the cluster" };
         output
             .print_result(&serde_json::json!({"node": pod, "removed": removed}), format_args!("node {pod} {text}"))?;
+    } else if !wait.is_zero() && !matches!(fate, Ok(PodFate::StopsWithAll)) {
+        wait_until_safe(&set, pod, &target.lazy_client(POLL_INTERVAL)?.cluster(), Instant::now() + wait).await;
     }
     sleep_until(balanced).await;
-    beyond.map(drop).map_err(|why| {
+    fate.map(drop).map_err(|why| {
         Failure::failed(format!("cannot determine whether the StatefulSet will recreate pod {pod}: {why}"))
     })
+}
+
+/// Waits while the cluster needs a restarting node until other replicas are back. A cluster that does not respond cannot be protected,
+/// and must not delay the restart that may repair it.
+async fn wait_until_safe(set: &StatefulSetPod, node: &str, cluster: &Cluster, deadline: Instant) {
+    let mut failures = 0;
+    while failures < ATTEMPTS_MAX && Instant::now() < deadline {
+        match wait_for_replicas(cluster, node, deadline.min(Instant::now() + POLL_INTERVAL)).await {
+            Ok(check) if !check.is_temporary => return,
+            Ok(_) => failures = 0,
+            Err(error) => {
+                eprintln!("weft: cannot check whether node {node} is safe to stop: {error}");
+                failures += 1;
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        if let Ok(PodFate::StopsWithAll) = set.fate().await {
+            return;
+        }
+    }
 }
 
 /// Drains and removes a node. Returns false if the StatefulSet was scaled back up in the meantime.
@@ -49,7 +79,7 @@ pub async fn run(pod: &str, pause: Duration, target: &Target, output: &mut Outpu
 async fn drain_and_remove(set: &StatefulSetPod, node: &str, client: &Client) -> bool {
     let cluster = client.cluster();
     loop {
-        if let Ok(false) = set.is_scaled_away().await {
+        if let Ok(PodFate::Restarts | PodFate::StopsWithAll) = set.fate().await {
             let undone = cluster.undrain(node).await;
             if undone.is_ok() {
                 return false;

@@ -162,6 +162,8 @@ resources:
 stopSeconds: 30
 # Seconds that a node has to move its data when you scale down. Data that has not moved by then stays on its volume.
 drainSeconds: 86400
+# Seconds that a restarting node waits while the cluster needs it for a quorum, because other replicas are down or behind.
+safeStopSeconds: 600
 # Seconds that a starting node has to read its disk.
 startSeconds: 600
 

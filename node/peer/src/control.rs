@@ -103,6 +103,7 @@ async fn dispatch(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -
         }
         Request::Decisions(query) => Response::Decisions(DecisionsAnswer { decisions: replicas.decisions(&query) }),
         Request::DiskSpace(_) => Response::DiskSpace(DiskSpaceAnswer { free_bytes: replicas.free_bytes() }),
+        Request::Scrub(request) => Response::Scrub(replicas.scrub_here(request)),
         Request::Stalls(notice) => {
             shards.stalls().announced(from, &notice);
             done
@@ -210,6 +211,15 @@ mod tests {
         let request = ControlRequest { request: Some(Request::DiskSpace(weft_proto::internal::v1::DiskSpace {})) };
         let response = ControlResponse { response: Some(Response::DiskSpace(DiskSpaceAnswer { free_bytes: 7 })) };
         weft_fuzz::golden("control-disk-space", &[request.encode_to_vec(), response.encode_to_vec()].concat());
+    }
+
+    #[test]
+    fn scrub_messages_do_not_change() {
+        let request = Request::Scrub(weft_proto::internal::v1::ScrubRequest { starts: true, bytes_per_second: 7 });
+        assert_eq!(ControlRequest { request: Some(request) }.encode_to_vec(), [250, 6, 4, 8, 1, 16, 7]);
+        let requested = Some(v1::ScrubPass { started_ms: 9, ..Default::default() });
+        let response = Response::Scrub(v1::NodeScrub { requested, damaged_segments: 2, ..Default::default() });
+        assert_eq!(ControlResponse { response: Some(response) }.encode_to_vec(), [250, 6, 6, 26, 2, 8, 9, 40, 2]);
     }
 
     #[test]

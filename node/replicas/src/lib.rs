@@ -38,6 +38,7 @@ mod peers;
 mod reconcile;
 pub mod recover;
 mod scans;
+mod scrubs;
 mod state_transfers;
 #[cfg(test)]
 mod tests;

@@ -19,6 +19,18 @@ pub use set::StatefulSetPod;
 #[cfg(not(feature = "kubernetes"))]
 pub use stubs::StatefulSetPod;
 
+/// What happens to a pod after it has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PodFate {
+    /// The StatefulSet recreates it.
+    Restarts,
+    /// The StatefulSet was scaled down to fewer pods, which do not include it.
+    ScaledAway,
+    /// The StatefulSet is deleted or scaled to 0, or the service account is gone. All pods exit, and their volumes are kept for the
+    /// next installation.
+    StopsWithAll,
+}
+
 /// The reason why a pod's StatefulSet cannot be identified or read. Nothing was changed, so a retry is safe.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::Api;
 
-use super::StatefulSetError;
+use super::{PodFate, StatefulSetError};
 
 /// Time limit for one request to the Kubernetes API.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,25 +36,26 @@ impl StatefulSetPod {
         })
     }
 
-    /// Whether the StatefulSet was scaled down so that this pod will not be recreated.
-    ///
-    /// Returns false if the StatefulSet is deleted or scaled to 0, or if the service account is gone. All pods exit then, and their
-    /// volumes are kept for the next installation.
+    /// Determines whether this pod will be recreated.
     ///
     /// # Errors
     /// Fails if the Kubernetes API does not respond, or denies the request.
-    pub async fn is_scaled_away(&self) -> Result<bool, StatefulSetError> {
+    pub async fn fate(&self) -> Result<PodFate, StatefulSetError> {
         let response = tokio::time::timeout(REQUEST_TIMEOUT, self.api.get_opt(&self.name)).await;
         let found = response
             .map_err(|_| StatefulSetError(format!("the Kubernetes API did not respond within {REQUEST_TIMEOUT:?}")))?;
         // `helm uninstall` may delete the service account before the pods.
         if matches!(&found, Err(kube::Error::Api(status)) if status.code == UNAUTHORIZED) {
-            return Ok(false);
+            return Ok(PodFate::StopsWithAll);
         }
         let set = found.map_err(|error| StatefulSetError(format!("the StatefulSet {}: {error}", self.name)))?;
         let stays = set.filter(|set| set.metadata.deletion_timestamp.is_none());
         let replicas = stays.and_then(|set| set.spec?.replicas).and_then(|replicas| u32::try_from(replicas).ok());
-        Ok(replicas.is_some_and(|replicas| replicas > 0 && self.ordinal >= replicas))
+        Ok(match replicas {
+            None | Some(0) => PodFate::StopsWithAll,
+            Some(replicas) if self.ordinal >= replicas => PodFate::ScaledAway,
+            Some(_) => PodFate::Restarts,
+        })
     }
 
     /// Whether `node` names a pod of the same StatefulSet whose ordinal is at least this pod's.

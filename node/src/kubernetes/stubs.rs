@@ -1,6 +1,6 @@
 //! Stubs for builds without the `kubernetes` feature.
 
-use super::StatefulSetError;
+use super::{PodFate, StatefulSetError};
 
 /// A pod's position in its StatefulSet. This build cannot create one.
 pub enum StatefulSetPod {}
@@ -18,7 +18,7 @@ impl StatefulSetPod {
 
     /// # Errors
     /// Never fails, because no `StatefulSetPod` exists.
-    pub async fn is_scaled_away(&self) -> Result<bool, StatefulSetError> {
+    pub async fn fate(&self) -> Result<PodFate, StatefulSetError> {
         match *self {}
     }
 

@@ -49,6 +49,7 @@ pub(super) struct Inner {
     /// The directories of replicas that no longer exist, but may be needed for repairs.
     pub(super) retired: Mutex<BTreeMap<PathBuf, RaftGroup>>,
     pub(super) scrub: Mutex<ScrubProgress>,
+    pub(super) scrub_passes: scrub::Passes,
     /// The contents of the SCRUB file, once this process has written it. Held during a write.
     pub(super) saved_scrub: tokio::sync::Mutex<Option<ScrubProgress>>,
     pub(super) checkpoints: Mutex<Checkpoints>,
@@ -121,6 +122,7 @@ impl Inner {
             registered: Mutex::default(),
             retired: Mutex::new(opened.retired),
             scrub: Mutex::new(opened.scrub),
+            scrub_passes: scrub::Passes::default(),
             saved_scrub: tokio::sync::Mutex::default(),
             checkpoints: Mutex::new(checkpoints),
             checkpoint_lock: tokio::sync::Mutex::default(),

@@ -57,6 +57,14 @@ impl ScrubProgress {
         envelope::replace(disk, &dir.join(FILE), &envelope::seal(MAGIC, VERSION, self)?)
     }
 
+    /// Begins a pass unless one is unfinished. Returns when the pass began, and the last segment that it has verified.
+    pub(super) fn begin_pass(&mut self, now_ms: i64) -> (i64, Option<SegmentKey>) {
+        if self.verified_through.is_none() {
+            self.pass_began_ms = now_ms;
+        }
+        (self.pass_began_ms, self.verified_through)
+    }
+
     pub(super) fn finish_pass(&mut self) {
         self.verified_since_ms = self.pass_began_ms;
         self.verified_through = None;

@@ -17,6 +17,9 @@ pub struct ClusterMetrics {
     shards_owned: Gauge,
     shards_underreplicated: Gauge,
     shards_failures_max: Gauge,
+    shards_zone_dependent: Gauge,
+    moves_pending: Gauge,
+    moves_blocked: Gauge,
     replicas_behind: Gauge,
     reached_limits: Gauge,
     read_only: Gauge,
@@ -47,7 +50,7 @@ impl ClusterMetrics {
         gauge("weft_cluster_shards_owned", "Number of shards that have a leader (owner)", &self.shards_owned);
         gauge(
             "weft_cluster_shards_underreplicated",
-            "Number of shards that have too few healthy replicas or a replica being moved",
+            "Number of shards that have too few healthy replicas",
             &self.shards_underreplicated,
         );
         gauge(
@@ -56,8 +59,19 @@ impl ClusterMetrics {
             &self.shards_failures_max,
         );
         gauge(
+            "weft_cluster_shards_zone_dependent",
+            "Number of shards that have a majority of their replicas in one zone, although the cluster has enough zones",
+            &self.shards_zone_dependent,
+        );
+        gauge("weft_cluster_moves_pending", "Number of replica moves that are running or waiting", &self.moves_pending);
+        gauge(
+            "weft_cluster_moves_blocked",
+            "Number of shards that need a new replica which no node can take",
+            &self.moves_blocked,
+        );
+        gauge(
             "weft_cluster_replicas_behind",
-            "Number of replicas on live nodes that are not in sync with their leader",
+            "Number of voting replicas on live nodes that are not in sync with their leader",
             &self.replicas_behind,
         );
         gauge(
@@ -91,6 +105,10 @@ impl ClusterMetrics {
         self.shards_owned.set(status.shards_owned.into());
         self.shards_underreplicated.set(status.shards_underreplicated.into());
         self.shards_failures_max.set(status.shards_failures_max.into());
+        self.shards_zone_dependent.set(status.shards_zone_dependent.into());
+        let moves = status.moves.unwrap_or_default();
+        self.moves_pending.set(i64::from(moves.active) + i64::from(moves.waiting));
+        self.moves_blocked.set(moves.blocked.into());
         self.replicas_behind.set(status.replicas_behind.into());
         self.reached_limits.set(i64::try_from(status.limits_reached.len()).unwrap_or(i64::MAX));
 

@@ -100,6 +100,7 @@ pub const ROUTES: &[Route] = &[
     Route::post("/v1/cluster:finalize", "Cluster/FinalizeUpgrade"),
     Route::get("/v1/cluster/members", "Cluster/ListMembers"),
     Route::get("/v1/cluster/members:watch", "Cluster/WatchMembers"),
+    Route::get("/v1/cluster/members/{node}:check-stop", "Cluster/CheckNodeStop"),
     Route::post("/v1/cluster/members/{node}:drain", "Cluster/DrainNode"),
     Route::post("/v1/cluster/members/{node}:undrain", "Cluster/DrainNode")
         .fixed("undo", "true")
@@ -109,6 +110,8 @@ pub const ROUTES: &[Route] = &[
     Route::post("/v1/cluster/shards/{shard}:transfer", "Cluster/TransferShard"),
     Route::post("/v1/cluster/shards/{shard}:move", "Cluster/MoveReplica"),
     Route::patch("/v1/cluster/placement", "Cluster/ConfigurePlacement"),
+    Route::post("/v1/cluster/scrubs", "Cluster/StartScrub"),
+    Route::get("/v1/cluster/scrubs", "Cluster/ListScrubs"),
     Route::get("/v1/cluster/decisions", "Cluster/ListDecisions"),
 ];
 

@@ -2,9 +2,10 @@
 
 use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::{
-    ClusterStatus, DrainNodeRequest, FinalizeUpgradeRequest, GetStatusRequest, GetVersionRequest, ListDecisionsRequest,
-    ListDecisionsResponse, ListMembersRequest, ListShardsRequest, Member, MoveReplicaRequest, PlacementSettings,
-    RebalanceRequest, RemoveNodeRequest, Shard, TransferShardRequest, Version,
+    CheckNodeStopRequest, CheckNodeStopResponse, ClusterStatus, DrainNodeRequest, FinalizeUpgradeRequest,
+    GetStatusRequest, GetVersionRequest, ListDecisionsRequest, ListDecisionsResponse, ListMembersRequest,
+    ListScrubsRequest, ListShardsRequest, Member, MoveReplicaRequest, NodeScrub, PlacementSettings, RebalanceRequest,
+    RemoveNodeRequest, Shard, StartScrubRequest, TransferShardRequest, Version,
 };
 
 use crate::client::{Client, LIST_BYTES_MAX};
@@ -60,6 +61,52 @@ impl Cluster {
                 ClusterClient::new(channel).max_decoding_message_size(LIST_BYTES_MAX).get_status(request).await
             })
             .await
+    }
+
+    /// Reports whether the registry and every shard would keep accepting writes if `node` stopped now.
+    ///
+    /// # Errors
+    ///
+    /// - `NotFound` if the node does not exist.
+    /// - `FeatureLevel` if the connected node runs release 0.5 or earlier.
+    pub async fn check_stop(&self, node: &str) -> Result<CheckNodeStopResponse, Error> {
+        let request = CheckNodeStopRequest { node: node.to_owned() };
+        let response =
+            self.client.rpc("check whether a node is safe to stop", request, |channel, request| async move {
+                ClusterClient::new(channel).check_node_stop(request).await
+            });
+        response.await
+    }
+
+    /// Starts to verify the stored data of `node`, or of all nodes. Each reads at most `bytes_per_second`; 0 selects 64 MiB/s.
+    ///
+    /// Returns immediately, with an entry per node. Its `error` is set if that node did not start. [`Cluster::scrubs`] shows the
+    /// progress and the result.
+    ///
+    /// # Errors
+    ///
+    /// See [`Cluster::scrubs`].
+    pub async fn start_scrub(&self, node: Option<&str>, bytes_per_second: u64) -> Result<Vec<NodeScrub>, Error> {
+        let request = StartScrubRequest { node: node.unwrap_or_default().to_owned(), bytes_per_second };
+        let response = self.client.rpc("start a scrub", request, |channel, request| async move {
+            ClusterClient::new(channel).start_scrub(request).await
+        });
+        Ok(response.await?.nodes)
+    }
+
+    /// Returns the latest scrubs of `node`, or of all nodes.
+    ///
+    /// # Errors
+    ///
+    /// - `NotFound` if the node does not exist.
+    /// - `FailedPrecondition` if it is an edge node.
+    /// - `FeatureLevel` if the connected node runs release 0.5 or earlier.
+    pub async fn scrubs(&self, node: Option<&str>) -> Result<Vec<NodeScrub>, Error> {
+        let request = ListScrubsRequest { node: node.unwrap_or_default().to_owned() };
+        let response = self.client.rpc("list scrubs", request, |channel, request| async move {
+            ClusterClient::new(channel).list_scrubs(request).await
+        });
+        Ok(response.await?.nodes)
     }
 
     /// Lists all shards with their owners (leaders) and replicas.

@@ -136,13 +136,13 @@ pub use weft_proto::v1::{
     ServiceDescription, Shard, ThriftInstance, ThriftProtocol, ThriftSchema, ThriftTransport, Ticket, TicketState,
     Topic, TopicDescription, Version,
 };
+pub use weft_proto::v1::{CheckNodeStopResponse, MoveProgress, NodeScrub, PlacementSettings, ScrubPass};
 pub use weft_proto::v1::{
     CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, DurableCalls, FaultInjection, HeaderRoute, KeyOwnership,
     Mirror, OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset, ZonePreference,
 };
 pub use weft_proto::v1::{CreateTopicRequest, Output, Partitioner, RawHeader, TruncatedPartition};
 pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schedule, schema_definition};
-pub use weft_proto::v1::{MoveProgress, PlacementSettings};
 
 /// Creates an event with a key and data, leaving all other attributes empty.
 ///

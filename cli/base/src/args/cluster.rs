@@ -21,6 +21,21 @@ pub enum Cluster {
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         wait: Option<Duration>,
     },
+    /// Check whether a node can stop without making any data unavailable.
+    ///
+    /// Exits with status 0 if the registry and every shard keep a quorum of in-sync replicas without the node. Otherwise
+    /// prints the reasons and exits with status 1. Replica moves and problems elsewhere in the cluster do not matter.
+    #[command(after_help = "Example:\n  weft cluster safe-to-stop n2 --wait 10m && systemctl restart weft")]
+    SafeToStop {
+        /// Node name.
+        node: String,
+        /// Wait up to this long for other replicas to return or catch up, such as 10m. Default: do not wait.
+        #[arg(long, value_name = "TIME", value_parser = parse_time)]
+        wait: Option<Duration>,
+    },
+    /// Verify the stored data now, or show the progress of that.
+    #[command(subcommand)]
+    Scrub(Scrub),
     /// Move all replicas and responsibilities off a node.
     ///
     /// Moves the node's replicas, shard leaderships, registry vote and service instances to other nodes. The node keeps
@@ -129,6 +144,36 @@ pub enum Cluster {
 fn parse_move_rate(text: &str) -> Result<u64, &'static str> {
     let size = text.trim_end_matches("/s").parse::<bytesize::ByteSize>();
     size.map(|size| size.as_u64()).map_err(|_| "use a rate such as 50MB/s, or 0 for no limit")
+}
+
+fn parse_scrub_rate(text: &str) -> Result<u64, &'static str> {
+    parse_move_rate(text).ok().filter(|rate| *rate > 0).ok_or("use a rate above 0, such as 50MB/s")
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Scrub {
+    /// Start to verify the checksums of all stored data.
+    ///
+    /// The scrub replaces one that is running. Damaged files are repaired from other replicas.
+    #[command(after_help = "Examples:
+  weft cluster scrub start --wait
+  weft cluster scrub start n2 --rate 200MB/s")]
+    Start {
+        /// Node name. Default: all nodes.
+        node: Option<String>,
+        /// Maximum rate at which each node reads, such as 200MB/s. Default: 64MiB/s, or storage.scrub_bytes_per_second if
+        /// that is higher.
+        #[arg(long, value_name = "RATE", value_parser = parse_scrub_rate)]
+        rate: Option<u64>,
+        /// Wait for the result, and exit with status 1 unless all data was intact.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Show the progress and the result of each node's latest scrubs.
+    Status {
+        /// Node name. Default: all nodes.
+        node: Option<String>,
+    },
 }
 
 #[derive(Debug, Subcommand)]

@@ -77,6 +77,9 @@ pub fn cluster(status: &ClusterStatus, members: &[Member], table: &[Shard]) -> V
         zones(members, table),
         versions(status, members),
     ];
+    findings.extend(status.warnings.iter().map(|warning| {
+        finding("placement", Verdict::Warn, warning, "weft cluster members    # lists the nodes and their state")
+    }));
     findings.extend(shard_count(status, members));
     findings.extend(missing_zones(members));
     findings.extend(status.limits_reached.iter().map(limit));
@@ -448,7 +451,7 @@ mod tests {
     #[test]
     fn each_fault_of_a_cluster_is_found() {
         type Change = fn(&mut ClusterStatus, &mut Vec<Member>);
-        let cases: [(Change, &[(&str, Verdict)]); 10] = [
+        let cases: [(Change, &[(&str, Verdict)]); 12] = [
             (|_, _| {}, &[]),
             (|status, _| (status.healthy, status.problems) = (false, vec!["p".into()]), &[("cluster", Verdict::Bad)]),
             (
@@ -458,6 +461,8 @@ mod tests {
             (|status, _| status.registry_leader.clear(), &[("registry", Verdict::Bad)]),
             (|status, _| status.registry_failures_max = 0, &[("registry", Verdict::Warn)]),
             (|status, _| status.limits_reached.push(ReachedLimit::default()), &[("limits", Verdict::Warn)]),
+            (|status, _| status.warnings.push("w".into()), &[("placement", Verdict::Warn)]),
+            (|status, _| status.moves = Some(weft_proto::v1::MoveProgress { active: 2, ..Default::default() }), &[]),
             (|status, _| status.shards_owned = 7, &[("shards", Verdict::Bad)]),
             (|status, _| status.shards_underreplicated = 1, &[("shards", Verdict::Warn)]),
             (

@@ -5,11 +5,14 @@ mod moves;
 mod nodes;
 mod reports;
 mod status;
+mod stop;
 #[cfg(test)]
 mod tests;
 mod tolerance;
+mod zones;
 
 pub use moves::describe_moves;
-pub use nodes::{homes, losses, may_drain, may_remove, may_transfer, named, next_level};
+pub use nodes::{homes, losses, may_drain, may_remove, may_transfer, named, next_level, scrub_targets};
 pub use reports::catch_up_progress;
-pub use status::{Leader, absence, live, members, shard, summary};
+pub use status::{Leader, absence, live, members, replication_shortfall, shard, summary};
+pub use stop::check_stop;

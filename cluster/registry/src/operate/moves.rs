@@ -24,18 +24,13 @@ pub fn describe_moves(moves: &MoveProgress) -> String {
     parts.join(", ")
 }
 
-/// Describes the moves that the shard table does not show.
-pub(super) fn problems(moves: MoveProgress) -> Vec<String> {
-    let mut problems = Vec::new();
-    if moves.waiting > 0 {
-        problems.push(format!("replicas are moving: {}", describe_moves(&moves)));
-    }
-    if moves.blocked > 0 {
-        problems.push(format!(
+/// Describes the moves that cannot start, if there are any.
+pub(super) fn blockage(moves: MoveProgress) -> Option<String> {
+    (moves.blocked > 0).then(|| {
+        format!(
             "no node can take a new replica of {}: the suitable nodes are down, or their disks would be over 80% full; add a \
              node or disk space",
             counted(moves.blocked, "shard")
-        ));
-    }
-    problems
+        )
+    })
 }

@@ -82,6 +82,26 @@ pub fn may_remove(view: &ClusterView, name: &str) -> Result<NodeId, Error> {
     Ok(node)
 }
 
+/// Returns the nodes that a request about scrubs addresses: the named one, or if `name` is empty, all that can store replicas.
+///
+/// # Errors
+/// The node does not exist, or is an edge node.
+pub fn scrub_targets(view: &ClusterView, name: &str) -> Result<Vec<NodeId>, Error> {
+    if name.is_empty() {
+        let mut nodes: Vec<_> = view.registry.nodes().filter(|node| !node.edge).collect();
+        nodes.sort_by_key(|node| &node.name);
+        return Ok(nodes.into_iter().map(|node| NodeId(node.id)).collect());
+    }
+    let node = named(view, name)?;
+    if view.registry.is_outside_gossip(node) {
+        return Err(error(
+            ErrorCode::FailedPrecondition,
+            format!("node {name:?} is an edge node, which stores no replicas"),
+        ));
+    }
+    Ok(vec![node])
+}
+
 /// Returns the feature level to which the cluster can be raised, or `None` if it is at the highest.
 ///
 /// # Errors

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use weft_cluster_base::ids::{NodeId, TopicId};
-use weft_proto::internal::v1::{DamagedReplica, LagCause, NodeHealth, RepairState};
+use weft_cluster_base::ids::{NodeId, RaftGroup, TopicId};
+use weft_proto::internal::v1::{DamagedReplica, LagCause, LaggingReplica, NodeHealth, RepairState};
 use weft_proto::v1::ReachedLimit;
 
 use super::status::{count, counted};
+use super::tolerance::votes;
 use crate::registry::names;
 use crate::view::ClusterView;
 
@@ -19,9 +20,19 @@ fn live_reports(view: &ClusterView) -> impl Iterator<Item = (NodeId, &NodeHealth
     live.filter_map(|node| Some((node, view.report_of(node)?)))
 }
 
-/// Counts the replicas on live nodes that are not in sync.
+/// Returns a node's voting replicas that are not in sync. The new replica of a move is expected to lag.
+fn lagging_voters(view: &ClusterView, node: NodeId, report: &NodeHealth) -> Vec<LaggingReplica> {
+    report.lagging.iter().copied().filter(|replica| votes(view, RaftGroup(replica.group), node)).collect()
+}
+
+/// Counts the voting replicas on live nodes that are not in sync.
 pub(super) fn replicas_behind(view: &ClusterView) -> u32 {
-    count(live_reports(view).map(|(_, report)| report.lagging.len()).sum())
+    count(live_reports(view).map(|(node, report)| lagging_voters(view, node, report).len()).sum())
+}
+
+fn has_voting_replica(view: &ClusterView, node: NodeId) -> bool {
+    let mut replicas = view.registry.shards().flat_map(|row| &row.replicas);
+    votes(view, RaftGroup::REGISTRY, node) || replicas.any(|replica| replica.node == node.0)
 }
 
 /// Describes why replicas on live nodes do not count towards the tolerated failures.
@@ -35,7 +46,7 @@ pub(super) fn problems(view: &ClusterView) -> Vec<String> {
 fn problems_of(view: &ClusterView, node: NodeId) -> Vec<String> {
     let name = view.name_of(node);
     let mut problems = Vec::new();
-    if view.lacks_report(node) {
+    if view.lacks_report(node) && has_voting_replica(view, node) {
         problems.push(format!("{name} has not reported the progress of its replicas yet"));
     }
     let Some(report) = view.report_of(node) else { return problems };
@@ -45,8 +56,9 @@ fn problems_of(view: &ClusterView, node: NodeId) -> Vec<String> {
     if report.is_disk_stalled {
         problems.push(format!("the disk of {name} is not completing writes"));
     }
-    if !report.lagging.is_empty() {
-        problems.push(format!("{name} is not in sync: {}", catch_up_progress(report)));
+    let lagging = lagging_voters(view, node, report);
+    if !lagging.is_empty() {
+        problems.push(format!("{name} is not in sync: {}", describe_lag(&lagging, report.fetched_bytes)));
     }
     if let Some(worst) = report.damaged.iter().max_by_key(|replica| replica.state) {
         let segments = report.damaged.iter().fold(0, |sum: u32, replica| sum.saturating_add(replica.segments));
@@ -86,7 +98,11 @@ fn describe_damage(view: &ClusterView, damage: &DamagedReplica) -> String {
 
 /// Describes a node's lagging replicas, such as "2 replicas behind by 950 log entries, 310 MiB fetched". Empty if there are none.
 pub fn catch_up_progress(report: &NodeHealth) -> String {
-    let with = |cause: LagCause| report.lagging.iter().filter(move |replica| replica.cause() == cause);
+    describe_lag(&report.lagging, report.fetched_bytes)
+}
+
+fn describe_lag(lagging: &[LaggingReplica], fetched_bytes: u64) -> String {
+    let with = |cause: LagCause| lagging.iter().filter(move |replica| replica.cause() == cause);
     let entries = with(LagCause::Behind).fold(0, |sum: u64, replica| sum.saturating_add(replica.entries));
     let behind = format!("behind by {entries} log {}", if entries == 1 { "entry" } else { "entries" });
     let causes = [
@@ -99,7 +115,7 @@ pub fn catch_up_progress(report: &NodeHealth) -> String {
         let replicas = count(with(cause).count());
         parts.extend((replicas > 0).then(|| format!("{} {text}", counted(replicas, "replica"))));
     }
-    let fetched_mib = report.fetched_bytes >> 20;
+    let fetched_mib = fetched_bytes >> 20;
     parts.extend((fetched_mib > 0).then(|| format!("{fetched_mib} MiB fetched")));
     parts.join(", ")
 }

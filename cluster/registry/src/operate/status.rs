@@ -7,6 +7,7 @@ use weft_proto::internal::v1::ShardRecord;
 use weft_proto::v1;
 
 use super::tolerance::Redundancy;
+use super::zones::ZoneTolerance;
 use super::{homes, moves, reports};
 use crate::placement::VOTERS_MIN;
 use crate::registry::{holds_replicas, involved_replicas};
@@ -134,16 +135,14 @@ pub fn summary(
     };
     let owned = count(shards().filter(is_owned).count());
     let wanted = (view.registry.replication() as usize).min(nodes);
-    let redundancies: Vec<_> = shards().map(|shard| (shard, Redundancy::of_shard(view, shard))).collect();
-    let is_moving = |shard: ShardId| view.registry.shard(shard).is_some_and(|row| !row.target.is_empty());
-    let underreplicated = redundancies.iter().filter(|(shard, it)| is_moving(*shard) || it.effective < wanted);
-    let underreplicated = count(underreplicated.count());
+    let redundancies: Vec<_> = shards().map(|shard| Redundancy::of_shard(view, shard)).collect();
+    let underreplicated = count(redundancies.iter().filter(|shard| shard.effective() < wanted).count());
     let voters: Vec<NodeId> = view.registry.registry_voters().collect();
     let leads = |leader: &NodeId| view.usable(*leader) && has_majority(alive(view, voters.iter().copied()));
     let leader = view.registry_leader.filter(leads);
     // A group that accepts no writes now tolerates nothing.
     let registry_tolerates = leader.map_or(0, |_| Redundancy::of_registry(view).failures_tolerated());
-    let shards_tolerate = redundancies.iter().map(|(_, it)| it.failures_tolerated()).min();
+    let shards_tolerate = redundancies.iter().map(Redundancy::failures_tolerated).min();
     let shards_tolerate = shards_tolerate.filter(|_| owned == shards_total).unwrap_or(0);
 
     let mut problems = Vec::new();
@@ -193,7 +192,19 @@ pub fn summary(
         problem(true, &|| format!("{me} has no link with {node}, although other nodes do: {reason}"));
     }
     problems.extend(reports::problems(view));
-    problems.extend(moves::problems(view.move_progress().unwrap_or_default()));
+    let zones = ZoneTolerance::of(view, wanted);
+    let mut warnings = Vec::from_iter(replication_shortfall(view.registry.replication(), nodes));
+    match zones.problem() {
+        Some(problem) => problems.push(problem),
+        None => warnings.extend(zones.outage()),
+    }
+    // A blocked repair explains the missing tolerance. A blocked drain leaves every shard as it is.
+    let blockage = view.move_progress().and_then(moves::blockage);
+    if underreplicated + zones.dependent_shards > 0 {
+        problems.extend(blockage);
+    } else {
+        warnings.extend(blockage);
+    }
     // A node that is down explains other problems. Once its replicas have moved, it does not make the cluster unhealthy.
     if !problems.is_empty() {
         let absent = members.iter().filter(|member| !member.edge && !view.present(NodeId(member.id)));
@@ -225,7 +236,22 @@ pub fn summary(
         write_mode: view.registry.write_mode().mode,
         moves: view.move_progress(),
         placement: Some(view.registry.placement_settings()),
+        warnings,
+        shards_zone_dependent: zones.dependent_shards,
     }
+}
+
+/// Warns if fewer `nodes` can hold replicas than the replication factor requires.
+pub fn replication_shortfall(replication: u32, nodes: usize) -> Option<String> {
+    let nodes = count(nodes);
+    (1..replication).contains(&nodes).then(|| {
+        format!(
+            "the replication factor is {replication}, but only {} can hold replicas, so each shard has {}; add nodes, or \
+             lower the factor",
+            counted(nodes, "node"),
+            counted(nodes, "replica")
+        )
+    })
 }
 
 /// Describes a member that is not alive, such as "node n3 is down".
@@ -248,7 +274,7 @@ pub(super) fn count(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-fn names(names: impl Iterator<Item = String>) -> String {
+pub(super) fn names(names: impl Iterator<Item = String>) -> String {
     let names: Vec<String> = names.collect();
     if names.is_empty() { "none".into() } else { names.join(", ") }
 }
@@ -285,8 +311,8 @@ pub fn shard(view: &ClusterView, shard: ShardId) -> v1::Shard {
 }
 
 fn pinned(view: &ClusterView, row: &ShardRecord) -> Vec<String> {
-    let nodes: BTreeSet<u64> =
-        row.pins.iter().map(|pin| pin.node).chain(row.is_leader_pinned.then_some(row.preferred)).collect();
+    let leader = view.registry.leader_pins()(row).then_some(row.preferred);
+    let nodes: BTreeSet<u64> = row.pins.iter().map(|pin| pin.node).chain(leader).collect();
     nodes.into_iter().map(|node| view.name_of(NodeId(node))).collect()
 }
 

@@ -7,9 +7,9 @@ use weft_proto::internal::v1::{
     DamagedReplica, LagCause, LaggingReplica, LimitReport, NodeHealth, NodeRecord, RegistryState, ReplicaRecord,
     ShardRecord,
 };
-use weft_proto::v1::ClusterStatus;
+use weft_proto::v1::{ClusterStatus, MoveProgress};
 
-use super::{Leader, summary};
+use super::{Leader, check_stop, summary};
 use crate::registry::State;
 use crate::view::{ClusterView, Member, MemberState, Owner};
 
@@ -80,6 +80,29 @@ impl Cluster {
         Arc::make_mut(&mut self.view.health.reports).remove(&NodeId(node));
     }
 
+    fn place(&mut self, shard: usize, nodes: &[u64], target: &[u64]) {
+        let replicas = |nodes: &[u64]| nodes.iter().map(|&node| ReplicaRecord { replica_id: node, node }).collect();
+        self.registry.shards[shard].replicas = replicas(nodes);
+        self.registry.shards[shard].target = replicas(target);
+    }
+
+    /// Starts to move the first shard from node 3 to node 4, which is far behind.
+    fn start_move(&mut self) {
+        self.place(0, &[1, 2, 3], &[1, 2, 4]);
+        self.lag(4, 1, LagCause::Behind);
+        self.report(1).moves = Some(MoveProgress { active: 1, waiting: 1, ..MoveProgress::default() });
+    }
+
+    fn set_zones(&mut self, zones: &str) {
+        for (node, zone) in self.registry.nodes.iter_mut().zip(zones.chars()) {
+            node.zone = zone.into();
+        }
+    }
+
+    fn stop(&mut self, node: u64) {
+        self.member(node).state = MemberState::Down;
+    }
+
     fn view(&self) -> ClusterView {
         let registry = Arc::new(State::from_proto(self.registry.clone()).expect("a valid state"));
         ClusterView { registry, ..self.view.clone() }
@@ -124,6 +147,140 @@ fn only_replicas_that_could_join_a_quorum_count() {
         let found = [status.registry_failures_max, status.shards_failures_max, status.shards_underreplicated];
         assert_eq!((found, status.healthy), (expected, problem.is_empty()), "{status:?}");
         assert!(status.problems.join("; ").contains(problem), "{status:?} lacks {problem:?}");
+    }
+}
+
+#[test]
+fn a_planned_move_is_not_a_problem() {
+    type Change = fn(&mut Cluster);
+    let cases: [Change; 6] = [
+        |_| {},
+        |it| it.report(4).lagging[0].cause = LagCause::NotRunning.into(),
+        |it| it.registry.nodes[2].draining = true,
+        // The new node has not reported yet, or has gone down.
+        |it| it.member(4).generation = Generation(2),
+        |it| it.stop(4),
+        // It also becomes a voter of the registry.
+        |it| {
+            it.registry.nodes[3].registry_replica_id = 4;
+            it.report(4).lagging.insert(0, LaggingReplica::default());
+        },
+    ];
+    for change in cases {
+        let mut cluster = Cluster::new(4);
+        cluster.start_move();
+        change(&mut cluster);
+        let status = cluster.status();
+        let found = [status.shards_failures_max, status.shards_underreplicated, status.replicas_behind];
+        assert!(found == [1, 0, 0] && status.healthy && status.warnings.is_empty(), "{status:?}");
+    }
+}
+
+#[test]
+fn a_move_hides_no_lagging_voter() {
+    for voter in [2, 3] {
+        let mut cluster = Cluster::new(4);
+        cluster.start_move();
+        cluster.lag(voter, 1, LagCause::Behind);
+        let status = cluster.status();
+        let found = [status.shards_failures_max, status.shards_underreplicated, status.replicas_behind];
+        assert!(found == [0, 1, 1] && !status.healthy, "{status:?}");
+    }
+}
+
+#[test]
+fn a_blocked_move_is_a_problem_only_if_tolerance_is_missing() {
+    let mut cluster = Cluster::new(4);
+    cluster.report(1).moves = Some(MoveProgress { blocked: 2, ..MoveProgress::default() });
+    let status = cluster.status();
+    assert!(status.healthy && status.warnings[0].starts_with("no node can take"), "{status:?}");
+
+    cluster.stop(3);
+    let status = cluster.status();
+    assert!(status.warnings.is_empty() && status.problems.concat().contains("no node can take"), "{status:?}");
+}
+
+#[test]
+fn a_rebuilt_cluster_is_unhealthy_until_it_tolerates_the_loss_of_a_zone() {
+    let mut cluster = Cluster::new(4);
+    cluster.set_zones("abac");
+    cluster.stop(4);
+    let status = cluster.status();
+    let problem = "zone c is down, and 2 shards and the registry would not survive the loss of another zone";
+    assert_eq!(status.problems, ["node n4 is down", problem]);
+    assert_eq!([status.shards_failures_max, status.shards_underreplicated, status.shards_zone_dependent], [1, 0, 2]);
+
+    cluster.member(4).state = MemberState::Alive;
+    cluster.set_zones("abca");
+    cluster.place(0, &[1, 2, 4], &[1, 2, 3]);
+    assert_eq!(cluster.status().problems, ["1 shard would not survive the loss of a zone until replicas have moved"]);
+
+    // Two zones cannot do better.
+    cluster.set_zones("abaa");
+    assert!(cluster.status().healthy);
+
+    // The other three zones suffice.
+    cluster.set_zones("abcd");
+    cluster.place(0, &[1, 2, 3], &[]);
+    cluster.stop(4);
+    let status = cluster.status();
+    assert!(status.healthy && status.warnings == ["zone d is down"], "{status:?}");
+}
+
+#[test]
+fn warns_if_the_replication_factor_exceeds_the_nodes() {
+    let mut cluster = Cluster::new(3);
+    assert!(cluster.status().warnings.is_empty());
+    cluster.registry.replication = 5;
+    let status = cluster.status();
+    assert!(
+        status.healthy && status.warnings[0].starts_with("the replication factor is 5, but only 3 nodes"),
+        "{status:?}"
+    );
+}
+
+#[test]
+fn a_node_is_safe_to_stop_if_every_group_keeps_a_quorum() {
+    type Change = fn(&mut Cluster);
+    // The nodes that are needed, whether waiting can help, and the first reason.
+    let cases: [(Change, &[u64], bool, &str); 9] = [
+        (|_| {}, &[], false, ""),
+        (Cluster::start_move, &[], false, ""),
+        (|it| it.stop(4), &[], false, ""),
+        (|it| it.stop(3), &[1, 2], true, "the registry would have no quorum: replicas on n3 are down or not in sync"),
+        (|it| it.lag(2, 1, LagCause::Behind), &[1, 3], true, "1 shard would have no quorum: replicas on n2"),
+        (|it| it.member(3).disk_full = true, &[1, 2], true, "2 shards would have no quorum"),
+        (|it| it.place(1, &[4], &[]), &[4], false, "1 shard would have no quorum: there are too few other replicas"),
+        // The voters can change at any moment, after which nodes 1 and 3 are the quorum.
+        (
+            |it| {
+                it.place(0, &[1, 2, 3, 4, 5], &[1, 3, 5]);
+                it.stop(5);
+            },
+            &[1, 3],
+            true,
+            "1 shard would have no quorum: replicas on n5",
+        ),
+        // A suspect node may be part of the only quorum.
+        (
+            |it| {
+                it.stop(3);
+                it.member(2).state = MemberState::Suspect;
+            },
+            &[1, 2],
+            true,
+            "the registry would have no quorum",
+        ),
+    ];
+    for (number, (change, needed, is_temporary, reason)) in cases.into_iter().enumerate() {
+        let mut cluster = Cluster::new(5);
+        change(&mut cluster);
+        for node in 1..=5 {
+            let check = check_stop(&cluster.view(), NodeId(node));
+            assert_eq!(check.safe, !needed.contains(&node), "case {number}, n{node}: {check:?}");
+            assert_eq!(check.is_temporary, is_temporary && !check.safe, "case {number}, n{node}");
+            assert!(check.safe || check.reasons[0].starts_with(reason), "case {number}: {check:?}");
+        }
     }
 }
 

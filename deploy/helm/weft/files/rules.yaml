@@ -25,6 +25,16 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations: {summary: "{{ $value }} shards have too few healthy replicas."}
+      - alert: WeftZoneToleranceLost
+        expr: max(weft_cluster_shards_zone_dependent{job="weft"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} shards would not survive the loss of a zone. Run `weft cluster status`."}
+      - alert: WeftMovesBlocked
+        expr: max(weft_cluster_moves_blocked{job="weft"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations: {summary: "No node can take a new replica of {{ $value }} shards. Add a node or disk space."}
       - alert: WeftReplicasBehind
         expr: max(weft_cluster_replicas_behind{job="weft"}) > 0
         for: 15m

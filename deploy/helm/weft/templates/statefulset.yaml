@@ -4,6 +4,8 @@
 {{- $any := ternary "[::]" "0.0.0.0" $isIPv6 }}
 {{- $kafkaPort := include "weft.kafkaPort" . }}
 {{- $kafkaExternalPort := include "weft.kafkaExternalPort" . }}
+{{- /* `helm upgrade --reuse-values` omits new values. */}}
+{{- $safeStopSeconds := ternary .Values.safeStopSeconds 600 (hasKey .Values "safeStopSeconds") | int }}
 {{- include "weft.checkKafka" . }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -43,8 +45,8 @@ spec:
       # The environment variables of a Service named `weft` would be read as node configuration.
       enableServiceLinks: false
       securityContext: {{- include "weft.podSecurity" . | nindent 8 }}
-      # A restarting node exits within seconds. A node that is scaled away must first move its data.
-      terminationGracePeriodSeconds: {{ add (int .Values.drainSeconds) (int .Values.stopSeconds) 20 }}
+      # A restarting node exits within seconds, once that is safe. A node that is scaled away must first move its data.
+      terminationGracePeriodSeconds: {{ add (max (int .Values.drainSeconds) $safeStopSeconds) (int .Values.stopSeconds) 20 }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
@@ -95,6 +97,7 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: PRE_STOP_WAIT, value: "{{ $safeStopSeconds }}s"}
             - {name: WEFT_NODE__NAME, value: $(POD_NAME)}
             - {name: WEFT_NODE__DIR, value: /var/lib/weft}
             {{- if .Values.zone }}
@@ -195,7 +198,8 @@ spec:
             failureThreshold: 2
           lifecycle:
             # Gives load balancers time to remove the pod. If the StatefulSet was scaled below this pod, the hook also drains and
-            # removes the node. SIGTERM then starts the graceful shutdown.
+            # removes the node. Otherwise it waits for the check of `weft cluster safe-to-stop`, for at most PRE_STOP_WAIT. SIGTERM
+            # then starts the graceful shutdown.
             preStop:
               exec:
                 command: [weft, --server, "{{ include "weft.host" . }}:7400,{{ $own }}:7400", pre-stop]

@@ -50,7 +50,8 @@ pub(super) fn of_cluster(status: &ClusterStatus) -> Vec<Problem> {
         state: State::Warning,
         ..problem(&format!("the limit {limit} was reached on {}: {detail}", nodes.join(", ")))
     };
-    status.problems.iter().map(problem).chain(status.limits_reached.iter().map(limit)).collect()
+    let warnings = status.warnings.iter().map(|text| Problem { state: State::Warning, ..problem(text) });
+    status.problems.iter().map(problem).chain(warnings).chain(status.limits_reached.iter().map(limit)).collect()
 }
 
 pub(super) fn of_services(services: &[Service], report: &TrafficReport) -> Vec<Problem> {

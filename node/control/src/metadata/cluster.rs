@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use futures::Stream;
+use futures::future::join_all;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{Epoch, Millis, NodeId, RaftGroup, ShardId};
 use weft_cluster_control::decisions::{DecisionQuery, EventAddress};
 pub use weft_cluster_control::health::ClusterLoad;
 use weft_cluster_control::planner;
+use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::operate::{self, Leader};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::durable::BLOCKED_QUEUE_PREFIX;
@@ -15,9 +17,9 @@ use weft_host::BoxFuture;
 use weft_proto::internal::v1::change_placement::Change;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
-    ChangePlacement, DrainNode, PinReplica, PreferLeader, RemoveNode, ReplicaPin, SetFeatureLevel,
+    ChangePlacement, DrainNode, PinReplica, PreferLeader, RemoveNode, ReplicaPin, ScrubRequest, SetFeatureLevel,
 };
-use weft_proto::v1::{self, ErrorCode};
+use weft_proto::v1::{self, ErrorCode, Permission};
 use weft_replicas::ReplicaManager;
 
 use super::member_watch::MemberWatch;
@@ -45,6 +47,8 @@ pub trait ClusterBackend: Send + Sync + 'static {
         shard: ShardId,
         to: NodeId,
     ) -> BoxFuture<'a, Result<Epoch, v1::Error>>;
+    /// Starts or inspects a node's scrub.
+    fn scrub(&self, node: NodeId, request: ScrubRequest) -> BoxFuture<'_, Result<v1::NodeScrub, v1::Error>>;
     /// Returns the decisions of all nodes that match `request`.
     fn explain<'a>(
         &'a self,
@@ -55,6 +59,10 @@ pub trait ClusterBackend: Send + Sync + 'static {
 impl ClusterBackend for ReplicaManager {
     fn now(&self) -> Millis {
         ReplicaManager::now(self)
+    }
+
+    fn scrub(&self, node: NodeId, request: ScrubRequest) -> BoxFuture<'_, Result<v1::NodeScrub, v1::Error>> {
+        ReplicaManager::scrub(self, node, request)
     }
 
     fn loads(&self) -> ClusterLoad {
@@ -143,6 +151,56 @@ impl ClusterAdmin {
         weft_cluster_control::mirrors::complete(&mut status, self.backend.now());
         status.healthy = status.problems.is_empty();
         status
+    }
+
+    /// Reports whether the cluster would keep accepting writes if the named node stopped now.
+    ///
+    /// # Errors
+    /// As for `view`, and `NOT_FOUND` for an unknown node.
+    pub fn check_stop(&self, name: &str) -> Result<v1::CheckNodeStopResponse, v1::Error> {
+        let view = self.view()?;
+        // An isolated node takes the others for down, and would call them safe to stop.
+        view.check_not_isolated()?;
+        Ok(operate::check_stop(&view, operate::named(&view, name)?))
+    }
+
+    /// Starts a scrub on the named node, or on all. A node that does not respond has an error in its entry.
+    ///
+    /// # Errors
+    /// As for `scrubs`, and `PERMISSION_DENIED` unless the caller administers the cluster.
+    pub fn start_scrub<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: &'a v1::StartScrubRequest,
+    ) -> BoxFuture<'a, Result<Vec<v1::NodeScrub>, v1::Error>> {
+        Box::pin(async move {
+            self.store.check(caller, Permission::Admin, Resource::Cluster)?;
+            let start = ScrubRequest { starts: true, bytes_per_second: request.bytes_per_second };
+            let started = self.request_scrubs(&request.node, start).await;
+            let object =
+                || if request.node.is_empty() { "all nodes".to_owned() } else { format!("node {}", request.node) };
+            self.store.audit.record(caller, "start scrub", object, started.as_ref().err());
+            started
+        })
+    }
+
+    /// Returns the scrubs of the named node, or of all if `name` is empty.
+    ///
+    /// # Errors
+    /// As for `view` and `operate::scrub_targets`.
+    pub fn scrubs<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Vec<v1::NodeScrub>, v1::Error>> {
+        Box::pin(self.request_scrubs(name, ScrubRequest::default()))
+    }
+
+    async fn request_scrubs(&self, name: &str, request: ScrubRequest) -> Result<Vec<v1::NodeScrub>, v1::Error> {
+        let view = self.view()?;
+        let nodes = operate::scrub_targets(&view, name)?;
+        let responses = join_all(nodes.iter().map(|node| self.backend.scrub(*node, request))).await;
+        let scrubs = nodes.into_iter().zip(responses).map(|(node, response)| {
+            let scrub = response.unwrap_or_else(|error| v1::NodeScrub { error: error.message, ..Default::default() });
+            v1::NodeScrub { node: view.name_of(node), ..scrub }
+        });
+        Ok(scrubs.collect())
     }
 
     /// Returns the live nodes' decisions about a subject. For an event, also returns its state in each consumer group.

@@ -73,8 +73,9 @@ impl FrameCursor {
     }
 }
 
-/// Marks the files that have a corrupt frame.
-pub(crate) async fn verify(inner: &Inner, per_second: u64) {
+/// Marks the files that have a corrupt frame, and returns their number.
+pub(crate) async fn verify(inner: &Inner, per_second: u64) -> u32 {
+    let mut damaged = 0;
     let slots = &inner.journal.slots;
     let generation = inner.identity.lock().generation.0;
     let durable_lsn = inner.journal.durable_lsn();
@@ -86,6 +87,8 @@ pub(crate) async fn verify(inner: &Inner, per_second: u64) {
             && let Some(file) = slots.file_with(id, cursor.lsn)
         {
             let Some(next) = inner.host.run_blocking(move || cursor.advance(&*file)).await else {
+                // A file that was reused while it was read no longer has this frame.
+                damaged += u32::from(slots.file_with(id, cursor.lsn).is_some());
                 slots.mark_damaged(id, cursor.lsn);
                 break;
             };
@@ -93,6 +96,7 @@ pub(crate) async fn verify(inner: &Inner, per_second: u64) {
             cursor = next;
         }
     }
+    damaged
 }
 
 /// Moves the journal's floor past the damaged files, and deletes them.

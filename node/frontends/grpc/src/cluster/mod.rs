@@ -45,6 +45,23 @@ impl cluster_server::Cluster for ClusterService {
         self.cluster.status().map(Response::new).map_err(status)
     }
 
+    async fn check_node_stop(
+        &self,
+        request: Request<v1::CheckNodeStopRequest>,
+    ) -> RpcResult<v1::CheckNodeStopResponse> {
+        self.cluster.check_stop(&request.get_ref().node).map(Response::new).map_err(status)
+    }
+
+    async fn start_scrub(&self, request: Request<v1::StartScrubRequest>) -> RpcResult<v1::StartScrubResponse> {
+        let nodes = self.cluster.start_scrub(&caller(&request), request.get_ref()).await.map_err(status)?;
+        Ok(Response::new(v1::StartScrubResponse { nodes }))
+    }
+
+    async fn list_scrubs(&self, request: Request<v1::ListScrubsRequest>) -> RpcResult<v1::ListScrubsResponse> {
+        let nodes = self.cluster.scrubs(&request.get_ref().node).await.map_err(status)?;
+        Ok(Response::new(v1::ListScrubsResponse { nodes }))
+    }
+
     async fn list_shards(&self, _: Request<v1::ListShardsRequest>) -> RpcResult<v1::ListShardsResponse> {
         Ok(Response::new(v1::ListShardsResponse { shards: self.cluster.shards().map_err(status)? }))
     }

@@ -43,6 +43,14 @@ impl backend::ClusterBackend for Fake {
         backend::ClusterLoad::default()
     }
 
+    fn scrub(
+        &self,
+        _: NodeId,
+        _: weft_proto::internal::v1::ScrubRequest,
+    ) -> BoxFuture<'_, Result<v1::NodeScrub, v1::Error>> {
+        Box::pin(async { Ok(v1::NodeScrub::default()) })
+    }
+
     fn missing_links(&self) -> Vec<(NodeId, String)> {
         self.missing.lock().clone()
     }

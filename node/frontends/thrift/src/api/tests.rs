@@ -77,6 +77,14 @@ impl cluster::ClusterBackend for StubBackend {
         cluster::ClusterLoad::default()
     }
 
+    fn scrub(
+        &self,
+        _: NodeId,
+        _: weft_proto::internal::v1::ScrubRequest,
+    ) -> BoxFuture<'_, Result<v1::NodeScrub, Error>> {
+        Box::pin(async { Ok(v1::NodeScrub::default()) })
+    }
+
     fn missing_links(&self) -> Vec<(NodeId, String)> {
         Vec::new()
     }
