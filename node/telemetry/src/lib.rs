@@ -19,6 +19,7 @@ mod log;
 mod log_escape;
 mod log_limit;
 mod log_targets;
+mod log_writer;
 mod process;
 mod resource;
 mod span_queue;

@@ -9,6 +9,7 @@ use super::config::{LogConfig, LogFormat};
 use super::log_escape::EscapedFields;
 use super::log_limit::LogRateLimiter;
 use super::log_targets::with_current_targets;
+use super::log_writer::LogWriter;
 
 /// The reason why the logger cannot be installed or a filter cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,7 +32,9 @@ impl From<LogError> for String {
 pub fn start(config: &LogConfig) -> Result<LogLevels, LogError> {
     let (filter, levels) = reload::Layer::new(filter(&config.filter)?);
     let colours = std::io::stderr().is_terminal();
-    let lines = tracing_subscriber::fmt::layer().with_ansi(colours).with_writer(std::io::stderr);
+    let writer =
+        LogWriter::start(std::io::stderr()).map_err(|error| LogError(format!("cannot initialize logging: {error}")))?;
+    let lines = tracing_subscriber::fmt::layer().with_ansi(colours).with_writer(writer);
     let repeats = LogRateLimiter::new(config.repeats_per_second);
     let log = tracing_subscriber::registry().with(filter).with(repeats.clone());
     let started = match config.format {
