@@ -30,7 +30,7 @@ use super::metrics::FencedGroups;
 use super::network::Network;
 use super::pipeline::PipelineDepth;
 use super::snapshots::ResumeIndexes;
-use super::types::{Command, LogId, Raft, TypeConfig};
+use super::types::{Command, LogId, Raft, TypeConfig, Vote};
 use super::voting::VotingSteps;
 use super::{AnyMachine, CommittedProposal, Leadership, Metrics, ProposeError, RaftGroupConfig};
 use weft_host::{BoxFuture, Tasks};
@@ -43,6 +43,8 @@ const MARK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The log is kept for a lagging replica, to spare it a snapshot, if it needs at most this many times the entries and
 /// bytes that are always kept.
 const LAG_FACTOR_MAX: u64 = 16;
+/// How long a deposed leader waits for openraft's core task, which handles nothing while it syncs a vote.
+const DEPOSED_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a stopping replica waits for the peer requests in progress.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -74,9 +76,9 @@ pub(super) struct Inner {
     gate_queue: tokio::sync::Mutex<()>,
     pub(super) transfer_hook: std::sync::OnceLock<super::TransferHook>,
     pub(super) network: Network,
-    /// The newest term whose leader has contacted this process. A leader known only from the stored vote may be long
-    /// gone.
-    leader_contact_term: watch::Sender<u64>,
+    /// The newest term whose leader has contacted this process, and that leader's replica ID. A leader known only from the
+    /// stored vote may be long gone.
+    leader_contact: watch::Sender<(u64, u64)>,
     /// The highest commit index that a leader has sent to this process, and the time of its last message.
     pub(super) leader_commit: Mutex<Option<LeaderContact>>,
     pub(super) metrics: Metrics,
@@ -145,7 +147,7 @@ impl RaftReplica {
                 transfer_hook: std::sync::OnceLock::new(),
                 gate_queue: tokio::sync::Mutex::default(),
                 network,
-                leader_contact_term: watch::Sender::default(),
+                leader_contact: watch::Sender::default(),
                 leader_commit: Mutex::default(),
                 metrics,
                 fenced: groups.fenced.clone(),
@@ -205,6 +207,7 @@ impl RaftReplica {
     }
 
     async fn write<A: 'static>(&self, command: Command) -> Result<CommittedProposal<A>, ProposeError> {
+        self.check_not_superseded()?;
         let begun = Instant::now();
         let written = self.inner.raft.client_write(command).await;
         self.inner.metrics.proposals.inc();
@@ -222,6 +225,14 @@ impl RaftReplica {
             // The core task may have accepted the command before it stopped.
             Err(RaftError::Fatal(_)) => Err(ProposeError::Unknown),
         }
+    }
+
+    /// Fails if this replica knows of a later leader than openraft's core task does. That task is then syncing the leader's vote,
+    /// and a request would wait for as long as the disk does.
+    fn check_not_superseded(&self) -> Result<(), ProposeError> {
+        let term = self.inner.raft.server_metrics().borrow_watched().vote.leader_id.term;
+        let known = self.inner.leadership.borrow();
+        if known.epoch.0 > term { Err(ProposeError::NotLeader(known.leader)) } else { Ok(()) }
     }
 
     /// Runs `work` under the gate, so that a leadership transfer waits for it to finish. If the replica pauses on a
@@ -247,6 +258,7 @@ impl RaftReplica {
             if self.inner.stopped.is_cancelled() {
                 return Err(ProposeError::Stopped("the replica has stopped".into()));
             }
+            self.check_not_superseded()?;
             let began = self.inner.network.confirmations.next_number();
             match self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
                 Ok(read) => {
@@ -306,7 +318,7 @@ impl RaftReplica {
         // Queue behind the proposals that wait at the gate, then behind those in openraft's core, which handles
         // requests in order.
         drop(self.inner.gate.read().await);
-        let _ = self.inner.raft.with_raft_state(|_| ()).await;
+        let _ = timeout(DEPOSED_TIMEOUT, self.inner.raft.with_raft_state(|_| ())).await;
     }
 
     /// This replica's last entry; `None` for an empty log.
@@ -369,13 +381,20 @@ impl RaftReplica {
         self.inner.leadership.borrow().leader.is_none() || self.is_lease_waived()
     }
 
-    /// Records a message from the leader of `term`.
-    pub(super) fn record_leader_contact(&self, term: u64) {
-        self.inner.leader_contact_term.send_if_modified(|latest| {
-            let newer = term > *latest;
-            *latest = term.max(*latest);
-            newer
+    /// Records a message from the leader that was elected with `vote`.
+    pub(super) fn record_leader_contact(&self, vote: &Vote) {
+        self.inner.leader_contact.send_if_modified(|latest| {
+            let is_newer = vote.leader_id.term > latest.0;
+            if is_newer {
+                *latest = (vote.leader_id.term, vote.leader_id.voted_for);
+            }
+            is_newer
         });
+    }
+
+    /// Whether this replica has voted, or is about to vote, in a term after `term`.
+    pub(super) fn has_voted_after(&self, term: u64) -> bool {
+        self.inner.log.state().vote.is_some_and(|vote| vote.term > term)
     }
 
     /// Whether the lease of this voter's current leader is waived.
@@ -450,7 +469,7 @@ impl RaftReplica {
     async fn track_leadership(self, host: Arc<dyn weft_host::Host>) {
         let mut metrics = self.inner.raft.server_metrics();
         let mut term = self.inner.machine.term();
-        let mut leader_contact = self.inner.leader_contact_term.subscribe();
+        let mut leader_contact = self.inner.leader_contact.subscribe();
         let mut counted_term = 0;
         loop {
             leader_contact.borrow_and_update();
@@ -526,8 +545,14 @@ impl RaftReplica {
         let metrics = metrics.borrow_watched();
         let node_of = |id: u64| metrics.membership_config.get_node(&id).map(|address| address.node);
         let term = metrics.vote.leader_id.term;
+        let (contact_term, contact) = *self.inner.leader_contact.borrow();
+        if contact_term > term {
+            // openraft reports a new term only once its vote is durable, and the disk may be stalled.
+            return Leadership { epoch: Epoch(contact_term), leader: node_of(contact), acting: false };
+        }
+
         let leads = metrics.state == ServerState::Leader && metrics.current_leader == Some(self.inner.replica.0);
-        let known = metrics.current_leader.filter(|_| leads || *self.inner.leader_contact_term.borrow() == term);
+        let known = metrics.current_leader.filter(|_| leads || contact_term == term);
         Leadership {
             epoch: Epoch(term),
             leader: known.and_then(node_of),

@@ -1,6 +1,7 @@
 //! Serves peers' requests on `Lane::Raft`.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::errors::{Fatal, RaftError};
@@ -15,6 +16,9 @@ use super::types::{Append, LogId, TypeConfig, command_bytes};
 use super::{EncodedManifest, RaftGroups, RaftReplica, convert, quiescence};
 use weft_link::FrameParts;
 use weft_storage::LogState;
+
+/// How long a heartbeat's response waits for the disk.
+const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(20);
 
 /// Serves one request. Returns `Err` only for a frame that cannot be decoded.
 pub(super) async fn request(groups: &RaftGroups, from: NodeId, body: Bytes) -> Result<FrameParts, String> {
@@ -63,9 +67,11 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
             if let Some(applied) = applied {
                 group.inner.log.release(applied.index);
             }
-            let response = raft.append_entries(append).await.map_err(|e| text(&e))?;
+            if !group.has_voted_after(term) {
+                group.record_leader_contact(&append.vote);
+            }
+            let response = append_entries(&group, append, request.acked).await.map_err(|e| text(&e))?;
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                group.record_leader_contact(term);
                 group.mark_active();
             }
             Ok(Response::Append(wire::AppendResponse {
@@ -113,6 +119,30 @@ async fn serve(groups: &RaftGroups, from: NodeId, request: wire::RaftRequest) ->
         }
         Request::Quiesce(_) => unreachable!("quiesce requests were handled above"),
     }
+}
+
+/// Passes an append to openraft. `acked` is the last index that this replica has acknowledged to the leader.
+///
+/// openraft responds to an append only when all earlier ones are durable, so stalled disks would cost the leader its quorum for
+/// reads too. A heartbeat that refers only to acknowledged entries confirms nothing but the absence of a later vote, which needs no
+/// disk: every vote is in the log's state before it is granted.
+async fn append_entries(
+    group: &RaftReplica,
+    append: Append,
+    acked: Option<u64>,
+) -> Result<AppendEntriesResponse<TypeConfig>, RaftError<TypeConfig>> {
+    let term = append.vote.leader_id.term;
+    let is_heartbeat = append.entries.is_empty() && append.prev_log_id.map(|id| id.index) <= acked;
+    let mut response = std::pin::pin!(group.inner.raft.append_entries(append));
+    if is_heartbeat {
+        if let Ok(response) = tokio::time::timeout(HEARTBEAT_WAIT_MAX, &mut response).await {
+            return response;
+        }
+        if !group.has_voted_after(term) {
+            return Ok(AppendEntriesResponse::Success);
+        }
+    }
+    response.await
 }
 
 /// Rejects entries that could fill the disk with journal files. The leader retries after a backoff.
@@ -209,7 +239,7 @@ async fn accept_transfer(
             AppendEntriesRequest { vote, prev_log_id: last.copied(), entries: Vec::new(), leader_commit: None };
         match raft.append_entries(heartbeat).await {
             Ok(AppendEntriesResponse::HigherVote(_)) | Err(RaftError::APIError(_)) => {}
-            Ok(_) => group.record_leader_contact(vote.leader_id.term),
+            Ok(_) => group.record_leader_contact(&vote),
             Err(RaftError::Fatal(error)) => return Err(error),
         }
     }
@@ -243,7 +273,7 @@ async fn install(
     let snapshot = openraft::Snapshot { meta, snapshot };
     let response = group.inner.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
     if response.vote == vote {
-        group.record_leader_contact(vote.leader_id.term);
+        group.record_leader_contact(&vote);
     }
     Ok(wire::SnapshotResponse { vote: Some(convert::vote_to_wire(&response.vote)) })
 }

@@ -8,15 +8,17 @@
 //! and can neither cancel it nor campaign. If the successor died, the group would be unavailable for a full election
 //! timeout.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest};
 use tokio::time::timeout;
-use weft_cluster_base::ids::{Epoch, NodeId};
+use weft_cluster_base::ids::{Epoch, LogPosition, NodeId};
 use weft_host::BoxFuture;
 
+use super::convert::log_id;
 use super::group::stopped;
 use super::network::Client;
 use super::types::LogId;
@@ -28,6 +30,15 @@ const FOLLOW_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const GATE_TIMEOUT: Duration = Duration::from_millis(1_800);
 /// How long to wait for a message from the new leader after the old one is deposed.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a leader with a stalled disk waits for its proposals. It may be unable to apply them until the disk resumes.
+const STALLED_PROPOSALS_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The state of the disk of a leader that transfers its leadership.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LeaderDisk {
+    Working,
+    Stalled,
+}
 
 /// Runs before a transfer blocks proposals. The value that it returns is dropped when the transfer has ended.
 pub type TransferHook = Box<dyn Fn() -> BoxFuture<'static, Box<dyn Send>> + Send + Sync>;
@@ -45,6 +56,19 @@ impl RaftReplica {
     /// `NotLeader` if this node is not the leader, if `to` has no voter, or if a third node won the election. `Unknown`
     /// if the successor did not take over before the timeout.
     pub fn transfer(&self, to: NodeId) -> BoxFuture<'_, Result<Epoch, ProposeError>> {
+        self.hand_over(to, LeaderDisk::Working)
+    }
+
+    /// Like [`RaftReplica::transfer`], for a leader whose disk is stalled. The successor must first sync an entry, and the outcome
+    /// of proposals in flight may remain unknown.
+    ///
+    /// # Errors
+    /// Those of `transfer`, and `Unknown` if the successor's disk is stalled too.
+    pub fn transfer_from_stalled_disk(&self, to: NodeId) -> BoxFuture<'_, Result<Epoch, ProposeError>> {
+        self.hand_over(to, LeaderDisk::Stalled)
+    }
+
+    fn hand_over(&self, to: NodeId, disk: LeaderDisk) -> BoxFuture<'_, Result<Epoch, ProposeError>> {
         Box::pin(async move {
             let mut leadership = self.leadership();
             let before = leadership.borrow_and_update().clone();
@@ -57,13 +81,16 @@ impl RaftReplica {
             let replica = self.voter_on(to).ok_or(ProposeError::NotLeader(before.leader))?;
             let mut successor = self.inner.network.client(replica, to);
             self.check_following(&mut successor, before.epoch).await?;
+            if disk == LeaderDisk::Stalled {
+                self.check_syncing(replica, before.epoch).await?;
+            }
             let _prepared = match self.inner.transfer_hook.get() {
                 Some(hook) => Some(hook().await),
                 None => None,
             };
             let deposed = tokio::select! {
                 biased;
-                deposed = timeout(GATE_TIMEOUT, self.depose(&successor, replica, before.epoch)) => deposed,
+                deposed = timeout(GATE_TIMEOUT, self.depose(&successor, replica, before.epoch, disk)) => deposed,
                 () = successor.lost() => return Err(ProposeError::Unknown),
             };
             deposed.unwrap_or(Err(ProposeError::Unknown))?;
@@ -96,10 +123,38 @@ impl RaftReplica {
         }
     }
 
+    /// Checks that the successor's disk works, by replicating a blank entry.
+    ///
+    /// Disks often pause together, and an idle node does not notice. A successor that cannot sync its vote would neither lead nor
+    /// follow, and could cost the group its quorum for reads.
+    async fn check_syncing(&self, replica: u64, epoch: Epoch) -> Result<(), ProposeError> {
+        self.wake().await;
+        let next = LogPosition { term: epoch.0, index: self.last().map_or(0, |last| last.index + 1) };
+        // The write ends only when the entry is applied here, so the check does not wait for it.
+        let mut synced = pin!(timeout(FOLLOW_CHECK_TIMEOUT, self.until_matched(replica, Some(log_id(next)))));
+        let synced = tokio::select! {
+            biased;
+            _ = self.inner.raft.write_blank() => synced.await,
+            synced = &mut synced => synced,
+        };
+        synced.map_err(|_| ProposeError::Unknown)
+    }
+
     /// Blocks proposals, waits until the successor has the whole log, and has it campaign. Returns when a higher term
     /// is seen.
-    async fn depose(&self, successor: &Client, replica: u64, epoch: Epoch) -> Result<(), ProposeError> {
-        let _closed = self.inner.gate.write().await;
+    async fn depose(
+        &self,
+        successor: &Client,
+        replica: u64,
+        epoch: Epoch,
+        disk: LeaderDisk,
+    ) -> Result<(), ProposeError> {
+        // The lock is fair, so the request alone blocks later proposals.
+        let mut closing = pin!(self.inner.gate.write());
+        let _closed = match disk {
+            LeaderDisk::Working => Some(closing.await),
+            LeaderDisk::Stalled => timeout(STALLED_PROPOSALS_TIMEOUT, &mut closing).await.ok(),
+        };
         let end = self.inner.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied())).await;
         let (vote, last) = end.map_err(stopped)?;
         if !vote.committed || vote.leader_id.term != epoch.0 {

@@ -118,8 +118,8 @@ async fn serve(registry: &RegistryHandle, request: WatchRequest, mut stream: Lin
     }
 }
 
-/// Follows a member while this node has no replica, or one without a leader. This is the only way for a replica to learn that it was
-/// removed while its node was down. On an edge node, it also updates `owners`.
+/// Follows a member while this node has no replica, or one without a leader or with a stalled disk. This is the only way for a replica
+/// to learn that it was removed while its node was down. On an edge node, it also updates `owners`.
 ///
 /// Calls `on_failure` with the reason whenever this node has no copy of a registry that has a leader, and fails to get one.
 pub async fn follow(registry: RegistryHandle, owners: ShardOwners, on_failure: impl Fn(&str)) {
@@ -132,6 +132,7 @@ pub async fn follow(registry: RegistryHandle, owners: ShardOwners, on_failure: i
             biased;
             () = wait_until_leaderless(&registry) => {}
             () = wait_until_unassigned(&registry) => {}
+            () = wait_until_stalled(&registry) => {}
         }
         let chosen = if is_edge { edge::source(&registry.view().borrow(), turn) } else { None };
         let leader = registry.leader().filter(|leader| !is_edge && !failed && *leader != registry.inner.me);
@@ -225,21 +226,27 @@ async fn wait_until_unassigned(registry: &RegistryHandle) {
     let _ = states.wait_for(|state| state.node(me).is_some_and(|node| node.registry_replica_id == 0)).await;
 }
 
+/// Waits until this node's replica gets no more entries because its disk is stalled.
+async fn wait_until_stalled(registry: &RegistryHandle) {
+    // This cannot fail, because `registry` owns the sender.
+    let _ = registry.view().wait_for(|view| is_stalled_follower(view)).await;
+}
+
 /// If `wanted`, waits until this node has a replica with a known leader. Otherwise waits until it has no such replica.
 ///
 /// A replica that the registry no longer lists counts as absent. It still remembers its leader, but receives no more
-/// entries, not even the one that removes it. For the same reason, so does a replica whose leader has fallen silent.
+/// entries, not even the one that removes it. For the same reason, so does a replica that is cut off from its leader's entries.
 async fn wait_for_leadership(registry: &RegistryHandle, wanted: bool) {
     let mut group = registry.inner.group.subscribe();
     let mut states = registry.states();
     let mut view = registry.view();
     loop {
-        let is_silent = is_leader_silent(&view.borrow_and_update());
+        let was_cut_off = is_cut_off(&view.borrow_and_update());
         let replica = group.borrow_and_update().clone();
         let known = states.borrow_and_update().node(registry.inner.me).map(|node| node.registry_replica_id);
         // A higher ID means that the node has lost its seat and was given a new one.
         let is_listed = |running: u64| known.is_none_or(|listed| (1..=running).contains(&listed));
-        let replica = replica.filter(|replica| is_listed(replica.replica().0) && !is_silent);
+        let replica = replica.filter(|replica| is_listed(replica.replica().0) && !was_cut_off);
         if replica.is_none() && !wanted {
             return;
         }
@@ -255,9 +262,19 @@ async fn wait_for_leadership(registry: &RegistryHandle, wanted: bool) {
             _ = group.changed() => {}
             _ = states.changed() => {}
             () = led => return,
-            _ = view.wait_for(|view| is_leader_silent(view) != is_silent) => {}
+            _ = view.wait_for(|view| is_cut_off(view) != was_cut_off) => {}
         }
     }
+}
+
+/// Whether this node's registry replica gets no entries, although it may know a leader.
+fn is_cut_off(view: &ClusterView) -> bool {
+    is_leader_silent(view) || is_stalled_follower(view)
+}
+
+/// Whether this node's disk is stalled while it does not lead. A leader applies entries that its followers have synced.
+fn is_stalled_follower(view: &ClusterView) -> bool {
+    view.registry_leader != Some(view.me) && view.report_of(view.me).is_some_and(|report| report.is_disk_stalled)
 }
 
 /// Whether this node reports that its registry replica has no recent message from a leader.

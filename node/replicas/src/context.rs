@@ -25,6 +25,7 @@ use weft_storage::Storage;
 use weft_telemetry::decisions::DecisionLog;
 
 use super::machines::NodeMachines;
+use super::stalled_disks::{RecentStalls, is_stalled};
 use super::{RaftConfig, ReplicaParts};
 
 /// The maximum number of concurrent transfers away from this node. Each blocks its group's proposals, and all share the
@@ -61,6 +62,8 @@ pub(super) struct Context {
     pub(super) draining: watch::Sender<bool>,
     /// Limits concurrent leadership transfers to `TRANSFERS_MAX`.
     pub(super) transfers: Semaphore,
+    /// The nodes whose disks have recently stalled.
+    pub(super) stalls: RecentStalls,
     /// The peers that have announced their shutdown, each with its generation at that time.
     leaving: Mutex<BTreeMap<NodeId, Generation>>,
 }
@@ -106,16 +109,17 @@ impl Context {
             decisions: parts.decisions,
             draining: watch::Sender::default(),
             transfers: Semaphore::new(TRANSFERS_MAX),
+            stalls: RecentStalls::default(),
             leaving: Mutex::default(),
         }
     }
 
-    /// Whether a node may receive a leadership: it is up and has not announced its shutdown.
+    /// Whether a node may receive a leadership: it is up, its disk is not stalled, and it has not announced its shutdown.
     pub(super) fn may_lead(&self, view: &ClusterView, node: NodeId) -> bool {
         let leaving = self.leaving.lock().get(&node).copied();
         let back = |last: Generation| view.members.get(&node).is_some_and(|member| member.generation > last);
         let stops = node == self.me && *self.draining.borrow();
-        view.usable(node) && leaving.is_none_or(back) && !stops
+        view.usable(node) && !is_stalled(view, node) && leaving.is_none_or(back) && !stops
     }
 
     /// Records that a peer is shutting down.

@@ -39,6 +39,7 @@ mod reconcile;
 pub mod recover;
 mod scans;
 mod scrubs;
+mod stalled_disks;
 mod state_transfers;
 #[cfg(test)]
 mod tests;
@@ -255,6 +256,7 @@ impl ReplicaManager {
             if !context.links.me().edge {
                 // An edge node has no Raft groups and no followers.
                 tasks.spawn("failover", failover::run(context.clone()));
+                tasks.spawn("stalled disks", stalled_disks::run(context.clone()));
                 tasks.spawn("quiescence", context.groups.quiesce(context.config.shard_heartbeat));
                 tasks.spawn("snapshot failures", state_transfers::report_snapshots(context.clone()));
                 tasks.spawn("edge nodes", edges::report_lost(context.clone()));

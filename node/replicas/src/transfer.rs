@@ -1,4 +1,4 @@
-//! Transfers leadership to preferred leaders, and away from this node before a graceful shutdown.
+//! Transfers leadership to preferred leaders, and away from this node before a graceful shutdown or while its disk is stalled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use weft_cluster_registry::view::{ClusterView, Owner};
 use weft_raft::RaftReplica;
 
 use super::Context;
+use super::stalled_disks::is_stalled;
 
 /// The pause between two transfer attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -47,7 +48,7 @@ fn others(context: &Context, view: &ClusterView, group: &RaftReplica) -> Vec<Vot
         .map(|(replica, node)| Voter {
             node,
             is_ready: context.may_lead(view, node) && group.caught_up(replica),
-            is_fit: view.has_disk_space(node) && !view.registry.drains(node),
+            is_fit: view.has_disk_space(node) && !view.registry.drains(node) && !context.stalls.contains(node),
             is_leaving: !wanted.contains_key(&replica),
         })
         .collect()
@@ -56,6 +57,10 @@ fn others(context: &Context, view: &ClusterView, group: &RaftReplica) -> Vec<Vot
 /// Transfers groups to their preferred leaders, a few at a time, or away from this node if it is drained or its disk is
 /// full.
 pub(super) fn balance(context: &Arc<Context>, state: &State, view: &ClusterView, successions: &mut Successions) {
+    if is_stalled(view, context.me) {
+        // `step_down` takes over, which first checks the successor's disk.
+        return;
+    }
     let now = Instant::now().into_std();
     successions.begin(now);
     let full = context.storage.full();
@@ -84,6 +89,23 @@ pub(super) fn balance(context: &Arc<Context>, state: &State, view: &ClusterView,
                 tracing::info!(group = %id, to = %successor, %error, "leadership transfer failed");
             }
         });
+    }
+}
+
+/// Makes one attempt to transfer a group from this node, whose disk is stalled, to one whose disk works.
+pub(super) async fn step_down(context: &Context, group: RaftReplica) {
+    let _turn = context.transfers.acquire().await;
+    let view = context.registry.view().borrow().clone();
+    if !is_stalled(&view, context.me) {
+        return;
+    }
+    let id = group.id();
+    let preferred = id.shard().and_then(|shard| view.registry.shard(shard)).map(|row| NodeId(row.preferred));
+    let Some(successor) = successor(preferred, true, &others(context, &view, &group)) else { return };
+    let text = format!("transfers leadership to {}: this node's disk is stalled", view.name_of(successor));
+    context.decisions.record_for_group(id, text);
+    if let Err(error) = group.transfer_from_stalled_disk(successor).await {
+        tracing::info!(group = %id, to = %successor, %error, "leadership is not transferred yet");
     }
 }
 

@@ -28,7 +28,7 @@ pub struct StorageConfig {
     pub free_bytes_min: ByteSize,
     /// Bytes of the ballast file, released when the disk fills; 0 for none.
     pub ballast_bytes: ByteSize,
-    /// A journal write longer than this aborts the process.
+    /// A journal write longer than this aborts the process, so that the cluster replaces a node whose disk never resumes.
     #[serde(with = "humantime_serde")]
     pub hang_after: Duration,
     /// Bytes of log entries kept in memory over all groups.
@@ -52,7 +52,7 @@ impl Default for StorageConfig {
             files_open_max: 256,
             free_bytes_min: ByteSize::gib(1),
             ballast_bytes: ByteSize::mib(64),
-            hang_after: Duration::from_secs(2),
+            hang_after: Duration::from_secs(600),
             log_cache_bytes: ByteSize::mib(64),
             scrub_bytes_per_second: ByteSize::mib(4),
             scrub_interval: Duration::from_secs(24 * 3600),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use weft_cluster_base::ids::{NodeId, RaftGroup, Start};
 use weft_cluster_membership::lineage::Lineage;
 
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::checkpoint::{self, Checkpoints};
@@ -28,6 +28,8 @@ use weft_host::{Disk, Host, Tasks};
 
 /// The log cache is trimmed at least once per this many journal bytes.
 const EVICT_EVERY_BYTES: u64 = 1 << 20;
+/// The maximum number of blocking threads that replicas and their readers occupy. tokio has 512 per runtime.
+pub(super) const DISK_JOBS_MAX: usize = 256;
 /// The maximum time that `close` waits.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -63,6 +65,7 @@ pub(super) struct Inner {
     pub(super) closed: Notify,
     pub(super) space: Arc<Space>,
     pub(super) has_lost_frames: bool,
+    disk_jobs: Arc<Semaphore>,
     evict_bytes: Mutex<u64>,
     checkpoint_requests: mpsc::Sender<oneshot::Sender<io::Result<()>>>,
     stopping: CancellationToken,
@@ -132,6 +135,7 @@ impl Inner {
             closed: Notify::new(),
             space,
             has_lost_frames: opened.lost,
+            disk_jobs: Arc::new(Semaphore::new(DISK_JOBS_MAX)),
             evict_bytes: Mutex::default(),
             checkpoint_requests,
             stopping: tasks.stopping().clone(),
@@ -154,6 +158,19 @@ impl Inner {
 
     pub(super) fn group(&self, group: RaftGroup) -> Option<Arc<StoredReplica>> {
         self.groups.lock().get(&group.0).cloned()
+    }
+
+    /// Runs disk work of which requests can cause any amount.
+    ///
+    /// Work that has begun keeps its thread even if its caller gives up. On a paused disk, retried reads would otherwise take all
+    /// blocking threads, which name resolution, validation and metrics need too.
+    pub(super) async fn run_limited<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let permit = Arc::clone(&self.disk_jobs).acquire_owned().await.expect("the semaphore is never closed");
+        let work = move || {
+            let _permit = permit;
+            work()
+        };
+        self.host.run_blocking(work).await
     }
 
     /// Allocates a unique number for a state file, a received snapshot or a rewritten segment.

@@ -233,11 +233,11 @@ pub(super) async fn run(inner: Arc<Inner>, prev_crc: u32, lock: Arc<dyn Send + S
             finish(batch.items);
             continue;
         }
+        let started = Instant::now();
+        *inner.journal.writing_since.lock() = Some(started);
         if level::is_due(&inner) {
             record_level(&inner).await;
         }
-        let started = Instant::now();
-        *inner.journal.writing_since.lock() = Some(started);
         let body_bytes = store_bodies(&inner, &mut batch).await;
         let (back, batch, (target, bytes)) = write(&inner, writer, batch).await;
         writer = back;

@@ -471,7 +471,7 @@ impl GroupLog {
         }
         let group = Arc::clone(&self.group);
         let inner = Arc::clone(&self.inner);
-        self.inner.host.run_blocking(move || group.read(&inner, range, bytes_max)).await
+        self.inner.run_limited(move || group.read(&inner, range, bytes_max)).await
     }
 }
 
@@ -506,7 +506,7 @@ impl Segments {
         work: impl FnOnce(&ShardFiles) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let files = Arc::clone(self.files()?);
-        self.inner.host.run_blocking(move || work(&files)).await
+        self.inner.run_limited(move || work(&files)).await
     }
 
     /// Appends a stamped batch, given as `header` and `body`, to a partition's write buffer. Readers see it
