@@ -41,16 +41,13 @@ pub(crate) fn e2e_with_inputs(rest: &[String]) -> Result<()> {
     exec(Command::new(dev_binary("weft-e2e")).args(rest))
 }
 
-/// Checks the rolling upgrade from the release with this number in `checks/compat/releases`.
+/// Checks the upgrade of a cluster with a past, and the rolling upgrade, from the release with this number in `checks/compat/releases`.
 pub(crate) fn upgrade(number: usize, rest: &[String]) -> Result<()> {
     let commits = release::released_commits()?;
     let commit = commits.get(number.wrapping_sub(1)).with_context(|| format!("there is no release {number}"))?;
-    exec(
-        Command::new(dev_binary("weft-e2e"))
-            .args(["upgrade", "--previous"])
-            .arg(release::binary_of(commit)?)
-            .args(rest),
-    )
+    let previous = release::binary_of(commit)?;
+    run(Command::new(dev_binary("weft-compat")).args(["past", &number.to_string(), "--binary"]).arg(&previous))?;
+    exec(Command::new(dev_binary("weft-e2e")).args(["upgrade", "--previous"]).arg(previous).args(rest))
 }
 
 /// Runs `weft-bench` on a release build, or on the binary that `WEFT_BIN` names.

@@ -10,44 +10,70 @@ use crate::node::{Node, Sandbox};
 use crate::release::{self, Release, repository};
 use crate::scenario::{self, Scenario};
 use crate::{
-    block_on, configuration, descriptors, endpoints, flags, kafka, large_frames, observe, peer, sdk_programs, upgraded,
+    block_on, configuration, descriptors, endpoints, flags, kafka, large_frames, observe, past, peer, sdk_programs,
+    upgraded,
 };
 
 /// The name and the result of each part of the check.
-type Results = Vec<(&'static str, Result<()>)>;
+pub(crate) type Results = Vec<(&'static str, Result<()>)>;
 
 /// Prints one line per release and part. Returns whether all passed.
 pub(crate) fn run(binary: &Path) -> Result<bool> {
     let releases = Release::all()?;
     ensure!(!releases.is_empty(), "checks/compat/releases is empty");
     scenario::serve_mock_instance()?;
-    let mut failed = 0;
-    let mut passed = 0;
+    let mut tally = Tally::default();
     std::thread::scope(|scope| {
         // The parts mostly wait for nodes, so they run concurrently.
-        let groups = [check_interfaces, check_stored_data, check_before_finalizing, check_after_finalizing];
+        let groups = [check_interfaces, check_stored_data, check_before_finalizing, check_after_finalizing, check_past];
         let threads: Vec<_> = releases
             .iter()
-            .flat_map(|release| groups.map(|group| (release.0, scope.spawn(move || group(binary, *release)))))
+            .flat_map(|release| groups.map(|group| (*release, scope.spawn(move || group(binary, *release)))))
             .collect();
-        for (number, thread) in threads {
-            let results = thread.join().unwrap_or_else(|_| Err(anyhow!("the check panicked")));
-            for (part, result) in results.unwrap_or_else(|error| vec![("setup", Err(error))]) {
-                match result {
-                    Ok(()) => {
-                        passed += 1;
-                        println!("ok     release {number}: {part}");
-                    }
-                    Err(error) => {
-                        failed += 1;
-                        println!("FAILED release {number}: {part}: {error:#}");
-                    }
+        for (release, thread) in threads {
+            tally.print(release, thread.join().unwrap_or_else(|_| Err(anyhow!("the check panicked"))));
+        }
+    });
+    let Tally { passed, failed } = tally;
+    println!("compatibility with {} releases: {passed} parts ok, {failed} broken", releases.len());
+    Ok(failed == 0)
+}
+
+/// Like [`run`], for the past that the binary `released` writes.
+pub(crate) fn run_past(binary: &Path, released: &Path, release: Release) -> bool {
+    let mut tally = Tally::default();
+    if release.has_kafka() {
+        tally.print(release, past::check(binary, Some(released), release));
+    }
+    tally.failed == 0
+}
+
+/// The numbers of parts.
+#[derive(Default)]
+struct Tally {
+    passed: u32,
+    failed: u32,
+}
+
+impl Tally {
+    fn print(&mut self, Release(number): Release, results: Result<Results>) {
+        for (part, result) in results.unwrap_or_else(|error| vec![("setup", Err(error))]) {
+            match result {
+                Ok(()) => {
+                    self.passed += 1;
+                    println!("ok     release {number}: {part}");
+                }
+                Err(error) => {
+                    self.failed += 1;
+                    println!("FAILED release {number}: {part}: {error:#}");
                 }
             }
         }
-    });
-    println!("compatibility with {} releases: {passed} parts ok, {failed} broken", releases.len());
-    Ok(failed == 0)
+    }
+}
+
+fn check_past(binary: &Path, release: Release) -> Result<Results> {
+    if release.has_kafka() { past::check(binary, None, release) } else { Ok(Vec::new()) }
 }
 
 fn compare(release: Release, file: &str, observed: Result<Facts>) -> Result<()> {

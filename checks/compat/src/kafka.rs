@@ -9,9 +9,12 @@ use serde_json::{Value, json};
 use weft_kafka_wire::messages::api_versions::ApiVersionsRequest;
 use weft_kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use weft_kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use weft_kafka_wire::messages::list_offsets::{EARLIEST, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use weft_kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use weft_kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use weft_kafka_wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use weft_kafka_wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use weft_kafka_wire::messages::transactions::EndTxnRequest;
 use weft_kafka_wire::records::{BatchWriter, RecordBatch, RecordHeader};
@@ -87,9 +90,45 @@ fn send(node: &Node, topic: &str, transactional_id: Option<String>, records: Byt
     ensure_ok(partition.context("the response has no partition")?.error_code)
 }
 
-/// Returns the records of partition 0.
-pub(crate) fn fetch(node: &Node, topic: &str) -> Result<Vec<Value>> {
-    let partition = FetchPartition { partition_max_bytes: FETCH_BYTES_MAX as i32, ..FetchPartition::default() };
+/// Returns the first offset of partition 0.
+pub(crate) fn earliest(node: &Node, topic: &str) -> Result<i64> {
+    let partitions = vec![ListOffsetsPartition { timestamp: EARLIEST, ..Default::default() }];
+    let topics = vec![ListOffsetsTopic { name: topic.into(), partitions }];
+    let response = call(node, 4, &ListOffsetsRequest { replica_id: -1, topics, ..Default::default() })?;
+    let partition = response.topics.first().and_then(|topic| topic.partitions.first());
+    let partition = partition.context("the response has no partition")?;
+    ensure_ok(partition.error_code)?;
+    Ok(partition.offset)
+}
+
+/// Returns the records of partition 0 that a consumer of `group` reads next.
+///
+/// Fails if the group's offset has a higher leader epoch than the partition. The Java consumer would take the metadata for outdated,
+/// and wait for ever.
+pub(crate) fn resume(node: &Node, topic: &str, group: &str) -> Result<Vec<Value>> {
+    let topics = Some(vec![OffsetFetchRequestTopic { name: topic.into(), partition_indexes: vec![0] }]);
+    let response = call(node, 7, &OffsetFetchRequest { group_id: group.into(), topics, ..Default::default() })?;
+    ensure_ok(response.error_code)?;
+    let committed = response.topics.first().and_then(|topic| topic.partitions.first());
+    let committed = committed.context("the response has no partition")?;
+    ensure_ok(committed.error_code)?;
+
+    let topics = Some(vec![MetadataRequestTopic::named(topic)]);
+    let metadata = call(node, 9, &MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() })?;
+    let partition = metadata.topics.first().and_then(|topic| topic.partitions.first());
+    let epoch = partition.context("the metadata has no partition")?.leader_epoch;
+    ensure!(
+        epoch == -1 || committed.committed_leader_epoch <= epoch,
+        "the group's offset has leader epoch {}, but the partition has {epoch}",
+        committed.committed_leader_epoch
+    );
+    fetch(node, topic, committed.committed_offset)
+}
+
+/// Returns the records of partition 0, from an offset.
+pub(crate) fn fetch(node: &Node, topic: &str, fetch_offset: i64) -> Result<Vec<Value>> {
+    let partition =
+        FetchPartition { fetch_offset, partition_max_bytes: FETCH_BYTES_MAX as i32, ..FetchPartition::default() };
     let topics = vec![FetchTopic { topic: topic.into(), partitions: vec![partition], ..Default::default() }];
     let response = call(node, 11, &FetchRequest { max_wait_ms: 10_000, min_bytes: 1, topics, ..Default::default() })?;
     let partition = response.responses.first().and_then(|topic| topic.partitions.first());
@@ -103,6 +142,10 @@ pub(crate) fn fetch(node: &Node, topic: &str) -> Result<Vec<Value>> {
         let block = RecordBatch::read(&mut batches)?.decompress(FETCH_BYTES_MAX)?;
         for record in block.records() {
             let record = record?;
+            // A batch is returned whole.
+            if record.offset < fetch_offset {
+                continue;
+            }
             let headers: Vec<Value> = record.headers.map(|header| json!([header.name, escape(header.value)])).collect();
             documents.push(json!({
                 "offset": record.offset,
@@ -116,10 +159,14 @@ pub(crate) fn fetch(node: &Node, topic: &str) -> Result<Vec<Value>> {
     Ok(documents)
 }
 
-/// Commits an offset of partition 0, with metadata, for a group without members.
-pub(crate) fn commit(node: &Node, topic: &str, group: &str, committed_offset: i64) -> Result<()> {
-    let committed_metadata = Some("checkpoint".to_owned());
-    let partitions = vec![OffsetCommitRequestPartition { committed_offset, committed_metadata, ..Default::default() }];
+/// Commits an offset of partition 0, with metadata, for a group without members. A leader epoch of -1 means none.
+pub(crate) fn commit(node: &Node, topic: &str, group: &str, offset: i64, leader_epoch: i32) -> Result<()> {
+    let partitions = vec![OffsetCommitRequestPartition {
+        partition_index: 0,
+        committed_offset: offset,
+        committed_leader_epoch: leader_epoch,
+        committed_metadata: Some("checkpoint".to_owned()),
+    }];
     let topics = vec![OffsetCommitRequestTopic { name: topic.into(), partitions }];
     let response = call(node, 7, &OffsetCommitRequest { group_id: group.into(), topics, ..Default::default() })?;
     let partition = response.topics.first().and_then(|topic| topic.partitions.first());

@@ -13,6 +13,7 @@ mod kafka;
 mod large_frames;
 mod node;
 mod observe;
+mod past;
 mod peer;
 mod peer_link;
 mod record;
@@ -38,6 +39,14 @@ use clap::Parser;
 enum Command {
     /// Check the `weft` binary next to this one, or the one in WEFT_BIN, against every recorded release.
     Check,
+    /// Check the upgrade of a cluster with a past that a release's own binary has written. `check` uses the current binary for that.
+    Past {
+        /// The number of the release in checks/compat/releases.
+        release: u32,
+        /// The `weft` binary of that release.
+        #[arg(long, value_name = "FILE")]
+        binary: PathBuf,
+    },
     /// Record a release in checks/compat/releases. A commit that is already recorded keeps its number and its SDK program.
     Record {
         /// Full hash of the released commit.
@@ -55,6 +64,9 @@ enum Command {
 fn main() -> Result<ExitCode> {
     let passed = match Command::parse() {
         Command::Check => check::run(&weft_e2e::cluster::binary()?)?,
+        Command::Past { release, binary } => {
+            check::run_past(&weft_e2e::cluster::binary()?, &binary.canonicalize()?, release::Release(release))
+        }
         Command::Record { commit, binary, source } => {
             record::run(&commit, &binary.canonicalize()?, &source.canonicalize()?)?;
             true

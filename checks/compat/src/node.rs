@@ -14,8 +14,7 @@ use crate::release::Release;
 /// The time allowed for one command, start or shutdown.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Keeps the data directory small. Every release has these keys.
-pub(crate) const SETTINGS: [&str; 4] =
-    ["raft.shards=2", "raft.replication=1", "storage.journal_slot_bytes=16MiB", "storage.ballast_bytes=1MiB"];
+const SETTINGS: [&str; 3] = ["raft.shards=2", "storage.journal_slot_bytes=16MiB", "storage.ballast_bytes=1MiB"];
 
 /// A `weft` binary with a temporary working directory, which holds new certificates for the nodes `n1` and `n2`.
 pub(crate) struct Sandbox {
@@ -31,6 +30,21 @@ impl Sandbox {
             sandbox.run(sandbox.command().args(["ca", "issue", name, "--dir", "ca", "--ip", "127.0.0.1"]))?;
         }
         Ok(sandbox)
+    }
+
+    /// Creates the sandbox for another node of the same cluster.
+    pub(crate) fn with_same_certificates(&self) -> Result<Sandbox> {
+        let sandbox = Sandbox { binary: self.binary.clone(), directory: TempDir::with_prefix("weft-compat-")? };
+        fs::create_dir(sandbox.path("ca"))?;
+        for file in fs::read_dir(self.path("ca"))? {
+            let file = file?;
+            fs::copy(file.path(), sandbox.path("ca").join(file.file_name()))?;
+        }
+        Ok(sandbox)
+    }
+
+    pub(crate) fn replace_binary(&mut self, binary: &Path) {
+        binary.clone_into(&mut self.binary);
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -79,42 +93,76 @@ pub(crate) struct Node<'a> {
     process: Child,
 }
 
+/// The name, ports and settings of a node. They stay the same when it restarts.
+pub(crate) struct NodeSpec {
+    pub(crate) name: &'static str,
+    /// The ports for clients, peers, administration and Kafka.
+    pub(crate) ports: [u16; 4],
+    /// The node bootstraps a cluster once this many nodes have met.
+    pub(crate) bootstrap_expect: u32,
+    pub(crate) seeds: Vec<String>,
+    pub(crate) has_kafka: bool,
+}
+
+impl NodeSpec {
+    pub(crate) fn new(name: &'static str, bootstrap_expect: u32, has_kafka: bool) -> Result<NodeSpec> {
+        let free = weft_e2e::cluster::free_ports(4)?;
+        let ports = [0, 1, 2, 3].map(|index| free[index]);
+        Ok(NodeSpec { name, ports, bootstrap_expect, seeds: Vec::new(), has_kafka })
+    }
+
+    pub(crate) fn addresses(&self) -> [String; 4] {
+        self.ports.map(|port| format!("127.0.0.1:{port}"))
+    }
+
+    /// Returns the settings as `KEY=VALUE`. Every node has a replica of every shard.
+    pub(crate) fn settings(&self) -> Vec<String> {
+        let mut settings = SETTINGS.map(str::to_owned).to_vec();
+        settings.push(format!("raft.replication={}", self.bootstrap_expect));
+        settings
+    }
+}
+
 impl<'a> Node<'a> {
     /// Starts `n1` as a cluster of one node with the listeners that `release` has, and waits until it is healthy.
     pub(crate) fn start(sandbox: &'a Sandbox, release: Release) -> Result<Node<'a>> {
-        let mut node = Node::spawn_with(sandbox, "n1", 1, release.has_kafka())?;
-        let deadline = Instant::now() + STEP_TIMEOUT;
-        loop {
-            let status =
-                crate::endpoints::get(&node.admin_address, "/readyz").and_then(|_| node.cli(&["cluster", "status"]));
-            if status.as_ref().is_ok_and(|documents| documents.iter().any(|status| status["healthy"] == true)) {
-                return Ok(node);
-            }
-            if node.process.try_wait()?.is_some() || Instant::now() > deadline {
-                bail!("the node is not healthy: {status:?}; its log:\n{}", fs::read_to_string(sandbox.path("log"))?);
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let mut node = Node::spawn(sandbox, &NodeSpec::new("n1", 1, release.has_kafka())?)?;
+        node.wait_until_healthy()?;
+        Ok(node)
     }
 
-    /// Starts a node that bootstraps a cluster once `bootstrap_expect` nodes have met.
-    pub(crate) fn spawn(sandbox: &'a Sandbox, name: &str, bootstrap_expect: u32) -> Result<Node<'a>> {
-        Node::spawn_with(sandbox, name, bootstrap_expect, false)
-    }
-
-    fn spawn_with(sandbox: &'a Sandbox, name: &str, bootstrap_expect: u32, with_kafka: bool) -> Result<Node<'a>> {
-        let ports = weft_e2e::cluster::free_ports(4)?;
-        let [client_address, peer_address, admin_address, kafka_address] =
-            [0, 1, 2, 3].map(|index| format!("127.0.0.1:{}", ports[index]));
-        let kafka_address = with_kafka.then_some(kafka_address);
+    /// Starts a node, and does not wait for it.
+    pub(crate) fn spawn(sandbox: &'a Sandbox, spec: &NodeSpec) -> Result<Node<'a>> {
+        let [client_address, peer_address, admin_address, kafka_address] = spec.addresses();
+        let kafka_address = spec.has_kafka.then_some(kafka_address);
         let log = File::create(sandbox.path("log"))?;
         let mut command = sandbox.command();
-        command.args(["start", "--name", name, "--dir", "data", "--bootstrap-expect", &bootstrap_expect.to_string()]);
+        command.args(["start", "--name", spec.name, "--dir", "data"]);
+        command.args(["--bootstrap-expect", &spec.bootstrap_expect.to_string()]);
         command.args(["--listen", &client_address, "--peer-listen", &peer_address, "--admin-listen", &admin_address]);
-        command.args(certificate_flags(name)).args(SETTINGS.iter().flat_map(|setting| ["--set", setting]));
+        command.args(certificate_flags(spec.name));
+        command.args(spec.seeds.iter().map(|seed| format!("--seed={seed}")));
+        command.args(spec.settings().iter().map(|setting| format!("--set={setting}")));
         command.args(kafka_address.iter().map(|address| format!("--set=kafka.listen={address}")));
         let process = command.stdout(log.try_clone()?).stderr(log).spawn().context("start a node")?;
         Ok(Node { sandbox, client_address, peer_address, admin_address, kafka_address, process })
+    }
+
+    /// Waits until the node is ready, and reports its cluster as healthy.
+    pub(crate) fn wait_until_healthy(&mut self) -> Result<()> {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        loop {
+            let status =
+                crate::endpoints::get(&self.admin_address, "/readyz").and_then(|_| self.cli(&["cluster", "status"]));
+            if status.as_ref().is_ok_and(|documents| documents.iter().any(|status| status["healthy"] == true)) {
+                return Ok(());
+            }
+            if self.process.try_wait()?.is_some() || Instant::now() > deadline {
+                let log = fs::read_to_string(self.sandbox.path("log"))?;
+                bail!("the node is not healthy: {status:?}; its log:\n{log}");
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
     }
 
     /// Runs `weft --json` against this node, and returns the JSON documents that it printed.

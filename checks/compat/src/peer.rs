@@ -16,7 +16,7 @@ use weft_proto::internal::v1::{
 
 use crate::block_on;
 use crate::facts::Facts;
-use crate::node::{Node, Sandbox};
+use crate::node::{Node, NodeSpec, Sandbox};
 use crate::peer_link::PeerLink;
 
 /// The first byte of a gossip packet.
@@ -87,7 +87,7 @@ pub(crate) fn check_decoding(messages: &Facts) -> Result<()> {
 /// Connects to a current node as the release's node did. It must accept that node's card, and send it back in the release's encoding.
 pub(crate) fn check_gossip(sandbox: &Sandbox, messages: &Facts) -> Result<()> {
     let cards = message(messages, "gossip-cards")?;
-    let node = Node::spawn(sandbox, "n2", 3)?;
+    let node = Node::spawn(sandbox, &NodeSpec::new("n2", 3, false)?)?;
     block_on(async {
         let link = PeerLink::connect(&node, &message(messages, "hello")?).await?;
         // A digest with the node's own card makes it send all other cards.

@@ -99,8 +99,8 @@ fn run_step(command: &str, node: &Node) -> Result<Vec<Value>> {
         ["@publish-large", topic] => return node.cli(&["publish", topic, "--data", &"0123456789".repeat(10_000)]),
         ["@kafka-transaction", topic, outcome] => kafka::transaction(node, topic, outcome == "commit")?,
         ["@kafka-produce", topic] => kafka::produce(node, topic)?,
-        ["@kafka-fetch", topic] => return kafka::fetch(node, topic),
-        ["@kafka-commit", topic, group, offset] => kafka::commit(node, topic, group, offset.parse()?)?,
+        ["@kafka-fetch", topic] => return kafka::fetch(node, topic, 0),
+        ["@kafka-commit", topic, group, offset] => kafka::commit(node, topic, group, offset.parse()?, -1)?,
         [step, ..] if step.starts_with('@') => bail!("unknown built-in step"),
         _ => return node.cli(&words),
     }

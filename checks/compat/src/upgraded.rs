@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
@@ -12,13 +13,13 @@ use weft_node::config::{Config, Sources};
 use weft_sdk::Client;
 
 use crate::block_on;
-use crate::node::{Node, SETTINGS, Sandbox};
+use crate::node::{Node, NodeSpec, Sandbox};
 use crate::release::Release;
 
 /// Starts the sandbox's binary on a new cluster at the feature level of `release`.
 pub(crate) fn start(sandbox: &Sandbox, release: Release) -> Result<Node<'_>> {
     let level = release.feature_level();
-    block_on(bootstrap(config(sandbox, level)?))?;
+    bootstrap(&[(sandbox, &NodeSpec::new("n1", 1, false)?)], level)?;
 
     let node = Node::start(sandbox, release)?;
     let found =
@@ -27,36 +28,48 @@ pub(crate) fn start(sandbox: &Sandbox, release: Release) -> Result<Node<'_>> {
     Ok(node)
 }
 
-fn config(sandbox: &Sandbox, level: u32) -> Result<Config> {
-    let settings = SETTINGS.iter().filter_map(|setting| setting.split_once('='));
-    let flags =
-        settings.chain([("node.name", "n1"), ("raft.bootstrap_expect", "1"), ("node.listen", "127.0.0.1:7400")]);
+/// Bootstraps a cluster at a feature level, and stops it once it is healthy. No configuration key limits the level, so the nodes run
+/// in this process.
+pub(crate) fn bootstrap(nodes: &[(&Sandbox, &NodeSpec)], level: u32) -> Result<()> {
+    let configs: Vec<Config> =
+        nodes.iter().map(|(sandbox, spec)| config(sandbox, spec, level)).collect::<Result<_>>()?;
+    block_on(async {
+        let client = Client::builder().servers([configs[0].node.listen.to_string()]).start()?;
+        let stop = CancellationToken::new();
+        let mut running = JoinSet::new();
+        for config in configs {
+            let host = Arc::new(Production::serving(Arc::new(OsDisk), Threads::default())?);
+            running.spawn(weft_node::run(config, host, stop.clone()));
+        }
+
+        while !client.cluster().status().await.is_ok_and(|status| status.healthy) {
+            if let Some(result) = running.try_join_next() {
+                bail!("a node exited while it bootstrapped the cluster: {result:?}");
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        drop(client);
+        stop.cancel();
+        running.join_all().await.into_iter().collect()
+    })
+}
+
+fn config(sandbox: &Sandbox, spec: &NodeSpec, level: u32) -> Result<Config> {
+    let mut settings = spec.settings();
+    settings.push(format!("node.name={}", spec.name));
+    settings.push(format!("raft.bootstrap_expect={}", spec.bootstrap_expect));
+    settings.push("node.listen=127.0.0.1:7400".to_owned());
+    let flags = settings.iter().filter_map(|setting| setting.split_once('='));
     let flags = flags.map(|(key, value)| ("--set".to_owned(), key.to_owned(), value.to_owned())).collect();
     let mut config = weft_node::config::load(&Sources { flags, ..Sources::default() })?;
 
-    let ports = weft_e2e::cluster::free_ports(3)?;
     [config.node.listen, config.node.peer_listen, config.node.admin_listen] =
-        [0, 1, 2].map(|index| ([127, 0, 0, 1], ports[index]).into());
-    [config.node.dir, config.tls.ca, config.tls.cert, config.tls.key] =
-        ["data", "ca/ca.pem", "ca/n1.pem", "ca/n1.key"].map(|name| sandbox.path(name));
+        [0, 1, 2].map(|index| ([127, 0, 0, 1], spec.ports[index]).into());
+    config.node.seeds.clone_from(&spec.seeds);
+    config.node.dir = sandbox.path("data");
+    config.tls.ca = sandbox.path("ca/ca.pem");
+    config.tls.cert = sandbox.path(&format!("ca/{}.pem", spec.name));
+    config.tls.key = sandbox.path(&format!("ca/{}.key", spec.name));
     config.node.feature_level_max = level;
     Ok(config)
-}
-
-/// Runs a node until its cluster is healthy. No configuration key limits the feature level, so the node runs in this process.
-async fn bootstrap(config: Config) -> Result<()> {
-    let client = Client::builder().servers([config.node.listen.to_string()]).start()?;
-    let host = Arc::new(Production::serving(Arc::new(OsDisk), Threads::default())?);
-    let stop = CancellationToken::new();
-    let node = tokio::spawn(weft_node::run(config, host, stop.clone()));
-
-    while !client.cluster().status().await.is_ok_and(|status| status.healthy) {
-        if node.is_finished() {
-            bail!("the node exited while it bootstrapped the cluster: {:?}", node.await?);
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    drop(client);
-    stop.cancel();
-    node.await?
 }
