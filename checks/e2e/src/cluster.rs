@@ -362,7 +362,7 @@ impl Cluster {
         bail!("the cluster was not healthy after {timeout:?}: {last}; the nodes' logs are left in {}", left.display())
     }
 
-    /// Every live node sees all live nodes, and the cluster as healthy.
+    /// Every live node sees all live nodes, and the cluster as healthy and without moves.
     async fn healthy(&self) -> Result<()> {
         let alive: Vec<&Node> = self.nodes.iter().filter(|node| node.process.is_some()).collect();
         let admin = self.variables.iter().find(|(name, _)| name == "WEFT_ACCESS__ADMIN_TOKEN_FILE");
@@ -376,6 +376,7 @@ impl Cluster {
             let alive = alive.len();
             ensure!(seen == alive, "{name} sees {seen} of {alive} nodes");
             ensure!(status.healthy, "{name}: {}", status.problems.join("; "));
+            ensure!(status.moves.is_none(), "{name} sees moves: {:?}", status.moves);
         }
         Ok(())
     }

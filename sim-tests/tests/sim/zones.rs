@@ -101,6 +101,66 @@ fn a_move_keeps_to_its_rate_and_can_be_cancelled_or_sped_up() {
 }
 
 #[test]
+fn the_cluster_stays_healthy_while_a_new_node_receives_its_share() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        let rate = |rate| PlacementSettings { move_bytes_per_second: Some(rate), ..PlacementSettings::default() };
+        connect(&shared).await;
+        let client = shared.connect_pinned(0).await;
+        let cluster = client.cluster();
+        fill(&client, 48).await?;
+        cluster.configure_placement(rate(10 << 10)).await?;
+        shared.phase.send_replace(Phase::Storm);
+
+        eventually("a move begins", async || cluster.status().await.ok()?.moves).await;
+        for _ in 0..20 {
+            let status = cluster.status().await?;
+            assert!(status.healthy && status.replicas_behind == 0 && status.moves.is_some(), "{status:?}");
+            sleep(ms(200)).await;
+        }
+        for node in ["n1", "n2", "n3", "n4"] {
+            assert!(cluster.check_stop(node).await?.safe, "{node}");
+        }
+
+        // n3 is killed. The new node has no vote yet, so it cannot stand in.
+        let check =
+            eventually("n2 is needed", async || cluster.check_stop("n2").await.ok().filter(|it| !it.safe)).await;
+        assert!(check.is_temporary && check.reasons.iter().all(|reason| reason.contains("n3")), "{check:?}");
+        eventually("n2 is safe to stop", async || cluster.check_stop("n2").await.ok().filter(|it| it.safe)).await;
+        assert!(cluster.status().await?.moves.is_some());
+        Ok(())
+    }
+    let faults = vec![(ms(0), Fault::Join { node: 3 }), (ms(9_000), Fault::Kill { node: 2, away: ms(2_000) })];
+    run_scenario(Plan { nodes: 4, late: 1, shards: 4, ..with_short_logs(7406, faults) }, client);
+}
+
+#[test]
+fn a_rebuilt_cluster_is_unhealthy_until_its_zone_has_replicas_again() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        connect(&shared).await;
+        let cluster = shared.connect_pinned(0).await.cluster();
+        shared.phase.send_replace(Phase::Storm);
+        let is_rebuilt = async || {
+            let status = cluster.status().await.ok()?;
+            let tolerated = status.shards_failures_max.min(status.registry_failures_max);
+            (status.members_alive == 3 && tolerated == 1).then_some(status)
+        };
+        sleep(ms(3_000)).await;
+        let status = eventually("the replicas of n3 are rebuilt", is_rebuilt).await;
+        assert!(
+            status.problems.concat().contains("is down, and 2 shards and the registry would not survive"),
+            "{status:?}"
+        );
+        assert!(cluster.check_stop("n1").await?.safe);
+
+        eventually("the cluster is healthy", async || cluster.status().await.ok().filter(|it| it.healthy)).await;
+        assert!(cluster.shards().await?.iter().all(|shard| shard.replicas.contains(&"n3".to_owned())));
+        Ok(())
+    }
+    let faults = vec![(ms(2_000), Fault::Kill { node: 2, away: ms(12_000) })];
+    run_scenario(Plan { nodes: 4, shards: 2, forget_after: ms(2_000), ..plan(7407, ms(60_000), faults) }, client);
+}
+
+#[test]
 fn a_cluster_that_began_with_one_node_survives_its_loss() {
     async fn client(shared: WorkloadContext) -> turmoil::Result {
         let first = connect(&shared).await;

@@ -82,6 +82,7 @@ pub(super) const PAGES: &[Page] = &[
     Page { name: "security/namespaces", ..PLAIN },
     Page { name: "operations/scaling", ..PLAIN },
     Page { name: "operations/placement", ..PLAIN },
+    Page { name: "operations/disks", ..PLAIN },
     Page {
         name: "operations/backup",
         before: "weft topic create orders\nweft publish orders --data tea",
