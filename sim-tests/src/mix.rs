@@ -122,6 +122,10 @@ fn with_faults(seed: u64) -> Plan {
         plan.damages_files = true;
         plan.heals = true;
     }
+    // Odd seeds end with a challenge, which needs the other faults to be over.
+    if seed % 6 == 4 {
+        plan.draw_disk_pauses(&mut StdRng::seed_from_u64(seed ^ 0xF2EE));
+    }
     plan
 }
 

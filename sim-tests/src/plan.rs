@@ -420,6 +420,21 @@ impl Plan {
         self.faults.sort_by_key(|(at, _)| *at);
     }
 
+    /// Adds a pause of one disk and a pause of all disks, as snapshots of volumes cause. They may overlap other faults.
+    pub(crate) fn draw_disk_pauses(&mut self, rng: &mut StdRng) {
+        let one = rng.random_range(0..self.nodes);
+        for nodes in [one..one + 1, 0..self.nodes] {
+            let start = Duration::from_millis(rng.random_range(500..10_000));
+            let lasts = Duration::from_millis(rng.random_range(2_000..20_000));
+            for node in nodes {
+                let at = start + Duration::from_millis(rng.random_range(0..500));
+                self.faults.push((at, Fault::HungDisk { node, lasts }));
+                self.storm = self.storm.max(at + lasts);
+            }
+        }
+        self.faults.sort_by_key(|(at, _)| *at);
+    }
+
     /// Adds nodes that are killed or paused while shards are transferred to them.
     fn draw_dead_successors(&mut self, rng: &mut StdRng) {
         for _ in 0..rng.random_range(1..4) {

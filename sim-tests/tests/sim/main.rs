@@ -42,6 +42,7 @@ mod old_disks;
 mod outputs;
 mod overload;
 mod owned_serial;
+mod paused_disks;
 mod prefetch;
 mod probing;
 mod proposals;
