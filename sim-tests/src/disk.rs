@@ -334,13 +334,14 @@ impl SimDisk {
     }
 
     /// Makes opening and reading a file fail until `reveal`.
-    pub(crate) fn hide(&self, path: &Path) {
+    pub fn hide(&self, path: &Path) {
         let mut state = self.state();
         let inode = state.file(path).ok();
         state.hidden.extend(inode);
     }
 
-    pub(crate) fn reveal(&self) {
+    /// Makes all hidden files accessible again.
+    pub fn reveal(&self) {
         self.state().hidden.clear();
     }
 

@@ -447,10 +447,13 @@ async fn delete(context: &Arc<Context>, state: &State) -> io::Result<()> {
         }
         tracing::info!(group = %group.id(), replica = %group.replica(), "removing a replica that has moved to another node");
         context.decisions.record_for_group(group.id(), "removes its replica: other nodes have replaced it");
-        match replica_on(&state, group.id(), context.me) {
-            // Its successor on this node has yet to be built.
-            Some(_) => context.groups.retire(group.id()).await?,
-            None => context.groups.delete(group.id()).await?,
+        let awaits_successor = replica_on(&state, group.id(), context.me).is_some();
+        // A file that could not be read during the move may have events that the new replica lacks.
+        let is_damaged = !context.storage.segments(group.id()).damaged().is_empty();
+        if awaits_successor || is_damaged {
+            context.groups.retire(group.id()).await?;
+        } else {
+            context.groups.delete(group.id()).await?;
         }
     }
     Ok(())

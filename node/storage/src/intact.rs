@@ -32,9 +32,32 @@ impl Segments {
     pub async fn read_intact(&self, partition: PartitionId, from: Offset, bytes_max: usize) -> io::Result<StoredRange> {
         self.run(move |files| files.read_intact(partition, from, bytes_max)).await
     }
+
+    /// Examines the files again, and returns whether they may still hold an event in `offsets`: one is intact, or a file exists but
+    /// cannot be read.
+    ///
+    /// # Errors
+    /// No file descriptor is left.
+    pub async fn may_have_events(&self, partition: PartitionId, offsets: Range<u64>) -> io::Result<bool> {
+        self.run(move |files| files.may_have_events(partition, &offsets)).await
+    }
 }
 
 impl ShardFiles {
+    fn may_have_events(&self, partition: PartitionId, offsets: &Range<u64>) -> io::Result<bool> {
+        let segments = self.segments_from(partition, Offset(offsets.start));
+        for segment in segments.iter().take_while(|segment| segment.base.0 < offsets.end) {
+            let mut reader = TolerantReader::open(segment, &|path| self.files.open(path))?;
+            let map = reader.map();
+            let is_intact =
+                map.runs.iter().any(|run| run.offsets.start < offsets.end && offsets.start < run.offsets.end);
+            if is_intact || reader.file.has_failed || reader.bodies.has_failed {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn read_intact(&self, partition: PartitionId, from: Offset, bytes_max: usize) -> io::Result<StoredRange> {
         let Some(segment) = self.segment_from(partition, from) else { return Ok(StoredRange::MissingBelow(u64::MAX)) };
         if !segment.is_damaged() || from >= segment.written().end {
@@ -195,6 +218,8 @@ struct FileWindow {
     bytes: u64,
     start: u64,
     data: Bytes,
+    /// Whether the file exists, but some or all of it could not be read.
+    has_failed: bool,
 }
 
 impl FileWindow {
@@ -202,7 +227,9 @@ impl FileWindow {
         match open(path).and_then(|file| Ok((file.len()?, file))) {
             Ok((bytes, file)) => Ok(FileWindow { file: Some(file), bytes, ..FileWindow::default() }),
             Err(error) if is_full(&error) => Err(error),
-            Err(_) => Ok(FileWindow::default()),
+            Err(error) => {
+                Ok(FileWindow { has_failed: error.kind() != io::ErrorKind::NotFound, ..FileWindow::default() })
+            }
         }
     }
 
@@ -213,8 +240,9 @@ impl FileWindow {
         if at < self.start || end > self.start + self.data.len() as u64 {
             self.start = at - at % BLOCK_BYTES as u64;
             let count = (end.max(self.start + SCAN_BYTES as u64).min(self.bytes) - self.start) as usize;
-            self.data =
-                file.read_exact_at(count, self.start).unwrap_or_else(|_| read_blocks(&**file, count, self.start));
+            let read = file.read_exact_at(count, self.start);
+            self.has_failed |= read.is_err();
+            self.data = read.unwrap_or_else(|_| read_blocks(&**file, count, self.start));
         }
         &self.data[(at - self.start) as usize..(end - self.start) as usize]
     }

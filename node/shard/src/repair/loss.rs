@@ -19,6 +19,9 @@ use crate::{retention, timer};
 
 /// Stages the intact events of a file that has lost ones, as a damaged segment. Returns false if none is known to be lost: the leader
 /// then repairs the file.
+///
+/// # Errors
+/// This replica's own segments, which the snapshot replaces, may have the last copy of such an event. Or a disk error.
 pub(crate) async fn salvage(
     replica: &ShardReplica,
     snapshot: IncomingSnapshot<'_>,
@@ -35,7 +38,10 @@ pub(crate) async fn salvage(
         let batches;
         (from, batches) = match search.find(from..end.0).await {
             Ok(piece) => (piece.next, Some(piece.batches)),
-            Err(missing) if missing.is_lost() => (missing.offsets.end, None),
+            Err(missing) if missing.is_lost() => {
+                check_dispensable(replica, file.partition, &missing).await?;
+                (missing.offsets.end, None)
+            }
             Err(_) => return Ok(false),
         };
         has_loss |= batches.is_none();
@@ -45,6 +51,18 @@ pub(crate) async fn salvage(
         staging.finish_salvaged(end).await?;
     }
     Ok(has_loss)
+}
+
+/// A file that cannot be read looks like a lost one to a search, but may only have the wrong owner.
+async fn check_dispensable(replica: &ShardReplica, partition: PartitionId, missing: &MissingRange) -> io::Result<()> {
+    if !replica.segments.may_have_events(partition, missing.offsets.clone()).await? {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "this replica may have the only copy of offsets {} to {} of {partition}; make its files readable, or accept the loss",
+        missing.offsets.start,
+        missing.offsets.end - 1
+    )))
 }
 
 /// If `missing` are lost tickets of a delay log, reports the command that accepts the loss. Only the state has their topic.

@@ -132,3 +132,31 @@ fn a_replica_that_moves_within_a_zone_is_copied_from_that_zone() {
         Ok(())
     });
 }
+
+/// Compaction gives the leader other files than the returning replica has, so a snapshot replaces them.
+#[test]
+fn a_snapshot_does_not_replace_an_unreadable_file_that_has_the_only_copy() {
+    run(Plan { settings: settings(&[("raft.entries_kept", "1")]), ..scrubbed(7451) }, |bench| async move {
+        bench.inject(Fault::Kill { node: 2, away: ms(16_000) });
+        sleep(ms(100)).await;
+        let retention = Retention { compacted: Some(true), ..Retention::default() };
+        bench.client.topics().retention(TOPIC, retention).await?;
+        bench.publish(EVENTS..EVENTS + 30).await;
+        sleep(ms(13_000)).await;
+        assert!(bench.read(0).await.0.starts_with(&[0, 2, 4, 6]));
+
+        (0..2).for_each(|node| bench.corrupt(node, 6));
+        let (_, only_copy, _) = bench.copies(2).into_iter().find(|copy| copy.0 == 6).expect("it is stored");
+        let disk = &bench.nodes[2].disk;
+        disk.hide(&only_copy);
+        sleep(ms(20_000)).await;
+        assert!(disk.contents(&only_copy).is_ok(), "the only copy is deleted");
+
+        disk.reveal();
+        let is_healthy = async || bench.client.cluster().status().await.ok().filter(|status| status.healthy);
+        eventually("the cluster is healthy", is_healthy).await;
+        let (offsets, error) = bench.read(0).await;
+        assert!(offsets.contains(&6) && error.is_none(), "{offsets:?} {error:?}");
+        Ok(())
+    });
+}
