@@ -5,6 +5,7 @@ mod backups;
 mod calls;
 mod faults;
 mod files;
+mod losses;
 mod mistakes;
 mod stops;
 mod switches;
@@ -26,6 +27,7 @@ use weft_proto::v1::{MirrorStatus, SwitchId};
 use weft_sdk::{Ack, Client, Event, Receipt};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
+use weft_sim::host::NodeControl;
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::WorkloadContext;
 use weft_sim::workload::kafka::transactions::client::Broker;
@@ -48,6 +50,8 @@ struct Site {
 struct Sites {
     source: Site,
     standby: Site,
+    /// The source's nodes come first.
+    nodes: Vec<Arc<NodeControl>>,
     /// Injects a fault. The source's nodes come first.
     faults: mpsc::UnboundedSender<Fault>,
 }
@@ -63,11 +67,12 @@ fn run<F: Future<Output = turmoil::Result> + 'static>(
     seeded(seed, move || {
         let mut cluster = Cluster::new(&plan, History::default()).expect("two clusters");
         let servers = cluster.client_addresses();
+        let controls = cluster.controls.clone();
         let (faults, mut requested) = mpsc::unbounded_channel();
         cluster.sim.client(CLIENTS, async move {
             let source = Site::connect(&plan, &servers[..nodes]).await;
             let standby = Site::connect(&plan, &servers[nodes..]).await;
-            Box::pin(scenario(Sites { source, standby, faults })).await
+            Box::pin(scenario(Sites { source, standby, nodes: controls, faults })).await
         });
         while !cluster.tick(true).unwrap_or_else(|error| panic!("seed {seed}: {error:#}")) {
             assert!(cluster.sim.elapsed() < RUN_MAX, "seed {seed} is stuck");
