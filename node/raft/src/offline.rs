@@ -9,7 +9,7 @@ use openraft::EntryPayload;
 use tokio::sync::oneshot;
 use weft_cluster_base::ids::{LogPosition, NodeId};
 use weft_cluster_membership::quorum::Members;
-use weft_storage::{GroupLog, LogEntry};
+use weft_storage::{GroupLog, LogEntry, StoredVote, WriteCallback};
 
 use super::convert::{payload_from_bytes, payload_to_bytes, stored_from_bytes};
 use super::types::{Command, Membership, Payload, ReplicaAddress};
@@ -40,15 +40,48 @@ pub async fn read(log: &GroupLog, mut each: impl FnMut(LogPosition, LoggedEntry)
         let Some(last) = entries.last() else { break };
         from = last.at.index + 1;
         for entry in &entries {
-            let logged = match payload_from_bytes(&entry.payload)? {
-                EntryPayload::Blank => LoggedEntry::Blank,
-                EntryPayload::Normal(command) => LoggedEntry::Command(command.body()),
-                EntryPayload::Membership(membership) => LoggedEntry::Members(members(&membership)),
-            };
-            each(entry.at, logged)?;
+            each(entry.at, decode(entry)?)?;
         }
     }
     Ok(())
+}
+
+/// Decodes a stored entry.
+///
+/// # Errors
+/// Fails if the payload is not a valid entry.
+pub fn decode(entry: &LogEntry) -> io::Result<LoggedEntry> {
+    Ok(match payload_from_bytes(&entry.payload)? {
+        EntryPayload::Blank => LoggedEntry::Blank,
+        EntryPayload::Normal(command) => LoggedEntry::Command(command.body()),
+        EntryPayload::Membership(membership) => LoggedEntry::Members(members(&membership)),
+    })
+}
+
+/// Encodes a state machine command as an entry.
+pub fn command_entry(at: LogPosition, command: &Bytes) -> LogEntry {
+    LogEntry { at, payload: payload_to_bytes(&EntryPayload::Normal(Command::wrap(command))) }
+}
+
+/// Appends entries durably.
+///
+/// # Errors
+/// A storage error, or the entries do not follow the log's end.
+pub async fn append(log: &GroupLog, entries: Vec<LogEntry>) -> io::Result<()> {
+    let Some(term) = entries.last().map(|last| last.at.term) else { return Ok(()) };
+    // The vote of the entries' term may be among the lost records.
+    if log.state().vote.is_none_or(|vote| vote.term < term || vote.voted_for.is_none()) {
+        let term = log.state().vote.map_or(term, |vote| vote.term.max(term));
+        let vote = StoredVote { term, voted_for: Some(log.replica()), committed: false };
+        write(|done| log.save_vote(vote, done)).await?;
+    }
+    write(|done| log.append(entries, done)).await
+}
+
+async fn write(start: impl FnOnce(WriteCallback)) -> io::Result<()> {
+    let (done, written) = oneshot::channel();
+    start(Box::new(move |result| drop(done.send(result))));
+    written.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))
 }
 
 /// Decodes a checkpoint's membership: an encoded `internal.v1.StoredMembership`, as returned by
@@ -83,8 +116,5 @@ pub async fn force_single_voter(log: &GroupLog, me: NodeId, commands: Vec<Bytes>
         at: LogPosition { term, index },
         payload: payload_to_bytes(&payload),
     };
-    let entries = std::iter::once(alone).chain(payloads).zip(next..).map(entry).collect();
-    let (done, written) = oneshot::channel();
-    log.append(entries, Box::new(move |result| drop(done.send(result))));
-    written.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()))
+    append(log, std::iter::once(alone).chain(payloads).zip(next..).map(entry).collect()).await
 }

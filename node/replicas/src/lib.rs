@@ -37,6 +37,7 @@ mod owners;
 mod peers;
 mod reconcile;
 pub mod recover;
+mod salvage;
 mod scans;
 mod scrubs;
 mod stalled_disks;

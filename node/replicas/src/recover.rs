@@ -21,6 +21,8 @@ use weft_proto::internal::v1::{
 use weft_raft::offline::{self, LoggedEntry};
 use weft_storage::{RecoveredGroup, Storage};
 
+use super::salvage;
+
 fn invalid(problem: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem.to_string())
 }
@@ -43,12 +45,12 @@ pub struct Survey {
     /// The feature level in this node's copy of the registry. 0 without a copy, and from earlier releases.
     #[serde(default)]
     pub level: u32,
-    /// The fenced replicas that can continue from their last checkpoint, which is their `last` position.
+    /// The fenced replicas that can continue from their last checkpoint, with the intact entries after it up to `last`.
     #[serde(default)]
     pub checkpoints: Vec<Survivor>,
 }
 
-/// Surveys a data directory. Also returns its copy of the registry, if any, with the whole log applied unless that is damaged.
+/// Surveys a data directory. Also returns its copy of the registry, if any, with all usable entries applied.
 ///
 /// # Errors
 ///
@@ -61,14 +63,6 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
     let mut damaged = Vec::new();
     let mut checkpoints = Vec::new();
     for found in recovered {
-        if let Some(reason) = &found.fenced {
-            damaged.push(format!("{}: {reason}", name_of(found.group)));
-            checkpoints.extend(checkpoint_of(found, identity.node));
-            if let (RaftGroup::REGISTRY, Some((_, bytes))) = (found.group, &found.checkpoint) {
-                registry = Some(registry_of(bytes)?);
-            }
-            continue;
-        }
         let Some(log) = storage.log(found.group) else { continue };
         let mut state = match (found.group, &found.checkpoint) {
             (RaftGroup::REGISTRY, Some((_, bytes))) => Some(registry_of(bytes)?),
@@ -79,7 +73,7 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
             Some((_, bytes)) => offline::members_of(&membership_of(found.group, bytes)?)?,
             None => Members::default(),
         };
-        offline::read(&log, |at, logged| {
+        let mut apply = |at, logged| {
             match (logged, &mut state) {
                 (LoggedEntry::Members(newer), _) => members = newer,
                 (LoggedEntry::Command(command), Some(state)) if state.applied() < Some(at) => {
@@ -88,14 +82,31 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
                 _ => {}
             }
             Ok(())
-        })
-        .await?;
+        };
+        let (last, list) = match &found.fenced {
+            None => {
+                offline::read(&log, apply).await?;
+                (log.state().last, &mut survivors)
+            }
+            Some(reason) => {
+                damaged.push(format!("{}: {reason}", name_of(found.group)));
+                let checkpoint = found.checkpoint.as_ref().map(|(at, _)| *at);
+                let first = checkpoint.map_or(0, |at| at.index + 1);
+                let entries = salvage::usable_entries(storage, found.group, first).await?;
+                // Without a state, only a log from its very beginning is of use.
+                if found.replica == 0 || checkpoint.is_none() && entries.first().is_none_or(|it| it.at.index > 0) {
+                    continue;
+                }
+                entries.iter().try_for_each(|entry| apply(entry.at, offline::decode(entry)?))?;
+                (entries.last().map(|entry| entry.at).or(checkpoint), &mut checkpoints)
+            }
+        };
         // A replica that has not received any membership has nothing to recover.
-        if let Some(last) = log.state().last.filter(|_| !members.replicas.is_empty()) {
+        if let Some(last) = last.filter(|_| !members.replicas.is_empty()) {
             let group = found.group;
             let replica = log.replica();
             let node = identity.node;
-            survivors.push(Survivor { group, replica, node, last, members });
+            list.push(Survivor { group, replica, node, last, members });
             registry = registry.or(state);
         }
     }
@@ -104,12 +115,6 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
     let generation = identity.generation;
     let level = registry.as_ref().map_or(0, State::level);
     Ok((Survey { cluster, node, generation, survivors, damaged, names, level, checkpoints }, registry))
-}
-
-fn checkpoint_of(found: &RecoveredGroup, node: NodeId) -> Option<Survivor> {
-    let (last, state) = found.checkpoint.as_ref()?;
-    let members = offline::members_of(&membership_of(found.group, state).ok()?).ok()?;
-    Some(Survivor { group: found.group, replica: found.replica, node, last: *last, members })
 }
 
 fn registry_of(checkpoint: &Bytes) -> io::Result<State> {
@@ -140,7 +145,7 @@ pub struct Plan {
     pub fates: BTreeMap<RaftGroup, GroupRecovery>,
     /// The node whose copy of the registry is kept, and that copy's last position.
     pub registry: (NodeId, LogPosition),
-    /// Whether that copy's log is damaged, so that it lacks the changes since its last checkpoint.
+    /// Whether that copy's log is damaged, so that it may lack the latest changes.
     pub is_registry_rewound: bool,
     /// Whether no group has lost quorum, as far as these nodes can determine.
     pub needless: bool,
@@ -279,11 +284,14 @@ impl Plan {
     /// Fails on a disk error.
     pub async fn apply(&self, storage: &Storage, here: &Survey) -> io::Result<()> {
         storage.move_to_cluster(self.cluster).await?;
-        for &Survivor { group, replica, node, .. } in &here.checkpoints {
+        for &Survivor { group, replica, node, last, .. } in &here.checkpoints {
             if self.fates.get(&group) == Some(&GroupRecovery::Alone(replica, node))
                 && let Some(log) = storage.log(group)
             {
+                let mut entries = storage.read_remains(group).await?;
+                entries.retain(|entry| entry.at.index <= last.index);
                 storage.reset_to_checkpoint(group).await?;
+                offline::append(&log, salvage::fill_gaps(entries, log.state().last, self.offset_floor)?).await?;
                 offline::force_single_voter(&log, node, self.commands(group)).await?;
             }
         }

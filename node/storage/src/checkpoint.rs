@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use weft_cluster_base::Feature;
 use weft_cluster_base::ids::LogPosition;
 
 use super::group::{Entry, StoredReplica};
@@ -19,7 +20,7 @@ use super::{Checkpointed, FrozenReplica, Inner, space};
 
 /// The maximum number of concurrent segment syncs. Each is one blocking job.
 const SYNCS_MAX: usize = 8;
-/// The log of a provisionally fenced replica may hold back this many times `checkpoint_bytes` of the journal.
+/// The log of a fenced replica may hold back this many times `checkpoint_bytes` of the journal.
 const RESERVED_CHECKPOINTS_MAX: u64 = 4;
 /// A journal is quiet if it has grown by less than this part of a file since the last checkpoint. It then frees all old files if that
 /// takes writing at most this part of their size.
@@ -138,7 +139,8 @@ fn capture(inner: &Inner) -> Vec<Capture> {
     let capture = |group: Arc<StoredReplica>| {
         limit_reservation(inner, &group);
         let replica = registered.get(&group.id.0).filter(|_| group.is_usable());
-        let force = group.files.is_rewritten() || group.is_state_lost.load(Ordering::Relaxed);
+        let force =
+            group.files.is_rewritten() || group.is_state_lost.load(Ordering::Relaxed) || lacks_copy(inner, &group);
         let frozen = replica.and_then(|replica| Some((replica.freeze(force)?, Arc::clone(replica))));
         let frozen = frozen.filter(|(frozen, _)| match group.files.write(&frozen.extents) {
             Ok(()) => true,
@@ -151,15 +153,29 @@ fn capture(inner: &Inner) -> Vec<Capture> {
     groups.into_iter().map(capture).collect()
 }
 
-/// Stores a provisional fence once its log holds back too much of the journal, which would otherwise grow without limit.
+fn keeps_copies(inner: &Inner) -> bool {
+    inner.identity.lock().level >= Feature::CheckpointCopies.level()
+}
+
+/// Whether a group's state file gets a copy. Any other group can be rebuilt from its peers.
+fn keeps_state_copy(inner: &Inner, group: &StoredReplica) -> bool {
+    group.is_only_voter.load(Ordering::Relaxed) && keeps_copies(inner)
+}
+
+fn lacks_copy(inner: &Inner, group: &StoredReplica) -> bool {
+    let Some(number) = group.log.lock().checkpoint.as_ref().map(|meta| meta.number) else { return false };
+    keeps_state_copy(inner, group) && !inner.disk.exists(&meta::copy_path(&meta::meta_path(&group.files.dir, number)))
+}
+
+/// Releases the log of a fenced replica once it holds back too much of the journal, which would otherwise grow without limit.
 fn limit_reservation(inner: &Inner, group: &StoredReplica) {
     let Some(lsn) = group.log.lock().reserved_from_lsn else { return };
     let later = inner.journal.slots.used().into_iter().filter(|(first_lsn, _)| *first_lsn > lsn);
     if later.map(|(_, bytes)| bytes).sum::<u64>()
         > inner.config.checkpoint_bytes.0.saturating_mul(RESERVED_CHECKPOINTS_MAX)
     {
-        tracing::error!(group = %group.id, "the log of a fenced replica is released; restoring its files no longer lifts the fence");
-        group.log.lock().reserved_from_lsn = None;
+        tracing::error!(group = %group.id, "the log of a fenced replica is released; it can only continue from its checkpoint");
+        group.log.lock().release_reservation();
     }
 }
 
@@ -324,6 +340,9 @@ fn write(
             state: state.into(),
         };
         metas.insert(group.id.0, meta::write_meta(disk, &group.files.dir, number, &meta)?);
+        if keeps_state_copy(inner, &group) {
+            meta::write_copy(disk, &meta::meta_path(&group.files.dir, number))?;
+        }
         referenced.push((group, extents));
         to_notify.push((replica, at));
     }
@@ -340,7 +359,7 @@ fn write(
     }
     let durable_lsn = inner.journal.durable_lsn();
     let manifest = Manifest { number, floor_lsn, floor_prev_crc, durable_lsn, meta_next, groups: records };
-    meta::write_manifest(disk, &inner.dir, &manifest)?;
+    meta::write_manifest(disk, &inner.dir, &manifest, keeps_copies(inner))?;
     // This drops the extents before `collect` runs, because a segment that is still referenced is not deleted.
     referenced.into_iter().for_each(|(group, extents)| group.files.mark_referenced(&extents));
     {
@@ -374,7 +393,7 @@ fn record(group: &StoredReplica) -> GroupRecord {
         committed: log.committed.map(meta::pack),
         purged: log.purged.map(meta::pack),
         checkpoint: log.checkpoint.clone(),
-        fenced: log.fenced.clone().filter(|_| log.reserved_from_lsn.is_none()),
+        fenced: if log.is_fence_provisional { None } else { log.fenced.clone() },
     }
 }
 
@@ -392,7 +411,7 @@ fn collect_garbage(inner: &Inner, number: u64, groups: &[Arc<StoredReplica>]) {
         counts.dir_garbage = kept;
         (files, dirs)
     };
-    files.iter().for_each(|(path, _)| drop(inner.disk.remove(path)));
+    files.iter().for_each(|(path, _)| meta::remove_with_copy(&*inner.disk, path));
     for (dir, _) in dirs {
         inner.files.forget(&dir);
         drop(inner.disk.remove_dir_all(&dir));

@@ -234,6 +234,8 @@ pub(super) enum DecodeOutcome {
     Torn {
         /// LSN of the first sector.
         lsn: u64,
+        /// The frame's records, if its directory is intact. A lost sector looks like one that was never written.
+        remains: Option<Frame>,
     },
     /// A frame that fails verification for a reason other than missing sectors.
     Corrupt {
@@ -243,6 +245,8 @@ pub(super) enum DecodeOutcome {
         groups: Option<Vec<u64>>,
         /// The frame's size on disk, if its header is intact.
         bytes: Option<u64>,
+        /// The frame's records, if its directory is intact.
+        remains: Option<Frame>,
     },
     /// No frame starts at this position.
     Nothing,
@@ -266,7 +270,7 @@ pub(super) fn decode(file: &[u8], start: u64) -> DecodeOutcome {
     let header = &rest[STAMP_BYTES..STAMP_BYTES + HEADER_BYTES];
     let crc = crc32c::crc32c(&header[..44]);
     if u32_at(header, 44) != crc || u32_at(header, 0) != MAGIC || u64_at(header, 24) != lsn {
-        return DecodeOutcome::Corrupt { lsn, groups: None, bytes: None };
+        return DecodeOutcome::Corrupt { lsn, groups: None, bytes: None, remains: None };
     }
     let count = u32_at(header, 8) as usize;
     let body_bytes = u64_at(header, 16);
@@ -275,19 +279,44 @@ pub(super) fn decode(file: &[u8], start: u64) -> DecodeOutcome {
         false => u64::MAX,
     };
     if header[4] != VERSION || bytes > rest.len() as u64 {
-        return DecodeOutcome::Corrupt { lsn, groups: None, bytes: None };
+        return DecodeOutcome::Corrupt { lsn, groups: None, bytes: None, remains: None };
     }
     let total = HEADER_BYTES + count * RECORD_BYTES + body_bytes as usize;
     let sectors = &rest[..total.div_ceil(STRIPE_BYTES) * SECTOR_BYTES];
-    let Some(whole) = unstripe(sectors, lsn, 0, total as u32) else { return DecodeOutcome::Torn { lsn } };
+    let (whole, is_torn) = match unstripe(sectors, lsn, 0, total as u32) {
+        Some(whole) => (whole, false),
+        None => (without_stamps(sectors, total), true),
+    };
+    match (decode_records(&whole, start, bytes), is_torn) {
+        (records, true) => DecodeOutcome::Torn { lsn, remains: records.map(|(frame, _)| frame) },
+        (None, false) => DecodeOutcome::Corrupt { lsn, groups: None, bytes: Some(bytes), remains: None },
+        (Some((frame, true)), false) => DecodeOutcome::Complete(frame),
+        (Some((frame, false)), false) => {
+            let groups = frame.records.iter().map(|(record, _)| record.group).collect();
+            DecodeOutcome::Corrupt { lsn, groups: Some(groups), bytes: Some(bytes), remains: Some(frame) }
+        }
+    }
+}
+
+/// Returns the first `bytes` bytes of a frame, whatever its sectors' stamps are.
+fn without_stamps(sectors: &[u8], bytes: usize) -> Bytes {
+    let stripes: Vec<&[u8]> = sectors.chunks(SECTOR_BYTES).map(|sector| &sector[STAMP_BYTES..]).collect();
+    Bytes::from(stripes.concat()).slice(..bytes)
+}
+
+/// Decodes a frame whose header is verified, omitting damaged payloads. Also returns whether all are intact.
+/// Returns `None` if the directory is damaged.
+fn decode_records(whole: &Bytes, start: u64, bytes: u64) -> Option<(Frame, bool)> {
+    let header = &whole[..HEADER_BYTES];
+    let count = u32_at(header, 8) as usize;
     let directory = &whole[HEADER_BYTES..HEADER_BYTES + count * RECORD_BYTES];
     if crc32c::crc32c(directory) != u32_at(header, 36) {
-        return DecodeOutcome::Corrupt { lsn, groups: None, bytes: Some(bytes) };
+        return None;
     }
     let mut frame = Frame {
-        lsn,
+        lsn: u64_at(header, 24),
         prev_crc: u32_at(header, 32),
-        crc,
+        crc: u32_at(header, 44),
         start,
         bytes,
         records: Vec::with_capacity(count),
@@ -299,9 +328,8 @@ pub(super) fn decode(file: &[u8], start: u64) -> DecodeOutcome {
         let length = u32_at(entry, 0);
         let crc = u32_at(entry, 4);
         let end = at + length as usize;
-        let (Some(kind), true) = (Kind::of(entry[8]), end <= whole.len()) else {
-            return DecodeOutcome::Corrupt { lsn, groups: None, bytes: Some(bytes) };
-        };
+        let kind = Kind::of(entry[8])?;
+        let is_intact = crc32c::crc32c(whole.get(at..end)?) == crc;
         let record = Record {
             kind,
             flags: entry[9],
@@ -311,8 +339,9 @@ pub(super) fn decode(file: &[u8], start: u64) -> DecodeOutcome {
             bytes: length,
             crc,
         };
-        intact &= crc32c::crc32c(&whole[at..end]) == crc;
+        intact &= is_intact;
         let payload = match kind {
+            _ if !is_intact => None,
             Kind::Entry => None,
             Kind::SplitEntry => {
                 split_entry::decode_table(&whole[at..end]).map(|(rows, bytes)| RecordPayload::Table(rows, bytes))
@@ -323,11 +352,7 @@ pub(super) fn decode(file: &[u8], start: u64) -> DecodeOutcome {
         frame.records.push((record, at as u32));
         at = end;
     }
-    if !intact {
-        let groups = frame.records.iter().map(|(record, _)| record.group).collect();
-        return DecodeOutcome::Corrupt { lsn, groups: Some(groups), bytes: Some(bytes) };
-    }
-    DecodeOutcome::Complete(frame)
+    Some((frame, intact))
 }
 
 impl Record {

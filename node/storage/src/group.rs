@@ -1,7 +1,7 @@
 //! One group's log in memory: where each entry is, and the payloads that fit the cache.
 
 use parking_lot::Mutex;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use super::envelope::invalid;
 use super::frame::{JournalPosition, Kind, Record, SOME, VOTE_COMMITTED, VOTED_FOR};
 use super::journal::Item;
 use super::meta::MetaRef;
+use super::recovery::LoadedEntry;
 use super::segments::ShardFiles;
 use super::split_entry::{EntryBodies, LargeBody};
 use super::staging::ReceivedFiles;
@@ -32,6 +33,8 @@ pub(super) struct StoredReplica {
     pub(super) log: Mutex<Log>,
     /// Whether the state file is damaged, so that the next checkpoint must write one even if nothing was applied.
     pub(super) is_state_lost: AtomicBool,
+    /// See `GroupLog::set_only_voter`.
+    pub(super) is_only_voter: AtomicBool,
     /// See `GroupLog::unreadable`.
     pub(super) unreadable: watch::Sender<Option<u64>>,
     pub(super) received: Mutex<ReceivedFiles>,
@@ -48,8 +51,12 @@ pub(super) struct Log {
     /// The last durable checkpoint.
     pub(super) checkpoint: Option<MetaRef>,
     pub(super) fenced: Option<String>,
-    /// Set while the fence is provisional: the journal keeps its frames from this LSN on, and the manifest omits the fence.
+    /// Whether the manifest omits the fence, so that the next start checks again.
+    pub(super) is_fence_provisional: bool,
+    /// The journal keeps a fenced group's frames from this LSN on.
     pub(super) reserved_from_lsn: Option<u64>,
+    /// The entries after the checkpoint that a fenced group has in those frames, by index. Some may be missing or damaged.
+    pub(super) remains: BTreeMap<u64, LoadedEntry>,
     pub(super) deleted: bool,
     /// Bytes of cached payloads with their overhead.
     cached: usize,
@@ -88,6 +95,13 @@ impl Log {
         let vote = vote.filter(|vote| vote.term >= checkpoint.term);
         let vote = vote.or(Some(StoredVote { term: checkpoint.term, ..StoredVote::default() }));
         Log { purged: at, committed: at, vote, checkpoint: Some(checkpoint), ..Log::default() }
+    }
+
+    /// Lets the journal reuse a fenced group's frames, which makes the fence permanent.
+    pub(super) fn release_reservation(&mut self) {
+        self.is_fence_provisional = false;
+        self.reserved_from_lsn = None;
+        self.remains.clear();
     }
 
     /// The index of the first entry, or of the next entry if the log is empty.
@@ -244,6 +258,7 @@ impl StoredReplica {
             files,
             log: Mutex::new(log),
             is_state_lost: AtomicBool::new(false),
+            is_only_voter: AtomicBool::new(false),
             unreadable: watch::Sender::default(),
             received: Mutex::default(),
         })

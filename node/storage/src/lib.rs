@@ -68,6 +68,7 @@ mod recovery;
 mod replacement;
 mod retired;
 mod rewrite;
+mod salvage;
 mod scan;
 mod scrub;
 mod scrub_progress;
@@ -421,6 +422,11 @@ impl GroupLog {
     pub fn is_unreadable_from(&self, index: u64) -> bool {
         let unreadable = *self.group.unreadable.borrow();
         unreadable.is_some_and(|last| last >= index.max(self.group.log.lock().first()))
+    }
+
+    /// Records whether the group has no other voter. No peer could then rebuild the replica, so checkpoints write its state twice.
+    pub fn set_only_voter(&self, is_only_voter: bool) {
+        self.group.is_only_voter.store(is_only_voter, std::sync::atomic::Ordering::Relaxed);
     }
 
     /// The replica id given at creation.

@@ -1,5 +1,8 @@
 //! The files that a checkpoint writes: MANIFEST, CURRENT and one state file per group.
+//!
+//! Events are unreachable without the manifest and their group's state file, so these can have an identical copy beside them.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -17,6 +20,9 @@ const META_MAGIC: &Magic = b"WEFTMETA";
 const VERSION: u32 = 1;
 /// The version of a state file whose segments have body files. The `bodies` of all its files follow the content of version 1.
 const META_VERSION_WITH_BODIES: u32 = 2;
+
+/// The suffix of a copy's name.
+const COPY_SUFFIX: &str = ".copy";
 
 /// A reference to a group's state file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,9 +161,43 @@ pub(super) fn meta_path(group_dir: &Path, number: u64) -> PathBuf {
     group_dir.join(format!("meta-{number}.snap"))
 }
 
-/// The number in a state file's name.
+/// The number in the name of a state file or of its copy.
 pub(super) fn meta_number(name: &Path) -> Option<u64> {
-    name.to_str()?.strip_prefix("meta-")?.strip_suffix(".snap")?.parse().ok()
+    original_name(name)?.strip_prefix("meta-")?.strip_suffix(".snap")?.parse().ok()
+}
+
+/// The path of a file's copy.
+pub(super) fn copy_path(path: &Path) -> PathBuf {
+    let mut copy = path.as_os_str().to_owned();
+    copy.push(COPY_SUFFIX);
+    copy.into()
+}
+
+fn original_name(name: &Path) -> Option<&str> {
+    let name = name.to_str()?;
+    Some(name.strip_suffix(COPY_SUFFIX).unwrap_or(name))
+}
+
+/// Copies a file that was just written; durable on return.
+pub(super) fn write_copy(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    envelope::replace(disk, &copy_path(path), &envelope::read_file(disk, path)?)
+}
+
+/// Removes a file and its copy; a failure only costs space.
+pub(super) fn remove_with_copy(disk: &dyn Disk, path: &Path) {
+    drop(disk.remove(&copy_path(path)));
+    drop(disk.remove(path));
+}
+
+/// Calls `read` for a file and, if that fails, for its copy. If both fail, returns the first error.
+fn read_either<T>(path: &Path, read: impl Fn(&Path) -> io::Result<T>) -> io::Result<T> {
+    let error = match read(path) {
+        Ok(content) => return Ok(content),
+        Err(error) => error,
+    };
+    let Ok(content) = read(&copy_path(path)) else { return Err(error) };
+    tracing::error!(%error, path = %path.display(), "a file of the last checkpoint is damaged; using its copy");
+    Ok(content)
 }
 
 /// Writes a group's state file; durable on return.
@@ -173,18 +213,25 @@ pub(super) fn write_meta(disk: &dyn Disk, group_dir: &Path, number: u64, meta: &
 
 /// Reads and verifies the state file that `which` refers to.
 pub(super) fn read_meta(disk: &dyn Disk, group_dir: &Path, which: &MetaRef) -> io::Result<Meta> {
-    let path = meta_path(group_dir, which.number);
-    let bytes = envelope::read_file(disk, &path)?;
-    if crc32c::crc32c(&bytes) != which.crc {
-        return Err(envelope::invalid(format!("{} is corrupt: its CRC does not match", path.display())));
-    }
-    decode_meta(&path, &bytes)
+    read_either(&meta_path(group_dir, which.number), |path| {
+        let bytes = envelope::read_file(disk, path)?;
+        if crc32c::crc32c(&bytes) != which.crc {
+            return Err(envelope::invalid(format!("{} is corrupt: its CRC does not match", path.display())));
+        }
+        decode_meta(path, &bytes)
+    })
 }
 
-/// Verifies the state file that `which` refers to, without holding it in memory.
+/// Verifies the state file that `which` refers to, and its copy if there is one, without holding them in memory.
 pub(super) fn verify_meta(disk: &dyn Disk, group_dir: &Path, which: &MetaRef) -> io::Result<()> {
     let path = meta_path(group_dir, which.number);
-    let file = disk.open(&path, OpenMode::Read)?;
+    let copy = copy_path(&path);
+    verify_file(disk, &path, which)?;
+    if disk.exists(&copy) { verify_file(disk, &copy, which) } else { Ok(()) }
+}
+
+fn verify_file(disk: &dyn Disk, path: &Path, which: &MetaRef) -> io::Result<()> {
+    let file = disk.open(path, OpenMode::Read)?;
     let bytes = file.len()?;
     let mut crc = 0;
     for at in (0..bytes).step_by(SCAN_BYTES) {
@@ -198,9 +245,9 @@ pub(super) fn verify_meta(disk: &dyn Disk, group_dir: &Path, which: &MetaRef) ->
 
 /// Returns the intact state file with the latest position in a replica's directory.
 pub(super) fn read_newest_meta(disk: &dyn Disk, group_dir: &Path) -> Option<Meta> {
-    let numbers = disk.list(group_dir).ok()?.into_iter().filter_map(|name| meta_number(&name));
-    let metas = numbers.filter_map(|number| {
-        let path = meta_path(group_dir, number);
+    let metas = disk.list(group_dir).ok()?.into_iter().filter_map(|name| {
+        let number = meta_number(&name)?;
+        let path = group_dir.join(name);
         Some((number, decode_meta(&path, &envelope::read_file(disk, &path).ok()?).ok()?))
     });
     metas.max_by_key(|(number, meta)| (meta.index, *number)).map(|(_, meta)| meta)
@@ -221,9 +268,13 @@ fn manifest_path(dir: &Path, number: u64) -> PathBuf {
 }
 
 /// Writes MANIFEST-<number> and points CURRENT at it; durable on return.
-pub(super) fn write_manifest(disk: &dyn Disk, dir: &Path, manifest: &Manifest) -> io::Result<()> {
+pub(super) fn write_manifest(disk: &dyn Disk, dir: &Path, manifest: &Manifest, with_copy: bool) -> io::Result<()> {
     let bytes = envelope::seal(MANIFEST_MAGIC, VERSION, manifest)?;
-    envelope::replace(disk, &manifest_path(dir, manifest.number), &bytes)?;
+    let path = manifest_path(dir, manifest.number);
+    envelope::replace(disk, &path, &bytes)?;
+    if with_copy {
+        envelope::replace(disk, &copy_path(&path), &bytes)?;
+    }
     let current = envelope::seal(CURRENT_MAGIC, VERSION, &manifest.number)?;
     envelope::replace(disk, &dir.join("CURRENT"), &current)
 }
@@ -234,7 +285,7 @@ pub(super) fn has_manifest(disk: &dyn Disk, dir: &Path, number: u64) -> bool {
 }
 
 fn manifest_number(name: &Path) -> Option<u64> {
-    name.to_str()?.strip_prefix("MANIFEST-")?.parse().ok()
+    original_name(name)?.strip_prefix("MANIFEST-")?.parse().ok()
 }
 
 /// Returns the readable manifests up to the one in CURRENT, newest first, and the problems found.
@@ -243,7 +294,7 @@ fn manifest_number(name: &Path) -> Option<u64> {
 /// Fails if a manifest may be intact but cannot be opened. Without it, recovery would take the journal for incomplete.
 pub(super) fn read_manifests(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<Manifest>, Vec<String>)> {
     let mut problems = Vec::new();
-    let numbers: Vec<u64> = disk.list(dir)?.iter().filter_map(|name| manifest_number(name)).collect();
+    let numbers: BTreeSet<u64> = disk.list(dir)?.iter().filter_map(|name| manifest_number(name)).collect();
     let current_path = dir.join("CURRENT");
     let current: Option<u64> = match disk.exists(&current_path) {
         true => envelope::read_file(disk, &current_path)
@@ -259,10 +310,8 @@ pub(super) fn read_manifests(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<Man
     };
     let mut manifests: Vec<Manifest> = Vec::new();
     for number in numbers.into_iter().filter(|number| current.is_none_or(|current| *number <= current)) {
-        let path = manifest_path(dir, number);
-        match envelope::read_file(disk, &path)
-            .and_then(|bytes| envelope::unseal::<Manifest>(&path, MANIFEST_MAGIC, VERSION, &bytes))
-        {
+        let read = |path: &Path| envelope::unseal(path, MANIFEST_MAGIC, VERSION, &envelope::read_file(disk, path)?);
+        match read_either(&manifest_path(dir, number), read) {
             Ok(manifest) => manifests.push(manifest),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied || super::is_full(&error) => {
                 return Err(error);
@@ -282,6 +331,6 @@ pub(super) fn remove_manifests(disk: &dyn Disk, dir: &Path, newest: u64) {
     let names = disk.list(dir).unwrap_or_default();
     let numbers = names.iter().filter_map(|name| manifest_number(name));
     for number in numbers.filter(|number| number + 1 < newest) {
-        drop(disk.remove(&manifest_path(dir, number)));
+        remove_with_copy(disk, &manifest_path(dir, number));
     }
 }

@@ -155,8 +155,12 @@ fn log_of(found: LoadedGroup, shard: &ShardFiles) -> Log {
     let mut log = Log::default();
     (log.purged, log.vote, log.committed) = (found.purged, found.vote, found.committed);
     log.checkpoint = found.checkpoint;
-    if found.is_fence_provisional {
-        log.reserved_from_lsn = Some(found.entries.values().map(|entry| entry.position.lsn).min().unwrap_or(u64::MAX));
+    if found.fenced.is_some() {
+        let applied = log.checkpoint.as_ref().map(|checkpoint| checkpoint.index);
+        log.remains = found.entries.clone().split_off(&applied.map_or(0, |index| index + 1));
+        log.is_fence_provisional = found.is_fence_provisional;
+        let reserved = if found.is_fence_provisional { &found.entries } else { &log.remains };
+        log.reserved_from_lsn = reserved.values().map(|entry| entry.position.lsn).min();
     }
     // The log of a fenced group may have gaps and must not be used.
     if found.fenced.is_none() {

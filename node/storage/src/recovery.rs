@@ -28,10 +28,24 @@ pub(super) struct LoadedEntry {
     pub(super) bodies: Vec<BodyRow>,
 }
 
+impl LoadedEntry {
+    /// Describes an `Entry` record, or a `SplitEntry` record whose table can be read.
+    fn of(record: &Record, position: JournalPosition, payload: Option<&RecordPayload>) -> Option<LoadedEntry> {
+        let (bodies, bytes) = match (record.kind, payload) {
+            (Kind::Entry, _) => (Vec::new(), record.bytes),
+            (Kind::SplitEntry, Some(RecordPayload::Table(rows, bytes))) => (rows.clone(), *bytes),
+            _ => return None,
+        };
+        Some(LoadedEntry { term: record.term, position, bytes, crc: record.crc, bodies })
+    }
+}
+
 /// A Raft group's recovered state.
 #[derive(Debug, Default)]
 pub(super) struct LoadedGroup {
     pub(super) replica: u64,
+    /// The frame with the replica's Create record, if it was replayed. Earlier frames belong to its predecessors.
+    created_lsn: u64,
     pub(super) vote: Option<StoredVote>,
     pub(super) committed: Option<LogPosition>,
     pub(super) purged: Option<LogPosition>,
@@ -80,7 +94,17 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<LoadedDirectory> {
             loaded.problems.push(format!("group {}: {reason}", RaftGroup(*id)));
         }
     }
+    loaded.add_remains();
     Ok(loaded)
+}
+
+/// Returns a frame's records, each with its position and its decoded payload.
+fn records_of(slot: u32, frame: &Frame) -> impl Iterator<Item = (&Record, JournalPosition, Option<&RecordPayload>)> {
+    let mut payloads = frame.payloads.iter().peekable();
+    frame.records.iter().enumerate().map(move |(number, (record, at))| {
+        let payload = payloads.next_if(|(of, _)| *of == number).map(|(_, payload)| payload);
+        (record, JournalPosition { slot, frame: frame.start, at: *at, lsn: frame.lsn }, payload)
+    })
 }
 
 impl LoadedDirectory {
@@ -106,7 +130,9 @@ impl LoadedDirectory {
                     }
                     self.last = (frame.lsn, frame.crc);
                     (corrupt, corrupt_groups_known) = (0, true);
-                    self.apply(slot, &frame);
+                    for (record, position, payload) in records_of(slot, &frame) {
+                        self.record(record, position, payload);
+                    }
                 }
             }
         }
@@ -130,16 +156,20 @@ impl LoadedDirectory {
         }
     }
 
-    fn apply(&mut self, slot: u32, frame: &Frame) {
-        let mut payloads = frame.payloads.iter();
-        let mut payload = payloads.next();
-        for (number, (record, at)) in frame.records.iter().enumerate() {
-            let bytes = payload.filter(|(of, _)| *of == number).map(|(_, bytes)| bytes);
-            if bytes.is_some() {
-                payload = payloads.next();
+    /// Gives the groups that have lost their logs their entries from damaged frames, for `salvage` to verify.
+    fn add_remains(&mut self) {
+        for (slot, frame) in std::mem::take(&mut self.scan.remains) {
+            for (record, position, payload) in records_of(slot, &frame) {
+                if let Some(group) = self.groups.get_mut(&record.group)
+                    && group.fenced.is_some()
+                    && !group.is_fence_provisional
+                    && frame.lsn > group.created_lsn
+                    && group.entries.get(&record.index).is_none_or(|known| known.position.lsn < frame.lsn)
+                    && let Some(entry) = LoadedEntry::of(record, position, payload)
+                {
+                    group.entries.insert(record.index, entry);
+                }
             }
-            let position = JournalPosition { slot, frame: frame.start, at: *at, lsn: frame.lsn };
-            self.record(record, position, bytes);
         }
     }
 
@@ -159,7 +189,8 @@ impl LoadedDirectory {
                     .iter()
                     .find(|known| known.group == record.group && known.replica == record.index);
                 let group = known.map_or_else(LoadedGroup::default, LoadedGroup::of);
-                self.groups.insert(record.group, LoadedGroup { replica: record.index, ..group });
+                self.groups
+                    .insert(record.group, LoadedGroup { replica: record.index, created_lsn: position.lsn, ..group });
                 return;
             }
             _ => {}
@@ -172,12 +203,9 @@ impl LoadedDirectory {
         let Some(group) = self.groups.get_mut(&record.group) else { return };
         match record.kind {
             Kind::Entry | Kind::SplitEntry => {
-                let (bodies, bytes) = match (record.kind, payload) {
-                    (Kind::Entry, _) => (Vec::new(), record.bytes),
-                    (_, Some(RecordPayload::Table(rows, bytes))) => (rows.clone(), *bytes),
-                    _ => return group.fence("a SplitEntry record cannot be read"),
+                let Some(entry) = LoadedEntry::of(record, position, payload) else {
+                    return group.fence("a SplitEntry record cannot be read");
                 };
-                let entry = LoadedEntry { term: record.term, position, bytes, crc: record.crc, bodies };
                 group.entries.insert(record.index, entry);
             }
             Kind::Vote => {

@@ -9,8 +9,6 @@ use weft_cluster_base::ids::{Offset, PartitionId, RaftGroup};
 use weft_host::{Disk, OpenMode};
 
 use super::body_files::BodyFile;
-use super::frame::{Kind, Record};
-use super::group::Log;
 use super::intact::{StoredRange, TolerantReader};
 use super::segment::Segment;
 use super::{Storage, meta};
@@ -65,24 +63,6 @@ impl Storage {
             Ok(StoredRange::MissingBelow(missing_below))
         };
         self.inner.host.run_blocking(work).await
-    }
-
-    /// Lifts a group's fence by discarding its log, so that it continues from its last checkpoint when the directory is next opened.
-    /// The replica forgets acknowledged entries, so this is only for recovery from quorum loss.
-    ///
-    /// # Errors
-    /// `NotFound` if the group has no checkpoint, or a disk error.
-    pub async fn reset_to_checkpoint(&self, group: RaftGroup) -> io::Result<()> {
-        let missing = || io::Error::new(io::ErrorKind::NotFound, format!("{group} has no checkpoint"));
-        let replica = self.inner.group(group).ok_or_else(missing)?;
-        {
-            let mut log = replica.log.lock();
-            *log = Log::at_checkpoint(log.checkpoint.clone().ok_or_else(missing)?, log.vote);
-        }
-        // At this record, recovery discards the group's earlier records and continues from the manifest.
-        let record = Record::bare(Kind::Create, 0, group.0, replica.replica, 0);
-        self.inner.journal.write(Some(replica), vec![record]).await?;
-        self.checkpoint().await
     }
 }
 

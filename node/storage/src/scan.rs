@@ -33,6 +33,8 @@ pub(super) struct Scan {
     pub(super) slots: BTreeMap<u32, SlotScan>,
     /// The frames at or after the floor, by LSN.
     pub(super) events: BTreeMap<u64, ScannedFrame>,
+    /// The corrupt and torn frames whose directories are intact, each with the ID of its journal file.
+    pub(super) remains: Vec<(u32, Frame)>,
     /// The highest LSN of any complete or torn frame.
     pub(super) lsn_max: u64,
     /// The number of torn frames after the last complete one.
@@ -107,7 +109,7 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64, floor_prev_crc: u32)
                     note(frame.lsn, frame.prev_crc);
                     scan.events.insert(frame.lsn, ScannedFrame::Frame(slot, frame));
                 }
-                DecodeOutcome::Corrupt { lsn, groups, bytes } if lsn > last => {
+                DecodeOutcome::Corrupt { lsn, groups, bytes, remains } if lsn > last => {
                     // With a corrupt header the LSN comes from the stamp, which may be corrupt too, so it must not
                     // advance `last`.
                     if let Some(bytes) = bytes {
@@ -115,10 +117,12 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64, floor_prev_crc: u32)
                     }
                     note(lsn, 0);
                     scan.events.insert(lsn, ScannedFrame::Corrupt(groups));
+                    scan.remains.extend(remains.map(|frame| (slot, frame)));
                 }
-                DecodeOutcome::Torn { lsn } if lsn > last => {
+                DecodeOutcome::Torn { lsn, remains } if lsn > last => {
                     note(lsn, 0);
                     torn.push(lsn);
+                    scan.remains.extend(remains.map(|frame| (slot, frame)));
                 }
                 _ => {}
             }

@@ -2,6 +2,7 @@
 
 mod losses;
 mod shrinking;
+mod single_copy;
 mod transfers;
 mod workload;
 

@@ -76,6 +76,8 @@ async fn recover_copy(draft: &Path, command: &Recover, output: &mut Output) -> R
         free_bytes_min: ByteSize::b(0),
         ballast_bytes: ByteSize::b(0),
         scrub_bytes_per_second: ByteSize::b(0),
+        // However much is written, the journal must keep the entries of fenced replicas.
+        checkpoint_bytes: ByteSize::tib(1),
         ..StorageConfig::default()
     };
     let (storage, recovered) = Storage::open(host.clone(), draft.to_owned(), config, &tasks).await?;
@@ -219,8 +221,8 @@ fn print_plan(
         ))?,
     }
     if plan.is_registry_rewound {
-        let warning = "the registry returns to its last checkpoint: repeat later changes, such as revocations. Topics that were \
-                       created later remain only in the saved previous state";
+        let warning = "the registry returns to its last checkpoint, plus the later changes up to the first lost one: check recent \
+                       changes, such as revocations. Topics that are missing remain only in the saved previous state";
         output.line(format_args!("{:<12} {warning}", "warning"))?;
     }
     if plan.offset_floor == 0 {

@@ -320,3 +320,82 @@ fn a_segment_that_holds_back_compaction_is_closed_once() {
         assert_eq!(segments.list(part).iter().map(|segment| segment.end.0).collect::<Vec<_>>(), [2, 5]);
     });
 }
+
+/// A zeroed block makes a frame look torn, and a flipped bit makes it corrupt.
+#[test]
+fn a_fenced_group_keeps_the_intact_entries_of_a_damaged_frame_and_of_later_ones() {
+    let entries: Vec<_> = (0..4).map(|index| entry(1, index, &[b'a' + index as u8; 12_000])).collect();
+    for zeroes_block in [true, false] {
+        let disk = MemoryDisk::default();
+        run_process(&disk, &small(), async |storage, _, _| {
+            let log = storage.create_group(GROUP, 1).await.unwrap();
+            append(&log, entries[..3].to_vec()).await.unwrap();
+            append(&log, entries[3..].to_vec()).await.unwrap();
+        });
+        let (path, position) = find(&disk, &[b'b'; 100]);
+        let block = (position as usize).next_multiple_of(4096);
+        match zeroes_block {
+            true => disk.corrupt(&path, |bytes| bytes[block..block + 4096].fill(0)),
+            false => disk.flip_bit(&path, position, 0),
+        }
+
+        // The journal keeps them through checkpoints and restarts.
+        assert!(super::fences::run_busy(&disk, &small()));
+        run_process(&disk, &small(), async |storage, _, _| {
+            let remains = storage.read_remains(GROUP).await.unwrap();
+            assert!(remains.iter().eq([0, 2, 3].map(|index| &entries[index])), "{}", remains.len());
+        });
+    }
+}
+
+#[test]
+fn a_manifest_and_the_state_of_an_only_voter_have_copies() {
+    use super::repair::{checkpoint, files_named, filled_disk};
+    use weft_cluster_base::Feature;
+
+    let level = Feature::CheckpointCopies.level();
+    for (level, is_only_voter, copies) in [(level - 1, true, [0, 0]), (level, false, [2, 0]), (level, true, [2, 1])] {
+        let disk = filled_disk();
+        run_process(&disk, &small(), async |storage, _, _| {
+            storage.require_level(level);
+            let log = storage.log(GROUP).unwrap();
+            log.set_only_voter(is_only_voter);
+            append(&log, vec![entry(1, 3, b"entry")]).await.unwrap();
+            checkpoint(&storage).await;
+            for _ in 0..3 {
+                storage.checkpoint().await.unwrap();
+            }
+        });
+        let found = files_named(&disk, ".copy");
+        let named = |part: &str| found.iter().filter(|path| path.to_string_lossy().contains(part)).collect::<Vec<_>>();
+        assert_eq!(["MANIFEST", ".snap"].map(|part| named(part).len()), copies, "{found:?}");
+
+        for copy in ["MANIFEST", ".snap"].into_iter().flat_map(named) {
+            let original = copy.with_extension("");
+            assert_eq!(disk.bytes(copy), disk.bytes(&original));
+            disk.flip_bit(&original, 30, 0);
+        }
+        assert_eq!(fenced(&disk), [(GROUP.0, None)]);
+    }
+}
+
+#[test]
+fn reads_of_a_paused_disk_take_a_limited_number_of_threads() {
+    let disk = super::repair::filled_disk();
+    run_process(&disk, &small(), async |storage, _, _| {
+        let segments = storage.segments(GROUP);
+        let read = || Box::pin(segments.read(partition(4), Offset(0), 1));
+        disk.set_hang(true);
+        let mut blocked: Vec<_> = (0..inner::DISK_JOBS_MAX).map(|_| read()).collect();
+        for read in &mut blocked {
+            assert!(futures::poll!(tokio::task::unconstrained(read)).is_pending());
+        }
+
+        // A read that had been given a thread would never end on this disk.
+        let mut waiting = read();
+        assert!(futures::poll!(&mut waiting).is_pending());
+        disk.set_hang(false);
+        drop(blocked);
+        assert_eq!(waiting.await.unwrap().len(), 1);
+    });
+}

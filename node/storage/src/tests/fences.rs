@@ -4,7 +4,7 @@ use super::repair::{files_named, filled_disk, stored};
 use super::*;
 
 /// Runs a process that fills several journal files and takes checkpoints. Returns whether the group was fenced.
-fn run_busy(disk: &MemoryDisk, config: &StorageConfig) -> bool {
+pub(super) fn run_busy(disk: &MemoryDisk, config: &StorageConfig) -> bool {
     run_process(disk, config, async |storage, recovered, _| {
         for replica in 0..4 {
             let other = storage.create_group(RaftGroup(9), replica).await.unwrap();
