@@ -4,11 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt;
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::{Channel, Endpoint};
+use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::services_client::ServicesClient;
 use weft_proto::v1::{
-    DeregisterInstanceRequest, DescribeServiceRequest, HealthCheck, Instance, RegisterInstanceRequest,
+    DeregisterInstanceRequest, DescribeServiceRequest, DrainNodeRequest, HealthCheck, Instance, RegisterInstanceRequest,
     RegisterInstanceResponse, RenewInstanceRequest,
 };
 use weft_sim::cluster::{CLIENTS, Cluster};
@@ -188,6 +191,53 @@ fn instance_returns_to_its_zone_after_its_home_restarts() {
             }
         }
     });
+}
+
+/// A drained node chooses another home for the instances that register through it.
+#[test]
+fn stopping_node_does_not_become_a_home() {
+    seeded(13, || {
+        let faults = vec![(Duration::ZERO, Fault::Stop { node: 2 })];
+        let plan = Plan { nodes: 4, thrift: true, faults, ..Plan::calm(13) };
+        let mut cluster = Cluster::new(&plan, History::default()).expect("a cluster");
+        cluster.sim.host(CART, accept_connections);
+        let nodes = cluster.client_addresses();
+        let (ready, mut is_ready) = tokio::sync::oneshot::channel();
+        cluster.sim.client(CLIENTS, register_during_stop(nodes, ready));
+        let mut has_begun = false;
+        while !cluster.tick(has_begun).expect("the client passes") {
+            if is_ready.try_recv().is_ok() {
+                cluster.begin();
+                has_begun = true;
+            }
+        }
+    });
+}
+
+async fn register_during_stop(nodes: Vec<String>, ready: tokio::sync::oneshot::Sender<()>) -> TestResult<()> {
+    while register(&nodes[3], 0).await.is_err() {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    let drain = DrainNodeRequest { node: "n1".into(), ..Default::default() };
+    ClusterClient::new(channel(&nodes[0]).await?).drain_node(drain).await?;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    // An incomplete Thrift call delays the stop by two seconds.
+    let mut stalled = turmoil::net::TcpStream::connect(("n3", 7402)).await?;
+    stalled.write_all(&[0, 0, 1, 0, 0x80, 1, 0, 1, 0, 0, 0, 4]).await?;
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    ready.send(()).expect("the harness waits");
+    tokio::time::sleep(Duration::from_millis(300)).await;
+
+    let mut services = connect(&nodes[0]).await?;
+    for port in 1..=20 {
+        let address = format!("{}:{port}", turmoil::lookup(CART));
+        let request = RegisterInstanceRequest { service: SERVICE.into(), address, ..Default::default() };
+        let home = services.register_instance(request).await?.into_inner().home;
+        assert!(home == "n2" || home == "n4", "the home is {home}");
+    }
+    assert!(stalled.read(&mut [0]).now_or_never().is_none(), "n3 is still stopping");
+    Ok(())
 }
 
 async fn accept_connections() -> TestResult<()> {
