@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
-use weft_cluster_base::ids::{NodeId, RaftGroup};
+use weft_cluster_base::ids::{Generation, NodeId, RaftGroup};
 use weft_proto::internal::v1::NodeHealth;
 use weft_proto::v1::{Error, ErrorCode, MoveProgress};
 
@@ -29,6 +29,8 @@ pub struct ClusterHealth {
     /// This node has had no majority for [`ISOLATED_AFTER`], or its registry is stale. It is not ready, and sends event clients to
     /// other nodes.
     pub is_isolated: bool,
+    /// The peers that have announced their shutdown, each with its generation at that time.
+    pub stopping: BTreeMap<NodeId, Generation>,
 }
 
 /// Returns the error with which an isolated node sends a client to another node.
@@ -55,6 +57,12 @@ impl ClusterView {
     /// `NOT_READY` if it is isolated.
     pub fn check_not_isolated(&self) -> Result<(), Error> {
         if self.health.is_isolated { Err(isolation_error()) } else { Ok(()) }
+    }
+
+    /// Whether a peer has announced its shutdown, and has not restarted since. It still serves, but must get no new role.
+    pub fn is_stopping(&self, node: NodeId) -> bool {
+        let Some(announced) = self.health.stopping.get(&node) else { return false };
+        self.members.get(&node).is_none_or(|member| member.generation <= *announced)
     }
 
     /// Whether this node has long lacked registry entries that its peers have applied.

@@ -91,6 +91,8 @@ struct HandleState {
     health: watch::Sender<Arc<HealthReports>>,
     /// On an edge node: the health reports that the followed node has relayed.
     relayed_health: watch::Sender<HealthReports>,
+    /// The peers that have announced their shutdown, each with its generation at that time.
+    stopping: watch::Sender<BTreeMap<NodeId, Generation>>,
     /// This node's replica, if it has one.
     group: watch::Sender<Option<RaftReplica>>,
     leader: watch::Sender<Option<NodeId>>,
@@ -134,6 +136,7 @@ impl RegistryHandle {
                 reported_members: watch::Sender::default(),
                 health: watch::Sender::default(),
                 relayed_health: watch::Sender::default(),
+                stopping: watch::Sender::default(),
                 group: watch::Sender::default(),
                 leader: watch::Sender::default(),
                 view: watch::Sender::new(Arc::new(view)),
@@ -257,6 +260,16 @@ impl RegistryHandle {
     /// Replaces the health reports in the view.
     pub fn publish_health(&self, reports: HealthReports) {
         self.inner.health.send_replace(Arc::new(reports));
+    }
+
+    /// Records in the view that a peer is shutting down.
+    pub fn mark_stopping(&self, node: NodeId) {
+        let generation = self.inner.view.borrow().members.get(&node).map(|member| member.generation);
+        if let Some(generation) = generation {
+            self.inner.stopping.send_modify(|stopping| {
+                stopping.insert(node, generation);
+            });
+        }
     }
 
     /// The newest state that this node has.

@@ -44,6 +44,7 @@ pub async fn compose(
     let mut reported = inner.reported_members.subscribe();
     let mut health = inner.health.subscribe();
     let mut relayed = inner.relayed_health.subscribe();
+    let mut stopping = inner.stopping.subscribe();
     let mut source = registry.source();
     let delay = if inner.links.me().edge { EDGE_DETECTION_DELAY } else { Duration::ZERO };
     let mut isolation = Isolation { grace_period: ISOLATED_AFTER.saturating_sub(delay), ..Isolation::default() };
@@ -65,7 +66,7 @@ pub async fn compose(
             enforces_access,
             audit_topic: audit_topic.clone(),
             as_of: host.wall(),
-            health: ClusterHealth { reports, is_isolated: false },
+            health: ClusterHealth { reports, is_isolated: false, stopping: stopping.borrow_and_update().clone() },
         };
         // An edge node has no links to most members, so it only knows their state while it follows a node.
         let is_uninformed =
@@ -101,6 +102,7 @@ pub async fn compose(
             changed = owners.changed() => changed,
             changed = health.changed() => changed,
             changed = relayed.changed() => changed,
+            changed = stopping.changed() => changed,
             changed = source.changed() => changed,
             changed = group.changed() => changed,
             changed = hint.changed() => changed,

@@ -64,8 +64,6 @@ pub(super) struct Context {
     pub(super) transfers: Semaphore,
     /// The nodes whose disks have recently stalled.
     pub(super) stalls: RecentStalls,
-    /// The peers that have announced their shutdown, each with its generation at that time.
-    leaving: Mutex<BTreeMap<NodeId, Generation>>,
 }
 
 impl Context {
@@ -110,24 +108,13 @@ impl Context {
             draining: watch::Sender::default(),
             transfers: Semaphore::new(TRANSFERS_MAX),
             stalls: RecentStalls::default(),
-            leaving: Mutex::default(),
         }
     }
 
     /// Whether a node may receive a leadership: it is up, its disk is not stalled, and it has not announced its shutdown.
     pub(super) fn may_lead(&self, view: &ClusterView, node: NodeId) -> bool {
-        let leaving = self.leaving.lock().get(&node).copied();
-        let back = |last: Generation| view.members.get(&node).is_some_and(|member| member.generation > last);
         let stops = node == self.me && *self.draining.borrow();
-        view.usable(node) && !is_stalled(view, node) && leaving.is_none_or(back) && !stops
-    }
-
-    /// Records that a peer is shutting down.
-    pub(super) fn mark_leaving(&self, node: NodeId) {
-        let generation = self.members.borrow().get(&node).map(|member| member.generation);
-        if let Some(generation) = generation {
-            self.leaving.lock().insert(node, generation);
-        }
+        view.usable(node) && !is_stalled(view, node) && !view.is_stopping(node) && !stops
     }
 
     /// Passes the starts that the registry records to the links.

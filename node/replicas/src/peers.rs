@@ -83,10 +83,10 @@ impl ReplicaManager {
         health::receive(&self.context, from, notice);
     }
 
-    /// Records that `from` is shutting down, so that no leadership is transferred to it.
+    /// Records that `from` is shutting down, so that it gets no leadership and no instance.
     pub fn leaving(&self, from: NodeId) {
         tracing::info!(node = %from, "a peer is shutting down");
-        self.context.mark_leaving(from);
+        self.context.registry.mark_stopping(from);
     }
 
     /// Serves a registry watch of `from`. `first` is the stream's first frame, a `WatchRequest`.

@@ -143,7 +143,7 @@ fn view(state: RegistryState) -> ClusterView {
 
 /// Returns the health of a view in which this node has made `report`.
 fn health(report: NodeHealth) -> ClusterHealth {
-    ClusterHealth { reports: Arc::new([(NodeId(1), Arc::new(report))].into()), is_isolated: false }
+    ClusterHealth { reports: Arc::new([(NodeId(1), Arc::new(report))].into()), ..ClusterHealth::default() }
 }
 
 /// Two nodes and two shards; node 1 is in both.

@@ -11,8 +11,8 @@ use tonic::transport::{Channel, Endpoint};
 use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::services_client::ServicesClient;
 use weft_proto::v1::{
-    DeregisterInstanceRequest, DescribeServiceRequest, DrainNodeRequest, HealthCheck, Instance, RegisterInstanceRequest,
-    RegisterInstanceResponse, RenewInstanceRequest,
+    DeregisterInstanceRequest, DescribeServiceRequest, DrainNodeRequest, HealthCheck, Instance,
+    RegisterInstanceRequest, RegisterInstanceResponse, RenewInstanceRequest,
 };
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;

@@ -70,7 +70,7 @@ pub fn rehome<'a>(
     from: NodeId,
     instances: impl Iterator<Item = &'a InstanceRecord>,
 ) -> Vec<Rehomed> {
-    let fits = |node: &&NodeRecord| node.id != from.0 && !node.draining && view.usable(NodeId(node.id));
+    let fits = |node: &&NodeRecord| node.id != from.0 && can_be_home(view, node);
     let (edges, others): (Vec<&NodeRecord>, Vec<_>) = view.registry.nodes().filter(fits).partition(|node| node.edge);
     let live = if others.is_empty() { edges } else { others };
     let live: Vec<(u64, &str)> = live.iter().map(|node| (node.id, node.zone.as_str())).collect();
@@ -82,10 +82,15 @@ pub fn rehome<'a>(
     instances.filter_map(|instance| Some(Rehomed { id: instance.id, home: successor(instance)? })).collect()
 }
 
+fn can_be_home(view: &ClusterView, node: &NodeRecord) -> bool {
+    let id = NodeId(node.id);
+    !node.draining && view.usable(id) && !view.is_stopping(id)
+}
+
 /// Returns the instances that this node should take over, because they are in its zone and their home is not.
 pub fn displaced(view: &ClusterView) -> Vec<Arc<InstanceRecord>> {
     let Some(me) = view.registry.node(view.me).filter(|me| !me.zone.is_empty()) else { return Vec::new() };
-    let fits = |node: &&NodeRecord| node.zone == me.zone && !node.draining && view.usable(NodeId(node.id));
+    let fits = |node: &&NodeRecord| node.zone == me.zone && can_be_home(view, node);
     let near: Vec<&NodeRecord> = view.registry.nodes().filter(fits).collect();
     let is_chosen = |instance: &InstanceRecord| {
         let best = near.iter().max_by_key(|node| (!node.edge, rendezvous_score(instance.id, node.id)));
@@ -215,6 +220,19 @@ mod tests {
         assert_eq!(home_of(&drained(&nodes, &[2]), &instance), NodeId(1));
         assert_eq!(home_of(&drained(&nodes[..1], &[1]), &instance), NodeId(1), "there is no other");
         assert_eq!(home_anywhere(&drained(&nodes, &[]), &instance), NodeId(3), "the live node of its zone");
+        assert_eq!(home_anywhere(&view, &instance), NodeId(2));
+    }
+
+    #[test]
+    fn a_stopping_node_gets_no_instances_until_it_has_restarted() {
+        use MemberState::{Alive, Down};
+        let mut view = view(&[(1, "a", Alive), (2, "b", Alive), (9, "b", Down)]);
+        let instance = instance(5, "b");
+        view.health.stopping.insert(NodeId(2), Generation(1));
+        assert_eq!(rehome(&view, NodeId(9), [&instance].into_iter())[0].home, 1);
+        assert_eq!(home_anywhere(&view, &instance), NodeId(1));
+
+        view.members.get_mut(&NodeId(2)).expect("a member").generation = Generation(2);
         assert_eq!(home_anywhere(&view, &instance), NodeId(2));
     }
 

@@ -251,10 +251,9 @@ impl InstanceManager {
             inner.leaving.store(true, Ordering::Release);
             let deadline = Instant::now() + REHOME_TIMEOUT;
             loop {
-                let state = inner.registry.state();
-                let here = state.instances().filter(|instance| instance.home == inner.me.0);
-                let here: Vec<InstanceId> = here.map(|instance| InstanceId(instance.id)).take(REHOMED_MAX).collect();
+                let here = self.local_instances();
                 if here.is_empty() {
+                    inner.tasks.spawn("rehome late instances", self.clone().rehome_late_arrivals());
                     return self.await_slot_handoff().await;
                 }
                 if Instant::now() >= deadline || !self.rehome(inner.me, &here).await {
@@ -267,6 +266,27 @@ impl InstanceManager {
                 }
             }
         })
+    }
+
+    /// Returns as many of this node's instances as one command can move.
+    fn local_instances(&self) -> Vec<InstanceId> {
+        let state = self.inner.registry.state();
+        let local = state.instances().filter(|instance| instance.home == self.inner.me.0);
+        local.map(|instance| InstanceId(instance.id)).take(REHOMED_MAX).collect()
+    }
+
+    /// Moves on the instances whose registration was in flight when this node began to stop, or that a node sent here before it
+    /// learned of that. Runs until the node has stopped.
+    async fn rehome_late_arrivals(self) {
+        let mut states = self.inner.registry.states();
+        loop {
+            let local = self.local_instances();
+            if !local.is_empty() {
+                self.rehome(self.inner.me, &local).await;
+            } else if states.changed().await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Waits until this node's slots have followed their instances. Slots that it takes along are unavailable until its lease has
