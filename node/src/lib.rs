@@ -121,6 +121,8 @@ struct Node {
     instances: InstanceManager,
     calls: weft_peer::CallProxies,
     durable: weft_durable::DurableCalls,
+    handlers: weft_control::handlers::HandlerDispatcher,
+    sessions: weft_broker::sessions::SessionManager,
     client_listener: weft_listener::ClientListener,
     thrift: weft_frontend_thrift::ThriftListener,
     kafka: weft_frontend_kafka::KafkaListener,
@@ -149,6 +151,7 @@ impl Node {
         self.stopping.draining.cancel();
         // Transfer leadership before clients are sent to other nodes.
         self.replicas.drain(timeout / 2).await;
+        self.handlers.stop();
         // Move this node's instances to other home nodes. In-flight calls continue.
         if tokio::time::timeout_at(deadline, self.instances.leave()).await.is_err() {
             tracing::warn!(
@@ -161,7 +164,9 @@ impl Node {
             + self.thrift.finished(deadline).await
             + self.kafka.finished(deadline).await
             + self.durable.finished(deadline).await
+            + self.handlers.finished(deadline).await
             + self.calls.grpc.finish_forwarded(deadline).await;
+        self.sessions.finished(deadline).await;
         if left > 0 {
             tracing::warn!(left, "calls did not finish within node.stop_timeout; aborting them");
         }

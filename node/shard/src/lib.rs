@@ -264,6 +264,7 @@ impl ShardManager {
     /// Spawns a replica's tasks. Called once, when its Raft group has started.
     pub fn started(&self, shard: ShardId, group: RaftReplica) {
         let Some(replica) = self.replica(shard) else { return };
+        group.set_transfer_hook(dispatch::transfer_hook(Arc::downgrade(&replica)));
         replica.started(group);
         let tasks = self.inner.shared.tasks.on(Workers::Lane(RaftGroup::of(shard).0));
         let spawn_until_stopped = |name, work: BoxFuture<'static, ()>| {

@@ -67,7 +67,7 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
     let (client_listener, thrift, kafka) = listeners::open(context, ports, &peers, &planes, api);
 
     let Peers { links, gossip, replicas, .. } = peers;
-    let DataPlanes { instances, calls, durable, .. } = planes;
+    let DataPlanes { instances, calls, durable, handlers, sessions, .. } = planes;
     Ok(Node {
         tasks: tasks.clone(),
         storage,
@@ -77,6 +77,8 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
         instances,
         calls,
         durable,
+        handlers,
+        sessions,
         client_listener,
         thrift,
         kafka,

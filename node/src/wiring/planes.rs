@@ -158,7 +158,7 @@ impl DataPlanes {
         let invoke = handlers::mesh_invoker(grpc, thrift, webhooks, caller, tracer);
         let parts = handlers::HandlerParts {
             host: host.clone(),
-            shards: shards.clone(),
+            forward: forward.clone(),
             validator,
             invoke: Arc::new(move |mut invocation| {
                 formats.convert_pushed(&mut invocation.request);

@@ -1,4 +1,4 @@
-//! Starts a local development cluster for an application's tests.
+//! A local development cluster and fake deliveries, for an application's tests.
 
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
+
+pub use crate::subscriber::fake::{FakeDelivery, Settlement};
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Another process can take a port between the check and the node's start.

@@ -57,6 +57,32 @@ impl Filter {
         if text.is_empty() { Ok(None) } else { Filter::parse(text).map(Some) }
     }
 
+    /// Whether both filters have the same conditions, in any order.
+    pub fn is_equivalent(&self, other: &Filter) -> bool {
+        self.conditions.iter().all(|condition| other.conditions.contains(condition))
+            && other.conditions.iter().all(|condition| self.conditions.contains(condition))
+    }
+
+    /// Returns a warning for each condition with a `*` that is not a wildcard. Such filters are valid, because a value can contain one.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for condition in &self.conditions {
+            let (Condition::Type(value) | Condition::Key(value) | Condition::Header { value: Some(value), .. }) =
+                condition
+            else {
+                continue;
+            };
+            if value.contains('*') {
+                let condition = Filter { conditions: vec![condition.clone()] };
+                warnings.push(format!(
+                    "the filter condition `{condition}` compares `*` literally, because it is a wildcard only in a subject; \
+                     name the exact value, or filter by subject"
+                ));
+            }
+        }
+        warnings
+    }
+
     /// Returns the indexes of the matching events of a batch, in order. Decompresses the records only if an envelope
     /// may match.
     ///

@@ -100,6 +100,14 @@ impl Consumers {
         });
     }
 
+    /// Records that a consumer has claimed a delivery, which uses none of its credit.
+    pub(super) fn adopt(&mut self, id: ConsumerId) {
+        self.change(id, |consumer| {
+            consumer.unanswered += 1;
+            consumer.uncredited += 1;
+        });
+    }
+
     /// Returns the number of events that can be sent to all consumers together.
     pub(super) fn free(&self) -> u64 {
         self.free

@@ -1,5 +1,7 @@
 //! The dispatcher: turns consumer actions and commits into deliveries and proposals.
 
+mod claims;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
@@ -11,8 +13,8 @@ use super::ranges::{AckResult, merged};
 use super::timers::{EventPosition, Timers};
 use super::window::{Phase, Window};
 use super::{
-    Config, ConsumerId, Delivery, Effect, EventSummary, Failures, Input, NACK_DELAY_MAX, OffsetRange, ProposedRange,
-    REDRIVE_OFFSETS_FROM, RefusalReason, Verdict,
+    Config, ConsumerId, Delivery, Effect, EventSummary, Failures, Holder, Input, NACK_DELAY_MAX, OffsetRange,
+    ProposedRange, REDRIVE_OFFSETS_FROM, RefusalReason, Verdict,
 };
 
 /// Dispatch of one group on the partitions of one shard, for one epoch.
@@ -24,6 +26,10 @@ pub struct Dispatcher {
     consumers: Consumers,
     /// The consumers that isolate suspects.
     isolating: BTreeSet<ConsumerId>,
+    /// The consumers that can claim their deliveries.
+    holders: BTreeMap<ConsumerId, Holder>,
+    /// Whether a leadership transfer is in progress.
+    is_suspended: bool,
     timers: Timers,
     /// Events to redeliver. They take priority over `ready`.
     redeliveries: VecDeque<EventPosition>,
@@ -46,6 +52,8 @@ impl Dispatcher {
             // A different seed from that of the timers.
             consumers: Consumers::new(!seed),
             isolating: BTreeSet::new(),
+            holders: BTreeMap::new(),
+            is_suspended: false,
             timers: Timers::new(seed),
             redeliveries: VecDeque::new(),
             ready: VecDeque::new(),
@@ -61,6 +69,8 @@ impl Dispatcher {
                 self.close(partition);
                 self.windows.insert(partition, Window::new(dispatch, cursor, failed));
             }
+            Input::Inherit { partition, deliveries, since } => self.inherit(partition, deliveries, since),
+            Input::Suspend(is_suspended) => self.is_suspended = is_suspended,
             Input::Configure(config) => {
                 let Config { lookahead_events, aside_events, .. } = self.config;
                 self.config = Config { lookahead_events, aside_events, ..config };
@@ -85,6 +95,7 @@ impl Dispatcher {
                 }
             }
             Input::Leave { consumer, lost } => self.leave(now, consumer, lost, effects),
+            Input::Depart { consumer, departure } => self.depart(now, consumer, departure),
             Input::Credit { consumer, events } => self.consumers.grant(consumer, events),
             Input::ByteCredit { consumer, bytes } => self.consumers.grant_bytes(consumer, bytes),
             Input::Ack { consumer, token, ranges } => {
@@ -157,7 +168,7 @@ impl Dispatcher {
         let mut taken = BTreeSet::<EventPosition>::new();
         let check = |ranges: Vec<OffsetRange>| {
             let mut events = Vec::new();
-            for range in self.normalize(ranges) {
+            for range in self.normalize(consumer, ranges) {
                 let window = self.windows.get(&range.partition).ok_or(RefusalReason::UnknownPartition)?;
                 if range.epoch != self.epoch && !window.is_committed(range.first) {
                     return Err(RefusalReason::StaleEpoch);
@@ -224,6 +235,7 @@ impl Dispatcher {
         let passed = window.extend(now, base, events, &self.config, |offset, phase| match phase {
             Phase::Acked => skipped.propose(partition, offset),
             Phase::Backoff(at) => timers.backoff(at, (partition, offset)),
+            Phase::InFlight(_, until) => timers.deadline(until, (partition, offset)),
             _ => ready.push_back(((partition, offset), None)),
         });
         if !skipped.propose.is_empty() {
@@ -253,25 +265,39 @@ impl Dispatcher {
     fn queue_redelivery(&mut self, place: EventPosition, phase: Option<Phase>) {
         match phase {
             Some(Phase::Backoff(at)) => self.timers.backoff(at, place),
+            Some(Phase::InFlight(_, until)) => self.timers.deadline(until, place),
             Some(_) => self.redeliveries.push_back(place),
             None => {}
         }
     }
 
     fn leave(&mut self, now: Instant, consumer: ConsumerId, lost: bool, effects: &mut Vec<Effect>) {
-        self.consumers.remove(consumer);
-        self.isolating.remove(&consumer);
-        let held = |(partition, window): (&u32, &Window)| {
-            let partition = *partition;
-            window.held_by(consumer).into_iter().map(move |offset| (partition, offset))
-        };
-        for place in self.windows.iter().flat_map(held).collect::<Vec<_>>() {
+        for place in self.remove_consumer(consumer) {
             if lost {
-                self.fail_unanswered(now, place, "its consumer was lost", effects);
+                self.fail_unanswered(now, place, CONSUMER_LOST, effects);
             } else {
                 self.return_ready(place);
             }
         }
+    }
+
+    /// Forgets a consumer, and returns its events in flight.
+    fn remove_consumer(&mut self, consumer: ConsumerId) -> Vec<EventPosition> {
+        self.consumers.remove(consumer);
+        self.isolating.remove(&consumer);
+        self.holders.remove(&consumer);
+        let mut held = Vec::new();
+        for (partition, window) in &self.windows {
+            let own = window.deliveries().filter(|(_, holder, _)| *holder == consumer);
+            held.extend(own.map(|(offset, ..)| (*partition, offset)));
+        }
+        held
+    }
+
+    /// Takes back a delivery that the application has not started, so that it counts as neither a failure nor an attempt.
+    fn release(&mut self, place: EventPosition) {
+        self.window(place.0).uncount_attempt(place.1);
+        self.return_ready(place);
     }
 
     /// A delivery ended with a crash or a missed deadline, which another event may have caused.
@@ -332,7 +358,7 @@ impl Dispatcher {
         let mut result = AckResult::default();
         let mut answered = 0;
         let mut lookups_left = STALE_ACK_LOOKUPS_MAX;
-        for range in self.normalize(ranges) {
+        for range in self.normalize(consumer, ranges) {
             if !self.is_current(&range) {
                 self.ack_stale(range, &mut lookups_left, &mut result);
             } else if let Some(window) = self.windows.get_mut(&range.partition) {
@@ -364,8 +390,9 @@ impl Dispatcher {
         result
     }
 
-    /// Sorts and merges ranges. Sets `dispatch` to 0 first, except in ranges of this epoch that predate a seek.
-    fn normalize(&self, mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
+    /// Sorts and merges a consumer's ranges. Sets `dispatch` to 0 first, except in ranges of this epoch that predate a seek.
+    fn normalize(&self, consumer: ConsumerId, ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
+        let mut ranges = self.adopt_claimed(consumer, ranges);
         for range in &mut ranges {
             let since = self.windows.get(&range.partition).map_or(0, Window::dispatch);
             if range.epoch != self.epoch || range.dispatch >= since {
@@ -434,10 +461,7 @@ impl Dispatcher {
                     self.windows.get_mut(&place.0).expect("`held` found it there").count_failure(place.1);
                     self.park(place, reason, effects);
                 }
-                Verdict::Release => {
-                    self.window(place.0).uncount_attempt(place.1);
-                    self.return_ready(place);
-                }
+                Verdict::Release => self.release(place),
             }
         }
     }
@@ -454,7 +478,7 @@ impl Dispatcher {
     /// Returns the events within `ranges` that are in flight for the consumer.
     fn held(&self, consumer: ConsumerId, ranges: Vec<OffsetRange>) -> Vec<EventPosition> {
         let mut held = Vec::new();
-        for range in self.normalize(ranges).into_iter().filter(|range| self.is_current(range)) {
+        for range in self.normalize(consumer, ranges).into_iter().filter(|range| self.is_current(range)) {
             let Some(window) = self.windows.get(&range.partition) else { continue };
             let holds = |offset: &u64| matches!(window.phase(*offset), Some(Phase::InFlight(id, _)) if id == consumer);
             held.extend(window.clip(range.first, range.last).filter(holds).map(|offset| (range.partition, offset)));
@@ -479,8 +503,13 @@ impl Dispatcher {
 
     fn expire(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         while let Some((at, place)) = self.timers.pop_deadline(now) {
-            if deadline_of(&self.windows, place) == Some(at) {
-                self.fail_unanswered(now, place, "its ack deadline passed", effects);
+            if deadline_of(&self.windows, place) != Some(at) {
+                continue;
+            }
+            let reservation = self.window(place.0).reservations.unclaimed.get(&place.1);
+            match reservation.map_or(Some(DEADLINE_PASSED), |reserved| reserved.failure) {
+                Some(why) => self.fail_unanswered(now, place, why, effects),
+                None => self.return_ready(place),
             }
         }
         while let Some((at, place)) = self.timers.pop_backoff(now) {
@@ -496,7 +525,7 @@ impl Dispatcher {
     }
 
     fn dispatch(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        if self.config.paused {
+        if self.config.paused || self.is_suspended {
             return;
         }
         if !self.holds.released.is_empty() {
@@ -550,12 +579,11 @@ impl Dispatcher {
     /// backlog. Waits until a quarter of the window is free, so that a batch is not read again for each event.
     fn request_events(&mut self, effects: &mut Vec<Effect>) {
         let enough = (self.redeliveries.len() + self.ready.len()) as u64 >= self.consumers.free();
-        if enough || self.config.paused {
-            return;
-        }
+        let has_demand = !enough && !self.config.paused;
         let quarter = self.quarter();
         for (partition, window) in &mut self.windows {
-            if window.wanted || self.held_back.contains_key(partition) || self.holds.blocks(*partition) {
+            let is_needed = has_demand && !self.held_back.contains_key(partition) && !self.holds.blocks(*partition);
+            if window.wanted || !(is_needed || window.reservations.awaits_events(window.next_offset())) {
                 continue;
             }
             window.set_aside_slow_events(quarter, &self.config);
@@ -577,6 +605,8 @@ impl Dispatcher {
 
 /// Maximum number of stale offsets that are examined for one ack. The rest are rejected.
 const STALE_ACK_LOOKUPS_MAX: u64 = super::LOOKAHEAD_EVENTS_MAX as u64;
+const CONSUMER_LOST: &str = "its consumer was lost";
+const DEADLINE_PASSED: &str = "its ack deadline passed";
 const NOT_IN_FLIGHT: RefusalReason = RefusalReason::NotInFlight;
 
 fn deadline_of(windows: &BTreeMap<u32, Window>, place: EventPosition) -> Option<Instant> {

@@ -50,7 +50,10 @@ impl ClientEpochs {
                 let ranges = answer.refused.iter_mut().filter_map(|refusal| refusal.range.as_mut());
                 ranges.for_each(|range| encode(&mut range.epoch));
             }
-            Some(subscribe_response::Frame::Epoch(frame)) => encode(&mut frame.epoch),
+            Some(subscribe_response::Frame::Epoch(frame)) => {
+                encode(&mut frame.epoch);
+                frame.kept.iter_mut().for_each(|range| encode(&mut range.epoch));
+            }
             _ => {}
         }
     }

@@ -24,6 +24,11 @@
 //! epoch or from before a seek changes nothing: it succeeds for offsets whose ack is already committed, and is rejected
 //! for the others. Such a nack or deadline extension is ignored.
 //!
+//! **Claims.** A consumer with a [`Holder`] can keep its deliveries beyond its stream and beyond the epoch. Before a planned transfer,
+//! the driver suspends delivery and commits [`Dispatcher::handover`], which the next dispatcher inherits. Such an event is *reserved*:
+//! it stays in flight and blocks its key until its holder claims it, or a timeout passes. A claimed delivery keeps its epoch and
+//! dispatch number, under which it can be acked, nacked and extended.
+//!
 //! **Balancing.** Each event goes to the consumer with the fewest unsettled events, round-robin among equals. A key
 //! stays with the consumer that acked its previous event unless another has fewer unsettled events. A consumer needs
 //! both event credit and byte credit. Events that no consumer can take stay on disk.
@@ -48,6 +53,7 @@ mod dispatcher;
 mod epochs;
 mod holds;
 mod ranges;
+mod reservations;
 mod timers;
 mod window;
 
@@ -55,10 +61,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use weft_cluster_base::ids::Epoch;
+use weft_proto::internal::v1 as wire;
 
 pub use dispatcher::Dispatcher;
 pub use epochs::ClientEpochs;
 pub use holds::KeyHolds;
+pub use ranges::{append_range, survives};
 pub use weft_cluster_registry::group_config::{ASIDE_EVENTS_MAX, Config, LOOKAHEAD_EVENTS_MAX};
 
 use crate::shard::Cursor;
@@ -76,6 +84,79 @@ pub const REDELIVERED_MAX: usize = 10_000;
 
 /// The first offset under which dead-letter copies are delivered. No partition reaches it, and JavaScript represents it exactly.
 pub const REDRIVE_OFFSETS_FROM: u64 = 1 << 52;
+
+/// How long deliveries are reserved after a planned change of leader, or after their consumer's node has stopped.
+pub const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long deliveries are reserved after their stream broke. It delays redelivery if the consumer has crashed.
+pub const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum number of deliveries per group and partition that a leader hands over. The next leader repeats any others.
+pub const HANDOVER_EVENTS_MAX: usize = 20_000;
+
+/// Identifies a consumer across its streams and across leaders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Holder {
+    /// A random ID.
+    pub id: u64,
+    /// Greater for each new stream of the client.
+    pub stream: u32,
+    /// Its clients settle deliveries by token, so any other such consumer may claim them.
+    pub uses_tokens: bool,
+}
+
+impl Holder {
+    /// Whether this is the same stream as `other`, or a later one of the same consumer.
+    fn succeeds(self, other: Holder) -> bool {
+        self.id == other.id && self.stream >= other.stream
+    }
+}
+
+impl From<wire::DeliveryHolder> for Holder {
+    fn from(wire::DeliveryHolder { id, stream, uses_tokens }: wire::DeliveryHolder) -> Holder {
+        Holder { id, stream, uses_tokens }
+    }
+}
+
+impl From<Holder> for wire::DeliveryHolder {
+    fn from(Holder { id, stream, uses_tokens }: Holder) -> wire::DeliveryHolder {
+        wire::DeliveryHolder { id, stream, uses_tokens }
+    }
+}
+
+/// A delivery that one leader hands over to the next, as its consumer received it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HeldDelivery {
+    pub holder: Holder,
+    pub epoch: Epoch,
+    pub dispatch: u32,
+    pub attempt: u32,
+}
+
+impl HeldDelivery {
+    /// Returns the offset and the delivery.
+    pub fn from_proto(held: &wire::HeldDelivery) -> (u64, HeldDelivery) {
+        let wire::HeldDelivery { offset, holder, epoch, dispatch, attempt } = *held;
+        (offset, HeldDelivery { holder: holder.unwrap_or_default().into(), epoch: Epoch(epoch), dispatch, attempt })
+    }
+
+    /// Reverses [`HeldDelivery::from_proto`].
+    pub fn to_proto((offset, held): (&u64, &HeldDelivery)) -> wire::HeldDelivery {
+        let HeldDelivery { holder, epoch, dispatch, attempt } = *held;
+        wire::HeldDelivery { offset: *offset, holder: Some(holder.into()), epoch: epoch.0, dispatch, attempt }
+    }
+}
+
+/// How a consumer leaves if its deliveries may still be claimed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Departure {
+    /// Its stream broke. Deliveries that it does not claim within [`DISCONNECT_TIMEOUT`] count as failed.
+    Disconnected,
+    /// Its node is stopping. Deliveries that it does not claim within [`CLAIM_TIMEOUT`] are repeated, without a failure.
+    Moving,
+    /// Clients have the tokens of these deliveries, which stay reserved until their ack deadline. The others are released.
+    Lent(Vec<OffsetRange>),
+}
 
 /// The failed deliveries of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,6 +207,17 @@ pub enum Input {
         /// The unacked events that have failed, by offset.
         failed: BTreeMap<u64, Failures>,
     },
+    /// Reserves the previous leader's deliveries. Must directly follow the partition's `Open`. The dispatcher then requests their events
+    /// even without credit, and the driver must supply them before it passes on a claim.
+    Inherit {
+        partition: u32,
+        /// By offset.
+        deliveries: BTreeMap<u64, HeldDelivery>,
+        /// When this epoch began.
+        since: Instant,
+    },
+    /// Stops delivering during a leadership transfer, or resumes after it has failed.
+    Suspend(bool),
     /// The group's settings changed. Events in flight keep their deadlines, and the window limits do not change.
     Configure(Config),
     /// Redelivers an acked event, without regard to key order.
@@ -181,6 +273,8 @@ pub enum Input {
         /// is not a failure.
         lost: bool,
     },
+    /// A consumer leaves, and its events in flight are reserved. Without a holder, this is a graceful `Leave`.
+    Depart { consumer: ConsumerId, departure: Departure },
     /// Grants a consumer credit for more events. Each delivery costs one, and acks do not restore it.
     Credit { consumer: ConsumerId, events: u64 },
     /// Grants a consumer credit for more bytes.
@@ -317,6 +411,8 @@ pub enum RefusalReason {
     UnknownPartition,
 }
 
+#[cfg(test)]
+mod handovers;
 #[cfg(test)]
 mod model;
 #[cfg(test)]

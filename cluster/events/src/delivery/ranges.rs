@@ -1,5 +1,7 @@
 //! Offset ranges in acks and in their responses.
 
+use weft_proto::v1;
+
 use super::{OffsetRange, ProposedRange, RefusalReason, RefusedRange};
 
 /// Sorts ranges and merges those that touch, so that no offset is examined twice, however a client writes its frame.
@@ -23,6 +25,27 @@ pub(super) fn merged(mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
         }
     }
     out
+}
+
+/// Whether the delivery at the start of `range` stays valid after an epoch frame. Leaders sort `frame.kept`.
+pub fn survives(frame: &v1::EpochFrame, range: &v1::OffsetRange) -> bool {
+    let wanted = (range.epoch, range.dispatch, range.first);
+    let index = frame.kept.partition_point(|kept| (kept.epoch, kept.dispatch, kept.last) < wanted);
+    let is_kept = frame.kept.get(index).is_some_and(|kept| (kept.epoch, kept.dispatch, kept.first) <= wanted);
+    is_kept || range.partition != frame.partition
+}
+
+/// Appends a range, merging it with the last one if they are adjacent.
+pub fn append_range(ranges: &mut Vec<v1::OffsetRange>, range: v1::OffsetRange) {
+    match ranges.last_mut() {
+        Some(last)
+            if (last.partition, last.epoch, last.dispatch) == (range.partition, range.epoch, range.dispatch)
+                && last.last.checked_add(1) == Some(range.first) =>
+        {
+            last.last = range.last;
+        }
+        _ => ranges.push(range),
+    }
 }
 
 /// The accepted and rejected offsets of one ack, merged into ranges.

@@ -29,7 +29,7 @@ impl Timers {
 
     pub(super) fn deadline(&mut self, at: Instant, place: EventPosition) {
         match self.deadlines.back() {
-            // The group's ack deadline was shortened.
+            // The group's ack deadline was shortened, or the event is reserved.
             Some((last, _)) if *last > at => {
                 let index = self.deadlines.partition_point(|(other, _)| *other <= at);
                 self.deadlines.insert(index, (at, place));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
+use super::reservations::Reservations;
 use super::{Config, ConsumerId, EventSummary, Failures, REDELIVERED_MAX, REDRIVE_OFFSETS_FROM};
 use crate::shard::Cursor;
 
@@ -34,6 +35,7 @@ pub(super) struct Window {
     failed_before: BTreeMap<u64, Failures>,
     /// Acked events that are being redelivered. They are not in any key's queue.
     redelivered: BTreeMap<u64, Slot>,
+    pub(super) reservations: Reservations,
     in_flight: usize,
     /// Whether a `WantMore` is outstanding.
     pub(super) wanted: bool,
@@ -127,6 +129,7 @@ impl Window {
             acked_before: cursor,
             failed_before: failed,
             redelivered: BTreeMap::new(),
+            reservations: Reservations::default(),
             in_flight: 0,
             wanted: false,
         }
@@ -235,7 +238,7 @@ impl Window {
 
     /// Appends the events that follow the last slot, while slots are free.
     ///
-    /// Calls `first` for each event that heads its key's queue (`Ready` or `Backoff`), and for each that the filter
+    /// Calls `first` for each event that heads its key's queue (`Ready`, `Backoff`, or `InFlight` if it is reserved), and for each that the filter
     /// excludes (`Acked`). Returns the inclusive ranges of deleted offsets that it skipped, which also count as acked.
     pub(super) fn extend(
         &mut self,
@@ -269,20 +272,33 @@ impl Window {
                 true => Phase::Acked,
                 false => self.enqueue(offset, key_hash),
             };
-            let phase = match (entered, failed) {
-                (Phase::Ready, Some(failed)) if failed.due > now => Phase::Backoff(failed.due),
-                (phase, _) => phase,
+            let (phase, attempt) = match entered {
+                Phase::Ready => self.first_phase(now, offset, failed),
+                phase => (phase, failures),
             };
             let behind = phase == Phase::Waiting;
             let blame = Blame::inherited(failures, config);
-            let slot = Slot { key_hash, bytes, expires, next: None, behind, attempt: failures, failures, blame, phase };
+            let slot = Slot { key_hash, bytes, expires, next: None, behind, attempt, failures, blame, phase };
             self.slots.push_back(slot);
-            if matches!(phase, Phase::Ready | Phase::Backoff(_) | Phase::Acked) {
+            if !matches!(phase, Phase::Waiting | Phase::Committed) {
                 first(offset, phase);
             }
         }
         self.trim();
         passed
+    }
+
+    /// Returns the phase and the number of earlier deliveries of an event that enters the window with nothing before it.
+    fn first_phase(&mut self, now: Instant, offset: u64, failed: Option<Failures>) -> (Phase, u32) {
+        if let Some(reserved) = self.reservations.enter(now, offset) {
+            self.in_flight += 1;
+            return reserved;
+        }
+        match failed {
+            Some(failed) if failed.due > now => (Phase::Backoff(failed.due), failed.count),
+            Some(failed) => (Phase::Ready, failed.count),
+            None => (Phase::Ready, 0),
+        }
     }
 
     /// Skips deleted offsets up to `end`: all at once if the window is empty, and otherwise as many as there are free
@@ -319,10 +335,10 @@ impl Window {
         if is_full || self.redelivered.contains_key(&offset) {
             return None;
         }
-        let phase = if failures.due > now { Phase::Backoff(failures.due) } else { Phase::Ready };
+        let (phase, attempt) = self.first_phase(now, offset, Some(failures));
         let count = failures.count;
         let blame = Blame::inherited(count, config);
-        let slot = Slot { bytes, attempt: count, failures: count, blame, phase, ..Slot::EMPTY };
+        let slot = Slot { bytes, attempt, failures: count, blame, phase, ..Slot::EMPTY };
         self.redelivered.insert(offset, slot);
         Some(phase)
     }
@@ -401,15 +417,14 @@ impl Window {
         self.slot(offset).failures
     }
 
-    /// Returns the offsets that are in flight for a consumer.
-    pub(super) fn held_by(&self, consumer: ConsumerId) -> Vec<u64> {
+    /// Returns the offset, consumer and attempt number of each event in flight.
+    pub(super) fn deliveries(&self) -> impl Iterator<Item = (u64, ConsumerId, u32)> {
         let slots = (self.base..).zip(&self.slots);
         let all = self.redelivered.iter().chain(&self.aside).map(|(offset, slot)| (*offset, slot)).chain(slots);
-        let held = |(offset, slot): (u64, &Slot)| match slot.phase {
-            Phase::InFlight(holder, _) if holder == consumer => Some(offset),
+        all.filter_map(|(offset, slot)| match slot.phase {
+            Phase::InFlight(consumer, _) => Some((offset, consumer, slot.attempt)),
             _ => None,
-        };
-        all.filter_map(held).collect()
+        })
     }
 
     /// Moves an event to `phase`, which is `Acked` or `Committed`. Returns the next event of its key, if that becomes
@@ -483,6 +498,7 @@ impl Window {
     /// Sets an event's phase, and returns the previous one.
     fn change(&mut self, offset: u64, phase: Phase) -> Phase {
         let was = std::mem::replace(&mut self.slot(offset).phase, phase);
+        self.reservations.record_phase(offset, phase);
         self.in_flight += usize::from(matches!(phase, Phase::InFlight(..)));
         self.in_flight -= usize::from(matches!(was, Phase::InFlight(..)));
         was

@@ -14,7 +14,7 @@ use super::gaps::cursor_at;
 use super::partition_transactions::PartitionTransactions;
 use super::producers::Producers;
 use super::sparse::Sparse;
-use crate::delivery::{ASIDE_EVENTS_MAX, LOOKAHEAD_EVENTS_MAX, REDELIVERED_MAX};
+use crate::delivery::{ASIDE_EVENTS_MAX, HeldDelivery, LOOKAHEAD_EVENTS_MAX, REDELIVERED_MAX};
 
 /// The maximum event size of a topic that does not configure one, in bytes.
 pub const EVENT_BYTES_MAX_DEFAULT: u32 = 1 << 20;
@@ -67,6 +67,8 @@ pub struct Group {
     pub expired: u64,
     /// The number of events that retention deleted before the group acked them.
     pub missed: u64,
+    /// The deliveries that were in flight when a leadership transfer began, by offset. Some may have been acked since.
+    pub handover: BTreeMap<u64, HeldDelivery>,
 }
 
 /// The retry state of an event.
@@ -269,6 +271,7 @@ impl Partition {
             }
         }
         for failed in &command.failed {
+            state.handover.remove(&failed.offset);
             // The event may have been acked since it failed, even by this command.
             if !state.is_done(failed.offset) {
                 state.fail(
@@ -285,7 +288,11 @@ impl Partition {
                 state.fail(offset, PendingRetry { failures: 0, due: now });
             }
         }
+        if let Some(handover) = &command.handover {
+            state.handover = handover.deliveries.iter().map(HeldDelivery::from_proto).collect();
+        }
         if let Some(offset) = command.seek {
+            state.handover.clear();
             state.cursor = cursor_at(offset.clamp(self.start.0, self.end.0), &self.sparse.gaps);
             state.failed.clear();
         }

@@ -18,6 +18,7 @@ use super::skipped::detached;
 use super::sparse::{Sparse, SparseState};
 use super::transactions::ShardTransactions;
 use super::{AwaitedEvents, Cursor, DelayedEvents, Outbox, OutputQueues, Partition, Redrives, Schedules, State};
+use crate::delivery::HeldDelivery;
 
 /// A stored state violates an invariant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -112,6 +113,7 @@ fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&R
         failed: group.failed.iter().map(failed_to_proto).collect(),
         expired: group.expired,
         missed: group.missed,
+        handover: group.handover.iter().map(HeldDelivery::to_proto).collect(),
     });
     PartitionState {
         topic: id.topic.0,
@@ -248,5 +250,6 @@ fn group_from_proto(state: CursorState, end: u64) -> Result<Group, &'static str>
         failed,
         expired: state.expired,
         missed: state.missed,
+        handover: state.handover.iter().map(HeldDelivery::from_proto).collect(),
     })
 }

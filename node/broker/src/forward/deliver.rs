@@ -1,6 +1,7 @@
 //! Delivery streams: one to the leader of each shard that holds partitions of a topic, reopened when the leader changes.
 
 mod follow;
+mod ledger;
 mod near;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, NodeId, PartitionId, ShardId, TopicId};
+use weft_cluster_events::delivery::Config;
 use weft_cluster_events::forward::BACKOFF;
 use weft_cluster_events::rejections;
 use weft_cluster_registry::registry::limits::PARTITIONS_MAX;
@@ -18,14 +20,18 @@ use weft_cluster_registry::view::{ClusterView, Owner};
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use weft_api::checks::{ACK_RANGES_MAX, SUBSCRIPTION_RANGES_MAX};
 use weft_batch::Header;
 use weft_link::{Lane, LinkStream};
-use weft_proto::internal::v1::{DeliverOpen, DeliverRequest, DeliverResponse, deliver_request, deliver_response};
-use weft_proto::v1::{AckAnswer, AckRefusal, Delivery, Error, ErrorCode, PackedFrame};
+use weft_proto::internal::v1::{
+    DeliverOpen, DeliverRequest, DeliverResponse, DeliveryHolder, deliver_request, deliver_response,
+};
+use weft_proto::v1::{AckAnswer, AckRefusal, Delivery, Error, ErrorCode, OffsetRange, PackedFrame};
 
 use super::{Forwarder, buffered};
+use ledger::Ledger;
 pub(super) use near::FollowerObservers;
 
 /// Maximum number of frames queued for a subscriber, across all its shards.
@@ -66,6 +72,18 @@ pub struct DeliverySpec {
     pub deletions_from: BTreeMap<u32, u64>,
 }
 
+/// The options of a group's consumer.
+#[derive(Clone, Debug, Default)]
+pub struct ConsumerOptions {
+    /// If set, the streams claim the consumer's deliveries from each new leader, and repeat its unconfirmed acks and nacks. Requires
+    /// feature level 6.
+    pub holder: Option<DeliveryHolder>,
+    /// The holder's deliveries from earlier streams.
+    pub claims: Vec<OffsetRange>,
+    /// The name of the handler that the consumer pushes to. Such a consumer does not isolate suspects.
+    pub handler: Option<String>,
+}
+
 /// The open delivery streams of one subscriber. Dropping the value aborts them.
 pub struct DeliveryStreams {
     // Must be dropped before `legs`: an aborted leg must not first see its request channel close, which means a
@@ -80,6 +98,7 @@ pub struct DeliveryStreams {
     pub(super) frames: mpsc::Receiver<(usize, deliver_response::Frame)>,
     /// For legs that are added later. It is weak, so that `frames` ends with the last leg.
     frames_in: mpsc::WeakSender<(usize, deliver_response::Frame)>,
+    options: ConsumerOptions,
 }
 
 struct LegHandle {
@@ -98,7 +117,7 @@ enum Request {
     /// New credit or allowance is waiting in `Grants`.
     Granted,
     /// An ack, nack or extend, with its share of the request budget.
-    Frame { frame: deliver_request::Frame, _permit: OwnedSemaphorePermit },
+    Frame { frame: deliver_request::Frame, permit: OwnedSemaphorePermit },
 }
 
 /// Credit and byte allowance not yet sent to the leader. Grants accumulate here, so that they need no queue memory.
@@ -113,6 +132,11 @@ impl Forwarder {
     ///
     /// Frames of one partition arrive in order. `gone` is passed on only if the next events no longer exist.
     pub fn deliver(&self, spec: &DeliverySpec) -> DeliveryStreams {
+        self.consume(spec, ConsumerOptions::default())
+    }
+
+    /// Like [`Forwarder::deliver`], for a consumer with options.
+    pub fn consume(&self, spec: &DeliverySpec, options: ConsumerOptions) -> DeliveryStreams {
         let stop = CancellationToken::new();
         let (frames_in, frames) = mpsc::channel(FRAMES_WAITING_MAX);
         let mut streams = DeliveryStreams {
@@ -123,8 +147,10 @@ impl Forwarder {
             ranges: Arc::new(Semaphore::new(SUBSCRIPTION_RANGES_MAX)),
             frames,
             frames_in: frames_in.downgrade(),
+            options,
         };
         self.deliver_more(&mut streams, spec);
+        streams.options.claims = Vec::new();
         streams
     }
 
@@ -152,12 +178,18 @@ impl Forwarder {
             let grants = Arc::<Mutex<Grants>>::default();
             streams.shards.extend(partitions.keys().map(|partition| (*partition, index)));
             let allowance_bytes = i64::try_from(spec.allowance_bytes).unwrap_or(i64::MAX);
+            let mut ledger = streams.options.holder.map(|_| Box::<Ledger>::default());
+            if let Some(ledger) = &mut ledger {
+                let claims = streams.options.claims.iter().filter(|range| partitions.contains_key(&range.partition));
+                claims.for_each(|range| ledger.adopt(range, Instant::now()));
+            }
             let progress = Progress {
                 next: partitions,
                 credit: spec.credit,
                 allowance_bytes,
                 acks: BTreeSet::new(),
-                is_lost: false,
+                farewell: None,
+                ledger,
             };
             let progress = Arc::new(Mutex::new(progress));
             let requests = Some(requests);
@@ -167,6 +199,8 @@ impl Forwarder {
                 view: self.inner.view.clone(),
                 index,
                 spec: spec.clone(),
+                holder: streams.options.holder,
+                handler: streams.options.handler.clone(),
                 frames: frames_in.clone(),
                 grants,
                 progress,
@@ -202,16 +236,16 @@ impl DeliveryStreams {
         let cost = u32::try_from(ranges + REQUEST_RANGES).unwrap_or(u32::MAX);
         let Some(requests) = &self.legs[shard].requests else { return false };
         let Ok(permit) = self.ranges.clone().try_acquire_many_owned(cost) else { return false };
-        requests.send(Request::Frame { frame, _permit: permit }).is_ok()
+        requests.send(Request::Frame { frame, permit }).is_ok()
     }
 
     /// Whether `request` has capacity for the largest ack, nack or extend that a client can send next.
-    pub(crate) fn has_request_capacity(&self) -> bool {
+    pub fn has_request_capacity(&self) -> bool {
         self.ranges.available_permits() >= FRAME_RANGES_MAX as usize
     }
 
     /// Resolves when `has_request_capacity` is true.
-    pub(crate) fn request_capacity(&self) -> impl Future<Output = ()> + use<> {
+    pub fn request_capacity(&self) -> impl Future<Output = ()> + use<> {
         let ranges = self.ranges.clone();
         async move { drop(ranges.acquire_many(FRAME_RANGES_MAX).await) }
     }
@@ -222,7 +256,7 @@ impl DeliveryStreams {
     }
 
     /// Lets a shard send more bytes of a group's events.
-    pub(crate) fn grant_bytes(&self, shard: usize, bytes: u64) {
+    pub fn grant_bytes(&self, shard: usize, bytes: u64) {
         self.add(shard, |grants| grants.allowance_bytes = grants.allowance_bytes.saturating_add(bytes));
     }
 
@@ -242,9 +276,9 @@ impl DeliveryStreams {
         self.legs.iter_mut().for_each(|leg| drop(leg.requests.take()));
     }
 
-    /// Like `leave`, but the deliveries in flight count as failed. Requires feature level 3.
-    pub(crate) fn abandon(&mut self) {
-        self.legs.iter().for_each(|leg| leg.progress.lock().is_lost = true);
+    /// Like `leave`, with the `leave` or `depart` frame that decides what becomes of the deliveries in flight.
+    pub fn leave_with(&mut self, farewell: &deliver_request::Frame) {
+        self.legs.iter().for_each(|leg| leg.progress.lock().farewell = Some(Box::new(farewell.clone())));
         self.leave();
     }
 
@@ -281,8 +315,28 @@ struct Progress {
     allowance_bytes: i64,
     /// The request IDs of unconfirmed acks.
     acks: BTreeSet<u64>,
-    /// The subscriber has crashed. The leave frame after the last request reports this to the leader.
-    is_lost: bool,
+    /// The frame that follows the last request. Defaults to a graceful leave.
+    farewell: Option<Box<deliver_request::Frame>>,
+    /// Set for a consumer that claims its deliveries.
+    ledger: Option<Box<Ledger>>,
+}
+
+impl Progress {
+    /// Shows a leader's frame to the ledger. Returns it unless the subscriber must not get it.
+    fn update_ledger(&mut self, frame: deliver_response::Frame) -> Option<deliver_response::Frame> {
+        let Some(ledger) = &mut self.ledger else { return Some(frame) };
+        match frame {
+            deliver_response::Frame::Ack(answer) => {
+                return ledger.record_answer(answer).map(deliver_response::Frame::Ack);
+            }
+            deliver_response::Frame::Deliveries(ref frame) => {
+                ledger.record_deliveries(&frame.deliveries, Instant::now())
+            }
+            deliver_response::Frame::Epoch(ref frame) => ledger.record_epoch(frame, Instant::now()),
+            _ => {}
+        }
+        Some(frame)
+    }
 }
 
 /// A subscriber's stream to the leader of one shard, reopened when the leader changes.
@@ -291,6 +345,8 @@ struct Leg {
     view: watch::Receiver<Arc<ClusterView>>,
     index: usize,
     spec: DeliverySpec,
+    holder: Option<DeliveryHolder>,
+    handler: Option<String>,
     frames: mpsc::Sender<(usize, deliver_response::Frame)>,
     grants: Arc<Mutex<Grants>>,
     progress: Arc<Mutex<Progress>>,
@@ -300,9 +356,9 @@ impl Leg {
     async fn run(mut self, mut requests: Requests) {
         let mut pauses = 0u32;
         let mut hint = None;
-        let mut follower_from = tokio::time::Instant::now();
+        let mut follower_from = Instant::now();
         // A closed and drained request channel means that the subscriber has left.
-        while !(requests.is_closed() && requests.is_empty()) {
+        while !(requests.is_closed() && requests.is_empty()) || self.must_return() {
             if let Some(feed) = self.shared_feed() {
                 if !self.follow(&feed, &mut requests).await {
                     return;
@@ -312,7 +368,7 @@ impl Leg {
                 self.spec.live_from = Some(feed.ends());
                 continue;
             }
-            if tokio::time::Instant::now() >= follower_from
+            if Instant::now() >= follower_from
                 && let Some((leader, follower)) = self.near_route()
             {
                 // Boxed, so that consumers of groups do not pay for its size.
@@ -322,12 +378,15 @@ impl Leg {
             }
             let node = hint.take().or_else(|| self.owner());
             if let Some(node) = node {
-                let began = tokio::time::Instant::now();
+                let began = Instant::now();
                 let gone = tokio::select! {
                     biased;
                     () = self.until_near_route(follower_from), if self.may_use_follower() => continue,
                     gone = self.run_stream(node, self.open(), &mut requests) => gone,
                 };
+                if let Some(ledger) = &mut self.lock().ledger {
+                    ledger.has_left &= gone.is_none();
+                }
                 hint = self.handle_end(node, gone).await;
                 if self.may_share() {
                     continue;
@@ -335,9 +394,9 @@ impl Leg {
                 if began.elapsed() > BACKOFF.max {
                     pauses = 0;
                 }
-                if !self.fail_acks().await {
-                    return;
-                }
+            }
+            if !self.fail_acks().await {
+                return;
             }
             let pause = BACKOFF.pause(pauses, self.forward.jitter());
             if !self.wait(pause, node, &mut requests).await {
@@ -345,6 +404,17 @@ impl Leg {
             }
             pauses = pauses.saturating_add(1);
         }
+    }
+
+    /// Whether a consumer that has left still has acks to commit, or deliveries to give back.
+    fn must_return(&self) -> bool {
+        self.lock().ledger.as_ref().is_some_and(|ledger| ledger.must_return(Instant::now()))
+    }
+
+    fn ack_deadline(&self) -> Duration {
+        let view = self.view.borrow();
+        let group = self.spec.group.and_then(|group| view.registry.group_by_id(group));
+        group.and_then(|group| group.settings.as_ref()).map_or_else(Config::default, Config::of).ack_deadline
     }
 
     fn owner(&self) -> Option<NodeId> {
@@ -395,7 +465,12 @@ impl Leg {
                     }
                 }
             };
-            tokio::select! { biased; gone = relay => gone, () = request => None, () = self.lost(node) => None }
+            tokio::select! {
+                biased;
+                gone = relay => gone,
+                () = request => Some(rejections::elsewhere(None)),
+                () = self.lost(node) => Some(rejections::elsewhere(None)),
+            }
         }
     }
 
@@ -481,15 +556,34 @@ impl Leg {
 
     /// Waits for the next frames to send to the leader. The flag is true for the final frame, which is a leave.
     async fn request(&self, requests: &mut Requests) -> (Vec<deliver_request::Frame>, bool) {
+        let replay = self.lock().ledger.as_mut().map(|ledger| ledger.take_replay()).unwrap_or_default();
+        if !replay.is_empty() {
+            return (replay, false);
+        }
         match requests.recv().await {
             Some(Request::Granted) => (self.granted(), false),
-            Some(Request::Frame { frame, .. }) => {
-                if let Some((request_id, _)) = awaited_ack(&frame) {
-                    self.lock().acks.insert(request_id);
-                }
+            Some(Request::Frame { mut frame, .. }) => {
+                self.record_request(&mut frame, None);
                 (vec![frame], false)
             }
-            None => (vec![deliver_request::Frame::Leave(!self.lock().is_lost)], true),
+            None => {
+                let mut progress = self.lock();
+                if let Some(ledger) = &mut progress.ledger {
+                    ledger.has_left = true;
+                }
+                (vec![progress.farewell.as_deref().cloned().unwrap_or(deliver_request::Frame::Leave(true))], true)
+            }
+        }
+    }
+
+    /// `permit` is set if the request must wait for the next stream.
+    fn record_request(&self, frame: &mut deliver_request::Frame, permit: Option<OwnedSemaphorePermit>) {
+        let mut progress = self.lock();
+        if let Some((request_id, _)) = awaited_ack(frame) {
+            progress.acks.insert(request_id);
+        }
+        if let Some(ledger) = &mut progress.ledger {
+            ledger.record_request(frame, permit, Instant::now());
         }
     }
 
@@ -504,8 +598,17 @@ impl Leg {
     }
 
     fn open(&self) -> DeliverOpen {
-        let progress = self.lock();
+        let ack_deadline = self.ack_deadline();
+        let mut progress = self.lock();
+        let mut claims = Vec::new();
+        if let Some(ledger) = &mut progress.ledger {
+            ledger.sweep(ack_deadline, Instant::now());
+            claims = ledger.open();
+        }
+        let remote = self.spec.caller.remote.map(|remote| remote.to_string());
         DeliverOpen {
+            holder: self.holder,
+            claims,
             topic: self.spec.topic.0,
             partitions: progress.next.keys().copied().collect(),
             group: self.spec.group.map_or(0, |group| group.0),
@@ -513,9 +616,9 @@ impl Leg {
             credit: progress.credit,
             offsets: if self.spec.group.is_none() { progress.next.values().copied().collect() } else { Vec::new() },
             caller: None,
-            isolates_suspects: self.spec.group.is_some(),
+            isolates_suspects: self.spec.group.is_some() && self.handler.is_none(),
             room: self.spec.group.map(|_| progress.allowance_bytes),
-            address: self.spec.caller.remote.map(|remote| remote.to_string()).unwrap_or_default(),
+            address: self.handler.clone().or(remote).unwrap_or_default(),
             filter: self.spec.filter.clone(),
             shared: self.spec.shared,
             deletions_from: self.spec.deletions_from.clone(),
@@ -532,9 +635,15 @@ impl Leg {
     /// on would be skipped permanently.
     async fn pass(&self, frame: deliver_response::Frame) -> bool {
         let Ok(permit) = self.frames.reserve().await else { return false };
+        self.sweep_ledger();
         let mut progress = self.lock();
+        let Some(frame) = progress.update_ledger(frame) else { return true };
         match &frame {
             deliver_response::Frame::Deliveries(frame) => {
+                // A leader delivers all of the group's partitions. The next one must announce its epoch for each.
+                for delivery in &frame.deliveries {
+                    progress.next.entry(delivery.partition).or_default();
+                }
                 progress.credit = progress.credit.saturating_sub(frame.deliveries.len() as u64);
                 progress.allowance_bytes =
                     progress.allowance_bytes.saturating_sub_unsigned(allowance_cost(&frame.deliveries));
@@ -551,8 +660,23 @@ impl Leg {
         true
     }
 
-    /// Fails the acks that were unconfirmed when the stream ended. Returns false if the subscriber is gone.
+    fn sweep_ledger(&self) {
+        if self.holder.is_some() && self.lock().ledger.as_ref().is_some_and(|ledger| ledger.is_sweep_due()) {
+            let ack_deadline = self.ack_deadline();
+            self.lock().ledger.iter_mut().for_each(|ledger| ledger.sweep(ack_deadline, Instant::now()));
+        }
+    }
+
+    /// Fails the acks that were unconfirmed when the stream ended, unless they wait for the next. Returns false if the subscriber is gone.
     async fn fail_acks(&self) -> bool {
+        if let Some(ledger) = &mut self.lock().ledger {
+            let now = Instant::now();
+            ledger.record_disconnection(now);
+            if ledger.awaits_leader(now) {
+                return true;
+            }
+            ledger.forget_acks();
+        }
         let acks = std::mem::take(&mut self.lock().acks);
         for request_id in acks {
             let error = weft_cluster_base::errors::error(
@@ -577,6 +701,7 @@ impl Leg {
     async fn wait(&mut self, pause: Duration, tried: Option<NodeId>, requests: &mut Requests) -> bool {
         self.forward.inner.metrics.deliver_waiting.inc();
         let mut sleep = std::pin::pin!(tokio::time::sleep(pause));
+        let is_returning = requests.is_closed() && requests.is_empty() && self.must_return();
         let is_open = loop {
             tokio::select! {
                 biased;
@@ -589,8 +714,8 @@ impl Leg {
                         break true;
                     }
                 }
-                request = requests.recv() => match request {
-                    None => break false,
+                request = requests.recv(), if !is_returning => match request {
+                    None => break self.must_return(),
                     Some(request) => {
                         if !self.handle_without_leader(request).await {
                             break false;
@@ -603,9 +728,15 @@ impl Leg {
         is_open
     }
 
-    /// Handles a request while there is no stream: records grants, rejects acks, and drops everything else.
+    /// Handles a request while there is no stream. Grants, and a holder's requests for a short time, wait for the next one. Otherwise acks
+    /// are rejected and the rest is dropped.
     async fn handle_without_leader(&self, request: Request) -> bool {
+        let awaits_leader = self.lock().ledger.as_ref().is_some_and(|ledger| ledger.awaits_leader(Instant::now()));
         match request {
+            Request::Frame { mut frame, permit } if awaits_leader => {
+                self.record_request(&mut frame, Some(permit));
+                true
+            }
             Request::Frame { frame, .. } => {
                 let Some((request_id, index)) = awaited_ack(&frame) else { return true };
                 self.reject_ack(request_id, rejections::no_owner(PartitionId { topic: self.spec.topic, index })).await
@@ -625,7 +756,7 @@ impl Leg {
 /// Returns the request ID and the first partition of an ack that expects a response.
 fn awaited_ack(frame: &deliver_request::Frame) -> Option<(u64, u32)> {
     let (request_id, first) = match frame {
-        deliver_request::Frame::Ack(ack) => (ack.request_id, ack.ranges.first()),
+        deliver_request::Frame::Ack(ack) | deliver_request::Frame::Claim(ack) => (ack.request_id, ack.ranges.first()),
         deliver_request::Frame::AckPublish(all) => {
             (all.request_id, all.acks.first().and_then(|ack| ack.ranges.first()))
         }

@@ -32,7 +32,7 @@ use weft_telemetry::Tracer;
 pub(crate) use attempt::AppendOptions;
 pub(crate) use compact::check_standard_table;
 pub use config::ForwardConfig;
-pub use deliver::{DeliverySpec, DeliveryStreams, allowance_cost, end_of};
+pub use deliver::{ConsumerOptions, DeliverySpec, DeliveryStreams, allowance_cost, end_of};
 pub use metrics::ForwardMetrics;
 pub use publish::BatchPublisher;
 pub use read_query::ReadSource;

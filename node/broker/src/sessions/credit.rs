@@ -21,6 +21,11 @@ impl CreditSplit {
         self.held.resize(shards.max(self.held.len()), share);
     }
 
+    /// Returns the credit that each shard holds.
+    pub(super) fn held(&self) -> &[u64] {
+        &self.held
+    }
+
     /// Records that a shard has used credit.
     pub(super) fn used(&mut self, shard: usize, credit: u64) {
         self.held[shard] = self.held[shard].saturating_sub(credit);

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_cluster_events::delivery::survives;
 use weft_proto::internal::v1::SoleDelivery;
-use weft_proto::v1::{Delivery, OffsetRange};
+use weft_proto::v1::{Delivery, EpochFrame, OffsetRange};
 
 /// The deliveries that a client has not settled.
 #[derive(Default)]
@@ -77,6 +78,29 @@ impl Isolation {
             self.unsettled.extract_if(positions, |_, _| true).for_each(drop);
         }
         self.sole.take_if(|(range, _)| !self.unsettled.contains_key(&(range.partition, range.first)));
+    }
+
+    /// Adds deliveries that the client has from an earlier stream.
+    pub(super) fn adopt(&mut self, ranges: &[OffsetRange], now: Instant) {
+        if self.max_deliveries == 0 {
+            return;
+        }
+        for range in ranges {
+            let deadline = now + self.ack_deadline;
+            self.unsettled.extend((range.first..=range.last).map(|offset| ((range.partition, offset), deadline)));
+            self.last_deadline = Some(deadline);
+        }
+    }
+
+    /// Forgets a partition's deliveries, except those that its leader has kept.
+    pub(super) fn keep(&mut self, frame: &EpochFrame, now: Instant) {
+        let positions = (frame.partition, 0)..=(frame.partition, u64::MAX);
+        let before: BTreeMap<_, _> = self.unsettled.extract_if(positions, |_, _| true).collect();
+        for range in &frame.kept {
+            self.unsettled.extend(before.range((range.partition, range.first)..=(range.partition, range.last)));
+        }
+        self.extended(&frame.kept, now);
+        self.sole.take_if(|(range, _)| !survives(frame, range));
     }
 
     /// Restarts the deadlines of deliveries.

@@ -5,7 +5,9 @@ pub mod budget;
 mod config;
 mod continued_acks;
 mod credit;
+mod declared;
 mod decompress;
+mod demand;
 mod feed;
 mod formats;
 mod handled;
@@ -39,7 +41,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
-use tokio::sync::mpsc::{Receiver, Sender};
+use tokio::sync::mpsc::Sender;
 use tokio_util::sync::CancellationToken;
 use weft_api::ProtocolError;
 use weft_api::checks;
@@ -92,6 +94,8 @@ pub(crate) struct Inner {
     pub(crate) host: Arc<dyn Host>,
     /// Cancelled when the node shuts down, which ends streams gracefully.
     pub(crate) stop: CancellationToken,
+    /// Tracks the consumers that clients share, which outlive the listeners.
+    shared_consumers: tokio_util::task::TaskTracker,
     pub(crate) budget: ByteBudget,
     inboxes: ReplyInboxes,
     /// Whether access control is disabled.
@@ -137,6 +141,7 @@ impl SessionManager {
                 metrics,
                 host,
                 stop,
+                shared_consumers: Default::default(),
                 budget,
                 inboxes,
                 is_open,
@@ -353,16 +358,22 @@ impl SessionManager {
         self.subscribe_prepared(caller, requests, None, responses).await
     }
 
-    /// Like [`SessionManager::subscribe`], and also takes acks whose outputs were authorized for other callers, with their request IDs.
+    /// Like [`SessionManager::subscribe`], for a client on this node that has further requests.
     async fn subscribe_prepared<E: ProtocolError>(
         &self,
         caller: Caller,
         requests: impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin,
-        prepared: Option<Receiver<(u64, PreparedAcks)>>,
+        prepared: Option<subscribe::LocalChannel>,
         responses: &Sender<Result<SubscribeResponse, E>>,
     ) -> Result<(), E> {
         let _counted = GaugeGuard::new(&self.inner.metrics.subscriptions);
         Stage::Session.of(subscribe::serve(self, caller, (requests, prepared), responses)).await
+    }
+
+    /// Waits until the consumers that clients share have left their groups after the node's stop signal, or until `deadline`.
+    pub async fn finished(&self, deadline: tokio::time::Instant) {
+        self.inner.shared_consumers.close();
+        let _ = tokio::time::timeout_at(deadline, self.inner.shared_consumers.wait()).await;
     }
 
     /// Opens an idempotent producer's session. `name` identifies a returning producer and may be empty.

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_proto::v1::{Delivery, OffsetRange};
+use weft_cluster_events::delivery::survives;
+use weft_proto::v1::{Delivery, EpochFrame, OffsetRange};
 
 /// The default of `SubscribeOpen.prefetch_bytes`.
 const PREFETCH_BYTES_DEFAULT: u64 = 32 << 20;
@@ -21,6 +22,8 @@ struct UnsettledDelivery {
     generation: Generation,
     bytes: u64,
     deadline: Instant,
+    /// The credit that it has used: none if it arrived on an earlier stream.
+    credit: u64,
 }
 
 /// Tracks at most `prefetch` unsettled deliveries.
@@ -56,6 +59,21 @@ impl PrefetchWindow {
         self.unsettled.len() < self.events_max && self.bytes < self.bytes_max
     }
 
+    /// Returns the number of deliveries that may be unsettled.
+    pub(super) fn size(&self) -> usize {
+        self.events_max
+    }
+
+    /// Changes that number. Deliveries beyond a smaller one stay valid.
+    pub(super) fn resize(&mut self, size: u32) {
+        self.events_max = size as usize;
+    }
+
+    /// Returns the number of further deliveries that may be sent.
+    pub(super) fn free(&self) -> usize {
+        if self.has_capacity() { self.events_max - self.unsettled.len() } else { 0 }
+    }
+
     /// Frees the deliveries that a new one from a shard replaces: an earlier attempt, or all from before a seek.
     pub(super) fn supersede(&mut self, delivery: &Delivery) {
         let Delivery { partition, offset, epoch, dispatch, .. } = *delivery;
@@ -65,7 +83,7 @@ impl PrefetchWindow {
         }
         if let Some(earlier) = self.unsettled.remove(&(partition, offset)) {
             self.bytes -= earlier.bytes;
-            *self.refunds.entry(partition).or_default() += 1;
+            *self.refunds.entry(partition).or_default() += earlier.credit;
         }
     }
 
@@ -76,7 +94,10 @@ impl PrefetchWindow {
         let generation = (delivery.epoch, delivery.dispatch);
         let bytes = delivery.event.len() as u64;
         self.generations.insert(delivery.partition, generation);
-        self.unsettled.insert((delivery.partition, delivery.offset), UnsettledDelivery { generation, bytes, deadline });
+        self.unsettled.insert(
+            (delivery.partition, delivery.offset),
+            UnsettledDelivery { generation, bytes, deadline, credit: 1 },
+        );
         self.bytes += bytes;
         self.scan_by(deadline);
     }
@@ -106,6 +127,33 @@ impl PrefetchWindow {
         self.remove(partition, 0, u64::MAX, |(older, _)| older < epoch);
     }
 
+    /// Adds deliveries that the client has from an earlier stream.
+    pub(super) fn adopt(&mut self, ranges: &[OffsetRange], deadline: Instant) {
+        for range in ranges {
+            for offset in range.first..=range.last {
+                let delivery =
+                    UnsettledDelivery { generation: (range.epoch, range.dispatch), bytes: 0, deadline, credit: 0 };
+                self.unsettled.insert((range.partition, offset), delivery);
+            }
+            self.scan_by(deadline);
+        }
+    }
+
+    /// Frees a partition's deliveries, except those that its leader has kept.
+    pub(super) fn keep(&mut self, frame: &EpochFrame, deadline: Instant) {
+        let partition = frame.partition;
+        let is_lost = |(_, offset): &(u32, u64), delivery: &mut UnsettledDelivery| {
+            let (epoch, dispatch) = delivery.generation;
+            delivery.deadline = deadline;
+            !survives(frame, &OffsetRange { partition, epoch, dispatch, first: *offset, last: *offset })
+        };
+        for (_, delivery) in self.unsettled.extract_if((partition, 0)..=(partition, u64::MAX), is_lost) {
+            self.bytes -= delivery.bytes;
+            *self.refunds.entry(partition).or_default() += delivery.credit;
+        }
+        self.generations.insert(partition, (frame.epoch, frame.dispatch));
+    }
+
     /// Frees the deliveries that have missed their deadline.
     pub(super) fn expire(&mut self, now: Instant) {
         if self.scan_at.is_none_or(|at| now < at) {
@@ -113,7 +161,7 @@ impl PrefetchWindow {
         }
         for ((partition, _), delivery) in self.unsettled.extract_if(.., |_, delivery| delivery.deadline <= now) {
             self.bytes -= delivery.bytes;
-            *self.refunds.entry(partition).or_default() += 1;
+            *self.refunds.entry(partition).or_default() += delivery.credit;
         }
         let earliest = self.unsettled.values().map(|delivery| delivery.deadline).min();
         self.scan_at = earliest.map(|deadline| deadline.max(now + SCAN_INTERVAL_MIN));
@@ -135,13 +183,9 @@ impl PrefetchWindow {
 
     fn remove(&mut self, partition: u32, first: u64, last: u64, matches: impl Fn(Generation) -> bool) {
         let positions = (partition, first)..=(partition, last);
-        let mut count = 0;
         for (_, delivery) in self.unsettled.extract_if(positions, |_, delivery| matches(delivery.generation)) {
             self.bytes -= delivery.bytes;
-            count += 1;
-        }
-        if count > 0 {
-            *self.refunds.entry(partition).or_default() += count;
+            *self.refunds.entry(partition).or_default() += delivery.credit;
         }
     }
 }

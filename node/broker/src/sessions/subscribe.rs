@@ -18,21 +18,23 @@ use weft_cluster_events::observer_start::{start_offset, watch_of};
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::{
-    CreateGroup, GroupRecord, PartitionStat, TopicRecord, registry_command, registry_outcome,
+    CreateGroup, DeliveryHolder, GroupRecord, PartitionStat, TopicRecord, registry_command, registry_outcome,
 };
 use weft_proto::v1::{
-    Error, ErrorCode, GroupSettings, Permission, StartAt, SubscribeOpen, SubscribeOpened, SubscribeRequest,
-    SubscribeResponse, subscribe_request, subscribe_response,
+    Error, ErrorCode, GroupSettings, OffsetRange, Permission, StartAt, SubscribeOpen, SubscribeOpened,
+    SubscribeRequest, SubscribeResponse, subscribe_request, subscribe_response,
 };
 
 use super::credit::CreditSplit;
+use super::declared::DeclaredSettings;
+use super::demand::Demand;
 use super::feed::{self, ObserverFeed};
 use super::plain_events::PlainEvents;
 use super::prefetch::PrefetchWindow;
-use super::subscription::{Subscription, WholeTopic};
+use super::subscription::{Continuity, LeaveReason, Subscription, WholeTopic, check_claims};
 use super::subscription_watch::SubscriptionWatch;
 use super::{PreparedAcks, SessionManager, first_frame};
-use crate::forward::DeliverySpec;
+use crate::forward::{ConsumerOptions, DeliverySpec};
 
 /// Maximum number of frames moved in one direction before the stream's other work runs.
 const FRAMES_PER_TURN: usize = 64;
@@ -40,7 +42,7 @@ const FRAMES_PER_TURN: usize = 64;
 const GROUP_CREDIT_DEFAULT: u64 = 256;
 const OBSERVER_CREDIT_DEFAULT: u64 = 1 << 20;
 /// Maximum initial credit: in events for a group, and in bytes for an observer.
-const GROUP_CREDIT_MAX: u64 = 10_000;
+pub(super) const GROUP_CREDIT_MAX: u64 = 10_000;
 const OBSERVER_CREDIT_MAX: u64 = 64 << 20;
 /// The byte allowance that a consumer's shards share, regardless of its credit.
 const GROUP_BYTES: u64 = 4 << 20;
@@ -58,8 +60,23 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 const STATS_PAUSE: Duration = Duration::from_millis(50);
 
 type Responses<E> = Sender<Result<SubscribeResponse, E>>;
-/// Acks that a frontend has prepared itself, with their request IDs.
-type PreparedChannel = Option<Receiver<(u64, PreparedAcks)>>;
+type PreparedChannel = Option<LocalChannel>;
+
+/// The requests of a consumer on this node that the client protocol does not have.
+pub(super) struct LocalChannel {
+    pub(super) requests: Receiver<LocalRequest>,
+    /// Whether clients share the consumer, and settle its deliveries by token.
+    pub(super) is_shared: bool,
+}
+
+pub(super) enum LocalRequest {
+    /// Acks whose outputs were authorized for other callers, with their request ID.
+    AckPublish(u64, PreparedAcks),
+    /// Claims deliveries by token. The response is an ack's, with this request ID.
+    Claim(u64, Vec<OffsetRange>),
+    /// The deliveries that clients have when the consumer leaves.
+    Lend(Vec<OffsetRange>),
+}
 
 /// Serves one subscription until either side ends it.
 ///
@@ -77,13 +94,19 @@ pub(super) async fn serve<E: ProtocolError>(
     };
     let heartbeat = HeartbeatTimer::new(open.heartbeat_ms).map_err(E::from_api_error)?;
     let watch_settings = open.watch_settings;
-    let (mut subscription, opened) = open_boxed(sessions, caller.clone(), open).await.map_err(E::from_api_error)?;
+    let declared = DeclaredSettings::of(&open);
+    let is_shared = prepared.as_ref().is_some_and(|channel| channel.is_shared);
+    let _tracked = is_shared.then(|| sessions.inner.shared_consumers.token());
+    let (mut subscription, opened) =
+        open_boxed(sessions, caller.clone(), open, is_shared).await.map_err(E::from_api_error)?;
     subscription.announces_settings = watch_settings;
-    let outcome = relay(sessions, caller, &mut subscription, opened, heartbeat, (requests, prepared), responses).await;
+    let watch = SubscriptionWatch::new(sessions.inner.registry.view(), caller.clone(), &opened, declared);
+    let outcome =
+        relay(sessions, caller, &mut subscription, (opened, watch), heartbeat, (requests, prepared), responses).await;
     // Leaders of earlier releases would treat `abandon` as a clean leave. They detect the crash when the streams are
     // dropped.
     if sessions.inner.forward.view().registry.supports(Feature::Redrives) {
-        let _ = tokio::time::timeout(ABANDON_TIMEOUT, subscription.abandon()).await;
+        let _ = tokio::time::timeout(ABANDON_TIMEOUT, subscription.abandon(sessions.inner.stop.is_cancelled())).await;
     }
     outcome
 }
@@ -93,12 +116,13 @@ async fn relay<E: ProtocolError>(
     sessions: &SessionManager,
     caller: Caller,
     subscription: &mut Subscription,
-    opened: SubscribeOpened,
+    (opened, mut watch): (SubscribeOpened, SubscriptionWatch),
     mut heartbeat: HeartbeatTimer,
     (mut requests, mut prepared): (impl Stream<Item = Result<SubscribeRequest, E>> + Send + Unpin, PreparedChannel),
     responses: &Responses<E>,
 ) -> Result<(), E> {
-    let mut watch = SubscriptionWatch::new(sessions.inner.registry.view(), caller.clone(), &opened);
+    // A shared consumer leaves by itself, because only it knows which deliveries its clients have.
+    let leaves_at_stop = !matches!(subscription.continuity, Continuity::Tokens(_));
     let namespace = opened.topic.as_ref().map(|topic| topic.namespace.clone()).unwrap_or_default();
     // The client's later frames wait for this, so that they keep their order.
     let mut preparing: Option<BoxFuture<'static, (u64, PreparedAcks)>> = None;
@@ -158,8 +182,12 @@ async fn relay<E: ProtocolError>(
                 preparing = None;
                 subscription.ack_publish(request_id, acks);
             }
-            Some(Some((request_id, acks))) = OptionFuture::from(prepared.as_mut().map(Receiver::recv)), if has_capacity => {
-                subscription.ack_publish(request_id, acks);
+            Some(Some(request)) = OptionFuture::from(prepared.as_mut().map(|it| it.requests.recv())), if has_capacity => {
+                match request {
+                    LocalRequest::AckPublish(request_id, acks) => subscription.ack_publish(request_id, acks),
+                    LocalRequest::Claim(request_id, ranges) => subscription.claim(request_id, ranges),
+                    LocalRequest::Lend(ranges) => subscription.lend(ranges),
+                }
             }
             request = requests.next(), if may_read => match request.transpose()? {
                 Some(SubscribeRequest { frame: Some(subscribe_request::Frame::AckPublish(frame)) })
@@ -176,7 +204,7 @@ async fn relay<E: ProtocolError>(
                 }
                 None => {
                     reading = false;
-                    if subscription.leave() {
+                    if subscription.leave(LeaveReason::Closed) {
                         leaving = Some(Leaving::new(Ok(())));
                     }
                 }
@@ -196,8 +224,8 @@ async fn relay<E: ProtocolError>(
                 subscription.resume().await;
             }
             () = &mut gone => return Ok(()),
-            () = &mut stopped, if leaving.is_none() => {
-                if !subscription.leave() {
+            () = &mut stopped, if leaving.is_none() && leaves_at_stop => {
+                if !subscription.leave(LeaveReason::NodeStopping) {
                     return Err(E::from_api_error(sessions.shutdown_error()));
                 }
                 (reading, leaving) = (false, Some(Leaving::new(Err(sessions.shutdown_error()))));
@@ -272,16 +300,49 @@ fn open_boxed(
     sessions: &SessionManager,
     caller: Caller,
     open: SubscribeOpen,
+    is_shared: bool,
 ) -> BoxFuture<'_, Result<(Subscription, SubscribeOpened), Error>> {
-    Box::pin(open_subscription(sessions, caller, open))
+    Box::pin(async move {
+        let declared = DeclaredSettings::of(&open);
+        let (subscription, mut opened) = open_subscription(sessions, caller.clone(), open, is_shared).await?;
+        opened.warnings = declared.warnings(opened.group.as_ref());
+        // Older clients, and Thrift's, do not show them.
+        opened.warnings.iter().for_each(|warning| tracing::warn!(%caller, "{warning}"));
+        Ok((subscription, opened))
+    })
+}
+
+/// Decides how long a consumer keeps its deliveries. `consumer` is a random ID.
+fn continuity(
+    sessions: &SessionManager,
+    open: &mut SubscribeOpen,
+    topic: &TopicRecord,
+    (consumer, is_shared): (u64, bool),
+) -> (Continuity, ConsumerOptions) {
+    let is_supported = sessions.inner.forward.view().registry.supports(Feature::DeliveryClaims);
+    let (Some(mut claims), true) = (open.claims.take(), is_supported) else {
+        return (Continuity::Epoch, ConsumerOptions::default());
+    };
+    let (continuity, id) = match claims.consumer_id {
+        _ if is_shared => (Continuity::Tokens(None), consumer),
+        0 => (Continuity::Stream, consumer),
+        id => (Continuity::Consumer, id),
+    };
+    let epochs = ClientEpochs::of(topic);
+    claims.ranges.retain(|range| range.partition < topic.partitions);
+    claims.ranges.iter_mut().for_each(|range| epochs.decode_range(range));
+    let holder = Some(DeliveryHolder { id, stream: claims.stream, uses_tokens: is_shared });
+    (continuity, ConsumerOptions { holder, claims: claims.ranges, handler: None })
 }
 
 async fn open_subscription(
     sessions: &SessionManager,
     caller: Caller,
-    open: SubscribeOpen,
+    mut open: SubscribeOpen,
+    is_shared: bool,
 ) -> Result<(Subscription, SubscribeOpened), Error> {
     check_flow_control(&open)?;
+    open.claims.as_ref().map_or(Ok(()), check_claims)?;
     checks::filter(&open.filter)?;
     if !open.name.is_empty() {
         checks::name("observer", &open.name)?;
@@ -297,22 +358,30 @@ async fn open_subscription(
         return observe(sessions, caller, open, topic, consumer, metrics).await;
     }
     let group = join(sessions, &caller, &open, &topic).await?;
-    let credit = match (open.prefetch, open.credit) {
-        (0, 0) => GROUP_CREDIT_DEFAULT,
-        (0, credit) => credit.min(GROUP_CREDIT_MAX),
-        (prefetch, _) => prefetch.into(),
+    let window_size = open.window.or((open.prefetch > 0).then_some(open.prefetch));
+    let credit = match (window_size, open.credit) {
+        (None, 0) => GROUP_CREDIT_DEFAULT,
+        (None, credit) => credit.min(GROUP_CREDIT_MAX),
+        (Some(size), _) => size.into(),
     };
     let partitions: BTreeMap<u32, u64> = (0..topic.partitions).map(|index| (index, 0)).collect();
     let spec = spec(sessions, caller, &topic, partitions, Some(GroupId(group.id)), consumer, |shards| {
         CreditSplit::share(shards, credit)
     });
-    let deliveries = sessions.inner.forward.deliver(&spec);
+    let (continuity, options) = continuity(sessions, &mut open, &topic, (consumer, is_shared));
+    let deliveries = sessions.inner.forward.consume(&spec, options.clone());
     let ack_deadline_ms = ack_deadline_ms(&group);
     let ack_deadline = Duration::from_millis(ack_deadline_ms.into());
     let mut subscription = Subscription::new(deliveries, &spec, credit, ack_deadline, metrics);
     subscription.client_epochs = ClientEpochs::of(&topic);
     subscription.whole_topic = Some(WholeTopic::new(&spec, subscription.deliveries.shards()));
-    subscription.window = (open.prefetch > 0).then(|| PrefetchWindow::new(open.prefetch, open.prefetch_bytes));
+    // Credit has no limit in bytes, so a window that replaces it has none.
+    let window_bytes = if open.prefetch > 0 { open.prefetch_bytes } else { u64::MAX };
+    subscription.window = window_size.map(|size| PrefetchWindow::new(size, window_bytes));
+    subscription.demand = open.window.is_some().then(Demand::default);
+    subscription.continuity = continuity;
+    configure_isolation(sessions, &mut subscription);
+    subscription.adopt(&options.claims);
     if group.start == StartAt::Now as u32 && is_new(&group, &sessions.inner.forward.view().registry) {
         // A group that starts at "now" starts once every shard has it. An event published before then could be missed.
         subscription.await_epochs();
@@ -322,6 +391,7 @@ async fn open_subscription(
         group: Some(records::group(&group, &topic)),
         ack_deadline_ms,
         accepts_outputs: true,
+        accepts_window: open.window.is_some(),
         ..SubscribeOpened::default()
     };
     Ok((subscription, opened))
@@ -333,12 +403,16 @@ fn check_flow_control(open: &SubscribeOpen) -> Result<(), Error> {
     let message = if is_observer && (open.prefetch > 0 || open.prefetch_bytes > 0) {
         "prefetch and prefetch_bytes apply only to groups; set group, or use plain for an observer without credit"
             .into()
+    } else if is_observer && open.claims.is_some() {
+        "claims applies only to groups; set group, or remove claims".into()
     } else if !is_observer && open.plain {
         "plain applies only to observers; remove it, because a group's deliveries are never packed".into()
     } else if !is_observer && open.watch.is_some() {
         "watch applies only to observers; remove it, or the group".into()
     } else if u64::from(open.prefetch) > GROUP_CREDIT_MAX {
         format!("prefetch is {}; use 1 to {GROUP_CREDIT_MAX}", open.prefetch)
+    } else if open.window.is_some_and(|size| is_observer || u64::from(size) > GROUP_CREDIT_MAX) {
+        format!("window applies only to groups, and is at most {GROUP_CREDIT_MAX}")
     } else if open.prefetch_bytes > 0 && open.prefetch == 0 {
         "prefetch_bytes requires prefetch; set both".into()
     } else if open.credit > 0 && (open.prefetch > 0 || open.plain) {
@@ -354,7 +428,8 @@ async fn find_topic(sessions: &SessionManager, caller: &Caller, open: &Subscribe
     let mut topic = sessions.topic(&open.namespace, &open.topic).await?;
     sessions.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
     let is_unknown = |index: &u32| *index >= topic.partitions;
-    if open.topic_id > topic.id || open.partition.iter().chain(open.offsets.keys()).any(is_unknown) {
+    let claimed = open.claims.iter().flat_map(|claims| &claims.ranges).map(|range| &range.partition);
+    if open.topic_id > topic.id || open.partition.iter().chain(open.offsets.keys()).chain(claimed).any(is_unknown) {
         // IDs and partition counts only grow, so another node may have seen a change before this one.
         let registry = sessions.inner.registry.read(sessions.inner.config.open_timeout).await?;
         topic = registry.topic(&open.namespace, &open.topic).cloned().unwrap_or(topic);
@@ -576,7 +651,7 @@ mod tests {
         let start = StartAt::Now.into();
         let open = SubscribeOpen { topic, group, start, ..SubscribeOpen::default() };
         let caller = Caller::anonymous;
-        let join = async || open_subscription(&sessions, caller(), open.clone()).await.expect("it may join").0;
+        let join = async || open_subscription(&sessions, caller(), open.clone(), false).await.expect("it may join").0;
         let mut first = join().await;
         assert!(!first.has_all_epochs(), "no shard has reported its epoch yet");
         while !first.has_all_epochs() {

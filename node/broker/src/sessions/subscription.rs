@@ -2,6 +2,7 @@
 
 mod ack_publish;
 mod added_partitions;
+mod claims;
 mod observer;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,13 +23,16 @@ use weft_proto::v1::{
 use super::SessionMetrics;
 use super::continued_acks::ContinuedAcks;
 use super::credit::CreditSplit;
+use super::demand::Demand;
 use super::feed::ObserverFeed;
 use super::isolation::Isolation;
 use super::observer_names::ObserverNameGuard;
 use super::plain_events::PlainEvents;
 use super::prefetch::PrefetchWindow;
+use super::subscribe::GROUP_CREDIT_MAX;
 use crate::forward::{DeliverySpec, DeliveryStreams, allowance_cost};
 pub(super) use added_partitions::WholeTopic;
+pub(super) use claims::{Continuity, LeaveReason, check_claims};
 
 /// With this many responses queued for the client, no more frames are read from the shards.
 const OUTBOX_MAX: usize = 64;
@@ -38,6 +42,8 @@ const FRAME_BYTES_MAX: usize = 256 << 10;
 const ACK_BYTES_MAX: usize = 1 << 20;
 /// The memory overhead charged per ack or ack response, in addition to its ranges and rejections.
 const ACK_OVERHEAD_BYTES: usize = 256;
+/// How long a delivery waits for a client that takes no more. This bounds the delay of a skip or a time to live.
+const HOLD_MAX: Duration = Duration::from_secs(1);
 /// Lost events end a consumer only after this time without deliveries, so that it first gets those of the other shards.
 const LOSS_GRACE: Duration = Duration::from_secs(2);
 
@@ -46,6 +52,7 @@ pub(super) struct Subscription {
     pub(super) deliveries: DeliveryStreams,
     /// The consumer's group, or `None` for an observer.
     pub(super) group: Option<GroupId>,
+    pub(super) continuity: Continuity,
     /// The responses queued for the client.
     pub(super) outbox: VecDeque<SubscribeResponse>,
     /// The memory charged for unconfirmed acks and for the ack responses in `outbox`.
@@ -55,6 +62,8 @@ pub(super) struct Subscription {
     credit: i64,
     /// Replaces `credit` for a consumer that opened with `prefetch`.
     pub(super) window: Option<PrefetchWindow>,
+    /// Set for a consumer that resizes its window.
+    pub(super) demand: Option<Demand>,
     /// Set for an observer that opened with `plain`, which never uses up its `credit`.
     pub(super) plain: Option<PlainEvents>,
     /// Whether the client opened with `watch_settings`.
@@ -141,6 +150,7 @@ impl Subscription {
     ) -> Self {
         Subscription {
             group: spec.group,
+            continuity: Continuity::Epoch,
             split: CreditSplit::new(deliveries.shards(), spec.credit),
             allowance_bytes: spec.allowance_bytes,
             freed: vec![0; deliveries.shards()],
@@ -153,6 +163,7 @@ impl Subscription {
             ack_bytes: 0,
             credit: i64::try_from(credit).unwrap_or(i64::MAX),
             window: None,
+            demand: None,
             plain: None,
             announces_settings: false,
             held: VecDeque::new(),
@@ -245,6 +256,10 @@ impl Subscription {
     pub(super) fn settings_changed(&mut self, settings: SubscribeSettings) {
         if let Some(group_settings) = settings.group.as_ref().and_then(|group| group.settings.as_ref()) {
             self.ack_deadline = Config::of(group_settings).ack_deadline;
+            if group_settings.paused() {
+                self.release_held(self.held.len());
+                self.regrant_released();
+            }
         }
         if self.announces_settings && !self.finished {
             self.outbox.retain(|response| !matches!(response.frame, Some(subscribe_response::Frame::Settings(_))));
@@ -264,23 +279,23 @@ impl Subscription {
 
     /// Leaves the group, so that unacked events go to other consumers. Pending acks are still confirmed before the
     /// streams end. Returns false for an observer.
-    pub(super) fn leave(&mut self) -> bool {
+    pub(super) fn leave(&mut self, reason: LeaveReason) -> bool {
         if self.group.is_some() {
             self.left = true;
             self.release_held(self.held.len());
-            self.deliveries.leave();
+            self.deliveries.leave_with(&self.continuity.farewell(reason));
         }
         self.group.is_some()
     }
 
-    /// Leaves the group as a crashed consumer, unless it has left: the deliveries that the client has not settled count as failed.
-    /// Resolves when the shards have received the client's earlier acks and nacks.
-    pub(super) async fn abandon(&mut self) {
-        if self.group.is_none() || self.left {
+    /// Leaves the group as a crashed consumer, unless it has left: the deliveries that the client neither settles nor claims count as
+    /// failed. Resolves when the shards have received the client's earlier acks and nacks. Requires feature level 3.
+    pub(super) async fn abandon(&mut self, is_node_stopping: bool) {
+        // A client may notice that the node is stopping before this session does.
+        let is_moving = is_node_stopping && self.continuity == Continuity::Consumer;
+        if self.left || !self.leave(if is_moving { LeaveReason::NodeStopping } else { LeaveReason::Broken }) {
             return;
         }
-        self.release_held(self.held.len());
-        self.deliveries.abandon();
         while self.deliveries.next().await.is_some() {}
     }
 
@@ -290,26 +305,38 @@ impl Subscription {
             return feed.pause_at();
         }
         let expire_at = self.window.as_ref().and_then(PrefetchWindow::expire_at);
-        self.release_held_at().into_iter().chain(expire_at).min()
+        let turn_ends_at = self.demand.as_ref().and_then(Demand::turn_ends_at);
+        self.release_held_at().into_iter().chain(expire_at).chain(turn_ends_at).min()
+    }
+
+    /// Returns how long a delivery may wait in this session.
+    fn hold_max(&self) -> Duration {
+        match &self.demand {
+            // A suspect waits for the client's running deliveries, and would lose its turn if it were released.
+            _ if self.may_deliver() => self.ack_deadline / 2,
+            Some(demand) => demand.hold_max().min(self.ack_deadline / 2),
+            None => HOLD_MAX.min(self.ack_deadline / 2),
+        }
     }
 
     fn release_held_at(&self) -> Option<Instant> {
         let (arrived, _) = self.held.front()?;
-        let release_at = *arrived + self.ack_deadline / 2;
+        let release_at = *arrived + self.hold_max();
         if !self.may_deliver() {
             return Some(release_at);
         }
         self.blocked_until.map(|until| until.min(release_at))
     }
 
-    /// Releases the deliveries that have waited for half their ack deadline, so that other consumers can have them. An
+    /// Releases the deliveries that have waited for `hold_max`, so that other consumers can have them. An
     /// observer's feed pauses instead, and rereads its events from the log.
     pub(super) fn release(&mut self) {
         if let Some(feed) = &mut self.feed {
             return feed.pause();
         }
         let now = Instant::now();
-        self.release_held(self.held.iter().take_while(|(arrived, _)| *arrived + self.ack_deadline / 2 <= now).count());
+        let hold_max = self.hold_max();
+        self.release_held(self.held.iter().take_while(|(arrived, _)| *arrived + hold_max <= now).count());
         // Deliveries that waited behind a suspect used none of the client's credit, so it may never send more.
         if self.may_deliver() {
             self.regrant_released();
@@ -321,7 +348,10 @@ impl Subscription {
         self.metrics.released_deliveries.inc_by(count as u64);
         for (shard, ranges) in self.by_shard(released.iter().map(range_of).collect()).0 {
             let count = ranges.len();
-            self.released[shard] += count as u64;
+            match &mut self.demand {
+                Some(demand) => demand.on_released(shard),
+                None => self.released[shard] += count as u64,
+            }
             let nack = NackFrame { ranges, release: true, ..NackFrame::default() };
             self.deliveries.request(shard, deliver_request::Frame::Nack(nack), count);
         }
@@ -361,8 +391,22 @@ impl Subscription {
             window.expire(Instant::now());
         }
         self.fill_deliveries();
-        self.refund_window();
+        if self.demand.is_some() {
+            self.offer_window();
+        } else {
+            self.refund_window();
+        }
         Ok(())
+    }
+
+    /// Offers the free slots of a resizable window to the shards.
+    fn offer_window(&mut self) {
+        let (Some(window), Some(demand)) = (&mut self.window, &mut self.demand) else { return };
+        window.take_refunds();
+        let free = if self.held.is_empty() && !self.left { window.free() } else { 0 };
+        for (shard, credit) in demand.grants(free, window.size(), self.split.held(), Instant::now()) {
+            self.grant(shard, credit);
+        }
     }
 
     /// Returns one credit for each delivery that has left the window. It goes to the delivery's own shard, so that a busy shard
@@ -406,6 +450,11 @@ impl Subscription {
                 bytes = 0;
             }
             bytes += delivery.event.len();
+            if let Some(demand) = &mut self.demand
+                && let Some(shard) = self.deliveries.shard_of(delivery.partition)
+            {
+                demand.on_sent(shard);
+            }
             match &mut self.window {
                 Some(window) => window.sent(&delivery, now + self.ack_deadline),
                 None => self.credit -= 1,
@@ -433,10 +482,18 @@ impl Subscription {
                 );
             }
             Some(subscribe_request::Frame::Credit(credit)) => self.credited(credit),
+            Some(subscribe_request::Frame::Window(size)) => match &mut self.window {
+                Some(window) if self.demand.is_some() && u64::from(size) <= GROUP_CREDIT_MAX => window.resize(size),
+                _ => {
+                    return invalid(&format!(
+                        "`window` requires `window` in `open`, and is at most {GROUP_CREDIT_MAX}"
+                    ));
+                }
+            },
             Some(subscribe_request::Frame::Ack(frame)) => {
                 checks::ack_result(&frame.result)?;
                 self.settle(&frame.ranges);
-                self.ack(frame, whole);
+                self.send_confirmed(frame, whole, deliver_request::Frame::Ack);
             }
             Some(subscribe_request::Frame::AckPublish(_)) => {
                 return invalid("`ack_publish` needs a group, and a request_id other than 0");
@@ -495,7 +552,8 @@ impl Subscription {
         self.split.granted(shard, credit);
     }
 
-    fn ack(&mut self, frame: AckFrame, whole: Option<u64>) {
+    /// Splits an ack or a claim among the shards, and joins their responses.
+    fn send_confirmed(&mut self, frame: AckFrame, whole: Option<u64>, kind: fn(AckFrame) -> deliver_request::Frame) {
         let (shards, unknown) = self.by_shard(frame.ranges);
         let confirm = frame.request_id != 0;
         let mut waiting = PendingAck {
@@ -510,12 +568,8 @@ impl Subscription {
         let key = self.acks_sent;
         for (shard, ranges) in shards {
             let request_id = if confirm { key } else { 0 };
-            let part = deliver_request::Frame::Ack(AckFrame {
-                request_id,
-                ranges: ranges.clone(),
-                continued: false,
-                result: frame.result.clone(),
-            });
+            let part =
+                kind(AckFrame { request_id, ranges: ranges.clone(), continued: false, result: frame.result.clone() });
             if self.deliveries.request(shard, part, ranges.len()) {
                 waiting.parts.insert(shard, ranges);
             } else {
@@ -647,6 +701,10 @@ impl Subscription {
     fn begin_epoch(&mut self, frame: EpochFrame) {
         self.awaited_epochs.remove(&frame.partition);
         let Some(epoch) = self.epochs.get_mut(&frame.partition) else { return };
+        if self.continuity != Continuity::Epoch && *epoch <= frame.epoch {
+            *epoch = frame.epoch;
+            return self.resume_partition(frame);
+        }
         if *epoch >= frame.epoch {
             return;
         }

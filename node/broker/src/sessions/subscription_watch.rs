@@ -10,6 +10,8 @@ use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::v1::{Error, ErrorCode, Group, Permission, SubscribeOpened, SubscribeSettings, Topic};
 
+use super::declared::DeclaredSettings;
+
 /// Compares each new cluster view with the settings that a subscription last saw.
 pub(super) struct SubscriptionWatch {
     views: watch::Receiver<Arc<ClusterView>>,
@@ -18,12 +20,28 @@ pub(super) struct SubscriptionWatch {
     caller: Caller,
     topic: Topic,
     group: Option<Group>,
+    declared: DeclaredSettings,
+    /// The warnings that the client got when it subscribed.
+    warnings: Vec<String>,
 }
 
 impl SubscriptionWatch {
-    pub(super) fn new(views: watch::Receiver<Arc<ClusterView>>, caller: Caller, opened: &SubscribeOpened) -> Self {
+    pub(super) fn new(
+        views: watch::Receiver<Arc<ClusterView>>,
+        caller: Caller,
+        opened: &SubscribeOpened,
+        declared: DeclaredSettings,
+    ) -> Self {
         let topic = opened.topic.clone().unwrap_or_default();
-        SubscriptionWatch { views, is_due: true, caller, topic, group: opened.group.clone() }
+        SubscriptionWatch {
+            views,
+            is_due: true,
+            caller,
+            topic,
+            group: opened.group.clone(),
+            declared,
+            warnings: opened.warnings.clone(),
+        }
     }
 
     /// Waits until `check` has something to do. Cancel-safe.
@@ -65,7 +83,9 @@ impl SubscriptionWatch {
         }
         self.topic = topic.clone();
         self.group = group.clone();
-        Ok(Some(SubscribeSettings { topic: Some(topic), group }))
+        let mut warnings = self.declared.warnings(group.as_ref());
+        warnings.retain(|warning| !self.warnings.contains(warning));
+        Ok(Some(SubscribeSettings { topic: Some(topic), group, warnings }))
     }
 
     /// Checks that the caller may still subscribe to the topic.

@@ -25,7 +25,9 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use weft_api::error;
+use weft_broker::forward::Forwarder;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, NodeId, PartitionId, ShardId, TopicId};
 use weft_cluster_events::rejections;
@@ -42,7 +44,6 @@ use weft_proto::internal::v1::{
 use weft_proto::v1::{
     Error, ErrorCode, FinishEventRequest, HandleResponse, OffsetRange, Permission, ReplyEvent, Verdict,
 };
-use weft_shard::ShardManager;
 
 pub use call::{HandlerInvoker, mesh_invoker};
 pub use config::HandlersConfig;
@@ -81,8 +82,8 @@ pub type WebhookValidator = Arc<dyn Fn(String) -> BoxFuture<'static, Result<(), 
 pub struct HandlerParts {
     /// The I/O abstraction.
     pub host: Arc<dyn Host>,
-    /// This node's shards, which deliver the groups' events.
-    pub shards: ShardManager,
+    /// Delivers the groups' events.
+    pub forward: Forwarder,
     /// Calls handlers.
     pub invoke: HandlerInvoker,
     /// Validates webhooks before they receive events.
@@ -97,7 +98,8 @@ pub struct HandlerParts {
 
 struct DispatcherState {
     host: Arc<dyn Host>,
-    shards: ShardManager,
+    forward: Forwarder,
+    stopping: CancellationToken,
     view: watch::Receiver<Arc<ClusterView>>,
     invoke: HandlerInvoker,
     validations: WebhookValidations,
@@ -159,23 +161,47 @@ pub struct HandlerDispatcher {
     running: Arc<Mutex<Table>>,
     /// Set by `start`.
     route: Arc<OnceLock<OutputRouter>>,
+    /// Cancelled when the node stops.
+    stopping: CancellationToken,
+    pushes: TaskTracker,
 }
 
 impl HandlerDispatcher {
     /// Creates a dispatcher, which is idle until [`HandlerDispatcher::start`].
     pub fn new(links: Links, view: watch::Receiver<Arc<ClusterView>>) -> HandlerDispatcher {
-        HandlerDispatcher { links, view, running: Arc::default(), route: Arc::default() }
+        HandlerDispatcher {
+            links,
+            view,
+            running: Arc::default(),
+            route: Arc::default(),
+            stopping: CancellationToken::new(),
+            pushes: TaskTracker::new(),
+        }
+    }
+
+    /// Starts no further calls, because the node is stopping.
+    pub fn stop(&self) {
+        self.stopping.cancel();
+        self.pushes.close();
+    }
+
+    /// After `stop`, waits until the running calls have ended and their results are committed, or until `deadline`. Returns the number
+    /// of groups that still have calls.
+    pub async fn finished(&self, deadline: Instant) -> u32 {
+        let _ = tokio::time::timeout_at(deadline, self.pushes.wait()).await;
+        u32::try_from(self.pushes.len()).unwrap_or(u32::MAX)
     }
 
     /// Starts pushing events until the node stops, and returns the metrics.
     pub fn start(&self, parts: HandlerParts, tasks: &Tasks) -> HandlerMetrics {
-        let HandlerParts { host, shards, invoke, validator, reply, route, config } = parts;
+        let HandlerParts { host, forward, invoke, validator, reply, route, config } = parts;
         self.route.get_or_init(|| route.clone());
         let caller = Caller::node(&self.links.me().name);
         let metrics = HandlerMetrics::default();
         let shared = Arc::new(DispatcherState {
             host,
-            shards,
+            forward,
+            stopping: self.stopping.clone(),
             view: self.view.clone(),
             invoke,
             validations: WebhookValidations::new(validator),
@@ -210,7 +236,7 @@ impl HandlerDispatcher {
             for (key, spec) in wanted {
                 let (finishes, finishes_out) = mpsc::channel(FINISHES_MAX);
                 let spec = Arc::new(spec);
-                let stop = CancellationToken::new();
+                let stop = self.stopping.child_token();
                 let health = Arc::new(HandlerHealth::new(spec.clone()));
                 let push = PushTask {
                     shared: shared.clone(),
@@ -220,10 +246,10 @@ impl HandlerDispatcher {
                     stop: stop.clone(),
                 };
                 self.running.lock().insert(key, RunningPush { spec, stop, finishes, health });
-                tasks.spawn("push to a handler", push.run());
+                tasks.spawn("push to a handler", self.pushes.track_future(push.run()));
             }
-            if view.changed().await.is_err() {
-                return;
+            if !matches!(self.stopping.run_until_cancelled(view.changed()).await, Some(Ok(()))) {
+                return self.running.lock().clear();
             }
         }
     }

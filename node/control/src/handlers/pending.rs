@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use weft_cluster_events::delivery::append_range;
 use weft_cluster_events::outputs::{ACK_OUTPUT_BYTES_MAX, packed_bytes_max};
 use weft_proto::internal::v1::deliver_request::Frame;
 use weft_proto::internal::v1::{RoutedAck, RoutedAcks};
@@ -18,7 +19,10 @@ pub(super) struct PendingFrames {
     frames: VecDeque<Frame>,
     credit: u64,
     allowance_bytes: u64,
-    leaves: bool,
+    /// Credit that is not returned, because claimed events used none.
+    borrowed_credit: u64,
+    /// The frame that leaves the group.
+    farewell: Option<Frame>,
     /// The request ID of the last ack that expects a confirmation.
     last_request_id: u64,
     /// The size of the outputs in each frame that the group has not confirmed, by request ID.
@@ -29,7 +33,7 @@ pub(super) struct PendingFrames {
 
 impl PendingFrames {
     pub(super) fn is_empty(&self) -> bool {
-        let nothing = self.acks.is_empty() && self.frames.is_empty() && !self.leaves;
+        let nothing = self.acks.is_empty() && self.frames.is_empty() && self.farewell.is_none();
         nothing && self.credit == 0 && self.allowance_bytes == 0
     }
 
@@ -46,9 +50,8 @@ impl PendingFrames {
         if let Some(frame) = self.frames.pop_front() {
             return Some(frame);
         }
-        if self.leaves {
-            self.leaves = false;
-            return Some(Frame::Leave(true));
+        if self.farewell.is_some() {
+            return self.farewell.take();
         }
         if self.credit > 0 {
             return Some(Frame::Credit(std::mem::take(&mut self.credit)));
@@ -59,7 +62,7 @@ impl PendingFrames {
     /// Queues an ack. An ack with a result gets its own frame, because the result applies to all ranges of a frame.
     pub(super) fn ack(&mut self, range: OffsetRange, result: Bytes) {
         match result.is_empty() {
-            true => add(&mut self.acks, range),
+            true => append_range(&mut self.acks, range),
             false => {
                 self.frames.push_back(Frame::Ack(AckFrame { ranges: vec![range], result, ..AckFrame::default() }));
             }
@@ -116,7 +119,7 @@ impl PendingFrames {
                 if (last.delay_ms, last.park, last.release, &last.reason)
                     == (nack.delay_ms, nack.park, nack.release, &nack.reason) =>
             {
-                nack.ranges.into_iter().for_each(|range| add(&mut last.ranges, range));
+                nack.ranges.into_iter().for_each(|range| append_range(&mut last.ranges, range));
             }
             _ => self.frames.push_back(Frame::Nack(nack)),
         }
@@ -124,14 +127,33 @@ impl PendingFrames {
 
     pub(super) fn extend(&mut self, ranges: impl Iterator<Item = OffsetRange>) {
         let mut extend = ExtendFrame::default();
-        ranges.for_each(|range| add(&mut extend.ranges, range));
+        ranges.for_each(|range| append_range(&mut extend.ranges, range));
         if !extend.ranges.is_empty() {
             self.frames.push_back(Frame::Extend(extend));
         }
     }
 
     pub(super) fn credit(&mut self, events: u64) {
-        self.credit += events;
+        let repaid = events.min(self.borrowed_credit);
+        self.borrowed_credit -= repaid;
+        self.credit += events - repaid;
+    }
+
+    pub(super) fn borrow_credit(&mut self) {
+        self.borrowed_credit += 1;
+    }
+
+    /// Discards the pending credit and allowance.
+    pub(super) fn withhold_credit(&mut self) {
+        (self.credit, self.allowance_bytes) = (0, 0);
+    }
+
+    /// Queues a claim by token, and returns its request ID.
+    pub(super) fn claim(&mut self, range: OffsetRange) -> u64 {
+        self.last_request_id += 1;
+        let claim = AckFrame { request_id: self.last_request_id, ranges: vec![range], ..AckFrame::default() };
+        self.frames.push_back(Frame::Claim(claim));
+        self.last_request_id
     }
 
     pub(super) fn grant_bytes(&mut self, bytes: u64) {
@@ -139,21 +161,9 @@ impl PendingFrames {
     }
 
     /// Queues a leave after the pending acks and nacks, and discards the pending credit and allowance.
-    pub(super) fn leave(&mut self) {
-        (self.leaves, self.credit, self.allowance_bytes) = (true, 0, 0);
-    }
-}
-
-/// Appends a range, merging it with the last one if they are adjacent.
-fn add(ranges: &mut Vec<OffsetRange>, range: OffsetRange) {
-    match ranges.last_mut() {
-        Some(last)
-            if (last.partition, last.epoch, last.dispatch) == (range.partition, range.epoch, range.dispatch)
-                && last.last + 1 == range.first =>
-        {
-            last.last = range.last;
-        }
-        _ => ranges.push(range),
+    pub(super) fn leave(&mut self, farewell: Frame) {
+        self.farewell = Some(farewell);
+        self.withhold_credit();
     }
 }
 
@@ -189,7 +199,7 @@ mod tests {
         );
         due.credit(1);
         due.ack(range(1, 1), Bytes::new());
-        due.leave();
+        due.leave(Frame::Leave(true));
         let left = std::iter::from_fn(|| due.next()).last();
         assert_eq!((left, due.is_empty()), (Some(Frame::Leave(true)), true));
     }

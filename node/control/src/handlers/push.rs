@@ -5,20 +5,22 @@
 //! consumer.
 
 mod acks;
+mod claims;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_batch::{handler_name, is_webhook};
+use weft_broker::forward::{ConsumerOptions, DeliverySpec, DeliveryStreams};
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_events::delivery::Config;
 use weft_cluster_registry::registry::{HANDLE, Service};
@@ -26,9 +28,8 @@ use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route;
 use weft_common::Backoff;
 use weft_common::address::redact_url;
-use weft_proto::internal::v1::{
-    DeliverOpen, DeliverRequest, DeliverResponse, InstanceRecord, RoutedOutput, deliver_response,
-};
+use weft_proto::internal::v1::deliver_request::Frame;
+use weft_proto::internal::v1::{DeliveryHolder, InstanceRecord, RoutedOutput, deliver_response};
 use weft_proto::v1::{
     Balance, Delivery, Error, ErrorCode, HandleResponse, HandlerState, NackFrame, OffsetRange, Verdict,
 };
@@ -44,7 +45,7 @@ use super::{DispatcherState, PushSpec};
 
 /// Backoff for rejoining the group and for retrying unreachable instances.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(2));
-/// Capacity of the channels to and from the group, in frames.
+/// Capacity of the channel for the calls' deadline extensions.
 const FRAMES_MAX: usize = 16;
 /// Bytes of events in one call; one event may exceed it.
 const CALL_BYTES_MAX: usize = 1 << 20;
@@ -53,11 +54,13 @@ const CALL_BYTES_MAX: usize = 1 << 20;
 const EVENTS_MIN: usize = 64;
 /// The placeholder for an event that may go to any instance.
 const ANY: InstanceId = InstanceId(0);
-/// How long calls in flight may take to finish once the push is stopped.
+/// How long calls may take to finish once the handler has changed, and then how long their acks may take to be committed.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often ack deadlines are checked per deadline period.
 const TICKS_PER_DEADLINE: u32 = 4;
-const TICK_MAX: Duration = Duration::from_secs(5);
+const TICK_MAX: Duration = Duration::from_millis(500);
+/// How long an event waits for a call before it returns to the group, which then notices if it was skipped or has expired.
+const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The batching and concurrency limits for a handler method.
 #[derive(Clone, Copy)]
@@ -84,6 +87,7 @@ struct HeldEvent {
     delivery: Delivery,
     /// When its ack deadline began.
     since: Instant,
+    arrived: Instant,
     /// The instance that the event's key maps to if the service uses keyed balancing, otherwise `ANY`.
     instance: InstanceId,
     /// The gauge that counts the event's bytes until it is dropped.
@@ -93,7 +97,7 @@ struct HeldEvent {
 impl HeldEvent {
     fn new(delivery: Delivery, since: Instant, instance: InstanceId, bytes: &Gauge) -> HeldEvent {
         bytes.inc_by(delivery.event.len() as i64);
-        HeldEvent { delivery, since, instance, bytes: bytes.clone() }
+        HeldEvent { delivery, since, arrived: since, instance, bytes: bytes.clone() }
     }
 }
 
@@ -204,23 +208,29 @@ impl PushTask {
     async fn join(&mut self) {
         let shared = self.shared.clone();
         let limits = CallLimits::of(&self.spec.handler.method);
-        let open = DeliverOpen {
-            topic: self.spec.topic.0,
-            partitions: vec![self.spec.first_partition],
-            group: self.spec.group.0,
-            consumer: shared.host.random_id(),
+        let consumer = shared.host.random_id();
+        let spec = DeliverySpec {
+            caller: shared.caller.clone(),
+            topic: self.spec.topic,
+            partitions: BTreeMap::from([(self.spec.first_partition, 0)]),
+            group: Some(self.spec.group),
+            consumer,
             credit: limits.credit,
-            room: Some(shared.allowance_bytes()),
-            address: handler_name(&redact_url(&self.spec.handler.service), &self.spec.handler.method),
-            ..DeliverOpen::default()
+            allowance_bytes: shared.allowance_bytes().unsigned_abs(),
+            filter: String::new(),
+            live_from: None,
+            shared: false,
+            name: String::new(),
+            deletions_from: BTreeMap::new(),
         };
-        let (requests, requests_out) = mpsc::channel(FRAMES_MAX);
-        let (responses, responses_out) = mpsc::channel(FRAMES_MAX);
-        let me = shared.view.borrow().me;
-        let serving = shared.shards.deliver(me, &shared.caller, open, requests_out, responses);
-        let session = PushSession::new(self, limits).run(requests, responses_out);
-        // The shard's side ends once the session has left, and the session ends once the shard has sent its last frame.
-        tokio::join!(Box::pin(serving), Box::pin(session));
+        let has_claims = claims::supports_claims(&shared);
+        let options = ConsumerOptions {
+            holder: has_claims.then_some(DeliveryHolder { id: consumer, stream: 0, uses_tokens: true }),
+            claims: Vec::new(),
+            handler: Some(handler_name(&redact_url(&self.spec.handler.service), &self.spec.handler.method)),
+        };
+        let streams = shared.forward.consume(&spec, options);
+        Box::pin(PushSession::new(self, limits, has_claims).run(streams)).await;
     }
 }
 
@@ -257,8 +267,12 @@ struct PushSession<'a> {
     limits: CallLimits,
     waiting: VecDeque<HeldEvent>,
     calls: FuturesUnordered<BoxFuture<'static, FinishedCall>>,
-    /// The target instance of each call in flight.
-    targets: Vec<InstanceId>,
+    /// The calls in flight.
+    targets: Vec<CallTarget>,
+    /// Whether the session keeps its events through a planned change of leader.
+    has_claims: bool,
+    /// The `FinishEvent` requests whose events are being claimed, by request ID.
+    claims: BTreeMap<u64, FinishRequest>,
     /// The concurrency limit that this session shares with other groups and shards.
     callee: Arc<Callee>,
     /// Notified when the callee has free capacity.
@@ -282,11 +296,19 @@ struct PushSession<'a> {
     left: bool,
 }
 
-/// The events of a finished call, and the handler's response for each.
-type FinishedCall = (Vec<HeldEvent>, Result<Vec<RoutedResponse>, InvokeError>);
+/// A call in flight.
+struct CallTarget {
+    instance: InstanceId,
+    /// Its first event.
+    first: OffsetRange,
+    cancel: CancellationToken,
+}
+
+/// The events of a finished call, and the handler's response for each unless the call was cancelled.
+type FinishedCall = (Vec<HeldEvent>, Option<Result<Vec<RoutedResponse>, InvokeError>>);
 
 impl<'a> PushSession<'a> {
-    fn new(push: &'a mut PushTask, limits: CallLimits) -> PushSession<'a> {
+    fn new(push: &'a mut PushTask, limits: CallLimits, has_claims: bool) -> PushSession<'a> {
         let callee = push.shared.limiter.callee(&push.spec);
         let (extension_sender, extensions) = mpsc::channel(FRAMES_MAX);
         PushSession {
@@ -295,6 +317,8 @@ impl<'a> PushSession<'a> {
             waiting: VecDeque::new(),
             calls: FuturesUnordered::new(),
             targets: Vec::new(),
+            has_claims,
+            claims: BTreeMap::new(),
             freed: callee.freed(),
             callee,
             is_full: false,
@@ -311,34 +335,50 @@ impl<'a> PushSession<'a> {
         }
     }
 
-    async fn run(mut self, requests: mpsc::Sender<DeliverRequest>, mut responses: mpsc::Receiver<DeliverResponse>) {
+    async fn run(mut self, mut streams: DeliveryStreams) {
         let mut view = self.push.shared.view.clone();
         let mut leave_by = None;
+        let mut confirmed_by = None;
         loop {
             let stopping = self.push.stop.is_cancelled();
-            if stopping && leave_by.is_none() {
+            // With a successor, the calls take as long as they need. They have deadlines of their own.
+            if stopping && leave_by.is_none() && !self.has_successor() {
                 leave_by = Some(Instant::now() + LEAVE_TIMEOUT);
             }
             if !self.left {
+                if stopping || self.group_config().paused {
+                    self.release_waiting();
+                }
                 self.call(stopping);
-                self.leave(leave_by);
+                self.leave(stopping, leave_by);
             }
+            if stopping || self.left {
+                self.pending.withhold_credit();
+            }
+            self.send(&mut streams);
+            if self.left && *confirmed_by.get_or_insert_with(|| Instant::now() + LEAVE_TIMEOUT) <= Instant::now() {
+                return;
+            }
+
             // Ignore deadlines that have stopped mattering, because one in the past would wake the loop continuously.
             let backoff_until = self.backoff_until.filter(|_| !stopping && !self.left);
-            let wake = [Some(self.tick_at), backoff_until, leave_by.filter(|_| !self.left)].into_iter().flatten().min();
+            let wake = [Some(self.tick_at), backoff_until, confirmed_by.or(leave_by)].into_iter().flatten().min();
             tokio::select! {
                 biased;
-                permit = requests.reserve(), if !self.pending.is_empty() => match permit {
-                    Ok(permit) => permit.send(DeliverRequest { frame: self.pending.next() }),
-                    Err(_) => return,
-                },
-                Some((events, outcome)) = self.calls.next(), if !self.calls.is_empty() => self.on_call_finished(events, outcome),
-                response = responses.recv() => match response.and_then(|response| response.frame) {
-                    Some(frame) => self.on_shard_frame(frame),
+                () = streams.request_capacity(), if !self.pending.is_empty() => {}
+                Some(call) = self.calls.next(), if !self.calls.is_empty() => {
+                    self.on_call_finished(call);
+                    // The acks of calls that end together share a frame.
+                    while let Some(Some(call)) = self.calls.next().now_or_never() {
+                        self.on_call_finished(call);
+                    }
+                }
+                frame = streams.next() => match frame {
+                    Some((_, frame)) => self.on_shard_frame(frame),
                     None => return,
                 },
                 Some(ranges) = self.extensions.recv(), if !self.left => self.pending.extend(ranges.into_iter()),
-                Some(finish) = self.push.finishes.recv(), if !self.left => self.finish(finish),
+                Some(finish) = self.push.finishes.recv(), if !self.left => self.claim_and_finish(finish),
                 Ok(()) = self.freed.changed(), if self.is_full && !self.left => {}
                 () = self.push.stop.cancelled(), if !stopping => {}
                 changed = view.changed(), if !self.left => if changed.is_err() { return },
@@ -347,14 +387,38 @@ impl<'a> PushSession<'a> {
         }
     }
 
+    /// Passes the pending frames to the shard, as far as its queue allows.
+    fn send(&mut self, streams: &mut DeliveryStreams) {
+        while streams.has_request_capacity()
+            && let Some(frame) = self.pending.next()
+        {
+            let ranges = match &frame {
+                Frame::Ack(ack) => ack.ranges.len(),
+                Frame::Nack(nack) => nack.ranges.len(),
+                Frame::Extend(extend) => extend.ranges.len(),
+                Frame::AckPublish(all) => all.acks.len(),
+                _ => 1,
+            };
+            match frame {
+                Frame::Credit(events) => streams.grant(0, events),
+                Frame::Room(bytes) => streams.grant_bytes(0, bytes),
+                Frame::Leave(_) | Frame::Depart(_) => streams.leave_with(&frame),
+                frame => drop(streams.request(0, frame, ranges)),
+            }
+        }
+    }
+
     /// Leaves the group gracefully if the handler has no instance and no work, or if the task is stopping and its calls
     /// have finished or timed out. Waiting events return to the group.
-    fn leave(&mut self, leave_by: Option<Instant>) {
+    fn leave(&mut self, stopping: bool, leave_by: Option<Instant>) {
         let idle = self.calls.is_empty();
-        let over = leave_by.is_some_and(|by| idle || Instant::now() >= by);
-        if over || (idle && self.accepted.is_empty() && callable(&self.push.shared, &self.push.spec).is_err()) {
-            self.waiting.clear();
-            self.pending.leave();
+        let over = (stopping && idle) || leave_by.is_some_and(|by| Instant::now() >= by);
+        let is_unused = idle && self.accepted.is_empty() && self.claims.is_empty();
+        // After the feature level is raised, the next session has claims.
+        let is_outdated = is_unused && !self.has_claims && claims::supports_claims(&self.push.shared);
+        if over || is_outdated || (is_unused && callable(&self.push.shared, &self.push.spec).is_err()) {
+            self.release_waiting();
+            self.pending.leave(self.farewell());
             self.left = true;
         }
     }
@@ -375,6 +439,7 @@ impl<'a> PushSession<'a> {
                 }
             }
             deliver_response::Frame::Ack(answer) => self.on_ack_answer(answer),
+            deliver_response::Frame::Epoch(frame) => self.on_epoch(&frame),
             deliver_response::Frame::Gone(error) => {
                 let PushSpec { topic_name: topic, group_name: group, .. } = &*self.push.spec;
                 tracing::debug!(topic, group, reason = error.message, "the shard ended the handler's delivery stream");
@@ -439,7 +504,8 @@ impl<'a> PushSession<'a> {
             };
             let events = self.take(now, instance, limits);
             permit.hold(events.iter().map(|held| held.delivery.event.len()).sum());
-            self.targets.push(instance);
+            let cancel = CancellationToken::new();
+            self.targets.push(CallTarget { instance, first: range_of(&events[0].delivery), cancel: cancel.clone() });
             let ack_deadline = self.ack_deadline();
             let deadline = now + ack_deadline.mul_f64(0.9);
             let period = ack_deadline / TICKS_PER_DEADLINE;
@@ -451,9 +517,8 @@ impl<'a> PushSession<'a> {
                 let deliveries: Vec<Delivery> = events.iter().map(|held| held.delivery.clone()).collect();
                 let pauses = shared.pauses.clone();
                 let senders = (&shared.reply, &shared.route);
-                let outcome =
-                    call::handle(&spec, &deliveries, deadline, &shared.invoke, senders, pauses, extender).await;
-                (events, outcome)
+                let call = call::handle(&spec, &deliveries, deadline, &shared.invoke, senders, pauses, extender);
+                (events, cancel.run_until_cancelled(call).await)
             }));
         }
     }
@@ -473,7 +538,10 @@ impl<'a> PushSession<'a> {
     /// waiting.
     fn next(&self, limits: CallLimits) -> Option<InstanceId> {
         let enough = self.waiting.len() >= EVENTS_MIN.min(limits.events_max);
-        self.waiting.iter().map(|held| held.instance).find(|instance| enough || !self.targets.contains(instance))
+        self.waiting
+            .iter()
+            .map(|held| held.instance)
+            .find(|instance| enough || !self.targets.iter().any(|call| call.instance == *instance))
     }
 
     /// Takes the events for the next call to `instance`, and restarts the ack deadline of those that have waited.
@@ -514,12 +582,18 @@ impl<'a> PushSession<'a> {
     }
 
     /// Handles the result of a call.
-    fn on_call_finished(&mut self, events: Vec<HeldEvent>, outcome: Result<Vec<RoutedResponse>, InvokeError>) {
+    fn on_call_finished(&mut self, (events, outcome): FinishedCall) {
         let shared = self.push.shared.clone();
-        let instance = events.first().map(|held| held.instance);
-        if let Some(at) = self.targets.iter().position(|callee| Some(*callee) == instance) {
-            self.targets.swap_remove(at);
-        }
+        let first = range_of(&events[0].delivery);
+        let at = self.targets.iter().position(|call| call.first == first);
+        let is_cancelled = at.is_some_and(|at| self.targets.swap_remove(at).cancel.is_cancelled());
+        let (Some(outcome), false) = (outcome, is_cancelled) else {
+            for held in &events {
+                self.in_calls.remove(&(held.delivery.partition, held.delivery.offset));
+                self.refund(held);
+            }
+            return;
+        };
         match outcome {
             Ok(responses) => {
                 self.backoffs = 0;
@@ -551,8 +625,7 @@ impl<'a> PushSession<'a> {
         let metrics = &self.push.shared.metrics;
         let range = range_of(&held.delivery);
         let position = (range.partition, range.first);
-        self.pending
-            .grant_bytes(u64::from(delivery_cost(u32::try_from(held.delivery.event.len()).unwrap_or(u32::MAX))));
+        self.pending.grant_bytes(cost_of(held));
         let early = self.in_calls.remove(&position).and_then(|(_, early)| early);
         match response.verdict() {
             // A `FinishEvent` request implies that the handler accepted the event, even if that response was lost.
@@ -627,7 +700,7 @@ impl<'a> PushSession<'a> {
         }
     }
 
-    /// Extends the ack deadlines of waiting events, and forgets accepted events whose deadline has passed.
+    /// Releases or extends waiting events, and forgets accepted events whose deadline has passed.
     fn tick(&mut self) {
         let now = Instant::now();
         let deadline = self.ack_deadline();
@@ -637,6 +710,10 @@ impl<'a> PushSession<'a> {
         self.tick_at = now + (deadline / TICKS_PER_DEADLINE).min(TICK_MAX);
         let fresh = deadline / TICKS_PER_DEADLINE;
         if !self.left {
+            // All go together, so that they come back in the same order.
+            if self.waiting.front().is_some_and(|held| now >= held.arrived + WAIT_MAX) {
+                self.release_waiting();
+            }
             self.pending.extend(
                 self.waiting
                     .iter_mut()
@@ -670,6 +747,11 @@ impl Drop for PushSession<'_> {
 pub(super) fn range_of(delivery: &Delivery) -> OffsetRange {
     let Delivery { partition, epoch, offset, dispatch, .. } = *delivery;
     OffsetRange { partition, epoch, first: offset, last: offset, dispatch }
+}
+
+/// Returns the byte allowance that an event uses.
+fn cost_of(held: &HeldEvent) -> u64 {
+    delivery_cost(u32::try_from(held.delivery.event.len()).unwrap_or(u32::MAX)).into()
 }
 
 fn renewed(held: &mut HeldEvent, now: Instant) -> OffsetRange {

@@ -82,7 +82,8 @@ impl World {
                     answer
                 })
             });
-        let (shards, links) = node.shards_and_links();
+        let (_, links) = node.shards_and_links();
+        let forward = node.forward.clone();
         let handlers = HandlerDispatcher::new(links, node.registry.view());
         let reply: ReplySender = Arc::new(|_, _| Box::pin(std::future::ready(Ok(()))));
         let route: OutputRouter = Arc::new(|_, _, _| Box::pin(std::future::ready(Ok(Vec::new()))));
@@ -95,7 +96,7 @@ impl World {
         let host = node.host.clone();
         let config = HandlersConfig { calls_max: CALLS_MAX, ..HandlersConfig::default() };
         let metrics =
-            handlers.start(HandlerParts { host, shards, invoke, validator, reply, route, config }, &node.tasks);
+            handlers.start(HandlerParts { host, forward, invoke, validator, reply, route, config }, &node.tasks);
         let world = World { node, handlers, topic, group, pushed, agreed, stuck, slow, metrics };
         world.bind("g", SERVICE, "HandleBatch").await;
         world

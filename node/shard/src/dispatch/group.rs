@@ -1,10 +1,11 @@
 //! The dispatch task of one group on one shard for one epoch. It feeds the dispatcher and executes its effects.
 
 mod ack_publish;
+mod claims;
 mod damage;
 mod redelivery_log;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +19,12 @@ use weft_cluster_base::errors::error;
 use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::{Epoch, GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::{
-    self, Config, ConsumerId, Dispatcher, Effect, Failures, Input, NACK_DELAY_MAX, ProposedRange, REDRIVE_OFFSETS_FROM,
-    RefusalReason, RefusedRange,
+    self, Config, ConsumerId, Departure, Dispatcher, Effect, Failures, Input, NACK_DELAY_MAX, ProposedRange,
+    REDRIVE_OFFSETS_FROM, RefusalReason, RefusedRange,
 };
 use weft_cluster_events::rejections;
 use weft_cluster_events::shard::{PendingRetry, RESULT_BYTES_MAX};
+use weft_proto::internal::v1::deliver_response::Frame;
 use weft_proto::internal::v1::{ParkedEvent, WorkResult};
 use weft_proto::v1::{self, AckRefusal, Delivery, DeliveryFrame, ErrorCode};
 use weft_telemetry::GaugeGuard;
@@ -31,7 +33,7 @@ use super::super::replica::{Reader, ShardReplica};
 use super::events::{CachedEvent, Events};
 use super::flow::{DeliveryTiming, Flow};
 use super::round::{Round, RoundOutcome};
-use super::{Message, delivery_cost, redrive};
+use super::{Message, delivery_cost, redrive, wire_range};
 
 /// Bytes of events in one delivery frame; one event may exceed it.
 const FRAME_BYTES_MAX: usize = 256 << 10;
@@ -40,7 +42,7 @@ const INPUTS_PER_TURN: usize = 256;
 /// How long a task without consumers remembers its suspects, for a crashed consumer to restart.
 const SUSPECTS_LINGER: Duration = Duration::from_secs(600);
 
-/// Runs until the epoch is over, or the last consumer has left, its acks are committed and no suspects are left to remember.
+/// Runs until the epoch is over, or the last consumer has left, its acks are committed and no suspects or reservations are left.
 pub(super) async fn run(
     replica: Arc<ShardReplica>,
     topic: TopicId,
@@ -60,6 +62,7 @@ pub(super) async fn run(
     let mut stalled = Vec::new();
     let mut linger_until = None;
     loop {
+        task.follow_transfers();
         task.release_keys();
         if let Err(error) = task.work().await {
             tracing::error!(shard = %replica.shard, %topic, %group, %error, "cannot read events for a consumer group");
@@ -75,6 +78,9 @@ pub(super) async fn run(
             let detail = "a consumer group receives no further events of a partition until it finishes earlier ones";
             weft_host::capacity::reached("aside_events_max", detail);
         }
+        if !acks_run {
+            task.record_handover();
+        }
         if !acks_run && !task.round.is_empty() {
             let round = std::mem::take(&mut task.round);
             task.redelivering = round.redelivering();
@@ -85,6 +91,7 @@ pub(super) async fn run(
             acks_run = true;
         }
         let is_idle = joined && task.consumers.is_empty() && !acks_run && inputs.is_empty() && messages.is_empty();
+        let is_idle = is_idle && !task.core.has_reservations();
         linger_until = (is_idle && task.core.has_suspects())
             .then(|| linger_until.unwrap_or_else(|| Instant::now() + SUSPECTS_LINGER));
         if is_idle && linger_until.is_none_or(|until| until <= Instant::now()) {
@@ -128,6 +135,7 @@ pub(super) async fn run(
                 task.take_waiting(&mut messages);
             }
             Some(Ok(())) = OptionFuture::from(task.output_progress.as_mut().map(watch::Receiver::changed)) => {}
+            Ok(()) = task.transfers.changed() => {}
             () = task.notify.notified() => task.more = true,
             () = sleep_until(deadline) => {
                 task.unblock();
@@ -153,7 +161,7 @@ struct DispatchTask {
     number: u32,
     core: Dispatcher,
     effects: Vec<Effect>,
-    consumers: BTreeMap<ConsumerId, mpsc::UnboundedSender<Result<DeliveryFrame, v1::Error>>>,
+    consumers: BTreeMap<ConsumerId, mpsc::UnboundedSender<Result<Frame, v1::Error>>>,
     events: Events,
     /// Partitions with a committed seek, which must be reopened.
     pending_seeks: Vec<u32>,
@@ -188,6 +196,13 @@ struct DispatchTask {
     flow: Flow,
     /// This group's counter of dead letters.
     parked_metric: Counter,
+    /// The number of leadership transfers in progress.
+    transfers: watch::Receiver<u32>,
+    is_suspended: bool,
+    /// Whether the next round must update the shard's record of deliveries in flight.
+    is_handover_due: bool,
+    /// The partitions that have such a record.
+    recorded_handovers: BTreeSet<u32>,
 }
 
 impl DispatchTask {
@@ -222,6 +237,10 @@ impl DispatchTask {
             readers: BTreeMap::new(),
             flow,
             parked_metric,
+            transfers: replica.dispatchers.transfers.subscribe(),
+            is_suspended: false,
+            is_handover_due: false,
+            recorded_handovers: BTreeSet::new(),
             replica,
         }
     }
@@ -237,6 +256,7 @@ impl DispatchTask {
             if !self.readers.contains_key(&id.index) {
                 self.readers.insert(id.index, self.replica.listen(id, &self.notify));
                 self.open_at_cursor(id);
+                self.inherit_deliveries(id);
                 self.inherit_outputs(id);
             }
         }
@@ -360,23 +380,29 @@ impl DispatchTask {
 
     fn take(&mut self, message: Message) {
         let input = match message {
-            Message::Join { consumer, credit, byte_credit, isolates_suspects, frames } => {
+            Message::Join { consumer, credit, byte_credit, isolates_suspects, resumption, frames } => {
                 self.consumers.insert(consumer, frames);
                 // The credit comes last, because it starts the deliveries.
                 self.input(Input::Join { consumer, credit: 0, byte_credit });
                 if isolates_suspects {
                     self.input(Input::Isolate { consumer });
                 }
+                if let Some(resumption) = resumption {
+                    self.resume(consumer, resumption);
+                }
                 Input::Credit { consumer, events: credit }
             }
             Message::Sole { consumer, range, is_sole } => Input::Sole { consumer, range, is_sole },
-            Message::Leave { consumer, lost } => {
-                if self.consumers.remove(&consumer).is_none() {
-                    return;
-                }
-                self.flow.left(consumer);
-                Input::Leave { consumer, lost }
+            Message::Leave { consumer, lost } => return self.remove(consumer, Input::Leave { consumer, lost }),
+            Message::Depart { consumer, departure } => {
+                return self.remove(consumer, Input::Depart { consumer, departure });
             }
+            Message::Disconnect { consumer } => return self.disconnect(consumer),
+            Message::Claim { consumer, ranges, reply } => {
+                let _ = reply.send(self.claim(consumer, ranges));
+                Input::Tick
+            }
+            Message::HandOver { reply } => return self.hand_over(reply),
             Message::Credit { consumer, events } => Input::Credit { consumer, events },
             Message::ByteCredit { consumer, bytes } => Input::ByteCredit { consumer, bytes },
             Message::Ack { consumer, ranges, result, reply } => {
@@ -398,6 +424,24 @@ impl DispatchTask {
             Message::Seek { partition, offset, reply } => return self.round.seek(partition, offset, reply),
         };
         self.input(input);
+    }
+
+    /// Removes a consumer with the input that says how it leaves, unless it has already left.
+    fn remove(&mut self, consumer: ConsumerId, leave: Input) {
+        if self.consumers.remove(&consumer).is_some() {
+            self.flow.left(consumer);
+            self.input(leave);
+            self.is_handover_due |= self.is_suspended;
+        }
+    }
+
+    /// Removes a consumer whose stream has ended without notice.
+    fn disconnect(&mut self, consumer: ConsumerId) {
+        let leave = match self.core.is_holder(consumer) {
+            true => Input::Depart { consumer, departure: Departure::Disconnected },
+            false => Input::Leave { consumer, lost: true },
+        };
+        self.remove(consumer, leave);
     }
 
     /// Applies a finished round to the dispatcher and responds to its acks. Returns false if part of the round was
@@ -612,9 +656,8 @@ impl DispatchTask {
             copies.extend_from_slice(&delivery.event);
             delivery.event = copies.split().freeze();
         }
-        if self.consumers.get(&consumer).is_some_and(|frames| frames.send(Ok(frame)).is_err()) {
-            self.consumers.remove(&consumer);
-            self.input(Input::Leave { consumer, lost: true });
+        if self.consumers.get(&consumer).is_some_and(|frames| frames.send(Ok(Frame::Deliveries(frame))).is_err()) {
+            self.disconnect(consumer);
         }
     }
 }
@@ -634,13 +677,6 @@ fn failures(failed: PendingRetry, log_time: Millis) -> Failures {
 }
 
 fn refusal_of(refused: RefusedRange) -> AckRefusal {
-    let range = v1::OffsetRange {
-        partition: refused.range.partition,
-        epoch: refused.range.epoch.0,
-        first: refused.range.first,
-        last: refused.range.last,
-        dispatch: refused.range.dispatch,
-    };
     let error = match refused.reason {
         RefusalReason::StaleEpoch => error(ErrorCode::StaleEpoch, "delivered in a leader epoch that has ended"),
         RefusalReason::NotInFlight => error(
@@ -649,5 +685,5 @@ fn refusal_of(refused: RefusedRange) -> AckRefusal {
         ),
         RefusalReason::UnknownPartition => rejections::elsewhere(None),
     };
-    AckRefusal { range: Some(range), error: Some(error) }
+    AckRefusal { range: Some(wire_range(refused.range)), error: Some(error) }
 }

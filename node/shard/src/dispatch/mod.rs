@@ -3,6 +3,7 @@
 mod events;
 mod flow;
 mod group;
+mod handover;
 mod outputs;
 mod redrive;
 mod round;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Epoch, GroupId, NodeId, PartitionId, TopicId};
-use weft_cluster_events::delivery::{ConsumerId, OffsetRange, REDELIVERED_MAX, Verdict};
+use weft_cluster_events::delivery::{ConsumerId, Departure, Holder, OffsetRange, REDELIVERED_MAX, Verdict};
 use weft_cluster_events::rejections;
 
 use bytes::Bytes;
@@ -24,15 +25,16 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::mpsc::{Receiver, Sender};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use weft_batch::parked::REASON_BYTES_MAX;
 use weft_proto::internal::v1::{
-    DeliverOpen, DeliverRequest, DeliverResponse, FlowCounts, GroupMember, RoutedAck, Settle, deliver_request,
-    deliver_response,
+    DeliverOpen, DeliverRequest, DeliverResponse, DepartureKind, FlowCounts, GroupMember, RoutedAck, Settle,
+    deliver_request, deliver_response,
 };
-use weft_proto::v1::{self, AckAnswer, AckRefusal, DeliveryFrame, EpochFrame, Error, ErrorCode, Settlement};
+use weft_proto::v1::{self, AckAnswer, AckRefusal, EpochFrame, Error, ErrorCode, Settlement};
 
 use self::flow::Flow;
+pub(super) use self::handover::transfer_hook;
 use super::replica::ShardReplica;
 
 /// The bytes that each delivery counts against its consumer's byte credit, in addition to its event.
@@ -57,6 +59,8 @@ pub(super) struct Dispatchers {
     begun: AtomicU32,
     /// Held while dead-letter copies are proposed.
     redriving: tokio::sync::Mutex<()>,
+    /// The number of leadership transfers in progress, during which nothing is delivered.
+    transfers: watch::Sender<u32>,
 }
 
 impl Dispatchers {
@@ -90,6 +94,14 @@ struct Handle {
     flow: Flow,
 }
 
+/// The identity and the claims with which a consumer joins.
+struct Resumption {
+    holder: Holder,
+    claims: Vec<OffsetRange>,
+    /// The partitions for which it expects epoch frames.
+    partitions: Vec<u32>,
+}
+
 /// An input to a group's dispatch task.
 enum Message {
     Join {
@@ -97,7 +109,8 @@ enum Message {
         credit: u64,
         byte_credit: i64,
         isolates_suspects: bool,
-        frames: mpsc::UnboundedSender<Result<DeliveryFrame, Error>>,
+        resumption: Option<Resumption>,
+        frames: mpsc::UnboundedSender<Result<deliver_response::Frame, Error>>,
     },
     Sole {
         consumer: ConsumerId,
@@ -107,6 +120,24 @@ enum Message {
     Leave {
         consumer: ConsumerId,
         lost: bool,
+    },
+    Depart {
+        consumer: ConsumerId,
+        departure: Departure,
+    },
+    /// The consumer's stream has ended without notice.
+    Disconnect {
+        consumer: ConsumerId,
+    },
+    /// Claims deliveries by token.
+    Claim {
+        consumer: ConsumerId,
+        ranges: Vec<OffsetRange>,
+        reply: oneshot::Sender<Vec<AckRefusal>>,
+    },
+    /// Commits the deliveries in flight for the next leader.
+    HandOver {
+        reply: oneshot::Sender<Vec<AckRefusal>>,
     },
     Credit {
         consumer: ConsumerId,
@@ -172,7 +203,7 @@ impl Membership {
     /// Forwards a request to the group's task, in order, so that acks precede a later leave. Returns false if the task
     /// has ended.
     async fn send(&mut self, message: Message) -> bool {
-        self.left |= matches!(message, Message::Leave { .. });
+        self.left |= matches!(message, Message::Leave { .. } | Message::Depart { .. });
         self.inputs.send(message).await.is_ok()
     }
 }
@@ -183,7 +214,7 @@ impl Drop for Membership {
         if self.left {
             return;
         }
-        let leave = Message::Leave { consumer: self.member_key.2, lost: true };
+        let leave = Message::Disconnect { consumer: self.member_key.2 };
         // If the channel is closed, the task has ended and holds no state for this consumer.
         if let Err(mpsc::error::TrySendError::Full(leave)) = self.inputs.try_send(leave) {
             let inputs = self.inputs.clone();
@@ -214,8 +245,15 @@ pub(super) async fn serve(
     let (frames_in, mut frames) = mpsc::unbounded_channel();
     let credit = open.credit;
     let byte_credit = open.room.unwrap_or(i64::MAX);
-    let join =
-        Message::Join { consumer, credit, byte_credit, isolates_suspects: open.isolates_suspects, frames: frames_in };
+    let isolates_suspects = open.isolates_suspects;
+    let mut partitions = open.partitions;
+    // The group's task announces the epoch to a holder, together with the result of its claims.
+    let resumption = open.holder.map(|holder| Resumption {
+        holder: holder.into(),
+        claims: ranges(open.claims),
+        partitions: std::mem::take(&mut partitions),
+    });
+    let join = Message::Join { consumer, credit, byte_credit, isolates_suspects, resumption, frames: frames_in };
     let inputs = join_group(&replica, topic, group, epoch, join).await?;
     let member_key = (topic, group, consumer);
     let mut membership = Membership { replica: replica.clone(), member_key, inputs, left: false };
@@ -223,8 +261,8 @@ pub(super) async fn serve(
     let address = open.address;
     let member = GroupMember { consumer: open.consumer, node: from.0, address, principal, ..GroupMember::default() };
     replica.dispatchers.lock_members().insert(member_key, member);
-    for partition in &open.partitions {
-        let frame = EpochFrame { partition: *partition, epoch: epoch.0 };
+    for partition in partitions {
+        let frame = EpochFrame { partition, epoch: epoch.0, ..EpochFrame::default() };
         if !send(responses, deliver_response::Frame::Epoch(frame)).await {
             return Ok(());
         }
@@ -240,7 +278,7 @@ pub(super) async fn serve(
             }
             frame = frames.recv(), if !membership.left => match frame {
                 Some(frame) => {
-                    if !send(responses, deliver_response::Frame::Deliveries(frame?)).await {
+                    if !send(responses, frame?).await {
                         return Ok(());
                     }
                 }
@@ -255,7 +293,10 @@ pub(super) async fn serve(
             }
         }
         if membership.left && acks.is_empty() {
-            return Ok(());
+            // The next leader may have reserved a holder's deliveries, so the holder must take leave of it too.
+            let is_leading =
+                *replica.dispatchers.transfers.borrow() == 0 && replica.acting().is_ok_and(|now| now.epoch == epoch);
+            return if is_leading || open.holder.is_none() { Ok(()) } else { Err(dispatch_ended(&replica)) };
         }
     }
 }
@@ -431,6 +472,17 @@ fn message(
             Message::Sole { consumer, range: range(sole.event?), is_sole: sole.is_sole }
         }
         deliver_request::Frame::Leave(is_clean) => Message::Leave { consumer, lost: !is_clean },
+        deliver_request::Frame::Depart(frame) => {
+            let departure = match frame.kind() {
+                DepartureKind::Disconnected => Departure::Disconnected,
+                DepartureKind::Moving => Departure::Moving,
+                DepartureKind::Lent => Departure::Lent(ranges(frame.lent)),
+            };
+            Message::Depart { consumer, departure }
+        }
+        deliver_request::Frame::Claim(frame) => {
+            Message::Claim { consumer, reply: confirmation(frame.request_id, acks), ranges: ranges(frame.ranges) }
+        }
         deliver_request::Frame::Open(_) | deliver_request::Frame::Read(_) => return None,
     })
 }
@@ -458,6 +510,11 @@ fn ack_outcome_unknown() -> AckRefusal {
 
 fn ranges(ranges: Vec<v1::OffsetRange>) -> Vec<OffsetRange> {
     ranges.into_iter().map(range).collect()
+}
+
+fn wire_range(range: OffsetRange) -> v1::OffsetRange {
+    let OffsetRange { partition, epoch, dispatch, first, last } = range;
+    v1::OffsetRange { partition, epoch: epoch.0, dispatch, first, last }
 }
 
 fn range(range: v1::OffsetRange) -> OffsetRange {

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 use weft_cluster_base::ids::{Epoch, GroupId, TopicId};
-use weft_cluster_events::delivery::{Failures, ProposedRange, REDELIVERED_MAX};
+use weft_cluster_events::delivery::{Failures, HeldDelivery, ProposedRange, REDELIVERED_MAX};
 use weft_cluster_events::rejections;
-use weft_proto::internal::v1::{AckCommand, FailedEvent, ParkedEvent, Range, WorkResult};
+use weft_proto::internal::v1::{AckCommand, FailedEvent, Handover, ParkedEvent, Range, WorkResult};
 use weft_proto::v1::{AckRefusal, Error, ErrorCode};
 
 use super::super::queue::{Ack, Work};
@@ -41,6 +41,7 @@ pub(super) struct PartitionResults {
     results: Vec<WorkResult>,
     /// The offset to move the cursor to, regardless of earlier acks.
     pub(super) seek: Option<u64>,
+    handover: Option<Handover>,
 }
 
 /// The outcome of a round.
@@ -112,6 +113,17 @@ impl Round {
         self.replies.push((reply, Vec::new()));
     }
 
+    /// Replaces the deliveries of a partition that the next leader reserves.
+    pub(super) fn hand_over(&mut self, partition: u32, deliveries: &BTreeMap<u64, HeldDelivery>) {
+        let deliveries = deliveries.iter().map(HeldDelivery::to_proto).collect();
+        self.part(partition).handover = Some(Handover { deliveries });
+    }
+
+    /// Replies once the round has ended.
+    pub(super) fn notify(&mut self, reply: oneshot::Sender<Vec<AckRefusal>>) {
+        self.replies.push((reply, Vec::new()));
+    }
+
     /// Discards a partition's results after a seek has voided them. A further pending seek is kept.
     pub(super) fn forget(&mut self, partition: u32) {
         self.outputs.forget(partition);
@@ -177,6 +189,7 @@ impl Round {
                     expired: proto(&part.expired),
                     results: std::mem::take(&mut part.results),
                     seek: part.seek,
+                    handover: part.handover.take(),
                 };
                 // Once committed, dead-lettered and expired events count as acked.
                 let expired = std::mem::take(&mut part.expired);

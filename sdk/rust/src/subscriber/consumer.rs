@@ -1,5 +1,6 @@
 //! The public API of a consumer in a group.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
@@ -9,13 +10,14 @@ use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-use weft_proto::v1::{self, Event, Output, SubscribeOpen};
+use weft_proto::v1::{self, Claims, Event, Output, SubscribeOpen};
 
 use super::consumer_stream;
-use super::group::{Confirm, ConsumerState, DeliveryId, NackKind};
-use super::leases::Leases;
+use super::group::{Confirm, ConsumerState, NackKind};
+use super::leases::{LeaseId, Phase};
 use super::outputs::OutputAck;
 use super::pause::PauseSwitch;
+use super::prefetch::FinishedWork;
 use crate::client::Client;
 use crate::error::{Error, ErrorCode};
 use crate::telemetry::Metrics;
@@ -24,6 +26,10 @@ use crate::telemetry::Metrics;
 const RESULT_BYTES_MAX: usize = 4 << 10;
 /// How long closing may wait for the last acks to be confirmed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long deliveries are kept for a batch that is not full. The limit keeps the time from overflowing.
+const FILL_TIME_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// How long only the topics that have their turn are asked for the next deliveries.
+const TURN: Duration = Duration::from_millis(100);
 
 /// A member of a consumer group. Created by [`ConsumerBuilder::open`](crate::ConsumerBuilder::open) or
 /// [`SubscriberBuilder::group`](crate::SubscriberBuilder::group).
@@ -31,8 +37,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Delivery is at least once, so ack an event only after processing it, and make the processing idempotent. Events with
 /// the same key are delivered one at a time, in order, unless the group's order is `None`.
 ///
-/// A dropped consumer leaves the group once its acks are confirmed, and its unacked events are redelivered to other
-/// members.
+/// A dropped consumer leaves the group once its acks are confirmed. The deliveries that the application has taken and not
+/// settled then count as failed, and the others go to other members.
 ///
 /// # Examples
 ///
@@ -58,6 +64,10 @@ pub struct Consumer {
     streams: Vec<Arc<ConsumerShared>>,
     /// When the first delivery of the next batch was seen.
     batch_began: Option<Instant>,
+    /// When the application last took deliveries, and how many, until it asks for more.
+    taken: Option<(Instant, usize)>,
+    /// With priorities, the number of topics that are asked first: up to the earliest that has recently had a delivery.
+    topics_preferred: Option<usize>,
 }
 
 pub(super) struct ConsumerShared {
@@ -69,24 +79,52 @@ pub(super) struct ConsumerShared {
     /// The delivery limit of the group, or 0.
     pub(super) max_deliveries: AtomicU32,
     state: Mutex<ConsumerState>,
-    /// Notified when deliveries or ack responses arrive, or when a session, an epoch or the consumer ends.
+    /// Notified when deliveries or ack responses arrive, or when a stream, an epoch or the consumer ends.
     pub(super) changed: Notify,
     /// Wakes the stream task, which has frames to send.
     pub(super) work: Notify,
 }
 
 impl ConsumerShared {
+    pub(super) fn new(
+        open: &SubscribeOpen,
+        metrics: Arc<Metrics>,
+        pause: PauseSwitch,
+        state: ConsumerState,
+    ) -> ConsumerShared {
+        ConsumerShared {
+            topic: open.topic.clone(),
+            group: open.group.clone(),
+            metrics,
+            pause,
+            max_deliveries: AtomicU32::new(0),
+            state: Mutex::new(state),
+            changed: Notify::new(),
+            work: Notify::new(),
+        }
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, ConsumerState> {
         self.state.lock()
     }
 
     /// Takes the next delivery, unless the consumer is paused.
-    fn take(&self, state: &mut ConsumerState) -> Option<(u64, v1::Delivery)> {
-        if self.pause.is_paused() { None } else { state.take() }
+    fn take(&self, state: &mut ConsumerState) -> Option<(LeaseId, v1::Delivery)> {
+        if self.pause.is_paused() { None } else { state.take(Instant::now()) }
     }
 
-    async fn next(&self) -> Result<(u64, v1::Delivery), Error> {
+    async fn next(&self) -> Result<(LeaseId, v1::Delivery), Error> {
         self.wait(|state| self.take(state).map(Ok).or_else(|| state.ended.clone().map(Err))).await
+    }
+
+    /// Changes the demand for deliveries, and wakes the stream task if the node must send more.
+    fn demand(&self, change: impl FnOnce(&mut ConsumerState)) {
+        let mut state = self.lock();
+        change(&mut state);
+        if state.is_starved() {
+            drop(state);
+            self.work.notify_one();
+        }
     }
 
     /// Waits until `look` returns a value, calling it again after every state change.
@@ -109,31 +147,25 @@ impl ConsumerShared {
 impl Consumer {
     pub(super) async fn open(
         client: Client,
-        open: SubscribeOpen,
-        leases: Option<Leases>,
+        mut open: SubscribeOpen,
+        extension_max: Duration,
         pause: PauseSwitch,
     ) -> Result<Consumer, Error> {
-        let mut state = ConsumerState::new(open.credit);
-        state.leases = leases;
-        let shared = Arc::new(ConsumerShared {
-            topic: open.topic.clone(),
-            group: open.group.clone(),
-            metrics: client.metrics().clone(),
-            pause,
-            max_deliveries: AtomicU32::new(0),
-            state: Mutex::new(state),
-            changed: Notify::new(),
-            work: Notify::new(),
-        });
-        let consumer = Consumer { streams: vec![shared.clone()], batch_began: None };
+        let mut state = ConsumerState::new(open.credit, extension_max);
+        state.tick(Instant::now(), pause.is_paused());
+        open.claims = Some(Claims { consumer_id: RandomState::new().hash_one(()).max(1), ..Claims::default() });
+        let shared = Arc::new(ConsumerShared::new(&open, client.metrics().clone(), pause, state));
+        let consumer =
+            Consumer { streams: vec![shared.clone()], batch_began: None, taken: None, topics_preferred: None };
         tokio::spawn(consumer_stream::run(client, shared.clone(), open));
         shared.wait(|state| state.ended.clone().map(Err).or(state.opened.then_some(Ok(())))).await?;
         Ok(consumer)
     }
 
-    pub(super) fn merge(consumers: Vec<Consumer>) -> Consumer {
-        let streams = consumers.into_iter().flat_map(|mut it| std::mem::take(&mut it.streams)).collect();
-        Consumer { streams, batch_began: None }
+    pub(super) fn merge(consumers: Vec<Consumer>, has_priorities: bool) -> Consumer {
+        let streams: Vec<_> = consumers.into_iter().flat_map(|mut it| std::mem::take(&mut it.streams)).collect();
+        let topics_preferred = has_priorities.then_some(streams.len());
+        Consumer { streams, batch_began: None, taken: None, topics_preferred }
     }
 
     /// Waits for the next delivery. Reconnects automatically after a failover. Cancel safe.
@@ -143,22 +175,102 @@ impl Consumer {
     /// - A non-retryable error, such as `UnknownTopic` if the topic was deleted.
     /// - `Corrupt` if a record cannot be decoded. It is redelivered until it is dead-lettered.
     pub async fn next(&mut self) -> Result<Delivery, Error> {
-        self.receive().await?
+        let work = self.finished_work();
+        let received = self.receive(1, work).await?;
+        self.taken = Some((Instant::now(), 1));
+        received
     }
 
-    /// The outer error ends the consumer. The inner one concerns one delivery.
-    pub(super) async fn receive(&mut self) -> Result<Result<Delivery, Error>, Error> {
+    /// Returns the work of a loop that comes back for more.
+    fn finished_work(&mut self) -> Option<FinishedWork> {
+        self.taken.take().map(|(at, events)| FinishedWork { events, duration: at.elapsed(), concurrency: 1 })
+    }
+
+    /// Adjusts how far ahead the topics fetch.
+    pub(super) fn record(&self, work: FinishedWork) {
+        self.streams.iter().for_each(|shared| shared.lock().prefetch.record(work));
+    }
+
+    /// Asks the node for `wanted` deliveries, besides those that it fetches ahead.
+    async fn ask(&mut self, wanted: usize, mut work: Option<FinishedWork>) {
+        if let Some(turns) = self.turns() {
+            for (shared, has_turn) in self.streams.iter().zip(turns) {
+                shared.demand(|state| {
+                    work.into_iter().for_each(|work| state.prefetch.record(work));
+                    state.prefetch.wanted = if has_turn { wanted } else { 0 };
+                    state.prefetch.ahead *= usize::from(has_turn);
+                });
+            }
+            if tokio::time::timeout(TURN, self.wait_for_deliveries(1)).await.is_ok() {
+                return;
+            }
+            work = None;
+            self.topics_preferred = self.topics_preferred.and(Some(self.streams.len()));
+            self.streams.iter().for_each(|shared| shared.lock().is_passed_over = false);
+        }
+        for shared in &self.streams {
+            shared.demand(|state| {
+                work.into_iter().for_each(|work| state.prefetch.record(work));
+                state.prefetch.wanted = wanted;
+            });
+        }
+    }
+
+    /// Returns for each topic whether it is asked first, unless all are equal. Otherwise the topic that responds first would get
+    /// every free handler.
+    fn turns(&self) -> Option<Vec<bool>> {
+        if self.streams.len() == 1 {
+            return None;
+        }
+        let mut turns: Vec<bool> = self.streams.iter().map(|shared| shared.lock().is_passed_over).collect();
+        if let Some(preferred) = self.topics_preferred {
+            let count = turns
+                .iter()
+                .position(|is_passed_over| *is_passed_over)
+                .map_or(preferred, |index| preferred.min(index + 1));
+            turns = (0..turns.len()).map(|index| index < count).collect();
+        }
+        (turns.contains(&true) && turns.contains(&false)).then_some(turns)
+    }
+
+    /// Changes the order of the topics, so that a busy one does not starve the others, unless they have priorities.
+    fn rotate(&mut self) {
+        if self.topics_preferred.is_none() {
+            self.streams.rotate_left(1);
+        }
+    }
+
+    /// Records that the application would now start only `wanted` deliveries of any topic.
+    fn withdraw(&self, wanted: usize) {
+        for shared in &self.streams {
+            let mut state = shared.lock();
+            state.prefetch.wanted = state.prefetch.wanted.min(wanted);
+            state.filling_until = None;
+            drop(state);
+            shared.work.notify_one();
+        }
+    }
+
+    /// Waits for a delivery, for an application that would start `wanted` of them. The outer error ends the consumer. The inner
+    /// one concerns one delivery.
+    pub(super) async fn receive(
+        &mut self,
+        wanted: usize,
+        work: Option<FinishedWork>,
+    ) -> Result<Result<Delivery, Error>, Error> {
+        self.ask(wanted, work).await;
         let (received, index) = if let [shared] = &self.streams[..] {
             (shared.next().await, 0)
         } else {
-            // Topics take turns, so that a busy one does not starve the others.
-            self.streams.rotate_left(1);
+            self.rotate();
             let waits: Vec<_> = self.streams.iter().map(|shared| Box::pin(shared.next())).collect();
             let (received, index, _) = futures::future::select_all(waits).await;
+            self.topics_preferred = self.topics_preferred.map(|count| count.min(index + 1));
+            self.withdraw(wanted - 1);
             (received, index)
         };
-        let (session, delivery) = received?;
-        Ok(Delivery::new(&self.streams[index], session, delivery))
+        let (lease, delivery) = received?;
+        Ok(Delivery::new(&self.streams[index], lease, delivery))
     }
 
     /// Waits for 1 to `events_max` deliveries: until that many are waiting, or `wait_max` after the first. Cancel safe.
@@ -170,24 +282,44 @@ impl Consumer {
     ///
     /// A non-retryable error, such as `UnknownTopic` if the topic was deleted.
     pub async fn next_batch(&mut self, events_max: usize, wait_max: Duration) -> Result<Vec<Delivery>, Error> {
+        let work = self.finished_work();
+        let batch = self.receive_batch(events_max, wait_max, 1, work).await?;
+        self.taken = Some((Instant::now(), batch.len()));
+        Ok(batch)
+    }
+
+    /// Waits for a batch, for an application that would start `batches` of them.
+    pub(super) async fn receive_batch(
+        &mut self,
+        events_max: usize,
+        wait_max: Duration,
+        batches: usize,
+        mut work: Option<FinishedWork>,
+    ) -> Result<Vec<Delivery>, Error> {
         let events_max = events_max.max(1);
         loop {
+            self.ask(events_max.saturating_mul(batches), work.take()).await;
             self.wait_for_deliveries(1).await?;
-            let waited = self.batch_began.get_or_insert_with(Instant::now).elapsed();
+            let began = *self.batch_began.get_or_insert_with(Instant::now);
+            let filling_until = began + wait_max.min(FILL_TIME_MAX);
+            self.streams.iter().for_each(|shared| shared.lock().filling_until = Some(filling_until));
+            let waited = began.elapsed();
             let filled =
                 tokio::time::timeout(wait_max.saturating_sub(waited), self.wait_for_deliveries(events_max)).await;
             filled.unwrap_or(Ok(()))?;
             self.batch_began = None;
 
-            self.streams.rotate_left(1);
+            self.rotate();
             let mut batch = Vec::new();
-            for shared in &self.streams {
+            for (index, shared) in self.streams.iter().enumerate() {
                 while batch.len() < events_max {
-                    let Some((session, delivery)) = shared.take(&mut shared.lock()) else { break };
-                    batch.extend(Delivery::new(shared, session, delivery).inspect_err(log_skipped));
+                    let Some((lease, delivery)) = shared.take(&mut shared.lock()) else { break };
+                    self.topics_preferred = self.topics_preferred.map(|count| count.min(index + 1));
+                    batch.extend(Delivery::new(shared, lease, delivery).inspect_err(log_skipped));
                 }
             }
             if !batch.is_empty() {
+                self.withdraw(events_max.saturating_mul(batches - 1));
                 return Ok(batch);
             }
         }
@@ -216,6 +348,19 @@ impl Consumer {
         &self.streams[0].pause
     }
 
+    /// Returns the node's warnings so far, such as for a filter that differs from the group's. Each is also logged with `tracing`.
+    pub fn warnings(&self) -> Vec<String> {
+        self.streams.iter().flat_map(|shared| shared.lock().warnings.clone()).collect()
+    }
+
+    /// Releases the waiting deliveries, and asks for no more.
+    pub(super) fn drain(&self) {
+        for shared in &self.streams {
+            shared.lock().is_draining = true;
+            shared.work.notify_one();
+        }
+    }
+
     /// Waits until every ack sent so far is committed or rejected. Events whose ack is rejected are redelivered.
     ///
     /// # Errors
@@ -231,12 +376,14 @@ impl Consumer {
         outcome
     }
 
-    /// Flushes the acks and leaves the group. When this returns, unacked events have been released to other consumers.
+    /// Flushes the acks and leaves the group. When this returns, unacked events are available to other consumers. Those that the
+    /// application has taken count as failed deliveries.
     ///
     /// # Errors
     ///
     /// `Deadline` if the acks are not confirmed within 15 seconds. See also [`Consumer::flush_acks`].
     pub async fn close(self) -> Result<(), Error> {
+        self.drain();
         let flushed = tokio::time::timeout(CLOSE_TIMEOUT, self.flush_acks()).await;
         flushed.unwrap_or_else(|_| Err(Error::Deadline("confirm the consumer's last acks".into())))?;
         self.leave();
@@ -249,7 +396,7 @@ impl Consumer {
 
     fn leave(&self) {
         for shared in &self.streams {
-            shared.lock().closing = true;
+            shared.lock().close();
             shared.work.notify_one();
         }
     }
@@ -286,12 +433,10 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    fn new(shared: &Arc<ConsumerShared>, session: u64, delivery: v1::Delivery) -> Result<Delivery, Error> {
+    pub(super) fn new(shared: &Arc<ConsumerShared>, lease: LeaseId, delivery: v1::Delivery) -> Result<Delivery, Error> {
         let v1::Delivery { partition, offset, epoch, attempt, event, dispatch, .. } = delivery;
-        let id = DeliveryId { partition, epoch, dispatch, offset };
         let settled = AtomicBool::new(false);
-        let handle =
-            Handle { delivery: Arc::new(DeliveryState { shared: shared.clone(), session, id, attempt, settled }) };
+        let handle = Handle { delivery: Arc::new(DeliveryState { shared: shared.clone(), lease, settled }) };
         let event = Event::decode(event).map_err(|error| {
             Error::refused(ErrorCode::Corrupt, format!("partition {partition} offset {offset}: {error}"))
         })?;
@@ -325,9 +470,7 @@ pub struct Handle {
 
 struct DeliveryState {
     shared: Arc<ConsumerShared>,
-    session: u64,
-    id: DeliveryId,
-    attempt: u32,
+    lease: LeaseId,
     settled: AtomicBool,
 }
 
@@ -337,19 +480,8 @@ impl DeliveryState {
         !self.settled.swap(true, Ordering::Relaxed)
     }
 
-    /// Ends the delivery's lease, sends the nack if there is one, and returns the credit.
-    fn settle(&self, state: &mut ConsumerState, nack: Option<NackKind>) {
-        if state.release(self.session, self.id, self.attempt) {
-            if let Some(verdict) = nack {
-                state.nack(self.session, self.id, verdict);
-            }
-            state.settle(self.session, self.id);
-        }
-    }
-
     fn is_valid(&self, state: &ConsumerState) -> bool {
-        let has_lease = || state.leases.as_ref().is_none_or(|leases| leases.holds(self.id, self.attempt));
-        state.is_valid(self.session, self.id) && (self.settled.load(Ordering::Relaxed) || has_lease())
+        state.ended.is_none() && (self.settled.load(Ordering::Relaxed) || state.leases.holds(self.lease))
     }
 
     /// Whether the delivery became void before it was acked or nacked.
@@ -361,10 +493,16 @@ impl DeliveryState {
 impl Drop for DeliveryState {
     fn drop(&mut self) {
         if self.claim() {
-            // A panic also drops the consumer, which leaves its group cleanly and so would count no failure.
-            let nack = std::thread::panicking()
-                .then(|| NackKind::Redeliver { delay_ms: 0, reason: "its consumer panicked".into() });
-            self.settle(&mut self.shared.lock(), nack);
+            let mut state = self.shared.lock();
+            if std::thread::panicking() {
+                state.settle(
+                    self.lease,
+                    Some(NackKind::Redeliver { delay_ms: 0, reason: "its consumer panicked".into() }),
+                );
+            } else {
+                state.leases.advance(self.lease, Phase::Abandoned, Instant::now());
+            }
+            drop(state);
             self.shared.work.notify_one();
         }
     }
@@ -447,7 +585,7 @@ impl Handle {
     }
 
     fn send_outputs(&self, mut outputs: Vec<Output>, confirm: Option<Confirm>) -> Result<(), Error> {
-        let DeliveryState { shared, session, id, .. } = &*self.delivery;
+        let DeliveryState { shared, lease, .. } = &*self.delivery;
         let settled_before = || Error::invalid("the delivery was acked or nacked before");
         if outputs.is_empty() {
             return self.send_ack(Bytes::new(), confirm).then_some(()).ok_or_else(settled_before);
@@ -456,25 +594,25 @@ impl Handle {
             .iter_mut()
             .filter_map(|output| output.event.as_mut())
             .for_each(|event| crate::telemetry::inject(event, None));
-        let ack = OutputAck::new(*session, *id, outputs, confirm)?;
+        let ack = OutputAck::new(lease.delivery, outputs, confirm)?;
         if !self.delivery.claim() {
             return Err(settled_before());
         }
         let mut state = shared.lock();
         state.ack_publish(ack);
-        self.delivery.settle(&mut state, None);
+        state.settle(*lease, None);
         drop(state);
         shared.work.notify_one();
         Ok(())
     }
 
     fn send_ack(&self, result: Bytes, confirm: Option<oneshot::Sender<Result<(), Error>>>) -> bool {
-        let DeliveryState { shared, id, .. } = &*self.delivery;
+        let DeliveryState { shared, lease, .. } = &*self.delivery;
         let first = self.delivery.claim();
         if first {
             let mut state = shared.lock();
-            state.ack(*id, result, confirm);
-            self.delivery.settle(&mut state, None);
+            state.ack(lease.delivery, result, confirm);
+            state.settle(*lease, None);
             drop(state);
             shared.work.notify_one();
         }
@@ -504,19 +642,20 @@ impl Handle {
     pub(super) fn refuse(&self, verdict: NackKind) {
         let shared = &self.delivery.shared;
         if self.delivery.claim() {
-            self.delivery.settle(&mut shared.lock(), Some(verdict));
+            shared.lock().settle(self.delivery.lease, Some(verdict));
             shared.work.notify_one();
         }
     }
 
     /// Restarts the ack deadline. Call it periodically if processing takes longer than the deadline.
     pub fn extend(&self) {
-        let DeliveryState { shared, session, id, .. } = &*self.delivery;
-        shared.lock().extend(*session, *id);
+        let DeliveryState { shared, lease, .. } = &*self.delivery;
+        shared.lock().extend(*lease);
         shared.work.notify_one();
     }
 
-    /// Returns `false` once the delivery is void, because the partition has a new epoch or the connection was lost.
+    /// Returns `false` once the delivery is void, because its event was redelivered, or a failure has ended its epoch or its
+    /// connection. A planned change of leader or node keeps it valid.
     ///
     /// A void delivery is redelivered, so stop processing it.
     pub fn is_valid(&self) -> bool {

@@ -14,8 +14,6 @@ use crate::client::Client;
 use crate::error::Error;
 
 const EXTENSION_MAX_DEFAULT: Duration = Duration::from_secs(3_600);
-/// The largest initial credit that a node grants.
-const PREFETCH_MAX: u64 = 10_000;
 const BATCHING_DEFAULT: Batching = Batching { events_max: 100, wait_max: Duration::from_millis(100) };
 
 /// Settings of a member of a consumer group. Created by [`Client::consumer`].
@@ -25,7 +23,8 @@ const BATCHING_DEFAULT: Batching = Batching { events_max: 100, wait_max: Duratio
 pub struct ConsumerBuilder {
     /// The settings that all topics share.
     template: SubscriberBuilder,
-    topics: BTreeSet<String>,
+    topics: Vec<String>,
+    has_priorities: bool,
     group: String,
     concurrency: usize,
     batching: Batching,
@@ -49,9 +48,11 @@ impl Client {
     /// # }
     /// ```
     pub fn consumer<S: Into<String>>(&self, topics: impl IntoIterator<Item = S>, group: &str) -> ConsumerBuilder {
+        let mut seen = BTreeSet::new();
         ConsumerBuilder {
             template: self.subscriber("").auto_extend(EXTENSION_MAX_DEFAULT),
-            topics: topics.into_iter().map(Into::into).collect(),
+            topics: topics.into_iter().map(Into::into).filter(|topic: &String| seen.insert(topic.clone())).collect(),
+            has_priorities: false,
             group: group.to_owned(),
             concurrency: 1,
             batching: BATCHING_DEFAULT,
@@ -67,6 +68,8 @@ impl ConsumerBuilder {
     }
 
     /// Sets the maximum number of unsettled deliveries per topic. Defaults to 256, and is at least the concurrency.
+    ///
+    /// Within this limit, the consumer fetches only what it can start within about 100 ms.
     pub fn prefetch(self, deliveries: u64) -> Self {
         ConsumerBuilder { template: self.template.credit(deliveries), ..self }
     }
@@ -76,6 +79,14 @@ impl ConsumerBuilder {
     /// See [`SubscriberBuilder::auto_extend`].
     pub fn auto_extend(self, limit: Duration) -> Self {
         ConsumerBuilder { template: self.template.auto_extend(limit), ..self }
+    }
+
+    /// Prefers the topics in the order in which they were listed. By default they take turns.
+    ///
+    /// After an event has arrived, later topics are asked only once a handler has been idle for 100 ms, so a constant backlog in one
+    /// topic starves those after it.
+    pub fn prioritize(self) -> Self {
+        ConsumerBuilder { has_priorities: true, ..self }
     }
 
     /// Makes `switch` pause and resume the consumer. If it is paused already, the consumer starts paused.
@@ -105,6 +116,11 @@ impl ConsumerBuilder {
         ConsumerBuilder { template: self.template.filter(filter), ..self }
     }
 
+    /// Applies the filter and the ack deadline to an existing group. See [`SubscriberBuilder::update_group`].
+    pub fn update_group(self) -> Self {
+        ConsumerBuilder { template: self.template.update_group(), ..self }
+    }
+
     /// Joins the group in every topic.
     ///
     /// # Errors
@@ -121,13 +137,13 @@ impl ConsumerBuilder {
         for topic in self.topics {
             consumers.push(SubscriberBuilder { topic, ..template.clone() }.group(&self.group).await?);
         }
-        Ok(Consumer::merge(consumers))
+        Ok(Consumer::merge(consumers, self.has_priorities))
     }
 
     /// Joins the group, and runs `handler` in a Tokio task for each delivery.
     ///
     /// `Ok` acks the event. An error or a panic nacks it, with the message as the reason. The handler can instead
-    /// settle the event itself through [`Delivery::handle`]. If the delivery becomes stale, for example after a failover,
+    /// settle the event itself through [`Delivery::handle`]. If the delivery becomes stale, for example after a node has crashed,
     /// the handler's future is dropped and the event is redelivered.
     ///
     /// # Errors
@@ -143,8 +159,8 @@ impl ConsumerBuilder {
 
     /// Like [`run`](Self::run), until `shutdown` completes.
     ///
-    /// Running handlers then get 30 seconds to finish. Their acks are flushed, and waiting events are released to other
-    /// consumers.
+    /// Waiting events are then released to other consumers, running handlers finish, and their acks are flushed. To cancel
+    /// the handlers instead, drop the future.
     ///
     /// # Errors
     ///
@@ -202,7 +218,7 @@ impl ConsumerBuilder {
         F: Future<Output = Result<(), HandlerError>> + Send + 'static,
     {
         let ConsumerBuilder { concurrency, batching, .. } = self;
-        let needed = (batching.events_max.saturating_mul(concurrency) as u64).min(PREFETCH_MAX);
+        let needed = (batching.events_max.saturating_mul(concurrency) as u64).min(group::WINDOW_MAX);
         let prefetch = self.template.credit.unwrap_or(group::CREDIT).max(needed);
         let handler = Arc::new(move |batch| handler(batch).boxed());
         let consumer = self.prefetch(prefetch).open().await?;

@@ -11,10 +11,10 @@ use tonic::Streaming;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
-use weft_proto::v1::{SubscribeOpen, SubscribeRequest, SubscribeResponse, SubscribeSettings};
+use weft_proto::v1::{GroupSettings, SubscribeOpen, SubscribeRequest, SubscribeResponse, SubscribeSettings};
 
 use super::consumer::ConsumerShared;
-use super::leases::Leases;
+use super::group::ConsumerState;
 use super::{OPEN_TIMEOUT, keep_alive};
 use crate::client::{Client, MESSAGE_BYTES_MAX};
 use crate::error::{Error, Retry};
@@ -34,18 +34,27 @@ const SEARCH_TICK: Duration = Duration::from_secs(5);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a closing consumer waits for its last acks to be confirmed and for the node to end the stream.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long deliveries stay valid without a stream. No node waits longer for their claims.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until the consumer is closed and its acks are answered.
 pub(super) async fn run(client: Client, shared: Arc<ConsumerShared>, open: SubscribeOpen) {
     let mut consumer = ConsumerStream { client, shared, open, started: Instant::now(), tries: 0 };
+    let shared = consumer.shared.clone();
+    let mut void_at = None;
     loop {
-        let ended = match consumer.client.connection(Instant::now() + SEARCH_TICK).await {
-            Ok(connection) => match consumer.join(&connection).await {
-                Ok(stream) => consumer.serve(stream).await,
-                Err(error) => Err(error),
+        let joined = tokio::select! {
+            biased;
+            never = void_deliveries(&shared, void_at) => match never {},
+            joined = consumer.connect() => joined,
+        };
+        let ended = match joined {
+            Ok((connection, stream)) => {
+                let ended = consumer.serve(stream).await;
+                void_at = Some(Instant::now() + CLAIM_TIMEOUT);
+                ended.map_err(|error| (connection.channel.classify(error), Some(connection)))
             }
-            .map_err(|error| (connection.channel.classify(error), Some(connection))),
-            Err(error) => Err((error, None)),
+            Err(failure) => Err(failure),
         };
         match ended {
             Ok(()) => return consumer.end(Error::Closed),
@@ -56,6 +65,17 @@ pub(super) async fn run(client: Client, shared: Arc<ConsumerShared>, open: Subsc
             }
         }
     }
+}
+
+/// Makes the deliveries stale at `at`. Never completes.
+async fn void_deliveries(shared: &ConsumerShared, at: Option<Instant>) -> std::convert::Infallible {
+    // A sleep that is already due can still be pending once, and `connect` may fail at its first poll.
+    if at.is_none_or(|at| Instant::now() < at) {
+        until(at).await;
+    }
+    shared.lock().void_all();
+    shared.changed.notify_waiters();
+    std::future::pending().await
 }
 
 struct ConsumerStream {
@@ -73,8 +93,17 @@ struct Stream {
 }
 
 impl ConsumerStream {
+    async fn connect(&mut self) -> Result<(Connection, Stream), (Error, Option<Connection>)> {
+        let connection = self.client.connection(Instant::now() + SEARCH_TICK).await.map_err(|error| (error, None))?;
+        match self.join(&connection).await {
+            Ok(stream) => Ok((connection, stream)),
+            Err(error) => Err((connection.channel.classify(error), Some(connection))),
+        }
+    }
+
     /// Joins the group through a node, and waits for its `opened` frame.
     async fn join(&mut self, connection: &Connection) -> Result<Stream, Error> {
+        self.shared.lock().prepare(&mut self.open);
         let (requests, frames) = mpsc::channel(FRAMES_AHEAD);
         let first = requests.try_send(SubscribeRequest { frame: Some(Request::Open(self.open.clone())) });
         debug_assert!(first.is_ok(), "the channel is new and empty");
@@ -93,7 +122,6 @@ impl ConsumerStream {
             // A later stream must not continue on a topic that was deleted and created again.
             self.open.topic_id = opened.topic.as_ref().map_or(0, |topic| topic.id);
         }
-        self.shared.lock().begin();
         self.received(first)?;
         self.tries = 0;
         {
@@ -114,10 +142,9 @@ impl ConsumerStream {
         let mut pause_changed = Box::pin(changed(self.shared.pause.subscribe()));
         loop {
             let now = Instant::now();
-            let next_extension = {
+            let tick_at = {
                 let mut state = self.shared.lock();
-                state.set_paused(self.shared.pause.is_paused());
-                if state.extend_due(now) {
+                if state.tick(now, self.shared.pause.is_paused()) {
                     self.shared.changed.notify_waiters();
                 }
                 if state.closing {
@@ -134,12 +161,12 @@ impl ConsumerStream {
                 if state.closing && frames.is_empty() && state.is_settled() {
                     requests = None;
                 }
-                state.leases.as_ref().and_then(Leases::next_extension)
+                state.tick_at()
             };
             let close_check = closing_since.map(|since| since + CLOSE_TIMEOUT);
             // Ignore this deadline while no frame can be built. Once it has passed, it would cause a busy loop.
             let gather = gather_until.filter(|_| frames.len() < FRAMES_AHEAD && requests.is_some());
-            let wake = gather.into_iter().chain(close_check).chain(next_extension).min();
+            let wake = gather.into_iter().chain(close_check).chain(tick_at).min();
             tokio::select! {
                 biased;
                 response = responses.message() => {
@@ -175,26 +202,39 @@ impl ConsumerStream {
         let Some(response) = response else { return Err(Error::Lost("the node ended the subscription".into())) };
         let mut state = self.shared.lock();
         match response.frame {
-            Some(Frame::Deliveries(frame)) => state.deliver(frame.deliveries),
-            Some(Frame::Epoch(frame)) => state.epoch(frame),
+            Some(Frame::Deliveries(frame)) => state.deliver(frame.deliveries, Instant::now()),
+            Some(Frame::Epoch(frame)) => state.epoch(&frame),
             Some(Frame::Ack(answer)) => return Ok(state.handle_ack_answer(answer)),
             Some(Frame::Opened(opened)) => {
                 state.accepts_outputs = opened.accepts_outputs;
-                state.set_ack_deadline(opened.ack_deadline_ms);
+                if !opened.accepts_window {
+                    state.use_credit();
+                }
                 let settings = opened.group.and_then(|group| group.settings).unwrap_or_default();
-                self.shared.max_deliveries.store(settings.max_deliveries(), Ordering::Relaxed);
+                let settings = GroupSettings { ack_deadline_ms: Some(opened.ack_deadline_ms), ..settings };
+                self.apply_settings(&mut state, &settings, opened.warnings);
             }
-            Some(Frame::Settings(SubscribeSettings { group: Some(group), .. })) => {
-                let settings = group.settings.unwrap_or_default();
-                state.set_ack_deadline(settings.ack_deadline_ms());
-                self.shared.max_deliveries.store(settings.max_deliveries(), Ordering::Relaxed);
+            Some(Frame::Settings(SubscribeSettings { group: Some(group), warnings, .. })) => {
+                self.apply_settings(&mut state, &group.settings.unwrap_or_default(), warnings);
             }
             _ => {}
         }
         Ok(false)
     }
 
-    /// Handles the end of a stream: voids its deliveries and backs off. Returns `false` if the consumer terminates.
+    fn apply_settings(&self, state: &mut ConsumerState, settings: &GroupSettings, warnings: Vec<String>) {
+        state.leases.set_deadline(Duration::from_millis(settings.ack_deadline_ms().into()), Instant::now());
+        state.is_group_paused = settings.paused();
+        self.shared.max_deliveries.store(settings.max_deliveries(), Ordering::Relaxed);
+        for warning in warnings {
+            if !state.warnings.contains(&warning) {
+                tracing::warn!("{warning}");
+                state.warnings.push(warning);
+            }
+        }
+    }
+
+    /// Handles the end of a stream, and backs off. Returns `false` if the consumer terminates.
     async fn handle_stream_error(&mut self, error: Error, connection: Option<Connection>) -> bool {
         let (opened, closing) = {
             let state = self.shared.lock();
@@ -210,7 +250,7 @@ impl ConsumerStream {
         if let Some(connection) = connection {
             self.client.fail_over_on(&connection, &error);
         }
-        self.shared.lock().begin();
+        self.shared.lock().disconnect();
         self.shared.changed.notify_waiters();
         tokio::time::sleep(self.client.backoff(self.tries)).await;
         self.tries = self.tries.saturating_add(1);

@@ -1,4 +1,4 @@
-//! The state of a group consumer: buffered deliveries, pending acks and nacks, and credit to return. It does no I/O.
+//! The state of a group consumer: its deliveries, its pending acks and nacks, and its flow control. It does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -7,18 +7,24 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use weft_proto::v1::subscribe_request::Frame;
-use weft_proto::v1::{AckAnswer, AckFrame, Delivery, EpochFrame, ExtendFrame, NackFrame, OffsetRange};
+use weft_proto::v1::{AckAnswer, Delivery, EpochFrame, ExtendFrame, NackFrame, OffsetRange, SubscribeOpen};
 
-use super::leases::{DueLeases, Leases};
+use super::acks::PlainAcks;
+use super::leases::{LeaseId, Leases, Phase};
 use super::outputs::{OutputAck, OutputAcks};
-use crate::error::{Error, ErrorCode, Retry};
+use super::prefetch::Prefetch;
+use crate::error::{Error, ErrorCode};
 
 /// The default prefetch limit, in events.
 pub(super) const CREDIT: u64 = 256;
-/// Maximum number of ack frames in flight. Further acks are batched meanwhile.
-const ACK_FRAMES_OUT_MAX: usize = 4;
+/// The largest window that a node accepts.
+pub(super) const WINDOW_MAX: u64 = 10_000;
 /// Maximum number of ranges in one frame.
-const RANGES_MAX: usize = 4_096;
+pub(super) const RANGES_MAX: usize = 4_096;
+/// How long a delivery waits for the application before it is released to the group.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The same on a node without a window, which sends released deliveries again at once.
+const WAIT_MAX_WITH_CREDIT: Duration = Duration::from_secs(10);
 
 /// Identifies an event within one epoch and dispatch of its partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,20 +40,13 @@ impl DeliveryId {
         let Delivery { partition, epoch, dispatch, offset, .. } = *delivery;
         DeliveryId { partition, epoch, dispatch, offset }
     }
+
+    pub(super) fn position(self) -> (u32, u64) {
+        (self.partition, self.offset)
+    }
 }
 
 pub(super) type Confirm = oneshot::Sender<Result<(), Error>>;
-
-/// A set of acks that are pending, or were sent in one frame.
-#[derive(Default)]
-struct Acks {
-    /// The acked deliveries, each with the callers that wait for its confirmation.
-    deliveries: BTreeMap<DeliveryId, Vec<Confirm>>,
-    /// The acks that were sent before, and may already be committed.
-    resent: BTreeSet<DeliveryId>,
-    /// The results attached to acks, for publishers that wait with `Ack::Handled`.
-    results: BTreeMap<DeliveryId, Bytes>,
-}
 
 /// The kind of a nack.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,154 +62,200 @@ pub(super) enum NackKind {
     Release,
 }
 
+/// A delivery that the application has not taken yet.
+struct WaitingDelivery {
+    lease: LeaseId,
+    arrived: Instant,
+    delivery: Delivery,
+}
+
+/// How the current stream limits deliveries.
+enum FlowControl {
+    /// The window that the node knows.
+    Window(usize),
+    /// The credit to return to a node that has no window.
+    Credit(u64),
+}
+
 pub(super) struct ConsumerState {
-    credit: u64,
-    /// Deliveries that the application has not taken yet, each with its session.
-    queue: VecDeque<(u64, Delivery)>,
-    /// The epoch of each unsettled delivery of the current session, by partition and offset.
-    open: BTreeMap<(u32, u64), u64>,
-    /// The newest epoch seen of each partition.
-    epochs: BTreeMap<u32, u64>,
-    /// Incremented for each stream. Deliveries of an earlier session are void.
-    session: u64,
-    acks: Acks,
+    queue: VecDeque<WaitingDelivery>,
+    pub(super) leases: Leases,
+    /// The newest epoch and dispatch number of each partition.
+    generations: BTreeMap<u32, (u64, u32)>,
+    /// The partitions whose claims the current stream has not decided. Their nacks wait, or they could hit a redelivery.
+    undecided: BTreeSet<u32>,
+    acks: PlainAcks,
+    outputs: OutputAcks,
     nacks: BTreeMap<NackKind, Vec<DeliveryId>>,
     extends: Vec<DeliveryId>,
-    acks_in_flight: BTreeMap<u64, Acks>,
-    outputs: OutputAcks,
-    /// Whether the current session's node understands acks with outputs.
+    /// Whether the current stream's node understands acks with outputs.
     pub(super) accepts_outputs: bool,
     next_request: u64,
-    /// Credit to return to the node.
-    credit_due: u64,
-    /// Present if ack deadlines are extended automatically.
-    pub(super) leases: Option<Leases>,
-    /// A paused consumer returns no credit, so the node soon stops sending.
+    pub(super) prefetch: Prefetch,
+    flow: FlowControl,
+    /// While the application fills a batch, no delivery is released for having waited before this time.
+    pub(super) filling_until: Option<Instant>,
+    /// Whether a delivery was released because the application was busy, and none has been taken since.
+    pub(super) is_passed_over: bool,
+    /// Whether the consumer or its group is paused, or the consumer is stopping.
     is_paused: bool,
+    pub(super) is_group_paused: bool,
+    /// Whether the application takes no more deliveries.
+    pub(super) is_draining: bool,
+    /// The node's warnings so far.
+    pub(super) warnings: Vec<String>,
     pub(super) opened: bool,
     pub(super) closing: bool,
     pub(super) ended: Option<Error>,
 }
 
 impl ConsumerState {
-    pub(super) fn new(credit: u64) -> ConsumerState {
+    /// Creates the state of a consumer that holds at most `limit` deliveries, and extends each for `extension_max`.
+    pub(super) fn new(limit: u64, extension_max: Duration) -> ConsumerState {
         ConsumerState {
-            credit,
             queue: VecDeque::new(),
-            open: BTreeMap::new(),
-            epochs: BTreeMap::new(),
-            session: 0,
-            acks: Acks::default(),
+            leases: Leases::new(extension_max),
+            generations: BTreeMap::new(),
+            undecided: BTreeSet::new(),
+            acks: PlainAcks::default(),
+            outputs: OutputAcks::default(),
             nacks: BTreeMap::new(),
             extends: Vec::new(),
-            acks_in_flight: BTreeMap::new(),
-            outputs: OutputAcks::default(),
             accepts_outputs: false,
             next_request: 1,
-            credit_due: 0,
-            leases: None,
+            prefetch: Prefetch { limit: limit.min(WINDOW_MAX) as usize, wanted: 1, ahead: 0 },
+            flow: FlowControl::Credit(0),
+            filling_until: None,
+            is_passed_over: false,
             is_paused: false,
+            is_group_paused: false,
+            is_draining: false,
+            warnings: Vec::new(),
             opened: false,
             closing: false,
             ended: None,
         }
     }
 
-    /// Starts a new session. The previous stream's deliveries become void, and its unconfirmed acks are resent.
-    pub(super) fn begin(&mut self) {
-        self.session += 1;
+    /// Records that the stream has ended. The application keeps what it has started, and unconfirmed acks are resent.
+    pub(super) fn disconnect(&mut self) {
         self.queue.clear();
-        self.open.clear();
-        self.credit_due = 0;
-        self.nacks.clear();
+        self.leases.remove_if(|_, phase| phase == Phase::Waiting);
+        self.nacks.remove(&NackKind::Release);
         self.extends.clear();
+        self.acks.resend_all();
         self.outputs.resend_all();
-        if let Some(leases) = &mut self.leases {
-            leases.clear();
+    }
+
+    /// Adds the claims and the window to the opening frame of the next stream.
+    pub(super) fn prepare(&mut self, open: &mut SubscribeOpen) {
+        let nacked = self.nacks.values().flatten().copied();
+        let claimed: BTreeSet<_> =
+            self.leases.ids().chain(self.acks.unsent()).chain(self.outputs.unsent()).chain(nacked).collect();
+        self.undecided = claimed.iter().map(|id| id.partition).collect();
+        let claims = open.claims.get_or_insert_default();
+        claims.stream += 1;
+        claims.ranges = ranges(claimed.into_iter());
+        let window = self.window();
+        open.window = Some(window as u32);
+        self.flow = FlowControl::Window(window);
+    }
+
+    /// Records that the stream's node has ignored the window, and takes credit instead.
+    pub(super) fn use_credit(&mut self) {
+        self.flow = FlowControl::Credit(0);
+    }
+
+    fn return_credit(&mut self, deliveries: usize) {
+        if let FlowControl::Credit(due) = &mut self.flow {
+            *due += deliveries as u64;
         }
-        for (_, acks) in std::mem::take(&mut self.acks_in_flight) {
-            self.acks.resent.extend(acks.deliveries.keys().copied());
-            self.acks.merge(acks);
-        }
+    }
+
+    /// Makes all deliveries stale, because the node has stopped waiting for their claims.
+    pub(super) fn void_all(&mut self) {
+        self.leases.remove_if(|_, _| true);
+        self.nacks.clear();
     }
 
     /// Buffers deliveries, dropping those of an outdated epoch.
-    pub(super) fn deliver(&mut self, deliveries: Vec<Delivery>) {
+    pub(super) fn deliver(&mut self, deliveries: Vec<Delivery>, now: Instant) {
         for delivery in deliveries {
-            let newest = self.epochs.entry(delivery.partition).or_default();
-            if delivery.epoch < *newest {
-                self.credit_due += 1;
+            let Delivery { partition, epoch, dispatch, .. } = delivery;
+            let newest = self.generations.get(&partition).copied().unwrap_or_default();
+            if epoch < newest.0 {
+                self.return_credit(1);
                 continue;
             }
-            if delivery.epoch > *newest {
-                self.epoch(EpochFrame { partition: delivery.partition, epoch: delivery.epoch });
+            if (epoch, dispatch) > newest || self.undecided.contains(&partition) {
+                self.epoch(&EpochFrame { partition, epoch, dispatch, kept: Vec::new() });
             }
-            if let Some(leases) = &mut self.leases {
-                let stale = leases.insert(DeliveryId::of(&delivery), delivery.attempt, Instant::now());
-                self.discard(stale);
+            let (lease, has_replaced) = self.leases.insert(DeliveryId::of(&delivery), now);
+            if has_replaced {
+                self.return_credit(1);
+                self.queue.retain(|waiting| self.leases.holds(waiting.lease));
             }
-            // A redelivery within the session replaces the earlier delivery, and frees its credit.
-            if self.open.insert((delivery.partition, delivery.offset), delivery.epoch).is_some() {
-                self.credit_due += 1;
-            }
-            self.queue.push_back((self.session, delivery));
+            self.queue.push_back(WaitingDelivery { lease, arrived: now, delivery });
         }
     }
 
-    /// Records a partition's epoch, which voids its deliveries from older epochs.
-    pub(super) fn epoch(&mut self, frame: EpochFrame) {
-        let newest = self.epochs.entry(frame.partition).or_default();
-        *newest = frame.epoch.max(*newest);
-        let newest = *newest;
-        self.queue.retain(|(_, delivery)| delivery.partition != frame.partition || delivery.epoch >= newest);
-        let before = self.open.len();
-        self.open.retain(|(partition, _), epoch| *partition != frame.partition || *epoch >= newest);
-        self.credit_due += (before - self.open.len()) as u64;
-        if let Some(leases) = &mut self.leases {
-            leases.advance(frame.partition, newest, 0);
+    /// Makes a partition's deliveries stale, except those that the frame keeps.
+    pub(super) fn epoch(&mut self, frame: &EpochFrame) {
+        let newest = self.generations.entry(frame.partition).or_default();
+        if frame.epoch < newest.0 {
+            return;
+        }
+        *newest = (frame.epoch, frame.dispatch);
+        let is_first = self.undecided.remove(&frame.partition);
+
+        let is_stale =
+            |id: DeliveryId| id.partition == frame.partition && !frame.kept.iter().any(|kept| holds(Some(kept), id));
+        let stale = self.leases.remove_if(|id, _| is_stale(id)).len();
+        self.queue.retain(|waiting| self.leases.holds(waiting.lease));
+        self.nacks.values_mut().for_each(|ids| ids.retain(|id| !is_stale(*id)));
+        self.nacks.retain(|_, ids| !ids.is_empty());
+        // The deliveries of an earlier stream have used none of this one's credit.
+        if !is_first {
+            self.return_credit(stale);
         }
     }
 
-    /// Drops deliveries that have lost their leases, and returns their credit.
-    fn discard(&mut self, stale: Vec<DeliveryId>) {
-        let Some(leases) = self.leases.as_ref().filter(|_| !stale.is_empty()) else { return };
-        self.queue.retain(|(_, delivery)| leases.holds(DeliveryId::of(delivery), delivery.attempt));
-        for id in stale {
-            self.settle(self.session, id);
+    /// Extends and releases the deliveries that are due. Returns whether a delivery has become stale.
+    pub(super) fn tick(&mut self, now: Instant, is_paused: bool) -> bool {
+        self.is_paused = is_paused || self.is_group_paused || self.is_draining || self.closing;
+        while let Some(release_at) = self.release_at()
+            && (self.is_paused || release_at <= now)
+            && let Some(waiting) = self.queue.pop_front()
+        {
+            self.settle(waiting.lease, Some(NackKind::Release));
+            self.prefetch.ahead = 0;
+            self.is_passed_over = !self.is_paused;
         }
+
+        let Some(due) = self.leases.take_due(now) else { return false };
+        self.extends.extend(due.extended);
+        self.return_credit(due.removed);
+        due.has_expired
     }
 
-    pub(super) fn set_ack_deadline(&mut self, deadline_ms: u32) {
-        if let Some(leases) = &mut self.leases {
-            leases.set_deadline(Duration::from_millis(deadline_ms.into()), Instant::now());
-        }
+    fn release_at(&self) -> Option<Instant> {
+        let wait_max = if matches!(self.flow, FlowControl::Window(_)) { WAIT_MAX } else { WAIT_MAX_WITH_CREDIT };
+        let arrived = self.queue.front()?.arrived;
+        Some(self.filling_until.map_or(arrived, |until| until.max(arrived)) + wait_max)
     }
 
-    /// Queues the automatic extensions that are due. Returns whether a delivery has become stale.
-    pub(super) fn extend_due(&mut self, now: Instant) -> bool {
-        let Some(due) = self.leases.as_mut().and_then(|leases| leases.take_due(now)) else { return false };
-        let DueLeases { extended, expired, neglected } = due;
-        // They include any that were requested manually.
-        self.extends = extended;
-        neglected.iter().for_each(|id| self.nack(self.session, *id, NackKind::Release));
-        self.discard(neglected);
-        let has_expired = !expired.is_empty();
-        self.discard(expired);
-        has_expired
+    /// Returns when to call `tick` next.
+    pub(super) fn tick_at(&self) -> Option<Instant> {
+        self.release_at().into_iter().chain(self.leases.check_at()).min()
     }
 
-    /// Stops extending a delivery. Returns `false` if it had lost its lease, in which case it is already settled.
-    pub(super) fn release(&mut self, session: u64, id: DeliveryId, attempt: u32) -> bool {
-        session == self.session && self.leases.as_mut().is_none_or(|leases| leases.release(id, attempt, Instant::now()))
-    }
-
-    /// The next delivery for the application, with its session.
-    pub(super) fn take(&mut self) -> Option<(u64, Delivery)> {
-        let (session, delivery) = self.queue.pop_front()?;
-        if let Some(leases) = &mut self.leases {
-            leases.take(DeliveryId::of(&delivery), Instant::now());
-        }
-        Some((session, delivery))
+    /// Hands the next delivery to the application.
+    pub(super) fn take(&mut self, now: Instant) -> Option<(LeaseId, Delivery)> {
+        let WaitingDelivery { lease, delivery, .. } = self.queue.pop_front()?;
+        self.leases.advance(lease, Phase::Started, now);
+        self.prefetch.wanted = self.prefetch.wanted.saturating_sub(1);
+        self.is_passed_over = false;
+        Some((lease, delivery))
     }
 
     /// The number of deliveries that wait for the application.
@@ -218,47 +263,46 @@ impl ConsumerState {
         self.queue.len()
     }
 
-    /// Pauses or resumes. While paused, each call releases the deliveries that have arrived.
-    pub(super) fn set_paused(&mut self, is_paused: bool) {
-        self.is_paused = is_paused;
-        while is_paused && let Some((session, delivery)) = self.queue.pop_front() {
-            let id = DeliveryId::of(&delivery);
-            if self.release(session, id, delivery.attempt) {
-                self.nack(session, id, NackKind::Release);
-                self.settle(session, id);
+    /// Returns the number of deliveries that the node should let this consumer have.
+    fn window(&self) -> usize {
+        if self.is_paused || self.outputs.is_backlogged() {
+            return 0;
+        }
+        // The node also counts the deliveries whose acks it has not received.
+        let acked = self.acks.unsent().len() + self.outputs.unsent().len();
+        (self.prefetch.window(self.leases.len() - self.queue.len()) + acked).min(WINDOW_MAX as usize)
+    }
+
+    /// Whether the node must be told of a larger window before the application can get what it waits for.
+    pub(super) fn is_starved(&self) -> bool {
+        matches!(self.flow, FlowControl::Window(known) if known < self.window())
+    }
+
+    /// Forgets a delivery and queues its nack, unless it is stale.
+    pub(super) fn settle(&mut self, lease: LeaseId, nack: Option<NackKind>) {
+        if self.leases.remove(lease) {
+            self.return_credit(1);
+            if let Some(verdict) = nack {
+                self.nack(lease.delivery, verdict);
             }
         }
     }
 
-    /// Whether a delivery may still be handled.
-    pub(super) fn is_valid(&self, session: u64, id: DeliveryId) -> bool {
-        let newest = self.epochs.get(&id.partition).copied().unwrap_or(0);
-        session == self.session && id.epoch >= newest && self.ended.is_none()
-    }
-
-    /// Returns a delivery's credit, at most once.
-    pub(super) fn settle(&mut self, session: u64, id: DeliveryId) {
-        if session != self.session {
-            return;
-        }
-        let key = (id.partition, id.offset);
-        if self.open.get(&key) == Some(&id.epoch) {
-            self.open.remove(&key);
-            self.credit_due += 1;
+    /// Starts to leave the group. The deliveries that the application has started and not settled count as failed.
+    pub(super) fn close(&mut self) {
+        self.closing = true;
+        let reason = "the consumer closed before the delivery was settled";
+        for id in self.leases.remove_if(|_, phase| phase != Phase::Waiting) {
+            self.nack(id, NackKind::Redeliver { delay_ms: 0, reason: reason.into() });
         }
     }
 
-    /// Queues an ack. It is sent even if its session has ended, because the event was handled.
+    /// Queues an ack. It is sent even if its delivery is stale, because the event was handled.
     pub(super) fn ack(&mut self, id: DeliveryId, result: Bytes, confirm: Option<Confirm>) {
-        if let Some(error) = &self.ended {
-            if let Some(confirm) = confirm {
-                let _ = confirm.send(Err(error.clone()));
-            }
-            return;
-        }
-        self.acks.deliveries.entry(id).or_default().extend(confirm);
-        if !result.is_empty() {
-            self.acks.results.insert(id, result);
+        match (&self.ended, confirm) {
+            (Some(error), Some(confirm)) => drop(confirm.send(Err(error.clone()))),
+            (Some(_), None) => {}
+            (None, confirm) => self.acks.push(id, result, confirm),
         }
     }
 
@@ -273,29 +317,23 @@ impl ConsumerState {
     /// Nacks an event whose outputs cannot be published, so that it is retried and in the end dead-lettered.
     fn reject_outputs(&mut self, ack: OutputAck, error: Error) {
         tracing::warn!(%error, partition = ack.id.partition, offset = ack.id.offset, "the outputs of an ack were rejected");
-        self.nack(
-            ack.session,
-            ack.id,
-            NackKind::Redeliver { delay_ms: 0, reason: format!("outputs were rejected: {error}") },
-        );
+        self.nack(ack.id, NackKind::Redeliver { delay_ms: 0, reason: format!("outputs were rejected: {error}") });
         ack.fail(error);
     }
 
-    pub(super) fn nack(&mut self, session: u64, id: DeliveryId, verdict: NackKind) {
-        if self.is_valid(session, id) {
-            self.nacks.entry(verdict).or_default().push(id);
-        }
+    fn nack(&mut self, id: DeliveryId, verdict: NackKind) {
+        self.nacks.entry(verdict).or_default().push(id);
     }
 
-    pub(super) fn extend(&mut self, session: u64, id: DeliveryId) {
-        if self.is_valid(session, id) {
-            self.extends.push(id);
+    pub(super) fn extend(&mut self, lease: LeaseId) {
+        if self.leases.holds(lease) {
+            self.extends.push(lease.delivery);
         }
     }
 
     /// Returns whether any ack is unsent or unconfirmed.
     pub(super) fn has_acks(&self) -> bool {
-        !self.acks.deliveries.is_empty() || !self.acks_in_flight.is_empty() || !self.outputs.is_empty()
+        !self.acks.is_empty() || !self.outputs.is_empty()
     }
 
     /// Returns whether all nacks are sent and all acks are confirmed.
@@ -303,12 +341,15 @@ impl ConsumerState {
         !self.has_acks() && self.nacks.is_empty()
     }
 
-    /// Returns whether acks may be batched for longer: a frame is already in flight, and the consumer is not short of
-    /// credit.
+    /// Returns whether acks may be batched for longer: a frame is already in flight, and the consumer has work left.
     pub(super) fn may_gather(&self) -> bool {
-        (!self.acks_in_flight.is_empty() || self.outputs.has_frames_in_flight())
-            && self.credit_due < self.credit / 2
-            && self.acks.deliveries.len() < RANGES_MAX
+        let has_work = match self.flow {
+            FlowControl::Window(known) => self.leases.len() > known / 2,
+            FlowControl::Credit(due) => due < self.prefetch.limit as u64 / 2,
+        };
+        (self.acks.has_frames_in_flight() || self.outputs.has_frames_in_flight())
+            && has_work
+            && self.acks.unsent().len() < RANGES_MAX
     }
 
     /// The frames to send now.
@@ -319,8 +360,49 @@ impl ConsumerState {
                 self.reject_outputs(ack, Error::refused(ErrorCode::FeatureLevel, message));
             }
         }
+        let mut frames = self.nack_frames();
+        if !self.extends.is_empty() {
+            let mut ids = std::mem::take(&mut self.extends);
+            ids.sort_unstable();
+            let extend = |ids: &[DeliveryId]| Frame::Extend(ExtendFrame { ranges: ranges(ids.iter().copied()) });
+            frames.extend(ids.chunks(RANGES_MAX).map(extend));
+        }
+        while let Some(frame) = self.acks.next_frame(self.next_request) {
+            self.next_request += 1;
+            frames.push(Frame::Ack(frame));
+        }
+        while let Some(frame) = self.outputs.next_frame(self.next_request) {
+            self.next_request += 1;
+            frames.push(Frame::AckPublish(frame));
+        }
+
+        let window = self.window();
+        match &mut self.flow {
+            // The window comes first, so that the node does not refill the slots that a smaller one removes.
+            FlowControl::Window(known) if *known != window => {
+                *known = window;
+                frames.insert(0, Frame::Window(window as u32));
+            }
+            // Credit follows the acks, so that the owner knows which events are handled before it delivers more.
+            FlowControl::Credit(due @ 1..) if !self.is_paused && !self.outputs.is_backlogged() => {
+                frames.push(Frame::Credit(std::mem::take(due)));
+            }
+            _ => {}
+        }
+        frames
+    }
+
+    fn nack_frames(&mut self) -> Vec<Frame> {
         let mut frames = Vec::new();
-        for (verdict, mut ids) in std::mem::take(&mut self.nacks) {
+        for (verdict, ids) in std::mem::take(&mut self.nacks) {
+            let (undecided, mut ids): (Vec<_>, Vec<_>) =
+                ids.into_iter().partition(|id| self.undecided.contains(&id.partition));
+            if !undecided.is_empty() {
+                self.nacks.insert(verdict.clone(), undecided);
+            }
+            if ids.is_empty() {
+                continue;
+            }
             ids.sort_unstable();
             let ranges = ranges(ids.into_iter());
             frames.push(Frame::Nack(match verdict {
@@ -331,33 +413,6 @@ impl ConsumerState {
                 NackKind::Park { reason } => NackFrame { ranges, park: true, reason, ..NackFrame::default() },
             }));
         }
-        if !self.extends.is_empty() {
-            let mut ids = std::mem::take(&mut self.extends);
-            ids.sort_unstable();
-            let extend = |ids: &[DeliveryId]| Frame::Extend(ExtendFrame { ranges: ranges(ids.iter().copied()) });
-            frames.extend(ids.chunks(RANGES_MAX).map(extend));
-        }
-        while !self.acks.deliveries.is_empty() && self.acks_in_flight.len() < ACK_FRAMES_OUT_MAX {
-            let acks = self.acks.next(RANGES_MAX);
-            let request_id = self.next_request;
-            self.next_request += 1;
-            let result = acks.results.values().next().cloned().unwrap_or_default();
-            frames.push(Frame::Ack(AckFrame {
-                request_id,
-                ranges: ranges(acks.deliveries.keys().copied()),
-                result,
-                continued: false,
-            }));
-            self.acks_in_flight.insert(request_id, acks);
-        }
-        while let Some(frame) = self.outputs.next_frame(self.next_request) {
-            self.next_request += 1;
-            frames.push(Frame::AckPublish(frame));
-        }
-        // Credit follows the acks, so that the owner knows which events are handled before it delivers more.
-        if self.credit_due > 0 && !self.closing && !self.is_paused && !self.outputs.is_backlogged() {
-            frames.push(Frame::Credit(std::mem::take(&mut self.credit_due)));
-        }
         frames
     }
 
@@ -367,91 +422,16 @@ impl ConsumerState {
             answered.invalid.into_iter().for_each(|(ack, error)| self.reject_outputs(ack, error));
             return answered.must_resend;
         }
-        let Some(acks) = self.acks_in_flight.remove(&answer.request_id) else { return false };
-        let refusals: Vec<(Option<OffsetRange>, Error)> = answer
-            .refused
-            .into_iter()
-            .map(|refusal| (refusal.range, refusal.error.unwrap_or_default().into()))
-            .collect();
-        let mut again = false;
-        for (id, confirms) in acks.deliveries {
-            let refused = refusals.iter().find(|(range, _)| holds(range.as_ref(), id)).map(|(_, error)| error.clone());
-            let resent = acks.resent.contains(&id);
-            match refused {
-                Some(error) if error.retry() != Retry::Never => {
-                    again = true;
-                    self.acks.results.extend(acks.results.get(&id).map(|result| (id, result.clone())));
-                    if resent || error.retry() == Retry::IfIdempotent {
-                        self.acks.resent.insert(id);
-                    }
-                    self.acks.deliveries.entry(id).or_default().extend(confirms);
-                }
-                refused => {
-                    // The node rejects an ack for an event that is not outstanding, which is also the case if the
-                    // earlier attempt was committed.
-                    let refused = refused.map(|error| match resent && error.code() == ErrorCode::FailedPrecondition {
-                        true => Error::unknown(
-                            "the response to an earlier attempt of the ack was lost: it may be committed",
-                        ),
-                        false => error,
-                    });
-                    for confirm in confirms {
-                        let _ = confirm.send(refused.clone().map_or(Ok(()), Err));
-                    }
-                }
-            }
-        }
-        again
+        self.acks.answer(answer)
     }
 
     /// Terminates the consumer, and fails all pending confirmations.
     pub(super) fn end(&mut self, error: Error) {
-        let waiting = std::mem::take(&mut self.acks_in_flight).into_values().chain([std::mem::take(&mut self.acks)]);
-        for confirm in waiting.flat_map(|acks| acks.deliveries.into_values().flatten()) {
-            let _ = confirm.send(Err(error.clone()));
-        }
+        self.acks.fail_all(&error);
         self.outputs.take_all().into_iter().for_each(|ack| ack.fail(error.clone()));
         self.queue.clear();
+        self.void_all();
         self.ended = Some(error);
-    }
-}
-
-impl Acks {
-    fn merge(&mut self, other: Acks) {
-        for (id, confirms) in other.deliveries {
-            self.deliveries.entry(id).or_default().extend(confirms);
-        }
-        self.resent.extend(other.resent);
-        self.results.extend(other.results);
-    }
-
-    /// Takes the acks for one frame: either a single ack with a result, or up to `count` acks that precede the next
-    /// such ack.
-    fn next(&mut self, count: usize) -> Acks {
-        let first = self.deliveries.keys().next();
-        let count = match self.results.keys().next() {
-            Some(id) if Some(id) == first => 1,
-            Some(id) => self.deliveries.range(..id).take(count).count(),
-            None => count,
-        };
-        self.split(count)
-    }
-
-    /// Takes the first `count` acks.
-    fn split(&mut self, count: usize) -> Acks {
-        match self.deliveries.keys().nth(count).copied() {
-            None => std::mem::take(self),
-            Some(first_left) => {
-                let left = self.deliveries.split_off(&first_left);
-                let resent_left = self.resent.split_off(&first_left);
-                let results_left = self.results.split_off(&first_left);
-                Acks {
-                    deliveries: std::mem::replace(&mut self.deliveries, left),
-                    resent: std::mem::replace(&mut self.resent, resent_left),
-                    results: std::mem::replace(&mut self.results, results_left),
-                }
-            }
-        }
     }
 }
 
@@ -464,7 +444,7 @@ pub(super) fn holds(range: Option<&OffsetRange>, id: DeliveryId) -> bool {
 }
 
 /// Merges sorted delivery IDs into offset ranges.
-fn ranges(ids: impl Iterator<Item = DeliveryId>) -> Vec<OffsetRange> {
+pub(super) fn ranges(ids: impl Iterator<Item = DeliveryId>) -> Vec<OffsetRange> {
     let mut ranges: Vec<OffsetRange> = Vec::new();
     for DeliveryId { partition, epoch, dispatch, offset } in ids {
         match ranges.last_mut() {
@@ -481,107 +461,4 @@ fn ranges(ids: impl Iterator<Item = DeliveryId>) -> Vec<OffsetRange> {
 }
 
 #[cfg(test)]
-mod tests {
-    use weft_proto::v1::{self, AckRefusal};
-
-    use super::*;
-
-    #[test]
-    fn a_redelivery_replaces_the_waiting_delivery_and_keeps_its_credit() {
-        let mut state = ConsumerState::new(CREDIT);
-        state.leases = Some(Leases::new(Duration::MAX));
-        state.begin();
-        let delivery = |attempt| Delivery { epoch: 1, dispatch: 1, offset: 7, attempt, ..Delivery::default() };
-        state.deliver(vec![delivery(1), delivery(2)]);
-        assert_eq!(state.take().map(|(_, delivery)| delivery.attempt), Some(2));
-        assert!(state.take().is_none());
-        assert!(!state.release(1, DeliveryId::of(&delivery(1)), 1));
-        assert_eq!(state.frames(), [Frame::Credit(1)]);
-    }
-
-    #[test]
-    fn a_paused_consumer_releases_waiting_deliveries_and_withholds_credit() {
-        let mut state = ConsumerState::new(CREDIT);
-        state.begin();
-        state.deliver([7, 8, 9].map(|offset| Delivery { epoch: 1, dispatch: 1, offset, ..Delivery::default() }).into());
-        state.take();
-        state.set_paused(true);
-        let ranges = vec![OffsetRange { partition: 0, epoch: 1, first: 8, last: 9, dispatch: 1 }];
-        assert_eq!(state.frames(), [Frame::Nack(NackFrame { ranges, release: true, ..NackFrame::default() })]);
-        state.set_paused(false);
-        assert_eq!(state.frames(), [Frame::Credit(2)]);
-    }
-
-    #[test]
-    fn an_ack_with_a_result_has_a_frame_of_its_own() {
-        let mut state = ConsumerState::new(CREDIT);
-        state.begin();
-        for (offset, result) in [(1, ""), (2, ""), (3, "three"), (4, "")] {
-            state.ack(DeliveryId { partition: 0, epoch: 1, dispatch: 1, offset }, result.into(), None);
-        }
-        let summary = |frame: Frame| match frame {
-            Frame::Ack(ack) => (ack.ranges[0].first, ack.ranges[0].last, ack.result),
-            other => panic!("an ack, not {other:?}"),
-        };
-        let summary: Vec<_> = state.frames().into_iter().map(summary).collect();
-        assert_eq!(summary, [(1, 2, "".into()), (3, 3, "three".into()), (4, 4, "".into())]);
-    }
-
-    #[test]
-    fn acks_identify_their_dispatch() {
-        let mut state = ConsumerState::new(CREDIT);
-        state.begin();
-        // A seek happened between the two deliveries, so the ack of the first is rejected.
-        let mut confirmed = [1, 2].map(|dispatch| {
-            let (confirm, confirmed) = oneshot::channel();
-            state.ack(DeliveryId { partition: 0, epoch: 1, dispatch, offset: 7 }, Bytes::new(), Some(confirm));
-            confirmed
-        });
-        let frames = state.frames();
-        let [Frame::Ack(AckFrame { request_id, ranges, .. })] = &frames[..] else { panic!("one ack, not {frames:?}") };
-        assert_eq!(ranges.iter().map(|range| range.dispatch).collect::<Vec<_>>(), [1, 2]);
-        let error = v1::Error {
-            code: ErrorCode::FailedPrecondition.into(),
-            retry: Retry::Never.into(),
-            ..v1::Error::default()
-        };
-        let refused = vec![AckRefusal { range: Some(ranges[0]), error: Some(error) }];
-        assert!(!state.handle_ack_answer(AckAnswer { request_id: *request_id, refused }));
-        assert_eq!(
-            confirmed.each_mut().map(|confirmed| confirmed.try_recv().expect("a confirmation").is_ok()),
-            [false, true]
-        );
-    }
-
-    #[test]
-    fn an_ack_sent_again_that_is_refused_may_be_committed() {
-        let refusal = || AckRefusal {
-            range: None,
-            error: Some(v1::Error {
-                code: ErrorCode::FailedPrecondition.into(),
-                retry: Retry::Never.into(),
-                ..v1::Error::default()
-            }),
-        };
-        let sent = |state: &mut ConsumerState| match state.frames().as_slice() {
-            [Frame::Ack(ack)] => ack.request_id,
-            other => panic!("one ack frame, not {other:?}"),
-        };
-        for (again, code) in [(false, ErrorCode::FailedPrecondition), (true, ErrorCode::OutcomeUnknown)] {
-            let mut state = ConsumerState::new(CREDIT);
-            state.begin();
-            let (confirm, mut confirmed) = oneshot::channel();
-            state.ack(DeliveryId { partition: 0, epoch: 1, dispatch: 1, offset: 7 }, Bytes::new(), Some(confirm));
-            let mut request_id = sent(&mut state);
-            if again {
-                // The connection is lost before the answer.
-                state.begin();
-                request_id = sent(&mut state);
-            }
-            assert!(!state.handle_ack_answer(AckAnswer { request_id, refused: vec![refusal()] }));
-            let confirmed = confirmed.try_recv().expect("a confirmation");
-            assert_eq!(confirmed.expect_err("refused").code(), code);
-            assert!(!state.has_acks());
-        }
-    }
-}
+mod tests;

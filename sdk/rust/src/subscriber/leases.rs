@@ -1,4 +1,4 @@
-//! Tracks the deliveries whose ack deadlines a consumer extends automatically, and notices when they become stale.
+//! Tracks a consumer's unsettled deliveries: which are still its own, and when to extend their ack deadlines.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,120 +10,141 @@ use super::group::DeliveryId;
 /// Two extensions can be late or lost before a deadline expires.
 const EXTENSIONS_PER_DEADLINE: u32 = 3;
 
-struct Lease {
-    id: DeliveryId,
-    attempt: u32,
-    /// When the delivery arrived or, once it is taken, when the application got it.
-    since: Instant,
-    is_taken: bool,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The application has not taken the delivery.
+    Waiting,
+    Started,
+    /// The application has dropped it, or has held it for too long. The node counts it until its ack deadline.
+    Abandoned,
 }
 
-/// The unsettled deliveries of one stream. The consumer's credit bounds their number.
+/// Distinguishes a delivery from other deliveries of its event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LeaseId {
+    pub(super) delivery: DeliveryId,
+    serial: u64,
+}
+
+struct Lease {
+    id: LeaseId,
+    phase: Phase,
+    /// When its phase began.
+    since: Instant,
+}
+
+/// The consumer's window bounds the number of leases.
 pub(super) struct Leases {
-    /// How long one delivery is extended.
+    /// How long one delivery is extended. Zero disables extension.
     extension_max: Duration,
-    interval: Duration,
+    ack_deadline: Duration,
     /// By partition and offset.
     held: BTreeMap<(u32, u64), Lease>,
-    /// The latest epoch and dispatch of each partition.
-    latest: BTreeMap<u32, (u64, u32)>,
-    next_extension: Option<Instant>,
-    /// When the application last took or settled a delivery.
-    progress_at: Option<Instant>,
+    serial: u64,
+    check_at: Option<Instant>,
 }
 
 /// The result of [`Leases::take_due`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct DueLeases {
     pub(super) extended: Vec<DeliveryId>,
-    /// Deliveries whose handling has lasted for `extension_max`.
-    pub(super) expired: Vec<DeliveryId>,
-    /// Deliveries that have waited for `extension_max` while the application made no progress.
-    pub(super) neglected: Vec<DeliveryId>,
+    /// Whether a delivery's handling has lasted for `extension_max`.
+    pub(super) has_expired: bool,
+    /// The number of abandoned deliveries whose ack deadline has passed.
+    pub(super) removed: usize,
 }
 
 impl Leases {
     pub(super) fn new(extension_max: Duration) -> Leases {
-        Leases {
-            extension_max,
-            interval: Duration::from_secs(10),
-            held: BTreeMap::new(),
-            latest: BTreeMap::new(),
-            next_extension: None,
-            progress_at: None,
-        }
+        let ack_deadline = Duration::from_secs(30);
+        Leases { extension_max, ack_deadline, held: BTreeMap::new(), serial: 0, check_at: None }
     }
 
-    /// Forgets the deliveries of a stream that has ended.
-    pub(super) fn clear(&mut self) {
-        *self = Leases::new(self.extension_max);
+    pub(super) fn len(&self) -> usize {
+        self.held.len()
     }
 
     /// Sets the group's ack deadline. It may already apply to the held deliveries, so they are extended at once.
     pub(super) fn set_deadline(&mut self, deadline: Duration, now: Instant) {
-        self.interval = (deadline / EXTENSIONS_PER_DEADLINE).max(Duration::from_millis(1));
-        self.next_extension = self.next_extension.map(|_| now);
+        self.ack_deadline = deadline;
+        self.check_at = self.check_at.map(|_| now);
     }
 
-    /// Adds a delivery, and returns those that it makes stale.
-    pub(super) fn insert(&mut self, id: DeliveryId, attempt: u32, now: Instant) -> Vec<DeliveryId> {
-        let mut stale = self.advance(id.partition, id.epoch, id.dispatch);
-        let lease = Lease { id, attempt, since: now, is_taken: false };
-        stale.extend(self.held.insert((id.partition, id.offset), lease).map(|older| older.id));
-        self.next_extension.get_or_insert(now + self.interval);
-        stale
+    fn interval(&self) -> Duration {
+        (self.ack_deadline / EXTENSIONS_PER_DEADLINE).max(Duration::from_millis(1))
     }
 
-    /// Records a partition's epoch and dispatch, and returns the deliveries of earlier ones.
-    pub(super) fn advance(&mut self, partition: u32, epoch: u64, dispatch: u32) -> Vec<DeliveryId> {
-        let latest = self.latest.entry(partition).or_default();
-        if (epoch, dispatch) <= *latest {
-            return Vec::new();
+    /// Adds a waiting delivery. Also returns whether it replaces an earlier one of its event.
+    pub(super) fn insert(&mut self, delivery: DeliveryId, now: Instant) -> (LeaseId, bool) {
+        self.serial += 1;
+        let id = LeaseId { delivery, serial: self.serial };
+        let earlier = self.held.insert(delivery.position(), Lease { id, phase: Phase::Waiting, since: now });
+        if self.check_at.is_none() {
+            self.check_at = Some(now + self.interval());
         }
-        *latest = (epoch, dispatch);
-        self.remove_if(|lease| lease.id.partition == partition)
+        (id, earlier.is_some())
     }
 
-    pub(super) fn holds(&self, id: DeliveryId, attempt: u32) -> bool {
-        let lease = self.held.get(&(id.partition, id.offset));
-        lease.is_some_and(|lease| lease.id == id && lease.attempt == attempt)
+    /// Whether the consumer may still process a delivery.
+    pub(super) fn holds(&self, id: LeaseId) -> bool {
+        self.held.get(&id.delivery.position()).is_some_and(|lease| lease.id == id && lease.phase != Phase::Abandoned)
     }
 
-    /// Records that the application gets a delivery, which starts its `extension_max`.
-    pub(super) fn take(&mut self, id: DeliveryId, now: Instant) {
-        self.progress_at = Some(now);
-        if let Some(lease) = self.held.get_mut(&(id.partition, id.offset)) {
+    /// Moves a delivery to its next phase, unless it is stale.
+    pub(super) fn advance(&mut self, id: LeaseId, phase: Phase, now: Instant) {
+        if let Some(lease) = self.held.get_mut(&id.delivery.position())
+            && lease.id == id
+            && lease.phase != phase
+        {
+            lease.phase = phase;
             lease.since = now;
-            lease.is_taken = true;
         }
     }
 
-    /// Stops extending a delivery. Returns `false` if it was stale.
-    pub(super) fn release(&mut self, id: DeliveryId, attempt: u32, now: Instant) -> bool {
-        self.progress_at = Some(now);
-        self.holds(id, attempt) && self.held.remove(&(id.partition, id.offset)).is_some()
+    /// Forgets a delivery. Returns `false` if it was forgotten before.
+    pub(super) fn remove(&mut self, id: LeaseId) -> bool {
+        let position = id.delivery.position();
+        self.held.get(&position).is_some_and(|lease| lease.id == id) && self.held.remove(&position).is_some()
     }
 
-    pub(super) fn next_extension(&self) -> Option<Instant> {
-        self.next_extension
+    /// Forgets and returns the deliveries that `is_selected` accepts.
+    pub(super) fn remove_if(&mut self, is_selected: impl Fn(DeliveryId, Phase) -> bool) -> Vec<DeliveryId> {
+        let removed = self.held.extract_if(.., |_, lease| is_selected(lease.id.delivery, lease.phase));
+        removed.map(|(_, lease)| lease.id.delivery).collect()
     }
 
-    /// If an extension is due, returns the deliveries to extend, and those that have lost their leases.
+    pub(super) fn ids(&self) -> impl Iterator<Item = DeliveryId> {
+        self.held.values().map(|lease| lease.id.delivery)
+    }
+
+    /// Returns when to call `take_due` next.
+    pub(super) fn check_at(&self) -> Option<Instant> {
+        self.check_at
+    }
+
+    /// If a check is due, returns the deliveries to extend, and gives up those that have been held for too long.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<DueLeases> {
-        self.next_extension.filter(|due| *due <= now)?;
-        let extension_max = self.extension_max;
-        let is_over = |since: Instant| now - since >= extension_max;
-        let is_stuck = self.progress_at.is_none_or(is_over);
-        let expired = self.remove_if(|lease| lease.is_taken && is_over(lease.since));
-        let neglected = self.remove_if(|lease| is_stuck && is_over(lease.since));
-        self.next_extension = (!self.held.is_empty()).then(|| now + self.interval);
-        Some(DueLeases { extended: self.held.values().map(|lease| lease.id).collect(), expired, neglected })
-    }
+        self.check_at.filter(|due| *due <= now)?;
+        let before = self.held.len();
+        self.held.retain(|_, lease| lease.phase != Phase::Abandoned || now - lease.since < self.ack_deadline);
+        let mut due = DueLeases { removed: before - self.held.len(), ..DueLeases::default() };
+        self.check_at = (!self.held.is_empty()).then(|| now + self.interval());
+        if self.extension_max.is_zero() {
+            return Some(due);
+        }
 
-    fn remove_if(&mut self, is_stale: impl Fn(&Lease) -> bool) -> Vec<DeliveryId> {
-        let stale = self.held.values().filter(|lease| is_stale(lease)).map(|lease| lease.id).collect();
-        self.held.retain(|_, lease| !is_stale(lease));
-        stale
+        for lease in self.held.values_mut() {
+            match lease.phase {
+                Phase::Started if now - lease.since >= self.extension_max => {
+                    lease.phase = Phase::Abandoned;
+                    lease.since = now;
+                    due.has_expired = true;
+                }
+                Phase::Waiting | Phase::Started => due.extended.push(lease.id.delivery),
+                Phase::Abandoned => {}
+            }
+        }
+        Some(due)
     }
 }
 
@@ -139,38 +160,13 @@ mod tests {
     }
 
     #[test]
-    fn waiting_does_not_count_while_the_application_makes_progress() {
-        let start = Instant::now();
-        let [second, third] = [8, 9].map(|offset| DeliveryId { offset, ..FIRST });
-        let mut leases = Leases::new(25 * SECOND);
-        for id in [FIRST, second, third] {
-            leases.insert(id, 1, start);
-        }
-        leases.take(FIRST, start);
-        leases.release(FIRST, 1, start + 20 * SECOND);
-        leases.take(second, start + 20 * SECOND);
-        let due = leases.take_due(start + 30 * SECOND);
-        assert_eq!(due, Some(DueLeases { extended: vec![second, third], ..DueLeases::default() }));
-        let due = leases.take_due(start + 45 * SECOND);
-        assert_eq!(due, Some(DueLeases { extended: vec![], expired: vec![second], neglected: vec![third] }));
-    }
-
-    #[test]
-    fn later_deliveries_make_earlier_ones_stale() {
-        for (later, is_stale) in [
-            (FIRST, true),
-            (DeliveryId { offset: 8, ..FIRST }, false),
-            (DeliveryId { offset: 8, dispatch: 3, ..FIRST }, true),
-            (DeliveryId { offset: 8, epoch: 3, dispatch: 1, ..FIRST }, true),
-            (DeliveryId { partition: 1, epoch: 3, ..FIRST }, false),
-        ] {
-            let now = Instant::now();
-            let mut leases = Leases::new(SECOND);
-            leases.insert(FIRST, 1, now);
-            assert_eq!(leases.insert(later, 2, now), Vec::from_iter(is_stale.then_some(FIRST)), "{later:?}");
-            assert_eq!(leases.release(FIRST, 1, now), !is_stale);
-            assert!(leases.holds(later, 2), "releasing the earlier delivery leaves the later one");
-        }
+    fn a_redelivery_makes_the_earlier_delivery_stale() {
+        let now = Instant::now();
+        let mut leases = Leases::new(SECOND);
+        let (earlier, _) = leases.insert(FIRST, now);
+        let (later, has_replaced) = leases.insert(FIRST, now);
+        assert!(has_replaced && !leases.holds(earlier) && !leases.remove(earlier));
+        assert!(leases.holds(later), "removing the earlier delivery leaves the later one");
     }
 
     #[test]
@@ -178,19 +174,18 @@ mod tests {
         let start = Instant::now();
         let mut leases = Leases::new(25 * SECOND);
         leases.set_deadline(30 * SECOND, start);
-        leases.insert(FIRST, 1, start);
-        leases.take(FIRST, start);
+        let (id, _) = leases.insert(FIRST, start);
+        leases.advance(id, Phase::Started, start);
         assert_eq!(leases.take_due(start + 9 * SECOND), None);
         assert_eq!(leases.take_due(start + 10 * SECOND), extended(FIRST));
 
         leases.set_deadline(3 * SECOND, start + 11 * SECOND);
         assert_eq!(leases.take_due(start + 11 * SECOND), extended(FIRST));
-        assert_eq!(leases.next_extension(), Some(start + 12 * SECOND));
+        assert_eq!(leases.check_at(), Some(start + 12 * SECOND));
 
-        assert_eq!(
-            leases.take_due(start + 25 * SECOND),
-            Some(DueLeases { expired: vec![FIRST], ..DueLeases::default() })
-        );
-        assert_eq!(leases.next_extension(), None);
+        assert_eq!(leases.take_due(start + 25 * SECOND), Some(DueLeases { has_expired: true, ..DueLeases::default() }));
+        assert!(!leases.holds(id));
+        assert_eq!(leases.take_due(start + 28 * SECOND), Some(DueLeases { removed: 1, ..DueLeases::default() }));
+        assert_eq!(leases.check_at(), None);
     }
 }

@@ -1,20 +1,23 @@
 //! Subscribers. The [`Consumer`]s of a group share a topic's events and ack them; an [`Observer`] reads all events
 //! without a group.
 
+mod acks;
 mod consumer;
 mod consumer_builder;
 mod consumer_stream;
+pub(crate) mod fake;
 mod group;
 mod leases;
 mod observer;
 mod outputs;
 mod pause;
+mod prefetch;
 mod runner;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_proto::v1::{self, SubscribeOpen};
+use weft_proto::v1::{self, GroupSettings, SubscribeOpen};
 
 pub use consumer::{Consumer, Delivery, Handle};
 pub use consumer_builder::ConsumerBuilder;
@@ -23,7 +26,7 @@ pub use pause::PauseSwitch;
 pub use runner::HandlerError;
 
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, ErrorCode};
 use crate::transport::HEARTBEAT_MS;
 
 /// How long one node may take to open a subscription. It exceeds the node's own waits for the registry and shard owners
@@ -66,6 +69,7 @@ pub struct SubscriberBuilder {
     pause: Option<PauseSwitch>,
     filter: String,
     name: String,
+    updates_group: bool,
 }
 
 impl SubscriberBuilder {
@@ -89,6 +93,7 @@ impl SubscriberBuilder {
             pause: None,
             filter: String::new(),
             name: String::new(),
+            updates_group: false,
         }
     }
 
@@ -126,6 +131,8 @@ impl SubscriberBuilder {
     }
 
     /// Sets the prefetch limit: events for a consumer (default 256), or bytes for an observer (default 4 MiB).
+    ///
+    /// Within this limit, a consumer fetches only what it can start within about 100 ms, and releases what has waited for a second.
     pub fn credit(mut self, credit: u64) -> Self {
         self.credit = Some(credit.max(1));
         self
@@ -133,7 +140,7 @@ impl SubscriberBuilder {
 
     /// Sets how long a delivery may stay unacked before it is redelivered: 10 ms to 1 hour. Defaults to 30 seconds.
     ///
-    /// Applies only if the subscription creates the group.
+    /// Applies only if the subscription creates the group, or with [`update_group`](Self::update_group).
     pub fn ack_deadline(mut self, deadline: Duration) -> Self {
         self.ack_deadline = deadline;
         self
@@ -142,10 +149,7 @@ impl SubscriberBuilder {
     /// Extends the ack deadline of each unsettled delivery automatically, for up to `limit`. Disabled by default, unlike
     /// with [`Client::consumer`].
     ///
-    /// The limit counts from when the application gets the delivery. Deliveries that wait in the consumer are released to the
-    /// group only if the application takes and settles none for that long.
-    ///
-    /// A delivery then also becomes void (see [`Handle::is_valid`]) after `limit`, or when its event is redelivered.
+    /// The limit counts from when the application gets the delivery. After it, the delivery is void (see [`Handle::is_valid`]).
     pub fn auto_extend(mut self, limit: Duration) -> Self {
         self.extension_max = limit;
         self
@@ -154,10 +158,18 @@ impl SubscriberBuilder {
     /// Delivers only the events that match a filter, such as
     /// `type = order.placed and subject = eu/* and header.urgent`.
     ///
-    /// For a group, this applies only if the subscription creates the group. Change it later with
-    /// [`Groups::configure`](crate::Groups::configure).
+    /// For a group, this applies only if the subscription creates the group, or with [`update_group`](Self::update_group). If the
+    /// group has another filter, the consumer gets a [warning](Consumer::warnings).
     pub fn filter(mut self, filter: &str) -> Self {
         self.filter = filter.to_owned();
+        self
+    }
+
+    /// Applies the filter and the ack deadline, if they are set, to an existing group before the consumer joins it.
+    ///
+    /// This happens once and not on reconnects, so during a rolling deployment the consumers that started last decide.
+    pub fn update_group(mut self) -> Self {
+        self.updates_group = true;
         self
     }
 
@@ -194,9 +206,24 @@ impl SubscriberBuilder {
             return Err(Error::invalid("a group must start at the earliest event or now, on all partitions"));
         }
         let credit = self.credit.unwrap_or(group::CREDIT);
-        let leases = (!self.extension_max.is_zero()).then(|| leases::Leases::new(self.extension_max));
-        let open = SubscribeOpen { group: name.to_owned(), credit, watch_settings: leases.is_some(), ..self.frame() };
-        Consumer::open(self.client, open, leases, self.pause.unwrap_or_default()).await
+        let open = SubscribeOpen { group: name.to_owned(), credit, watch_settings: true, ..self.frame() };
+        if self.updates_group {
+            self.configure_group(&open).await?;
+        }
+        Consumer::open(self.client, open, self.extension_max, self.pause.unwrap_or_default()).await
+    }
+
+    async fn configure_group(&self, open: &SubscribeOpen) -> Result<(), Error> {
+        let settings = GroupSettings {
+            filter: (!open.filter.is_empty()).then(|| open.filter.clone()),
+            ack_deadline_ms: (open.ack_deadline_ms != 0).then_some(open.ack_deadline_ms),
+            ..GroupSettings::default()
+        };
+        match self.client.groups().configure(&open.topic, &open.group, settings).await {
+            // Joining creates a missing group with these settings.
+            Err(error) if error.code() != ErrorCode::UnknownGroup => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Builds the fields of the opening frame that observers and groups share.

@@ -415,6 +415,9 @@ impl Observer {
         {
             *watch = opened.watch.clone().unwrap_or_default();
         }
+        if let Some(Frame::Opened(opened)) = &first {
+            opened.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        }
         // Only the node knows which offsets before the end have readable events.
         if is_relative && let Some(Frame::Opened(opened)) = &first {
             self.positions.extend(&opened.offsets);

@@ -20,7 +20,6 @@ const FRAMES_IN_FLIGHT_MAX: usize = 4;
 
 /// An ack with at least one output.
 pub(super) struct OutputAck {
-    pub(super) session: u64,
     pub(super) id: DeliveryId,
     outputs: Vec<Output>,
     bytes: usize,
@@ -31,12 +30,7 @@ pub(super) struct OutputAck {
 
 impl OutputAck {
     /// Returns an ack whose outputs are within the limits.
-    pub(super) fn new(
-        session: u64,
-        id: DeliveryId,
-        outputs: Vec<Output>,
-        confirm: Option<Confirm>,
-    ) -> Result<Self, Error> {
+    pub(super) fn new(id: DeliveryId, outputs: Vec<Output>, confirm: Option<Confirm>) -> Result<Self, Error> {
         let bytes = outputs.iter().map(Message::encoded_len).sum();
         if outputs.len() > ACK_OUTPUTS_MAX || bytes > ACK_BYTES_MAX {
             let message = format!(
@@ -45,7 +39,7 @@ impl OutputAck {
             );
             return Err(Error::refused(ErrorCode::TooLarge, message));
         }
-        Ok(OutputAck { session, id, outputs, bytes, confirm, is_resent: false })
+        Ok(OutputAck { id, outputs, bytes, confirm, is_resent: false })
     }
 
     fn finish(self, outcome: Result<(), Error>) {
@@ -101,6 +95,11 @@ impl OutputAcks {
 
     pub(super) fn has_frames_in_flight(&self) -> bool {
         !self.in_flight.is_empty()
+    }
+
+    /// Returns the deliveries whose acks wait for a frame.
+    pub(super) fn unsent(&self) -> impl ExactSizeIterator<Item = DeliveryId> {
+        self.queue.iter().map(|ack| ack.id)
     }
 
     /// Whether so many outputs are unconfirmed that the consumer should receive no more events.
@@ -179,14 +178,13 @@ mod tests {
     type Confirmed = oneshot::Receiver<Result<(), Error>>;
 
     fn consumer(accepts_outputs: bool, acks: u64) -> (ConsumerState, Vec<Confirmed>) {
-        let mut state = ConsumerState::new(256);
-        state.begin();
+        let mut state = ConsumerState::new(256, std::time::Duration::ZERO);
         state.accepts_outputs = accepts_outputs;
         let ack = |offset| {
             let (confirm, confirmed) = oneshot::channel();
             let id = DeliveryId::of(&Delivery { epoch: 1, offset, ..Delivery::default() });
             let outputs = vec![crate::output("t", crate::event("k", "v"))];
-            state.ack_publish(OutputAck::new(1, id, outputs, Some(confirm)).expect("one small output"));
+            state.ack_publish(OutputAck::new(id, outputs, Some(confirm)).expect("one small output"));
             confirmed
         };
         let confirmed = (0..acks).map(ack).collect();
@@ -231,7 +229,7 @@ mod tests {
     fn a_resent_ack_keeps_its_outputs_and_may_have_taken_effect() {
         let (mut state, mut confirmed) = consumer(true, 1);
         let first = only_frame(&mut state);
-        state.begin();
+        state.disconnect();
         let second = only_frame(&mut state);
         assert_eq!(first.acks, second.acks);
         let refused = vec![refusal(&second.acks[0], ErrorCode::FailedPrecondition)];
@@ -246,7 +244,7 @@ mod tests {
         let (confirm, mut redelivered) = oneshot::channel();
         let id = DeliveryId::of(&Delivery { epoch: 1, ..Delivery::default() });
         let outputs = vec![crate::output("t", crate::event("k", "again"))];
-        state.ack_publish(OutputAck::new(1, id, outputs, Some(confirm)).expect("one small output"));
+        state.ack_publish(OutputAck::new(id, outputs, Some(confirm)).expect("one small output"));
 
         let frames = state.frames();
         let [Frame::AckPublish(first), Frame::AckPublish(second)] = &frames[..] else { panic!("{frames:?}") };

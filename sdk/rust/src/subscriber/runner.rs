@@ -14,13 +14,14 @@ use tokio::time::Instant;
 
 use super::consumer::{Consumer, Delivery, Handle, log_skipped};
 use super::group::NackKind;
+use super::prefetch::FinishedWork;
 use crate::error::Error;
 use crate::telemetry::HandlerContext;
 
-/// How long running handlers may take to finish at shutdown.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of an error's causes in the reason of a nack.
+const CAUSES_MAX: usize = 8;
 
-/// The error of a consumer's handler. Its message becomes the reason of the nack.
+/// The error of a consumer's handler. Its message and its causes become the reason of the nack.
 pub type HandlerError = Box<dyn std::error::Error + Send + Sync>;
 
 type Handler = Arc<dyn Fn(Vec<Delivery>) -> BoxFuture<'static, Result<(), HandlerError>> + Send + Sync>;
@@ -35,26 +36,30 @@ pub(super) struct Batching {
 #[derive(Default)]
 struct RunningHandlers {
     tasks: JoinSet<()>,
-    /// The keys and deliveries of each task.
-    deliveries: HashMap<task::Id, Vec<(Bytes, Handle)>>,
+    /// The start time, keys and deliveries of each task.
+    deliveries: HashMap<task::Id, (Instant, Vec<(Bytes, Handle)>)>,
 }
 
 impl RunningHandlers {
     fn start(&mut self, handler: Handler, batch: Vec<Delivery>) {
         let entries = batch.iter().map(|delivery| (delivery.event.key.clone(), delivery.handle.clone())).collect();
-        self.deliveries.insert(self.tasks.spawn(handle(handler, batch)).id(), entries);
+        self.deliveries.insert(self.tasks.spawn(handle(handler, batch)).id(), (Instant::now(), entries));
     }
 
     /// Whether a handler of this key was cancelled but has not stopped, which it does only at an await point.
     fn is_cancelling(&self, key: &Bytes) -> bool {
         !key.is_empty()
-            && self.deliveries.values().flatten().any(|(running, handle)| running == key && handle.is_stale())
+            && self
+                .deliveries
+                .values()
+                .flat_map(|(_, entries)| entries)
+                .any(|(running, handle)| running == key && handle.is_stale())
     }
 
-    /// Waits for a handler to end. Returns `None` if none is running.
-    async fn join_next(&mut self) -> Option<()> {
+    /// Waits for a handler to end, and returns its number of events and its duration. Returns `None` if none is running.
+    async fn join_next(&mut self) -> Option<(usize, Duration)> {
         let id = self.tasks.join_next_with_id().await?.map_or_else(|error| error.id(), |(id, ())| id);
-        self.deliveries.remove(&id).map(drop)
+        self.deliveries.remove(&id).map(|(began, entries)| (entries.len(), began.elapsed()))
     }
 }
 
@@ -75,31 +80,35 @@ pub(super) async fn run(
                 running.start(handler.clone(), batch);
             }
         }
-        let has_capacity = waiting.is_none() && running.tasks.len() < concurrency;
+        let idle = if waiting.is_some() { 0 } else { concurrency.saturating_sub(running.tasks.len()) };
         tokio::select! {
             biased;
             () = &mut shutdown => break Ok(()),
-            Some(()) = running.join_next() => {}
-            received = receive(&mut consumer, batching), if has_capacity => match received {
+            Some((events, duration)) = running.join_next() => consumer.record(FinishedWork { events, duration, concurrency }),
+            received = receive(&mut consumer, batching, idle), if idle > 0 => match received {
                 Ok(batch) => waiting = batch,
                 Err(error) => break Err(error),
             },
         }
     };
 
-    let drain = async { while running.join_next().await.is_some() {} };
-    if tokio::time::timeout(DRAIN_TIMEOUT, drain).await.is_err() {
-        tracing::warn!(handlers = running.tasks.len(), "cancelling handlers that did not finish in time");
-        running.tasks.abort_all();
-    }
+    consumer.drain();
+    waiting.iter().flatten().for_each(|delivery| delivery.handle.refuse(NackKind::Release));
+    while running.join_next().await.is_some() {}
     outcome.and(consumer.close().await)
 }
 
-/// Returns `None` for a record that cannot be decoded.
-async fn receive(consumer: &mut Consumer, batching: Option<Batching>) -> Result<Option<Vec<Delivery>>, Error> {
+/// Waits for the work of one of `idle` handlers. Returns `None` for a record that cannot be decoded.
+async fn receive(
+    consumer: &mut Consumer,
+    batching: Option<Batching>,
+    idle: usize,
+) -> Result<Option<Vec<Delivery>>, Error> {
     match batching {
-        Some(Batching { events_max, wait_max }) => consumer.next_batch(events_max, wait_max).await.map(Some),
-        None => Ok(consumer.receive().await?.inspect_err(log_skipped).ok().map(|delivery| vec![delivery])),
+        Some(Batching { events_max, wait_max }) => {
+            consumer.receive_batch(events_max, wait_max, idle, None).await.map(Some)
+        }
+        None => Ok(consumer.receive(idle, None).await?.inspect_err(log_skipped).ok().map(|delivery| vec![delivery])),
     }
 }
 
@@ -144,7 +153,7 @@ async fn call(handler: &Handler, mut batch: Vec<Delivery>) -> Option<Vec<Deliver
             Ok(Err(error)) => {
                 tracing::warn!(%error, "a handler failed");
                 // `_OTHER` is OpenTelemetry's value for an error without a known type.
-                Some((error.downcast_ref().map_or("_OTHER", Error::code_name), error.to_string()))
+                Some((error.downcast_ref().map_or("_OTHER", Error::code_name), with_causes(&*error)))
             }
             Err(panic) => Some(("panic", format!("the handler panicked: {}", message_of(&*panic)))),
         },
@@ -156,6 +165,18 @@ async fn call(handler: &Handler, mut batch: Vec<Delivery>) -> Option<Vec<Deliver
         Some((_, reason)) => handles.iter().for_each(|handle| handle.nack_because(Duration::ZERO, reason.as_str())),
     }
     None
+}
+
+/// Returns an error's text, followed by those of its causes that it does not already contain.
+fn with_causes(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| cause.source()).take(CAUSES_MAX) {
+        let cause = cause.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
 }
 
 fn message_of(panic: &(dyn Any + Send)) -> &str {

@@ -150,9 +150,9 @@ async fn closing_a_consumer_without_a_node_times_out() {
 
     is_down.store(true, Ordering::Relaxed);
     started.recv().await.unwrap().abort();
+    tokio::time::pause();
     delivery.handle.voided().await;
     delivery.handle.ack();
-    tokio::time::pause();
     let closed = tokio::time::timeout(TIMEOUT, consumer.close()).await.unwrap();
     assert_eq!(closed.unwrap_err().code(), ErrorCode::Deadline);
 }

@@ -70,6 +70,29 @@ fn commands_do_not_change() {
 }
 
 #[test]
+fn handovers_do_not_change_and_survive_a_snapshot() {
+    use weft_proto::internal::v1::{DeliveryHolder, Handover, HeldDelivery};
+
+    let holder = Some(DeliveryHolder { id: 9, stream: 2, uses_tokens: true });
+    let deliveries = [0, 1].map(|offset| HeldDelivery { offset, holder, epoch: 1, dispatch: 3, attempt: 4 }).to_vec();
+    let command = AckCommand { handover: Some(Handover { deliveries: deliveries.clone() }), ..ack(1, &[]) };
+    golden("shard-handover", &command.encode_to_vec());
+
+    let mut bench = Bench::new();
+    bench.put_group(1);
+    bench.append(from(3, 1, 0, 2));
+    let mut stored_after = |command| {
+        bench.apply(ShardEntry { acks: vec![command], ..ShardEntry::default() });
+        let restored = State::from_proto(bench.state.to_proto()).expect("a written state can be read");
+        restored.to_proto().partitions[0].cursors[0].handover.clone()
+    };
+    assert_eq!(stored_after(command), deliveries);
+    let failed = vec![FailedEvent { offset: 0, failures: 1, wait_ms: 0 }];
+    assert_eq!(stored_after(AckCommand { failed, ..ack(1, &[]) }), deliveries[1..]);
+    assert_eq!(stored_after(AckCommand { seek: Some(0), ..ack(1, &[]) }), []);
+}
+
+#[test]
 fn snapshot_manifests_do_not_change() {
     let batch =
         ProducerBatch { first_sequence: 40, count: 2, base_offset: 1_000, term: 7, ticket: None, skipped: None };
@@ -83,6 +106,7 @@ fn snapshot_manifests_do_not_change() {
         failed: vec![WaitingEvent { offset: 1_001, failures: 2, due_ms: 6_000 }],
         expired: 0,
         missed: 0,
+        handover: Vec::new(),
     };
     let partition = PartitionState {
         topic: 1,

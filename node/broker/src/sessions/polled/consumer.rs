@@ -11,13 +11,13 @@ use weft_api::error;
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
-use weft_cluster_events::delivery::join_dispatch;
+use weft_cluster_events::delivery::{join_dispatch, split_dispatch, survives};
 use weft_host::BoxFuture;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
 use weft_proto::v1::{
-    AckFrame, AckRefusal, Delivery, Error, ErrorCode, ExtendFrame, NackFrame, OffsetRange, Retry, SubscribeOpen,
-    SubscribeRequest,
+    AckFrame, AckRefusal, Claims, Delivery, Error, ErrorCode, ExtendFrame, NackFrame, OffsetRange, Retry,
+    SubscribeOpen, SubscribeRequest,
 };
 
 use super::frames::SessionFrames;
@@ -25,6 +25,7 @@ use super::prefetched::Prefetched;
 use super::tokens::{self, DeliveryPosition, delivery_position};
 use super::{RESPONSE_BYTES_MAX, SubscriptionOpener};
 use crate::sessions::PreparedAcks;
+use crate::sessions::subscribe::LocalRequest;
 
 /// How long a response that is not full waits for more events.
 const GATHER_TIME: Duration = Duration::from_millis(5);
@@ -55,6 +56,8 @@ pub struct PolledConsumer {
     fetched: BTreeMap<DeliveryPosition, Instant>,
     /// The number of ack frames sent, which is also the last request ID.
     acks: u64,
+    /// Whether it can claim deliveries whose tokens other nodes have handed out.
+    claims_tokens: bool,
 }
 
 impl PolledConsumer {
@@ -69,6 +72,17 @@ impl PolledConsumer {
         open: SubscribeOpen,
         events_max: usize,
     ) -> BoxFuture<'_, Result<PolledConsumer, Error>> {
+        PolledConsumer::join_for(opener, caller, open, events_max, false)
+    }
+
+    /// Joins a group. `is_shared` is set if several clients use the consumer, without connections of their own.
+    pub(super) fn join_for(
+        opener: &SubscriptionOpener,
+        caller: Caller,
+        open: SubscribeOpen,
+        events_max: usize,
+        is_shared: bool,
+    ) -> BoxFuture<'_, Result<PolledConsumer, Error>> {
         Box::pin(async move {
             let topic = opener.sessions.topic(&open.namespace, &open.topic).await?;
             let view = opener.sessions.inner.forward.view();
@@ -77,7 +91,9 @@ impl PolledConsumer {
             let credit = events_max.max(shards.len()) as u64;
             let is_release_free = view.registry.supports(Feature::FreeRelease);
 
-            let (frames, opened) = SessionFrames::open(opener, caller, SubscribeOpen { credit, ..open }).await?;
+            let claims_tokens = is_shared && view.registry.supports(Feature::DeliveryClaims);
+            let open = SubscribeOpen { credit, claims: Some(Claims::default()), ..open };
+            let (frames, opened) = SessionFrames::open_for(opener, caller, open, claims_tokens).await?;
             let ack_deadline = Duration::from_millis(opened.ack_deadline_ms.into());
             Ok(PolledConsumer {
                 topic: opened.topic.map_or(0, |topic| topic.id),
@@ -90,6 +106,7 @@ impl PolledConsumer {
                 ack_deadline,
                 fetched: BTreeMap::new(),
                 acks: 0,
+                claims_tokens,
             })
         })
     }
@@ -147,6 +164,29 @@ impl PolledConsumer {
         if !self.waiting.is_empty() {
             self.frames.try_send(release(self.waiting.release()));
         }
+    }
+
+    /// Leaves the group. Clients can settle the events that they have fetched through another node, until their ack deadline.
+    pub(super) async fn lend(mut self) {
+        let lent = tokens::ranges(self.fetched.keys().copied().collect());
+        self.frames.send_local(LocalRequest::Lend(lent)).await;
+        self.leave();
+    }
+
+    /// Claims those of the deliveries that this consumer has not handed out, if their own consumer has left or their leader has changed.
+    pub(super) async fn claim(&mut self, mut positions: Vec<DeliveryPosition>) -> Result<(), Error> {
+        positions.retain(|position| !self.fetched.contains_key(position));
+        if positions.is_empty() || !self.claims_tokens {
+            return Ok(());
+        }
+        self.acks += 1;
+        self.frames.send_local(LocalRequest::Claim(self.acks, positions.iter().copied().map(range_of).collect())).await;
+        let refused = self.refusals(self.acks).await?.into_iter().filter_map(|refusal| refusal.range);
+        let refused: BTreeSet<_> =
+            refused.map(|it| (it.partition, join_dispatch(it.epoch, it.dispatch), it.first)).collect();
+        let until = Instant::now() + self.ack_deadline;
+        self.fetched.extend(positions.into_iter().filter(|it| !refused.contains(it)).map(|position| (position, until)));
+        Ok(())
     }
 
     /// Returns the bytes of events buffered for the client.
@@ -275,10 +315,7 @@ impl PolledConsumer {
                 self.credit = self.credit.saturating_sub(frame.deliveries.len() as u64);
                 self.waiting.extend(now, frame.deliveries);
             }
-            // Deliveries from earlier epochs are invalid.
-            Response::Epoch(now) => {
-                self.waiting.retain(|_, it| it.partition != now.partition || it.epoch >= now.epoch);
-            }
+            Response::Epoch(frame) => self.waiting.retain(|_, it| survives(&frame, &range_of(delivery_position(it)))),
             _ => {}
         }
     }
@@ -311,7 +348,7 @@ impl PolledConsumer {
             let ranges: Vec<OffsetRange> = acks.acks.iter().flat_map(|ack| &ack.ranges).copied().collect();
             self.acks += 1;
             let request_id = self.acks;
-            self.frames.send_prepared(request_id, acks).await;
+            self.frames.send_local(LocalRequest::AckPublish(request_id, acks)).await;
             let refused = self.refusals(request_id).await?;
             let is_postponed = |range: &OffsetRange| {
                 let is_retried = |error: &Error| error.retry() == Retry::Same;
@@ -370,6 +407,11 @@ impl PolledConsumer {
         );
         Err(error(ErrorCode::FailedPrecondition, message))
     }
+}
+
+fn range_of((partition, epoch, offset): DeliveryPosition) -> OffsetRange {
+    let (epoch, dispatch) = split_dispatch(epoch);
+    OffsetRange { partition, epoch, dispatch, first: offset, last: offset }
 }
 
 fn first_error(refused: Vec<AckRefusal>) -> Result<(), Error> {

@@ -11,7 +11,8 @@ use weft_proto::v1::{
 };
 
 use super::SubscriptionOpener;
-use crate::sessions::{PreparedAcks, RESPONSES_WAITING_MAX};
+use crate::sessions::RESPONSES_WAITING_MAX;
+use crate::sessions::subscribe::{LocalChannel, LocalRequest};
 
 /// Capacity of the request channel to the session. Each client call sends one or two requests and then waits.
 const REQUESTS_MAX: usize = 4;
@@ -36,8 +37,8 @@ pub struct SessionFrames {
     /// `None` once the client has left.
     requests: Option<SessionRequests>,
     responses: SessionResponses,
-    /// Takes a consumer's acks with outputs. They bypass `requests`, because the clients that share a consumer have different permissions.
-    prepared: Option<mpsc::Sender<(u64, PreparedAcks)>>,
+    /// Takes a consumer's requests that the client protocol does not have. The session reads them first.
+    prepared: Option<mpsc::Sender<LocalRequest>>,
     /// The error that ended the session, until `next` returns it.
     ended: Option<Error>,
     /// For a consumer, spawns the task that leaves the group.
@@ -55,12 +56,23 @@ impl SessionFrames {
         caller: Caller,
         open: SubscribeOpen,
     ) -> Result<(SessionFrames, SubscribeOpened), Error> {
+        SessionFrames::open_for(opener, caller, open, false).await
+    }
+
+    /// Opens a session. `is_shared` is set for a consumer whose clients settle its deliveries by token.
+    pub(super) async fn open_for(
+        opener: &SubscriptionOpener,
+        caller: Caller,
+        open: SubscribeOpen,
+        is_shared: bool,
+    ) -> Result<(SessionFrames, SubscribeOpened), Error> {
         let (requests, requests_out) = mpsc::channel(REQUESTS_MAX);
         let is_observer = open.group.is_empty();
         let has_small_credit = is_observer && (1..=SMALL_CREDIT_BYTES).contains(&open.credit);
         let responses_max = if has_small_credit { OBSERVER_RESPONSES_MAX } else { RESPONSES_WAITING_MAX };
         let (responses, responses_out) = mpsc::channel(responses_max);
         let (prepared, prepared_out) = (!is_observer).then(|| mpsc::channel(1)).unzip();
+        let prepared_out = prepared_out.map(|requests| LocalChannel { requests, is_shared });
         let sessions = opener.sessions.clone();
         opener.tasks.spawn("polled subscription", async move {
             if let Err(error) =
@@ -105,10 +117,10 @@ impl SessionFrames {
         }
     }
 
-    /// Sends acks with outputs. If the session has ended, `next` returns the reason.
-    pub(super) async fn send_prepared(&mut self, request_id: u64, acks: PreparedAcks) {
+    /// Sends a request that the client protocol does not have. If the session has ended, `next` returns the reason.
+    pub(super) async fn send_local(&mut self, request: LocalRequest) {
         if let Some(prepared) = &self.prepared {
-            let _ = prepared.send((request_id, acks)).await;
+            let _ = prepared.send(request).await;
         }
     }
 

@@ -12,7 +12,10 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use weft_api::checks::SHARED_CONSUMERS_MAX;
 use weft_api::error;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::{Caller, Credential};
+use weft_cluster_base::ids::TopicId;
+use weft_cluster_events::delivery::join_dispatch;
 use weft_cluster_registry::access::Resource;
 use weft_host::BoxFuture;
 use weft_proto::v1::subscribe_request::Frame;
@@ -122,11 +125,11 @@ impl SharedConsumers {
         })
     }
 
-    /// Settles deliveries held by clients of this node.
+    /// Settles deliveries that this node has handed out, or a node that has since stopped.
     ///
     /// # Errors
     ///
-    /// `FAILED_PRECONDITION` if they are not in flight on this node. Returns the first rejection and settles the rest.
+    /// `FAILED_PRECONDITION` if they are not in flight, or belong to a running node. Returns the first rejection and settles the rest.
     pub fn settle<'a>(
         &'a self,
         caller: &'a Caller,
@@ -145,7 +148,19 @@ impl SharedConsumers {
                 );
                 error(ErrorCode::FailedPrecondition, message)
             };
-            let requests = self.inner.groups.lock().get(group).cloned().ok_or_else(elsewhere)?;
+            let requests = if self.may_claim(group, topic) {
+                let GroupName { topic, name } = group.clone();
+                let open = SubscribeOpen {
+                    topic: topic.name,
+                    namespace: topic.namespace,
+                    group: name,
+                    ..SubscribeOpen::default()
+                };
+                self.consumer(&Caller { credential: Credential::Node, ..caller.clone() }, open, 1)?
+            } else {
+                self.inner.groups.lock().get(group).cloned().ok_or_else(elsewhere)?
+            };
+            let elsewhere = || if self.inner.stop.is_cancelled() { consumer_left() } else { elsewhere() };
             let (reply, replied) = oneshot::channel();
             requests
                 .send(ConsumerRequest::Settle { topic, positions, action, reply })
@@ -153,6 +168,15 @@ impl SharedConsumers {
                 .map_err(|_| elsewhere())?;
             replied.await.unwrap_or_else(|_| Err(elsewhere()))
         })
+    }
+
+    /// Whether this node may join a group in order to claim its deliveries. Joining must not create the group.
+    fn may_claim(&self, group: &GroupName, topic: u32) -> bool {
+        let view = self.inner.opener.sessions.inner.forward.view();
+        let registry = &view.registry;
+        registry.supports(Feature::DeliveryClaims)
+            && registry.topic(&group.topic.namespace, &group.topic.name).is_some_and(|record| record.id == topic)
+            && registry.group(TopicId(topic), &group.name).is_some()
     }
 
     /// Returns the request channel of a group's consumer, and starts the consumer if there is none.
@@ -180,13 +204,11 @@ impl SharedConsumers {
         let stop = self.inner.stop.clone();
         let caller = caller.clone();
         self.inner.opener.tasks.spawn("shared consumer", async move {
-            let ended = match PolledConsumer::join(&opener, caller, open, events_max).await {
+            let (error, inbox, polls) = match PolledConsumer::join_for(&opener, caller, open, events_max, true).await {
                 Ok(consumer) => SharedConsumer { consumer, inbox, polls: VecDeque::new(), stop }.run().await,
-                Err(error) => Some((error, inbox, VecDeque::new())),
+                Err(error) => (error, inbox, VecDeque::new()),
             };
-            if let Some((error, inbox, polls)) = ended {
-                fail_requests(&error, inbox, polls);
-            }
+            fail_requests(&error, inbox, polls);
         });
         groups.insert(group, requests.clone());
         Ok(requests)
@@ -221,9 +243,9 @@ struct SharedConsumer {
 }
 
 impl SharedConsumer {
-    /// Serves requests until the consumer is idle, which returns `None`, or until the subscription ends, which returns
-    /// the error and the unserved requests.
-    async fn run(mut self) -> Option<(Error, mpsc::Receiver<ConsumerRequest>, VecDeque<Poll>)> {
+    /// Serves requests until the consumer is idle, the node stops or the subscription ends. Returns the unserved requests with their
+    /// error.
+    async fn run(mut self) -> (Error, mpsc::Receiver<ConsumerRequest>, VecDeque<Poll>) {
         let idle = self.consumer.ack_deadline() + IDLE_TIMEOUT;
         let mut leave_at = Instant::now() + idle;
         loop {
@@ -232,9 +254,10 @@ impl SharedConsumer {
                 None => tokio::select! {
                     biased;
                     request = self.inbox.recv() => request,
-                    () = sleep_until(leave_at) => return None,
+                    () = self.stop.cancelled() => None,
+                    () = sleep_until(leave_at) => None,
                     // The next poll joins again, because the topic or group may have been recreated by then.
-                    () = self.consumer.buffer_until_ended() => return Some((consumer_left(), self.inbox, self.polls)),
+                    () = self.consumer.buffer_until_ended() => return (consumer_left(), self.inbox, self.polls),
                 },
                 Some(first) => {
                     let events_max = first.events_max;
@@ -249,13 +272,17 @@ impl SharedConsumer {
                                 self.respond().await;
                                 continue;
                             }
-                            Err(error) => return Some((error, self.inbox, self.polls)),
+                            Err(error) => return (error, self.inbox, self.polls),
                         },
                     }
                 }
             };
             leave_at = Instant::now() + idle;
-            match next_request? {
+            let Some(request) = next_request else {
+                self.consumer.lend().await;
+                return (consumer_left(), self.inbox, self.polls);
+            };
+            match request {
                 ConsumerRequest::Poll(poll) => {
                     // Order polls by deadline, so that none times out late because it is queued behind a longer one.
                     let at = self.polls.partition_point(|other| other.until <= poll.until);
@@ -288,6 +315,14 @@ impl SharedConsumer {
         if topic != self.consumer.topic {
             return Err(error(ErrorCode::FailedPrecondition, "the token belongs to a topic that was deleted"));
         }
+        let mut named = positions.clone();
+        if let SettleAction::AckPublish(prepared) = &action {
+            for range in prepared.acks.iter().flat_map(|ack| &ack.ranges) {
+                let epoch = join_dispatch(range.epoch, range.dispatch);
+                named.extend((range.first..=range.last).map(|offset| (range.partition, epoch, offset)));
+            }
+        }
+        self.consumer.claim(named).await?;
         match action {
             SettleAction::Ack(result) => self.consumer.ack(positions, result).await,
             SettleAction::AckPublish(acks) => self.consumer.ack_publish(acks).await,

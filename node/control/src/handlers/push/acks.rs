@@ -31,6 +31,9 @@ impl PushSession<'_> {
     }
 
     pub(super) fn on_ack_answer(&mut self, AckAnswer { request_id, refused }: AckAnswer) {
+        if let Some(finish) = self.claims.remove(&request_id) {
+            return self.on_claim_answer(finish, refused.is_empty());
+        }
         self.pending.confirmed(request_id);
         if let Some(reply) = self.confirms.remove(&request_id) {
             let refused = refused.into_iter().find_map(|refusal| refusal.error);

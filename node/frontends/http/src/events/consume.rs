@@ -55,7 +55,9 @@ pub(super) async fn next(
     let accepted = DataFormat::for_consumer(&node, &context)?;
     let max = context.number("max", 1..=EVENTS_MAX)?.unwrap_or(EVENTS_DEFAULT) as usize;
     let wait = context.duration("wait", WAIT_MAX)?.unwrap_or(WAIT_DEFAULT);
-    let polled = node.consumers.poll(&context.caller, open(&context)?, max, Instant::now() + wait).await?;
+    let open = open(&context)?;
+    let polled = node.consumers.poll(&context.caller, open.clone(), max, Instant::now() + wait).await?;
+    let warnings = node.sessions.warnings(&open);
     let mut body = DeliveriesBody {
         group: context.group(),
         topic: polled.topic,
@@ -65,13 +67,24 @@ pub(super) async fn next(
     };
     let first = body.next_chunk(br#"{"events":["#)?;
     if body.is_complete() {
-        return Ok(json_body(first));
+        return Ok(with_warnings(json_body(first), &warnings));
     }
     // These events are already assigned to the client, so all must be sent. Encode the rest as the client reads.
     let rest = std::iter::from_fn(move || (!body.is_complete()).then(|| body.next_chunk(b"")));
     let chunks =
         std::iter::once(Ok(first)).chain(rest).map(|chunk| chunk.map_err(|problem| problem.json().to_string()));
-    Ok(json_body(Body::from_stream(futures::stream::iter(chunks))))
+    Ok(with_warnings(json_body(Body::from_stream(futures::stream::iter(chunks))), &warnings))
+}
+
+/// Adds a `weft-warning` header for each warning.
+pub(super) fn with_warnings(mut response: Response, warnings: &[String]) -> Response {
+    for warning in warnings {
+        let printable = warning.replace(|c: char| !c.is_ascii() || c.is_ascii_control(), "?");
+        if let Ok(value) = axum::http::HeaderValue::try_from(printable) {
+            response.headers_mut().append("weft-warning", value);
+        }
+    }
+    response
 }
 
 /// Encodes the response of [`next`] in chunks of bounded size.

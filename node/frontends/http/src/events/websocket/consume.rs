@@ -19,8 +19,8 @@ use weft_formats::cloudevents::outputs::Outputs;
 use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame;
 use weft_proto::v1::{
-    AckAnswer, AckFrame, AckPublish, AckPublishFrame, Delivery, ErrorCode, ExtendFrame, OffsetRange, SubscribeOpen,
-    SubscribeRequest,
+    AckAnswer, AckFrame, AckPublish, AckPublishFrame, Claims, Delivery, ErrorCode, ExtendFrame, OffsetRange,
+    SubscribeOpen, SubscribeRequest,
 };
 
 use super::connection::{self, CLOSE_TIMEOUT, CloseReason, FrameReader, FrameWriter, Upgrade};
@@ -77,13 +77,13 @@ pub(in crate::events) async fn consume(
     context.check_parameters(&["accept", "credit", "filter", "namespace", "start"])?;
     let accepted = DataFormat::for_consumer(&node, &context)?;
     let credit = context.number("credit", 1..=CREDIT_MAX)?.unwrap_or(CREDIT_DEFAULT);
-    let open = SubscribeOpen { credit: credit.into(), ..consume::open(&context)? };
+    let open = SubscribeOpen { credit: credit.into(), claims: Some(Claims::default()), ..consume::open(&context)? };
     let (frames, opened) = SessionFrames::open(node.consumers.opener(), context.caller.clone(), open).await?;
     let held = UnackedEvents::new(Duration::from_millis(opened.ack_deadline_ms.into()));
     let topic = opened.topic.map_or(0, |topic| topic.id);
     let consumer = Consumer { group: context.group(), topic, accepted, unacked: held };
     let grant = node.memory.grant();
-    Ok(upgrade.on_upgrade(move |socket| async move {
+    let response = upgrade.on_upgrade(move |socket| async move {
         let (requests, mut responses) = frames.into_channels();
         let (mut out, reader) = connection::split(socket, grant);
         let (end, has_crashed) = consumer.relay(&mut out, reader, &requests, &mut responses).await;
@@ -93,7 +93,8 @@ pub(in crate::events) async fn consume(
             }
         };
         tokio::join!(leave, out.close(end), async { while responses.recv().await.is_some() {} });
-    }))
+    });
+    Ok(consume::with_warnings(response, &opened.warnings))
 }
 
 /// The state of one WebSocket consumer.

@@ -1,0 +1,96 @@
+//! Keeps a handler's calls and accepted events through a change of the shard's leader.
+//!
+//! The session on the previous leader follows the shard until its calls have ended, and then lends its accepted events. The session on
+//! the new leader claims such an event when its `FinishEvent` arrives.
+
+use tokio::time::Instant;
+use weft_cluster_base::Feature;
+use weft_cluster_base::ids::PartitionId;
+use weft_cluster_events::delivery::survives;
+use weft_proto::internal::v1::deliver_request::Frame;
+use weft_proto::internal::v1::{Departure, DepartureKind};
+use weft_proto::v1::{EpochFrame, NackFrame};
+
+use super::{FinishRequest, HeldEvent, PushSession, cost_of, range_of};
+use crate::handlers::DispatcherState;
+
+/// Whether all nodes support claims.
+pub(super) fn supports_claims(shared: &DispatcherState) -> bool {
+    shared.view.borrow().registry.supports(Feature::DeliveryClaims)
+}
+
+impl PushSession<'_> {
+    /// Whether another node continues to push the group, now or after this node has stopped.
+    pub(super) fn has_successor(&self) -> bool {
+        let view = self.push.shared.view.borrow();
+        let partition = PartitionId { topic: self.push.spec.topic, index: self.push.spec.first_partition };
+        let has_moved = view.owner_of(partition).is_none_or(|owner| owner.node != view.me);
+        self.has_claims && (has_moved || self.push.shared.stopping.is_cancelled())
+    }
+
+    /// Returns the session's last frame to the group.
+    pub(super) fn farewell(&self) -> Frame {
+        let is_idle = self.calls.is_empty() && self.accepted.is_empty();
+        if self.has_successor() || (self.has_claims && is_idle) {
+            let lent = self.accepted.values().map(|(range, _)| *range).collect();
+            return Frame::Depart(Departure { kind: DepartureKind::Lent.into(), lent });
+        }
+        Frame::Leave(true)
+    }
+
+    /// Gives up the events that the shard's leader no longer has in flight for this session.
+    pub(super) fn on_epoch(&mut self, frame: &EpochFrame) {
+        for call in self.targets.iter().filter(|call| !survives(frame, &call.first)) {
+            call.cancel.cancel();
+        }
+        let (kept, stale) = self.waiting.drain(..).partition(|held| survives(frame, &range_of(&held.delivery)));
+        self.waiting = kept;
+        stale.iter().for_each(|held| self.refund(held));
+        let lost = self.accepted.iter().filter(|(_, (range, _))| !survives(frame, range));
+        let lost: Vec<_> = lost.map(|(position, _)| *position).collect();
+        lost.into_iter().for_each(|position| self.forget(position));
+    }
+
+    /// Returns the waiting events to the group, without using an attempt.
+    pub(super) fn release_waiting(&mut self) {
+        for held in std::mem::take(&mut self.waiting) {
+            self.pending.nack(NackFrame {
+                ranges: vec![range_of(&held.delivery)],
+                release: true,
+                ..NackFrame::default()
+            });
+            self.refund(&held);
+        }
+    }
+
+    /// Returns the credit of an event that gets no response from the handler.
+    pub(super) fn refund(&mut self, held: &HeldEvent) {
+        self.pending.credit(1);
+        self.pending.grant_bytes(cost_of(held));
+    }
+
+    /// Handles a `FinishEvent` request, after claiming its event if this session does not know it.
+    pub(super) fn claim_and_finish(&mut self, finish: FinishRequest) {
+        let position = (finish.range.partition, finish.range.first);
+        if !self.has_claims || self.accepted.contains_key(&position) || self.in_calls.contains_key(&position) {
+            return self.finish(finish);
+        }
+        self.claims.insert(self.pending.claim(finish.range), finish);
+    }
+
+    /// Continues a `FinishEvent` request once its claim is decided.
+    pub(super) fn on_claim_answer(&mut self, finish: FinishRequest, is_granted: bool) {
+        if self.left {
+            // The caller's node repeats the request.
+            return drop(finish.reply.send(Err(weft_cluster_events::rejections::elsewhere(None))));
+        }
+        if is_granted {
+            let position = (finish.range.partition, finish.range.first);
+            if self.accepted.insert(position, (finish.range, Instant::now() + self.ack_deadline())).is_none() {
+                self.push.shared.metrics.accepted.inc();
+                self.pending.borrow_credit();
+            }
+        }
+        self.finish(finish);
+    }
+}

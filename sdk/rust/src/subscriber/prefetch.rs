@@ -1,0 +1,62 @@
+//! Sizes a consumer's prefetch window by time, so that a delivery starts within about 100 ms of its arrival. It does no I/O.
+
+use std::time::Duration;
+
+/// How much work a consumer fetches ahead.
+const AHEAD_TIME: Duration = Duration::from_millis(100);
+
+/// Work that the application has finished.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FinishedWork {
+    pub(super) events: usize,
+    pub(super) duration: Duration,
+    /// The number of such calls that run at a time.
+    pub(super) concurrency: usize,
+}
+
+/// The demand for one topic's deliveries.
+pub(super) struct Prefetch {
+    /// The maximum number of unsettled deliveries.
+    pub(super) limit: usize,
+    /// The number of deliveries that the application would start at once.
+    pub(super) wanted: usize,
+    /// The number of further deliveries that may wait.
+    pub(super) ahead: usize,
+}
+
+impl Prefetch {
+    /// Returns the window for an application that has `started` unsettled deliveries.
+    pub(super) fn window(&self, started: usize) -> usize {
+        self.limit.min(started.saturating_add(self.wanted).saturating_add(self.ahead))
+    }
+
+    /// Fetches further ahead if those deliveries would still start in time at this speed, and otherwise half as far.
+    pub(super) fn record(&mut self, FinishedWork { events, duration, concurrency }: FinishedWork) {
+        let more = self.ahead + events;
+        let slots = concurrency.saturating_mul(events);
+        if more as u128 * duration.as_nanos() <= AHEAD_TIME.as_nanos() * slots as u128 {
+            self.ahead = more.min(self.limit);
+        } else {
+            self.ahead /= 2;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fetches_at_most_100_ms_ahead() {
+        for (duration_us, concurrency, ahead_max) in [(10, 1, 256), (10_000, 1, 10), (10_000, 4, 40), (150_000, 1, 0)] {
+            let mut prefetch = Prefetch { limit: 256, wanted: 1, ahead: 0 };
+            let mut seen_max = 0;
+            for _ in 0..1_000 {
+                prefetch.record(FinishedWork { events: 1, duration: Duration::from_micros(duration_us), concurrency });
+                seen_max = seen_max.max(prefetch.ahead);
+            }
+            assert_eq!(seen_max, ahead_max, "{duration_us} µs");
+            assert!(prefetch.window(3) <= 256);
+        }
+    }
+}
