@@ -12,6 +12,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
     let client = target.connect().await?;
     match command {
         Command::Bind(bind) => {
+            crate::filter::warn(&crate::filter::warnings(&bind.filter), output);
             let binding = Binding { start: bind.from, filter: bind.filter, structured: bind.structured };
             let handler = client.handlers().bind(&bind.topic, &bind.group, &bind.handler, binding).await?;
             let topic = &bind.topic;

@@ -20,6 +20,7 @@ pub mod cluster;
 pub mod demo;
 pub mod event;
 pub mod file;
+mod filter;
 pub mod flow;
 pub mod get;
 pub mod group;

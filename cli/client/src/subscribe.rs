@@ -77,6 +77,7 @@ pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> 
     match &subscribe.group {
         None => {
             let observer = owners.wait(subscriber.observe()).await??;
+            crate::filter::warn(&crate::filter::warnings(&subscribe.filter), output);
             announce_wait();
             observe(observer, &mut owners, count, &form, output).await
         }
@@ -88,6 +89,7 @@ pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> 
                     .await
                     .is_ok_and(|all| all.iter().all(|it| it.name != *group));
             let consumer = owners.wait(subscriber.credit(CREDIT.min(count)).group(group)).await??;
+            crate::filter::warn(&consumer.warnings(), output);
             if is_new {
                 eprintln!(
                     "weft: created the consumer group {group}, which keeps its position after this command exits"

@@ -113,6 +113,7 @@ impl Resource for GroupEntry {
         let topic = context.topic(&self.topic)?;
         let name = self.name.clone();
         check_accept(Some(&self.settings))?;
+        context.warnings.extend(crate::filter::warnings(self.settings.filter()));
         let Some(current) = context.registry.group(TopicId(topic.id), &self.name) else {
             let start = self.start.unsigned_abs();
             let settings = Some(self.settings.clone());

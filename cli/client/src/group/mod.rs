@@ -11,7 +11,7 @@ use weft_cli_base::server::Target;
 use weft_proto::v1::{GroupCursor, GroupMember, GroupOrder, GroupSettings};
 use weft_sdk::{Group, GroupDescription, GroupPosition, StartAt};
 
-use super::offsets;
+use super::{filter, offsets};
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
@@ -32,6 +32,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 GroupStart::Now => StartAt::Now,
             };
             let group = client.groups().create(&topic, &name, at, settings(flags)).await?;
+            warn_of_filter(&group, output);
             let text = settings_text(&group.settings.clone().unwrap_or_default());
             let text = format!("created group {name} of topic {topic}, starting at {}: {text}", start(&group));
             output.print_result(&group_json(&group), text)
@@ -39,6 +40,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::Configure(configure) => {
             let ConfigureGroup { topic, group: name, settings: flags } = *configure;
             let group = client.groups().configure(&topic, &name, settings(flags)).await?;
+            warn_of_filter(&group, output);
             let text = settings_text(&group.settings.clone().unwrap_or_default());
             output.print_result(&group_json(&group), format_args!("group {name} of topic {topic}: {text}"))
         }
@@ -98,6 +100,10 @@ fn print_positions(topic: &str, group: &str, positions: &[GroupPosition], output
 
 fn start(group: &Group) -> &'static str {
     if group.start == weft_proto::v1::StartAt::Now as i32 { "now" } else { "earliest" }
+}
+
+fn warn_of_filter(group: &Group, output: &Output) {
+    filter::warn(&filter::warnings(group.settings.as_ref().map_or("", GroupSettings::filter)), output);
 }
 
 fn settings(configure: GroupFlags) -> GroupSettings {
