@@ -93,6 +93,10 @@ pub enum HistoryEvent {
     AckOk { partition: u32, offset: u64, epoch: u64 },
     /// The ack was rejected, or its outcome is unknown.
     AckFail { partition: u32, offset: u64, epoch: u64, error: String },
+    /// A worker began a slow job.
+    JobBegan { partition: u32, offset: u64, key: String, attempt: u32 },
+    /// The job ended, and is acked next.
+    JobEnded { partition: u32, offset: u64 },
     /// A registry write was sent: create or delete the topic `name`.
     RegistryInvoke { call: u64, name: String, create: bool },
     /// The registry write took effect. `topic` is the ID of the created topic.

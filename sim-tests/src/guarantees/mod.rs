@@ -22,6 +22,7 @@ pub mod p7_registry;
 pub mod p8_call_outcomes;
 pub mod p9_no_silent_corruption;
 pub mod repair;
+mod running_jobs;
 pub mod tolerance;
 
 use crate::history::{Entry, HistoryEvent};
@@ -85,6 +86,7 @@ const CHECKERS: &[Checker] = {
             check: p10_graceful::check,
             subjects: &[("planned actions", p10_graceful::actions)],
         },
+        Checker { guarantee: "P10", check: running_jobs::check, subjects: &[("jobs", count!(JobEnded { .. }))] },
         Checker { guarantee: "P11", check: p11_owned_keys::check, subjects: &[("runs", count!(KeyBegan { .. }))] },
         Checker { guarantee: "P12", check: p12_outputs::check, subjects: &[("outputs", count!(OutputStored { .. }))] },
         Checker {

@@ -2,7 +2,7 @@
 //!
 //! Clients must reconnect when a node closes their connection gracefully, so a call that such a connection did not take is not an error.
 //! A oneway call has no response, so it must run unless it crossed the close, and its client noticed that at once.
-//! An ack that a leadership transfer overtook is not an error either (P5).
+//! `running_jobs` checks the deliveries and acks of slow jobs.
 //! The registry's writers know only one node, so the operator's requests stand
 //! for theirs.
 

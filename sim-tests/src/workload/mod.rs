@@ -9,6 +9,7 @@ pub mod counter;
 pub mod durable;
 pub mod expiry;
 mod gauges;
+mod jobs;
 pub mod kafka;
 pub mod locks;
 mod mixed;

@@ -1,6 +1,8 @@
 //! Groups whose consumers join, leave and stall. Every run checks complete, ordered delivery (P4, P5); these tests
 //! check its latency.
 
+mod handovers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
