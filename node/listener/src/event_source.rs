@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::response::{IntoResponse, Response};
 use http::header::{ACCEPT, ACCESS_CONTROL_ALLOW_ORIGIN, CACHE_CONTROL, CONTENT_TYPE, HeaderName};
-use http::{HeaderMap, Method, Request};
+use http::{HeaderMap, HeaderValue, Method, Request};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use weft_api::Problem;
 
@@ -28,13 +28,24 @@ pub(super) fn accepts_stream(headers: &HeaderMap) -> bool {
     accept.is_some_and(|accept| accept.to_ascii_lowercase().contains(EVENT_STREAM))
 }
 
+/// Whether a request opens one of Weft's own streams.
+pub(super) fn is_own_stream<B>(request: &Request<B>) -> bool {
+    request.method() == Method::GET
+        && request.uri().path().starts_with(STREAM_PATH_PREFIX)
+        && accepts_stream(request.headers())
+}
+
+/// The response that makes an `EventSource` reconnect.
+pub(super) fn retry_response<B: From<&'static str>>() -> Response<B> {
+    let mut response = Response::new(RETRY_BODY.into());
+    response.headers_mut().extend(RETRY_HEADERS.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+}
+
 /// The response to a request that the listener rejects.
 pub(super) fn rejection<B>(request: &Request<B>, problem: Problem) -> Response {
-    let is_own_stream = request.method() == Method::GET
-        && request.uri().path().starts_with(STREAM_PATH_PREFIX)
-        && accepts_stream(request.headers());
-    if is_own_stream && problem.json()["retry"] != "NEVER" {
-        return (RETRY_HEADERS, RETRY_BODY).into_response();
+    if is_own_stream(request) && problem.json()["retry"] != "NEVER" {
+        return retry_response();
     }
     problem.into_response()
 }

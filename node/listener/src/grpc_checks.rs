@@ -20,6 +20,11 @@ pub(super) fn is_for_grpc<T>(request: &Request<T>, matches_http_service: impl Fn
         || is_grpc_path(request.uri().path()) && !is_grpc_web(content_type) && !matches_http_service(request)
 }
 
+/// Whether a request's client reads gRPC statuses.
+pub(super) fn has_grpc_content_type<T>(request: &Request<T>) -> bool {
+    request.headers().get(CONTENT_TYPE).is_some_and(|value| is_grpc(value.as_bytes()))
+}
+
 /// Whether `path` has the form `/package.Service/Method`. A service without a package is recognized only by its content
 /// type.
 fn is_grpc_path(path: &str) -> bool {

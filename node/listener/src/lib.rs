@@ -55,10 +55,10 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use h2::RecvStream;
 use h2::server::SendResponse;
-use h2::{Reason, RecvStream};
 use http::{HeaderMap, Request, StatusCode, Uri};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -77,6 +77,7 @@ use budget::ConnectionBudget;
 use handshake::{DetectedConnection, HandshakeError, detect_protocol};
 use metrics::RejectReason;
 use origin::Origin;
+use reject::Rejection;
 use sniff::Protocol;
 use throttle::RejectionThrottle;
 
@@ -115,7 +116,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// repeat that request elsewhere.
 const FIRST_REQUEST_WAIT: Duration = Duration::from_millis(500);
 
-const PLAINTEXT_MESSAGE: &str = "this port requires TLS (api.tls): use https://";
+const PLAINTEXT_MESSAGE: &str = "this port requires TLS (api.tls): use https://, or set WEFT_TLS_CA";
 
 /// The buffer memory of a TLS connection: one record in each direction (RFC 8446 §5.1).
 const TLS_BUFFER_BYTES: u64 = 32 << 10;
@@ -139,6 +140,8 @@ struct ListenerState {
     accept_metrics: AcceptMetrics,
     budget: MemoryBudget,
     throttle: RejectionThrottle,
+    /// Has a permit for each HTTP/2 connection that may be sent its rejection.
+    rejections: Semaphore,
     tasks: Tasks,
     /// The number of connections being served.
     open: AtomicU32,
@@ -178,6 +181,7 @@ impl ClientListener {
             accept_metrics: AcceptMetrics::default(),
             budget,
             throttle: RejectionThrottle::default(),
+            rejections: Semaphore::new(REJECTIONS_MAX as usize),
             tasks,
             open: AtomicU32::new(0),
             requests: AtomicU32::new(0),
@@ -306,7 +310,9 @@ impl ClientListener {
         let _records = client.peer.is_encrypted.then_some(records);
         let lacks_tls = !client.peer.is_encrypted && tls.is_some_and(|tls| !tls.allows_plaintext());
         match client.protocol {
-            Protocol::Http2 | Protocol::Http1 if lacks_tls => self.reject_plaintext(client).await,
+            Protocol::Http2 | Protocol::Http1 if lacks_tls => {
+                self.reject(client, RejectReason::Plain, Rejection::Plaintext).await
+            }
             Protocol::Http2 | Protocol::Http1 => self.serve_client(client, stop).await,
             Protocol::Tls => self.reject_tls(client).await,
             Protocol::Tunnel if client.peer.origin.reaches_own_api() => {
@@ -328,11 +334,14 @@ impl ClientListener {
         let Some(_open) = ConnectionSlot::take(listener) else {
             let message = format!("this node has {} connections already (api.connections_max)", self.connections());
             weft_host::capacity::reached("api.connections_max", &message);
-            return self.reject_over_limit(client, RejectReason::Connections, &message).await;
+            let limit =
+                Rejection::Limit { key: "api.connections_max", max: listener.config.connections_max.into(), message };
+            return self.reject(client, RejectReason::Connections, limit).await;
         };
         let Some(share) = ConnectionBudget::new(&listener.budget, &listener.config) else {
-            let message = "this node is out of memory for connections (api.memory_max)";
-            return self.reject_over_limit(client, RejectReason::Memory, message).await;
+            let message = "this node is out of memory for connections (api.memory_max)".to_owned();
+            let limit = Rejection::Limit { key: "api.memory_max", max: listener.config.memory_max.as_u64(), message };
+            return self.reject(client, RejectReason::Memory, limit).await;
         };
         let connected = listener.access.connected();
         client.peer.via = connected.via();
@@ -345,21 +354,6 @@ impl ClientListener {
         http1::serve(listener, client, share, stop).await;
     }
 
-    async fn reject_plaintext(&self, client: DetectedConnection) {
-        self.inner.metrics.refused(RejectReason::Plain);
-        tracing::debug!(remote = %client.peer.remote, "rejected a plaintext client on a TLS port");
-        match client.protocol {
-            Protocol::Http2 => match ConnectionBudget::new(&self.inner.budget, &self.inner.config) {
-                Some(_memory) => {
-                    let header_bytes_max = budget::bytes(self.inner.config.header_bytes_max);
-                    Box::pin(reject::reset_requests(client.io, Reason::INADEQUATE_SECURITY, header_bytes_max)).await;
-                }
-                None => reject::send_goaway(client.io, Reason::INADEQUATE_SECURITY, PLAINTEXT_MESSAGE).await,
-            },
-            _ => reject::send_http1_error(client.io, StatusCode::BAD_REQUEST, PLAINTEXT_MESSAGE).await,
-        }
-    }
-
     async fn reject_tls(&self, client: DetectedConnection) {
         let remote = client.peer.remote;
         self.inner.metrics.refused(RejectReason::Tls);
@@ -370,16 +364,18 @@ impl ClientListener {
         reject::send_http1_error(client.io, StatusCode::BAD_REQUEST, message).await;
     }
 
-    async fn reject_over_limit(&self, mut client: DetectedConnection, reason: RejectReason, message: &str) {
+    async fn reject(&self, mut client: DetectedConnection, reason: RejectReason, rejection: Rejection) {
         self.inner.metrics.refused(reason);
-        tracing::debug!(remote = %client.peer.remote, message, "rejected a connection");
-        match client.protocol {
-            Protocol::Http2 => reject::send_goaway(client.io, Reason::ENHANCE_YOUR_CALM, message).await,
-            _ => match event_source::raw_retry(client.first.bytes(), &mut client.io).await {
-                Some(retry) => reject::send_and_close(client.io, retry.as_bytes()).await,
-                None => reject::send_http1_error(client.io, StatusCode::SERVICE_UNAVAILABLE, message).await,
-            },
+        tracing::debug!(remote = %client.peer.remote, message = rejection.message(), "rejected a connection");
+        if client.protocol == Protocol::Http2 {
+            return Box::pin(reject::fail_requests(&self.inner, client.io, &rejection)).await;
         }
+        if matches!(rejection, Rejection::Limit { .. })
+            && let Some(retry) = event_source::raw_retry(client.first.bytes(), &mut client.io).await
+        {
+            return reject::send_and_close(client.io, retry.as_bytes()).await;
+        }
+        reject::send_http1_error(client.io, rejection.http_status(), rejection.message()).await;
     }
 }
 

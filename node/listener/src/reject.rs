@@ -1,52 +1,128 @@
 //! Sends a rejected client the reason, in its own protocol and at minimal cost.
 //!
-//! Source: RFC 9113 §7.
+//! An HTTP/2 connection must start with SETTINGS (RFC 9113 §3.4), after which gRPC libraries count it as established. They discard the
+//! reason of a GOAWAY that follows, and repeat their calls on new connections without backoff. A rejected connection therefore stays
+//! open for a moment, and each of its requests fails with the reason.
 
-use std::future::poll_fn;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use h2::Reason;
-use http::StatusCode;
+use bytes::Bytes;
+use h2::server::{Connection, SendResponse};
+use h2::{Reason, RecvStream};
+use http::header::{CONTENT_TYPE, USER_AGENT};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use tokio::io::AsyncWriteExt;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout};
 use weft_host::{Io, hang_up};
+use weft_proto::v1::{Error, ErrorCode, Retry};
 use weft_tls::PrefixedIo;
 
 use super::sniff::PREFACE;
+use super::{ListenerState, PLAINTEXT_MESSAGE, budget, event_source, grpc_checks};
 
-const GOAWAY: u8 = 7;
-/// How long a connection whose requests are all reset stays open. This also limits how often its client reconnects.
-const RESETTING_TIME: Duration = Duration::from_secs(2);
-/// The number of requests after which such a connection is closed.
-const RESETS_MAX: u32 = 100;
-const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a rejected HTTP/2 connection stays open. This also limits how often its client reconnects.
+const OPEN_TIME: Duration = Duration::from_secs(1);
+/// How long a rejected connection waits for its turn, and for its client to react to the GOAWAY.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Bounds the memory of a rejected connection, which no budget covers.
+const STREAMS_MAX: u32 = 16;
 
-/// Fails a connection's handshake with a GOAWAY whose last stream ID is 0, so that the client can safely retry all its requests.
-///
-/// After a SETTINGS frame, gRPC libraries would count the connection as established, and reconnect without backoff instead of trying
-/// another node. The GOAWAY is sent twice, because SDKs read the reason from the second frame.
-pub(super) async fn send_goaway(io: Box<dyn Io>, reason: Reason, message: &str) {
-    send_and_close(io, &goaway(reason, message).repeat(2)).await;
+/// The user agents of the gRPC libraries in Weft's Java and Rust SDKs. These SDKs recognize a port that requires TLS only by the HTTP/2
+/// error `INADEQUATE_SECURITY`. Other SDKs mistake that error for denied access, and stop waiting for their other nodes.
+const RESET_USER_AGENTS: [&str; 2] = ["grpc-java", "tonic/"];
+
+/// Why a connection is not served.
+pub(super) enum Rejection {
+    /// The client does not use TLS, but the port requires it.
+    Plaintext,
+    /// The node has reached the limit with the configuration key `key`.
+    Limit { key: &'static str, max: u64, message: String },
 }
 
-/// Resets the requests of a client that has sent its preface. Unlike a GOAWAY, which gRPC libraries retry, that fails each call with
-/// `reason`.
-pub(super) async fn reset_requests(io: Box<dyn Io>, reason: Reason, header_bytes_max: u32) -> Option<()> {
-    let deadline = Instant::now() + RESETTING_TIME;
-    let handshake = h2::server::Builder::new()
-        .max_concurrent_streams(RESETS_MAX)
-        .max_header_list_size(header_bytes_max)
-        .handshake::<_, Bytes>(PrefixedIo::new(Bytes::from_static(PREFACE), io));
-    let mut connection = timeout_at(deadline, handshake).await.ok()?.ok()?;
-    for _ in 0..RESETS_MAX {
-        let Ok(accepted) = timeout_at(deadline, connection.accept()).await else { break };
-        let (_request, mut respond) = accepted?.ok()?;
-        respond.send_reset(reason);
+impl Rejection {
+    pub(super) fn message(&self) -> &str {
+        match self {
+            Rejection::Plaintext => PLAINTEXT_MESSAGE,
+            Rejection::Limit { message, .. } => message,
+        }
     }
 
-    connection.abrupt_shutdown(reason);
-    timeout(GOAWAY_TIMEOUT, poll_fn(|cx| connection.poll_closed(cx))).await.ok()?.ok()
+    pub(super) fn http_status(&self) -> StatusCode {
+        match self {
+            Rejection::Plaintext => StatusCode::BAD_REQUEST,
+            Rejection::Limit { .. } => StatusCode::SERVICE_UNAVAILABLE,
+        }
+    }
+
+    /// SDKs handle the first error like a failed TLS handshake, and move to another node after the second.
+    fn grpc_error(&self) -> Error {
+        match self {
+            Rejection::Plaintext => {
+                Error { retry: Retry::Never.into(), ..weft_api::error(ErrorCode::Unreachable, self.message()) }
+            }
+            Rejection::Limit { key, max, message } => weft_api::over(ErrorCode::NotReady, *key, *max, message),
+        }
+    }
+
+    fn respond(&self, request: &Request<RecvStream>, mut respond: SendResponse<Bytes>) -> Result<(), h2::Error> {
+        if matches!(self, Rejection::Plaintext) && expects_reset(request) {
+            respond.send_reset(Reason::INADEQUATE_SECURITY);
+            return Ok(());
+        }
+        if grpc_checks::has_grpc_content_type(request) {
+            return respond.send_response(weft_api::status(self.grpc_error()).into_http::<()>(), true).map(drop);
+        }
+
+        let (head, body) = self.http_response(request).into_parts();
+        let is_head = request.method() == Method::HEAD;
+        let mut stream = respond.send_response(Response::from_parts(head, ()), is_head)?;
+        if is_head { Ok(()) } else { stream.send_data(body, true) }
+    }
+
+    fn http_response(&self, request: &Request<RecvStream>) -> Response<Bytes> {
+        if matches!(self, Rejection::Limit { .. }) && event_source::is_own_stream(request) {
+            return event_source::retry_response();
+        }
+        let mut response = Response::new(format!("{}\n", self.message()).into());
+        *response.status_mut() = self.http_status();
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        response
+    }
+}
+
+fn expects_reset(request: &Request<RecvStream>) -> bool {
+    let user_agent = request.headers().get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    RESET_USER_AGENTS.iter().any(|library| user_agent.contains(library))
+}
+
+/// Fails the requests of an HTTP/2 client that has sent its preface, and then closes its connection gracefully.
+///
+/// If too many connections are being rejected, closes it without a frame. Clients back off after that.
+pub(super) async fn fail_requests(listener: &ListenerState, io: Box<dyn Io>, rejection: &Rejection) {
+    let Ok(Ok(_turn)) = timeout(WAIT_MAX, listener.rejections.acquire()).await else { return };
+    let handshake = h2::server::Builder::new()
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(budget::bytes(listener.config.header_bytes_max))
+        .handshake(PrefixedIo::new(Bytes::from_static(PREFACE), io));
+    let Ok(Ok(mut connection)) = timeout(WAIT_MAX, handshake).await else { return };
+
+    if timeout(OPEN_TIME, respond_until_closed(listener, &mut connection, rejection)).await.is_err() {
+        connection.graceful_shutdown();
+        // Dropping the connection closes it, if the client has not.
+        let _ = timeout(WAIT_MAX, respond_until_closed(listener, &mut connection, rejection)).await;
+    }
+}
+
+async fn respond_until_closed(
+    listener: &ListenerState,
+    connection: &mut Connection<impl Io, Bytes>,
+    rejection: &Rejection,
+) {
+    while let Some(Ok((request, respond))) = connection.accept().await {
+        // Sending fails only if the client has reset the stream or disconnected.
+        let _ = rejection.respond(&request, respond);
+        sleep_until(listener.throttle.next(Instant::now())).await;
+    }
 }
 
 /// Sends an HTTP/1.1 error without reading the request. This also serves a TLS client on a plaintext port, whose
@@ -64,21 +140,4 @@ pub(super) async fn send_and_close(mut io: Box<dyn Io>, last: &[u8]) {
     if io.write_all(last).await.is_ok() {
         hang_up(&mut io).await;
     }
-}
-
-fn goaway(reason: Reason, message: &str) -> BytesMut {
-    let mut frames = BytesMut::new();
-    head(&mut frames, 8 + message.len(), GOAWAY);
-    frames.put_u32(0);
-    frames.put_u32(reason.into());
-    frames.put_slice(message.as_bytes());
-    frames
-}
-
-/// Appends the header of a frame on stream 0.
-fn head(frames: &mut BytesMut, length: usize, kind: u8) {
-    frames.put_uint(length as u64, 3);
-    frames.put_u8(kind);
-    frames.put_u8(0);
-    frames.put_u32(0);
 }

@@ -23,6 +23,7 @@ mod browsers;
 mod floods;
 mod frames;
 mod http1;
+mod rejections;
 mod shutdown;
 mod tls;
 mod websocket;
@@ -245,6 +246,13 @@ async fn check(client: &mut SendRequest<Bytes>) -> Result<(), h2::Error> {
     let (body, status) = read_response(send_request(client, CHECK, &EMPTY).0).await?;
     assert_eq!((&body[..], &*status), (&[0, 0, 0, 0, 2, 8, 1][..], "0"));
     Ok(())
+}
+
+/// Sends a call that the listener rejects with a status.
+async fn call_error(client: &mut SendRequest<Bytes>, request: Request<()>) -> weft_proto::v1::Error {
+    let (response, _) = client.send_request(request, true).expect("the connection is open");
+    let response = response.await.expect("a response");
+    weft_api::from_status(&tonic::Status::from_header_map(response.headers()).expect("a status"))
 }
 
 #[tokio::test]

@@ -200,7 +200,7 @@ impl ConnectionManager {
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Ok((channel, None)),
             // A transport error, not a node's response. The node's rejection or the root cause is more informative.
             Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
-                tokio::time::timeout(self.timeout.connect, channel.accepted()).await.unwrap_or(Ok(()))?;
+                tokio::time::timeout(self.timeout.connect, channel.greeted()).await.unwrap_or(Ok(()))?;
                 Err(Error::Unreachable(connect::explain(address, &status).into()))
             }
             Ok(Err(status)) => Err(match Error::from(status) {

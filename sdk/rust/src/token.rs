@@ -10,13 +10,15 @@ use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::transport;
-use tower::Service;
+use tower::{Service, ServiceExt};
 
 use crate::error::{Error, ErrorCode, Retry};
 use crate::transport::{Greeting, Liveness};
 
 /// The header that carries the token. `authorization` is left to the services that are called through Weft.
 const HEADER: &str = "weft-token";
+/// A method that needs no token.
+const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 
 /// How long the content of a followed token file is cached.
 const REREAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -156,12 +158,26 @@ impl Channel {
         }
     }
 
-    /// Waits for the node's first response on the connection, without sending a request.
+    /// Waits until the node has accepted the connection. A health check finds that out.
     ///
     /// # Errors
     ///
     /// `Unreachable` with the node's reason if it rejected the connection, for example at its connection limit.
     pub async fn accepted(&self) -> Result<(), Error> {
+        self.greeted().await?;
+        // The body is one empty gRPC message.
+        let request = Request::post(HEALTH_CHECK).header("content-type", "application/grpc").header("te", "trailers");
+        let request = request.body(Body::new("\0".repeat(5))).expect("the request is valid");
+        // The failures of a connection are left to its calls.
+        let Ok(response) = self.inner.clone().oneshot(request).await else { return Ok(()) };
+        match tonic::Status::from_header_map(response.headers()).map(Error::from) {
+            Some(Error::Refused { code: ErrorCode::NotReady, message, .. }) => Err(Error::Unreachable(message)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits for the node's first frames. Fails if they reject the connection, as nodes before 0.6 do.
+    pub(crate) async fn greeted(&self) -> Result<(), Error> {
         let mut greeting = self.greeting.clone();
         match greeting.wait_for(|greeting| *greeting != Greeting::Pending).await.as_deref() {
             Ok(Greeting::Rejection(reason)) => Err(Error::Unreachable(reason.clone().into())),

@@ -27,7 +27,11 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const PUBLISHED_MAX: Duration = Duration::from_secs(60);
 /// The preface of HTTP/2 and empty settings.
 const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-const GOAWAY: u8 = 7;
+/// A HEADERS frame with `GET /` on stream 1.
+const REQUEST: &[u8] = b"\0\0\x06\x01\x05\0\0\0\x01\x82\x86\x84\x01\x01n";
+const HEADERS: u8 = 1;
+/// `:status: 200` in HPACK's static table.
+const STATUS_OK: u8 = 0x88;
 
 pub(super) async fn check() -> Result<Value> {
     let limit = getrlimit(Resource::Nofile);
@@ -79,7 +83,7 @@ async fn idle_client(addresses: Vec<String>, served: Arc<AtomicUsize>) {
     for turn in 0.. {
         let address = &addresses[turn % addresses.len()];
         let Ok(Ok(mut connection)) = timeout(TIMEOUT, TcpStream::connect(address)).await else { continue };
-        if connection.write_all(HELLO).await.is_err() || !is_served(&mut connection).await {
+        if connection.write_all(&[HELLO, REQUEST].concat()).await.is_err() || !is_served(&mut connection).await {
             tokio::time::sleep(TIMEOUT / 40).await;
             continue;
         }
@@ -90,19 +94,18 @@ async fn idle_client(addresses: Vec<String>, served: Arc<AtomicUsize>) {
     }
 }
 
-/// Returns whether the node's first two frames arrive and neither is a GOAWAY.
+/// Returns whether the node responds to the request with the status 200.
 async fn is_served(connection: &mut TcpStream) -> bool {
     let mut frame = [0; 9];
-    for _ in 0..2 {
-        match timeout(TIMEOUT, connection.read_exact(&mut frame)).await {
-            Ok(Ok(_)) if frame[3] != GOAWAY => {}
-            _ => return false,
-        }
+    while let Ok(Ok(_)) = timeout(TIMEOUT, connection.read_exact(&mut frame)).await {
         let length = usize::from(frame[1]) << 8 | usize::from(frame[2]);
         let mut body = vec![0; length];
         if connection.read_exact(&mut body).await.is_err() {
             return false;
         }
+        if frame[3] == HEADERS {
+            return body.first() == Some(&STATUS_OK);
+        }
     }
-    true
+    false
 }

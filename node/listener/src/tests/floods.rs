@@ -153,33 +153,6 @@ async fn rejects_oversized_headers_with_grpc_error() {
 }
 
 #[tokio::test]
-async fn rejects_connections_over_limit_with_goaway() {
-    let server = TestServer::open(ApiConfig { connections_max: 20, ..ApiConfig::default() });
-    let mut client = server.client().await;
-    let mut silent = Vec::new();
-    for _ in 0..19 {
-        let mut stream = server.connect().await;
-        stream.write_all(&hello(&[])).await.expect("a write");
-        silent.push(stream);
-    }
-    server.wait_until(|server| server.listener.connections() == 20).await;
-    for at in 0..3_000 {
-        let output = server.flood(hello(&[])).await;
-        assert_ne!(output[3], SETTINGS, "gRPC libraries would reconnect without backoff");
-        let (code, why) = goaways(&output).pop().expect("a GOAWAY");
-        assert!(code == ENHANCE_YOUR_CALM && why.contains("api.connections_max"), "{why}");
-        if at % 100 == 0 {
-            check(&mut client).await.expect("others are served");
-        }
-    }
-    assert_eq!(server.metrics().refused_count(RejectReason::Connections), 3_000);
-    drop(silent);
-    server.wait_until(|server| server.listener.connections() == 1).await;
-    check(&mut server.client().await).await.expect("capacity is available again");
-    server.assert_released().await;
-}
-
-#[tokio::test]
 async fn exhausted_memory_rejects_connections_and_calls() {
     let server = TestServer::open(ApiConfig { memory_max: ByteSize::mib(4), ..ApiConfig::default() });
     let mut client = server.client().await;
@@ -188,14 +161,13 @@ async fn exhausted_memory_rejects_connections_and_calls() {
     loop {
         let mut stream = server.connect().await;
         stream.write_all(&hello(&[])).await.expect("a write");
-        let mut first = vec![0; 1024];
-        let read = stream.read(&mut first).await.expect("settings or a refusal");
-        if let Some((_, why)) = goaways(&first[..read]).pop() {
-            assert!(why.contains("api.memory_max"), "{why}");
+        stream.read_u8().await.expect("the settings");
+        if server.metrics().refused_count(RejectReason::Memory) > 0 {
             break;
         }
         open.push(stream);
     }
+    assert_eq!(call_error(&mut server.client().await, request(CHECK)).await.limit, "api.memory_max");
     assert!(open.len() > 10, "{}", open.len());
     // Then use up the small remainder with calls.
     let mut calls = Vec::new();

@@ -1,5 +1,7 @@
 //! Tests of a TLS port, with TLS and plaintext clients.
 
+use http::HeaderValue;
+use weft_proto::v1::{ErrorCode, Retry};
 use weft_tls::testing::TestPort;
 use weft_tls::{HTTP1, HTTP2};
 
@@ -42,21 +44,31 @@ async fn both_versions_of_http_are_spoken_within_tls() {
     server.assert_released().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_plaintext_client_in_its_own_protocol() {
     let mut port = port();
     let strict = tls_listener(&port);
     let response = exchange(&strict, b"GET / HTTP/1.1\r\nhost: n\r\n\r\n").await;
     assert!(response.starts_with("HTTP/1.1 400") && response.contains("use https://"), "{response}");
-    let (mut client, connection) = client::handshake(strict.connect().await).await.expect("it is not waited for");
-    let (response, sent) = client.send_request(request(CHECK), true).expect("a stream");
-    let (response, closed) = tokio::join!(response, connection);
-    let error = response.expect_err("the call fails");
-    assert!(error.is_reset(), "gRPC libraries would retry without backoff: {error}");
-    assert_eq!(error.reason(), Some(Reason::INADEQUATE_SECURITY));
-    assert_eq!(closed.expect_err("the connection is closed").reason(), Some(Reason::INADEQUATE_SECURITY));
+    let mut client = strict.client().await;
+    let sent_by = |user_agent| {
+        let mut request = request(CHECK);
+        request.headers_mut().insert("user-agent", HeaderValue::from_static(user_agent));
+        request
+    };
+    for user_agent in ["weft-go grpc-go/1.85.1", "grpc-node-js/1.14.7", ""] {
+        let error = call_error(&mut client, sent_by(user_agent)).await;
+        assert_eq!((error.code(), error.retry()), (ErrorCode::Unreachable, Retry::Never), "{user_agent}");
+        assert!(error.message.contains("use https://"), "{error:?}");
+    }
+    for user_agent in ["grpc-java-netty/1.85.1", "tonic/0.14.2"] {
+        let (response, _) = client.send_request(sent_by(user_agent), true).expect("a stream");
+        let error = response.await.expect_err("the call fails");
+        assert!(error.is_reset(), "gRPC libraries would retry without backoff: {error}");
+        assert_eq!(error.reason(), Some(Reason::INADEQUATE_SECURITY));
+    }
     assert_eq!(strict.metrics().refused_count(RejectReason::Plain), 2);
-    drop((client, sent));
+    drop(client);
     strict.assert_released().await;
 
     port.files.plain = true;

@@ -1,6 +1,6 @@
 //! Reads the reason for which a node rejects a new connection, such as its connection limit.
 //!
-//! The node sends a GOAWAY with the reason as its second frame, and closes the connection. The HTTP/2 client loses the reason
+//! A node before 0.6 sends a GOAWAY with the reason as its second frame, and closes the connection. The HTTP/2 client loses the reason
 //! unless a request happens to be in flight, so it is taken from the first bytes that arrive.
 
 use std::io::{self, IoSlice};
