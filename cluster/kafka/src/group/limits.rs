@@ -62,22 +62,22 @@ pub(super) const PROTOCOLS_MAX: usize = 32;
 pub(super) const PROTOCOL_NAME_BYTES_MAX: usize = 255;
 
 /// Valid session timeouts: the defaults of a Kafka broker.
-pub(super) const SESSION_TIMEOUTS_MS: RangeInclusive<i32> = 6_000..=1_800_000;
+pub const SESSION_TIMEOUTS_MS: RangeInclusive<i32> = 6_000..=1_800_000;
 /// How long the first rebalance of an empty group waits for further members after each new one.
 pub(super) const INITIAL_DELAY: Duration = Duration::from_millis(300);
 /// How long the first rebalance waits for further members in total.
 pub(super) const INITIAL_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// The session timeout in the consumer protocol: the default of a Kafka broker.
-pub(super) const CONSUMER_SESSION_TIMEOUT_MS: u32 = 45_000;
+pub const CONSUMER_SESSION_TIMEOUT_MS: u32 = 45_000;
 /// The rebalance timeout of a member that joins without one: the default `max.poll.interval.ms` of the clients.
 pub(super) const REBALANCE_TIMEOUT_MS_DEFAULT: u32 = 300_000;
 /// The heartbeat interval in the consumer protocol: the default of a Kafka broker.
-pub(super) const HEARTBEAT_INTERVAL_MS: u32 = 5_000;
+pub const HEARTBEAT_INTERVAL_MS: u32 = 5_000;
 /// The heartbeat interval of a member that waits for partitions. Nobody consumes a released partition until that heartbeat.
 pub(super) const WAITING_HEARTBEAT_INTERVAL_MS: u32 = 500;
 
 /// How long a group without members keeps its offsets after its last commit or member, in log time.
-pub(super) const OFFSETS_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
+pub const OFFSETS_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
 /// How long a group with neither members nor offsets is kept, in log time.
 pub(super) const UNUSED_RETENTION_MS: i64 = 10 * 60_000;

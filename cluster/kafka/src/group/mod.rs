@@ -26,7 +26,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use consumer::{AWAY_EPOCH, JOIN_EPOCH, reports_change};
 pub use coordinator::{Coordinator, CoordinatorEffects, RequestId};
-pub use limits::{GROUP_ID_BYTES_MAX, MEMBERS_BYTES_MAX, MEMBERS_MAX, OFFSET_METADATA_BYTES_MAX, OFFSETS_BYTES_MAX};
+pub use limits::{
+    CONSUMER_SESSION_TIMEOUT_MS, GROUP_ID_BYTES_MAX, HEARTBEAT_INTERVAL_MS, MEMBERS_BYTES_MAX, MEMBERS_MAX,
+    OFFSET_METADATA_BYTES_MAX, OFFSETS_BYTES_MAX, OFFSETS_RETENTION_MS, SESSION_TIMEOUTS_MS,
+};
 pub use store::GroupStore;
 
 /// The protocol type of consumers, as opposed to Kafka Connect workers, for example.

@@ -16,7 +16,7 @@ pub(super) const RECORD_OVERHEAD_BYTES: usize = 160;
 pub(super) const ITEM_OVERHEAD_BYTES: usize = 48;
 
 /// How long an idle transactional ID is kept, in log time: the default of a Kafka broker.
-pub(super) const IDLE_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
+pub const IDLE_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
 
 /// The highest epoch of a producer ID. Kafka's epochs have 16 bits, and clients reserve the highest value.
 pub(super) const EPOCH_MAX: u32 = i16::MAX as u32 - 1;

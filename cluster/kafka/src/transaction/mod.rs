@@ -25,7 +25,7 @@ use weft_cluster_base::ids::{Millis, ShardId};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{OpenTransactionState, TransactionCommand, TransactionError, TransactionResult};
 
-pub use limits::{PARTICIPANTS_MAX, TRANSACTIONAL_ID_BYTES_MAX};
+pub use limits::{IDLE_RETENTION_MS, PARTICIPANTS_MAX, TRANSACTIONAL_ID_BYTES_MAX};
 pub use pending::PendingOffsets;
 pub use record::{check_producer, decision, is_active, is_overdue};
 pub use store::{CoordinatorOutcome, TransactionStore};

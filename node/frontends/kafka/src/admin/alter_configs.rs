@@ -100,7 +100,7 @@ async fn alter(
 ) -> Result<(), Rejection> {
     let alteration = alteration.unambiguous()?;
     if alteration.resource_type != TOPIC_RESOURCE {
-        let message = "only topics can be configured through Kafka's API; configure nodes in their configuration file";
+        let message = "only topics can be configured through Kafka's API; groups have fixed settings, and nodes have a configuration file";
         return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
     }
     let topic = administered_topic(context, alteration.name).await?;

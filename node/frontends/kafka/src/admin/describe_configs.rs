@@ -1,22 +1,22 @@
-//! The DescribeConfigs API, for topics and brokers.
+//! The DescribeConfigs API, for topics, brokers and groups.
 
-use std::collections::BTreeSet;
-
-use weft_cluster_registry::registry::limits::{EVENT_BYTES_DEFAULT, PARTITIONS_DEFAULT};
 use weft_cluster_registry::registry::{State, names};
+use weft_control::metadata::kafka_groups::KafkaGroupId;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,
     DescribeConfigsResult, DescribeConfigsSynonym,
 };
 
+use super::cluster_settings::{self, Setting};
 use super::rejection::{Rejection, check_topic_name};
-use super::topic_config::{DescribedSetting, TopicConfig, ValueSource, ValueType};
-use super::{BROKER_RESOURCE, TOPIC_RESOURCE, distinct};
-use crate::brokers::BrokerDirectory;
+use super::topic_config::TopicConfig;
+use super::{BROKER_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE, distinct};
+use crate::brokers::{Broker, BrokerDirectory};
 use crate::context::RequestContext;
+use crate::groups::errors::group_code;
 
-/// Returns the settings of topics and brokers.
+/// Returns the settings of topics, brokers and groups.
 pub(crate) async fn describe_configs(
     context: &RequestContext,
     request: DescribeConfigsRequest,
@@ -28,7 +28,7 @@ pub(crate) async fn describe_configs(
         context,
         registry: &registry,
         replication_factor: directory.replication_factor(),
-        broker_ids: directory.brokers().iter().map(|broker| broker.id.to_string()).collect(),
+        brokers: directory.brokers(),
     };
     let resources = distinct(request.resources, |resource| (resource.resource_type, resource.resource_name.clone()));
     let results = resources.into_iter().map(|it| describer.resource(it.resource, request.include_synonyms));
@@ -40,7 +40,7 @@ struct ConfigDescriber<'a> {
     registry: &'a State,
     /// As the client sees it in Metadata.
     replication_factor: u32,
-    broker_ids: BTreeSet<String>,
+    brokers: Vec<Broker>,
 }
 
 impl ConfigDescriber<'_> {
@@ -49,12 +49,14 @@ impl ConfigDescriber<'_> {
         let described = match resource_type {
             TOPIC_RESOURCE => self.topic(&resource_name),
             BROKER_RESOURCE => self.broker(&resource_name),
+            GROUP_RESOURCE => self.group(&resource_name),
             _ => {
-                let message = format!("resource type {resource_type} has no settings; use 2 (topic) or 4 (broker)");
+                let message =
+                    format!("resource type {resource_type} has no settings; use 2 (topic), 4 (broker) or 32 (group)");
                 Err(Rejection::new(ErrorCode::INVALID_REQUEST, message))
             }
         };
-        let mut configs: Vec<DescribedSetting> = Vec::new();
+        let mut configs: Vec<Setting> = Vec::new();
         let (error_code, error_message) = Rejection::fields(described.map(|settings| configs = settings));
 
         // As in Kafka, an empty list of keys selects all settings.
@@ -65,69 +67,51 @@ impl ConfigDescriber<'_> {
         DescribeConfigsResult { error_code, error_message, resource_type, resource_name, configs }
     }
 
-    fn topic(&self, name: &str) -> Result<Vec<DescribedSetting>, Rejection> {
+    fn topic(&self, name: &str) -> Result<Vec<Setting>, Rejection> {
         let RequestContext { frontend, caller, namespace, .. } = self.context;
         check_topic_name(name)?;
         frontend.backends.topics.check_visible(caller, namespace, name)?;
         let topic = self.registry.topic(namespace, name).ok_or_else(|| Rejection::unknown_topic(namespace, name))?;
-        Ok(TopicConfig::with_default(topic, frontend.config.default_retention_ms()).describe(self.majority()))
+        let config = TopicConfig::with_default(topic, frontend.config.default_retention_ms());
+        Ok(config
+            .describe(cluster_settings::majority(self.replication_factor))
+            .into_iter()
+            .map(Setting::from)
+            .collect())
     }
 
-    /// Any node responds for any broker, with its own settings.
-    fn broker(&self, name: &str) -> Result<Vec<DescribedSetting>, Rejection> {
+    /// Any node responds for any broker.
+    fn broker(&self, name: &str) -> Result<Vec<Setting>, Rejection> {
         let RequestContext { frontend, caller, .. } = self.context;
         let known = frontend.backends.access.check_known(caller);
         known.map_err(|error| Rejection::new(ErrorCode::CLUSTER_AUTHORIZATION_FAILED, error.message))?;
-        let retention_ms = frontend.config.default_retention_ms().map_or_else(|| "-1".to_owned(), |ms| ms.to_string());
-        let retention = DescribedSetting {
-            source: ValueSource::ClusterDefault,
-            ..broker_setting(("log.retention.ms", retention_ms, ValueType::Long))
-        };
         if name.is_empty() {
-            // The empty name selects the defaults of all brokers.
-            return Ok(vec![retention]);
+            return Ok(cluster_settings::broker_defaults(&frontend.config));
         }
-        if !self.broker_ids.contains(name) {
+        let Some(broker) = self.brokers.iter().find(|broker| broker.id.to_string() == name) else {
             let message = format!("there is no broker {}; use an ID from the cluster's metadata", names::shown(name));
             return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
-        }
-
-        let config = &frontend.config;
-        let partitions = if config.default_partitions == 0 { PARTITIONS_DEFAULT } else { config.default_partitions };
-        let settings = [
-            ("broker.id", name.to_owned(), ValueType::Int),
-            ("node.id", name.to_owned(), ValueType::Int),
-            ("auto.create.topics.enable", config.auto_create_topics.to_string(), ValueType::Boolean),
-            ("delete.topic.enable", true.to_string(), ValueType::Boolean),
-            ("num.partitions", partitions.to_string(), ValueType::Int),
-            ("default.replication.factor", self.replication_factor.to_string(), ValueType::Int),
-            ("min.insync.replicas", self.majority().to_string(), ValueType::Int),
-            ("log.cleanup.policy", "delete".to_owned(), ValueType::List),
-            ("log.retention.bytes", "-1".to_owned(), ValueType::Long),
-            ("message.max.bytes", EVENT_BYTES_DEFAULT.to_string(), ValueType::Int),
-            ("socket.request.max.bytes", config.request_bytes_max.as_u64().to_string(), ValueType::Int),
-            ("fetch.max.bytes", config.fetch_bytes_max.as_u64().to_string(), ValueType::Int),
-            ("connections.max.idle.ms", config.idle_timeout.as_millis().to_string(), ValueType::Long),
-        ];
-        Ok(settings.into_iter().map(broker_setting).chain([retention]).collect())
+        };
+        Ok(cluster_settings::of_broker(broker, &frontend.config, self.registry, self.replication_factor))
     }
 
-    fn majority(&self) -> u32 {
-        self.replication_factor / 2 + 1
+    fn group(&self, name: &str) -> Result<Vec<Setting>, Rejection> {
+        let RequestContext { frontend, caller, namespace, .. } = self.context;
+        let group = KafkaGroupId::new(namespace, name)
+            .map_err(|error| Rejection::new(ErrorCode::INVALID_REQUEST, error.message))?;
+        let permitted = frontend.backends.groups.check_namespace(caller, group);
+        permitted.map_err(|error| Rejection::new(group_code(error.clone()), error.message))?;
+        Ok(cluster_settings::of_group())
     }
 }
 
-fn broker_setting((name, value, value_type): (&str, String, ValueType)) -> DescribedSetting {
-    DescribedSetting { name: name.to_owned(), value, value_type, source: ValueSource::StaticBroker, is_read_only: true }
-}
-
-fn entry(setting: DescribedSetting, include_synonyms: bool) -> DescribeConfigsResourceResult {
-    let DescribedSetting { name, value, value_type, source, is_read_only } = setting;
-    let synonym = || DescribeConfigsSynonym { name: name.clone(), value: Some(value.clone()), source: source as i8 };
+fn entry(setting: Setting, include_synonyms: bool) -> DescribeConfigsResourceResult {
+    let Setting { name, value, value_type, source, is_read_only } = setting;
+    let synonym = || DescribeConfigsSynonym { name: name.clone(), value: value.clone(), source: source as i8 };
     DescribeConfigsResourceResult {
-        synonyms: Vec::from_iter(include_synonyms.then(synonym)),
+        synonyms: Vec::from_iter((include_synonyms && value.is_some()).then(synonym)),
         name,
-        value: Some(value),
+        value,
         read_only: is_read_only,
         config_source: source as i8,
         config_type: value_type as i8,

@@ -1,6 +1,7 @@
 //! Kafka's APIs for the administration of topics.
 
 mod alter_configs;
+mod cluster_settings;
 mod create_partitions;
 mod delete_records;
 mod describe_configs;
@@ -31,6 +32,7 @@ pub(crate) use users::{alter_users, describe_client_quotas, describe_users};
 /// Kafka's codes for the kinds of resources that have settings.
 const TOPIC_RESOURCE: i8 = 2;
 const BROKER_RESOURCE: i8 = 4;
+const GROUP_RESOURCE: i8 = 32;
 
 /// Maximum number of one request's changes that are in flight. Most of a creation's time is spent waiting for shard leaders.
 const CHANGES_IN_FLIGHT_MAX: usize = 256;

@@ -2,6 +2,7 @@
 
 mod migration;
 mod records;
+mod settings;
 
 use std::sync::Arc;
 
