@@ -1,12 +1,12 @@
-//! Authentication by Weft token, client certificate, JSON Web Token or [`scram`].
+//! Authentication by Weft token, client certificate, JSON Web Token, [`scram`] or password.
 //!
 //! Frontends pass a request's credentials to [`Authenticator`], which returns the `Caller`. Weft tokens are looked up
 //! in the `ClusterView`, and JSON Web Tokens are delegated to [`IdentityProviders`]. [`AuditLog`] records denials and
 //! administrative changes. Authorization is in `weft_cluster_registry::access`.
 //!
-//! Authentication is synchronous and does no I/O, so it runs on the request's thread. One task refreshes the identity
-//! provider's keys. A frontend awaits [`Authenticator::pending_refresh`] first, in case the node is starting or a token is
-//! signed with a new key.
+//! Except for [`PasswordVerifier`], authentication is synchronous and does no I/O, so it runs on the request's thread. One task
+//! refreshes the identity provider's keys. A frontend awaits [`Authenticator::pending_refresh`] first, in case the node is starting or a
+//! token is signed with a new key.
 //!
 //! Invariants:
 //!
@@ -24,6 +24,7 @@ mod issuers;
 mod jwks;
 mod jwt;
 mod key_source;
+mod passwords;
 mod provider;
 pub mod scram;
 mod session;
@@ -52,6 +53,7 @@ pub use audit::{AuditLog, AuditRecord, is_refusal};
 use config::JwtConfig;
 pub use issuers::IdentityProviders;
 pub use jwt::{claimed_audiences, claimed_subject, unverified_claim};
+pub use passwords::{PasswordError, PasswordVerifier};
 pub use session::AgentIdentity;
 
 /// An alternative header for the token, for calls to services that use `authorization` themselves.
@@ -405,6 +407,11 @@ impl Authenticator {
         }
         checked.inspect_err(|denial| self.audit.record(caller, "look", || "the cluster".to_owned(), Some(denial)))
     }
+}
+
+/// Returns whether `text` has the form of a Weft token or of a JSON Web Token, which distinguishes it from a user's password.
+pub fn has_token_form(text: &str) -> bool {
+    Token::read(text).is_some() || jwt::claimed_issuer(text).is_some()
 }
 
 /// Generates the text of a new random token.

@@ -1,6 +1,6 @@
 //! The server side of SCRAM (RFC 5802), without channel binding.
 //!
-//! As in Kafka, names and passwords are UTF-8 without SASLprep. Only [`credential_of_password`] is expensive.
+//! As in Kafka, names and passwords are UTF-8 without SASLprep. Only the functions that derive a key from a password are expensive.
 
 use std::num::NonZeroU32;
 
@@ -173,6 +173,30 @@ pub fn credential_of_salted(
     (salted_password.len() == credential.stored_key.len()).then_some(credential)
 }
 
+/// Returns a user's credential for each mechanism. A missing one is replaced with a decoy, which costs the same work.
+pub(crate) fn credentials_or_decoys(registry: &State, name: &str) -> [ScramCredential; 2] {
+    [ScramMechanism::Sha256, ScramMechanism::Sha512].map(|mechanism| match find(registry, mechanism, name) {
+        Some((_, credential)) => credential.clone(),
+        None => decoy(registry, mechanism, name),
+    })
+}
+
+/// Returns whether a credential was derived from `password`, which takes milliseconds.
+pub(crate) fn is_password_of(credential: &ScramCredential, password: &str) -> bool {
+    let Some(iterations) = NonZeroU32::new(credential.iterations) else { return false };
+    let mechanism = credential.mechanism();
+    let salted_password = salted(mechanism, password, &credential.salt, iterations);
+    derive(mechanism, iterations.get(), &credential.salt, &salted_password)
+        .stored_key
+        .ct_eq(&credential.stored_key)
+        .into()
+}
+
+/// Returns a cheap digest of a password together with a credential.
+pub(crate) fn fingerprint(credential: &ScramCredential, password: &str) -> Bytes {
+    sign(ScramMechanism::Sha256, &credential.stored_key, password)
+}
+
 fn derive(mechanism: ScramMechanism, iterations: u32, salt: &[u8], salted_password: &[u8]) -> ScramCredential {
     ScramCredential {
         mechanism: mechanism.into(),
@@ -195,7 +219,13 @@ fn find<'a>(
 fn decoy(registry: &State, mechanism: ScramMechanism, name: &str) -> ScramCredential {
     let stored_key = sign(mechanism, registry.decoy_key(), name);
     let salt = base_36(&stored_key[..SALT_DIGITS]).into();
-    ScramCredential { iterations: ITERATIONS.get(), salt, stored_key, ..ScramCredential::default() }
+    ScramCredential {
+        mechanism: mechanism.into(),
+        iterations: ITERATIONS.get(),
+        salt,
+        stored_key,
+        ..ScramCredential::default()
+    }
 }
 
 /// Returns one digit for each byte.

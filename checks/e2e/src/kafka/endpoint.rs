@@ -48,7 +48,7 @@ pub(super) struct Security {
     pub(super) mechanism: &'static str,
     pub(super) ca: String,
     pub(super) user: &'static str,
-    /// With SCRAM, the password.
+    /// A token, or the user's password.
     pub(super) token: String,
     pub(super) certificate: String,
     pub(super) key: String,

@@ -1,4 +1,4 @@
-//! Real clients authenticate with SCRAM, as users that Weft's CLI and Kafka's tools manage, also in a restored cluster.
+//! Real clients authenticate with SCRAM and PLAIN, as users that Weft's CLI and Kafka's tools manage, also in a restored cluster.
 
 use std::fs::File;
 
@@ -10,11 +10,13 @@ use super::endpoint::{DEFAULT_CODEC, Endpoint, KafkaClient, Security};
 use super::jobs::{JobRunner, TIMEOUT};
 use super::{all_of, on_extra_cluster};
 
+const PLAIN: &str = "PLAIN";
 const SHA_256: &str = "SCRAM-SHA-256";
 const SHA_512: &str = "SCRAM-SHA-512";
 /// Clients must send these characters unchanged.
 const PASSWORD: &str = "p=ss, wörd";
 const TOOL_PASSWORD: &str = "from-kafka-configs";
+const DELETED_PASSWORD: &str = "short-lived";
 /// Clients escape two of these characters.
 const OPERATOR: &str = "CN=ops,O=shop";
 const APPLICATION: &str = "billing";
@@ -39,9 +41,17 @@ pub(super) async fn check(jobs: &JobRunner) -> Result<()> {
         let node = ScramNode { jobs, cluster, ca: &ca, token_file: &token_file };
         node.create_users().await?;
         all_of(KafkaClient::ALL.map(|client| (client.name(), node.accepts(client)))).await?;
-        node.rejects(SHA_512, "wrong").await?;
+        node.change_password().await?;
+        all_of(KafkaClient::ALL.map(|client| (client.name(), node.accepts_new_password(client)))).await?;
+        for mechanism in [SHA_256, SHA_512, PLAIN] {
+            node.rejects(mechanism, PASSWORD).await.context("a replaced password")?;
+        }
+        node.configs(&["--alter", "--add-config", &format!("{SHA_256}=[password={DELETED_PASSWORD}]")]).await?;
+        node.endpoint(PLAIN, DELETED_PASSWORD).read("java").await.context("the password of a second mechanism")?;
         node.configs(&["--alter", "--delete-config", SHA_256]).await?;
-        node.rejects(SHA_256, PASSWORD).await?;
+        for mechanism in [SHA_256, PLAIN] {
+            node.rejects(mechanism, DELETED_PASSWORD).await.context("a deleted password")?;
+        }
         node.weft(&["backup", "create", "--to", &location]).await.map(drop)
     })
     .await?;
@@ -65,7 +75,6 @@ struct ScramNode<'a> {
 }
 
 impl ScramNode<'_> {
-    /// The application gets one password from each tool.
     async fn create_users(&self) -> Result<()> {
         self.weft(&["role", "set", "app", "--allow", "publish,subscribe"]).await?;
         let password_file = self.jobs.write_file("scram.password", &format!("{PASSWORD}\n"))?;
@@ -76,7 +85,11 @@ impl ScramNode<'_> {
                 command.args(["user", "set", name, "--role", role]).stdin(File::open(&password_file)?).output()?;
             ensure!(output.status.success(), "weft user set failed: {output:?}");
         }
+        Ok(())
+    }
 
+    /// Replaces the application's password with Kafka's tool, which names only one mechanism.
+    async fn change_password(&self) -> Result<()> {
         self.configs(&["--alter", "--add-config", &format!("{SHA_512}=[iterations=8192,password={TOOL_PASSWORD}]")])
             .await?;
         let described = self.configs(&["--describe"]).await?;
@@ -91,6 +104,11 @@ impl ScramNode<'_> {
         let name = client.name();
         self.weft(&["topic", "create", name, "--partitions", "1"]).await?;
         self.endpoint(SHA_256, PASSWORD).produce(client, name, &[DEFAULT_CODEC]).await?;
+        self.endpoint(PLAIN, PASSWORD).consume(client, name, &format!("{name}-plain"), &[DEFAULT_CODEC]).await
+    }
+
+    async fn accepts_new_password(&self, client: KafkaClient) -> Result<()> {
+        let name = client.name();
         self.endpoint(SHA_512, TOOL_PASSWORD).consume(client, name, name, &[DEFAULT_CODEC]).await
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use weft_auth::Authenticator;
+use weft_auth::{Authenticator, PasswordVerifier};
 use weft_broker::forward::Forwarder;
 use weft_broker::sessions::SessionManager;
 use weft_cluster_base::caller::Caller;
@@ -44,6 +44,7 @@ pub(crate) struct Frontend {
     pub(crate) config: KafkaConfig,
     pub(crate) metrics: KafkaMetrics,
     pub(crate) conversions: ConversionCache,
+    pub(crate) passwords: PasswordVerifier,
     /// Cancelled at shutdown. Long polls return early.
     pub(crate) stop: CancellationToken,
 }

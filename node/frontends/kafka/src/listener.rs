@@ -7,7 +7,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use weft_auth::AgentIdentity;
+use weft_auth::{AgentIdentity, PasswordVerifier};
 use weft_host::{Acceptor, BoxFuture, Connection, ConnectionPermit, Listener};
 use weft_tls::{CertificateMetrics, ServerTls};
 
@@ -54,6 +54,7 @@ impl KafkaListener {
         stop: CancellationToken,
     ) -> KafkaListener {
         let frontend = Arc::new(Frontend {
+            passwords: PasswordVerifier::new(backends.host.clone(), backends.view.clone()),
             backends,
             config,
             metrics: KafkaMetrics::default(),

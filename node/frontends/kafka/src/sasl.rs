@@ -4,7 +4,7 @@ use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::State;
 use weft_proto::v1::ScramMechanism;
 
-/// The prefix of a PLAIN user name that selects a namespace. Other user names are ignored, because the token names the principal.
+/// The prefix of a PLAIN user name that selects a namespace for a token. A token names its principal, so other user names are ignored.
 const NAMESPACE_PREFIX: &str = "namespace:";
 /// The OAUTHBEARER extension that selects a namespace.
 const NAMESPACE_EXTENSION: &str = "namespace";
@@ -26,7 +26,7 @@ pub(crate) fn offered_mechanisms(registry: &State) -> Vec<(&'static str, Mechani
     offered
 }
 
-/// A mechanism in which the client sends a token.
+/// A mechanism in which the client sends a token. With PLAIN, it can send a user's password instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TokenMechanism {
     Plain,
@@ -34,10 +34,22 @@ pub(crate) enum TokenMechanism {
 }
 
 /// The contents of a SASL message. It has no `Debug`, so that the token cannot be logged.
+#[derive(Clone, Copy)]
 pub(crate) struct SaslCredentials<'a> {
     /// A Weft token or a JSON Web Token.
     pub(crate) token: &'a str,
     pub(crate) namespace: Option<&'a str>,
+    /// The other reading of a PLAIN message.
+    pub(crate) user: Option<UserPassword<'a>>,
+}
+
+/// The fields of a PLAIN message, exactly as they were sent.
+#[derive(Clone, Copy)]
+pub(crate) struct UserPassword<'a> {
+    /// The authorization identity, which clients leave empty or set to the user name. It is ignored with a token.
+    pub(crate) acts_as: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) password: &'a str,
 }
 
 /// A SASL message does not have the format of its mechanism.
@@ -65,12 +77,12 @@ impl TokenMechanism {
     }
 }
 
-/// The authorization identity is ignored: some clients repeat the user name there.
 fn parse_plain(message: &str) -> Option<SaslCredentials<'_>> {
-    let (_authorization_identity, rest) = message.split_once('\0')?;
-    let (user, password) = rest.split_once('\0')?;
-    // A password that was read from a file often ends with a newline.
-    Some(SaslCredentials { token: password.trim(), namespace: user.strip_prefix(NAMESPACE_PREFIX) })
+    let (acts_as, rest) = message.split_once('\0')?;
+    let (name, password) = rest.split_once('\0')?;
+    let user = Some(UserPassword { acts_as, name, password });
+    // A token that was read from a file often ends with a newline.
+    Some(SaslCredentials { token: password.trim(), namespace: name.strip_prefix(NAMESPACE_PREFIX), user })
 }
 
 fn parse_bearer(message: &str) -> Option<SaslCredentials<'_>> {
@@ -81,7 +93,7 @@ fn parse_bearer(message: &str) -> Option<SaslCredentials<'_>> {
     }
     let value = |key: &str| pairs.split('\x01').find_map(|pair| pair.strip_prefix(key)?.strip_prefix('='));
     let (scheme, token) = value("auth")?.split_once(' ')?;
-    let credentials = SaslCredentials { token: token.trim(), namespace: value(NAMESPACE_EXTENSION) };
+    let credentials = SaslCredentials { token: token.trim(), namespace: value(NAMESPACE_EXTENSION), user: None };
     scheme.eq_ignore_ascii_case("bearer").then_some(credentials)
 }
 

@@ -3,6 +3,7 @@
 mod authentication;
 mod bad_input;
 mod epoch_reminders;
+mod passwords;
 mod pipelining;
 mod scram;
 mod tls;

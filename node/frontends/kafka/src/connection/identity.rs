@@ -7,20 +7,30 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::watch;
 use weft_api::error;
-use weft_auth::scram::{ScramError, ScramExchange};
+use weft_auth::PasswordError;
+use weft_auth::scram::ScramExchange;
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::connections::Connection;
 use weft_cluster_registry::registry::names;
 use weft_host::ConnectionPermit;
-use weft_proto::v1::{Error, ErrorCode, ScramMechanism};
+use weft_proto::v1::{Error, ErrorCode, SavedUser, ScramMechanism};
 
 use super::PortState;
 use super::close::CloseReason;
 use crate::context::Frontend;
-use crate::sasl::{Mechanism, SaslCredentials, TokenMechanism};
+use crate::sasl::{Mechanism, SaslCredentials, TokenMechanism, UserPassword};
 
 /// Clients convert a session's lifetime to nanoseconds, which overflows for a token that expires in the distant future.
 const SESSION_LIFETIME_MS_MAX: i64 = 30 * 24 * 3_600 * 1_000;
+
+/// How a client has connected.
+pub(super) enum Security {
+    Plaintext,
+    /// `certified` is the name in the client's certificate.
+    Tls {
+        certified: Option<Arc<str>>,
+    },
+}
 
 /// The SASL message that a connection awaits.
 pub(super) enum SaslStep {
@@ -41,6 +51,7 @@ pub(super) struct SaslReply {
 pub(super) struct Identity<'a> {
     frontend: &'a Frontend,
     remote: SocketAddr,
+    is_encrypted: bool,
     /// Counts the connection against its namespace's quota.
     connection: Connection,
     pub(super) caller: Caller,
@@ -52,16 +63,20 @@ pub(super) struct Identity<'a> {
 }
 
 impl<'a> Identity<'a> {
-    /// Creates the identity of a new connection. `certified` is the name in its client certificate.
+    /// Creates the identity of a new connection.
     pub(super) fn new(
         port: &'a PortState,
         remote: SocketAddr,
-        certified: Option<&Arc<str>>,
+        security: &Security,
         admitted: &'a watch::Sender<Option<Caller>>,
     ) -> Identity<'a> {
         let frontend = &*port.frontend;
         let access = &frontend.backends.access;
         let connection = access.connected();
+        let (is_encrypted, certified) = match security {
+            Security::Plaintext => (false, None),
+            Security::Tls { certified } => (true, certified.as_ref()),
+        };
         let (caller, namespace) = match port.agent.clone() {
             Some(agent) => (agent.caller, agent.namespace),
             None => (
@@ -70,7 +85,7 @@ impl<'a> Identity<'a> {
             ),
         };
         let caller = Caller { via: connection.via(), ..caller };
-        Identity { frontend, remote, connection, caller, namespace, is_fixed: false, admitted }
+        Identity { frontend, remote, is_encrypted, connection, caller, namespace, is_fixed: false, admitted }
     }
 
     /// Admits the client if access control is off or it has a role. Returns whether it is admitted.
@@ -91,7 +106,7 @@ impl<'a> Identity<'a> {
     /// `NOT_READY` if the credentials cannot be verified at the moment. Other errors are final, and are recorded in the audit log.
     pub(super) async fn authenticate(&mut self, step: SaslStep, message: &[u8]) -> Result<SaslReply, Error> {
         match step {
-            SaslStep::First(Mechanism::Token(mechanism)) => self.verify_token(mechanism, message).await,
+            SaslStep::First(Mechanism::Token(mechanism)) => self.verify_secret(mechanism, message).await,
             SaslStep::First(Mechanism::Scram(mechanism)) => self.challenge(mechanism, message),
             SaslStep::ScramProof(exchange) => self.verify_proof(*exchange, message),
         }
@@ -103,7 +118,7 @@ impl<'a> Identity<'a> {
         backends.host.entropy(&mut random);
         let registry = backends.view.borrow().registry.clone();
         let (exchange, challenge) = ScramExchange::start(&registry, mechanism, message, &random)
-            .map_err(|failure| self.reject_scram(&failure))?;
+            .map_err(|failure| self.reject_password(failure.to_string()))?;
         Ok(SaslReply {
             message: challenge.into(),
             next: Some(SaslStep::ScramProof(Box::new(exchange))),
@@ -113,27 +128,48 @@ impl<'a> Identity<'a> {
 
     /// The password is verified even without access control, because the client expects proof that the server knows it.
     fn verify_proof(&mut self, exchange: ScramExchange, message: &[u8]) -> Result<SaslReply, Error> {
-        let Frontend { backends, config, .. } = self.frontend;
-        let registry = backends.view.borrow().registry.clone();
-        let (user, signature) = exchange.finish(&registry, message).map_err(|failure| self.reject_scram(&failure))?;
-
-        let caller = match backends.access.is_enforced() {
-            true => Caller::authenticated(&user.name, Credential::User(user.id)),
-            false => Caller::anonymous(),
-        };
-        let namespace = if user.kafka_namespace.is_empty() { &config.namespace } else { &user.kafka_namespace };
-        Ok(SaslReply { message: signature.into(), ..self.sign_in(caller.at(self.remote), namespace)? })
+        let registry = self.frontend.backends.view.borrow().registry.clone();
+        let (user, signature) =
+            exchange.finish(&registry, message).map_err(|failure| self.reject_password(failure.to_string()))?;
+        Ok(SaslReply { message: signature.into(), ..self.sign_in_user(user)? })
     }
 
     /// Clients give up after a rejection, so a node that may not know the latest password yet makes them retry.
-    fn reject_scram(&self, failure: &ScramError) -> Error {
-        self.frontend.backends.topics.store().settled().err().unwrap_or_else(|| self.reject(failure.to_string()))
+    fn reject_password(&self, message: String) -> Error {
+        self.frontend.backends.topics.store().settled().err().unwrap_or_else(|| self.reject(message))
     }
 
-    async fn verify_token(&mut self, mechanism: TokenMechanism, message: &[u8]) -> Result<SaslReply, Error> {
+    /// Verifies a token, or a user's password. Without access control any password is accepted, but the right one selects the
+    /// user's namespace.
+    async fn verify_secret(&mut self, mechanism: TokenMechanism, message: &[u8]) -> Result<SaslReply, Error> {
+        let Frontend { backends, passwords, .. } = self.frontend;
+        let credentials = mechanism.parse(message).map_err(|malformed| self.reject(malformed.to_string()))?;
+        let UserPassword { name, password, acts_as } = match credentials.user {
+            Some(user) if self.is_encrypted && !weft_auth::has_token_form(credentials.token) => user,
+            _ => return self.verify_token(credentials).await,
+        };
+        let is_enforced = backends.access.is_enforced();
+        if !is_enforced && backends.view.borrow().registry.user(name).is_none() {
+            return self.verify_token(credentials).await;
+        }
+        if is_enforced && !acts_as.is_empty() && acts_as != name {
+            return Err(self.reject("the authorization ID differs from the user name: remove it".to_owned()));
+        }
+
+        match passwords.verify(name, password).await {
+            Ok(user) => self.sign_in_user(&user),
+            Err(busy @ PasswordError::Busy) => Err(error(ErrorCode::NotReady, busy.to_string())),
+            Err(PasswordError::Rejected) if !is_enforced => self.verify_token(credentials).await,
+            Err(PasswordError::Rejected) => Err(self.reject_password(format!(
+                "the user name {} or its password is wrong: check both, or send a valid token as the password",
+                names::shown(name)
+            ))),
+        }
+    }
+
+    async fn verify_token(&mut self, credentials: SaslCredentials<'_>) -> Result<SaslReply, Error> {
         let access = &self.frontend.backends.access;
-        let SaslCredentials { token, namespace } =
-            mechanism.parse(message).map_err(|malformed| self.reject(malformed.to_string()))?;
+        let SaslCredentials { token, namespace, user } = credentials;
         let namespace = namespace.unwrap_or(&self.frontend.config.namespace);
         names::check("namespace", namespace).map_err(|reason| self.reject(reason.to_string()))?;
 
@@ -141,12 +177,25 @@ impl<'a> Identity<'a> {
             refresh.await;
         }
         let caller = access.caller(Some(token), None, self.remote).map_err(|mut failure| {
-            if mechanism == TokenMechanism::Plain && failure.code() == ErrorCode::Unauthenticated {
+            if user.is_some() && failure.code() == ErrorCode::Unauthenticated {
                 failure.message.push_str("; the SASL password must be a valid token (`weft token create`)");
+                if !self.is_encrypted {
+                    failure.message.push_str(", because a user's password over PLAIN requires TLS");
+                }
             }
             failure
         })?;
         self.sign_in(caller, namespace)
+    }
+
+    fn sign_in_user(&mut self, user: &SavedUser) -> Result<SaslReply, Error> {
+        let Frontend { backends, config, .. } = self.frontend;
+        let caller = match backends.access.is_enforced() {
+            true => Caller::authenticated(&user.name, Credential::User(user.id)),
+            false => Caller::anonymous(),
+        };
+        let namespace = if user.kafka_namespace.is_empty() { &config.namespace } else { &user.kafka_namespace };
+        self.sign_in(caller.at(self.remote), namespace)
     }
 
     fn sign_in(&mut self, caller: Caller, namespace: &str) -> Result<SaslReply, Error> {

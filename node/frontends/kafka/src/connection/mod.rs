@@ -33,7 +33,7 @@ use crate::produce::ProduceSession;
 use crate::transactions::ConnectionBinding;
 use close::CloseReason;
 use frames::{FrameReader, READ_BUFFER_BYTES};
-use identity::Identity;
+use identity::{Identity, Security};
 use requests::{QUEUED_BYTES_MAX, QUEUED_REQUESTS_MAX, RequestReader, SaslState};
 use responses::{ResponseWriter, WRITE_BUFFER_BYTES};
 
@@ -99,9 +99,9 @@ async fn run(
     let Frontend { backends, config, metrics, .. } = frontend;
     check_cluster(port)?;
     let _memory = backends.memory.take(CONNECTION_BYTES).ok_or(CloseReason::Memory)?;
-    let certified = match &port.tls {
+    let security = match &port.tls {
         Some(tls) => closing.run_until_cancelled(negotiate_tls(tls, io)).await.ok_or(CloseReason::Shutdown)??,
-        None => None,
+        None => Security::Plaintext,
     };
 
     let (mut input, mut output) = tokio::io::split(io);
@@ -110,7 +110,7 @@ async fn run(
     let binding = Arc::new(ConnectionBinding::new(&backends.view.borrow()));
     let reader = RequestReader {
         port,
-        identity: Identity::new(port, remote, certified.as_ref(), admitted),
+        identity: Identity::new(port, remote, &security, admitted),
         codecs: Default::default(),
         sasl: SaslState::Idle,
         producer: ProduceSession::default(),
@@ -159,8 +159,8 @@ fn check_cluster(port: &PortState) -> Result<(), CloseReason> {
     Err(CloseReason::FeatureLevel)
 }
 
-/// Replaces `io` with a TLS stream if the client starts a handshake. Returns the name in the client's certificate.
-async fn negotiate_tls(tls: &ServerTls, io: &mut Box<dyn Io>) -> Result<Option<Arc<str>>, CloseReason> {
+/// Replaces `io` with a TLS stream if the client starts a handshake.
+async fn negotiate_tls(tls: &ServerTls, io: &mut Box<dyn Io>) -> Result<Security, CloseReason> {
     let first_byte = io.read_u8().await?;
     if !begins_tls(first_byte) && !tls.allows_plaintext() {
         return Err(CloseReason::TlsRequired);
@@ -169,9 +169,9 @@ async fn negotiate_tls(tls: &ServerTls, io: &mut Box<dyn Io>) -> Result<Option<A
     let socket = std::mem::replace(io, Box::new(tokio::io::empty()));
     if !begins_tls(first_byte) {
         *io = Box::new(PrefixedIo::new(received, socket));
-        return Ok(None);
+        return Ok(Security::Plaintext);
     }
     let (stream, certified) = tls.accept(received, socket).await.map_err(CloseReason::TlsFailed)?;
     *io = stream;
-    Ok(certified)
+    Ok(Security::Tls { certified })
 }

@@ -25,7 +25,7 @@ impl TestServer {
     }
 
     /// Creates a token that expires after `lifetime_ms`, if that is given.
-    async fn token(&self, principal: &str, lifetime_ms: Option<i64>) -> String {
+    pub(super) async fn token(&self, principal: &str, lifetime_ms: Option<i64>) -> String {
         let text = Token::write(self.node.host.random_id(), &[7; 32]);
         let expires_ms = lifetime_ms.map_or(0, |lifetime_ms| self.node.host.wall().0 + lifetime_ms);
         let record = TokenRecord { expires_ms, ..Token::read(&text).unwrap().record(principal.into(), Vec::new()) };
@@ -47,7 +47,7 @@ impl TestClient {
         self.call(1, &SaslAuthenticateRequest { auth_bytes: message.into() }).await
     }
 
-    async fn plain(&mut self, user: &str, password: &str) -> SaslAuthenticateResponse {
+    pub(super) async fn plain(&mut self, user: &str, password: &str) -> SaslAuthenticateResponse {
         self.authenticate("PLAIN", format!("\0{user}\0{password}")).await
     }
 

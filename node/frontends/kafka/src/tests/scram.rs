@@ -20,11 +20,11 @@ use crate::KafkaConfig;
 const MECHANISM: &str = "SCRAM-SHA-256";
 
 impl TestServer {
-    fn users(&self) -> AccessAdmin {
+    pub(super) fn users(&self) -> AccessAdmin {
         AccessAdmin::new(self.frontend.backends.topics.store().clone(), self.node.host.clone())
     }
 
-    async fn set_user(&self, name: &str, password: &str, namespace: Option<&str>) {
+    pub(super) async fn set_user(&self, name: &str, password: &str, namespace: Option<&str>) {
         let request =
             SetUserRequest { name: name.into(), password: password.into(), kafka_namespace: namespace.map(Into::into) };
         self.users().set_user(&Caller::node("n1"), request).await.unwrap();
