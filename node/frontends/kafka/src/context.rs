@@ -65,6 +65,8 @@ pub(crate) struct RequestContext {
     pub(crate) binding: Arc<ConnectionBinding>,
     /// The client needs [`crate::epoch_reminders`].
     pub(crate) forgets_epochs: bool,
+    /// See [`crate::fetch::survives_redirects`].
+    pub(crate) survives_redirects: bool,
 }
 
 impl RequestContext {

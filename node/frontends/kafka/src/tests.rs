@@ -126,6 +126,7 @@ impl TestServer {
             load_balancer: None,
             binding: Default::default(),
             forgets_epochs: false,
+            survives_redirects: false,
         }
     }
 

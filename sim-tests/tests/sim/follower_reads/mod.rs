@@ -52,6 +52,11 @@ fn a_zone_reads_from_its_own_replica_without_delay() {
             "a redirect does not wait for records"
         );
         assert_eq!(redirect.high_watermark, 65);
+        for software in ["", "unknown-library"] {
+            let served = site.fetch_as(software, site.leader, &zone(site.follower), 0).await;
+            assert_eq!(served.preferred_read_replica, -1, "{software:?} may stall when its replica stops");
+            assert!(served.records.is_some_and(|records| !records.is_empty()));
+        }
         for (node, rack) in
             [(site.leader, zone(site.leader)), (site.leader, "other".into()), (site.neighbour, zone(site.follower))]
         {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 use weft_kafka_wire::ErrorCode;
+use weft_kafka_wire::messages::api_versions::ApiVersionsRequest;
 use weft_kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
 use weft_kafka_wire::messages::metadata::MetadataRequest;
 use weft_kafka_wire::records::RecordBatch;
@@ -27,6 +28,7 @@ use crate::scenarios::{ms, plan, settings};
 pub(super) const TOPIC: &str = "near";
 pub(super) const EVENT_BYTES: usize = 8 << 10;
 const NODES: usize = 6;
+const JAVA: &str = "apache-kafka-java";
 const KAFKA_PORT: u16 = 9_092;
 
 pub(super) struct Site {
@@ -178,7 +180,11 @@ impl Site {
     }
 
     pub(super) async fn fetch(&self, node: usize, rack: &str, offset: usize) -> PartitionData {
-        let mut connection = Connection::open(self.brokers[node].clone()).await.expect("the node is up");
+        self.fetch_as(JAVA, node, rack, offset).await
+    }
+
+    pub(super) async fn fetch_as(&self, software: &str, node: usize, rack: &str, offset: usize) -> PartitionData {
+        let mut connection = open(self.brokers[node].clone(), software).await.expect("the node is up");
         fetch(&mut connection, rack, offset).await.expect("the node responds")
     }
 
@@ -206,6 +212,13 @@ impl Site {
     }
 }
 
+/// Connects as the client library with the name `software`.
+async fn open(address: String, software: &str) -> Option<Connection> {
+    let mut connection = Connection::open(address).await.ok()?;
+    connection.call(ApiVersionsRequest { client_software_name: software.into(), ..Default::default() }).await.ok()?;
+    Some(connection)
+}
+
 async fn fetch(connection: &mut Connection, rack: &str, offset: usize) -> Option<PartitionData> {
     let partition = FetchPartition { fetch_offset: offset as i64, partition_max_bytes: 64 << 10, ..Default::default() };
     let topics = vec![FetchTopic { topic: TOPIC.into(), partitions: vec![partition], ..Default::default() }];
@@ -215,7 +228,7 @@ async fn fetch(connection: &mut Connection, rack: &str, offset: usize) -> Option
 
 /// Reads from one broker. Returns the address that it redirects to, or `None` after a retriable failure.
 async fn consume_at(address: String, rack: &str, seen: &RefCell<Vec<Bytes>>) -> Option<String> {
-    let mut connection = timeout(ms(1_000), Connection::open(address)).await.ok()?.ok()?;
+    let mut connection = timeout(ms(1_000), open(address, JAVA)).await.ok()??;
     loop {
         let position = seen.borrow().len();
         let fetched = fetch(&mut connection, rack, position).await?;

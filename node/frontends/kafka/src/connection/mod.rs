@@ -116,6 +116,7 @@ async fn run(
         producer: ProduceSession::default(),
         binding: binding.clone(),
         forgets_epochs: false,
+        survives_redirects: false,
         queue,
         queue_bytes: &queue_bytes,
     };

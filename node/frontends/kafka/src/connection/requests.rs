@@ -28,6 +28,7 @@ use super::responses::{QueuedRequest, Response};
 use crate::codecs::ClientCodecs;
 use crate::context::RequestContext;
 use crate::epoch_reminders::forgets_epochs;
+use crate::fetch::survives_redirects;
 use crate::produce::ProduceSession;
 use crate::sasl::offered_mechanisms;
 use crate::topic_ids::withhold_id_versions;
@@ -67,6 +68,7 @@ pub(super) struct RequestReader<'a> {
     pub(super) producer: ProduceSession,
     pub(super) binding: Arc<ConnectionBinding>,
     pub(super) forgets_epochs: bool,
+    pub(super) survives_redirects: bool,
     pub(super) queue: mpsc::Sender<QueuedRequest<'a>>,
     /// Has one permit for each byte of `QUEUED_BYTES_MAX`.
     pub(super) queue_bytes: &'a Semaphore,
@@ -127,6 +129,7 @@ impl RequestReader<'_> {
                 if let Ok(request) = ApiVersionsRequest::decode(&mut body, version) {
                     self.codecs = ClientCodecs::of_software(&request.client_software_name);
                     self.forgets_epochs = forgets_epochs(&request);
+                    self.survives_redirects = survives_redirects(&request.client_software_name);
                 }
                 let mut response = crate::transactions::api_versions(&frontend.backends.view.borrow());
                 withhold_id_versions(&mut response, frontend.backends.view.borrow().registry.level());
@@ -160,6 +163,7 @@ impl RequestReader<'_> {
             load_balancer,
             binding: self.binding.clone(),
             forgets_epochs: self.forgets_epochs,
+            survives_redirects: self.survives_redirects,
         };
 
         let response = dispatch(api, correlation_id, &mut body, context, &mut self.producer).await?;

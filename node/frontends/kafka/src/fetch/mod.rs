@@ -6,6 +6,7 @@
 mod allocator;
 mod conversions;
 mod partition;
+mod redirects;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -16,8 +17,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 use weft_broker::forward::{READ_BYTES_MAX, ReadSource};
-use weft_cluster_base::ids::{PartitionId, TopicId};
-use weft_cluster_events::read_replica::preferred_broker;
 use weft_cluster_registry::access::Resource;
 use weft_kafka_wire::messages::fetch::{FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse};
 use weft_kafka_wire::{ErrorCode, Uuid};
@@ -30,6 +29,7 @@ use crate::context::RequestContext;
 use crate::topic_ids::TopicIdResolver;
 pub(crate) use conversions::ConversionCache;
 use partition::{PartitionFetch, PartitionStatus};
+pub(crate) use redirects::survives_redirects;
 use space::ResponseSpace;
 use topics::{ResolvedTopic, TopicResolver, UNAVAILABLE, read_error_code};
 
@@ -77,8 +77,8 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> (F
     }
     // A client without a rack expects the leader's offsets, for example to read up to a record that it has just produced.
     let source = if request.rack_id.is_empty() { ReadSource::Leader } else { ReadSource::Nearest };
-    if source == ReadSource::Nearest && context.load_balancer.is_none() {
-        redirect(context, &request.rack_id, &mut topics);
+    if source == ReadSource::Nearest {
+        redirects::redirect(context, &request.rack_id, &mut topics);
     }
     let mut fetch = PendingFetch { context, topics, source, space: ResponseSpace::new(grant, bytes_max) };
     loop {
@@ -137,17 +137,6 @@ async fn resolve(context: &RequestContext, requested: Vec<FetchTopic>) -> Vec<To
         topics.push(TopicFetch { name, id: request.topic_id, partitions });
     }
     topics
-}
-
-/// Marks the partitions that have an in-sync replica in the client's rack (KIP-392).
-fn redirect(context: &RequestContext, rack: &str, topics: &mut [TopicFetch]) {
-    let view = context.view();
-    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-        let id = PartitionId { topic: TopicId(partition.query.topic), index: partition.query.partition };
-        if let Some(broker) = view.shard_of(id).and_then(|shard| preferred_broker(&view, shard, rack)) {
-            partition.prefer(broker);
-        }
-    }
 }
 
 /// Also counts the connection toward the namespace's quota.
