@@ -28,8 +28,12 @@ def seconds(command: Json, **names: str) -> Json:
     return {option: command[field] / 1000 for option, field in names.items() if field in command}
 
 
+def must_fail(delivery: weft.Delivery) -> bool:
+    return delivery.attempt <= int(delivery.headers.get("fail-attempts", 0))
+
+
 def fail_if_requested(delivery: weft.Delivery) -> None:
-    if delivery.attempt <= int(delivery.headers.get("fail-attempts", 0)):
+    if must_fail(delivery):
         raise RuntimeError(f"attempt {delivery.attempt} fails as requested")
 
 
@@ -129,7 +133,10 @@ class Driver:
 
     async def consume(self, command: Json) -> None:
         client = self.client(command)
-        options = {**present(command, "concurrency"), **seconds(command, hold_max="hold_max_ms")}
+        options = {
+            **present(command, "concurrency", "filter", "update_group", "prioritize"),
+            **seconds(command, hold_max="hold_max_ms"),
+        }
         consumer = self.consumers[command["id"]] = client.consume(command["topics"], command["group"], **options)
         self.stoppers[command["id"]] = consumer.close
 
@@ -175,6 +182,8 @@ class Driver:
         async with consumer:
             async for delivery in consumer:
                 emit({"id": command["id"], "started": format_event(delivery)})
+                if must_fail(delivery):
+                    break
                 delivery.ack()
                 emit({"id": command["id"], "finished": format_position(delivery)})
 

@@ -119,7 +119,7 @@ async def test_stalled_consumer_releases_what_it_has_not_started(cluster):
     async with connect(cluster) as client:
         await client.create_topic("stalled", partitions=1)
         await client.publish("stalled", "")
-        async with client.consume("stalled", "billing", hold_max=0.01, ack_deadline=3) as stalled:
+        async with client.consume("stalled", "billing") as stalled:
             while not stalled._queue._waiting:
                 await asyncio.sleep(0.01)
             waiting = stalled._queue._waiting[0]
@@ -143,9 +143,6 @@ async def test_joined_consumer_fills_batches_beyond_its_prefetch(cluster):
             await consumer.close()
 
         async with client.consume("batches", "billing", prefetch=2) as consumer:
-            # A delivery in transit counts as an attempt when the consumer joins again, which splits its batch.
-            while len(consumer._queue._waiting) < 2:
-                await asyncio.sleep(0.01)
             await consumer.run_batch(handle, max_events=6, max_wait=60)
         assert batches == [[0, 1, 2, 3, 4, 5], [1, 2, 3, 4, 5, 6]]
 

@@ -24,6 +24,10 @@ def deliver(state, *offsets, epoch=1, dispatch=1, attempt=1, now=0.0, key=b""):
     return state.on_deliveries(events_pb2.DeliveryFrame(deliveries=entries), now)
 
 
+def span(first, last, epoch=1):
+    return events_pb2.OffsetRange(epoch=epoch, dispatch=1, first=first, last=last)
+
+
 def spans(frame):
     return [(span.first, span.last) for span in frame.ranges]
 
@@ -72,8 +76,9 @@ async def test_the_refusal_of_a_late_ack_does_not_apply_to_the_redelivery():
 @pytest.mark.parametrize(
     "invalidate",
     [
-        lambda state: state.on_stream_lost(),
-        lambda state: state.on_generation(0, (2, 0)),
+        lambda state: state.abandon(),
+        lambda state: state.on_epoch(events_pb2.EpochFrame(epoch=1, dispatch=1)),
+        lambda state: state.on_epoch(events_pb2.EpochFrame(epoch=2, kept=[span(1, 1, epoch=2)])),
         lambda state: deliver(state, 9, dispatch=2),
         lambda state: deliver(state, 1, attempt=2),
         lambda state: state.extend(started_after=1.0),
@@ -91,9 +96,49 @@ def test_stale_delivery_is_not_settled(invalidate):
     assert state.take_frames() == []
 
 
+def test_claims_started_deliveries_and_settles_them_in_their_own_epoch():
+    state = new_state()
+    acked, nacked, running, waiting = deliver(state, 1, 2, 3, 4)
+    running._started_at = nacked._started_at = 0.0
+    acked.ack()
+    state.take_frames()
+    state.on_stream_lost()
+    nacked.nack()
+    assert (waiting.stale, running.stale) == (True, False)
+    assert state.claims() == [span(1, 3)]
+
+    state.on_epoch(events_pb2.EpochFrame(epoch=2, dispatch=1, kept=[span(1, 3)]))
+    deliver(state, 4, epoch=2)
+    running.ack()
+    acks, nacks = state.take_frames()
+    assert (list(acks.ack.ranges), list(nacks.nack.ranges)) == ([span(1, 1), span(3, 3)], [span(2, 2)])
+
+
+def test_the_nack_of_a_claimed_delivery_is_dropped_unless_it_was_kept():
+    state = new_state()
+    [failed] = deliver(state, 1)
+    failed._started_at = 0.0
+    state.on_stream_lost()
+    failed.nack()
+    assert state.take_frames() == []
+    state.on_epoch(events_pb2.EpochFrame(epoch=1))
+    assert state.take_frames() == []
+
+
+def test_releases_overdue_deliveries_except_those_of_an_idle_handlers_batch():
+    queue = DeliveryQueue()
+    queue.attach_handlers(1, 2)
+    deliveries = deliver(new_state(), 1, 2, 3, now=10.0)
+    queue.add(deliveries)
+    assert (queue.release_at(), queue.remove_overdue(10.9)) == (11.0, [])
+    assert queue.remove_overdue(11.0) == deliveries[2:]
+    queue.running_count = 1
+    assert queue.remove_overdue(11.0) == deliveries[:2]
+
+
 def test_ignores_deliveries_of_an_older_epoch():
     state = new_state()
-    state.on_generation(0, (2, 0))
+    state.on_epoch(events_pb2.EpochFrame(epoch=2))
     assert deliver(state, 1, epoch=1) == []
 
 
@@ -125,7 +170,7 @@ async def test_batch_is_cancelled_only_when_all_of_it_is_stale():
     deliver(state, 1, attempt=2)
     assert not (await asyncio.wait([worker], timeout=0.01))[0]
     queue.stop()
-    state.on_stream_lost()
+    state.abandon()
     await asyncio.wait([worker])
 
 
@@ -176,7 +221,8 @@ async def test_key_waits_for_its_cancelled_handler():
     assert await steps.get() == (b"slow", 2)
 
     [frame] = state.take_frames()
-    assert (spans(frame.nack), frame.nack.reason) == ([(1, 2)], "no coffee")
+    assert spans(frame.nack) == [(1, 2)]
+    assert frame.nack.reason.startswith("ValueError: no coffee (test_consumer_state.py:")
     queue.stop()
     await asyncio.wait(pool.workers)
 

@@ -175,6 +175,29 @@ class TopicAdmin:
                 raise
         return (await self.describe_group(topic, group, timeout=timeout)).group
 
+    async def configure_group(
+        self,
+        topic: str,
+        group: str,
+        *,
+        ack_deadline: float | None = None,
+        max_deliveries: int | None = None,
+        filter: str | None = None,
+        paused: bool | None = None,
+        timeout: float | None = None,
+    ) -> events_pb2.Group:
+        """Changes the given settings of a group. See `create_group`. Raises UNKNOWN_GROUP if it does not exist."""
+        settings = events_pb2.GroupSettings(
+            ack_deadline_ms=None if ack_deadline is None else to_millis("ack_deadline", ack_deadline),
+            max_deliveries=None if max_deliveries is None else in_range("max_deliveries", max_deliveries),
+            filter=filter,
+            paused=paused,
+        )
+        request = events_pb2.ConfigureGroupRequest(
+            topic=topic, namespace=self.namespace, group=group, settings=settings
+        )
+        return await self._connection.call("Topics/ConfigureGroup", request, events_pb2.Group, timeout=timeout)
+
     async def describe_group(
         self, topic: str, group: str, *, timeout: float | None = None
     ) -> events_pb2.GroupDescription:

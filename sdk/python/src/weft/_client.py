@@ -131,7 +131,7 @@ class Client(TopicAdmin):
 
     def consume(self, topics: str | Iterable[str], group: str, **options: Unpack[ConsumerOptions]) -> Consumer:
         """Returns a consumer of one or more topics. The group is created if necessary. See `ConsumerOptions`."""
-        consumer = Consumer(self._connection, topics, group, options)
+        consumer = Consumer(self._connection, topics, group, options, self)
         self._consumers.add(consumer)
         return consumer
 
@@ -178,6 +178,7 @@ class Client(TopicAdmin):
         if not reply_to:
             raise invalid("the event expects no reply: it was published, not sent as a request")
         event = build(data, attributes)
+        request._on_replied()
         if request.id and "weft-correlation-id" not in event.headers:
             event.headers["weft-correlation-id"] = request.id
         try:

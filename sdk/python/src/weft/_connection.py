@@ -6,6 +6,7 @@ import asyncio
 import copy
 import random
 import time
+from collections.abc import Iterable
 
 from google.protobuf.message import Message
 
@@ -27,6 +28,7 @@ SILENT_TICKS_MAX = 10
 DRAIN_GRACE_S = 5.0
 LOOKUP_TIMEOUT_S = 5.0
 MEMBERS_MAX = 256
+REMEMBERED_WARNINGS_MAX = 1000
 
 MemberStream = Stream[cluster_pb2.WatchMembersResponse]
 
@@ -49,6 +51,7 @@ class Connection:
         self._open_nodes: list[Node] = []
         self._member_stream: MemberStream | None = None
         self._silent_ticks = 0
+        self._warnings: set[str] = set()
         self._changed = Signal()
         self._task = spawn(self._run())
 
@@ -117,6 +120,15 @@ class Connection:
                 if not is_safe or error.code is ErrorCode.NO_RESPONDER or time.monotonic() + delay >= deadline:
                     raise
             await asyncio.sleep(delay)
+
+    def log_warnings(self, warnings: Iterable[str]) -> None:
+        """Logs a node's warnings about a subscription. Each reconnection repeats them, so each is logged once."""
+        for warning in warnings:
+            if warning not in self._warnings:
+                if len(self._warnings) == REMEMBERED_WARNINGS_MAX:
+                    self._warnings.clear()
+                self._warnings.add(warning)
+                log.warning("%s", warning)
 
     def report(self, node: Node, error: WeftError) -> None:
         """Leaves a node that has rejected a call because it is shutting down, or a connection that a proxy rejects."""

@@ -4,26 +4,33 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import math
 from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Literal, TypedDict
 
+from . import _sigterm
 from ._arguments import check_options, check_seconds, check_timeout, choose, in_range, positive, to_list, to_millis
 from ._connection import Connection
-from ._delivery import Delivery
+from ._delivery import Delivery, describe_failure
 from ._delivery_queue import DeliveryQueue
 from ._dispatch import PREFETCH_MAX, BatchHandler, BatchLimits, Handler, WorkerPool, check_handler
 from ._errors import ErrorCode, Retry, WeftError, closed, invalid
+from ._prefetch import Prefetch
 from ._producer import CLOSE_TIMEOUT_S, close_timeout
 from ._stream_monitor import STREAM_HEARTBEAT_MS
-from ._subscription import Subscription
+from ._subscription import ConsumerContext, Subscription
 from ._tasks import Signal, log, spawn
 from .v1 import events_pb2
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
+    from ._client import Client
+
 IDLE_POLL_INTERVAL_S = 0.02
 LEAVE_TIMEOUT_S = 10.0
+CLOSED_REASON = "the consumer closed before the delivery was settled"
 START_POSITIONS = {"earliest": events_pb2.START_AT_EARLIEST, "now": events_pb2.START_AT_NOW}
 
 
@@ -33,7 +40,12 @@ class ConsumerOptions(TypedDict, total=False):
     concurrency: int
     """The number of handlers that `Consumer.run` runs at once, always on different keys. Defaults to 1."""
     prefetch: int
-    """The maximum number of unsettled deliveries per topic. Defaults to 256, and is at least `concurrency`."""
+    """The maximum number of unsettled deliveries per topic. Defaults to 256, and is at least `concurrency`.
+
+    Within this limit, the consumer fetches only about 100 ms of work ahead.
+    """
+    prioritize: bool
+    """Prefers the topics in the order in which they are listed. By default, they take turns."""
     hold_max: float
     """Seconds for which the application can hold a delivery before it becomes stale. Defaults to 3,600."""
     start: Literal["earliest", "now"]
@@ -42,6 +54,8 @@ class ConsumerOptions(TypedDict, total=False):
     """The ack deadline in seconds, if this consumer creates the group. Defaults to 30."""
     filter: str
     """A filter such as `type = order.placed`, if this consumer creates the group."""
+    update_group: bool
+    """Also applies `filter` and `ack_deadline` to an existing group, once, on joining. Defaults to False."""
 
 
 class Consumer:
@@ -52,7 +66,12 @@ class Consumer:
     """
 
     def __init__(
-        self, connection: Connection, topics: str | Iterable[str], group: str, options: ConsumerOptions
+        self,
+        connection: Connection,
+        topics: str | Iterable[str],
+        group: str,
+        options: ConsumerOptions,
+        client: Client,
     ) -> None:
         check_options(options, ConsumerOptions)
         names = dict.fromkeys(to_list(topics))
@@ -60,7 +79,7 @@ class Consumer:
             raise invalid("a consumer needs a topic and a group; to read without a group, use observe()")
         self._connection = connection
         self._concurrency = in_range("concurrency", options.get("concurrency", 1), 1, PREFETCH_MAX)
-        self._hold_max = positive("hold_max", options.get("hold_max", 3600.0))
+        hold_max = positive("hold_max", options.get("hold_max", 3600.0))
         self._requests = [
             events_pb2.SubscribeOpen(
                 topic=name,
@@ -77,7 +96,17 @@ class Consumer:
         ]
         self._group = group
         metrics = connection.metrics
-        self._queue = DeliveryQueue((lambda taken: metrics.on_consumed(taken.topic, group)) if metrics else None)
+        on_taken = (lambda taken: metrics.on_consumed(taken.topic, group)) if metrics else None
+        priorities = list(names) if options.get("prioritize") else []
+        self._queue = DeliveryQueue(Prefetch(self._requests[0].prefetch, priorities), on_taken)
+        update = None
+        if options.get("update_group"):
+            ack_deadline_ms = self._requests[0].ack_deadline_ms or None
+            update = events_pb2.GroupSettings(filter=options.get("filter"), ack_deadline_ms=ack_deadline_ms)
+        self._context = ConsumerContext(connection, self._queue, hold_max, self._free, update)
+        self._close_client = client.close
+        self._reply = client.reply
+        self._close_reason = CLOSED_REASON
         self._subscriptions: list[Subscription] = []
         self._pool: WorkerPool | None = None
         self._failure: WeftError | None = None
@@ -98,7 +127,10 @@ class Consumer:
         """Calls `await handler(delivery)` for each event, until the consumer is closed or this call is cancelled.
 
         Returning acks the event; returned bytes or text become the result for publishers that wait with
-        `ack="handled"`. Raising nacks it. The handler is cancelled if its delivery becomes stale.
+        `ack="handled"`, and the reply to a request that the handler has not replied to. Raising nacks the event. The
+        handler is cancelled if its delivery becomes stale.
+
+        Unless the application handles SIGTERM, that signal ends the process only after the running handlers finish.
         """
         await self._run(handler, None)
 
@@ -126,8 +158,8 @@ class Consumer:
     def pause(self) -> None:
         """Stops passing deliveries to the application. A handler may call this.
 
-        Once the application has settled the deliveries that it has, the consumer leaves the group, so that other
-        members receive the events.
+        Prefetched events go to other members. Once the application has settled the deliveries that it has, the
+        consumer leaves the group.
         """
         self._queue.pause()
         self._apply_pause()
@@ -140,8 +172,10 @@ class Consumer:
     async def __aiter__(self) -> AsyncIterator[Delivery]:
         self._start()
         try:
-            while delivery := await self._queue.next():
-                yield delivery
+            with self._finishing_jobs(asyncio.get_running_loop()):
+                while delivery := await self._queue.next():
+                    yield delivery
+                await _sigterm.wait_if_terminating()
             self._raise_failure()
         finally:
             if not self._is_managed:
@@ -149,6 +183,8 @@ class Consumer:
 
     async def close(self, timeout: float = CLOSE_TIMEOUT_S) -> None:
         """Leaves the group: returns prefetched events, gives handlers `timeout` seconds, and flushes the acks.
+
+        Deliveries that the application got and has not settled by then are nacked.
 
         In a handler of this consumer, it returns immediately, and `run` returns when the consumer has left.
         """
@@ -174,7 +210,23 @@ class Consumer:
         return self
 
     async def __aexit__(self, error_type: object, error: object, traceback: object) -> None:
+        self._note_failure(error)
         await self.close(close_timeout(error))
+
+    def _note_failure(self, error: object) -> None:
+        if isinstance(error, Exception):
+            self._close_reason = describe_failure(error)
+
+    def _finishing_jobs(self, loop: asyncio.AbstractEventLoop) -> AbstractContextManager[None]:
+        return _sigterm.finishing_jobs(_sigterm.Worker(loop, self._finish_jobs, self._close_client))
+
+    async def _finish_jobs(self) -> None:
+        """Starts no more jobs, and closes once the running ones have ended."""
+        if not self._pool:
+            self.pause()
+            while self._has_started_delivery() and not (self._queue.is_asking() or self._closing):
+                await asyncio.sleep(IDLE_POLL_INTERVAL_S)
+        await asyncio.wait([self._begin_close(math.inf)])
 
     async def _run(self, handler: Callable[[Any], object], batches: BatchLimits | None) -> None:
         check_handler(handler)
@@ -184,14 +236,16 @@ class Consumer:
             self._raise_prefetch(min(batches.max_events * self._concurrency, PREFETCH_MAX))
         self._start()
         on_processed = self._on_processed if self._connection.metrics else None
-        self._pool = WorkerPool(self._queue, handler, self._concurrency, batches, on_processed)
-        try:
-            while not self._queue.is_stopped:
-                await self._stopped.wait()
-        except asyncio.CancelledError as error:
-            await self.close(close_timeout(error))
-            raise
-        await self.close()
+        self._pool = WorkerPool(self._queue, handler, self._concurrency, batches, on_processed, self._reply)
+        with self._finishing_jobs(asyncio.get_running_loop()):
+            try:
+                while not self._queue.is_stopped:
+                    await self._stopped.wait()
+            except asyncio.CancelledError as error:
+                await self.close(close_timeout(error))
+                raise
+            await self.close()
+            await _sigterm.wait_if_terminating()
         self._raise_failure()
 
     def _on_processed(self, topic: str, seconds: float, error: BaseException | None) -> None:
@@ -203,8 +257,9 @@ class Consumer:
             return
         for request in self._requests:
             request.prefetch = prefetch
-        # Only a new stream can have a larger window.
-        self._needs_larger_window = bool(self._subscriptions)
+        self._queue.prefetch.limit = prefetch
+        # On an older node, only a new stream can have a larger window.
+        self._needs_larger_window = not all(each.is_resizable() for each in self._subscriptions)
         self._apply_pause()
 
     def _start(self) -> None:
@@ -212,7 +267,13 @@ class Consumer:
         if self._subscriptions or self._closing or self.paused:
             return
         self._connection.check_loop()
-        self._watch([Subscription(self._connection, each, self._hold_max, self._queue) for each in self._requests])
+        self._watch([Subscription(self._context, request) for request in self._requests])
+
+    def _free(self) -> int:
+        return self._queue.free(self._has_started_delivery)
+
+    def _has_started_delivery(self) -> bool:
+        return any(each.state.has_started_delivery() for each in self._subscriptions)
 
     def _watch(self, subscriptions: list[Subscription]) -> None:
         self._subscriptions = subscriptions
@@ -247,8 +308,7 @@ class Consumer:
             self._suspending = None
 
     def _is_idle(self) -> bool:
-        is_running = self._pool and self._pool.running_count
-        return not (is_running or any(each.state.has_started_delivery() for each in self._subscriptions))
+        return not (self._queue.running_count or self._has_started_delivery())
 
     def _on_subscription_end(self, task: asyncio.Task[None]) -> None:
         error = None if task.cancelled() else task.exception()
@@ -273,7 +333,7 @@ class Consumer:
         workers = list(self._pool.workers) if self._pool else []
         try:
             if workers:
-                await asyncio.wait(workers, timeout=timeout)
+                await asyncio.wait(workers, timeout=None if timeout == math.inf else timeout)
             await self._leave_group(min(max(timeout, 1.0), LEAVE_TIMEOUT_S))
         finally:
             for task in (*workers, *(subscription.task for subscription in self._subscriptions)):
@@ -283,7 +343,7 @@ class Consumer:
         if not self._subscriptions:
             return
         for subscription in self._subscriptions:
-            subscription.leave()
+            subscription.leave(self._close_reason)
         _, unfinished = await asyncio.wait([each.task for each in self._subscriptions], timeout=timeout)
         for task in unfinished:
             task.cancel()

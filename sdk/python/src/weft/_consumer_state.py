@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable, Iterator
+from itertools import filterfalse
 
 from google.protobuf.message import DecodeError
 
@@ -14,6 +14,13 @@ from ._tasks import log
 from .v1 import events_pb2
 
 FRAME_RANGES_MAX = 4096
+CLAIMS_MAX = 20_000
+# How long a delivery waits for the application before it is released to the group.
+WAIT_MAX_S = 1.0
+# A node with a fixed window replaces released deliveries at once.
+FIXED_WINDOW_WAIT_MAX_S = 10.0
+
+_RELEASE = (0, False, True, "")
 
 
 def to_ranges(deliveries: Iterable[Delivery]) -> list[events_pb2.OffsetRange]:
@@ -32,6 +39,10 @@ def to_ranges(deliveries: Iterable[Delivery]) -> list[events_pb2.OffsetRange]:
     ]
 
 
+def _covers(span: events_pb2.OffsetRange, delivery: Delivery) -> bool:
+    return (span.epoch, span.dispatch) == delivery._generation and span.first <= delivery.offset <= span.last
+
+
 def _chunks(deliveries: list[Delivery]) -> Iterator[list[Delivery]]:
     for start in range(0, len(deliveries), FRAME_RANGES_MAX):
         yield deliveries[start : start + FRAME_RANGES_MAX]
@@ -42,7 +53,7 @@ class ConsumerState:
 
     def __init__(self, topic: str, on_sendable: Callable[[], None], on_stale: Callable[[list[Delivery]], None]) -> None:
         self.topic = topic
-        self.settled_count = 0
+        self.wait_max = WAIT_MAX_S
         self.max_deliveries = 0
         self.output_acks = OutputAcks(self._nack_rejected)
         self._on_sendable = on_sendable
@@ -63,6 +74,9 @@ class ConsumerState:
     def has_started_delivery(self) -> bool:
         """Returns whether the application has a delivery that is neither settled nor stale."""
         return any(held._started_at is not None for held in self._held.values())
+
+    def started_count(self) -> int:
+        return sum(held._started_at is not None for held in self._held.values())
 
     def on_deliveries(self, frame: events_pb2.DeliveryFrame, now: float) -> list[Delivery]:
         """Returns the deliveries of a frame that are valid."""
@@ -99,6 +113,20 @@ class ConsumerState:
         self._invalidate(lambda held: held.partition == partition and held._generation < generation)
         return True
 
+    def on_epoch(self, frame: events_pb2.EpochFrame) -> None:
+        """Invalidates a partition's deliveries, except those that its leader has kept for this consumer."""
+        partition = frame.partition
+        kept = list(frame.kept)
+        self._generations[partition] = (frame.epoch, frame.dispatch)
+
+        def is_lost(delivery: Delivery) -> bool:
+            return delivery.partition == partition and not any(_covers(span, delivery) for span in kept)
+
+        self._invalidate(is_lost)
+        if self._nacks:
+            self._nacks = {key: list(filterfalse(is_lost, nacked)) for key, nacked in self._nacks.items()}
+            self._on_sendable()
+
     def on_ack_answer(self, answer: events_pb2.AckAnswer) -> None:
         refusals = list(answer.refused)
         for delivery in self._unconfirmed.pop(answer.request_id, ()):
@@ -108,15 +136,27 @@ class ConsumerState:
             self._on_sendable()
 
     def on_stream_lost(self) -> None:
+        """Keeps the started deliveries for the next stream to claim. The node releases the others."""
         self._acks = [delivery for sent in self._unconfirmed.values() for delivery in sent] + self._acks
         self._unconfirmed.clear()
         self.output_acks.on_stream_lost()
-        self._nacks.clear()
+        self._nacks.pop(_RELEASE, None)
         self._generations.clear()
+        self._invalidate(lambda held: held._started_at is None)
+
+    def claims(self) -> list[events_pb2.OffsetRange]:
+        """Returns the deliveries of lost streams that are running, or whose outcome the node may not have."""
+        nacked = [delivery for deliveries in self._nacks.values() for delivery in deliveries]
+        return to_ranges([*self._held.values(), *self.output_acks.deliveries(), *self._acks, *nacked][:CLAIMS_MAX])
+
+    def abandon(self) -> None:
+        """Invalidates all deliveries, which the group has given to other consumers by now."""
+        self._nacks.clear()
         self._invalidate(lambda _: True)
 
     def fail_acks(self, error: WeftError) -> None:
         self.on_stream_lost()
+        self.abandon()
         for delivery in self._acks:
             delivery._confirm(error)
         self._acks = []
@@ -135,11 +175,23 @@ class ConsumerState:
         if self._settle(delivery):
             self._nacks.setdefault((delay_ms, park, False, reason), []).append(delivery)
 
-    def release_unstarted(self, received_before: float = math.inf) -> None:
-        """Returns the deliveries that the application has not seen, without counting a failure."""
-        released = self._invalidate(lambda held: held._started_at is None and held._received_at < received_before)
-        if released:
-            self._nacks.setdefault((0, False, True, ""), []).extend(released)
+    def release(self, delivery: Delivery) -> None:
+        """Returns a delivery that is no longer queued and was never started, without counting an attempt."""
+        if self._settle(delivery):
+            delivery.stale = True
+            self._nacks.setdefault(_RELEASE, []).append(delivery)
+
+    def release_unstarted(self) -> None:
+        """Returns all deliveries that the application has not seen. It must be unable to take them meanwhile."""
+        self._give_back(lambda held: held._started_at is None, True, "")
+
+    def nack_started(self, reason: str) -> None:
+        """Counts a failure for the deliveries that the application has and has not settled."""
+        self._give_back(lambda held: held._started_at is not None, False, reason)
+
+    def _give_back(self, matches: Callable[[Delivery], bool], release: bool, reason: str) -> None:
+        if deliveries := self._invalidate(matches):
+            self._nacks.setdefault((0, False, release, reason), []).extend(deliveries)
             self._on_sendable()
 
     def extend(self, started_after: float) -> None:
@@ -167,13 +219,17 @@ class ConsumerState:
                 frames.append(events_pb2.SubscribeRequest(ack=ack))
         frames += self.output_acks.take_frames(self._next_request_id)
 
-        for (delay_ms, park, release, reason), deliveries in self._nacks.items():
-            for chunk in _chunks(deliveries):
+        nacks, self._nacks = self._nacks, {}
+        for key, deliveries in nacks.items():
+            # Until its partition's epoch frame shows that a claimed delivery was kept, its nack could hit a redelivery.
+            if unanswered := [each for each in deliveries if each.partition not in self._generations]:
+                self._nacks[key] = unanswered
+            delay_ms, park, release, reason = key
+            for chunk in _chunks([each for each in deliveries if each.partition in self._generations]):
                 nack = events_pb2.NackFrame(
                     ranges=to_ranges(chunk), delay_ms=delay_ms, park=park, release=release, reason=reason
                 )
                 frames.append(events_pb2.SubscribeRequest(nack=nack))
-        self._nacks.clear()
         return frames
 
     def _next_request_id(self) -> int:
@@ -189,7 +245,6 @@ class ConsumerState:
         if delivery.stale or delivery._is_settled:
             return False
         delivery._is_settled = True
-        self.settled_count += 1
         del self._held[delivery.partition, delivery.offset]
         self._on_sendable()
         return True

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import traceback
 from collections.abc import Awaitable, Generator, Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -32,6 +34,17 @@ def clean_reason(reason: object) -> str:
     return str(reason)[:REASON_CHARACTERS_MAX].encode(errors="replace").decode()
 
 
+def describe_failure(error: BaseException) -> str:
+    """Returns a reason such as `KeyError: 'card' (billing.py:12 in charge)`."""
+    location = ""
+    for frame, line in traceback.walk_tb(error.__traceback__):
+        location = f" ({os.path.basename(frame.f_code.co_filename)}:{line} in {frame.f_code.co_name})"
+    text = f"{type(error).__name__}: {error}".removesuffix(": ")
+    # The node keeps 1,024 bytes, which must include the location.
+    room = max(REASON_CHARACTERS_MAX - len(location.encode(errors="replace")), 0)
+    return text.encode(errors="replace")[:room].decode(errors="ignore") + location
+
+
 class Delivery(StoredEvent):
     """An event for a consumer to process. Its ack deadline is extended until it is settled.
 
@@ -39,13 +52,14 @@ class Delivery(StoredEvent):
 
     Attributes:
         attempt: The delivery count, starting at 1.
-        stale: Whether the delivery has become invalid, for example by a failover. The event is then delivered again.
+        stale: Whether the delivery has become invalid, for example by a node's crash. The event is then delivered again.
     """
 
     __slots__ = (
         "_confirmation",
         "_generation",
         "_handler_call",
+        "_is_replied",
         "_is_settled",
         "_received_at",
         "_result",
@@ -78,6 +92,7 @@ class Delivery(StoredEvent):
         # When the application got the delivery.
         self._started_at: float | None = None
         self._is_settled = False
+        self._is_replied = False
         self._result = b""
         self._confirmation: Confirmation | None = None
         # The task that runs the delivery's handler, and all deliveries of that call.
@@ -109,6 +124,9 @@ class Delivery(StoredEvent):
         """Moves the event to the group's dead-letter topic. Need not be awaited."""
         self._state.nack(self, 0, True, clean_reason(reason))
         return NO_CONFIRMATION
+
+    def _on_replied(self) -> None:
+        self._is_replied = True
 
     def _confirm(self, error: WeftError | None) -> None:
         if self._confirmation:

@@ -7,8 +7,10 @@ import threading
 import time
 from collections import Counter, deque
 from collections.abc import Callable
+from itertools import chain, islice
 
 from ._delivery import Delivery
+from ._prefetch import Prefetch
 from ._tasks import NOTHING_RECEIVED, Signal
 
 YIELD_INTERVAL_S = 0.002
@@ -17,16 +19,29 @@ CATCH_UP_INTERVAL_S = 0.05
 CATCH_UP_TURNS = 6
 
 
+def _release_at(delivery: Delivery) -> float:
+    return delivery._received_at + delivery._state.wait_max
+
+
 class DeliveryQueue:
     """Merges the deliveries of all topics. The prefetch windows bound its size."""
 
-    def __init__(self, on_taken: Callable[[Delivery], None] | None = None) -> None:
+    def __init__(self, prefetch: Prefetch | None = None, on_taken: Callable[[Delivery], None] | None = None) -> None:
+        self.prefetch = prefetch or Prefetch(256)
+        # Wakes the subscriptions when they may have something to send.
+        self.changed = Signal()
         self.is_stopped = False
         self.is_paused = False
         # Set while the consumer is leaving its group or has left it, so that no delivery is valid.
         self.is_suspended = False
-        # When the application last took or settled a delivery.
-        self.progress_at = 0.0
+        self.running_count = 0
+        # The number of handlers, or 0 if the application takes deliveries in a loop.
+        self._handlers = 0
+        self._batch_size = 1
+        # Whether the last request for a delivery got none, even if it has timed out since.
+        self._is_starved = False
+        # When a loop got its last delivery, until it asks for the next one.
+        self._taken_at: float | None = None
         self._on_taken = on_taken
         self._waiting: deque[Delivery] = deque()
         # The blocking API calls `take` and `pause` from the application's threads.
@@ -40,17 +55,77 @@ class DeliveryQueue:
         self._busy_keys: Counter[tuple[str, bytes]] = Counter()
         self._blocked: list[Delivery] = []
 
+    def attach_handlers(self, count: int, batch_size: int) -> None:
+        self._handlers = count
+        self._batch_size = batch_size
+        self.changed.notify()
+
+    def on_handler_end(self, count: int, seconds: float) -> None:
+        self.running_count -= 1
+        self.prefetch.on_finished(count, seconds, self._handlers)
+        self.changed.notify()
+
+    def is_asking(self) -> bool:
+        """Returns whether a loop has asked for a delivery that it has not got yet."""
+        return self._is_starved or self._available.has_waiters()
+
+    def free(self, has_started_delivery: Callable[[], bool]) -> int:
+        """Returns how many deliveries the application can start now."""
+        if self._handlers:
+            return (self._handlers - self.running_count) * self._batch_size
+        return int(self.is_asking() or not has_started_delivery())
+
+    def blocked_count(self) -> int:
+        return len(self._blocked)
+
+    def remove(self, matches: Callable[[Delivery], bool]) -> list[Delivery]:
+        """Removes and returns waiting deliveries, which the application can then no longer take."""
+        return self._remove(matches, 0)
+
+    def remove_overdue(self, now: float) -> list[Delivery]:
+        """Removes and returns the deliveries that have waited too long."""
+        release_at = self.release_at()
+        if release_at is None or now < release_at:
+            return []
+        return self._remove(lambda delivery: _release_at(delivery) <= now, self._reserved_count())
+
+    def release_at(self) -> float | None:
+        """Returns when the next delivery is overdue."""
+        reserved = self._reserved_count()
+        with self._lock:
+            # Without priorities, the first is the oldest.
+            oldest = islice(self._waiting, reserved, None if self.prefetch.ranks else reserved + 1)
+            return min(map(_release_at, chain(self._blocked, oldest)), default=None)
+
+    def _reserved_count(self) -> int:
+        """Returns how many deliveries idle handlers are about to take, or are collecting for their batches."""
+        return max(self._handlers - self.running_count, 0) * self._batch_size
+
+    def _remove(self, matches: Callable[[Delivery], bool], skipped: int) -> list[Delivery]:
+        with self._lock:
+            candidates = chain(self._blocked, islice(self._waiting, skipped, None))
+            removed = list(filter(matches, candidates))
+            if removed:
+                gone = set(map(id, removed))
+                self._waiting = deque(delivery for delivery in self._waiting if id(delivery) not in gone)
+                self._blocked = [delivery for delivery in self._blocked if id(delivery) not in gone]
+        return removed
+
     def add(self, deliveries: list[Delivery]) -> None:
+        self.changed.notify()
         if self.is_stopped or self.is_suspended:
             return
         with self._lock:
             self._waiting.extend(deliveries)
+            if deliveries and (ranks := self.prefetch.ranks):
+                self.prefetch.on_arrived(deliveries[0].topic)
+                self._waiting = deque(sorted(self._waiting, key=lambda delivery: ranks[delivery.topic]))
         self._available.notify(len(deliveries))
 
     def stop(self) -> None:
         self.is_stopped = True
         self._clear()
-        self._available.notify()
+        self.wake()
 
     def pause(self) -> None:
         with self._lock:
@@ -58,6 +133,7 @@ class DeliveryQueue:
 
     def wake(self) -> None:
         self._available.notify()
+        self.changed.notify()
 
     def suspend(self) -> None:
         self.is_suspended = True
@@ -65,18 +141,28 @@ class DeliveryQueue:
 
     def take(self, now: float) -> Delivery | None:
         with self._lock:
+            if self._taken_at is not None:
+                self.prefetch.on_finished(1, now - self._taken_at, 1)
+                self._taken_at = None
             while self._waiting and not (self.is_stopped or self.is_paused):
                 delivery = self._waiting.popleft()
                 if self._busy_keys and (delivery.topic, delivery.key) in self._busy_keys:
                     self._blocked.append(delivery)
                 elif not delivery.stale:
-                    delivery._started_at = self.progress_at = now
+                    delivery._started_at = now
+                    self._is_starved = False
+                    if not self._handlers:
+                        self._taken_at = now
+                    if self.prefetch.preferred:
+                        self.prefetch.on_started(delivery.topic)
                     if self._on_taken:
                         self._on_taken(delivery)
                     return delivery
+            self._is_starved = True
         return None
 
     async def wait(self) -> None:
+        self.changed.notify()
         while (not self._waiting or self.is_paused) and not self.is_stopped:
             await self._available.wait()
 
@@ -92,6 +178,7 @@ class DeliveryQueue:
                 now = await self.yield_to_loop()
             if (delivery := self.take(now)) or self.is_stopped:
                 return delivery
+            self.changed.notify()
             if deadline is None:
                 await self.wait()
             elif now < deadline:
@@ -119,9 +206,8 @@ class DeliveryQueue:
         return []
 
     def on_stale(self, deliveries: list[Delivery]) -> None:
-        with self._lock:
-            self._waiting = deque(delivery for delivery in self._waiting if not delivery.stale)
-        self._blocked = [delivery for delivery in self._blocked if not delivery.stale]
+        self.remove(lambda delivery: delivery.stale)
+        self.changed.notify()
         running = [delivery for delivery in deliveries if delivery._handler_call]
         self._busy_keys.update((delivery.topic, delivery.key) for delivery in running if delivery.key)
         for worker, batch in dict(each._handler_call for each in running if each._handler_call).items():

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import inspect
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from . import _tracing
 from ._arguments import in_range, to_millis
-from ._delivery import NO_CONFIRMATION, Delivery, check_result
+from ._delivery import NO_CONFIRMATION, Delivery, check_result, describe_failure
 from ._delivery_queue import DeliveryQueue
 from ._errors import WeftError
 from ._outputs import Output
@@ -100,13 +100,15 @@ class WorkerPool:
         concurrency: int,
         batches: BatchLimits | None = None,
         on_processed: ProcessedCallback | None = None,
+        reply: Callable[[Delivery, bytes | str], Awaitable[object]] | None = None,
     ) -> None:
         self.workers: set[asyncio.Task[None]] = set()
-        self.running_count = 0
         self._queue = queue
         self._handler = handler
         self._batches = batches
         self._on_processed = on_processed
+        self._reply = reply
+        queue.attach_handlers(concurrency, batches.max_events if batches else 1)
         for _ in range(concurrency):
             self._start_worker()
 
@@ -135,7 +137,7 @@ class WorkerPool:
         """Calls the handler, and settles the deliveries. Returns False if the task may have been cancelled."""
         first = batch[0]
         failure: BaseException | None = None
-        self.running_count += 1
+        self._queue.running_count += 1
         for delivery in batch:
             delivery._handler_call = (worker, batch)
         try:
@@ -143,14 +145,17 @@ class WorkerPool:
                 failure = await self._process_batch(batch)
             elif _tracing.uses_opentelemetry() or "traceparent" in first.proto.headers:
                 with first.trace():
-                    _ack_with(first, await self._call(first))
+                    await self._finish(first, await self._call(first))
+            elif (result := await self._call(first)) is None:
+                first.ack()
             else:
-                _ack_with(first, await self._call(first))
+                await self._finish(first, result)
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001
             failure = error
             _nack_all(batch, error)
         finally:
-            self.running_count -= 1
+            seconds = time.monotonic() - (first._started_at or 0.0)
+            self._queue.on_handler_end(len(batch), seconds)
             stale = []
             for delivery in batch:
                 delivery._handler_call = None
@@ -159,8 +164,18 @@ class WorkerPool:
             if stale:
                 self._queue.on_stale_handler_end(stale)
         if self._on_processed:
-            self._on_processed(first.topic, time.monotonic() - (first._started_at or 0.0), failure)
+            self._on_processed(first.topic, seconds, failure)
         return not (stale or isinstance(failure, asyncio.CancelledError))
+
+    async def _finish(self, delivery: Delivery, result: object) -> None:
+        """Acks a delivery whose handler has returned. Its result also replies to a request."""
+        is_request = "weft-reply-to" in delivery.proto.headers and not (delivery._is_replied or delivery.stale)
+        _ack_with(delivery, result, may_be_large=is_request)
+        if self._reply and is_request and isinstance(result, (bytes, str)):
+            try:
+                await self._reply(delivery, result)
+            except (WeftError, UnicodeEncodeError) as error:
+                log.warning("cannot reply to %s: %s", _position(delivery), error)
 
     async def _process_batch(self, batch: list[Delivery]) -> Exception | None:
         """Settles a batch, in halves if it fails and may hold a poison event. Returns the first call's error."""
@@ -211,7 +226,7 @@ def _reject_outputs(result: object) -> None:
         raise TypeError("the handler returned outputs: pass them to delivery.ack(publish=...) instead")
 
 
-def _ack_with(delivery: Delivery, result: object) -> None:
+def _ack_with(delivery: Delivery, result: object, may_be_large: bool) -> None:
     _reject_outputs(result)
     encoded = b""
     if isinstance(result, (bytes, str)) and not delivery._is_settled:
@@ -219,7 +234,8 @@ def _ack_with(delivery: Delivery, result: object) -> None:
             encoded = check_result(result)
         except (WeftError, UnicodeEncodeError) as error:
             # The handler has succeeded, so it must not run again.
-            log.warning("acking %s without the handler's result: %s", _position(delivery), error)
+            if not may_be_large:
+                log.warning("acking %s without the handler's result: %s", _position(delivery), error)
     delivery.ack(encoded)
 
 
@@ -227,7 +243,7 @@ def _nack_all(batch: list[Delivery], error: BaseException) -> None:
     if isinstance(error, asyncio.CancelledError):
         reason = "the handler was cancelled"
     else:
-        reason = str(error) or type(error).__name__
+        reason = describe_failure(error)
         if not all(delivery.stale for delivery in batch):
             events = _position(batch[0]) + (f" and {len(batch) - 1} more" if len(batch) > 1 else "")
             log.warning("the handler failed on %s, attempt %d", events, batch[0].attempt, exc_info=error)

@@ -224,6 +224,9 @@ class Event:
     def __repr__(self) -> str:
         return f"<{self.__class__.__name__} {self._summary()}>"
 
+    def _on_replied(self) -> None:
+        """Lets a delivery record that its handler has replied."""
+
     def _summary(self) -> str:
         data = self.data
         return f"key={self.key!r} data={data[:64]!r}{'...' if len(data) > 64 else ''}"

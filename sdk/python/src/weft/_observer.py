@@ -175,6 +175,7 @@ class Observer:
         node = await self._connection.acquire_for_subscriber(has_opened=self._request.topic_id != 0)
         self._stream = node.duplex("Events/Subscribe", events_pb2.SubscribeResponse)
         opened = (await self._stream.open(events_pb2.SubscribeRequest(open=self._request))).opened
+        self._connection.log_warnings(opened.warnings)
         self._request.topic_id = opened.topic.id
         self._request.start = events_pb2.START_AT_OFFSET
         self._request.offset = 0

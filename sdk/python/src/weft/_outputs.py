@@ -91,6 +91,9 @@ class OutputAcks:
     def is_empty(self) -> bool:
         return not (self._queued or self._in_flight)
 
+    def deliveries(self) -> list[Delivery]:
+        return [ack.delivery for acks in (*self._in_flight.values(), self._queued) for ack in acks]
+
     def retry_delay(self) -> float | None:
         """Returns the seconds until acks are sent again, if a rejection holds them back."""
         if not self._queued or len(self._in_flight) == FRAMES_IN_FLIGHT_MAX:

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 import time
+from collections.abc import Callable
+from typing import NamedTuple
 
 from ._connection import Connection
-from ._consumer_state import ConsumerState
+from ._consumer_state import FIXED_WINDOW_WAIT_MAX_S, WAIT_MAX_S, ConsumerState
+from ._delivery import Delivery
 from ._delivery_queue import DeliveryQueue
 from ._errors import ErrorCode, Retry, WeftError
 from ._node import Stream
@@ -16,28 +20,44 @@ from .v1 import events_pb2
 SubscribeStream = Stream[events_pb2.SubscribeResponse]
 
 
+# How long a node keeps the deliveries of a consumer that has no stream.
+CLAIM_TIMEOUT_S = 10.0
+
+
+class ConsumerContext(NamedTuple):
+    """The parts of a consumer that its subscriptions share."""
+
+    connection: Connection
+    queue: DeliveryQueue
+    hold_max: float
+    free: Callable[[], int]
+    """Returns how many deliveries the application can start now."""
+    group_update: events_pb2.GroupSettings | None
+    """The settings to apply to an existing group before joining it."""
+
+
 class Subscription:
     """Keeps a stream open across failovers, and extends the deadlines of its deliveries."""
 
-    def __init__(
-        self,
-        connection: Connection,
-        request: events_pb2.SubscribeOpen,
-        hold_max: float,
-        queue: DeliveryQueue,
-        group_id: int = 0,
-    ) -> None:
-        self._connection = connection
+    def __init__(self, context: ConsumerContext, request: events_pb2.SubscribeOpen, group_id: int = 0) -> None:
+        self._context = context
+        self._connection = context.connection
         self._request = request
-        self._hold_max = hold_max
-        self._queue = queue
-        self._sendable = Signal()
+        self._request.claims.consumer_id = secrets.randbits(63) + 1
+        self._queue = queue = context.queue
+        # A later update would undo that of a newer release of the application.
+        self._group_update = None if group_id else context.group_update
+        self._abandon_timer: asyncio.TimerHandle | None = None
+        self._sendable = queue.changed
         self._settings_changed = Signal()
         self._group_id = group_id
         self._ack_deadline = 30.0
         self._is_streaming = False
         self._is_leaving = False
+        self._is_group_paused = False
         self._failures = 0
+        # The size of the node's window, or None if the node cannot resize it.
+        self._window: int | None = None
         self.state = ConsumerState(request.topic, self._sendable.notify, queue.on_stale)
         self.opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.last_error: WeftError | None = None
@@ -45,10 +65,14 @@ class Subscription:
 
     def reopen(self) -> Subscription:
         """Returns the subscription that continues this one after it has left."""
-        return Subscription(self._connection, self._request, self._hold_max, self._queue, self._group_id)
+        return Subscription(self._context, self._request, self._group_id)
 
-    def leave(self) -> None:
-        """Returns the deliveries that the application has not seen, and ends `task` once the acks are confirmed."""
+    def is_resizable(self) -> bool:
+        return self._window is not None
+
+    def leave(self, reason: str) -> None:
+        """Nacks the started deliveries, releases the others, and ends `task` once the acks are confirmed."""
+        self.state.nack_started(reason)
         self.state.release_unstarted()
         self._is_leaving = True
         self._sendable.notify()
@@ -61,7 +85,7 @@ class Subscription:
                 try:
                     await self._use_stream()
                 except WeftError as error:
-                    self.state.on_stream_lost()
+                    self._on_stream_lost()
                     self.last_error = error
                     if self._is_leaving and not self.state.has_unconfirmed_acks():
                         return
@@ -72,22 +96,63 @@ class Subscription:
                         log.warning("cannot consume from %r, still trying: %s", self._request.topic, error)
                     await asyncio.sleep(backoff(self._failures, error))
         finally:
+            self._cancel_abandon_timer()
             message = "the consumer ended before the ack was confirmed"
             self.state.fail_acks(WeftError(ErrorCode.OUTCOME_UNKNOWN, message, Retry.IF_IDEMPOTENT))
 
+    def _on_stream_lost(self) -> None:
+        self._remove_waiting()
+        self.state.on_stream_lost()
+        if self._abandon_timer is None:
+            self._abandon_timer = asyncio.get_running_loop().call_later(CLAIM_TIMEOUT_S, self.state.abandon)
+
+    def _cancel_abandon_timer(self) -> None:
+        if self._abandon_timer:
+            self._abandon_timer.cancel()
+            self._abandon_timer = None
+
+    def _remove_waiting(self) -> None:
+        self._queue.remove(lambda delivery: delivery._state is self.state)
+
+    async def _update_group(self, settings: events_pb2.GroupSettings) -> None:
+        request = events_pb2.ConfigureGroupRequest(
+            topic=self._request.topic, namespace=self._request.namespace, group=self._request.group, settings=settings
+        )
+        try:
+            await self._connection.call("Topics/ConfigureGroup", request, events_pb2.Group)
+        except WeftError as error:
+            # Joining creates the group with these settings.
+            if error.code is not ErrorCode.UNKNOWN_GROUP:
+                raise
+
+    def _open_frame(self) -> events_pb2.SubscribeRequest:
+        self._request.window = self._wanted_window(time.monotonic())
+        self._request.claims.stream += 1
+        frame = events_pb2.SubscribeRequest(open=self._request)
+        frame.open.claims.ranges.extend(self.state.claims())
+        return frame
+
     async def _use_stream(self) -> None:
         """Consumes from one stream. Always ends with an error."""
+        if self._group_update is not None:
+            await self._update_group(self._group_update)
+            self._group_update = None
         node = await self._connection.acquire_for_subscriber(has_opened=self._group_id != 0)
         stream = node.duplex("Events/Subscribe", events_pb2.SubscribeResponse)
         helpers = []
         try:
-            opened = (await stream.open(events_pb2.SubscribeRequest(open=self._request))).opened
+            opened = (await stream.open(self._open_frame())).opened
+            self._cancel_abandon_timer()
+            self._connection.log_warnings(opened.warnings)
             if self._group_id not in (0, opened.group.id):
                 raise WeftError(ErrorCode.UNKNOWN_GROUP, f"the group {self._request.group!r} was deleted")
             self._group_id = opened.group.id
             self._request.topic_id = opened.topic.id
             self._ack_deadline = opened.ack_deadline_ms / 1000
             self.state.max_deliveries = opened.group.settings.max_deliveries
+            self._is_group_paused = opened.group.settings.paused
+            self._window = self._request.window if opened.accepts_window else None
+            self.state.wait_max = WAIT_MAX_S if opened.accepts_window else FIXED_WINDOW_WAIT_MAX_S
             self._is_streaming = True
             self.state.output_acks.is_supported = opened.accepts_outputs
             # Nodes that are too old for outputs keep their subscriptions open while they are isolated.
@@ -111,19 +176,65 @@ class Subscription:
         self._failures = 0
         kind = response.WhichOneof("frame")
         if kind == "deliveries":
-            self._queue.add(self.state.on_deliveries(response.deliveries, time.monotonic()))
+            deliveries = self.state.on_deliveries(response.deliveries, time.monotonic())
+            if self._is_group_paused:
+                _release(deliveries)
+            else:
+                self._queue.add(deliveries)
         elif kind == "ack":
             self.state.on_ack_answer(response.ack)
         elif kind == "epoch":
-            self.state.on_generation(response.epoch.partition, (response.epoch.epoch, 0))
+            self.state.on_epoch(response.epoch)
         elif kind == "settings" and response.settings.group.ack_deadline_ms:
             self._ack_deadline = response.settings.group.ack_deadline_ms / 1000
             self.state.max_deliveries = response.settings.group.settings.max_deliveries
+            self._connection.log_warnings(response.settings.warnings)
+            self._is_group_paused = response.settings.group.settings.paused
             self._settings_changed.notify()
+            self._sendable.notify()
+
+    def _is_halted(self) -> bool:
+        queue = self._queue
+        return self._is_group_paused or queue.is_paused or queue.is_stopped or self._is_leaving
+
+    def _wanted_window(self, now: float) -> int:
+        prefetch = self._queue.prefetch
+        spare = prefetch.spare(self._request.topic, self._context.free(), now)
+        if self._is_halted():
+            return 0
+        if spare < prefetch.limit:
+            spare += self.state.started_count() + self._queue.blocked_count()
+        return min(spare, prefetch.limit)
+
+    def _release_waiting(self, now: float) -> None:
+        # A node with a fixed window would replace the deliveries, unless the group is paused.
+        if self._is_group_paused or (self._is_halted() and self.is_resizable()):
+            self._remove_waiting()
+            self.state.release_unstarted()
+        if overdue := self._queue.remove_overdue(now):
+            self._queue.prefetch.on_overdue({delivery.topic for delivery in overdue}, self._context.free())
+            _release(overdue)
+
+    def _take_frames(self) -> list[events_pb2.SubscribeRequest]:
+        now = time.monotonic()
+        self._release_waiting(now)
+        window = self._wanted_window(now)
+        frames = self.state.take_frames()
+        if self._window not in (None, window):
+            self._window = window
+            # The acks would otherwise free slots of the old window.
+            frames.insert(0, events_pb2.SubscribeRequest(window=window))
+        return frames
+
+    def _next_check_delay(self) -> float | None:
+        now = time.monotonic()
+        times = (self._queue.release_at(), self._queue.prefetch.turn_ends_at)
+        delays = [self.state.output_acks.retry_delay(), *(at - now for at in times if at is not None)]
+        return min((delay for delay in delays if delay is not None), default=None)
 
     async def _write_frames(self, stream: SubscribeStream) -> None:
         while True:
-            frames = self.state.take_frames()
+            frames = self._take_frames()
             for frame in frames:
                 if not await stream.write(frame.SerializeToString()):
                     return
@@ -136,10 +247,9 @@ class Subscription:
                     await stream.write(frame.SerializeToString())
                 await stream.write(None)
                 return
-            await self._sendable.wait(self.state.output_acks.retry_delay())
+            await self._sendable.wait(self._next_check_delay())
 
     async def _extend_deadlines(self) -> None:
-        settled_count = self.state.settled_count
         while True:
             missed_at = time.monotonic() + self._ack_deadline
             await self._settings_changed.wait(self._ack_deadline / 3)
@@ -150,10 +260,9 @@ class Subscription:
                     "run blocking code with asyncio.to_thread, or use weft.blocking",
                     self._request.topic,
                 )
-            if settled_count != self.state.settled_count:
-                settled_count = self.state.settled_count
-                self._queue.progress_at = now
-            oldest_allowed = now - self._hold_max
-            if self._queue.progress_at < oldest_allowed:
-                self.state.release_unstarted(received_before=oldest_allowed)
-            self.state.extend(started_after=oldest_allowed)
+            self.state.extend(started_after=now - self._context.hold_max)
+
+
+def _release(deliveries: list[Delivery]) -> None:
+    for delivery in deliveries:
+        delivery._state.release(delivery)

@@ -120,6 +120,9 @@ class Signal:
     def __init__(self) -> None:
         self._waiters: dict[asyncio.Future[None], None] = {}
 
+    def has_waiters(self) -> bool:
+        return bool(self._waiters)
+
     def notify(self, count: int | None = None) -> None:
         """Wakes `count` waiters, or all of them."""
         if self._waiters:

@@ -1,4 +1,4 @@
-"""Starts a temporary cluster for tests.
+"""A temporary cluster for tests, and a fake delivery for those that need none.
 
 @pytest.fixture(scope="session")
 def cluster():
@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ._config import ConnectOptions
+from ._fake_delivery import FakeDelivery as FakeDelivery  # noqa: PLC0414
 
 if TYPE_CHECKING:
     from typing_extensions import Self

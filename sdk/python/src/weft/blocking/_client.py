@@ -193,6 +193,7 @@ class Client:
     truncate_topic = blocking(_client.Client.truncate_topic)
     delete_topic = blocking(_client.Client.delete_topic)
     create_group = blocking(_client.Client.create_group)
+    configure_group = blocking(_client.Client.configure_group)
     describe_group = blocking(_client.Client.describe_group)
     delete_group = blocking(_client.Client.delete_group)
 

@@ -36,18 +36,18 @@ class LoopThread:
             if _threads.setdefault(process_id, created) is created:
                 created._thread.start()
             else:
-                created._loop.close()
+                created.loop.close()
         return _threads[process_id]
 
     def __init__(self) -> None:
         self._process_id = os.getpid()
         selector: Any = selectors.DefaultSelector()
         selector.select = functools.partial(self._select, selector.select)
-        self._loop = asyncio.SelectorEventLoop(selector)
-        self._loop.set_exception_handler(self._report)
+        self.loop = asyncio.SelectorEventLoop(selector)
+        self.loop.set_exception_handler(self._report)
         self._posted: deque[Callable[[], object]] = deque()
         self._is_wake_pending = False
-        self._thread = threading.Thread(target=self._loop.run_forever, name="weft", daemon=True)
+        self._thread = threading.Thread(target=self.loop.run_forever, name="weft", daemon=True)
 
     def is_inherited(self) -> bool:
         """Returns whether this process is a fork of the one that has the thread."""
@@ -63,9 +63,9 @@ class LoopThread:
         if not self._is_wake_pending:
             self._is_wake_pending = True
             try:
-                self._loop.call_soon_threadsafe(self._run_posted)
+                self.loop.call_soon_threadsafe(self._run_posted)
             except KeyboardInterrupt:
-                self._loop.call_soon_threadsafe(self._run_posted)
+                self.loop.call_soon_threadsafe(self._run_posted)
                 raise
 
     def run(self, operation: Callable[[], Awaitable[T]], timeout: float | None = None) -> T:
@@ -76,7 +76,7 @@ class LoopThread:
             self._run_posted()
             return await operation()
 
-        future = asyncio.run_coroutine_threadsafe(perform(), self._loop)
+        future = asyncio.run_coroutine_threadsafe(perform(), self.loop)
         try:
             return future.result(timeout)
         except concurrent.futures.TimeoutError:
@@ -110,7 +110,7 @@ class LoopThread:
         # forgotten it, so it cannot end cleanly either.
         if self.is_inherited():
             threading.Event().wait()
-        asyncio._set_running_loop(self._loop)
+        asyncio._set_running_loop(self.loop)
         return events
 
     def _report(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from .. import _consumer, _delivery, _observer
+from .. import _consumer, _delivery, _observer, _sigterm
 from .._arguments import check_timeout, to_millis
 from .._dispatch import BatchLimits, check_handler
 from .._errors import closed
@@ -93,6 +93,9 @@ class Delivery(StoredEvent):
         """Moves the event to the group's dead-letter topic."""
         self._thread.post(partial(self._inner.park, reason))
 
+    def _on_replied(self) -> None:
+        self._inner._on_replied()
+
 
 Handler = Callable[[Delivery], object]
 BatchHandler = Callable[[list[Delivery]], object]
@@ -170,7 +173,10 @@ class Consumer:
         """Calls `handler(delivery)` for each event, on `concurrency` threads, until `close` or Ctrl-C.
 
         Returning acks the event; returned bytes or text become the result for publishers that wait with
-        `ack="handled"`. Raising nacks it.
+        `ack="handled"`, and the reply to a request that the handler has not replied to. Raising nacks the event.
+
+        On the main thread, and unless the application handles SIGTERM, that signal ends the process only after the
+        running handlers finish.
         """
         self._run(handler, None)
 
@@ -197,8 +203,10 @@ class Consumer:
 
     def __iter__(self) -> Iterator[Delivery]:
         try:
-            while delivery := self._next(None):
-                yield delivery
+            with self._inner._finishing_jobs(self._thread.loop):
+                while delivery := self._next(None):
+                    yield delivery
+                self._thread.run(_sigterm.wait_if_terminating)
         finally:
             # The garbage collector can run this on any thread, so it must not block.
             if not (self._inner._is_managed or self._thread.is_inherited()):
@@ -222,6 +230,7 @@ class Consumer:
         return self
 
     def __exit__(self, error_type: object, error: object, traceback: object) -> None:
+        self._inner._note_failure(error)
         self.close(close_timeout(error))
 
     def _run(self, handler: Callable[[Any], object], batches: BatchLimits | None) -> None:
@@ -231,7 +240,9 @@ class Consumer:
         pool = _HandlerThreads(self._thread, handler, self._inner._concurrency)
         self._pool = self._pool or pool
         try:
-            self._thread.run(lambda: self._inner._run(pool.handle, batches))
+            # The loop's thread cannot set a signal handler.
+            with self._inner._finishing_jobs(self._thread.loop):
+                self._thread.run(lambda: self._inner._run(pool.handle, batches))
         except (KeyboardInterrupt, SystemExit) as error:
             self.close(close_timeout(error))
             raise
@@ -246,6 +257,7 @@ class Consumer:
                 self._inner._raise_failure()
                 return None
             self._thread.post(self._inner._start)
+            self._thread.post(deliveries.changed.notify)
             self._thread.run(deliveries.wait, _remaining(deadline))
         return Delivery(self._thread, delivery)
 

@@ -261,6 +261,8 @@ class ClusterStatus(google.protobuf.message.Message):
     BLOCKED_QUEUES_FIELD_NUMBER: builtins.int
     MOVES_FIELD_NUMBER: builtins.int
     PLACEMENT_FIELD_NUMBER: builtins.int
+    WARNINGS_FIELD_NUMBER: builtins.int
+    SHARDS_ZONE_DEPENDENT_FIELD_NUMBER: builtins.int
     MIRRORS_FIELD_NUMBER: builtins.int
     WRITE_MODE_FIELD_NUMBER: builtins.int
     cluster_id: builtins.int
@@ -275,7 +277,7 @@ class ClusterStatus(google.protobuf.message.Message):
     shards_owned: builtins.int
     shards_underreplicated: builtins.int
     """Number of shards that have too few replicas, or a replica that is behind, is being rebuilt, or is on a node that is
-    unreachable or whose disk is full or stalled.
+    unreachable or whose disk is full or stalled. A replica that a move is still building does not count.
     """
     topics: builtins.int
     feature_level: builtins.int
@@ -292,7 +294,9 @@ class ClusterStatus(google.protobuf.message.Message):
     sync with their leader count.
     """
     replicas_behind: builtins.int
-    """Number of replicas on live nodes that are not in sync with their leader."""
+    """Number of voting replicas on live nodes that are not in sync with their leader."""
+    shards_zone_dependent: builtins.int
+    """Number of shards that have a majority of their replicas in one zone, although the cluster has enough zones."""
     write_mode: global___WriteMode.ValueType
     @property
     def problems(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
@@ -312,6 +316,10 @@ class ClusterStatus(google.protobuf.message.Message):
 
     @property
     def placement(self) -> global___PlacementSettings: ...
+    @property
+    def warnings(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Conditions that need attention but do not affect `healthy`, each as a human-readable sentence."""
+
     @property
     def mirrors(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MirrorStatus]:
         """The mirrors into this cluster."""
@@ -340,13 +348,206 @@ class ClusterStatus(google.protobuf.message.Message):
         blocked_queues: collections.abc.Iterable[builtins.str] | None = ...,
         moves: global___MoveProgress | None = ...,
         placement: global___PlacementSettings | None = ...,
+        warnings: collections.abc.Iterable[builtins.str] | None = ...,
+        shards_zone_dependent: builtins.int = ...,
         mirrors: collections.abc.Iterable[global___MirrorStatus] | None = ...,
         write_mode: global___WriteMode.ValueType = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["moves", b"moves", "placement", b"placement"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "mirrors", b"mirrors", "moves", b"moves", "node", b"node", "placement", b"placement", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "topics", b"topics", "write_mode", b"write_mode"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "mirrors", b"mirrors", "moves", b"moves", "node", b"node", "placement", b"placement", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "shards_zone_dependent", b"shards_zone_dependent", "topics", b"topics", "warnings", b"warnings", "write_mode", b"write_mode"]) -> None: ...
 
 global___ClusterStatus = ClusterStatus
+
+@typing.final
+class CheckNodeStopRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: builtins.int
+    node: builtins.str
+    """Name of the node."""
+    def __init__(
+        self,
+        *,
+        node: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["node", b"node"]) -> None: ...
+
+global___CheckNodeStopRequest = CheckNodeStopRequest
+
+@typing.final
+class CheckNodeStopResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    SAFE_FIELD_NUMBER: builtins.int
+    REASONS_FIELD_NUMBER: builtins.int
+    IS_TEMPORARY_FIELD_NUMBER: builtins.int
+    safe: builtins.bool
+    """True if `reasons` is empty. A node that is already down is safe to stop."""
+    is_temporary: builtins.bool
+    """True if a reason ends when other replicas return or catch up. A group with fewer than three replicas always needs
+    all of them.
+    """
+    @property
+    def reasons(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Why the node is needed, each as a human-readable sentence."""
+
+    def __init__(
+        self,
+        *,
+        safe: builtins.bool = ...,
+        reasons: collections.abc.Iterable[builtins.str] | None = ...,
+        is_temporary: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["is_temporary", b"is_temporary", "reasons", b"reasons", "safe", b"safe"]) -> None: ...
+
+global___CheckNodeStopResponse = CheckNodeStopResponse
+
+@typing.final
+class StartScrubRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: builtins.int
+    BYTES_PER_SECOND_FIELD_NUMBER: builtins.int
+    node: builtins.str
+    """Name of the node. Empty for all nodes that store replicas."""
+    bytes_per_second: builtins.int
+    """The rate at which each node reads. 0 selects 64 MiB/s, or `storage.scrub_bytes_per_second` if that is higher."""
+    def __init__(
+        self,
+        *,
+        node: builtins.str = ...,
+        bytes_per_second: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes_per_second", b"bytes_per_second", "node", b"node"]) -> None: ...
+
+global___StartScrubRequest = StartScrubRequest
+
+@typing.final
+class StartScrubResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODES_FIELD_NUMBER: builtins.int
+    @property
+    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeScrub]: ...
+    def __init__(
+        self,
+        *,
+        nodes: collections.abc.Iterable[global___NodeScrub] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["nodes", b"nodes"]) -> None: ...
+
+global___StartScrubResponse = StartScrubResponse
+
+@typing.final
+class ListScrubsRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: builtins.int
+    node: builtins.str
+    """Name of the node. Empty for all nodes that store replicas."""
+    def __init__(
+        self,
+        *,
+        node: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["node", b"node"]) -> None: ...
+
+global___ListScrubsRequest = ListScrubsRequest
+
+@typing.final
+class ListScrubsResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODES_FIELD_NUMBER: builtins.int
+    @property
+    def nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NodeScrub]: ...
+    def __init__(
+        self,
+        *,
+        nodes: collections.abc.Iterable[global___NodeScrub] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["nodes", b"nodes"]) -> None: ...
+
+global___ListScrubsResponse = ListScrubsResponse
+
+@typing.final
+class NodeScrub(google.protobuf.message.Message):
+    """The scrubs of one node since it started."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: builtins.int
+    ERROR_FIELD_NUMBER: builtins.int
+    REQUESTED_FIELD_NUMBER: builtins.int
+    PERIODIC_FIELD_NUMBER: builtins.int
+    DAMAGED_SEGMENTS_FIELD_NUMBER: builtins.int
+    node: builtins.str
+    error: builtins.str
+    """Why the node did not respond. If this is set, the fields below are not."""
+    damaged_segments: builtins.int
+    """Number of segments that are damaged now. They are being repaired, or have no intact copy."""
+    @property
+    def requested(self) -> global___ScrubPass:
+        """The latest pass that an operator has started."""
+
+    @property
+    def periodic(self) -> global___ScrubPass:
+        """The latest periodic pass, unless a requested one has interrupted it."""
+
+    def __init__(
+        self,
+        *,
+        node: builtins.str = ...,
+        error: builtins.str = ...,
+        requested: global___ScrubPass | None = ...,
+        periodic: global___ScrubPass | None = ...,
+        damaged_segments: builtins.int = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["periodic", b"periodic", "requested", b"requested"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["damaged_segments", b"damaged_segments", "error", b"error", "node", b"node", "periodic", b"periodic", "requested", b"requested"]) -> None: ...
+
+global___NodeScrub = NodeScrub
+
+@typing.final
+class ScrubPass(google.protobuf.message.Message):
+    """One pass over a node's stored data. Times are Unix times in milliseconds, by that node's clock."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    STARTED_MS_FIELD_NUMBER: builtins.int
+    FINISHED_MS_FIELD_NUMBER: builtins.int
+    BYTES_PER_SECOND_FIELD_NUMBER: builtins.int
+    BYTES_DONE_FIELD_NUMBER: builtins.int
+    BYTES_TOTAL_FIELD_NUMBER: builtins.int
+    DAMAGED_FILES_FIELD_NUMBER: builtins.int
+    UNVERIFIED_FILES_FIELD_NUMBER: builtins.int
+    started_ms: builtins.int
+    finished_ms: builtins.int
+    """0 while the pass is running."""
+    bytes_per_second: builtins.int
+    """The maximum rate of reading."""
+    bytes_done: builtins.int
+    """The bytes of segments that the pass has covered."""
+    bytes_total: builtins.int
+    """The bytes of segments that the pass has to cover. An estimate until it has finished."""
+    damaged_files: builtins.int
+    """Number of segments, state files and journal files that the pass has found damaged, including those repaired since."""
+    unverified_files: builtins.int
+    """Number of segments that could not be verified, for example because the node ran out of file descriptors."""
+    def __init__(
+        self,
+        *,
+        started_ms: builtins.int = ...,
+        finished_ms: builtins.int = ...,
+        bytes_per_second: builtins.int = ...,
+        bytes_done: builtins.int = ...,
+        bytes_total: builtins.int = ...,
+        damaged_files: builtins.int = ...,
+        unverified_files: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bytes_done", b"bytes_done", "bytes_per_second", b"bytes_per_second", "bytes_total", b"bytes_total", "damaged_files", b"damaged_files", "finished_ms", b"finished_ms", "started_ms", b"started_ms", "unverified_files", b"unverified_files"]) -> None: ...
+
+global___ScrubPass = ScrubPass
 
 @typing.final
 class MirrorStatus(google.protobuf.message.Message):

@@ -25,6 +25,11 @@ class ClusterStub(object):
                 request_serializer=weft_dot_v1_dot_cluster__pb2.GetStatusRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_cluster__pb2.ClusterStatus.FromString,
                 )
+        self.CheckNodeStop = channel.unary_unary(
+                '/weft.v1.Cluster/CheckNodeStop',
+                request_serializer=weft_dot_v1_dot_cluster__pb2.CheckNodeStopRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_cluster__pb2.CheckNodeStopResponse.FromString,
+                )
         self.ListShards = channel.unary_unary(
                 '/weft.v1.Cluster/ListShards',
                 request_serializer=weft_dot_v1_dot_cluster__pb2.ListShardsRequest.SerializeToString,
@@ -59,6 +64,16 @@ class ClusterStub(object):
                 '/weft.v1.Cluster/Rebalance',
                 request_serializer=weft_dot_v1_dot_cluster__pb2.RebalanceRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_cluster__pb2.RebalanceResponse.FromString,
+                )
+        self.StartScrub = channel.unary_unary(
+                '/weft.v1.Cluster/StartScrub',
+                request_serializer=weft_dot_v1_dot_cluster__pb2.StartScrubRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_cluster__pb2.StartScrubResponse.FromString,
+                )
+        self.ListScrubs = channel.unary_unary(
+                '/weft.v1.Cluster/ListScrubs',
+                request_serializer=weft_dot_v1_dot_cluster__pb2.ListScrubsRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_cluster__pb2.ListScrubsResponse.FromString,
                 )
         self.FinalizeUpgrade = channel.unary_unary(
                 '/weft.v1.Cluster/FinalizeUpgrade',
@@ -95,6 +110,14 @@ class ClusterServicer(object):
 
     def GetStatus(self, request, context):
         """Returns a summary of cluster health. It covers shard ownership, replication and the registry leader.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckNodeStop(self, request, context):
+        """Reports whether the registry and every shard would keep accepting writes if a node stopped now. Only replicas that
+        are in sync with their leader count.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -156,6 +179,21 @@ class ClusterServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def StartScrub(self, request, context):
+        """Starts to verify the stored data of one node or of all nodes. It replaces a scrub that is running. Returns
+        immediately; ListScrubs shows the progress and the result.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListScrubs(self, request, context):
+        """Returns the progress and the result of the nodes' latest scrubs.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def FinalizeUpgrade(self, request, context):
         """Raises the cluster's feature level to the highest that all nodes support. This is irreversible: older versions can
         no longer join.
@@ -199,6 +237,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     request_deserializer=weft_dot_v1_dot_cluster__pb2.GetStatusRequest.FromString,
                     response_serializer=weft_dot_v1_dot_cluster__pb2.ClusterStatus.SerializeToString,
             ),
+            'CheckNodeStop': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckNodeStop,
+                    request_deserializer=weft_dot_v1_dot_cluster__pb2.CheckNodeStopRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_cluster__pb2.CheckNodeStopResponse.SerializeToString,
+            ),
             'ListShards': grpc.unary_unary_rpc_method_handler(
                     servicer.ListShards,
                     request_deserializer=weft_dot_v1_dot_cluster__pb2.ListShardsRequest.FromString,
@@ -233,6 +276,16 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.Rebalance,
                     request_deserializer=weft_dot_v1_dot_cluster__pb2.RebalanceRequest.FromString,
                     response_serializer=weft_dot_v1_dot_cluster__pb2.RebalanceResponse.SerializeToString,
+            ),
+            'StartScrub': grpc.unary_unary_rpc_method_handler(
+                    servicer.StartScrub,
+                    request_deserializer=weft_dot_v1_dot_cluster__pb2.StartScrubRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_cluster__pb2.StartScrubResponse.SerializeToString,
+            ),
+            'ListScrubs': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListScrubs,
+                    request_deserializer=weft_dot_v1_dot_cluster__pb2.ListScrubsRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_cluster__pb2.ListScrubsResponse.SerializeToString,
             ),
             'FinalizeUpgrade': grpc.unary_unary_rpc_method_handler(
                     servicer.FinalizeUpgrade,
@@ -296,6 +349,23 @@ class Cluster(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Cluster/GetStatus',
             weft_dot_v1_dot_cluster__pb2.GetStatusRequest.SerializeToString,
             weft_dot_v1_dot_cluster__pb2.ClusterStatus.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def CheckNodeStop(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Cluster/CheckNodeStop',
+            weft_dot_v1_dot_cluster__pb2.CheckNodeStopRequest.SerializeToString,
+            weft_dot_v1_dot_cluster__pb2.CheckNodeStopResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 
@@ -415,6 +485,40 @@ class Cluster(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Cluster/Rebalance',
             weft_dot_v1_dot_cluster__pb2.RebalanceRequest.SerializeToString,
             weft_dot_v1_dot_cluster__pb2.RebalanceResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def StartScrub(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Cluster/StartScrub',
+            weft_dot_v1_dot_cluster__pb2.StartScrubRequest.SerializeToString,
+            weft_dot_v1_dot_cluster__pb2.StartScrubResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListScrubs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Cluster/ListScrubs',
+            weft_dot_v1_dot_cluster__pb2.ListScrubsRequest.SerializeToString,
+            weft_dot_v1_dot_cluster__pb2.ListScrubsResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -33,6 +33,14 @@ class ClusterStub:
     ]
     """Returns a summary of cluster health. It covers shard ownership, replication and the registry leader."""
 
+    CheckNodeStop: grpc.UnaryUnaryMultiCallable[
+        weft.v1.cluster_pb2.CheckNodeStopRequest,
+        weft.v1.cluster_pb2.CheckNodeStopResponse,
+    ]
+    """Reports whether the registry and every shard would keep accepting writes if a node stopped now. Only replicas that
+    are in sync with their leader count.
+    """
+
     ListShards: grpc.UnaryUnaryMultiCallable[
         weft.v1.cluster_pb2.ListShardsRequest,
         weft.v1.cluster_pb2.ListShardsResponse,
@@ -87,6 +95,20 @@ class ClusterStub:
     GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
     """
 
+    StartScrub: grpc.UnaryUnaryMultiCallable[
+        weft.v1.cluster_pb2.StartScrubRequest,
+        weft.v1.cluster_pb2.StartScrubResponse,
+    ]
+    """Starts to verify the stored data of one node or of all nodes. It replaces a scrub that is running. Returns
+    immediately; ListScrubs shows the progress and the result.
+    """
+
+    ListScrubs: grpc.UnaryUnaryMultiCallable[
+        weft.v1.cluster_pb2.ListScrubsRequest,
+        weft.v1.cluster_pb2.ListScrubsResponse,
+    ]
+    """Returns the progress and the result of the nodes' latest scrubs."""
+
     FinalizeUpgrade: grpc.UnaryUnaryMultiCallable[
         weft.v1.cluster_pb2.FinalizeUpgradeRequest,
         weft.v1.cluster_pb2.FinalizeUpgradeResponse,
@@ -129,6 +151,14 @@ class ClusterAsyncStub:
         weft.v1.cluster_pb2.ClusterStatus,
     ]
     """Returns a summary of cluster health. It covers shard ownership, replication and the registry leader."""
+
+    CheckNodeStop: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.cluster_pb2.CheckNodeStopRequest,
+        weft.v1.cluster_pb2.CheckNodeStopResponse,
+    ]
+    """Reports whether the registry and every shard would keep accepting writes if a node stopped now. Only replicas that
+    are in sync with their leader count.
+    """
 
     ListShards: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.cluster_pb2.ListShardsRequest,
@@ -184,6 +214,20 @@ class ClusterAsyncStub:
     GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
     """
 
+    StartScrub: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.cluster_pb2.StartScrubRequest,
+        weft.v1.cluster_pb2.StartScrubResponse,
+    ]
+    """Starts to verify the stored data of one node or of all nodes. It replaces a scrub that is running. Returns
+    immediately; ListScrubs shows the progress and the result.
+    """
+
+    ListScrubs: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.cluster_pb2.ListScrubsRequest,
+        weft.v1.cluster_pb2.ListScrubsResponse,
+    ]
+    """Returns the progress and the result of the nodes' latest scrubs."""
+
     FinalizeUpgrade: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.cluster_pb2.FinalizeUpgradeRequest,
         weft.v1.cluster_pb2.FinalizeUpgradeResponse,
@@ -230,6 +274,16 @@ class ClusterServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.cluster_pb2.ClusterStatus, collections.abc.Awaitable[weft.v1.cluster_pb2.ClusterStatus]]:
         """Returns a summary of cluster health. It covers shard ownership, replication and the registry leader."""
+
+    @abc.abstractmethod
+    def CheckNodeStop(
+        self,
+        request: weft.v1.cluster_pb2.CheckNodeStopRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.cluster_pb2.CheckNodeStopResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.CheckNodeStopResponse]]:
+        """Reports whether the registry and every shard would keep accepting writes if a node stopped now. Only replicas that
+        are in sync with their leader count.
+        """
 
     @abc.abstractmethod
     def ListShards(
@@ -298,6 +352,24 @@ class ClusterServicer(metaclass=abc.ABCMeta):
         """Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
         GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
         """
+
+    @abc.abstractmethod
+    def StartScrub(
+        self,
+        request: weft.v1.cluster_pb2.StartScrubRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.cluster_pb2.StartScrubResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.StartScrubResponse]]:
+        """Starts to verify the stored data of one node or of all nodes. It replaces a scrub that is running. Returns
+        immediately; ListScrubs shows the progress and the result.
+        """
+
+    @abc.abstractmethod
+    def ListScrubs(
+        self,
+        request: weft.v1.cluster_pb2.ListScrubsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.cluster_pb2.ListScrubsResponse, collections.abc.Awaitable[weft.v1.cluster_pb2.ListScrubsResponse]]:
+        """Returns the progress and the result of the nodes' latest scrubs."""
 
     @abc.abstractmethod
     def FinalizeUpgrade(

@@ -2566,8 +2566,11 @@ class SubscribeRequest(google.protobuf.message.Message):
     NACK_FIELD_NUMBER: builtins.int
     EXTEND_FIELD_NUMBER: builtins.int
     ACK_PUBLISH_FIELD_NUMBER: builtins.int
+    WINDOW_FIELD_NUMBER: builtins.int
     credit: builtins.int
     """Grants more credit (the prefetch limit): events for a consumer, bytes for an observer."""
+    window: builtins.int
+    """Resizes the prefetch window: 0 to 10,000 deliveries. Send it only if `SubscribeOpened.accepts_window` is set."""
     @property
     def open(self) -> global___SubscribeOpen: ...
     @property
@@ -2587,10 +2590,11 @@ class SubscribeRequest(google.protobuf.message.Message):
         nack: global___NackFrame | None = ...,
         extend: global___ExtendFrame | None = ...,
         ack_publish: global___AckPublishFrame | None = ...,
+        window: builtins.int = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["ack", b"ack", "ack_publish", b"ack_publish", "credit", b"credit", "extend", b"extend", "frame", b"frame", "nack", b"nack", "open", b"open"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack", b"ack", "ack_publish", b"ack_publish", "credit", b"credit", "extend", b"extend", "frame", b"frame", "nack", b"nack", "open", b"open"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["frame", b"frame"]) -> typing.Literal["open", "credit", "ack", "nack", "extend", "ack_publish"] | None: ...
+    def HasField(self, field_name: typing.Literal["ack", b"ack", "ack_publish", b"ack_publish", "credit", b"credit", "extend", b"extend", "frame", b"frame", "nack", b"nack", "open", b"open", "window", b"window"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["ack", b"ack", "ack_publish", b"ack_publish", "credit", b"credit", "extend", b"extend", "frame", b"frame", "nack", b"nack", "open", b"open", "window", b"window"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["frame", b"frame"]) -> typing.Literal["open", "credit", "ack", "nack", "extend", "ack_publish", "window"] | None: ...
 
 global___SubscribeRequest = SubscribeRequest
 
@@ -2630,12 +2634,14 @@ class SubscribeOpen(google.protobuf.message.Message):
     COMPRESSIONS_FIELD_NUMBER: builtins.int
     PREFETCH_FIELD_NUMBER: builtins.int
     PREFETCH_BYTES_FIELD_NUMBER: builtins.int
+    WINDOW_FIELD_NUMBER: builtins.int
     WATCH_FIELD_NUMBER: builtins.int
     PLAIN_FIELD_NUMBER: builtins.int
     WATCH_SETTINGS_FIELD_NUMBER: builtins.int
     HEARTBEAT_MS_FIELD_NUMBER: builtins.int
     TOPIC_ID_FIELD_NUMBER: builtins.int
     ALL_PARTITIONS_FIELD_NUMBER: builtins.int
+    CLAIMS_FIELD_NUMBER: builtins.int
     topic: builtins.str
     namespace: builtins.str
     group: builtins.str
@@ -2669,6 +2675,10 @@ class SubscribeOpen(google.protobuf.message.Message):
     prefetch_bytes: builtins.int
     """With `prefetch`, the node also stops when the unsettled deliveries have this many bytes; the last one can exceed
     it. 0 selects the default, 32 MiB.
+    """
+    window: builtins.int
+    """Groups only: the initial size of a prefetch window that the client resizes with `window` frames: 0 to 10,000. It
+    replaces `prefetch` or `credit` if the node sets `SubscribeOpened.accepts_window`.
     """
     plain: builtins.bool
     """Observers only: sends `events` frames instead of `packed` frames. They need no credit: the node sends as fast as
@@ -2708,6 +2718,12 @@ class SubscribeOpen(google.protobuf.message.Message):
         that the observer needs. Send an empty message at first, and `SubscribeOpened.watch` when reconnecting.
         """
 
+    @property
+    def claims(self) -> global___Claims:
+        """Groups only: the consumer keeps its deliveries when a shard gets a new leader as planned, and when it moves to
+        another stream. Ignored below feature level 6, and by older nodes.
+        """
+
     def __init__(
         self,
         *,
@@ -2727,21 +2743,61 @@ class SubscribeOpen(google.protobuf.message.Message):
         compressions: collections.abc.Iterable[global___Compression.ValueType] | None = ...,
         prefetch: builtins.int = ...,
         prefetch_bytes: builtins.int = ...,
+        window: builtins.int | None = ...,
         watch: global___Watch | None = ...,
         plain: builtins.bool = ...,
         watch_settings: builtins.bool = ...,
         heartbeat_ms: builtins.int = ...,
         topic_id: builtins.int = ...,
         all_partitions: builtins.bool | None = ...,
+        claims: global___Claims | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "all_partitions", b"all_partitions", "partition", b"partition", "watch", b"watch"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "ack_deadline_ms", b"ack_deadline_ms", "all_partitions", b"all_partitions", "compressions", b"compressions", "credit", b"credit", "filter", b"filter", "group", b"group", "heartbeat_ms", b"heartbeat_ms", "name", b"name", "namespace", b"namespace", "offset", b"offset", "offsets", b"offsets", "partition", b"partition", "plain", b"plain", "prefetch", b"prefetch", "prefetch_bytes", b"prefetch_bytes", "start", b"start", "time_ms", b"time_ms", "topic", b"topic", "topic_id", b"topic_id", "until_end", b"until_end", "watch", b"watch", "watch_settings", b"watch_settings"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "_window", b"_window", "all_partitions", b"all_partitions", "claims", b"claims", "partition", b"partition", "watch", b"watch", "window", b"window"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "_window", b"_window", "ack_deadline_ms", b"ack_deadline_ms", "all_partitions", b"all_partitions", "claims", b"claims", "compressions", b"compressions", "credit", b"credit", "filter", b"filter", "group", b"group", "heartbeat_ms", b"heartbeat_ms", "name", b"name", "namespace", b"namespace", "offset", b"offset", "offsets", b"offsets", "partition", b"partition", "plain", b"plain", "prefetch", b"prefetch", "prefetch_bytes", b"prefetch_bytes", "start", b"start", "time_ms", b"time_ms", "topic", b"topic", "topic_id", b"topic_id", "until_end", b"until_end", "watch", b"watch", "watch_settings", b"watch_settings", "window", b"window"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_all_partitions", b"_all_partitions"]) -> typing.Literal["all_partitions"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_partition", b"_partition"]) -> typing.Literal["partition"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_window", b"_window"]) -> typing.Literal["window"] | None: ...
 
 global___SubscribeOpen = SubscribeOpen
+
+@typing.final
+class Claims(google.protobuf.message.Message):
+    """Identifies a consumer across its streams, and lists the deliveries that it still has.
+
+    A consumer that sends this must obey `EpochFrame.kept`. Before it half-closes its stream, it must ack or nack every
+    delivery that it has started to process, because the others are then released without counting an attempt.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CONSUMER_ID_FIELD_NUMBER: builtins.int
+    STREAM_FIELD_NUMBER: builtins.int
+    RANGES_FIELD_NUMBER: builtins.int
+    consumer_id: builtins.int
+    """A random ID that the consumer uses on all of its streams. If 0, its deliveries survive only changes of leader, and a
+    half-close counts an attempt for them.
+    """
+    stream: builtins.int
+    """Greater on each new stream of the consumer."""
+    @property
+    def ranges(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetRange]:
+        """The deliveries of earlier streams that are being processed, or whose acks are not confirmed: at most 100,000 events.
+        The consumer's other deliveries are released without counting an attempt.
+        """
+
+    def __init__(
+        self,
+        *,
+        consumer_id: builtins.int = ...,
+        stream: builtins.int = ...,
+        ranges: collections.abc.Iterable[global___OffsetRange] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["consumer_id", b"consumer_id", "ranges", b"ranges", "stream", b"stream"]) -> None: ...
+
+global___Claims = Claims
 
 @typing.final
 class Watch(google.protobuf.message.Message):
@@ -3009,7 +3065,7 @@ class SubscribeResponse(google.protobuf.message.Message):
     def ack(self) -> global___AckAnswer: ...
     @property
     def epoch(self) -> global___EpochFrame:
-        """The partition has a new epoch. Deliveries from older epochs are void, so stop processing them."""
+        """The partition's earlier deliveries are void, except those in `kept`. Stop processing them."""
 
     @property
     def events(self) -> global___ObservedFrame: ...
@@ -3042,20 +3098,26 @@ class SubscribeSettings(google.protobuf.message.Message):
 
     TOPIC_FIELD_NUMBER: builtins.int
     GROUP_FIELD_NUMBER: builtins.int
+    WARNINGS_FIELD_NUMBER: builtins.int
     @property
     def topic(self) -> global___Topic: ...
     @property
     def group(self) -> global___Group:
         """Absent for an observer."""
 
+    @property
+    def warnings(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The warnings that apply now and were not in `SubscribeOpened.warnings`."""
+
     def __init__(
         self,
         *,
         topic: global___Topic | None = ...,
         group: global___Group | None = ...,
+        warnings: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["group", b"group", "topic", b"topic"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "topic", b"topic"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["group", b"group", "topic", b"topic", "warnings", b"warnings"]) -> None: ...
 
 global___SubscribeSettings = SubscribeSettings
 
@@ -3103,10 +3165,14 @@ class SubscribeOpened(google.protobuf.message.Message):
     GROUP_FIELD_NUMBER: builtins.int
     WATCH_FIELD_NUMBER: builtins.int
     ACCEPTS_OUTPUTS_FIELD_NUMBER: builtins.int
+    ACCEPTS_WINDOW_FIELD_NUMBER: builtins.int
+    WARNINGS_FIELD_NUMBER: builtins.int
     ack_deadline_ms: builtins.int
     """The group's ack deadline when the subscription opened, in milliseconds."""
     accepts_outputs: builtins.bool
     """Consumers only: the node understands `ack_publish` frames."""
+    accepts_window: builtins.bool
+    """Consumers only: the node has applied `SubscribeOpen.window`, and understands `window` frames."""
     @property
     def topic(self) -> global___Topic: ...
     @property
@@ -3123,6 +3189,12 @@ class SubscribeOpened(google.protobuf.message.Message):
         deletions are not detected.
         """
 
+    @property
+    def warnings(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Problems that the client should log: options of `open` that differ from the group's settings and have no effect,
+        and wildcards in a filter that are compared literally.
+        """
+
     def __init__(
         self,
         *,
@@ -3132,9 +3204,11 @@ class SubscribeOpened(google.protobuf.message.Message):
         group: global___Group | None = ...,
         watch: global___Watch | None = ...,
         accepts_outputs: builtins.bool = ...,
+        accepts_window: builtins.bool = ...,
+        warnings: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["group", b"group", "topic", b"topic", "watch", b"watch"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["accepts_outputs", b"accepts_outputs", "ack_deadline_ms", b"ack_deadline_ms", "group", b"group", "offsets", b"offsets", "topic", b"topic", "watch", b"watch"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["accepts_outputs", b"accepts_outputs", "accepts_window", b"accepts_window", "ack_deadline_ms", b"ack_deadline_ms", "group", b"group", "offsets", b"offsets", "topic", b"topic", "warnings", b"warnings", "watch", b"watch"]) -> None: ...
 
 global___SubscribeOpened = SubscribeOpened
 
@@ -3280,18 +3354,32 @@ global___AckRefusal = AckRefusal
 
 @typing.final
 class EpochFrame(google.protobuf.message.Message):
+    """Precedes a partition's deliveries on each stream, and from each new leader."""
+
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     PARTITION_FIELD_NUMBER: builtins.int
     EPOCH_FIELD_NUMBER: builtins.int
+    DISPATCH_FIELD_NUMBER: builtins.int
+    KEPT_FIELD_NUMBER: builtins.int
     partition: builtins.int
     epoch: builtins.int
+    dispatch: builtins.int
+    """With `SubscribeOpen.claims`: the `dispatch` of the deliveries that follow."""
+    @property
+    def kept(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetRange]:
+        """With `SubscribeOpen.claims`: the earlier deliveries that remain valid. They keep their own epoch and dispatch, also
+        in acks, and their ack deadline has restarted.
+        """
+
     def __init__(
         self,
         *,
         partition: builtins.int = ...,
         epoch: builtins.int = ...,
+        dispatch: builtins.int = ...,
+        kept: collections.abc.Iterable[global___OffsetRange] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "partition", b"partition"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["dispatch", b"dispatch", "epoch", b"epoch", "kept", b"kept", "partition", b"partition"]) -> None: ...
 
 global___EpochFrame = EpochFrame

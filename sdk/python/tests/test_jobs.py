@@ -1,0 +1,177 @@
+"""Slow jobs: the prefetch window, attempts, reasons, group settings and SIGTERM."""
+
+import asyncio
+import signal
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+import weft
+from weft._delivery import describe_failure
+from weft._prefetch import TURN_S, Prefetch
+from weft.testing import FakeDelivery
+
+
+def connect(cluster):
+    return weft.connect(cluster.servers, **cluster.options)
+
+
+@pytest.mark.parametrize(("seconds", "low", "high"), [(0.0001, 256, 256), (0.01, 5, 10), (0.2, 0, 0)])
+def test_prefetches_about_100_ms_of_work(seconds, low, high):
+    prefetch = Prefetch(256)
+    for _ in range(1000):
+        prefetch.on_finished(1, seconds, 1)
+    assert low <= prefetch.spare("jobs", 0, 0.0) <= high
+    prefetch.on_overdue({"jobs"}, 0)
+    assert prefetch.spare("jobs", 0, 0.0) == 0
+
+
+def test_a_topic_whose_deliveries_were_released_is_asked_first():
+    prefetch = Prefetch(256)
+    prefetch.on_overdue({"slow"}, 0)
+    assert [prefetch.spare(topic, 1, 5.0) for topic in ("fast", "slow")] == [0, 1]
+    assert [prefetch.spare(topic, 1, 5.0 + TURN_S) for topic in ("fast", "slow")] == [1, 1]
+
+
+def test_a_later_topic_is_asked_only_while_earlier_ones_leave_a_handler_idle():
+    prefetch = Prefetch(256, ["high", "normal", "low"])
+    for topic in ("normal", "low"):
+        prefetch.on_arrived(topic)
+        prefetch.on_started(topic)
+    assert [prefetch.spare(topic, 1, 5.0) for topic in prefetch.ranks] == [1, 1, 0]
+    assert prefetch.spare("low", 1, 5.0 + TURN_S) == 1
+
+
+async def test_a_fake_delivery_records_its_first_settlement():
+    order = FakeDelivery("one espresso", key="customer-7")
+    await order.ack("billed", publish=weft.Output("invoices", order.text, key=order.key))
+    order.nack()
+    assert (order.outcome, order.result) == ("acked", b"billed")
+    assert [(each.topic, each.key, each.text) for each in order.outputs] == [("invoices", b"customer-7", order.text)]
+
+    retried = FakeDelivery(attempt=2)
+    retried.as_blocking().nack(1.5, "sold out")
+    assert (retried.outcome, retried.delay, retried.reason, retried.attempt) == ("nacked", 1.5, "sold out", 2)
+
+
+async def test_a_handlers_result_replies_to_a_request_once(cluster):
+    async with connect(cluster) as client:
+        await client.create_topic("quotes", partitions=1)
+
+        async def quote(request):
+            if request.text == "explicit":
+                await client.reply(request, "replied")
+            return "returned"
+
+        async with client.consume("quotes", "pricing") as consumer:
+            running = asyncio.create_task(consumer.run(quote))
+            await client.publish("quotes", "", ack="handled")
+            assert (await client.request("quotes", "implicit", timeout=60)).text == "returned"
+            replies = await client.request_many("quotes", "explicit", count=2, timeout=1)
+            assert "returned" not in [reply.text for reply in replies]
+        await running
+
+
+def test_a_reason_has_the_type_and_keeps_its_location():
+    def charge(card):
+        return {}[card]
+
+    for card, start in [("card", "KeyError: 'card' ("), ("é" * 2000, "KeyError: 'éé")]:
+        with pytest.raises(KeyError) as raised:
+            charge(card)
+        reason = describe_failure(raised.value)
+        assert reason.startswith(start)
+        assert reason.endswith(f" (test_jobs.py:{charge.__code__.co_firstlineno + 1} in charge)")
+        assert len(reason.encode()) <= 1024
+
+
+async def test_a_loop_that_collects_a_batch_gets_it(cluster):
+    async with connect(cluster) as client:
+        await client.create_topic("collected", partitions=4)
+        await asyncio.gather(*[await client.send("collected", "", key=str(number)) for number in range(200)])
+        async with client.consume("collected", "billing") as consumer:
+            batch = [await consumer.receive(60) for _ in range(200)]
+            await asyncio.gather(*[delivery.ack() for delivery in batch])
+
+
+async def test_a_loop_that_raises_fails_only_its_own_event(cluster):
+    async with connect(cluster) as client:
+        await client.create_topic("raising", partitions=1)
+        await client.create_group("raising", "billing", max_deliveries=1)
+        await client.create_topic("raising.billing.parked", partitions=1)
+        for text in ("bad", "1", "1", "1"):
+            await client.publish("raising", text)
+        with pytest.raises(ValueError, match="bad"):
+            async with client.consume("raising", "billing") as consumer:
+                async for delivery in consumer:
+                    int(delivery.text)
+        parked = await client.observe("raising.billing.parked", start="earliest").receive(60)
+        assert parked.headers["weft-reason"].startswith("ValueError: invalid literal")
+
+        async with client.consume("raising", "billing") as consumer:
+            for _ in range(3):
+                delivery = await consumer.receive(60)
+                assert (delivery.text, delivery.attempt) == ("1", 1)
+                delivery.ack()
+
+
+async def test_a_filter_that_differs_is_reported_or_applied(cluster, caplog):
+    async with connect(cluster) as client:
+        await client.create_topic("filtered", partitions=1)
+        await client.create_group("filtered", "shipping", filter="type = placed")
+        for _ in range(2):
+            async with client.consume("filtered", "shipping", filter="type = paid"):
+                pass
+        assert sum("filter" in message for message in caplog.messages) == 1
+        async with client.consume("filtered", "shipping", filter="type = paid", update_group=True):
+            assert (await client.describe_group("filtered", "shipping")).group.settings.filter == "type = paid"
+
+
+WORKER = """
+import asyncio, os, signal, sys, time, weft, weft.blocking
+topic = sys.argv[1]
+
+def work(job):
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(0.2)
+    print("finished", job.text, flush=True)
+
+async def run_in_background():
+    async with weft.connect(timeout=60) as client:
+        worker = asyncio.create_task(client.consume(topic, "work").run(lambda job: asyncio.to_thread(work, job)))
+        await asyncio.sleep(120)
+"""
+WORKERS = {
+    "handler": "weft.blocking.connect(timeout=60).consume(topic, 'work').run(work)",
+    "task": "asyncio.run(run_in_background())",
+    "loop": "for job in weft.blocking.connect(timeout=60).consume(topic, 'work'): work(job); job.ack()",
+}
+
+
+@pytest.mark.parametrize("kind", WORKERS)
+def test_sigterm_ends_a_worker_after_its_job(blocking_client, kind):
+    topic = f"terminated-{kind}"
+    blocking_client.create_topic(topic, partitions=1)
+    for text in ("first", "second"):
+        blocking_client.publish(topic, text)
+    program = textwrap.dedent(WORKER) + WORKERS[kind] + "\nprint('continued')"
+    command = [sys.executable, "-c", program, topic]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert (ended.returncode, ended.stdout) == (-signal.SIGTERM, "finished first\n")
+    with blocking_client.consume(topic, "work") as consumer:
+        delivery = consumer.receive(60)
+        assert (delivery.text, delivery.attempt) == ("second", 1)
+
+
+def test_the_applications_sigterm_handler_stays_in_place(blocking_client):
+    blocking_client.create_topic("own-handler", partitions=1)
+    blocking_client.publish("own-handler", "")
+    previous = signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    try:
+        for _ in blocking_client.consume("own-handler", "work"):
+            assert signal.getsignal(signal.SIGTERM) is signal.SIG_IGN
+            break
+    finally:
+        signal.signal(signal.SIGTERM, previous)
