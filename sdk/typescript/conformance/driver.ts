@@ -43,8 +43,9 @@ async function connectClient(command: Command): Promise<void> {
 
 async function consume(client: Client, command: Command, signal: AbortSignal): Promise<void> {
     const { id, topics, group, concurrency } = command;
-    const extendMsMax = command.hold_max_ms;
-    const consumer = client.consume(topics, { group, concurrency: concurrency || undefined, extendMsMax, signal });
+    const { filter, prioritize } = command;
+    const settings = { extendMsMax: command.hold_max_ms, filter, prioritize, updateGroup: command.update_group };
+    const consumer = client.consume(topics, { group, concurrency: concurrency || undefined, signal, ...settings });
     consumers.set(id, consumer);
     const deliveryJson = (event: Delivery) => ({ ...eventJson(event), attempt: event.attempt });
     const printStarted = (event: Delivery) => print({ id, started: deliveryJson(event) });
@@ -65,6 +66,7 @@ async function consume(client: Client, command: Command, signal: AbortSignal): P
     if (command.mode === "iterator") {
         for await (const delivery of consumer) {
             printStarted(delivery);
+            if (delivery.attempt <= Number(delivery.headers["fail-attempts"] ?? 0)) break;
             delivery.ack();
             printFinished(delivery);
         }

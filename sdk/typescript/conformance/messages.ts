@@ -51,6 +51,9 @@ export interface Command {
     ack?: "committed" | "handled";
     mode?: "handler" | "iterator" | "batch" | "typed" | "deletions";
     hold_max_ms?: number;
+    filter?: string;
+    update_group?: boolean;
+    prioritize?: boolean;
     max_events?: number;
     max_wait_ms?: number;
     concurrency?: number;

@@ -31,6 +31,9 @@ export interface TruncateOptions extends CallOptions {
     partition?: number;
 }
 
+/** Options of {@link GroupAdmin.configure}: the settings to change, such as `filter` or `paused`. */
+export interface GroupSettingsOptions extends CallOptions, Partial<Omit<pb.GroupSettings, "$typeName" | "$unknown">> {}
+
 /** Options of {@link GroupAdmin.create}, with settings such as `ackDeadlineMs` and `maxDeliveries`. */
 export interface GroupOptions extends CallOptions, Partial<Omit<pb.GroupSettings, "$typeName" | "$unknown">> {
     /** Defaults to `earliest`. */
@@ -46,6 +49,8 @@ export class TopicAdmin {
 
     /** Creates a topic. */
     async create(name: string, options: TopicOptions = {}): Promise<pb.Topic> {
+        this.connection.warnOfUnknown("topics.create", options);
+        this.connection.warnOfUnknown("retention", options.retention);
         const { partitions, compacted, eventBytesMax, dedupWindowMs, ifNotExists } = options;
         const request: MessageInitShape<typeof pb.CreateTopicRequestSchema> = {
             name,
@@ -95,6 +100,7 @@ export class TopicAdmin {
         before: "now" | bigint | Date,
         options: TruncateOptions = {},
     ): Promise<Record<number, bigint>> {
+        this.connection.warnOfUnknown("topics.truncate", options);
         const { namespace } = this.connection.settings;
         const request = { name, namespace, partition: options.partition, ...truncationBound(before) };
         // Repeating `now` could delete events that were published in between.
@@ -117,6 +123,7 @@ export class GroupAdmin {
 
     /** Creates a consumer group before its first consumer joins. */
     async create(topic: string, group: string, options: GroupOptions = {}): Promise<pb.Group> {
+        this.connection.warnOfUnknown("groups.create", options);
         const { start = "earliest", ifNotExists, signal, timeoutMs, ...settings } = options;
         const request = {
             topic,
@@ -134,6 +141,15 @@ export class GroupAdmin {
             if (existing?.group) return existing.group;
             throw error;
         }
+    }
+
+    /** Changes the given settings of a consumer group. Its consumers stay connected. */
+    configure(topic: string, group: string, options: GroupSettingsOptions): Promise<pb.Group> {
+        this.connection.warnOfUnknown("groups.configure", options);
+        const { signal, timeoutMs, ...settings } = options;
+        const request = { topic, group, namespace: this.connection.settings.namespace, settings };
+        const limits = { signal, timeoutMs, idempotent: true };
+        return unary(this.connection, pb.Topics.method.configureGroup, request, limits);
     }
 
     /** Returns a consumer group with its progress and members. */

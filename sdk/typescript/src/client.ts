@@ -83,7 +83,8 @@ export class Client {
     publish(topic: string, data: Payload, options: PublishOptions & AckOptions = {}): Promise<Receipt> {
         try {
             checkOptions(options);
-            return this.sharedProducer(topic, options).publish(data, options);
+            this.connection.warnOfUnknown("publish", options);
+            return this.sharedProducer(topic, options).submit(data, options);
         } catch (error) {
             return Promise.reject(toWeftError(error));
         }
@@ -91,6 +92,7 @@ export class Client {
 
     /** Waits until the earlier calls of `publish` have their results. Their promises report failures. */
     async flush(options: WaitOptions = {}): Promise<void> {
+        this.connection.warnOfUnknown("call", options);
         const flushed = () => Promise.all([...this.sharedProducers.values()].map((producer) => producer.flush()));
         await withDeadline("flushing", options, flushed);
     }
@@ -99,6 +101,7 @@ export class Client {
     async producer(topic: string, options: ProducerOptions = {}): Promise<Producer> {
         if (!this.acceptsEvents) throw closedError("client");
         checkOptions(options);
+        this.connection.warnOfUnknown("producer", options);
         const onClosed = () => void this.producers.delete(producer);
         const producer = new Producer(this.sessions, topic, options, { onClosed });
         this.producers.add(producer);
@@ -124,7 +127,7 @@ export class Client {
      */
     consume(topics: string | readonly string[], options: ConsumeOptions, handler: Handler): Promise<void>;
     consume(topics: string | readonly string[], options: ConsumeOptions, handler?: Handler): Consumer | Promise<void> {
-        const join = () => new Consumer(this.whileOpen(), topics, options, this.resources);
+        const join = () => new Consumer(this.whileOpen(), topics, options, this.resources, () => this.close());
         if (handler === undefined) return join();
         return new Promise((resolve) => {
             checkHandler(handler);
@@ -134,18 +137,20 @@ export class Client {
 
     /** Reads a topic without a consumer group. */
     observe(topic: string, options: ObserveOptions = {}): Observer {
+        this.connection.warnOfUnknown("observe", options);
         return new Observer(this.whileOpen(), topic, options, this.resources);
     }
 
     /** Publishes a request and returns the first reply. Rejects with `NO_RESPONDER` or `DEADLINE` if there is none. */
     async request(topic: string, data: Payload, options: RequestOptions = {}): Promise<WeftEvent> {
-        const [reply] = await sendRequest(this.connection, topic, data, 1, options);
+        const [reply] = await this.requestMany(topic, data, 1, options);
         if (!reply) throw new WeftError("INTERNAL", "the node's response to the request has no reply");
         return reply;
     }
 
     /** Publishes a request, and returns `count` replies or those that arrive before the timeout. */
     requestMany(topic: string, data: Payload, count: number, options: RequestOptions = {}): Promise<WeftEvent[]> {
+        this.connection.warnOfUnknown("request", options);
         return sendRequest(this.connection, topic, data, count, options);
     }
 
@@ -168,6 +173,8 @@ export class Client {
      * process.once("SIGTERM", () => registration.drain(server).finally(() => client.close()));
      */
     async register(options: RegisterOptions, limits: CallOptions = {}): Promise<Registration> {
+        this.connection.warnOfUnknown("register", options);
+        this.connection.warnOfUnknown("call", limits);
         return Registration.open(this.whileOpen(), options, limits, this.resources);
     }
 
@@ -193,6 +200,7 @@ export class Client {
         request: MessageInitShape<Input>,
         options?: RpcOptions,
     ): Promise<MessageShape<Output>> {
+        this.connection.warnOfUnknown("rpc", options);
         return unary(this.connection, method, request, options);
     }
 
@@ -202,6 +210,7 @@ export class Client {
      * this, it resolves early, and closing continues when the handler has returned.
      */
     async close(options: CloseOptions = {}): Promise<void> {
+        this.connection.warnOfUnknown("close", options);
         const closing = (this.closing ??= this.shutDown({ timeoutMs: closeTimeoutMs(options) }));
         const consumers = [...this.resources].filter((resource) => resource instanceof Consumer);
         await Promise.race([closing, ...consumers.map((consumer) => consumer.unlessAwaitedByHandler(closing))]);

@@ -1,4 +1,11 @@
-export { GroupAdmin, type GroupOptions, TopicAdmin, type TopicOptions, type TruncateOptions } from "./admin.js";
+export {
+    GroupAdmin,
+    type GroupOptions,
+    type GroupSettingsOptions,
+    TopicAdmin,
+    type TopicOptions,
+    type TruncateOptions,
+} from "./admin.js";
 export { Client, connect } from "./client.js";
 export type { ConnectionState, ConnectOptions } from "./connection/options.js";
 export type { CallOptions, RpcOptions } from "./connection/requests.js";

@@ -46,6 +46,7 @@ export class KeyValueStore {
 
     /** Returns the key's latest value, or undefined if it has none. The read is linearizable. */
     async get(key: Bytes, options: CallOptions = {}): Promise<KeyValueEntry | undefined> {
+        this.connection.warnOfUnknown("call", options);
         return this.entryOf(await this.lookUp(key, options));
     }
 
@@ -82,7 +83,9 @@ export class KeyValueStore {
      * watch that has fallen so far behind that it would miss a deletion fails with `OFFSET_TRIMMED`: discard what it
      * has yielded, and watch again.
      */
-    async *watch(key?: Bytes, { signal }: WatchOptions = {}): AsyncGenerator<KeyValueEntry, void> {
+    async *watch(key?: Bytes, options: WatchOptions = {}): AsyncGenerator<KeyValueEntry, void> {
+        this.connection.warnOfUnknown("watch", options);
+        const { signal } = options;
         const { connection, topic, owner } = this;
         if (key === undefined) {
             const observer = new Observer(connection, topic, { start: "earliest", signal }, owner, 0, {});
@@ -133,6 +136,7 @@ export class KeyValueStore {
 
     private newLock(given: Bytes, options: LockOptions): Lock {
         checkOptions(options);
+        this.connection.warnOfUnknown("lock", options);
         const key = Buffer.from(checkKey(given));
         return new Lock(
             this.connection,

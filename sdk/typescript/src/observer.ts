@@ -189,6 +189,7 @@ export class Observer implements AsyncIterable<StoredEvent> {
             if (frame.case === "end") this.stop();
             if (frame.case !== "opened") return;
             onOpened();
+            frame.value.warnings.forEach(this.connection.warnOnce);
             this.topicId = frame.value.topic?.id ?? 0;
             if (this.watch && !this.watch.deletionsFrom) this.watch = frame.value.watch ?? {};
             for (const [partition, offset] of Object.entries(frame.value.offsets)) {

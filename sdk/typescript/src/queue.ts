@@ -15,6 +15,15 @@ export class Queue<T> {
         return this.items.at(-1);
     }
 
+    at(index: number): T | undefined {
+        return this.items[this.head + index];
+    }
+
+    /** Returns a copy of the items from `index` on. */
+    from(index: number): T[] {
+        return this.items.slice(this.head + index) as T[];
+    }
+
     push(item: T): void {
         this.items.push(item);
     }

@@ -48,6 +48,7 @@ export async function sendReply(
     options: EventOptions = {},
     { signal, timeoutMs }: CallOptions = {},
 ): Promise<void> {
+    connection.warnOfUnknown("reply", options);
     const replyTo = request.headers["weft-reply-to"];
     if (!replyTo) throw invalidArgument("the event has no weft-reply-to header; send it with request, not publish");
     const event = toMessage(connection, data, options);

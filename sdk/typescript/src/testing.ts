@@ -1,4 +1,4 @@
-// Starts a local cluster for an application's tests.
+// A local cluster for an application's tests, and a fake delivery for those that need none.
 
 import { spawn } from "node:child_process";
 import { randomInt } from "node:crypto";
@@ -7,6 +7,8 @@ import { Deferred, waitAtMost } from "./async.js";
 import { type Client, connect } from "./client.js";
 import type { ConnectOptions } from "./connection/options.js";
 import { checkInteger, WeftError } from "./errors.js";
+
+export { type FakeDelivery, fakeDelivery, type FakeDeliveryOptions, type Settlement } from "./fake-delivery.js";
 
 const PORT_ATTEMPTS = 10;
 const OUTPUT_LENGTH_MAX = 64 * 1024;

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { EventEmitter, on, once } from "node:events";
+import { once } from "node:events";
 import { test } from "node:test";
 
 import { type Delivery, jsonSerializer } from "weft-mesh-sdk";
@@ -7,27 +7,19 @@ import * as pb from "weft-mesh-sdk/proto";
 
 import { Deferred } from "#internal/async";
 
-import { acceptSubscriber, FakeNode } from "./fake-node.js";
+import { acceptSubscriber, controlledHandler, FakeNode } from "./fake-node.js";
 
-/** A handler that reports each delivery, and returns when the test finishes it. */
-function controlledHandler() {
-    const starts = new EventEmitter();
-    const started = on(starts, "start");
-    const handler = (delivery: Delivery) => new Promise((finish) => starts.emit("start", { delivery, finish }));
-    const next = async () => (await started.next()).value[0] as { delivery: Delivery; finish: () => void };
-    return { handler, next };
-}
-
-test("throwing nacks with the message, and returning acks", async (context) => {
+test("throwing nacks with the error's type and location, and returning acks", async (context) => {
     const node = await FakeNode.start(context);
     const client = await node.connect(context);
     const done = client.consume("orders", { group: "billing", concurrency: 300 }, (delivery) => {
-        if (delivery.offset === 0n) throw new Error("no stock");
+        if (delivery.offset === 0n) throw new RangeError("no stock");
     });
     const stream = await acceptSubscriber(node);
     assert.equal(stream.open.prefetch, 300);
     stream.deliver(["a", "b"]);
-    assert.deepEqual([await stream.read(), await stream.read()], ["nack(no stock) 0-0@1.1", "ack 1-1@1.1"]);
+    assert.match(await stream.read(), /^nack\(RangeError: no stock \(consumer\.[jt]s:\d+\)\) 0-0@1.1$/);
+    assert.equal(await stream.read(), "ack 1-1@1.1");
     await client.close();
     await done;
 });
@@ -94,13 +86,13 @@ test("a delivery becomes stale when it has been extended for too long", async (c
     await client.close();
 });
 
-test("a waiting delivery is extended while handlers make progress, and then released", async (context) => {
+test("with a fixed window, a waiting delivery is extended, and released after 10 seconds", async (context) => {
     const node = await FakeNode.start(context);
     const client = await node.connect(context);
     let now = performance.now();
     context.mock.method(performance, "now", () => now);
     const { handler, next } = controlledHandler();
-    void client.consume("orders", { group: "billing", extendMsMax: 1000 }, handler);
+    void client.consume("orders", { group: "billing" }, handler);
     const stream = await acceptSubscriber(node);
     const extend = () => stream.call.write({ frame: { case: "settings", value: { group: { ackDeadlineMs: 1e6 } } } });
     stream.deliver(["a", "b", "c"]);
@@ -112,9 +104,9 @@ test("a waiting delivery is extended while handlers make progress, and then rele
     now += 900;
     extend();
     assert.equal(await stream.read(), "extend 1-2@1.1");
-    now += 200;
+    now += 8200;
     extend();
-    assert.equal(await stream.read(), "release 2-2@1.1");
+    assert.deepEqual([await stream.read(), await stream.read()], ["extend 1-2@1.1", "release 2-2@1.1"]);
     second.finish();
 });
 
@@ -158,7 +150,8 @@ test("pausing in a handler finishes it and releases the rest, and resuming joins
         const stream = await acceptSubscriber(node);
         assert.equal(stream.open.topicId, topicId);
         stream.deliver(["a", "b", "c"]);
-        assert.deepEqual([await stream.read(), await stream.read()], ["nack(overloaded) 0-0@1.1", "release 1-2@1.1"]);
+        assert.match(await stream.read(), /^nack\(Error: overloaded .*\) 0-0@1.1$/);
+        assert.equal(await stream.read(), "release 1-2@1.1");
         await stream.call.halfClosed;
         assert.ok(consumer.paused);
         if (topicId === 0) consumer.resume();

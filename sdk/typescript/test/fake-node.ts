@@ -8,12 +8,15 @@ import { promisify } from "node:util";
 import { create, type DescMessage, type DescMethod, fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { MessageInitShape, MessageShape } from "@bufbuild/protobuf";
 import * as grpc from "@grpc/grpc-js";
-import { type Client, connect, type ConnectOptions } from "weft-mesh-sdk";
+import { type Client, connect, type ConnectOptions, type Delivery } from "weft-mesh-sdk";
 import * as pb from "weft-mesh-sdk/proto";
 
 import { encodeEvent } from "#internal/wire/events";
 
 type Method<Input, Output> = DescMethod & { input: Input; output: Output };
+
+/** Whether a frame is one empty length-delimited field, unlike a number that is 0. */
+const isEmptyMessage = (field: Buffer) => field.length === 2 && (field[0]! & 7) === 2 && field[1] === 0;
 
 export const silentLogger = { warn() {} };
 
@@ -31,7 +34,7 @@ export class ScriptedCall<Input extends DescMessage, Output extends DescMessage>
         this.halfClosed = once(received, "end");
         stream.on("data", (message: Buffer) => {
             // A keep-alive is a frame without content. An empty response serves as the heartbeat.
-            const isKeepAlive = method.methodKind === "bidi_streaming" && message.length === 2 && message[1] === 0;
+            const isKeepAlive = method.methodKind === "bidi_streaming" && isEmptyMessage(message);
             if (!isKeepAlive) received.emit("message", message);
             else if (stream.writable) stream.write(new Uint8Array());
         });
@@ -153,6 +156,7 @@ export async function acceptSubscriber(node: FakeNode, offsets: Record<number, b
     /** Reads a frame, confirms it if it is an ack, and describes it as `KIND FIRST-LAST@EPOCH.DISPATCH ...`. */
     const read = async (confirms = true) => {
         const { frame } = await call.read();
+        if (frame.case === "window") return `window ${frame.value}`;
         assert.ok(frame.case === "ack" || frame.case === "nack" || frame.case === "extend");
         if (frame.case === "ack" && confirms)
             call.write({ frame: { case: "ack", value: { requestId: frame.value.requestId } } });
@@ -161,4 +165,13 @@ export async function acceptSubscriber(node: FakeNode, offsets: Record<number, b
         return [kind, ...frame.value.ranges.map((r) => `${r.first}-${r.last}@${r.epoch}.${r.dispatch}`)].join(" ");
     };
     return { call, open: frame.value, deliver, read };
+}
+
+/** A handler that reports each delivery, and returns when the test finishes it. */
+export function controlledHandler() {
+    const starts = new EventEmitter();
+    const started = on(starts, "start");
+    const handler = (delivery: Delivery) => new Promise((finish) => starts.emit("start", { delivery, finish }));
+    const next = async () => (await started.next()).value[0] as { delivery: Delivery; finish: () => void };
+    return { handler, next };
 }

@@ -3,6 +3,7 @@
 import "./connection.js";
 import "./consumer.js";
 import "./encoding.js";
+import "./jobs.js";
 import "./lock.js";
 import "./outputs.js";
 import "./partition-queue.js";

@@ -3,6 +3,7 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { backoffMs, Deferred, onAbort, pause, sharedController } from "../async.js";
 import { closedError, connectionLost, isAccessError, isStaleToken, messageOf, WeftError } from "../errors.js";
 import * as pb from "../generated/weft/v1/cluster_pb.js";
+import { type OptionsKind, reportUnknownOptions } from "../known-options.js";
 import { describeThrown, log } from "../logging.js";
 import { tryParseAddress } from "./address.js";
 import { type Endpoint, proxyVariable, resolveEndpoints, shuffled } from "./endpoints.js";
@@ -18,6 +19,7 @@ const CONNECT_TICKS = 4;
 const DRAIN_GRACE_MS = 5000;
 const MEMBERS_MAX = 256;
 const WARNING_ROUNDS = 30;
+const REMEMBERED_WARNINGS_MAX = 1000;
 const TLS_FAILURE = /certificate|SSL routines|ERR_TLS|ERR_SSL|tlsv1/i;
 /** grpc-js gives no reason if a proxy rejects a connection or is unreachable. */
 const PROXY_FAILURE = /Last error: undefined/;
@@ -44,6 +46,7 @@ export class Connection {
     private readonly channels = new Set<NodeChannel>();
     private readonly waiters = new Set<Deferred<NodeChannel>>();
     private readonly zone = new ZonePreference();
+    private readonly warnings = new Set<string>();
     private members: string[] = [];
     private lastFailed: Endpoint | undefined;
     private lastProblem = "no response";
@@ -102,6 +105,18 @@ export class Connection {
 
     warn(message: string): void {
         log(this.settings.logger, "warn", message);
+    }
+
+    /** Logs a warning that every reconnection or call would repeat. */
+    readonly warnOnce = (message: string): void => {
+        if (this.warnings.has(message)) return;
+        if (this.warnings.size === REMEMBERED_WARNINGS_MAX) this.warnings.clear();
+        this.warnings.add(message);
+        this.warn(message);
+    };
+
+    warnOfUnknown(kind: OptionsKind, options: unknown): void {
+        reportUnknownOptions(kind, options, this.warnOnce);
     }
 
     /** Fails all pending and later operations. */

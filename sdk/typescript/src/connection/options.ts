@@ -1,4 +1,5 @@
 import { checkInteger, checkOptions, choose, invalidArgument, type WeftError } from "../errors.js";
+import { reportUnknownOptions } from "../known-options.js";
 import { defaultLogger, log, type Logger } from "../logging.js";
 import { ClientMetrics } from "../metrics.js";
 import type { Compression } from "../producer/types.js";
@@ -87,6 +88,8 @@ export function resolveOptions(options: ConnectOptions, env = process.env): Conn
     }
     const logger = options.logger ?? defaultLogger;
     const warn = (message: string) => log(logger, "warn", message);
+    reportUnknownOptions("connect", options, warn);
+    reportUnknownOptions("tls", options.tls, warn);
     return {
         seeds: [...new Set(servers.map((server) => server.target))],
         seedsOnly: options.seedsOnly ?? false,

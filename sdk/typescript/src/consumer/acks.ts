@@ -41,6 +41,21 @@ export function toRangeLists(deliveries: HeldDelivery[]): OffsetRange[][] {
     return lists;
 }
 
+/** Returns the first ranges that together have at most `eventsMax` events. */
+export function firstRanges(ranges: OffsetRange[], eventsMax: number): OffsetRange[] {
+    let events = 0;
+    return ranges.filter(({ first, last }) => (events += Number(last - first) + 1) <= eventsMax);
+}
+
+export function rangeOf({ partition, epoch, dispatch, offset }: HeldDelivery): OffsetRange {
+    return { partition, epoch: BigInt(epoch), dispatch, first: offset, last: offset };
+}
+
+/** Whether one range of a partition has all deliveries of another. */
+export function covers(outer: OffsetRange, { epoch, dispatch, first, last }: OffsetRange): boolean {
+    return outer.epoch === epoch && outer.dispatch === dispatch && outer.first <= first && last <= outer.last;
+}
+
 interface PendingAck {
     ranges: OffsetRange[];
     result?: Uint8Array;
@@ -99,6 +114,12 @@ export class AckTracker {
     onStreamLost(): void {
         this.outputs.onStreamLost();
         for (const ack of this.pending.values()) ack.isSent = false;
+    }
+
+    /** The events whose acks the node has not confirmed. */
+    get ranges(): OffsetRange[] {
+        const tracked = [...this.pending.values()].flatMap((ack) => ack.ranges);
+        return [...this.outputs.ranges, ...tracked, ...toRangeLists(this.gathered).flat()];
     }
 
     get isEmpty(): boolean {

@@ -8,7 +8,6 @@ import {
     choose,
     closedError,
     invalidArgument,
-    messageOf,
     type WeftError,
 } from "../errors.js";
 import { StartAt } from "../generated/weft/v1/events_pb.js";
@@ -24,10 +23,13 @@ import {
     type BatchOptions,
     checkHandler,
     decoding,
+    describeFailure,
     type Handler,
     type TypedHandler,
 } from "./handlers.js";
 import { Inbox } from "./inbox.js";
+import { Prefetch } from "./prefetch.js";
+import { addWorker, removeWorker, type RunningWorker, waitIfTerminating } from "./sigterm.js";
 import { type DeliverySink, Subscription, type SubscriptionSettings } from "./subscription.js";
 
 const PREFETCH_MAX = 10_000;
@@ -43,14 +45,21 @@ export interface ConsumeOptions {
     group: string;
     /** How many handlers run at a time. Defaults to 1. Events with the same key never run together. */
     concurrency?: number;
-    /** The maximum number of unsettled deliveries per topic. Defaults to 256, and is at least `concurrency`. */
+    /**
+     * The maximum number of unsettled deliveries per topic. Defaults to 256, and is at least `concurrency`. Within this
+     * limit, the consumer fetches only about 100 ms of work ahead.
+     */
     prefetch?: number;
+    /** Prefers the topics in the order in which they are listed. By default, they take turns. */
+    prioritize?: boolean;
     /** Where a new group starts. Defaults to `earliest`. */
     start?: "earliest" | "now";
     /** The ack deadline of a new group, in milliseconds. Defaults to 30,000. */
     ackDeadlineMs?: number;
     /** The filter of a new group, such as `type = order.placed`. */
     filter?: string;
+    /** Also applies `filter` and `ackDeadlineMs` to an existing group, once, on joining. Defaults to false. */
+    updateGroup?: boolean;
     /** Milliseconds for which the application can hold a delivery before it becomes stale. Defaults to one hour. */
     extendMsMax?: number;
     /** Closes the consumer gracefully. */
@@ -74,10 +83,10 @@ interface Runner extends Required<BatchOptions> {
  * }
  */
 export class Consumer implements AsyncIterable<Delivery> {
-    private readonly inbox = new Inbox();
+    private readonly inbox: Inbox;
     private readonly marker = new HandlerMarker();
     private readonly settings: SubscriptionSettings;
-    private subscriptions: Subscription[];
+    private subscriptions: Subscription[] = [];
     private readonly concurrency: number;
     private readonly closed = new Deferred();
     private readonly readers: Deferred<IteratorResult<Delivery, undefined>>[] = [];
@@ -89,7 +98,15 @@ export class Consumer implements AsyncIterable<Delivery> {
     private isPaused = false;
     /** Set from when the consumer starts to leave its group for a pause until it joins again. */
     private suspension: Deferred | undefined;
-    private progressAt = 0;
+    private readonly prefetch: Prefetch;
+    private readonly worker: RunningWorker;
+    /** Whether a loop's last request for a delivery got none, even if it has timed out since. */
+    private isStarved = false;
+    /** When a loop got its last delivery, until it asks for the next one. */
+    private takenAt: number | undefined;
+    private isAdjustScheduled = false;
+    private adjustTimer: NodeJS.Timeout | undefined;
+    private adjustAt = Infinity;
     /** The delivery that the body of a `for await` loop is processing. */
     private iterated: HeldDelivery | undefined;
     private isClosing = false;
@@ -104,23 +121,32 @@ export class Consumer implements AsyncIterable<Delivery> {
         topics: string | readonly string[],
         options: ConsumeOptions,
         private readonly owner: Set<Closeable>,
+        closeClient: () => Promise<void>,
     ) {
         const names = [...new Set([topics].flat())].map((topic) => checkName("topic", topic));
         if (names.length === 0) throw invalidArgument("topics is empty; name at least one topic");
         checkName("group", options?.group);
         checkOptions(options);
+        connection.warnOfUnknown("consume", options);
         this.concurrency = checkInteger("concurrency", options.concurrency ?? 1, 1, PREFETCH_MAX);
         this.settings = subscriptionSettings(options, this.concurrency);
+        const priorities = options.prioritize ? names : undefined;
+        this.inbox = new Inbox(priorities);
+        this.prefetch = new Prefetch(this.settings.prefetch, priorities);
+        this.worker = { finishJobs: () => this.leave({ timeoutMs: 2 ** 31 - 1 }), closeClient };
         const sink: DeliverySink = {
-            progressAt: () => this.progressAt,
-            onDelivery: (delivery) => this.inbox.add(delivery),
-            onStale: (delivery) => this.inbox.onStale(delivery),
-            onSettled: () => {
-                this.progressAt = performance.now();
-                this.checkIdle();
+            spare: (topic) => {
+                const spare = this.prefetch.spare(topic, this.free(), performance.now());
+                return this.isPaused || this.isClosing ? undefined : spare + this.inbox.blockedCount;
             },
+            onDelivery: (delivery) => {
+                this.prefetch.onArrived(delivery.topic);
+                this.inbox.add(delivery);
+            },
+            onStale: (delivery) => this.inbox.onStale(delivery),
+            onSettled: () => this.checkIdle(),
             onChanged: () => {
-                this.inbox.dropStale();
+                this.inbox.tidy();
                 this.dispatch();
             },
             onFailure: (error) => {
@@ -144,7 +170,10 @@ export class Consumer implements AsyncIterable<Delivery> {
         await withDeadline("joining the group", options, joined);
     }
 
-    /** Runs `handler` for each delivery until the consumer is closed. Rejects on an error such as `UNKNOWN_TOPIC`. */
+    /**
+     * Runs `handler` for each delivery until the consumer is closed. Rejects on an error such as `UNKNOWN_TOPIC`.
+     * Unless the application listens for SIGTERM, that signal ends the process only after the running handlers finish.
+     */
     async run(handler: Handler): Promise<void> {
         checkHandler(handler);
         const tracing = this.connection.settings.openTelemetry;
@@ -179,6 +208,7 @@ export class Consumer implements AsyncIterable<Delivery> {
     async runBatch(handler: BatchHandler, options: BatchOptions = {}): Promise<void> {
         checkHandler(handler);
         checkOptions(options);
+        this.connection.warnOfUnknown("runBatch", options);
         await this.start({
             // The handler may modify its array.
             call: (batch) => handler([...batch]),
@@ -189,16 +219,17 @@ export class Consumer implements AsyncIterable<Delivery> {
 
     /** Returns the next delivery, or undefined after `timeoutMs`. Rejects if the consumer is closed or has failed. */
     receive(options: ReceiveOptions = {}): Promise<Delivery | undefined> {
+        this.connection.warnOfUnknown("call", options);
         const poll = () => {
             if (this.isClosing) throw this.failure ?? closedError("consumer");
-            return this.take();
+            return this.ask();
         };
         return pollUntil(options, poll, this.receivers);
     }
 
     /**
-     * Stops passing deliveries to the application. Once it has settled those that it has, the consumer leaves the
-     * group, so that other members receive the events. A handler may call this.
+     * Stops passing deliveries to the application. Prefetched events go to other members. Once the application has
+     * settled the deliveries that it has, the consumer leaves the group. A handler may call this.
      */
     pause(): void {
         this.isPaused = true;
@@ -214,6 +245,7 @@ export class Consumer implements AsyncIterable<Delivery> {
 
     /** Leaving the loop closes the consumer. */
     [Symbol.asyncIterator](): AsyncIterator<Delivery, undefined> {
+        if (!this.isClosing) addWorker(this.worker);
         return {
             next: () => this.next(),
             return: async () => {
@@ -225,10 +257,12 @@ export class Consumer implements AsyncIterable<Delivery> {
     }
 
     /**
-     * Lets running handlers finish, commits their acks, and returns the other deliveries to the group. If one of its
-     * handlers awaits this, it resolves early, and `run` resolves when the consumer has left.
+     * Lets running handlers finish, and commits their acks. Nacks the deliveries that the application got and has not
+     * settled, and returns the others to the group. If one of its handlers awaits this, it resolves early, and `run`
+     * resolves when the consumer has left.
      */
     close(options: CloseOptions = {}): Promise<void> {
+        this.connection.warnOfUnknown("close", options);
         return this.unlessAwaitedByHandler(this.leave(options));
     }
 
@@ -261,10 +295,11 @@ export class Consumer implements AsyncIterable<Delivery> {
         this.runner = runner;
         const prefetch = Math.min(runner.maxEvents * this.concurrency, PREFETCH_MAX);
         if (prefetch > this.settings.prefetch) {
-            // Only a new stream can have a larger window.
-            this.settings.prefetch = prefetch;
-            void this.suspend();
+            this.settings.prefetch = this.prefetch.limit = prefetch;
+            // On an older node, only a new stream can have a larger window.
+            if (!this.subscriptions.every((subscription) => subscription.isResizable)) void this.suspend();
         }
+        if (!this.isClosing) addWorker(this.worker);
         this.dispatch();
         return this.finish();
     }
@@ -289,6 +324,8 @@ export class Consumer implements AsyncIterable<Delivery> {
         await waitAtMost(timeoutMs, this.becameIdle.promise);
         await Promise.all(this.subscriptions.map((subscription) => subscription.close()));
         for (const { opened } of this.subscriptions) opened.reject(this.failure ?? closedError("consumer"));
+        clearTimeout(this.adjustTimer);
+        removeWorker(this.worker);
         this.owner.delete(this);
         this.closed.resolve();
         for (const reader of this.readers.splice(0)) this.finish().then(reader.resolve, reader.reject);
@@ -296,6 +333,7 @@ export class Consumer implements AsyncIterable<Delivery> {
 
     private async finish(): Promise<IteratorReturnResult<undefined>> {
         await this.closed.promise;
+        await waitIfTerminating();
         if (this.failure) throw this.failure;
         return { done: true, value: undefined };
     }
@@ -303,7 +341,7 @@ export class Consumer implements AsyncIterable<Delivery> {
     private next(): Promise<IteratorResult<Delivery, undefined>> {
         this.endIteration();
         if (this.isClosing) return this.finish();
-        if (this.readers.length === 0 && (this.iterated = this.take())) {
+        if (this.readers.length === 0 && (this.iterated = this.ask())) {
             return Promise.resolve({ done: false, value: this.iterated });
         }
         const reader = new Deferred<IteratorResult<Delivery, undefined>>();
@@ -316,7 +354,65 @@ export class Consumer implements AsyncIterable<Delivery> {
         this.checkIdle();
     }
 
+    /** Takes a delivery for a loop, which has thereby finished its previous one. */
+    private ask(): HeldDelivery | undefined {
+        const now = performance.now();
+        if (this.takenAt !== undefined) this.prefetch.onFinished(1, now - this.takenAt, 1);
+        this.takenAt = undefined;
+        this.isStarved = true;
+        this.scheduleAdjust();
+        return this.take(now);
+    }
+
+    /** Returns how many deliveries the idle handlers can take. */
+    private idleSlots(): number {
+        return (this.runner?.maxEvents ?? 0) * (this.concurrency - this.runningHandlers);
+    }
+
+    /** Returns how many deliveries the application can start now. */
+    private free(): number {
+        if (this.runner) return this.idleSlots();
+        const isAsking = this.isStarved || this.readers.length > 0 || this.receivers.size > 0;
+        return Number(isAsking || !this.subscriptions.some((subscription) => subscription.hasStartedDelivery));
+    }
+
+    private scheduleAdjust(): void {
+        if (this.isAdjustScheduled) return;
+        this.isAdjustScheduled = true;
+        setImmediate(() => {
+            this.isAdjustScheduled = false;
+            this.adjust();
+        });
+    }
+
+    /** Releases the deliveries that have waited too long, and resizes the windows. */
+    private adjust(): void {
+        const now = performance.now();
+        const overdue = this.inbox.overdue(this.idleSlots(), now);
+        for (const topic of new Set(overdue.map((delivery) => delivery.topic))) {
+            this.prefetch.onOverdue(topic, this.free());
+        }
+        for (const subscription of this.subscriptions) {
+            subscription.adjust();
+            const own = overdue.filter(({ topic, state }) => topic === subscription.topic && state === "held");
+            subscription.release(own);
+        }
+        this.inbox.tidy();
+
+        const adjustAt = Math.min(this.inbox.releaseAt(this.idleSlots()), this.prefetch.turnEndsAt ?? Infinity);
+        if (adjustAt >= this.adjustAt) return;
+        clearTimeout(this.adjustTimer);
+        this.adjustAt = adjustAt;
+        const onDue = () => {
+            this.adjustAt = Infinity;
+            this.adjust();
+        };
+        this.adjustTimer = setTimeout(onDue, Math.max(1, Math.ceil(adjustAt - now))).unref();
+    }
+
+    /** Reacts to a change in what the application has or wants. */
     private checkIdle(): void {
+        this.scheduleAdjust();
         if (this.runningHandlers > 0) return;
         if (this.becameIdle) {
             if (this.iterated?.state !== "held") this.becameIdle.resolve();
@@ -334,7 +430,9 @@ export class Consumer implements AsyncIterable<Delivery> {
         if (!this.isDelivering || now >= (this.sliceEndsAt ?? Infinity)) return undefined;
         const delivery = this.inbox.take(now);
         if (!delivery) return undefined;
-        this.progressAt = now;
+        this.isStarved = false;
+        if (!this.runner) this.takenAt = now;
+        this.prefetch.onStarted(delivery.topic);
         this.connection.settings.metrics?.onConsumed(delivery.topic, this.settings.group);
         if (this.sliceEndsAt === undefined) {
             this.sliceEndsAt = now + TIME_SLICE_MS;
@@ -395,6 +493,7 @@ export class Consumer implements AsyncIterable<Delivery> {
         this.connection.settings.metrics?.onProcessed(topic, this.settings.group, startedAt, errorType);
         for (const delivery of batch) this.inbox.onHandlerReturned(delivery);
         this.runningHandlers--;
+        this.prefetch.onFinished(batch.length, performance.now() - startedAt, this.concurrency);
         this.dispatch();
     });
 
@@ -420,7 +519,7 @@ export class Consumer implements AsyncIterable<Delivery> {
     }
 
     private nackAll(batch: Batch, error: unknown): void {
-        for (const delivery of batch) delivery.nack({ reason: messageOf(error) });
+        for (const delivery of batch) delivery.nack({ reason: describeFailure(error) });
         if (batch.every((delivery) => delivery.state === "stale")) return;
         const { topic, partition, offset, attempt } = batch[0];
         const others = batch.length > 1 ? ` and ${batch.length - 1} more` : "";
@@ -430,7 +529,9 @@ export class Consumer implements AsyncIterable<Delivery> {
 }
 
 function subscriptionSettings(options: ConsumeOptions, concurrency: number): SubscriptionSettings {
+    const { filter, ackDeadlineMs } = options;
     return {
+        groupUpdate: options.updateGroup ? { filter, ackDeadlineMs: ackDeadlineMs || undefined } : undefined,
         group: options.group,
         start: choose("start", options.start ?? "earliest", { earliest: StartAt.EARLIEST, now: StartAt.NOW }),
         prefetch: Math.max(concurrency, checkInteger("prefetch", options.prefetch ?? 256, 1, PREFETCH_MAX)),

@@ -2,6 +2,7 @@ import type { CallOptions } from "../connection/requests.js";
 import { type WaitOptions, withDeadline } from "../deadline.js";
 import { checkInteger, invalidArgument, WeftError } from "../errors.js";
 import { type Bytes, type EventOptions, StoredEvent, type WeftEvent } from "../event.js";
+import type { OptionsKind } from "../known-options.js";
 import type { Payload } from "../serializer.js";
 import { checkBytes, readEvent } from "../wire/events.js";
 import type { WireReader } from "../wire/primitives.js";
@@ -37,7 +38,7 @@ export interface AckContent {
 export interface Delivery extends StoredEvent {
     /** The delivery count, starting at 1. */
     readonly attempt: number;
-    /** Aborted when the delivery becomes stale, as after a failover. The event is then redelivered, so stop working. */
+    /** Aborted when the delivery becomes stale, as when a node crashes. The event is redelivered, so stop working. */
     readonly signal: AbortSignal;
     /** Acks without waiting. `result`, at most 4 KiB, goes to a publisher that waits with `handled`. */
     ack(result?: Bytes | PublishingAck): void;
@@ -55,6 +56,7 @@ export interface Delivery extends StoredEvent {
 export interface DeliverySource {
     /** The delivery limit of the group, or 0. */
     readonly maxDeliveries: number;
+    warnOfUnknown(kind: OptionsKind, options: unknown): void;
     ack(delivery: HeldDelivery, content: AckContent): void;
     ackConfirmed(delivery: HeldDelivery, content: AckContent): Promise<void>;
     nack(delivery: HeldDelivery, frame: NackOptions & { park?: boolean }): void;
@@ -66,6 +68,8 @@ export class HeldDelivery extends StoredEvent implements Delivery {
     epoch = 0;
     dispatch = 0;
     receivedAt = 0;
+    /** When the delivery returns to the group, unless the application has started it. */
+    releaseAt = 0;
     /** When the application got the delivery; undefined while it waits in the client. */
     startedAt: number | undefined;
     state: "held" | "settled" | "stale" = "held";
@@ -102,17 +106,18 @@ export class HeldDelivery extends StoredEvent implements Delivery {
     }
 
     ack(result?: Bytes | PublishingAck): void {
-        if (this.state === "held") this.#source.ack(this, contentOf(result));
+        if (this.state === "held") this.#source.ack(this, contentOf(result, this.#source));
     }
 
     async ackConfirmed(result?: Bytes | PublishingAck, options: WaitOptions = {}): Promise<void> {
         if (this.state === "stale") throw staleError();
         if (this.state === "settled") throw new WeftError("FAILED_PRECONDITION", "the delivery is already settled");
-        await withDeadline("the ack", options, () => this.#source.ackConfirmed(this, contentOf(result)));
+        await withDeadline("the ack", options, () => this.#source.ackConfirmed(this, contentOf(result, this.#source)));
     }
 
     nack(options: NackOptions = {}): void {
         if (typeof options !== "object") throw invalidArgument("nack takes options, such as { delayMs: 1000 }");
+        this.#source.warnOfUnknown("nack", options);
         const delayMs = checkInteger("delayMs", options.delayMs ?? 0, 0);
         if (this.state === "held") this.#source.nack(this, { delayMs, reason: options.reason });
     }
@@ -135,8 +140,10 @@ function staleError(): WeftError {
     return new WeftError("STALE_EPOCH", "the delivery is stale, and the event will be redelivered");
 }
 
-function contentOf(given: Bytes | PublishingAck | undefined): AckContent {
+function contentOf(given: Bytes | PublishingAck | undefined, source: DeliverySource): AckContent {
     if (typeof given !== "object" || given === null || !("publish" in given)) return { result: resultBytes(given) };
+    source.warnOfUnknown("ack", given);
+    for (const output of [given.publish].flat()) source.warnOfUnknown("output", output);
     return { result: resultBytes(given.result), publish: given.publish };
 }
 

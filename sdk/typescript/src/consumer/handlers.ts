@@ -1,9 +1,12 @@
+import { basename } from "node:path";
 import { types } from "node:util";
 
 import { invalidArgument, messageOf } from "../errors.js";
 import { isDeletion } from "../event.js";
 import type { Serializer } from "../serializer.js";
 import type { Delivery } from "./delivery.js";
+
+const REASON_BYTES_MAX = 1024;
 
 /** Processes one delivery. Returning acks it and throwing nacks it, unless the handler has settled it itself. */
 export type Handler = (delivery: Delivery) => unknown;
@@ -58,4 +61,17 @@ export function decoding<Value>(
         }
         return handler(value, delivery);
     };
+}
+
+/** Returns the reason for a nack, such as `TypeError: card is missing (billing.js:12 in charge)`. */
+export function describeFailure(thrown: unknown): string {
+    if (!types.isNativeError(thrown) && !(thrown instanceof Error)) return messageOf(thrown);
+    const type = thrown.name === "Error" ? thrown.constructor.name : thrown.name;
+    // The message can have lines that look like frames.
+    const frames = String(thrown.stack).replace(String(thrown.message), "");
+    const [, caller, file, line] = /^ +at (?:async )?(?:(.+?) \()?(.+?):(\d+):\d+\)?$/m.exec(frames) ?? [];
+    const location = file ? ` (${basename(file)}:${line}${caller ? ` in ${caller}` : ""})` : "";
+    const text = Buffer.from(thrown.message ? `${type}: ${thrown.message}` : type);
+    // The node keeps 1,024 bytes, which must include the location. A cut character becomes one of 3 bytes.
+    return text.toString("utf8", 0, REASON_BYTES_MAX - 2 - Buffer.byteLength(location)) + location;
 }

@@ -10,7 +10,10 @@ export class Inbox {
     private readonly blockedKeys = new Map<string, Set<HeldDelivery>>();
     /** Deliveries that wait for one of those handlers. */
     private blocked: HeldDelivery[] = [];
-    private hasStale = false;
+    private needsRequeue = false;
+
+    /** `priorities` lists all topics, if the consumer prefers some. */
+    constructor(private readonly priorities?: readonly string[]) {}
 
     get waitingCount(): number {
         return this.waiting.length;
@@ -21,22 +24,40 @@ export class Inbox {
         return this.waiting.first?.receivedAt;
     }
 
+    get blockedCount(): number {
+        return this.blocked.length;
+    }
+
+    /** Returns when the next delivery is overdue. Idle handlers are about to take the first `reserved`. */
+    releaseAt(reserved: number): number {
+        // Without priorities, the first is the oldest.
+        const oldest = this.priorities ? this.waiting.from(reserved) : [this.waiting.at(reserved)];
+        return [this.blocked[0], ...oldest].reduce((at, each) => Math.min(at, each?.releaseAt ?? Infinity), Infinity);
+    }
+
+    /** Returns the deliveries that have waited too long. */
+    overdue(reserved: number, now: number): HeldDelivery[] {
+        if (now < this.releaseAt(reserved)) return [];
+        return [...this.blocked, ...this.waiting.from(reserved)].filter((delivery) => delivery.releaseAt <= now);
+    }
+
     add(delivery: HeldDelivery): void {
         this.waiting.push(delivery);
+        if (this.priorities) this.needsRequeue = true;
     }
 
     onStale(delivery: HeldDelivery): void {
         if (!this.running.has(delivery)) {
-            this.hasStale = true;
+            this.needsRequeue = true;
             return;
         }
         const key = orderingKey(delivery);
         this.blockedKeys.set(key, (this.blockedKeys.get(key) ?? new Set()).add(delivery));
     }
 
-    /** Frees the stale deliveries, which would otherwise accumulate while the application takes none. */
-    dropStale(): void {
-        if (this.hasStale) this.requeue();
+    /** Applies the priorities, and frees the stale deliveries, which would accumulate while none is taken. */
+    tidy(): void {
+        if (this.needsRequeue) this.requeue();
     }
 
     /** Removes and returns the oldest delivery that may start. */
@@ -64,10 +85,13 @@ export class Inbox {
     }
 
     private requeue(): void {
-        for (const delivery of [...this.blocked.splice(0), ...this.waiting.drain()]) {
+        const deliveries = [...this.blocked.splice(0), ...this.waiting.drain()];
+        const { priorities } = this;
+        if (priorities) deliveries.sort((a, b) => priorities.indexOf(a.topic) - priorities.indexOf(b.topic));
+        for (const delivery of deliveries) {
             if (delivery.state === "held") this.waiting.push(delivery);
         }
-        this.hasStale = false;
+        this.needsRequeue = false;
     }
 }
 

@@ -89,6 +89,10 @@ export class OutputAcks {
         return Math.max(0, this.retryAt - performance.now());
     }
 
+    get ranges(): OffsetRange[] {
+        return [...this.inFlight.values(), this.queued].flat().map((ack) => ack.range);
+    }
+
     add(ack: OutputAck): void {
         this.queued.push({ ...ack, attempts: 0, mayBeApplied: false });
     }

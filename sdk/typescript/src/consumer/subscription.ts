@@ -1,17 +1,20 @@
+import { randomBytes } from "node:crypto";
+
 import { fromBinary } from "@bufbuild/protobuf";
 
 import { Deferred, waitAtMost } from "../async.js";
 import type { Connection } from "../connection/connection.js";
 import type { NodeCall, NodeChannel } from "../connection/node.js";
-import { type CallOptions, encode, keepStreaming } from "../connection/requests.js";
+import { type CallOptions, encode, keepStreaming, unary } from "../connection/requests.js";
 import { STREAM_HEARTBEAT_MS } from "../connection/stream-monitor.js";
-import { WeftError } from "../errors.js";
+import { toWeftError, WeftError } from "../errors.js";
 import type { EventOptions, WeftEvent } from "../event.js";
 import * as pb from "../generated/weft/v1/events_pb.js";
+import type { OptionsKind } from "../known-options.js";
 import { sendReply } from "../request-reply.js";
 import type { Payload } from "../serializer.js";
 import { readFrameItems } from "../wire/events.js";
-import { AckTracker, type OffsetRange, type RequestFrame, toRangeLists } from "./acks.js";
+import { AckTracker, covers, firstRanges, type OffsetRange, rangeOf, type RequestFrame, toRangeLists } from "./acks.js";
 import { type AckContent, type DeliverySource, HeldDelivery, type NackOptions } from "./delivery.js";
 import { encodeOutputs, OutputAcks } from "./outputs.js";
 
@@ -20,6 +23,14 @@ const ACK_RETRY_MS = 200;
 const REASON_LENGTH_MAX = 1024;
 /** How long closing waits for the last acks, and then for the end of the stream. */
 const LEAVE_MS = 5000;
+/** How long a delivery waits for the application before it is released to the group. */
+const WAIT_MS_MAX = 1000;
+/** A node with a fixed window replaces released deliveries at once. */
+const FIXED_WINDOW_WAIT_MS_MAX = 10_000;
+/** How long a node keeps the deliveries of a consumer that has no stream. */
+const CLAIM_TIMEOUT_MS = 10_000;
+const CLAIMS_MAX = 20_000;
+const CLOSED_REASON = "the consumer closed before the delivery was settled";
 
 export interface SubscriptionSettings {
     group: string;
@@ -28,12 +39,16 @@ export interface SubscriptionSettings {
     ackDeadlineMs: number;
     filter: string;
     extendMsMax: number;
+    /** The settings to apply to an existing group before joining it. */
+    groupUpdate: Pick<pb.GroupSettings, "filter" | "ackDeadlineMs"> | undefined;
 }
+
+type Nack = NackOptions & { range: OffsetRange; park?: boolean };
 
 /** The consumer that a subscription feeds. */
 export interface DeliverySink {
-    /** When the application last took or settled a delivery of any topic. */
-    progressAt(): number;
+    /** Returns how many unstarted deliveries of a topic to request, or undefined if the consumer takes no more. */
+    spare(topic: string): number | undefined;
     onDelivery(delivery: HeldDelivery): void;
     onStale(delivery: HeldDelivery): void;
     onSettled(delivery: HeldDelivery): void;
@@ -42,7 +57,7 @@ export interface DeliverySink {
     onFailure(error: WeftError): void;
 }
 
-/** The unsettled deliveries of one partition, which all have the same epoch and dispatch. */
+/** A partition's newest epoch and dispatch, and its unsettled deliveries. Claimed ones can be older. */
 interface PartitionState {
     epoch: number;
     dispatch: number;
@@ -63,10 +78,19 @@ export class Subscription implements DeliverySource {
     private isFlushScheduled = false;
     private extendTimer: NodeJS.Timeout | undefined;
     private outputRetryTimer: NodeJS.Timeout | undefined;
+    private abandonTimer: NodeJS.Timeout | undefined;
+    private readonly consumerId = randomBytes(8).readBigUInt64LE() | 1n;
+    private streams = 0;
+    /** The nacks of claimed deliveries, which wait for their partition's epoch frame. */
+    private unsentNacks: Nack[] = [];
+    private isGroupPaused = false;
+    private window = 0;
+    /** Whether the node of the latest stream accepts `window` frames. */
+    isResizable = false;
 
     constructor(
         private readonly connection: Connection,
-        private readonly topic: string,
+        readonly topic: string,
         private readonly settings: SubscriptionSettings,
         private readonly sink: DeliverySink,
         readonly opened = new Deferred(),
@@ -78,7 +102,27 @@ export class Subscription implements DeliverySource {
 
     /** Whether the application has a delivery that is neither settled nor stale. */
     get hasStartedDelivery(): boolean {
-        return this.held().some((delivery) => delivery.startedAt !== undefined);
+        return this.started().length > 0;
+    }
+
+    warnOfUnknown(kind: OptionsKind, options: unknown): void {
+        this.connection.warnOfUnknown(kind, options);
+    }
+
+    /** Resizes the node's window to what the consumer wants, and releases what it no longer does. */
+    adjust(): void {
+        const spare = this.spare();
+        if (!this.isOpen) return;
+        const window = this.windowFor(spare);
+        if (this.isResizable && window !== this.window) this.send({ case: "window", value: (this.window = window) });
+        // A node with a fixed window would replace the deliveries, unless the group is paused.
+        if (spare === undefined && (this.isResizable || this.isGroupPaused)) this.release(this.unstarted());
+    }
+
+    /** Returns deliveries that the application has not seen to the group, without counting a failure. */
+    release(deliveries: HeldDelivery[]): void {
+        for (const ranges of toRangeLists(deliveries)) this.send({ case: "nack", value: { ranges, release: true } });
+        for (const delivery of deliveries) this.discard(delivery);
     }
 
     /** Returns the subscription that continues this closed one. */
@@ -89,7 +133,7 @@ export class Subscription implements DeliverySource {
     ack(delivery: HeldDelivery, { result, publish }: AckContent, confirmation?: Deferred): void {
         const encoded = publish && encodeOutputs(publish, this.connection.settings.openTelemetry);
         if (encoded?.outputs.length) {
-            this.outputAcks.add({ ...encoded, range: toRangeLists([delivery])[0]![0]!, result, confirmation });
+            this.outputAcks.add({ ...encoded, range: rangeOf(delivery), result, confirmation });
         } else {
             this.acks.add(delivery, result, confirmation);
         }
@@ -109,9 +153,8 @@ export class Subscription implements DeliverySource {
     }
 
     nack(delivery: HeldDelivery, { delayMs, park, reason }: NackOptions & { park?: boolean }): void {
-        const ranges = toRangeLists([delivery]).flat();
         const text = String(reason ?? "").slice(0, REASON_LENGTH_MAX);
-        this.send({ case: "nack", value: { ranges, delayMs, park, reason: text } });
+        this.sendNack({ range: rangeOf(delivery), delayMs, park, reason: text });
         this.settle(delivery);
     }
 
@@ -119,7 +162,7 @@ export class Subscription implements DeliverySource {
         return sendReply(this.connection, request, data, options, limits);
     }
 
-    /** Commits the acks, returns the deliveries that the application has not seen, and leaves the group. */
+    /** Commits the acks, nacks the started deliveries, releases the others, and leaves the group. */
     close(): Promise<void> {
         return (this.closing ??= this.leave());
     }
@@ -129,7 +172,11 @@ export class Subscription implements DeliverySource {
         if (!this.acks.isEmpty) await waitAtMost(LEAVE_MS, this.acks.confirmed());
         this.stopping.abort();
         // Releasing any earlier would only make the node deliver the same events to this stream again.
-        this.release(this.held().filter((delivery) => delivery.startedAt === undefined));
+        this.release(this.unstarted());
+        for (const delivery of this.started()) {
+            this.sendNack({ range: rangeOf(delivery), reason: CLOSED_REASON });
+            this.discard(delivery);
+        }
         this.flushAcks();
         this.call?.halfClose();
         if (this.isOpen) await waitAtMost(LEAVE_MS, this.running);
@@ -138,24 +185,58 @@ export class Subscription implements DeliverySource {
     }
 
     private async run(): Promise<void> {
-        const error = await keepStreaming(this.connection, {
+        // A later update would undo that of a newer release of the application.
+        let error = this.settings.groupUpdate && this.topicId === 0 ? await this.updateGroup() : undefined;
+        error ??= await keepStreaming(this.connection, {
             description: `consumer of topic ${this.topic}`,
             stop: this.stopping.signal,
             open: (node, onOpened) => this.openStream(node, onOpened),
             onLost: () => this.onStreamLost(),
             awaitsCredentials: () => this.topicId !== 0,
         });
+        clearTimeout(this.abandonTimer);
+        this.abandon();
         const message = "the consumer was closed before the node confirmed the request";
         const reason = error ?? new WeftError("OUTCOME_UNKNOWN", message, { retry: "IF_IDEMPOTENT" });
         this.acks.abandon(reason);
         if (error) this.sink.onFailure(error);
     }
 
+    /** Returns the error if the group cannot be updated. */
+    private async updateGroup(): Promise<WeftError | undefined> {
+        const { group, groupUpdate: settings } = this.settings;
+        const request = { topic: this.topic, namespace: this.connection.settings.namespace, group, settings };
+        const options = { signal: this.stopping.signal, timeoutMs: 2 ** 31 - 1, idempotent: true };
+        const configured = unary(this.connection, pb.Topics.method.configureGroup, request, options);
+        const error = await configured.then(() => undefined, toWeftError);
+        // Joining creates a missing group with these settings.
+        return error?.code === "UNKNOWN_GROUP" || this.stopping.signal.aborted ? undefined : error;
+    }
+
+    private spare(): number | undefined {
+        const spare = this.sink.spare(this.topic);
+        return this.isGroupPaused || this.closing ? undefined : spare;
+    }
+
+    private windowFor(spare: number | undefined): number {
+        const { prefetch } = this.settings;
+        if (spare === undefined) return 0;
+        return spare >= prefetch ? prefetch : Math.min(prefetch, spare + this.started().length);
+    }
+
+    /** Lists the deliveries of lost streams that are running, or whose outcome the node may not have. */
+    private claims() {
+        const nacked = this.unsentNacks.map((nack) => nack.range);
+        const ranges = firstRanges([...toRangeLists(this.held()).flat(), ...this.acks.ranges, ...nacked], CLAIMS_MAX);
+        return { consumerId: this.consumerId, stream: ++this.streams, ranges };
+    }
+
     private openStream(node: NodeChannel, onOpened: () => void): NodeCall {
         const { group, start, prefetch, ackDeadlineMs, filter } = this.settings;
         const { topic, topicId } = this;
         const { namespace } = this.connection.settings;
-        const updates = { watchSettings: true, heartbeatMs: STREAM_HEARTBEAT_MS };
+        const window = (this.window = this.windowFor(this.spare()));
+        const updates = { watchSettings: true, heartbeatMs: STREAM_HEARTBEAT_MS, window, claims: this.claims() };
         const value = { topic, namespace, group, start, prefetch, ackDeadlineMs, filter, topicId, ...updates };
         const open = encode(pb.SubscribeRequestSchema, { frame: { case: "open", value } });
         this.call = node.start(pb.Events.method.subscribe, open, (message) => {
@@ -164,6 +245,7 @@ export class Subscription implements DeliverySource {
                 this.onDelivery(new HeldDelivery(this, reader), now);
             });
             if (!hasDeliveries) this.onFrame(fromBinary(pb.SubscribeResponseSchema, message).frame, onOpened);
+            if (this.isGroupPaused) this.adjust();
             this.sink.onChanged();
         });
         return this.call;
@@ -173,6 +255,11 @@ export class Subscription implements DeliverySource {
         if (frame.case === "opened") {
             onOpened();
             this.isOpen = true;
+            this.isResizable = frame.value.acceptsWindow;
+            this.isGroupPaused = frame.value.group?.settings?.paused ?? false;
+            frame.value.warnings.forEach(this.connection.warnOnce);
+            clearTimeout(this.abandonTimer);
+            this.abandonTimer = undefined;
             this.outputAcks.isSupported = frame.value.acceptsOutputs;
             // Nodes that are too old for outputs keep their subscriptions open while they are isolated.
             if (this.call) this.call.activity.keepsConnection = frame.value.acceptsOutputs;
@@ -183,10 +270,12 @@ export class Subscription implements DeliverySource {
             this.opened.resolve();
         } else if (frame.case === "settings" && frame.value.group) {
             this.maxDeliveries = frame.value.group.settings?.maxDeliveries ?? 0;
+            this.isGroupPaused = frame.value.group.settings?.paused ?? false;
+            frame.value.warnings.forEach(this.connection.warnOnce);
             this.scheduleExtensions(frame.value.group.ackDeadlineMs);
             this.extend();
         } else if (frame.case === "epoch") {
-            this.advance(frame.value.partition, Number(frame.value.epoch), 0);
+            this.onEpoch(frame.value);
         } else if (frame.case === "ack" && this.outputAcks.onAnswer(frame.value)) {
             this.flushAcks();
         } else if (frame.case === "ack" && this.acks.onAnswer(frame.value)) {
@@ -202,8 +291,22 @@ export class Subscription implements DeliverySource {
         if (earlier) this.discard(earlier);
         delivery.topic = this.topic;
         delivery.receivedAt = now;
+        delivery.releaseAt = now + (this.isResizable ? WAIT_MS_MAX : FIXED_WINDOW_WAIT_MS_MAX);
         held.set(delivery.offset, delivery);
         this.sink.onDelivery(delivery);
+    }
+
+    /** Discards a partition's deliveries, except those that its leader has kept for this consumer. */
+    private onEpoch({ partition, epoch, dispatch, kept }: pb.EpochFrame): void {
+        const held = this.partitions.get(partition)?.held ?? new Map<bigint, HeldDelivery>();
+        this.partitions.set(partition, { epoch: Number(epoch), dispatch, held });
+        const isKept = (claimed: OffsetRange) => kept.some((range) => covers(range, claimed));
+        for (const nack of this.unsentNacks.splice(0)) {
+            if (nack.range.partition !== partition || isKept(nack.range)) this.sendNack(nack);
+        }
+        for (const delivery of held.values()) {
+            if (!isKept(rangeOf(delivery))) this.discard(delivery);
+        }
     }
 
     /** Returns a partition's state, after discarding its deliveries if this epoch and dispatch are newer. */
@@ -216,12 +319,21 @@ export class Subscription implements DeliverySource {
         return state;
     }
 
+    /** Keeps the started deliveries for the next stream to claim. The node releases the others. */
     private onStreamLost(): void {
         this.isOpen = false;
         clearInterval(this.extendTimer);
         this.acks.onStreamLost();
+        for (const delivery of this.unstarted()) this.discard(delivery);
+        for (const state of this.partitions.values()) state.epoch = state.dispatch = 0;
+        this.abandonTimer ??= setTimeout(() => this.abandon(), CLAIM_TIMEOUT_MS).unref();
+        this.sink.onChanged();
+    }
+
+    /** Discards all deliveries, which the group has given to other consumers by now. */
+    private abandon(): void {
+        this.unsentNacks = [];
         for (const delivery of this.held()) this.discard(delivery);
-        this.partitions.clear();
         this.sink.onChanged();
     }
 
@@ -232,22 +344,19 @@ export class Subscription implements DeliverySource {
 
     private extend(): void {
         const oldestAllowed = performance.now() - this.settings.extendMsMax;
-        const isStalled = this.sink.progressAt() < oldestAllowed;
-        const unwanted: HeldDelivery[] = [];
         for (const delivery of this.held()) {
-            if ((delivery.startedAt ?? delivery.receivedAt) >= oldestAllowed) continue;
-            if (delivery.startedAt !== undefined) this.discard(delivery);
-            else if (isStalled) unwanted.push(delivery);
+            if ((delivery.startedAt ?? Infinity) < oldestAllowed) this.discard(delivery);
         }
-        this.release(unwanted);
         for (const ranges of toRangeLists(this.held())) this.send({ case: "extend", value: { ranges } });
         this.sink.onChanged();
     }
 
-    /** Returns deliveries that the application has not seen to the group, without counting a failure. */
-    private release(deliveries: HeldDelivery[]): void {
-        for (const ranges of toRangeLists(deliveries)) this.send({ case: "nack", value: { ranges, release: true } });
-        for (const delivery of deliveries) this.discard(delivery);
+    private started(): HeldDelivery[] {
+        return this.held().filter((delivery) => delivery.startedAt !== undefined);
+    }
+
+    private unstarted(): HeldDelivery[] {
+        return this.held().filter((delivery) => delivery.startedAt === undefined);
     }
 
     private held(): HeldDelivery[] {
@@ -270,6 +379,8 @@ export class Subscription implements DeliverySource {
 
     private flushAcks(): void {
         if (!this.isOpen) return;
+        // The acks would otherwise free slots of the old window.
+        this.adjust();
         for (const frame of this.acks.takeFrames()) this.send(frame);
         const { delayMs } = this.outputAcks;
         if (delayMs === undefined) return;
@@ -280,7 +391,14 @@ export class Subscription implements DeliverySource {
     private nackRejected(range: OffsetRange, error: WeftError): void {
         const reason = `outputs were rejected: ${error.message}`;
         this.connection.warn(`${this.topic}/${range.partition}/${range.first}: ${reason}`);
-        this.send({ case: "nack", value: { ranges: [range], reason: reason.slice(0, REASON_LENGTH_MAX) } });
+        this.sendNack({ range, reason: reason.slice(0, REASON_LENGTH_MAX) });
+    }
+
+    private sendNack(nack: Nack): void {
+        const { range, ...options } = nack;
+        // Until the epoch frame shows that a claimed delivery was kept, its nack could hit a redelivery.
+        if (this.partitions.get(range.partition)?.epoch === 0) this.unsentNacks.push(nack);
+        else this.send({ case: "nack", value: { ranges: [range], ...options } });
     }
 
     private send(frame: RequestFrame): void {

@@ -70,12 +70,19 @@ export class Producer {
      * Rejects with `OUTCOME_UNKNOWN` if the producer gave up on an event that may be stored.
      */
     publish(data: Payload, options: PublishOptions = {}): Promise<Receipt> {
+        this.connection.warnOfUnknown("producer.publish", options);
+        return this.submit(data, options);
+    }
+
+    /** @internal */
+    submit(data: Payload, options: PublishOptions): Promise<Receipt> {
         const receipt = () => new Promise<Receipt>((resolve, reject) => this.enqueue(data, options, resolve, reject));
         return withDeadline("publishing", options, receipt);
     }
 
     /** Buffers an event, and waits only while the buffer is full. `flush` and `close` report its failure. */
     async push(data: Payload, options: PublishOptions = {}): Promise<void> {
+        this.connection.warnOfUnknown("producer.publish", options);
         await withDeadline("waiting for buffer capacity", options, () => {
             this.enqueue(data, options, ignore, this.onPushFailed);
             return this.buffer.ready();
@@ -84,11 +91,13 @@ export class Producer {
 
     /** Resolves when the buffer has capacity. Await it between calls of `publish` whose receipts you await later. */
     ready(options: WaitOptions = {}): Promise<void> {
+        this.connection.warnOfUnknown("call", options);
         return withDeadline("waiting for buffer capacity", options, () => this.buffer.ready());
     }
 
     /** Waits for all events published so far. Rejects with the first failure of `push` since the last flush. */
     async flush(options: WaitOptions = {}): Promise<void> {
+        this.connection.warnOfUnknown("call", options);
         await withDeadline("flushing", options, () => this.buffer.flushed());
         const failure = this.pushFailure;
         this.pushFailure = undefined;
@@ -97,6 +106,7 @@ export class Producer {
 
     /** Flushes and closes the producer. Events that have no receipt when the timeout expires fail. */
     async close(options: CloseOptions = {}): Promise<void> {
+        this.connection.warnOfUnknown("close", options);
         await (this.closing ??= this.shutDown(closeTimeoutMs(options)));
         await this.flush();
     }

@@ -46,6 +46,7 @@ export class CallQueue {
         options: SubmitOptions = {},
     ): Promise<pb.QueuedCall> {
         checkOptions(options);
+        this.connection.warnOfUnknown("calls.submit", options);
         const message = {
             service: checkName("service", service),
             namespace: this.connection.settings.namespace,
@@ -67,6 +68,7 @@ export class CallQueue {
     /** Returns a call once it has ended. If the wait times out or is aborted, the call stays queued. */
     async wait(id: string, options: WaitOptions = {}): Promise<pb.QueuedCall> {
         checkOptions(options);
+        this.connection.warnOfUnknown("call", options);
         const { signal, timeoutMs } = options;
         const limitMs = timeoutMs === undefined ? Infinity : checkInteger("timeoutMs", timeoutMs, 0);
         const deadline = performance.now() + limitMs;

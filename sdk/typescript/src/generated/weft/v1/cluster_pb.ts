@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/cluster.proto.
  */
 export const file_weft_v1_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3QiggUKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0EhYKDmJsb2NrZWRfcXVldWVzGCMgAygJEiQKBW1vdmVzGCggASgLMhUud2VmdC52MS5Nb3ZlUHJvZ3Jlc3MSLQoJcGxhY2VtZW50GCkgASgLMhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxInCgdtaXJyb3JzGNQCIAMoCzIVLndlZnQudjEuTWlycm9yU3RhdHVzEicKCndyaXRlX21vZGUY1QIgASgOMhIud2VmdC52MS5Xcml0ZU1vZGUitwIKDE1pcnJvclN0YXR1cxIMCgRuYW1lGAEgASgJEg4KBnNvdXJjZRgCIAEoCRIjCgVwaGFzZRgDIAEoDjIULndlZnQudjEuTWlycm9yUGhhc2USDwoHcnVubmluZxgEIAEoCBIOCgZsYWdfbXMYBSABKAQSDwoHcHJvYmxlbRgGIAEoCRISCgppc19zdG9wcGVkGAcgASgIEhMKC3JlcG9ydGVkX21zGAggASgDEg4KBmN1dF9tcxgJIAEoAxItCgpjaGVja3BvaW50GAogASgLMhkud2VmdC52MS5NaXJyb3JDaGVja3BvaW50Eg0KBWVwb2NoGAsgASgEEg4KBmhvbGRlchgMIAEoBhIrCglwcm9tb3Rpb24YDSABKA4yGC53ZWZ0LnYxLk1pcnJvclByb21vdGlvbiI8ChBNaXJyb3JDaGVja3BvaW50EhQKDGZpcnN0X29mZnNldBgBIAEoBBISCgplbmRfb2Zmc2V0GAIgASgEIrMBChFQbGFjZW1lbnRTZXR0aW5ncxIYCgtyZXBsaWNhdGlvbhgBIAEoDUgAiAEBEiIKFW1vdmVfYnl0ZXNfcGVyX3NlY29uZBgCIAEoBEgBiAEBEh8KEm1vdmVzX3Blcl9ub2RlX21heBgDIAEoDUgCiAEBQg4KDF9yZXBsaWNhdGlvbkIYChZfbW92ZV9ieXRlc19wZXJfc2Vjb25kQhUKE19tb3Zlc19wZXJfbm9kZV9tYXgiagoMTW92ZVByb2dyZXNzEg4KBmFjdGl2ZRgBIAEoDRIPCgd3YWl0aW5nGAIgASgNEg8KB2Jsb2NrZWQYAyABKA0SEgoKYnl0ZXNfbGVmdBgEIAEoBBIUCgxzZWNvbmRzX2xlZnQYBSABKAQiRwoSTW92ZVJlcGxpY2FSZXF1ZXN0Eg0KBXNoYXJkGAEgASgNEhEKCWZyb21fbm9kZRgCIAEoCRIPCgd0b19ub2RlGAMgASgJIhUKE01vdmVSZXBsaWNhUmVzcG9uc2UiPAoMUmVhY2hlZExpbWl0Eg0KBWxpbWl0GAEgASgJEg4KBmRldGFpbBgCIAEoCRINCgVub2RlcxgDIAMoCSITChFMaXN0U2hhcmRzUmVxdWVzdCI0ChJMaXN0U2hhcmRzUmVzcG9uc2USHgoGc2hhcmRzGAEgAygLMg4ud2VmdC52MS5TaGFyZCKiAQoFU2hhcmQSDQoFc2hhcmQYASABKA0SDQoFb3duZXIYAiABKAkSDQoFZXBvY2gYAyABKAQSEAoIcmVwbGljYXMYBCADKAkSDgoGbW92aW5nGAUgAygJEhEKCXByZWZlcnJlZBgGIAEoCRINCgVieXRlcxgHIAEoBBIYChBieXRlc19wZXJfc2Vjb25kGAggASgEEg4KBnBpbm5lZBgJIAMoCSIzChRUcmFuc2ZlclNoYXJkUmVxdWVzdBINCgVzaGFyZBgBIAEoDRIMCgRub2RlGAIgASgJIiYKFVRyYW5zZmVyU2hhcmRSZXNwb25zZRINCgVlcG9jaBgBIAEoBCJBChBEcmFpbk5vZGVSZXF1ZXN0EgwKBG5vZGUYASABKAkSDAoEdW5kbxgCIAEoCBIRCglzdWNjZXNzb3IYAyABKAkiJQoRRHJhaW5Ob2RlUmVzcG9uc2USEAoId2FybmluZ3MYASADKAkiEgoQUmViYWxhbmNlUmVxdWVzdCIqChFSZWJhbGFuY2VSZXNwb25zZRIVCg1sZWFkZXJzX21vdmVkGAEgASgNIhgKFkZpbmFsaXplVXBncmFkZVJlcXVlc3QiMAoXRmluYWxpemVVcGdyYWRlUmVzcG9uc2USFQoNZmVhdHVyZV9sZXZlbBgBIAEoDSIhChFSZW1vdmVOb2RlUmVxdWVzdBIMCgRub2RlGAEgASgJIhQKElJlbW92ZU5vZGVSZXNwb25zZSIrChNXYXRjaE1lbWJlcnNSZXF1ZXN0EhQKDGhlYXJ0YmVhdF9tcxgBIAEoDSJhChRXYXRjaE1lbWJlcnNSZXNwb25zZRIgCgdtZW1iZXJzGAEgAygLMg8ud2VmdC52MS5NZW1iZXISEQoJaGVhcnRiZWF0GAIgASgIEhQKDGhlYXJ0YmVhdF9tcxgDIAEoDSJKChRMaXN0RGVjaXNpb25zUmVxdWVzdBINCgVhYm91dBgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSEAoIc2luY2VfbXMYAyABKAMiWgoVTGlzdERlY2lzaW9uc1Jlc3BvbnNlEgsKA25vdxgBIAMoCRIkCglkZWNpc2lvbnMYAiADKAsyES53ZWZ0LnYxLkRlY2lzaW9uEg4KBnNpbGVudBgDIAMoCSKWAQoIRGVjaXNpb24SDQoFYXRfbXMYASABKAMSDAoEbm9kZRgCIAEoCRIMCgR0ZXh0GAMgASgJEg4KBnNoYXJkcxgEIAMoDRIQCghyZWdpc3RyeRgFIAEoCBINCgVlcG9jaBgGIAEoBBIPCgdzZXJ2aWNlGAcgASgJEg4KBm1ldGhvZBgIIAEoCRINCgV0cmFjZRgJIAEoCSITChFHZXRWZXJzaW9uUmVxdWVzdCJTCgdWZXJzaW9uEg8KB3ZlcnNpb24YASABKAkSFQoNZmVhdHVyZV9sZXZlbBgCIAEoDRIMCgRub2RlGAMgASgJEhIKCmNsdXN0ZXJfaWQYBCABKAYqiwEKC01lbWJlclN0YXRlEhwKGE1FTUJFUl9TVEFURV9VTlNQRUNJRklFRBAAEhYKEk1FTUJFUl9TVEFURV9BTElWRRABEhgKFE1FTUJFUl9TVEFURV9TVVNQRUNUEAISFQoRTUVNQkVSX1NUQVRFX0RPV04QAxIVChFNRU1CRVJfU1RBVEVfTEVGVBAEKnEKCVdyaXRlTW9kZRIaChZXUklURV9NT0RFX1VOU1BFQ0lGSUVEEAASFwoTV1JJVEVfTU9ERV9EUkFJTklORxABEhgKFFdSSVRFX01PREVfUkVBRF9PTkxZEAISFQoRV1JJVEVfTU9ERV9TRUFMRUQQAyqaAQoLTWlycm9yUGhhc2USHAoYTUlSUk9SX1BIQVNFX1VOU1BFQ0lGSUVEEAASGgoWTUlSUk9SX1BIQVNFX0ZPTExPV0lORxABEhoKFk1JUlJPUl9QSEFTRV9TV0lUQ0hJTkcQAhIaChZNSVJST1JfUEhBU0VfUFJPTU9USU5HEAMSGQoVTUlSUk9SX1BIQVNFX1BST01PVEVEEAQqkQEKD01pcnJvclByb21vdGlvbhIgChxNSVJST1JfUFJPTU9USU9OX1VOU1BFQ0lGSUVEEAASHAoYTUlSUk9SX1BST01PVElPTl9QTEFOTkVEEAESHQoZTUlSUk9SX1BST01PVElPTl9MQVNUX0NVVBACEh8KG01JUlJPUl9QUk9NT1RJT05fQUxMX0VWRU5UUxADMsIHCgdDbHVzdGVyEkgKC0xpc3RNZW1iZXJzEhsud2VmdC52MS5MaXN0TWVtYmVyc1JlcXVlc3QaHC53ZWZ0LnYxLkxpc3RNZW1iZXJzUmVzcG9uc2USPgoJR2V0U3RhdHVzEhkud2VmdC52MS5HZXRTdGF0dXNSZXF1ZXN0GhYud2VmdC52MS5DbHVzdGVyU3RhdHVzEkUKCkxpc3RTaGFyZHMSGi53ZWZ0LnYxLkxpc3RTaGFyZHNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0U2hhcmRzUmVzcG9uc2USTgoNVHJhbnNmZXJTaGFyZBIdLndlZnQudjEuVHJhbnNmZXJTaGFyZFJlcXVlc3QaHi53ZWZ0LnYxLlRyYW5zZmVyU2hhcmRSZXNwb25zZRJICgtNb3ZlUmVwbGljYRIbLndlZnQudjEuTW92ZVJlcGxpY2FSZXF1ZXN0Ghwud2VmdC52MS5Nb3ZlUmVwbGljYVJlc3BvbnNlEkwKEkNvbmZpZ3VyZVBsYWNlbWVudBIaLndlZnQudjEuUGxhY2VtZW50U2V0dGluZ3MaGi53ZWZ0LnYxLlBsYWNlbWVudFNldHRpbmdzEkIKCURyYWluTm9kZRIZLndlZnQudjEuRHJhaW5Ob2RlUmVxdWVzdBoaLndlZnQudjEuRHJhaW5Ob2RlUmVzcG9uc2USRQoKUmVtb3ZlTm9kZRIaLndlZnQudjEuUmVtb3ZlTm9kZVJlcXVlc3QaGy53ZWZ0LnYxLlJlbW92ZU5vZGVSZXNwb25zZRJCCglSZWJhbGFuY2USGS53ZWZ0LnYxLlJlYmFsYW5jZVJlcXVlc3QaGi53ZWZ0LnYxLlJlYmFsYW5jZVJlc3BvbnNlElQKD0ZpbmFsaXplVXBncmFkZRIfLndlZnQudjEuRmluYWxpemVVcGdyYWRlUmVxdWVzdBogLndlZnQudjEuRmluYWxpemVVcGdyYWRlUmVzcG9uc2USTQoMV2F0Y2hNZW1iZXJzEhwud2VmdC52MS5XYXRjaE1lbWJlcnNSZXF1ZXN0Gh0ud2VmdC52MS5XYXRjaE1lbWJlcnNSZXNwb25zZTABEk4KDUxpc3REZWNpc2lvbnMSHS53ZWZ0LnYxLkxpc3REZWNpc2lvbnNSZXF1ZXN0Gh4ud2VmdC52MS5MaXN0RGVjaXNpb25zUmVzcG9uc2USOgoKR2V0VmVyc2lvbhIaLndlZnQudjEuR2V0VmVyc2lvblJlcXVlc3QaEC53ZWZ0LnYxLlZlcnNpb25CMQoHd2VmdC52MUIMQ2x1c3RlclByb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw");
+  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3QiswUKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0EhYKDmJsb2NrZWRfcXVldWVzGCMgAygJEiQKBW1vdmVzGCggASgLMhUud2VmdC52MS5Nb3ZlUHJvZ3Jlc3MSLQoJcGxhY2VtZW50GCkgASgLMhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxIQCgh3YXJuaW5ncxgqIAMoCRIdChVzaGFyZHNfem9uZV9kZXBlbmRlbnQYKyABKA0SJwoHbWlycm9ycxjUAiADKAsyFS53ZWZ0LnYxLk1pcnJvclN0YXR1cxInCgp3cml0ZV9tb2RlGNUCIAEoDjISLndlZnQudjEuV3JpdGVNb2RlIiQKFENoZWNrTm9kZVN0b3BSZXF1ZXN0EgwKBG5vZGUYASABKAkiTAoVQ2hlY2tOb2RlU3RvcFJlc3BvbnNlEgwKBHNhZmUYASABKAgSDwoHcmVhc29ucxgCIAMoCRIUCgxpc190ZW1wb3JhcnkYAyABKAgiOwoRU3RhcnRTY3J1YlJlcXVlc3QSDAoEbm9kZRgBIAEoCRIYChBieXRlc19wZXJfc2Vjb25kGAIgASgEIjcKElN0YXJ0U2NydWJSZXNwb25zZRIhCgVub2RlcxgBIAMoCzISLndlZnQudjEuTm9kZVNjcnViIiEKEUxpc3RTY3J1YnNSZXF1ZXN0EgwKBG5vZGUYASABKAkiNwoSTGlzdFNjcnVic1Jlc3BvbnNlEiEKBW5vZGVzGAEgAygLMhIud2VmdC52MS5Ob2RlU2NydWIijwEKCU5vZGVTY3J1YhIMCgRub2RlGAEgASgJEg0KBWVycm9yGAIgASgJEiUKCXJlcXVlc3RlZBgDIAEoCzISLndlZnQudjEuU2NydWJQYXNzEiQKCHBlcmlvZGljGAQgASgLMhIud2VmdC52MS5TY3J1YlBhc3MSGAoQZGFtYWdlZF9zZWdtZW50cxgFIAEoDSKoAQoJU2NydWJQYXNzEhIKCnN0YXJ0ZWRfbXMYASABKAMSEwoLZmluaXNoZWRfbXMYAiABKAMSGAoQYnl0ZXNfcGVyX3NlY29uZBgDIAEoBBISCgpieXRlc19kb25lGAQgASgEEhMKC2J5dGVzX3RvdGFsGAUgASgEEhUKDWRhbWFnZWRfZmlsZXMYBiABKA0SGAoQdW52ZXJpZmllZF9maWxlcxgHIAEoDSK3AgoMTWlycm9yU3RhdHVzEgwKBG5hbWUYASABKAkSDgoGc291cmNlGAIgASgJEiMKBXBoYXNlGAMgASgOMhQud2VmdC52MS5NaXJyb3JQaGFzZRIPCgdydW5uaW5nGAQgASgIEg4KBmxhZ19tcxgFIAEoBBIPCgdwcm9ibGVtGAYgASgJEhIKCmlzX3N0b3BwZWQYByABKAgSEwoLcmVwb3J0ZWRfbXMYCCABKAMSDgoGY3V0X21zGAkgASgDEi0KCmNoZWNrcG9pbnQYCiABKAsyGS53ZWZ0LnYxLk1pcnJvckNoZWNrcG9pbnQSDQoFZXBvY2gYCyABKAQSDgoGaG9sZGVyGAwgASgGEisKCXByb21vdGlvbhgNIAEoDjIYLndlZnQudjEuTWlycm9yUHJvbW90aW9uIjwKEE1pcnJvckNoZWNrcG9pbnQSFAoMZmlyc3Rfb2Zmc2V0GAEgASgEEhIKCmVuZF9vZmZzZXQYAiABKAQiswEKEVBsYWNlbWVudFNldHRpbmdzEhgKC3JlcGxpY2F0aW9uGAEgASgNSACIAQESIgoVbW92ZV9ieXRlc19wZXJfc2Vjb25kGAIgASgESAGIAQESHwoSbW92ZXNfcGVyX25vZGVfbWF4GAMgASgNSAKIAQFCDgoMX3JlcGxpY2F0aW9uQhgKFl9tb3ZlX2J5dGVzX3Blcl9zZWNvbmRCFQoTX21vdmVzX3Blcl9ub2RlX21heCJqCgxNb3ZlUHJvZ3Jlc3MSDgoGYWN0aXZlGAEgASgNEg8KB3dhaXRpbmcYAiABKA0SDwoHYmxvY2tlZBgDIAEoDRISCgpieXRlc19sZWZ0GAQgASgEEhQKDHNlY29uZHNfbGVmdBgFIAEoBCJHChJNb3ZlUmVwbGljYVJlcXVlc3QSDQoFc2hhcmQYASABKA0SEQoJZnJvbV9ub2RlGAIgASgJEg8KB3RvX25vZGUYAyABKAkiFQoTTW92ZVJlcGxpY2FSZXNwb25zZSI8CgxSZWFjaGVkTGltaXQSDQoFbGltaXQYASABKAkSDgoGZGV0YWlsGAIgASgJEg0KBW5vZGVzGAMgAygJIhMKEUxpc3RTaGFyZHNSZXF1ZXN0IjQKEkxpc3RTaGFyZHNSZXNwb25zZRIeCgZzaGFyZHMYASADKAsyDi53ZWZ0LnYxLlNoYXJkIqIBCgVTaGFyZBINCgVzaGFyZBgBIAEoDRINCgVvd25lchgCIAEoCRINCgVlcG9jaBgDIAEoBBIQCghyZXBsaWNhcxgEIAMoCRIOCgZtb3ZpbmcYBSADKAkSEQoJcHJlZmVycmVkGAYgASgJEg0KBWJ5dGVzGAcgASgEEhgKEGJ5dGVzX3Blcl9zZWNvbmQYCCABKAQSDgoGcGlubmVkGAkgAygJIjMKFFRyYW5zZmVyU2hhcmRSZXF1ZXN0Eg0KBXNoYXJkGAEgASgNEgwKBG5vZGUYAiABKAkiJgoVVHJhbnNmZXJTaGFyZFJlc3BvbnNlEg0KBWVwb2NoGAEgASgEIkEKEERyYWluTm9kZVJlcXVlc3QSDAoEbm9kZRgBIAEoCRIMCgR1bmRvGAIgASgIEhEKCXN1Y2Nlc3NvchgDIAEoCSIlChFEcmFpbk5vZGVSZXNwb25zZRIQCgh3YXJuaW5ncxgBIAMoCSISChBSZWJhbGFuY2VSZXF1ZXN0IioKEVJlYmFsYW5jZVJlc3BvbnNlEhUKDWxlYWRlcnNfbW92ZWQYASABKA0iGAoWRmluYWxpemVVcGdyYWRlUmVxdWVzdCIwChdGaW5hbGl6ZVVwZ3JhZGVSZXNwb25zZRIVCg1mZWF0dXJlX2xldmVsGAEgASgNIiEKEVJlbW92ZU5vZGVSZXF1ZXN0EgwKBG5vZGUYASABKAkiFAoSUmVtb3ZlTm9kZVJlc3BvbnNlIisKE1dhdGNoTWVtYmVyc1JlcXVlc3QSFAoMaGVhcnRiZWF0X21zGAEgASgNImEKFFdhdGNoTWVtYmVyc1Jlc3BvbnNlEiAKB21lbWJlcnMYASADKAsyDy53ZWZ0LnYxLk1lbWJlchIRCgloZWFydGJlYXQYAiABKAgSFAoMaGVhcnRiZWF0X21zGAMgASgNIkoKFExpc3REZWNpc2lvbnNSZXF1ZXN0Eg0KBWFib3V0GAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIQCghzaW5jZV9tcxgDIAEoAyJaChVMaXN0RGVjaXNpb25zUmVzcG9uc2USCwoDbm93GAEgAygJEiQKCWRlY2lzaW9ucxgCIAMoCzIRLndlZnQudjEuRGVjaXNpb24SDgoGc2lsZW50GAMgAygJIpYBCghEZWNpc2lvbhINCgVhdF9tcxgBIAEoAxIMCgRub2RlGAIgASgJEgwKBHRleHQYAyABKAkSDgoGc2hhcmRzGAQgAygNEhAKCHJlZ2lzdHJ5GAUgASgIEg0KBWVwb2NoGAYgASgEEg8KB3NlcnZpY2UYByABKAkSDgoGbWV0aG9kGAggASgJEg0KBXRyYWNlGAkgASgJIhMKEUdldFZlcnNpb25SZXF1ZXN0IlMKB1ZlcnNpb24SDwoHdmVyc2lvbhgBIAEoCRIVCg1mZWF0dXJlX2xldmVsGAIgASgNEgwKBG5vZGUYAyABKAkSEgoKY2x1c3Rlcl9pZBgEIAEoBiqLAQoLTWVtYmVyU3RhdGUSHAoYTUVNQkVSX1NUQVRFX1VOU1BFQ0lGSUVEEAASFgoSTUVNQkVSX1NUQVRFX0FMSVZFEAESGAoUTUVNQkVSX1NUQVRFX1NVU1BFQ1QQAhIVChFNRU1CRVJfU1RBVEVfRE9XThADEhUKEU1FTUJFUl9TVEFURV9MRUZUEAQqcQoJV3JpdGVNb2RlEhoKFldSSVRFX01PREVfVU5TUEVDSUZJRUQQABIXChNXUklURV9NT0RFX0RSQUlOSU5HEAESGAoUV1JJVEVfTU9ERV9SRUFEX09OTFkQAhIVChFXUklURV9NT0RFX1NFQUxFRBADKpoBCgtNaXJyb3JQaGFzZRIcChhNSVJST1JfUEhBU0VfVU5TUEVDSUZJRUQQABIaChZNSVJST1JfUEhBU0VfRk9MTE9XSU5HEAESGgoWTUlSUk9SX1BIQVNFX1NXSVRDSElORxACEhoKFk1JUlJPUl9QSEFTRV9QUk9NT1RJTkcQAxIZChVNSVJST1JfUEhBU0VfUFJPTU9URUQQBCqRAQoPTWlycm9yUHJvbW90aW9uEiAKHE1JUlJPUl9QUk9NT1RJT05fVU5TUEVDSUZJRUQQABIcChhNSVJST1JfUFJPTU9USU9OX1BMQU5ORUQQARIdChlNSVJST1JfUFJPTU9USU9OX0xBU1RfQ1VUEAISHwobTUlSUk9SX1BST01PVElPTl9BTExfRVZFTlRTEAMyoAkKB0NsdXN0ZXISSAoLTGlzdE1lbWJlcnMSGy53ZWZ0LnYxLkxpc3RNZW1iZXJzUmVxdWVzdBocLndlZnQudjEuTGlzdE1lbWJlcnNSZXNwb25zZRI+CglHZXRTdGF0dXMSGS53ZWZ0LnYxLkdldFN0YXR1c1JlcXVlc3QaFi53ZWZ0LnYxLkNsdXN0ZXJTdGF0dXMSTgoNQ2hlY2tOb2RlU3RvcBIdLndlZnQudjEuQ2hlY2tOb2RlU3RvcFJlcXVlc3QaHi53ZWZ0LnYxLkNoZWNrTm9kZVN0b3BSZXNwb25zZRJFCgpMaXN0U2hhcmRzEhoud2VmdC52MS5MaXN0U2hhcmRzUmVxdWVzdBobLndlZnQudjEuTGlzdFNoYXJkc1Jlc3BvbnNlEk4KDVRyYW5zZmVyU2hhcmQSHS53ZWZ0LnYxLlRyYW5zZmVyU2hhcmRSZXF1ZXN0Gh4ud2VmdC52MS5UcmFuc2ZlclNoYXJkUmVzcG9uc2USSAoLTW92ZVJlcGxpY2ESGy53ZWZ0LnYxLk1vdmVSZXBsaWNhUmVxdWVzdBocLndlZnQudjEuTW92ZVJlcGxpY2FSZXNwb25zZRJMChJDb25maWd1cmVQbGFjZW1lbnQSGi53ZWZ0LnYxLlBsYWNlbWVudFNldHRpbmdzGhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxJCCglEcmFpbk5vZGUSGS53ZWZ0LnYxLkRyYWluTm9kZVJlcXVlc3QaGi53ZWZ0LnYxLkRyYWluTm9kZVJlc3BvbnNlEkUKClJlbW92ZU5vZGUSGi53ZWZ0LnYxLlJlbW92ZU5vZGVSZXF1ZXN0Ghsud2VmdC52MS5SZW1vdmVOb2RlUmVzcG9uc2USQgoJUmViYWxhbmNlEhkud2VmdC52MS5SZWJhbGFuY2VSZXF1ZXN0Ghoud2VmdC52MS5SZWJhbGFuY2VSZXNwb25zZRJFCgpTdGFydFNjcnViEhoud2VmdC52MS5TdGFydFNjcnViUmVxdWVzdBobLndlZnQudjEuU3RhcnRTY3J1YlJlc3BvbnNlEkUKCkxpc3RTY3J1YnMSGi53ZWZ0LnYxLkxpc3RTY3J1YnNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0U2NydWJzUmVzcG9uc2USVAoPRmluYWxpemVVcGdyYWRlEh8ud2VmdC52MS5GaW5hbGl6ZVVwZ3JhZGVSZXF1ZXN0GiAud2VmdC52MS5GaW5hbGl6ZVVwZ3JhZGVSZXNwb25zZRJNCgxXYXRjaE1lbWJlcnMSHC53ZWZ0LnYxLldhdGNoTWVtYmVyc1JlcXVlc3QaHS53ZWZ0LnYxLldhdGNoTWVtYmVyc1Jlc3BvbnNlMAESTgoNTGlzdERlY2lzaW9ucxIdLndlZnQudjEuTGlzdERlY2lzaW9uc1JlcXVlc3QaHi53ZWZ0LnYxLkxpc3REZWNpc2lvbnNSZXNwb25zZRI6CgpHZXRWZXJzaW9uEhoud2VmdC52MS5HZXRWZXJzaW9uUmVxdWVzdBoQLndlZnQudjEuVmVyc2lvbkIxCgd3ZWZ0LnYxQgxDbHVzdGVyUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z");
 
 /**
  * @generated from message weft.v1.Member
@@ -224,7 +224,7 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
 
   /**
    * Number of shards that have too few replicas, or a replica that is behind, is being rebuilt, or is on a node that is
-   * unreachable or whose disk is full or stalled.
+   * unreachable or whose disk is full or stalled. A replica that a move is still building does not count.
    *
    * @generated from field: uint32 shards_underreplicated = 9;
    */
@@ -278,7 +278,7 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
   shardsFailuresMax: number;
 
   /**
-   * Number of replicas on live nodes that are not in sync with their leader.
+   * Number of voting replicas on live nodes that are not in sync with their leader.
    *
    * @generated from field: uint32 replicas_behind = 30;
    */
@@ -311,6 +311,20 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
   placement?: PlacementSettings | undefined;
 
   /**
+   * Conditions that need attention but do not affect `healthy`, each as a human-readable sentence.
+   *
+   * @generated from field: repeated string warnings = 42;
+   */
+  warnings: string[];
+
+  /**
+   * Number of shards that have a majority of their replicas in one zone, although the cluster has enough zones.
+   *
+   * @generated from field: uint32 shards_zone_dependent = 43;
+   */
+  shardsZoneDependent: number;
+
+  /**
    * The mirrors into this cluster.
    *
    * @generated from field: repeated weft.v1.MirrorStatus mirrors = 340;
@@ -329,6 +343,246 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
  */
 export const ClusterStatusSchema: GenMessage<ClusterStatus> = /*@__PURE__*/
   messageDesc(file_weft_v1_cluster, 4);
+
+/**
+ * @generated from message weft.v1.CheckNodeStopRequest
+ */
+export type CheckNodeStopRequest = Message<"weft.v1.CheckNodeStopRequest"> & {
+  /**
+   * Name of the node.
+   *
+   * @generated from field: string node = 1;
+   */
+  node: string;
+};
+
+/**
+ * Describes the message weft.v1.CheckNodeStopRequest.
+ * Use `create(CheckNodeStopRequestSchema)` to create a new message.
+ */
+export const CheckNodeStopRequestSchema: GenMessage<CheckNodeStopRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 5);
+
+/**
+ * @generated from message weft.v1.CheckNodeStopResponse
+ */
+export type CheckNodeStopResponse = Message<"weft.v1.CheckNodeStopResponse"> & {
+  /**
+   * True if `reasons` is empty. A node that is already down is safe to stop.
+   *
+   * @generated from field: bool safe = 1;
+   */
+  safe: boolean;
+
+  /**
+   * Why the node is needed, each as a human-readable sentence.
+   *
+   * @generated from field: repeated string reasons = 2;
+   */
+  reasons: string[];
+
+  /**
+   * True if a reason ends when other replicas return or catch up. A group with fewer than three replicas always needs
+   * all of them.
+   *
+   * @generated from field: bool is_temporary = 3;
+   */
+  isTemporary: boolean;
+};
+
+/**
+ * Describes the message weft.v1.CheckNodeStopResponse.
+ * Use `create(CheckNodeStopResponseSchema)` to create a new message.
+ */
+export const CheckNodeStopResponseSchema: GenMessage<CheckNodeStopResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 6);
+
+/**
+ * @generated from message weft.v1.StartScrubRequest
+ */
+export type StartScrubRequest = Message<"weft.v1.StartScrubRequest"> & {
+  /**
+   * Name of the node. Empty for all nodes that store replicas.
+   *
+   * @generated from field: string node = 1;
+   */
+  node: string;
+
+  /**
+   * The rate at which each node reads. 0 selects 64 MiB/s, or `storage.scrub_bytes_per_second` if that is higher.
+   *
+   * @generated from field: uint64 bytes_per_second = 2;
+   */
+  bytesPerSecond: bigint;
+};
+
+/**
+ * Describes the message weft.v1.StartScrubRequest.
+ * Use `create(StartScrubRequestSchema)` to create a new message.
+ */
+export const StartScrubRequestSchema: GenMessage<StartScrubRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 7);
+
+/**
+ * @generated from message weft.v1.StartScrubResponse
+ */
+export type StartScrubResponse = Message<"weft.v1.StartScrubResponse"> & {
+  /**
+   * @generated from field: repeated weft.v1.NodeScrub nodes = 1;
+   */
+  nodes: NodeScrub[];
+};
+
+/**
+ * Describes the message weft.v1.StartScrubResponse.
+ * Use `create(StartScrubResponseSchema)` to create a new message.
+ */
+export const StartScrubResponseSchema: GenMessage<StartScrubResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 8);
+
+/**
+ * @generated from message weft.v1.ListScrubsRequest
+ */
+export type ListScrubsRequest = Message<"weft.v1.ListScrubsRequest"> & {
+  /**
+   * Name of the node. Empty for all nodes that store replicas.
+   *
+   * @generated from field: string node = 1;
+   */
+  node: string;
+};
+
+/**
+ * Describes the message weft.v1.ListScrubsRequest.
+ * Use `create(ListScrubsRequestSchema)` to create a new message.
+ */
+export const ListScrubsRequestSchema: GenMessage<ListScrubsRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 9);
+
+/**
+ * @generated from message weft.v1.ListScrubsResponse
+ */
+export type ListScrubsResponse = Message<"weft.v1.ListScrubsResponse"> & {
+  /**
+   * @generated from field: repeated weft.v1.NodeScrub nodes = 1;
+   */
+  nodes: NodeScrub[];
+};
+
+/**
+ * Describes the message weft.v1.ListScrubsResponse.
+ * Use `create(ListScrubsResponseSchema)` to create a new message.
+ */
+export const ListScrubsResponseSchema: GenMessage<ListScrubsResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 10);
+
+/**
+ * The scrubs of one node since it started.
+ *
+ * @generated from message weft.v1.NodeScrub
+ */
+export type NodeScrub = Message<"weft.v1.NodeScrub"> & {
+  /**
+   * @generated from field: string node = 1;
+   */
+  node: string;
+
+  /**
+   * Why the node did not respond. If this is set, the fields below are not.
+   *
+   * @generated from field: string error = 2;
+   */
+  error: string;
+
+  /**
+   * The latest pass that an operator has started.
+   *
+   * @generated from field: weft.v1.ScrubPass requested = 3;
+   */
+  requested?: ScrubPass | undefined;
+
+  /**
+   * The latest periodic pass, unless a requested one has interrupted it.
+   *
+   * @generated from field: weft.v1.ScrubPass periodic = 4;
+   */
+  periodic?: ScrubPass | undefined;
+
+  /**
+   * Number of segments that are damaged now. They are being repaired, or have no intact copy.
+   *
+   * @generated from field: uint32 damaged_segments = 5;
+   */
+  damagedSegments: number;
+};
+
+/**
+ * Describes the message weft.v1.NodeScrub.
+ * Use `create(NodeScrubSchema)` to create a new message.
+ */
+export const NodeScrubSchema: GenMessage<NodeScrub> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 11);
+
+/**
+ * One pass over a node's stored data. Times are Unix times in milliseconds, by that node's clock.
+ *
+ * @generated from message weft.v1.ScrubPass
+ */
+export type ScrubPass = Message<"weft.v1.ScrubPass"> & {
+  /**
+   * @generated from field: int64 started_ms = 1;
+   */
+  startedMs: bigint;
+
+  /**
+   * 0 while the pass is running.
+   *
+   * @generated from field: int64 finished_ms = 2;
+   */
+  finishedMs: bigint;
+
+  /**
+   * The maximum rate of reading.
+   *
+   * @generated from field: uint64 bytes_per_second = 3;
+   */
+  bytesPerSecond: bigint;
+
+  /**
+   * The bytes of segments that the pass has covered.
+   *
+   * @generated from field: uint64 bytes_done = 4;
+   */
+  bytesDone: bigint;
+
+  /**
+   * The bytes of segments that the pass has to cover. An estimate until it has finished.
+   *
+   * @generated from field: uint64 bytes_total = 5;
+   */
+  bytesTotal: bigint;
+
+  /**
+   * Number of segments, state files and journal files that the pass has found damaged, including those repaired since.
+   *
+   * @generated from field: uint32 damaged_files = 6;
+   */
+  damagedFiles: number;
+
+  /**
+   * Number of segments that could not be verified, for example because the node ran out of file descriptors.
+   *
+   * @generated from field: uint32 unverified_files = 7;
+   */
+  unverifiedFiles: number;
+};
+
+/**
+ * Describes the message weft.v1.ScrubPass.
+ * Use `create(ScrubPassSchema)` to create a new message.
+ */
+export const ScrubPassSchema: GenMessage<ScrubPass> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 12);
 
 /**
  * A mirror, which keeps read-only copies of another cluster's topics. Times are Unix times in milliseconds.
@@ -425,7 +679,7 @@ export type MirrorStatus = Message<"weft.v1.MirrorStatus"> & {
  * Use `create(MirrorStatusSchema)` to create a new message.
  */
 export const MirrorStatusSchema: GenMessage<MirrorStatus> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 5);
+  messageDesc(file_weft_v1_cluster, 13);
 
 /**
  * The offsets of a checkpoint in the topic `_weft.mirror.NAME`.
@@ -449,7 +703,7 @@ export type MirrorCheckpoint = Message<"weft.v1.MirrorCheckpoint"> & {
  * Use `create(MirrorCheckpointSchema)` to create a new message.
  */
 export const MirrorCheckpointSchema: GenMessage<MirrorCheckpoint> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 6);
+  messageDesc(file_weft_v1_cluster, 14);
 
 /**
  * The cluster-wide settings of replica placement.
@@ -484,7 +738,7 @@ export type PlacementSettings = Message<"weft.v1.PlacementSettings"> & {
  * Use `create(PlacementSettingsSchema)` to create a new message.
  */
 export const PlacementSettingsSchema: GenMessage<PlacementSettings> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 7);
+  messageDesc(file_weft_v1_cluster, 15);
 
 /**
  * The replica moves that the registry's leader has planned.
@@ -533,7 +787,7 @@ export type MoveProgress = Message<"weft.v1.MoveProgress"> & {
  * Use `create(MoveProgressSchema)` to create a new message.
  */
 export const MoveProgressSchema: GenMessage<MoveProgress> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 8);
+  messageDesc(file_weft_v1_cluster, 16);
 
 /**
  * @generated from message weft.v1.MoveReplicaRequest
@@ -564,7 +818,7 @@ export type MoveReplicaRequest = Message<"weft.v1.MoveReplicaRequest"> & {
  * Use `create(MoveReplicaRequestSchema)` to create a new message.
  */
 export const MoveReplicaRequestSchema: GenMessage<MoveReplicaRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 9);
+  messageDesc(file_weft_v1_cluster, 17);
 
 /**
  * @generated from message weft.v1.MoveReplicaResponse
@@ -577,7 +831,7 @@ export type MoveReplicaResponse = Message<"weft.v1.MoveReplicaResponse"> & {
  * Use `create(MoveReplicaResponseSchema)` to create a new message.
  */
 export const MoveReplicaResponseSchema: GenMessage<MoveReplicaResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 10);
+  messageDesc(file_weft_v1_cluster, 18);
 
 /**
  * A capacity limit that was reached.
@@ -612,7 +866,7 @@ export type ReachedLimit = Message<"weft.v1.ReachedLimit"> & {
  * Use `create(ReachedLimitSchema)` to create a new message.
  */
 export const ReachedLimitSchema: GenMessage<ReachedLimit> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 11);
+  messageDesc(file_weft_v1_cluster, 19);
 
 /**
  * @generated from message weft.v1.ListShardsRequest
@@ -625,7 +879,7 @@ export type ListShardsRequest = Message<"weft.v1.ListShardsRequest"> & {
  * Use `create(ListShardsRequestSchema)` to create a new message.
  */
 export const ListShardsRequestSchema: GenMessage<ListShardsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 12);
+  messageDesc(file_weft_v1_cluster, 20);
 
 /**
  * @generated from message weft.v1.ListShardsResponse
@@ -642,7 +896,7 @@ export type ListShardsResponse = Message<"weft.v1.ListShardsResponse"> & {
  * Use `create(ListShardsResponseSchema)` to create a new message.
  */
 export const ListShardsResponseSchema: GenMessage<ListShardsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 13);
+  messageDesc(file_weft_v1_cluster, 21);
 
 /**
  * @generated from message weft.v1.Shard
@@ -709,7 +963,7 @@ export type Shard = Message<"weft.v1.Shard"> & {
  * Use `create(ShardSchema)` to create a new message.
  */
 export const ShardSchema: GenMessage<Shard> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 14);
+  messageDesc(file_weft_v1_cluster, 22);
 
 /**
  * @generated from message weft.v1.TransferShardRequest
@@ -733,7 +987,7 @@ export type TransferShardRequest = Message<"weft.v1.TransferShardRequest"> & {
  * Use `create(TransferShardRequestSchema)` to create a new message.
  */
 export const TransferShardRequestSchema: GenMessage<TransferShardRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 15);
+  messageDesc(file_weft_v1_cluster, 23);
 
 /**
  * @generated from message weft.v1.TransferShardResponse
@@ -750,7 +1004,7 @@ export type TransferShardResponse = Message<"weft.v1.TransferShardResponse"> & {
  * Use `create(TransferShardResponseSchema)` to create a new message.
  */
 export const TransferShardResponseSchema: GenMessage<TransferShardResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 16);
+  messageDesc(file_weft_v1_cluster, 24);
 
 /**
  * @generated from message weft.v1.DrainNodeRequest
@@ -783,7 +1037,7 @@ export type DrainNodeRequest = Message<"weft.v1.DrainNodeRequest"> & {
  * Use `create(DrainNodeRequestSchema)` to create a new message.
  */
 export const DrainNodeRequestSchema: GenMessage<DrainNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 17);
+  messageDesc(file_weft_v1_cluster, 25);
 
 /**
  * @generated from message weft.v1.DrainNodeResponse
@@ -802,7 +1056,7 @@ export type DrainNodeResponse = Message<"weft.v1.DrainNodeResponse"> & {
  * Use `create(DrainNodeResponseSchema)` to create a new message.
  */
 export const DrainNodeResponseSchema: GenMessage<DrainNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 18);
+  messageDesc(file_weft_v1_cluster, 26);
 
 /**
  * @generated from message weft.v1.RebalanceRequest
@@ -815,7 +1069,7 @@ export type RebalanceRequest = Message<"weft.v1.RebalanceRequest"> & {
  * Use `create(RebalanceRequestSchema)` to create a new message.
  */
 export const RebalanceRequestSchema: GenMessage<RebalanceRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 19);
+  messageDesc(file_weft_v1_cluster, 27);
 
 /**
  * @generated from message weft.v1.RebalanceResponse
@@ -834,7 +1088,7 @@ export type RebalanceResponse = Message<"weft.v1.RebalanceResponse"> & {
  * Use `create(RebalanceResponseSchema)` to create a new message.
  */
 export const RebalanceResponseSchema: GenMessage<RebalanceResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 20);
+  messageDesc(file_weft_v1_cluster, 28);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeRequest
@@ -847,7 +1101,7 @@ export type FinalizeUpgradeRequest = Message<"weft.v1.FinalizeUpgradeRequest"> &
  * Use `create(FinalizeUpgradeRequestSchema)` to create a new message.
  */
 export const FinalizeUpgradeRequestSchema: GenMessage<FinalizeUpgradeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 21);
+  messageDesc(file_weft_v1_cluster, 29);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeResponse
@@ -866,7 +1120,7 @@ export type FinalizeUpgradeResponse = Message<"weft.v1.FinalizeUpgradeResponse">
  * Use `create(FinalizeUpgradeResponseSchema)` to create a new message.
  */
 export const FinalizeUpgradeResponseSchema: GenMessage<FinalizeUpgradeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 22);
+  messageDesc(file_weft_v1_cluster, 30);
 
 /**
  * @generated from message weft.v1.RemoveNodeRequest
@@ -885,7 +1139,7 @@ export type RemoveNodeRequest = Message<"weft.v1.RemoveNodeRequest"> & {
  * Use `create(RemoveNodeRequestSchema)` to create a new message.
  */
 export const RemoveNodeRequestSchema: GenMessage<RemoveNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 23);
+  messageDesc(file_weft_v1_cluster, 31);
 
 /**
  * @generated from message weft.v1.RemoveNodeResponse
@@ -898,7 +1152,7 @@ export type RemoveNodeResponse = Message<"weft.v1.RemoveNodeResponse"> & {
  * Use `create(RemoveNodeResponseSchema)` to create a new message.
  */
 export const RemoveNodeResponseSchema: GenMessage<RemoveNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 24);
+  messageDesc(file_weft_v1_cluster, 32);
 
 /**
  * @generated from message weft.v1.WatchMembersRequest
@@ -918,7 +1172,7 @@ export type WatchMembersRequest = Message<"weft.v1.WatchMembersRequest"> & {
  * Use `create(WatchMembersRequestSchema)` to create a new message.
  */
 export const WatchMembersRequestSchema: GenMessage<WatchMembersRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 25);
+  messageDesc(file_weft_v1_cluster, 33);
 
 /**
  * @generated from message weft.v1.WatchMembersResponse
@@ -950,7 +1204,7 @@ export type WatchMembersResponse = Message<"weft.v1.WatchMembersResponse"> & {
  * Use `create(WatchMembersResponseSchema)` to create a new message.
  */
 export const WatchMembersResponseSchema: GenMessage<WatchMembersResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 26);
+  messageDesc(file_weft_v1_cluster, 34);
 
 /**
  * @generated from message weft.v1.ListDecisionsRequest
@@ -985,7 +1239,7 @@ export type ListDecisionsRequest = Message<"weft.v1.ListDecisionsRequest"> & {
  * Use `create(ListDecisionsRequestSchema)` to create a new message.
  */
 export const ListDecisionsRequestSchema: GenMessage<ListDecisionsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 27);
+  messageDesc(file_weft_v1_cluster, 35);
 
 /**
  * @generated from message weft.v1.ListDecisionsResponse
@@ -1018,7 +1272,7 @@ export type ListDecisionsResponse = Message<"weft.v1.ListDecisionsResponse"> & {
  * Use `create(ListDecisionsResponseSchema)` to create a new message.
  */
 export const ListDecisionsResponseSchema: GenMessage<ListDecisionsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 28);
+  messageDesc(file_weft_v1_cluster, 36);
 
 /**
  * @generated from message weft.v1.Decision
@@ -1091,7 +1345,7 @@ export type Decision = Message<"weft.v1.Decision"> & {
  * Use `create(DecisionSchema)` to create a new message.
  */
 export const DecisionSchema: GenMessage<Decision> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 29);
+  messageDesc(file_weft_v1_cluster, 37);
 
 /**
  * @generated from message weft.v1.GetVersionRequest
@@ -1104,7 +1358,7 @@ export type GetVersionRequest = Message<"weft.v1.GetVersionRequest"> & {
  * Use `create(GetVersionRequestSchema)` to create a new message.
  */
 export const GetVersionRequestSchema: GenMessage<GetVersionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 30);
+  messageDesc(file_weft_v1_cluster, 38);
 
 /**
  * @generated from message weft.v1.Version
@@ -1136,7 +1390,7 @@ export type Version = Message<"weft.v1.Version"> & {
  * Use `create(VersionSchema)` to create a new message.
  */
 export const VersionSchema: GenMessage<Version> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 31);
+  messageDesc(file_weft_v1_cluster, 39);
 
 /**
  * @generated from enum weft.v1.MemberState
@@ -1326,6 +1580,17 @@ export const Cluster: GenService<{
     output: typeof ClusterStatusSchema;
   },
   /**
+   * Reports whether the registry and every shard would keep accepting writes if a node stopped now. Only replicas that
+   * are in sync with their leader count.
+   *
+   * @generated from rpc weft.v1.Cluster.CheckNodeStop
+   */
+  checkNodeStop: {
+    methodKind: "unary";
+    input: typeof CheckNodeStopRequestSchema;
+    output: typeof CheckNodeStopResponseSchema;
+  },
+  /**
    * Lists all shards with their owners and replicas.
    *
    * @generated from rpc weft.v1.Cluster.ListShards
@@ -1401,6 +1666,27 @@ export const Cluster: GenService<{
     methodKind: "unary";
     input: typeof RebalanceRequestSchema;
     output: typeof RebalanceResponseSchema;
+  },
+  /**
+   * Starts to verify the stored data of one node or of all nodes. It replaces a scrub that is running. Returns
+   * immediately; ListScrubs shows the progress and the result.
+   *
+   * @generated from rpc weft.v1.Cluster.StartScrub
+   */
+  startScrub: {
+    methodKind: "unary";
+    input: typeof StartScrubRequestSchema;
+    output: typeof StartScrubResponseSchema;
+  },
+  /**
+   * Returns the progress and the result of the nodes' latest scrubs.
+   *
+   * @generated from rpc weft.v1.Cluster.ListScrubs
+   */
+  listScrubs: {
+    methodKind: "unary";
+    input: typeof ListScrubsRequestSchema;
+    output: typeof ListScrubsResponseSchema;
   },
   /**
    * Raises the cluster's feature level to the highest that all nodes support. This is irreversible: older versions can

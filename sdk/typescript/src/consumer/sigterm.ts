@@ -1,0 +1,36 @@
+// Delays the default action of SIGTERM until the consumers have finished their jobs.
+
+/** A consumer that is running, and the steps that stop it. */
+export interface RunningWorker {
+    finishJobs(): Promise<void>;
+    closeClient(): Promise<void>;
+}
+
+const workers = new Set<RunningWorker>();
+let terminating: Promise<void> | undefined;
+
+export function addWorker(worker: RunningWorker): void {
+    if (workers.size === 0 && !terminating) process.prependOnceListener("SIGTERM", onSignal);
+    workers.add(worker);
+}
+
+export function removeWorker(worker: RunningWorker): void {
+    if (workers.delete(worker) && workers.size === 0) process.off("SIGTERM", onSignal);
+}
+
+/** Keeps the code after a stopped worker from running, as the signal would have. Process 1 survives the signal. */
+export async function waitIfTerminating(): Promise<void> {
+    await terminating;
+}
+
+/** Runs first, and is already removed, so that libraries which also defer to other listeners do not see it. */
+function onSignal(): void {
+    if (process.listenerCount("SIGTERM") === 0) terminating = terminate([...workers]);
+}
+
+async function terminate(running: RunningWorker[]): Promise<void> {
+    await Promise.allSettled(running.map((worker) => worker.finishJobs()));
+    await Promise.allSettled(running.map((worker) => worker.closeClient()));
+    process.kill(process.pid, "SIGTERM");
+    terminating = undefined;
+}

@@ -1,0 +1,155 @@
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { test } from "node:test";
+
+import type { PublishOptions } from "weft-mesh-sdk";
+import { fakeDelivery } from "weft-mesh-sdk/testing";
+
+import { Prefetch } from "#internal/consumer/prefetch";
+
+import { acceptSubscriber, controlledHandler, FakeNode } from "./fake-node.js";
+
+const RESIZABLE = { acceptsWindow: true };
+
+test("about 100 ms of work is prefetched, and a topic whose deliveries were released is asked first", () => {
+    for (const [elapsedMs, low, high] of [
+        [0.1, 256, 256],
+        [10, 5, 10],
+        [200, 0, 0],
+    ] as const) {
+        const prefetch = new Prefetch(256);
+        for (let job = 0; job < 1000; job++) prefetch.onFinished(1, elapsedMs, 1);
+        const spare = prefetch.spare("fast", 0, 0);
+        assert.ok(low <= spare && spare <= high, `${spare} with jobs of ${elapsedMs} ms`);
+
+        prefetch.onOverdue("slow", 0);
+        const spares = [prefetch.spare("fast", 1, 0), prefetch.spare("slow", 1, 0), prefetch.spare("fast", 1, 100)];
+        assert.deepEqual(spares, [0, 1, 1]);
+    }
+});
+
+test("a fake delivery records its first settlement", async () => {
+    const order = fakeDelivery("one espresso", { key: "customer-7", attempt: 2 });
+    await order.ackConfirmed({ publish: [{ topic: "invoices", data: order.data, key: order.key }] });
+    order.nack();
+    await order.reply("2.50");
+    const outputs = order.outputs.map((output) => `${output.topic} ${output.key} ${output.text()}`);
+    assert.deepEqual([order.outcome, order.attempt, order.replies[0]?.text()], ["acked", 2, "2.50"]);
+    assert.deepEqual(outputs, ["invoices customer-7 one espresso"]);
+
+    const empty = fakeDelivery();
+    empty.park("no item");
+    assert.deepEqual([empty.outcome, empty.reason], ["parked", "no item"]);
+});
+
+test("a fast job grows the window, and a slow one shrinks it and releases what waits", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    let now = performance.now();
+    context.mock.method(performance, "now", () => now);
+    const { handler, next } = controlledHandler();
+    void client.consume("orders", { group: "billing" }, handler);
+    const stream = await acceptSubscriber(node, {}, RESIZABLE);
+    assert.equal(stream.open.window, 1);
+    stream.deliver(["a", "b", "c"]);
+    (await next()).finish();
+    const slow = await next();
+    assert.deepEqual([await stream.read(), await stream.read()], ["window 2", "ack 0-0@1.1"]);
+
+    now += 1001;
+    stream.call.write({ frame: { case: "heartbeat", value: true } });
+    assert.deepEqual([await stream.read(), await stream.read()], ["window 1", "release 2-2@1.1"]);
+    slow.finish();
+});
+
+test("a paused group starts no waiting delivery", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    const { handler, next } = controlledHandler();
+    void client.consume("orders", { group: "billing" }, handler);
+    const stream = await acceptSubscriber(node, {}, RESIZABLE);
+    stream.deliver(["a"]);
+    const running = await next();
+    const group = { ackDeadlineMs: 1e6, settings: { paused: true } };
+    stream.call.write({ frame: { case: "settings", value: { group } } });
+    assert.deepEqual([await stream.read(), await stream.read()], ["extend 0-0@1.1", "window 0"]);
+    running.finish();
+    assert.equal(await stream.read(), "ack 0-0@1.1");
+    stream.deliver(["b"], { first: 1 });
+    assert.equal(await stream.read(), "release 1-1@1.1");
+});
+
+test("a loop that throws nacks its delivery, and releases the others", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    const failed = assert.rejects(async () => {
+        for await (const order of client.consume("orders", { group: "billing" })) order.json();
+    });
+    const stream = await acceptSubscriber(node);
+    stream.deliver(["a", "b"]);
+    const nack = "nack(the consumer closed before the delivery was settled) 0-0@1.1";
+    assert.deepEqual([await stream.read(), await stream.read()], ["release 1-1@1.1", nack]);
+    await failed;
+});
+
+test("running deliveries are claimed on the next stream, and those that are not kept become stale", async (context) => {
+    const node = await FakeNode.start(context);
+    const client = await node.connect(context);
+    const { handler, next } = controlledHandler();
+    void client.consume("orders", { group: "billing", concurrency: 3 }, handler);
+    const lost = await acceptSubscriber(node);
+    lost.deliver(["a", "b", "c", "d"]);
+    const [kept, rejected, failed] = [await next(), await next(), await next()];
+    lost.call.fail("NO_OWNER", "SAME");
+
+    const stream = await acceptSubscriber(node);
+    const { consumerId, stream: number, ranges } = stream.open.claims!;
+    assert.deepEqual([consumerId, number], [lost.open.claims?.consumerId, 2]);
+    assert.deepEqual([ranges.length, ranges[0]?.first, ranges[0]?.last], [1, 0n, 2n]);
+    failed.delivery.nack();
+    failed.finish();
+    const value = { epoch: 2n, dispatch: 1, kept: [{ epoch: 1n, dispatch: 1, first: 0n, last: 0n }] };
+    stream.call.write({ frame: { case: "epoch", value } });
+    await once(rejected.delivery.signal, "abort");
+    rejected.finish();
+    kept.finish();
+    assert.equal(await stream.read(), "ack 0-0@1.1");
+});
+
+test("unknown options and the node's warnings are logged once", async (context) => {
+    const node = await FakeNode.start(context);
+    const warnings: string[] = [];
+    const client = await node.connect(context, { logger: { warn: (message) => warnings.push(message) } });
+    for (let round = 0; round < 2; round++) {
+        const options = { delay: 5000, ack: "accepted", signal: AbortSignal.abort() };
+        await assert.rejects(client.publish("orders", "", options as PublishOptions));
+        const consumer = client.consume("orders", { group: "billing" });
+        await acceptSubscriber(node, {}, { warnings: ["the filter differs"] });
+        await consumer.ready();
+    }
+    assert.deepEqual(warnings, [
+        'weft: the publish option "delay" is unknown and has no effect; use delayMs',
+        "weft: the filter differs",
+    ]);
+});
+
+test("SIGTERM ends a worker after its job", async (context) => {
+    const node = await FakeNode.start(context);
+    const program = `
+        const client = await (await import("weft-mesh-sdk")).connect({ servers: "${node.address}", timeoutMs: 60000 });
+        await client.consume("orders", { group: "billing" }, async () => {
+            process.kill(process.pid, "SIGTERM");
+            await new Promise((resolve) => process.stdin.once("data", resolve));
+        });
+        process.exit(1);`;
+    const worker = spawn(process.execPath, ["--input-type=module", "--eval", program]);
+    context.after(() => worker.kill("SIGKILL"));
+    const exited = once(worker, "exit");
+    const stream = await acceptSubscriber(node, {}, RESIZABLE);
+    stream.deliver(["a"]);
+    assert.equal(await stream.read(), "window 0");
+    worker.stdin.write("finish");
+    assert.equal(await stream.read(), "ack 0-0@1.1");
+    assert.deepEqual(await exited, [null, "SIGTERM"]);
+});
