@@ -24,6 +24,8 @@ type Client struct {
 	shared    map[sharedProducerKey]*Producer
 	senders   map[sharedProducerKey]*eventSender
 	resources [closePhases]map[resource]struct{}
+	// warnings has those of the nodes that have been logged.
+	warnings map[string]bool
 }
 
 // Handlers can publish and calls can start handlers, so producers close last.

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"weft.local/weft/weftv1"
 )
 
 // Consumer is a member of a consumer group, on one or more topics. Delivery is at least once, and in order per key.
@@ -28,11 +30,19 @@ type Consumer struct {
 	stopped   chan struct{}
 
 	// mu also guards the subscriptions and their deliveries.
-	mu      sync.Mutex
-	waiting []*Delivery
-	paused  bool
-	// activeAt is when the application last took or settled a delivery.
-	activeAt time.Time
+	mu       sync.Mutex
+	waiting  []*Delivery
+	paused   bool
+	prefetch prefetch
+	// batchSize is the most deliveries in one call of the handler, or 0 if the application reads in a loop.
+	batchSize int
+	// calls counts the running calls of the handler.
+	calls int
+	// askers counts the callers that wait for a delivery. isStarved is set if the last one got none.
+	askers    int
+	isStarved bool
+	// loopTookAt is when a loop got its last delivery, until it asks for the next one.
+	loopTookAt time.Time
 	// stopReason is set before stopped is closed.
 	stopReason *Error
 	// handlers counts the deliveries whose handler is running.
@@ -53,6 +63,9 @@ func (c *Client) NewConsumer(ctx context.Context, topic, group string, options .
 	config, failure := newConsumerConfig(topic, group, options)
 	if failure != nil {
 		return nil, failure
+	}
+	if err := c.applyGroupSettings(ctx, group, config); err != nil {
+		return nil, err
 	}
 	consumer := newConsumer(c, group, config)
 	streamCtx, cancel := context.WithCancel(c.ctx)
@@ -82,15 +95,43 @@ func (c *Client) NewConsumer(ctx context.Context, topic, group string, options .
 	}
 }
 
+// applyGroupSettings runs only before the first stream. Later, it would undo the change of a newer release of the
+// application.
+func (c *Client) applyGroupSettings(ctx context.Context, group string, config *consumerConfig) error {
+	if len(config.groupSettings) == 0 {
+		return nil
+	}
+	for _, topic := range config.topics {
+		_, err := c.ConfigureGroup(ctx, topic, group, config.groupSettings...)
+		if errors.Is(err, ErrUnknownGroup) {
+			start := func(r *weftv1.CreateGroupRequest) { r.Start = config.start }
+			if _, err = c.CreateGroup(ctx, topic, group, append([]GroupOption{start}, config.groupSettings...)...); err != nil {
+				// Another consumer may have created the group meanwhile.
+				if _, again := c.ConfigureGroup(ctx, topic, group, config.groupSettings...); again == nil {
+					err = nil
+				}
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func newConsumer(client *Client, group string, config *consumerConfig) *Consumer {
 	c := &Consumer{
 		client:       client,
 		group:        group,
 		config:       config,
+		prefetch:     prefetch{limit: config.prefetch, preferred: map[string]bool{}},
 		available:    make(chan struct{}, 1),
 		stopped:      make(chan struct{}),
 		handlersIdle: make(chan struct{}, 1),
 		staleKeys:    map[topicKey]int{},
+	}
+	if config.prioritizes {
+		c.prefetch.priorities = config.topics
 	}
 	for _, topic := range config.topics {
 		c.subscriptions = append(c.subscriptions, newSubscription(c, topic))
@@ -122,17 +163,29 @@ func (c *Consumer) Deliveries(ctx context.Context) iter.Seq2[*Delivery, error] {
 func (c *Consumer) next(ctx, parent context.Context, forHandler bool) (*Delivery, error) {
 	for ctx.Err() == nil {
 		c.mu.Lock()
+		now := time.Now()
+		if !c.loopTookAt.IsZero() {
+			c.prefetch.finished(1, now.Sub(c.loopTookAt), 1)
+			c.loopTookAt = time.Time{}
+		}
 		if reason := c.stopReason; reason != nil {
 			c.mu.Unlock()
 			return nil, reason
 		}
 		delivery := c.takeWaiting()
-		if delivery != nil {
-			c.handOut(delivery, parent, forHandler)
+		if c.isStarved = delivery == nil; !c.isStarved {
+			if forHandler {
+				c.calls++
+			} else {
+				c.loopTookAt = now
+			}
+			c.handOut(delivery, parent, forHandler, now)
 			c.mu.Unlock()
 			c.present(delivery)
 			return delivery, nil
 		}
+		c.askers++
+		c.demandChanged()
 		c.mu.Unlock()
 
 		select {
@@ -140,6 +193,9 @@ func (c *Consumer) next(ctx, parent context.Context, forHandler bool) (*Delivery
 		case <-c.stopped:
 		case <-ctx.Done():
 		}
+		c.mu.Lock()
+		c.askers--
+		c.mu.Unlock()
 	}
 	// This caller may have consumed a signal that another one needs.
 	notify(c.available)
@@ -147,11 +203,12 @@ func (c *Consumer) next(ctx, parent context.Context, forHandler bool) (*Delivery
 }
 
 // handOut requires c.mu. It starts the time for which the application may hold a delivery.
-func (c *Consumer) handOut(delivery *Delivery, parent context.Context, forHandler bool) {
+func (c *Consumer) handOut(delivery *Delivery, parent context.Context, forHandler bool, now time.Time) {
 	delivery.ctx, delivery.cancel = context.WithCancelCause(parent)
-	delivery.takenAt = time.Now()
+	delivery.takenAt = now
 	delivery.subscription.taken++
-	c.activeAt = delivery.takenAt
+	c.prefetch.started(delivery.subscription.topic)
+	c.demandChanged()
 	if delivery.inHandler = forHandler; forHandler {
 		c.handlers++
 	}
@@ -186,8 +243,8 @@ func (c *Consumer) takeWaiting() *Delivery {
 
 // Pause stops handing out deliveries until [Consumer.Resume]. It does not block, so a handler may call it.
 //
-// Deliveries that the application already has can still be settled. After that, the consumer returns its waiting
-// deliveries to the group without counting a failure, and the group's other consumers receive the events.
+// Prefetched events go to the group's other consumers. Deliveries that the application already has can still be
+// settled. After that, the consumer leaves the group.
 func (c *Consumer) Pause() { c.setPaused(true) }
 
 // Resume continues after [Consumer.Pause].
@@ -217,11 +274,15 @@ func (c *Consumer) stop(reason *Error) {
 	if c.stopReason == nil {
 		c.stopReason = reason
 		close(c.stopped)
+		for _, subscription := range c.subscriptions {
+			notify(subscription.wake)
+		}
 	}
 }
 
-// Close leaves the group. It waits for running handlers, cancels those that outlast the close timeout, returns
-// unprocessed events to the group, and waits for the acks to be committed. An error means that some were not.
+// Close leaves the group. It returns prefetched events, waits for running handlers, and cancels those that outlast the
+// close timeout. It nacks the deliveries that the application got and has not settled, and waits for the acks to be
+// committed. An error means that some were not.
 //
 // A handler that calls it waits for itself until the close timeout. To stop from a handler, cancel the context of
 // [Client.Consume] or [Consumer.Handle] instead.

@@ -14,10 +14,13 @@ type ConsumerOption func(*consumerConfig)
 
 type consumerConfig struct {
 	topics       []string
+	prioritizes  bool
 	concurrency  int
 	prefetch     int
 	extensionMax time.Duration
 	start        weftv1.StartAt
+	// groupSettings are applied to the group before the consumer joins it.
+	groupSettings []GroupOption
 	// batch is nil without WithBatch.
 	batch *batchLimits
 }
@@ -27,6 +30,10 @@ func WithTopics(topics ...string) ConsumerOption {
 	return func(c *consumerConfig) { c.topics = append(c.topics, topics...) }
 }
 
+// WithPriorities makes the consumer prefer its first topic, and then those of [WithTopics] in their order. By default,
+// they take turns.
+func WithPriorities() ConsumerOption { return func(c *consumerConfig) { c.prioritizes = true } }
+
 // WithConcurrency sets how many handlers run at once: 1 to 10,000. Events with the same key still run one at a time,
 // unless the group is unordered. Defaults to 1.
 func WithConcurrency(handlers int) ConsumerOption {
@@ -34,20 +41,25 @@ func WithConcurrency(handlers int) ConsumerOption {
 }
 
 // WithPrefetch sets how many unsettled events the consumer holds per topic: 1 to 10,000, and at least the concurrency.
-// Defaults to 256.
+// Defaults to 256. Within this limit, the consumer fetches only about 100 ms of work ahead.
 func WithPrefetch(events int) ConsumerOption { return func(c *consumerConfig) { c.prefetch = events } }
 
 // WithMaxExtension sets how long the application may hold a delivery before it becomes stale. Time in the prefetch
-// queue does not count, but waiting deliveries return to the group if none is taken or settled for this long. Defaults
-// to 1 hour.
+// queue does not count. Defaults to 1 hour.
 func WithMaxExtension(limit time.Duration) ConsumerOption {
 	return func(c *consumerConfig) { c.extensionMax = limit }
 }
 
 // WithNewEventsOnly starts the group at the end of the topic instead of its beginning, if the consumer creates it. For
-// other settings of the group, use [Client.CreateGroup].
+// other settings of the group, use [WithGroupUpdate].
 func WithNewEventsOnly() ConsumerOption {
 	return func(c *consumerConfig) { c.start = weftv1.StartAt_START_AT_NOW }
+}
+
+// WithGroupUpdate creates the group with these settings, or applies them to the existing group, once, before the
+// consumer joins. A new release of an application can thus change its group's filter.
+func WithGroupUpdate(settings ...GroupOption) ConsumerOption {
+	return func(c *consumerConfig) { c.groupSettings = append(c.groupSettings, settings...) }
 }
 
 func newConsumerConfig(topic, group string, options []ConsumerOption) (*consumerConfig, *Error) {
@@ -72,7 +84,11 @@ func newConsumerConfig(topic, group string, options []ConsumerOption) (*consumer
 		config.prefetch = max(config.prefetch, min(batch.eventsMax*config.concurrency, prefetchMax))
 	}
 	config.prefetch = max(config.prefetch, config.concurrency)
-	slices.Sort(config.topics)
-	config.topics = slices.Compact(config.topics)
+	listed := map[string]bool{}
+	config.topics = slices.DeleteFunc(config.topics, func(topic string) bool {
+		isRepeated := listed[topic]
+		listed[topic] = true
+		return isRepeated
+	})
 	return config, nil
 }

@@ -1,6 +1,7 @@
 package weft
 
 import (
+	"bytes"
 	"context"
 	"strings"
 	"time"
@@ -24,14 +25,16 @@ const (
 // Delivery is an event given to a consumer group. Its ack deadline is extended until it is settled with Ack, Nack or
 // Park. Only the first of these calls has an effect.
 //
-// A delivery becomes stale when the event may go to another consumer, such as after a failover. Its context is then
+// A delivery becomes stale when the event may go to another consumer, such as after a node's crash. Its context is then
 // cancelled, and settling it fails with [ErrStaleDelivery].
 type Delivery struct {
 	Record
 	// Attempt counts the deliveries of this event, starting at 1.
 	Attempt int
 
+	// subscription is nil in a test, whose fake may record the settlement.
 	subscription *subscription
+	fake         *Settlement
 	// position and key are private copies, because the application may change the Record.
 	position   position
 	generation generation
@@ -68,6 +71,9 @@ func (d *Delivery) AckWithResult(result []byte) error {
 		failure := newError(ErrTooLarge, RetryNever, "the result has %d bytes; shrink it to %d", len(result), resultBytesMax)
 		failure.cause = oversizedResult{d}
 		return failure
+	}
+	if d.subscription == nil {
+		return d.fake.record(Settlement{Acked: true, Result: bytes.Clone(result)})
 	}
 	return d.settle(func() { d.subscription.queueAck(d, result) })
 }
@@ -112,28 +118,32 @@ var errStale = newError(ErrStaleDelivery, RetryNever, "the delivery is stale; th
 
 func (d *Delivery) nack(frame *weftv1.NackFrame, reason string) error {
 	frame.Reason = strings.ToValidUTF8(reason[:min(len(reason), reasonBytesMax)], "\ufffd")
+	if d.subscription == nil {
+		delay := time.Duration(frame.DelayMs) * time.Millisecond
+		return d.fake.record(Settlement{Nacked: !frame.Park, Parked: frame.Park, Delay: delay, Reason: frame.Reason})
+	}
 	frame.Ranges = []*weftv1.OffsetRange{d.offsetRange()}
 	return d.settle(func() { d.subscription.queueNack(frame) })
 }
 
-// settle runs queue under the consumer's mutex if the delivery is still held. A delivery that a test has built without
-// a consumer accepts everything.
+// settle runs queue under the consumer's mutex if the delivery is still held.
 func (d *Delivery) settle(queue func()) error {
-	if d.subscription == nil {
-		return nil
-	}
 	d.subscription.consumer.mu.Lock()
 	defer d.subscription.consumer.mu.Unlock()
 	switch d.state {
 	case deliveryStale:
 		return errStale
 	case deliveryHeld:
-		d.state = deliverySettled
-		d.subscription.remove(d)
-		d.subscription.consumer.activeAt = time.Now()
+		d.markSettled()
 		queue()
 	}
 	return nil
+}
+
+// markSettled requires the consumer's mutex.
+func (d *Delivery) markSettled() {
+	d.state = deliverySettled
+	d.subscription.remove(d)
 }
 
 func (d *Delivery) offsetRange() *weftv1.OffsetRange {

@@ -4,8 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path"
+	"reflect"
+	"runtime"
 	"runtime/debug"
+	"strings"
 	"time"
+	"unicode/utf8"
 )
 
 // cancelledHandlerGrace is how long closing waits for handlers to react to their cancellation.
@@ -40,7 +45,7 @@ func (c *Consumer) Handle(ctx context.Context, handler Handler) error {
 		return c.rejectNilHandler()
 	}
 	parent := context.WithoutCancel(ctx)
-	return c.runHandlers(ctx, handlerLoop{
+	return c.runHandlers(ctx, 1, handlerLoop{
 		next: func(buffer []*Delivery) (context.Context, []*Delivery, error) {
 			delivery, err := c.next(ctx, parent, true)
 			if err != nil {
@@ -72,7 +77,11 @@ type handlerLoop struct {
 	handle BatchHandler
 }
 
-func (c *Consumer) runHandlers(ctx context.Context, loop handlerLoop) error {
+func (c *Consumer) runHandlers(ctx context.Context, batchSize int, loop handlerLoop) error {
+	c.mu.Lock()
+	c.batchSize = batchSize
+	c.demandChanged()
+	c.mu.Unlock()
 	for range c.config.concurrency {
 		go c.work(loop)
 	}
@@ -98,7 +107,7 @@ func (c *Consumer) work(loop handlerLoop) {
 		}
 		failure := c.reportPanic(current[0], recover())
 		c.settleFailed(ctx, loop.handle, current, failure)
-		c.finishCall(ctx, current, failure, "panic")
+		c.finishCall(ctx, current, "panic")
 		go c.work(loop)
 	}()
 
@@ -115,7 +124,7 @@ func (c *Consumer) work(loop handlerLoop) {
 		}
 		finished := current
 		current = current[:0]
-		c.finishCall(ctx, finished, err, errorType)
+		c.finishCall(ctx, finished, errorType)
 		clear(finished)
 	}
 }
@@ -123,43 +132,81 @@ func (c *Consumer) work(loop handlerLoop) {
 // reportFailure logs a handler's error, and returns the reason for the nack.
 func (c *Consumer) reportFailure(ctx context.Context, first *Delivery, err error) error {
 	// Error is application code too, and panics on a nil pointer.
-	err = errors.New(err.Error())
+	err = errors.New(describeFailure(err))
 	if ctx.Err() == nil {
 		c.client.config.logger.Warn("weft: handler failed", append(first.logAttributes(), "error", err)...)
 	}
 	return err
 }
 
+// describeFailure returns an error's text, after the type of its outermost cause that has a type of its own.
+func describeFailure(err error) string {
+	for cause := err; cause != nil; cause = errors.Unwrap(cause) {
+		name := strings.TrimPrefix(reflect.TypeOf(cause).String(), "*")
+		if !strings.HasPrefix(name, "errors.") && !strings.HasPrefix(name, "fmt.") {
+			return name + ": " + err.Error()
+		}
+	}
+	return err.Error()
+}
+
+// panicLocation returns where the current panic began, such as " (billing.go:12 in main.charge)".
+func panicLocation() string {
+	callers := make([]uintptr, 32)
+	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers)])
+	isBelowPanic := false
+	for {
+		frame, more := frames.Next()
+		if isBelowPanic && !strings.HasPrefix(frame.Function, "runtime.") && !strings.HasPrefix(frame.Function, "internal/runtime/") {
+			return fmt.Sprintf(" (%s:%d in %s)", path.Base(frame.File), frame.Line, path.Base(frame.Function))
+		}
+		isBelowPanic = isBelowPanic || frame.Function == "runtime.gopanic" || frame.Function == "runtime.Goexit"
+		if !more {
+			return ""
+		}
+	}
+}
+
 // reportPanic logs a handler's panic, and returns the reason for the nack.
 func (c *Consumer) reportPanic(first *Delivery, recovered any) error {
+	location := panicLocation()
 	reason := fmt.Sprint("the handler panicked: ", recovered)
+	reason = reason[:min(len(reason), max(reasonBytesMax-len(location)-utf8.UTFMax, 0))] + location
 	c.client.config.logger.Error("weft: handler panicked", append(first.logAttributes(), "reason", reason, "stack", string(debug.Stack()))...)
 	return errors.New(reason)
 }
 
-// finishCall records a call under the topic of its first delivery, and settles all its deliveries.
-func (c *Consumer) finishCall(ctx context.Context, deliveries []*Delivery, result error, errorType string) {
+// finishCall records a call under the topic of its first delivery, and ends it.
+func (c *Consumer) finishCall(ctx context.Context, deliveries []*Delivery, errorType string) {
 	first := deliveries[0]
 	first.subscription.metrics.recordHandler(ctx, first.takenAt, errorType)
-	for _, delivery := range deliveries {
-		c.finish(delivery, result)
-	}
+	c.finish(deliveries...)
 	if first.batch != nil {
 		first.batch.cancel(nil)
 	}
 }
 
-// finish settles a delivery with its handler's result, unless it is stale or already settled.
-func (c *Consumer) finish(delivery *Delivery, result error) {
-	if result == nil {
-		_ = delivery.Ack()
-	} else {
-		_ = delivery.Nack(0, result.Error())
-	}
-	delivery.cancel(nil)
-
+// finish ends a call, and acks its deliveries that are still held. A failed call has nacked them all.
+func (c *Consumer) finish(deliveries ...*Delivery) {
+	elapsed := time.Since(deliveries[0].takenAt)
+	// One critical section keeps the window from shrinking between the ack and the end of the call.
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.calls--
+	c.prefetch.finished(len(deliveries), elapsed, c.config.concurrency)
+	for _, delivery := range deliveries {
+		if delivery.state == deliveryHeld {
+			delivery.markSettled()
+			delivery.subscription.queueAck(delivery, nil)
+		}
+		delivery.cancel(nil)
+		c.leaveHandler(delivery)
+	}
+	c.demandChanged()
+}
+
+// leaveHandler requires c.mu.
+func (c *Consumer) leaveHandler(delivery *Delivery) {
 	delivery.inHandler = false
 	if delivery.state == deliveryStale && delivery.key != "" {
 		key := topicKey{delivery.subscription, delivery.key}

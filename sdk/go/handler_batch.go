@@ -44,8 +44,12 @@ func (c *Consumer) HandleBatches(ctx context.Context, handler BatchHandler) erro
 		return c.rejectNilHandler()
 	}
 	parent := context.WithoutCancel(ctx)
-	return c.runHandlers(ctx, handlerLoop{
-		next: func([]*Delivery) (context.Context, []*Delivery, error) { return c.nextBatch(ctx, parent) },
+	limits := batchLimits{min(batchEventsDefault, c.config.prefetch), batchWaitDefault}
+	if c.config.batch != nil {
+		limits = *c.config.batch
+	}
+	return c.runHandlers(ctx, limits.eventsMax, handlerLoop{
+		next: func([]*Delivery) (context.Context, []*Delivery, error) { return c.nextBatch(ctx, parent, limits) },
 		// The handler may reorder or keep its slice.
 		handle: func(ctx context.Context, batch []*Delivery) error { return handler(ctx, slices.Clone(batch)) },
 	})
@@ -115,11 +119,7 @@ type runningBatch struct {
 }
 
 // nextBatch waits until a batch is full or due, and hands it to a handler.
-func (c *Consumer) nextBatch(ctx, parent context.Context) (context.Context, []*Delivery, error) {
-	limits := batchLimits{min(batchEventsDefault, c.config.prefetch), batchWaitDefault}
-	if c.config.batch != nil {
-		limits = *c.config.batch
-	}
+func (c *Consumer) nextBatch(ctx, parent context.Context, limits batchLimits) (context.Context, []*Delivery, error) {
 	for ctx.Err() == nil {
 		c.mu.Lock()
 		if reason := c.stopReason; reason != nil {
@@ -172,10 +172,12 @@ func (c *Consumer) startBatch(parent context.Context, count int) (context.Contex
 	ctx, cancel := context.WithCancelCause(parent)
 	running := &runningBatch{held: count, cancel: cancel}
 	batch := make([]*Delivery, count)
+	now := time.Now()
+	c.calls++
 	for index := range batch {
 		batch[index] = c.takeWaiting()
 		batch[index].batch = running
-		c.handOut(batch[index], parent, true)
+		c.handOut(batch[index], parent, true, now)
 	}
 	return ctx, batch
 }

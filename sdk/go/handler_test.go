@@ -16,7 +16,7 @@ import (
 func runBatches(s *scriptedConsumer, handler BatchHandler) {
 	go s.consumer.work(handlerLoop{
 		next: func([]*Delivery) (context.Context, []*Delivery, error) {
-			return s.consumer.nextBatch(s.t.Context(), context.Background())
+			return s.consumer.nextBatch(s.t.Context(), context.Background(), *s.consumer.config.batch)
 		},
 		handle: handler,
 	})
@@ -85,12 +85,12 @@ func TestBatchIsCancelledOnlyWhenAllOfItIsStale(t *testing.T) {
 	s := newScriptedConsumer(t, WithBatch(2, time.Hour))
 	s.deliver("a", 1, 7, 1)
 	s.deliver("b", 2, 7, 1)
-	ctx, _, _ := s.consumer.nextBatch(t.Context(), context.Background())
+	ctx, _, _ := s.consumer.nextBatch(t.Context(), context.Background(), *s.consumer.config.batch)
 	s.deliver("a", 1, 7, 2)
 	if ctx.Err() != nil {
 		t.Fatal("one stale delivery has cancelled the batch")
 	}
-	s.streamLost()
+	s.abandon()
 	wantCode(t, context.Cause(ctx), ErrStaleDelivery)
 }
 
@@ -99,9 +99,10 @@ func TestTypedHandlerDeadLettersWhatItCannotDecode(t *testing.T) {
 	s.deliver("a", 1, 7, 1)
 	delivery := s.start(1)
 	delivery.Data = []byte(`{"Count": "three"}`)
-	s.consumer.finish(delivery, TypedHandler(JSON[struct{ Count int }](), func(context.Context, *Delivery, struct{ Count int }) error {
+	_ = TypedHandler(JSON[struct{ Count int }](), func(context.Context, *Delivery, struct{ Count int }) error {
 		return errors.New("the handler was called")
-	})(t.Context(), delivery))
+	})(t.Context(), delivery)
+	s.consumer.finish(delivery)
 	if nack := wantLen(t, s.framesAfter(0), 1)[0].GetNack(); !nack.Park {
 		t.Fatalf("got %v", nack)
 	}

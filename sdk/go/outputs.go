@@ -46,7 +46,7 @@ func (d *Delivery) AckWithResultAndPublish(result []byte, outputs ...Output) err
 	case len(outputs) > ackOutputsMax:
 		return ackTooLarge(len(outputs), ackOutputsMax, "outputs")
 	case d.subscription == nil:
-		return nil
+		return d.fake.record(Settlement{Acked: true, Result: bytes.Clone(result), Outputs: slices.Clone(outputs)})
 	}
 
 	message := &weftv1.AckPublish{Ranges: []*weftv1.OffsetRange{d.offsetRange()}, Result: bytes.Clone(result)}

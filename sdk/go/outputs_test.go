@@ -14,7 +14,10 @@ func (s *scriptedConsumer) ackWithOutputs(count uint64, size int) (deliveries []
 		delivery := s.start(offset)
 		wantCode(s.t, delivery.AckAndPublish(make([]Output, ackOutputsMax+1)...), ErrTooLarge)
 		wantCode(s.t, delivery.AckAndPublish(Output{Topic: "\xff"}), ErrInvalidArgument)
-		s.consumer.finish(delivery, delivery.AckAndPublish(Output{Topic: "invoices", Event: Event{Data: make([]byte, size)}}))
+		if err := delivery.AckAndPublish(Output{Topic: "invoices", Event: Event{Data: make([]byte, size)}}); err != nil {
+			s.t.Fatal(err)
+		}
+		s.consumer.finish(delivery)
 		deliveries = append(deliveries, delivery)
 	}
 	return deliveries

@@ -3,11 +3,14 @@ package weft
 import (
 	"cmp"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"time"
 
 	"weft.local/weft/weftv1"
 )
+
+const closedReason = "the consumer closed before the delivery was settled"
 
 type position struct {
 	partition uint32
@@ -46,6 +49,15 @@ type subscription struct {
 	leaving     bool
 	// maxDeliveries is the delivery limit of the group, or 0.
 	maxDeliveries uint32
+	isGroupPaused bool
+	// window is the size of the node's window. isResizable is set if the node accepts another.
+	window      int
+	isResizable bool
+	// consumerID and streamsStarted identify a stream in its claims.
+	consumerID     uint64
+	streamsStarted uint32
+	streamsOpened  int
+	abandonTimer   *time.Timer
 	// isHalfClosed is set from the last frames of a stream until it has ended.
 	isHalfClosed bool
 	// interrupt cancels the attempt to open a stream, if one is in progress.
@@ -58,6 +70,7 @@ func newSubscription(consumer *Consumer, topic string) *subscription {
 	s := &subscription{
 		consumer:    consumer,
 		topic:       topic,
+		consumerID:  rand.Uint64() | 1,
 		metrics:     consumer.client.metrics.forTopic(topic, consumer.group),
 		opened:      make(chan struct{}),
 		wake:        make(chan struct{}, 1),
@@ -92,7 +105,12 @@ func (s *subscription) accept(deliveries []*Delivery) {
 	if superseded {
 		s.dropStaleWaiting()
 	}
+	s.consumer.applyPriorities(s.topic)
+	if s.isGroupPaused {
+		s.release(isUnstarted)
+	}
 	notify(s.consumer.available)
+	notify(s.wake)
 }
 
 // advance records a partition's generation, and reports false if a newer one is known.
@@ -128,6 +146,7 @@ func (s *subscription) remove(delivery *Delivery) {
 		if s.taken--; s.isSuspended() {
 			notify(s.wake)
 		}
+		s.consumer.demandChanged()
 	}
 }
 
@@ -152,14 +171,6 @@ func (s *subscription) dropStaleWaiting() {
 	s.consumer.waiting = slices.DeleteFunc(s.consumer.waiting, func(d *Delivery) bool { return d.state == deliveryStale })
 }
 
-func (s *subscription) streamLost() {
-	s.invalidate(func(*Delivery) bool { return true })
-	clear(s.generations)
-	s.nacks = nil
-	s.isHalfClosed = false
-	s.acks.resendAll()
-}
-
 // setAckDeadline extends at once, because a shorter deadline may already apply to the deliveries held.
 func (s *subscription) setAckDeadline(millis uint32) {
 	s.ackDeadline = time.Duration(max(millis, 10)) * time.Millisecond
@@ -169,7 +180,7 @@ func (s *subscription) setAckDeadline(millis uint32) {
 
 func (s *subscription) queueAck(delivery *Delivery, result []byte) {
 	gathered := s.acks.add(delivery, result)
-	if gathered == 1 || gathered == ackGatherTarget || len(s.held) == 0 {
+	if gathered == 1 || gathered == ackGatherTarget || len(s.held) == s.taken {
 		notify(s.wake)
 	}
 }
@@ -181,17 +192,21 @@ func (s *subscription) queueNack(frame *weftv1.NackFrame) {
 
 // release returns the matching deliveries to the group, which counts no failure for them.
 func (s *subscription) release(matches func(*Delivery) bool) {
-	released := slices.DeleteFunc(slices.Collect(maps.Values(s.held)), func(d *Delivery) bool { return !matches(d) })
-	for ranges := range slices.Chunk(toRanges(released), ackRangesMax) {
-		s.nacks = append(s.nacks, &weftv1.NackFrame{Ranges: ranges, Release: true})
+	s.giveBack(matches, true, "")
+}
+
+func (s *subscription) giveBack(matches func(*Delivery) bool, release bool, reason string) {
+	deliveries := slices.DeleteFunc(slices.Collect(maps.Values(s.held)), func(d *Delivery) bool { return !matches(d) })
+	for ranges := range slices.Chunk(toRanges(deliveries), ackRangesMax) {
+		s.nacks = append(s.nacks, &weftv1.NackFrame{Ranges: ranges, Release: release, Reason: reason})
 	}
 	s.invalidate(matches)
 }
 
-// leave makes the stream send its last frames and close.
+// leave nacks the started deliveries, and makes the stream send its last frames and close.
 func (s *subscription) leave() {
 	s.leaving = true
-	s.invalidate(func(d *Delivery) bool { return d.cancel != nil })
+	s.giveBack(func(d *Delivery) bool { return !isUnstarted(d) }, false, closedReason)
 	if s.interrupt != nil && s.acks.isEmpty() {
 		s.interrupt()
 	}
@@ -201,9 +216,16 @@ func (s *subscription) leave() {
 // nextFrames returns the frames to send now, and when more may be due. last is set with the final frames before a
 // close or a pause.
 func (s *subscription) nextFrames(now time.Time) (frames []*weftv1.SubscribeRequest, wakeAt time.Time, last bool) {
+	releaseAt := s.releaseWaiting(now)
+	// This frame comes first, because the acks would otherwise free slots of the old window.
+	if window := s.wantedWindow(now); s.isResizable && window != s.window {
+		s.window = window
+		frames = append(frames, &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_Window{Window: uint32(window)}})
+	}
+
 	isEnding := s.leaving || s.isSuspended()
-	// An ack can unblock the next event of its key, so acks are gathered only while more are about to follow.
-	acks, wakeAt := s.acks.take(now, len(s.held) > 0 && !isEnding)
+	// An ack frees a slot and can unblock the next event of its key, so acks are gathered only while deliveries wait.
+	acks, wakeAt := s.acks.take(now, len(s.held) > s.taken && !isEnding)
 	for _, ack := range acks {
 		frames = append(frames, &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_Ack{Ack: ack}})
 	}
@@ -211,7 +233,7 @@ func (s *subscription) nextFrames(now time.Time) (frames []*weftv1.SubscribeRequ
 	for _, frame := range publishing {
 		frames = append(frames, &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_AckPublish{AckPublish: frame}})
 	}
-	wakeAt = earliest(wakeAt, retryAt)
+	wakeAt = earliest(earliest(wakeAt, retryAt), earliest(releaseAt, s.consumer.prefetch.turnEndsAt))
 
 	isExtensionDue := !now.Before(s.extendAt)
 	limit := s.consumer.config.extensionMax
@@ -220,14 +242,8 @@ func (s *subscription) nextFrames(now time.Time) (frames []*weftv1.SubscribeRequ
 		s.release(func(*Delivery) bool { return true })
 	} else if isExtensionDue {
 		s.invalidate(func(d *Delivery) bool { return !d.takenAt.IsZero() && now.Sub(d.takenAt) >= limit })
-		if now.Sub(s.consumer.activeAt) >= limit {
-			s.release(func(d *Delivery) bool { return d.takenAt.IsZero() && now.Sub(d.receivedAt) >= limit })
-		}
 	}
-	for _, nack := range s.nacks {
-		frames = append(frames, &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_Nack{Nack: nack}})
-	}
-	s.nacks = nil
+	frames = append(frames, s.takeNacks()...)
 
 	if isExtensionDue {
 		s.extendAt = now.Add(min(s.ackDeadline/3, max(limit/4, time.Millisecond)))

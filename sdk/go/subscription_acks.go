@@ -156,6 +156,20 @@ func (q *ackQueue) resendAll() {
 	clear(q.inFlight)
 }
 
+// unsentRanges returns the events of all unconfirmed acks, after resendAll.
+func (q *ackQueue) unsentRanges() (ranges []*weftv1.OffsetRange) {
+	for _, ack := range q.outputs.queued {
+		ranges = append(ranges, ack.message.Ranges...)
+	}
+	for _, batch := range q.unsent {
+		ranges = append(append(ranges, batch.ranges...), toRanges(batch.deliveries)...)
+	}
+	if q.gathering != nil {
+		ranges = append(ranges, toRanges(q.gathering.deliveries)...)
+	}
+	return ranges
+}
+
 // fail ends all unconfirmed acks, and reports whether there were any.
 func (q *ackQueue) fail(cause *Error) bool {
 	q.resendAll()

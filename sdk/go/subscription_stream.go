@@ -10,12 +10,34 @@ import (
 	"weft.local/weft/weftv1"
 )
 
+const rememberedWarningsMax = 1000
+
 type subscribeStream = nodeStream[weftv1.SubscribeResponse]
 
 func (c *Client) subscribe(ctx context.Context, open *weftv1.SubscribeOpen) (*subscribeStream, *Error) {
 	open.HeartbeatMs = streamHeartbeatMs
 	request := &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_Open{Open: open}}
-	return openStream[weftv1.SubscribeResponse](ctx, c, c.config.requestTimeout, weftv1.Events_Subscribe_FullMethodName, request, CompressionNone)
+	stream, failure := openStream[weftv1.SubscribeResponse](ctx, c, c.config.requestTimeout, weftv1.Events_Subscribe_FullMethodName, request, CompressionNone)
+	if failure == nil {
+		c.logWarnings(stream.first.GetOpened().GetWarnings())
+	}
+	return stream, failure
+}
+
+// logWarnings logs a node's warnings about a subscription. Each reconnection repeats them, so each is logged once.
+func (c *Client) logWarnings(warnings []string) {
+	for _, warning := range warnings {
+		c.mu.Lock()
+		isNew := !c.warnings[warning]
+		if c.warnings == nil || len(c.warnings) == rememberedWarningsMax {
+			c.warnings = map[string]bool{}
+		}
+		c.warnings[warning] = true
+		c.mu.Unlock()
+		if isNew {
+			c.config.logger.Warn("weft: " + warning)
+		}
+	}
 }
 
 // run keeps a stream open until the consumer has left, a final error occurs or ctx ends.
@@ -26,6 +48,8 @@ func (s *subscription) run(ctx context.Context) {
 		consumer.stop(reason)
 		consumer.mu.Lock()
 		defer consumer.mu.Unlock()
+		s.stopAbandonTimer()
+		s.abandon()
 		s.lostAcks = s.acks.fail(reason)
 	}()
 
@@ -92,12 +116,19 @@ func (s *subscription) beginAttempt(interrupt func()) bool {
 
 func (s *subscription) open(ctx context.Context, topicID uint32) (*subscribeStream, *Error) {
 	consumer := s.consumer
+	consumer.mu.Lock()
+	s.window = s.wantedWindow(time.Now())
+	window := uint32(s.window)
+	claims := s.claims()
+	consumer.mu.Unlock()
 	stream, failure := consumer.client.subscribe(ctx, &weftv1.SubscribeOpen{
 		Topic:         s.topic,
 		Namespace:     consumer.client.config.namespace,
 		Group:         consumer.group,
 		Start:         consumer.config.start,
 		Prefetch:      uint32(consumer.config.prefetch),
+		Window:        &window,
+		Claims:        claims,
 		WatchSettings: true,
 		TopicId:       topicID,
 	})
@@ -105,6 +136,10 @@ func (s *subscription) open(ctx context.Context, topicID uint32) (*subscribeStre
 		consumer.mu.Lock()
 		defer consumer.mu.Unlock()
 		s.interrupt = nil
+		s.streamsOpened++
+		s.stopAbandonTimer()
+		s.isResizable = stream.first.GetOpened().GetAcceptsWindow()
+		s.isGroupPaused = stream.first.GetOpened().GetGroup().GetSettings().GetPaused()
 		s.acks.outputs.isUnsupported = !stream.first.GetOpened().GetAcceptsOutputs()
 		// Nodes that are too old for outputs keep their subscriptions open while they are isolated.
 		stream.activity.keepsConnection.Store(!s.acks.outputs.isUnsupported)
@@ -163,6 +198,7 @@ func (s *subscription) write(stream *subscribeStream, stop <-chan struct{}) {
 }
 
 func (s *subscription) handleResponse(response *weftv1.SubscribeResponse, now time.Time) {
+	s.consumer.client.logWarnings(response.GetSettings().GetWarnings())
 	deliveries, undecodable := s.decode(response.GetDeliveries().GetDeliveries(), now)
 	s.consumer.mu.Lock()
 	defer s.consumer.mu.Unlock()
@@ -178,10 +214,11 @@ func (s *subscription) handleResponse(response *weftv1.SubscribeResponse, now ti
 			notify(s.wake)
 		}
 	case *weftv1.SubscribeResponse_Epoch:
-		s.advance(frame.Epoch.Partition, generation{epoch: frame.Epoch.Epoch})
+		s.beginEpoch(frame.Epoch)
 	case *weftv1.SubscribeResponse_Settings:
 		if group := frame.Settings.Group; group != nil {
 			s.maxDeliveries = group.GetSettings().GetMaxDeliveries()
+			s.isGroupPaused = group.GetSettings().GetPaused()
 			s.setAckDeadline(group.AckDeadlineMs)
 		}
 	}

@@ -59,7 +59,7 @@ func TestMergesAcksAndResendsThemOnTheNextStream(t *testing.T) {
 	for _, offset := range []uint64{2, 1, 5} {
 		s.deliver("", offset, 7, 1)
 		last = s.start(offset)
-		s.consumer.finish(last, nil)
+		s.consumer.finish(last)
 	}
 	s.framesAfter(0)
 	s.streamLost()
@@ -79,7 +79,7 @@ func TestRefusalOfALateAckDoesNotApplyToTheRedelivery(t *testing.T) {
 	for _, epoch := range []uint64{7, 8} {
 		s.deliver("", 1, epoch, 1)
 		delivery := s.start(1)
-		s.consumer.finish(delivery, nil)
+		s.consumer.finish(delivery)
 		deliveries = append(deliveries, delivery)
 	}
 	ack := wantLen(t, append(s.framesAfter(0), s.framesAfter(ackLinger)...), 1)[0].GetAck()
@@ -94,8 +94,8 @@ func TestRefusalOfALateAckDoesNotApplyToTheRedelivery(t *testing.T) {
 
 func TestStaleDeliveriesAreCancelledAndNotSettled(t *testing.T) {
 	for name, invalidate := range map[string]func(*scriptedConsumer){
-		"lost stream":   func(s *scriptedConsumer) { s.streamLost() },
-		"new epoch":     func(s *scriptedConsumer) { s.advance(0, generation{epoch: 8}) },
+		"no stream":     func(s *scriptedConsumer) { s.abandon() },
+		"new epoch":     func(s *scriptedConsumer) { s.beginEpoch(&weftv1.EpochFrame{Epoch: 8}) },
 		"new dispatch":  func(s *scriptedConsumer) { s.advance(0, generation{epoch: 7, dispatch: 2}) },
 		"extension cap": func(s *scriptedConsumer) { s.framesAfter(2 * time.Hour) },
 	} {
@@ -123,7 +123,7 @@ func TestKeyWaitsForItsCancelledHandler(t *testing.T) {
 	if blocked := s.consumer.takeWaiting(); blocked != nil {
 		t.Fatalf("started %+v", blocked)
 	}
-	s.consumer.finish(cancelled, nil)
+	s.consumer.finish(cancelled)
 	if again := s.start(1); again.Attempt != 2 {
 		t.Fatalf("got attempt %d", again.Attempt)
 	}
@@ -131,11 +131,13 @@ func TestKeyWaitsForItsCancelledHandler(t *testing.T) {
 
 func TestExtendsWaitingAndRunningDeliveries(t *testing.T) {
 	s := newScriptedConsumer(t)
+	s.setAckDeadline(3000)
+	s.framesAfter(0)
 	s.deliver("a", 1, 7, 1)
 	s.deliver("b", 2, 7, 1)
 	s.start(1)
-	wantLen(t, s.framesAfter(9*time.Second), 0)
-	if extended := wantLen(t, s.framesAfter(time.Second), 1)[0].GetExtend().Ranges[0]; extended.First != 1 || extended.Last != 2 {
+	wantLen(t, s.framesAfter(900*time.Millisecond), 0)
+	if extended := wantLen(t, s.framesAfter(100*time.Millisecond), 1)[0].GetExtend().Ranges[0]; extended.First != 1 || extended.Last != 2 {
 		t.Fatalf("got %v", extended)
 	}
 	s.setAckDeadline(300)
@@ -147,7 +149,7 @@ func TestLeavingConfirmsAcksAndReleasesWaitingDeliveries(t *testing.T) {
 	s := newScriptedConsumer(t)
 	s.deliver("a", 1, 7, 1)
 	s.deliver("b", 2, 7, 1)
-	s.consumer.finish(s.start(1), nil)
+	s.consumer.finish(s.start(1))
 	s.leave()
 	ack := wantLen(t, s.framesAfter(0), 1)[0].GetAck()
 	s.acks.handleAnswer(&weftv1.AckAnswer{RequestId: ack.RequestId}, s.now)
@@ -170,18 +172,18 @@ func (s *scriptedConsumer) sleep(pause time.Duration) (nacks []*weftv1.NackFrame
 
 func TestWaitingDoesNotCountTowardsTheExtensionLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScriptedConsumer(t)
+		s := newScriptedConsumer(t, WithMaxExtension(time.Second))
 		for offset := range uint64(5) {
 			s.deliver("", offset, 7, 1)
 		}
 		for offset := range uint64(4) {
 			running := s.start(offset)
-			wantLen(t, s.sleep(50*time.Minute), 0)
+			wantLen(t, s.sleep(900*time.Millisecond), 0)
 			if err := running.Ack(); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if nack := wantLen(t, s.sleep(time.Hour), 1)[0]; !nack.Release || nack.Ranges[0].First != 4 {
+		if nack := wantLen(t, s.sleep(fixedWindowWaitMax), 1)[0]; !nack.Release || nack.Ranges[0].First != 4 {
 			t.Fatalf("got %v", nack)
 		}
 	})
@@ -198,7 +200,7 @@ func TestPauseReleasesWaitingDeliveriesAfterTheRunningOne(t *testing.T) {
 	}
 	wantLen(t, s.framesAfter(0), 0)
 
-	s.consumer.finish(running, nil)
+	s.consumer.finish(running)
 	ack := wantLen(t, s.framesAfter(0), 1)[0].GetAck()
 	s.acks.handleAnswer(&weftv1.AckAnswer{RequestId: ack.RequestId}, s.now)
 	frames, _, last := s.nextFrames(s.now)

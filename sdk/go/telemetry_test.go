@@ -137,7 +137,7 @@ func TestRecordsMetrics(t *testing.T) {
 	consumer.metrics = metrics.forTopic("orders", "billing")
 	consumer.deliver("a", 1, 7, 1)
 	failure := errors.New("sold out")
-	consumer.consumer.finishCall(t.Context(), []*Delivery{consumer.start(1)}, failure, errorTypeOf(failure))
+	consumer.consumer.finishCall(t.Context(), []*Delivery{consumer.start(1)}, errorTypeOf(failure))
 
 	wantMap(t, totals, map[string]int64{
 		"weft.client.reconnections weft":                                     1,

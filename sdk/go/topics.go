@@ -135,7 +135,7 @@ func (c *Client) DeleteTopic(ctx context.Context, name string) error {
 	return err
 }
 
-// GroupOption configures a new consumer group. Write your own to set any other field of the request.
+// GroupOption configures a consumer group. Write your own to set any other field of the request.
 type GroupOption func(*weftv1.CreateGroupRequest)
 
 // WithAckDeadline sets how soon the events of an unresponsive consumer are redelivered: 10 ms to 1 hour. Defaults to
@@ -161,6 +161,17 @@ func (c *Client) CreateGroup(ctx context.Context, topic, group string, options .
 		option(request)
 	}
 	return weftv1.NewTopicsClient(c.atMostOnce()).CreateGroup(ctx, request)
+}
+
+// ConfigureGroup changes the given settings of a consumer group, whose consumers stay connected. It fails with
+// [ErrUnknownGroup] if the group does not exist.
+func (c *Client) ConfigureGroup(ctx context.Context, topic, group string, options ...GroupOption) (*weftv1.Group, error) {
+	declared := &weftv1.CreateGroupRequest{Settings: &weftv1.GroupSettings{}}
+	for _, option := range options {
+		option(declared)
+	}
+	request := &weftv1.ConfigureGroupRequest{Topic: topic, Namespace: c.config.namespace, Group: group, Settings: declared.Settings}
+	return weftv1.NewTopicsClient(c.idempotent()).ConfigureGroup(ctx, request)
 }
 
 // DescribeGroup returns a consumer group with its progress and members, or [ErrUnknownGroup].

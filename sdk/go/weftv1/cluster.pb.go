@@ -561,7 +561,7 @@ type ClusterStatus struct {
 	ShardsTotal    uint32 `protobuf:"varint,7,opt,name=shards_total,json=shardsTotal,proto3" json:"shards_total,omitempty"`
 	ShardsOwned    uint32 `protobuf:"varint,8,opt,name=shards_owned,json=shardsOwned,proto3" json:"shards_owned,omitempty"`
 	// Number of shards that have too few replicas, or a replica that is behind, is being rebuilt, or is on a node that is
-	// unreachable or whose disk is full or stalled.
+	// unreachable or whose disk is full or stalled. A replica that a move is still building does not count.
 	ShardsUnderreplicated uint32 `protobuf:"varint,9,opt,name=shards_underreplicated,json=shardsUnderreplicated,proto3" json:"shards_underreplicated,omitempty"`
 	Topics                uint32 `protobuf:"varint,10,opt,name=topics,proto3" json:"topics,omitempty"`
 	FeatureLevel          uint32 `protobuf:"varint,11,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
@@ -577,7 +577,7 @@ type ClusterStatus struct {
 	// Number of additional node failures that every shard can tolerate and still accept writes. Only replicas that are in
 	// sync with their leader count.
 	ShardsFailuresMax uint32 `protobuf:"varint,16,opt,name=shards_failures_max,json=shardsFailuresMax,proto3" json:"shards_failures_max,omitempty"`
-	// Number of replicas on live nodes that are not in sync with their leader.
+	// Number of voting replicas on live nodes that are not in sync with their leader.
 	ReplicasBehind uint32 `protobuf:"varint,30,opt,name=replicas_behind,json=replicasBehind,proto3" json:"replicas_behind,omitempty"`
 	// The capacity limits that nodes have reached in the last 10 minutes. They do not affect `healthy`.
 	LimitsReached []*ReachedLimit `protobuf:"bytes,31,rep,name=limits_reached,json=limitsReached,proto3" json:"limits_reached,omitempty"`
@@ -586,6 +586,10 @@ type ClusterStatus struct {
 	// Unset if no replica has to move.
 	Moves     *MoveProgress      `protobuf:"bytes,40,opt,name=moves,proto3" json:"moves,omitempty"`
 	Placement *PlacementSettings `protobuf:"bytes,41,opt,name=placement,proto3" json:"placement,omitempty"`
+	// Conditions that need attention but do not affect `healthy`, each as a human-readable sentence.
+	Warnings []string `protobuf:"bytes,42,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// Number of shards that have a majority of their replicas in one zone, although the cluster has enough zones.
+	ShardsZoneDependent uint32 `protobuf:"varint,43,opt,name=shards_zone_dependent,json=shardsZoneDependent,proto3" json:"shards_zone_dependent,omitempty"`
 	// The mirrors into this cluster.
 	Mirrors       []*MirrorStatus `protobuf:"bytes,340,rep,name=mirrors,proto3" json:"mirrors,omitempty"`
 	WriteMode     WriteMode       `protobuf:"varint,341,opt,name=write_mode,json=writeMode,proto3,enum=weft.v1.WriteMode" json:"write_mode,omitempty"`
@@ -770,6 +774,20 @@ func (x *ClusterStatus) GetPlacement() *PlacementSettings {
 	return nil
 }
 
+func (x *ClusterStatus) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+func (x *ClusterStatus) GetShardsZoneDependent() uint32 {
+	if x != nil {
+		return x.ShardsZoneDependent
+	}
+	return 0
+}
+
 func (x *ClusterStatus) GetMirrors() []*MirrorStatus {
 	if x != nil {
 		return x.Mirrors
@@ -782,6 +800,482 @@ func (x *ClusterStatus) GetWriteMode() WriteMode {
 		return x.WriteMode
 	}
 	return WriteMode_WRITE_MODE_UNSPECIFIED
+}
+
+type CheckNodeStopRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the node.
+	Node          string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckNodeStopRequest) Reset() {
+	*x = CheckNodeStopRequest{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckNodeStopRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckNodeStopRequest) ProtoMessage() {}
+
+func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckNodeStopRequest.ProtoReflect.Descriptor instead.
+func (*CheckNodeStopRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *CheckNodeStopRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+type CheckNodeStopResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True if `reasons` is empty. A node that is already down is safe to stop.
+	Safe bool `protobuf:"varint,1,opt,name=safe,proto3" json:"safe,omitempty"`
+	// Why the node is needed, each as a human-readable sentence.
+	Reasons []string `protobuf:"bytes,2,rep,name=reasons,proto3" json:"reasons,omitempty"`
+	// True if a reason ends when other replicas return or catch up. A group with fewer than three replicas always needs
+	// all of them.
+	IsTemporary   bool `protobuf:"varint,3,opt,name=is_temporary,json=isTemporary,proto3" json:"is_temporary,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckNodeStopResponse) Reset() {
+	*x = CheckNodeStopResponse{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckNodeStopResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckNodeStopResponse) ProtoMessage() {}
+
+func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckNodeStopResponse.ProtoReflect.Descriptor instead.
+func (*CheckNodeStopResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *CheckNodeStopResponse) GetSafe() bool {
+	if x != nil {
+		return x.Safe
+	}
+	return false
+}
+
+func (x *CheckNodeStopResponse) GetReasons() []string {
+	if x != nil {
+		return x.Reasons
+	}
+	return nil
+}
+
+func (x *CheckNodeStopResponse) GetIsTemporary() bool {
+	if x != nil {
+		return x.IsTemporary
+	}
+	return false
+}
+
+type StartScrubRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the node. Empty for all nodes that store replicas.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The rate at which each node reads. 0 selects 64 MiB/s, or `storage.scrub_bytes_per_second` if that is higher.
+	BytesPerSecond uint64 `protobuf:"varint,2,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *StartScrubRequest) Reset() {
+	*x = StartScrubRequest{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartScrubRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartScrubRequest) ProtoMessage() {}
+
+func (x *StartScrubRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartScrubRequest.ProtoReflect.Descriptor instead.
+func (*StartScrubRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *StartScrubRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *StartScrubRequest) GetBytesPerSecond() uint64 {
+	if x != nil {
+		return x.BytesPerSecond
+	}
+	return 0
+}
+
+type StartScrubResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Nodes         []*NodeScrub           `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StartScrubResponse) Reset() {
+	*x = StartScrubResponse{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StartScrubResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StartScrubResponse) ProtoMessage() {}
+
+func (x *StartScrubResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StartScrubResponse.ProtoReflect.Descriptor instead.
+func (*StartScrubResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *StartScrubResponse) GetNodes() []*NodeScrub {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+type ListScrubsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the node. Empty for all nodes that store replicas.
+	Node          string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListScrubsRequest) Reset() {
+	*x = ListScrubsRequest{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListScrubsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListScrubsRequest) ProtoMessage() {}
+
+func (x *ListScrubsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListScrubsRequest.ProtoReflect.Descriptor instead.
+func (*ListScrubsRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ListScrubsRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+type ListScrubsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Nodes         []*NodeScrub           `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListScrubsResponse) Reset() {
+	*x = ListScrubsResponse{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListScrubsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListScrubsResponse) ProtoMessage() {}
+
+func (x *ListScrubsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListScrubsResponse.ProtoReflect.Descriptor instead.
+func (*ListScrubsResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *ListScrubsResponse) GetNodes() []*NodeScrub {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+// The scrubs of one node since it started.
+type NodeScrub struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// Why the node did not respond. If this is set, the fields below are not.
+	Error string `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	// The latest pass that an operator has started.
+	Requested *ScrubPass `protobuf:"bytes,3,opt,name=requested,proto3" json:"requested,omitempty"`
+	// The latest periodic pass, unless a requested one has interrupted it.
+	Periodic *ScrubPass `protobuf:"bytes,4,opt,name=periodic,proto3" json:"periodic,omitempty"`
+	// Number of segments that are damaged now. They are being repaired, or have no intact copy.
+	DamagedSegments uint32 `protobuf:"varint,5,opt,name=damaged_segments,json=damagedSegments,proto3" json:"damaged_segments,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *NodeScrub) Reset() {
+	*x = NodeScrub{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeScrub) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeScrub) ProtoMessage() {}
+
+func (x *NodeScrub) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeScrub.ProtoReflect.Descriptor instead.
+func (*NodeScrub) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *NodeScrub) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *NodeScrub) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *NodeScrub) GetRequested() *ScrubPass {
+	if x != nil {
+		return x.Requested
+	}
+	return nil
+}
+
+func (x *NodeScrub) GetPeriodic() *ScrubPass {
+	if x != nil {
+		return x.Periodic
+	}
+	return nil
+}
+
+func (x *NodeScrub) GetDamagedSegments() uint32 {
+	if x != nil {
+		return x.DamagedSegments
+	}
+	return 0
+}
+
+// One pass over a node's stored data. Times are Unix times in milliseconds, by that node's clock.
+type ScrubPass struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	StartedMs int64                  `protobuf:"varint,1,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
+	// 0 while the pass is running.
+	FinishedMs int64 `protobuf:"varint,2,opt,name=finished_ms,json=finishedMs,proto3" json:"finished_ms,omitempty"`
+	// The maximum rate of reading.
+	BytesPerSecond uint64 `protobuf:"varint,3,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"`
+	// The bytes of segments that the pass has covered.
+	BytesDone uint64 `protobuf:"varint,4,opt,name=bytes_done,json=bytesDone,proto3" json:"bytes_done,omitempty"`
+	// The bytes of segments that the pass has to cover. An estimate until it has finished.
+	BytesTotal uint64 `protobuf:"varint,5,opt,name=bytes_total,json=bytesTotal,proto3" json:"bytes_total,omitempty"`
+	// Number of segments, state files and journal files that the pass has found damaged, including those repaired since.
+	DamagedFiles uint32 `protobuf:"varint,6,opt,name=damaged_files,json=damagedFiles,proto3" json:"damaged_files,omitempty"`
+	// Number of segments that could not be verified, for example because the node ran out of file descriptors.
+	UnverifiedFiles uint32 `protobuf:"varint,7,opt,name=unverified_files,json=unverifiedFiles,proto3" json:"unverified_files,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *ScrubPass) Reset() {
+	*x = ScrubPass{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ScrubPass) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ScrubPass) ProtoMessage() {}
+
+func (x *ScrubPass) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ScrubPass.ProtoReflect.Descriptor instead.
+func (*ScrubPass) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ScrubPass) GetStartedMs() int64 {
+	if x != nil {
+		return x.StartedMs
+	}
+	return 0
+}
+
+func (x *ScrubPass) GetFinishedMs() int64 {
+	if x != nil {
+		return x.FinishedMs
+	}
+	return 0
+}
+
+func (x *ScrubPass) GetBytesPerSecond() uint64 {
+	if x != nil {
+		return x.BytesPerSecond
+	}
+	return 0
+}
+
+func (x *ScrubPass) GetBytesDone() uint64 {
+	if x != nil {
+		return x.BytesDone
+	}
+	return 0
+}
+
+func (x *ScrubPass) GetBytesTotal() uint64 {
+	if x != nil {
+		return x.BytesTotal
+	}
+	return 0
+}
+
+func (x *ScrubPass) GetDamagedFiles() uint32 {
+	if x != nil {
+		return x.DamagedFiles
+	}
+	return 0
+}
+
+func (x *ScrubPass) GetUnverifiedFiles() uint32 {
+	if x != nil {
+		return x.UnverifiedFiles
+	}
+	return 0
 }
 
 // A mirror, which keeps read-only copies of another cluster's topics. Times are Unix times in milliseconds.
@@ -815,7 +1309,7 @@ type MirrorStatus struct {
 
 func (x *MirrorStatus) Reset() {
 	*x = MirrorStatus{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	mi := &file_weft_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -827,7 +1321,7 @@ func (x *MirrorStatus) String() string {
 func (*MirrorStatus) ProtoMessage() {}
 
 func (x *MirrorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	mi := &file_weft_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -840,7 +1334,7 @@ func (x *MirrorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStatus.ProtoReflect.Descriptor instead.
 func (*MirrorStatus) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *MirrorStatus) GetName() string {
@@ -945,7 +1439,7 @@ type MirrorCheckpoint struct {
 
 func (x *MirrorCheckpoint) Reset() {
 	*x = MirrorCheckpoint{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	mi := &file_weft_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -957,7 +1451,7 @@ func (x *MirrorCheckpoint) String() string {
 func (*MirrorCheckpoint) ProtoMessage() {}
 
 func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	mi := &file_weft_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -970,7 +1464,7 @@ func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCheckpoint.ProtoReflect.Descriptor instead.
 func (*MirrorCheckpoint) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MirrorCheckpoint) GetFirstOffset() uint64 {
@@ -1002,7 +1496,7 @@ type PlacementSettings struct {
 
 func (x *PlacementSettings) Reset() {
 	*x = PlacementSettings{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	mi := &file_weft_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1014,7 +1508,7 @@ func (x *PlacementSettings) String() string {
 func (*PlacementSettings) ProtoMessage() {}
 
 func (x *PlacementSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	mi := &file_weft_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1027,7 +1521,7 @@ func (x *PlacementSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementSettings.ProtoReflect.Descriptor instead.
 func (*PlacementSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PlacementSettings) GetReplication() uint32 {
@@ -1070,7 +1564,7 @@ type MoveProgress struct {
 
 func (x *MoveProgress) Reset() {
 	*x = MoveProgress{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1082,7 +1576,7 @@ func (x *MoveProgress) String() string {
 func (*MoveProgress) ProtoMessage() {}
 
 func (x *MoveProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,7 +1589,7 @@ func (x *MoveProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveProgress.ProtoReflect.Descriptor instead.
 func (*MoveProgress) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MoveProgress) GetActive() uint32 {
@@ -1146,7 +1640,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[9]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1158,7 +1652,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[9]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1171,7 +1665,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MoveReplicaRequest) GetShard() uint32 {
@@ -1203,7 +1697,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[10]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1215,7 +1709,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[10]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1228,7 +1722,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 // A capacity limit that was reached.
@@ -1246,7 +1740,7 @@ type ReachedLimit struct {
 
 func (x *ReachedLimit) Reset() {
 	*x = ReachedLimit{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[11]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1258,7 +1752,7 @@ func (x *ReachedLimit) String() string {
 func (*ReachedLimit) ProtoMessage() {}
 
 func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[11]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1271,7 +1765,7 @@ func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReachedLimit.ProtoReflect.Descriptor instead.
 func (*ReachedLimit) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ReachedLimit) GetLimit() string {
@@ -1303,7 +1797,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[12]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1315,7 +1809,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[12]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1328,7 +1822,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 type ListShardsResponse struct {
@@ -1340,7 +1834,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[13]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1352,7 +1846,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[13]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1365,7 +1859,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListShardsResponse) GetShards() []*Shard {
@@ -1397,7 +1891,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1409,7 +1903,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1422,7 +1916,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Shard) GetShard() uint32 {
@@ -1499,7 +1993,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +2005,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +2018,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -1550,7 +2044,7 @@ type TransferShardResponse struct {
 
 func (x *TransferShardResponse) Reset() {
 	*x = TransferShardResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1562,7 +2056,7 @@ func (x *TransferShardResponse) String() string {
 func (*TransferShardResponse) ProtoMessage() {}
 
 func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1575,7 +2069,7 @@ func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardResponse.ProtoReflect.Descriptor instead.
 func (*TransferShardResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TransferShardResponse) GetEpoch() uint64 {
@@ -1599,7 +2093,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1611,7 +2105,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1624,7 +2118,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -1658,7 +2152,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1670,7 +2164,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1683,7 +2177,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DrainNodeResponse) GetWarnings() []string {
@@ -1701,7 +2195,7 @@ type RebalanceRequest struct {
 
 func (x *RebalanceRequest) Reset() {
 	*x = RebalanceRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1713,7 +2207,7 @@ func (x *RebalanceRequest) String() string {
 func (*RebalanceRequest) ProtoMessage() {}
 
 func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1726,7 +2220,7 @@ func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceRequest.ProtoReflect.Descriptor instead.
 func (*RebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 type RebalanceResponse struct {
@@ -1739,7 +2233,7 @@ type RebalanceResponse struct {
 
 func (x *RebalanceResponse) Reset() {
 	*x = RebalanceResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1751,7 +2245,7 @@ func (x *RebalanceResponse) String() string {
 func (*RebalanceResponse) ProtoMessage() {}
 
 func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1764,7 +2258,7 @@ func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceResponse.ProtoReflect.Descriptor instead.
 func (*RebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RebalanceResponse) GetLeadersMoved() uint32 {
@@ -1782,7 +2276,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1794,7 +2288,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1807,7 +2301,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -1820,7 +2314,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1832,7 +2326,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1845,7 +2339,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FinalizeUpgradeResponse) GetFeatureLevel() uint32 {
@@ -1865,7 +2359,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1877,7 +2371,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1890,7 +2384,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -1908,7 +2402,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1920,7 +2414,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1933,7 +2427,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 type WatchMembersRequest struct {
@@ -1947,7 +2441,7 @@ type WatchMembersRequest struct {
 
 func (x *WatchMembersRequest) Reset() {
 	*x = WatchMembersRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[25]
+	mi := &file_weft_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1959,7 +2453,7 @@ func (x *WatchMembersRequest) String() string {
 func (*WatchMembersRequest) ProtoMessage() {}
 
 func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[25]
+	mi := &file_weft_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1972,7 +2466,7 @@ func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersRequest.ProtoReflect.Descriptor instead.
 func (*WatchMembersRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *WatchMembersRequest) GetHeartbeatMs() uint32 {
@@ -1996,7 +2490,7 @@ type WatchMembersResponse struct {
 
 func (x *WatchMembersResponse) Reset() {
 	*x = WatchMembersResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[26]
+	mi := &file_weft_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2008,7 +2502,7 @@ func (x *WatchMembersResponse) String() string {
 func (*WatchMembersResponse) ProtoMessage() {}
 
 func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[26]
+	mi := &file_weft_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2021,7 +2515,7 @@ func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersResponse.ProtoReflect.Descriptor instead.
 func (*WatchMembersResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *WatchMembersResponse) GetMembers() []*Member {
@@ -2061,7 +2555,7 @@ type ListDecisionsRequest struct {
 
 func (x *ListDecisionsRequest) Reset() {
 	*x = ListDecisionsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[27]
+	mi := &file_weft_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2073,7 +2567,7 @@ func (x *ListDecisionsRequest) String() string {
 func (*ListDecisionsRequest) ProtoMessage() {}
 
 func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[27]
+	mi := &file_weft_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2086,7 +2580,7 @@ func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListDecisionsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ListDecisionsRequest) GetAbout() string {
@@ -2124,7 +2618,7 @@ type ListDecisionsResponse struct {
 
 func (x *ListDecisionsResponse) Reset() {
 	*x = ListDecisionsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[28]
+	mi := &file_weft_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2136,7 +2630,7 @@ func (x *ListDecisionsResponse) String() string {
 func (*ListDecisionsResponse) ProtoMessage() {}
 
 func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[28]
+	mi := &file_weft_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2149,7 +2643,7 @@ func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListDecisionsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ListDecisionsResponse) GetNow() []string {
@@ -2198,7 +2692,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[29]
+	mi := &file_weft_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2704,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[29]
+	mi := &file_weft_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2717,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Decision) GetAtMs() int64 {
@@ -2297,7 +2791,7 @@ type GetVersionRequest struct {
 
 func (x *GetVersionRequest) Reset() {
 	*x = GetVersionRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[30]
+	mi := &file_weft_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2309,7 +2803,7 @@ func (x *GetVersionRequest) String() string {
 func (*GetVersionRequest) ProtoMessage() {}
 
 func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[30]
+	mi := &file_weft_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2322,7 +2816,7 @@ func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 type Version struct {
@@ -2337,7 +2831,7 @@ type Version struct {
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[31]
+	mi := &file_weft_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2349,7 +2843,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[31]
+	mi := &file_weft_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2362,7 +2856,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Version) GetVersion() string {
@@ -2422,7 +2916,7 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x12ListMembersRequest\"@\n" +
 	"\x13ListMembersResponse\x12)\n" +
 	"\amembers\x18\x01 \x03(\v2\x0f.weft.v1.MemberR\amembers\"\x12\n" +
-	"\x10GetStatusRequest\"\xb4\a\n" +
+	"\x10GetStatusRequest\"\x84\b\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x12\x12\n" +
@@ -2446,10 +2940,45 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x0elimits_reached\x18\x1f \x03(\v2\x15.weft.v1.ReachedLimitR\rlimitsReached\x12%\n" +
 	"\x0eblocked_queues\x18# \x03(\tR\rblockedQueues\x12+\n" +
 	"\x05moves\x18( \x01(\v2\x15.weft.v1.MoveProgressR\x05moves\x128\n" +
-	"\tplacement\x18) \x01(\v2\x1a.weft.v1.PlacementSettingsR\tplacement\x120\n" +
+	"\tplacement\x18) \x01(\v2\x1a.weft.v1.PlacementSettingsR\tplacement\x12\x1a\n" +
+	"\bwarnings\x18* \x03(\tR\bwarnings\x122\n" +
+	"\x15shards_zone_dependent\x18+ \x01(\rR\x13shardsZoneDependent\x120\n" +
 	"\amirrors\x18\xd4\x02 \x03(\v2\x15.weft.v1.MirrorStatusR\amirrors\x122\n" +
 	"\n" +
-	"write_mode\x18\xd5\x02 \x01(\x0e2\x12.weft.v1.WriteModeR\twriteMode\"\xa9\x03\n" +
+	"write_mode\x18\xd5\x02 \x01(\x0e2\x12.weft.v1.WriteModeR\twriteMode\"*\n" +
+	"\x14CheckNodeStopRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\"h\n" +
+	"\x15CheckNodeStopResponse\x12\x12\n" +
+	"\x04safe\x18\x01 \x01(\bR\x04safe\x12\x18\n" +
+	"\areasons\x18\x02 \x03(\tR\areasons\x12!\n" +
+	"\fis_temporary\x18\x03 \x01(\bR\visTemporary\"Q\n" +
+	"\x11StartScrubRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12(\n" +
+	"\x10bytes_per_second\x18\x02 \x01(\x04R\x0ebytesPerSecond\">\n" +
+	"\x12StartScrubResponse\x12(\n" +
+	"\x05nodes\x18\x01 \x03(\v2\x12.weft.v1.NodeScrubR\x05nodes\"'\n" +
+	"\x11ListScrubsRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\">\n" +
+	"\x12ListScrubsResponse\x12(\n" +
+	"\x05nodes\x18\x01 \x03(\v2\x12.weft.v1.NodeScrubR\x05nodes\"\xc2\x01\n" +
+	"\tNodeScrub\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\x120\n" +
+	"\trequested\x18\x03 \x01(\v2\x12.weft.v1.ScrubPassR\trequested\x12.\n" +
+	"\bperiodic\x18\x04 \x01(\v2\x12.weft.v1.ScrubPassR\bperiodic\x12)\n" +
+	"\x10damaged_segments\x18\x05 \x01(\rR\x0fdamagedSegments\"\x85\x02\n" +
+	"\tScrubPass\x12\x1d\n" +
+	"\n" +
+	"started_ms\x18\x01 \x01(\x03R\tstartedMs\x12\x1f\n" +
+	"\vfinished_ms\x18\x02 \x01(\x03R\n" +
+	"finishedMs\x12(\n" +
+	"\x10bytes_per_second\x18\x03 \x01(\x04R\x0ebytesPerSecond\x12\x1d\n" +
+	"\n" +
+	"bytes_done\x18\x04 \x01(\x04R\tbytesDone\x12\x1f\n" +
+	"\vbytes_total\x18\x05 \x01(\x04R\n" +
+	"bytesTotal\x12#\n" +
+	"\rdamaged_files\x18\x06 \x01(\rR\fdamagedFiles\x12)\n" +
+	"\x10unverified_files\x18\a \x01(\rR\x0funverifiedFiles\"\xa9\x03\n" +
 	"\fMirrorStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12*\n" +
@@ -2581,10 +3110,11 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x1cMIRROR_PROMOTION_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18MIRROR_PROMOTION_PLANNED\x10\x01\x12\x1d\n" +
 	"\x19MIRROR_PROMOTION_LAST_CUT\x10\x02\x12\x1f\n" +
-	"\x1bMIRROR_PROMOTION_ALL_EVENTS\x10\x032\xc2\a\n" +
+	"\x1bMIRROR_PROMOTION_ALL_EVENTS\x10\x032\xa0\t\n" +
 	"\aCluster\x12H\n" +
 	"\vListMembers\x12\x1b.weft.v1.ListMembersRequest\x1a\x1c.weft.v1.ListMembersResponse\x12>\n" +
-	"\tGetStatus\x12\x19.weft.v1.GetStatusRequest\x1a\x16.weft.v1.ClusterStatus\x12E\n" +
+	"\tGetStatus\x12\x19.weft.v1.GetStatusRequest\x1a\x16.weft.v1.ClusterStatus\x12N\n" +
+	"\rCheckNodeStop\x12\x1d.weft.v1.CheckNodeStopRequest\x1a\x1e.weft.v1.CheckNodeStopResponse\x12E\n" +
 	"\n" +
 	"ListShards\x12\x1a.weft.v1.ListShardsRequest\x1a\x1b.weft.v1.ListShardsResponse\x12N\n" +
 	"\rTransferShard\x12\x1d.weft.v1.TransferShardRequest\x1a\x1e.weft.v1.TransferShardResponse\x12H\n" +
@@ -2593,7 +3123,11 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\tDrainNode\x12\x19.weft.v1.DrainNodeRequest\x1a\x1a.weft.v1.DrainNodeResponse\x12E\n" +
 	"\n" +
 	"RemoveNode\x12\x1a.weft.v1.RemoveNodeRequest\x1a\x1b.weft.v1.RemoveNodeResponse\x12B\n" +
-	"\tRebalance\x12\x19.weft.v1.RebalanceRequest\x1a\x1a.weft.v1.RebalanceResponse\x12T\n" +
+	"\tRebalance\x12\x19.weft.v1.RebalanceRequest\x1a\x1a.weft.v1.RebalanceResponse\x12E\n" +
+	"\n" +
+	"StartScrub\x12\x1a.weft.v1.StartScrubRequest\x1a\x1b.weft.v1.StartScrubResponse\x12E\n" +
+	"\n" +
+	"ListScrubs\x12\x1a.weft.v1.ListScrubsRequest\x1a\x1b.weft.v1.ListScrubsResponse\x12T\n" +
 	"\x0fFinalizeUpgrade\x12\x1f.weft.v1.FinalizeUpgradeRequest\x1a .weft.v1.FinalizeUpgradeResponse\x12M\n" +
 	"\fWatchMembers\x12\x1c.weft.v1.WatchMembersRequest\x1a\x1d.weft.v1.WatchMembersResponse0\x01\x12N\n" +
 	"\rListDecisions\x12\x1d.weft.v1.ListDecisionsRequest\x1a\x1e.weft.v1.ListDecisionsResponse\x12:\n" +
@@ -2614,7 +3148,7 @@ func file_weft_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_weft_v1_cluster_proto_goTypes = []any{
 	(MemberState)(0),                // 0: weft.v1.MemberState
 	(WriteMode)(0),                  // 1: weft.v1.WriteMode
@@ -2625,79 +3159,97 @@ var file_weft_v1_cluster_proto_goTypes = []any{
 	(*ListMembersResponse)(nil),     // 6: weft.v1.ListMembersResponse
 	(*GetStatusRequest)(nil),        // 7: weft.v1.GetStatusRequest
 	(*ClusterStatus)(nil),           // 8: weft.v1.ClusterStatus
-	(*MirrorStatus)(nil),            // 9: weft.v1.MirrorStatus
-	(*MirrorCheckpoint)(nil),        // 10: weft.v1.MirrorCheckpoint
-	(*PlacementSettings)(nil),       // 11: weft.v1.PlacementSettings
-	(*MoveProgress)(nil),            // 12: weft.v1.MoveProgress
-	(*MoveReplicaRequest)(nil),      // 13: weft.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 14: weft.v1.MoveReplicaResponse
-	(*ReachedLimit)(nil),            // 15: weft.v1.ReachedLimit
-	(*ListShardsRequest)(nil),       // 16: weft.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),      // 17: weft.v1.ListShardsResponse
-	(*Shard)(nil),                   // 18: weft.v1.Shard
-	(*TransferShardRequest)(nil),    // 19: weft.v1.TransferShardRequest
-	(*TransferShardResponse)(nil),   // 20: weft.v1.TransferShardResponse
-	(*DrainNodeRequest)(nil),        // 21: weft.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),       // 22: weft.v1.DrainNodeResponse
-	(*RebalanceRequest)(nil),        // 23: weft.v1.RebalanceRequest
-	(*RebalanceResponse)(nil),       // 24: weft.v1.RebalanceResponse
-	(*FinalizeUpgradeRequest)(nil),  // 25: weft.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 26: weft.v1.FinalizeUpgradeResponse
-	(*RemoveNodeRequest)(nil),       // 27: weft.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),      // 28: weft.v1.RemoveNodeResponse
-	(*WatchMembersRequest)(nil),     // 29: weft.v1.WatchMembersRequest
-	(*WatchMembersResponse)(nil),    // 30: weft.v1.WatchMembersResponse
-	(*ListDecisionsRequest)(nil),    // 31: weft.v1.ListDecisionsRequest
-	(*ListDecisionsResponse)(nil),   // 32: weft.v1.ListDecisionsResponse
-	(*Decision)(nil),                // 33: weft.v1.Decision
-	(*GetVersionRequest)(nil),       // 34: weft.v1.GetVersionRequest
-	(*Version)(nil),                 // 35: weft.v1.Version
+	(*CheckNodeStopRequest)(nil),    // 9: weft.v1.CheckNodeStopRequest
+	(*CheckNodeStopResponse)(nil),   // 10: weft.v1.CheckNodeStopResponse
+	(*StartScrubRequest)(nil),       // 11: weft.v1.StartScrubRequest
+	(*StartScrubResponse)(nil),      // 12: weft.v1.StartScrubResponse
+	(*ListScrubsRequest)(nil),       // 13: weft.v1.ListScrubsRequest
+	(*ListScrubsResponse)(nil),      // 14: weft.v1.ListScrubsResponse
+	(*NodeScrub)(nil),               // 15: weft.v1.NodeScrub
+	(*ScrubPass)(nil),               // 16: weft.v1.ScrubPass
+	(*MirrorStatus)(nil),            // 17: weft.v1.MirrorStatus
+	(*MirrorCheckpoint)(nil),        // 18: weft.v1.MirrorCheckpoint
+	(*PlacementSettings)(nil),       // 19: weft.v1.PlacementSettings
+	(*MoveProgress)(nil),            // 20: weft.v1.MoveProgress
+	(*MoveReplicaRequest)(nil),      // 21: weft.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 22: weft.v1.MoveReplicaResponse
+	(*ReachedLimit)(nil),            // 23: weft.v1.ReachedLimit
+	(*ListShardsRequest)(nil),       // 24: weft.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),      // 25: weft.v1.ListShardsResponse
+	(*Shard)(nil),                   // 26: weft.v1.Shard
+	(*TransferShardRequest)(nil),    // 27: weft.v1.TransferShardRequest
+	(*TransferShardResponse)(nil),   // 28: weft.v1.TransferShardResponse
+	(*DrainNodeRequest)(nil),        // 29: weft.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),       // 30: weft.v1.DrainNodeResponse
+	(*RebalanceRequest)(nil),        // 31: weft.v1.RebalanceRequest
+	(*RebalanceResponse)(nil),       // 32: weft.v1.RebalanceResponse
+	(*FinalizeUpgradeRequest)(nil),  // 33: weft.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 34: weft.v1.FinalizeUpgradeResponse
+	(*RemoveNodeRequest)(nil),       // 35: weft.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),      // 36: weft.v1.RemoveNodeResponse
+	(*WatchMembersRequest)(nil),     // 37: weft.v1.WatchMembersRequest
+	(*WatchMembersResponse)(nil),    // 38: weft.v1.WatchMembersResponse
+	(*ListDecisionsRequest)(nil),    // 39: weft.v1.ListDecisionsRequest
+	(*ListDecisionsResponse)(nil),   // 40: weft.v1.ListDecisionsResponse
+	(*Decision)(nil),                // 41: weft.v1.Decision
+	(*GetVersionRequest)(nil),       // 42: weft.v1.GetVersionRequest
+	(*Version)(nil),                 // 43: weft.v1.Version
 }
 var file_weft_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: weft.v1.Member.state:type_name -> weft.v1.MemberState
 	4,  // 1: weft.v1.ListMembersResponse.members:type_name -> weft.v1.Member
-	15, // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
-	12, // 3: weft.v1.ClusterStatus.moves:type_name -> weft.v1.MoveProgress
-	11, // 4: weft.v1.ClusterStatus.placement:type_name -> weft.v1.PlacementSettings
-	9,  // 5: weft.v1.ClusterStatus.mirrors:type_name -> weft.v1.MirrorStatus
+	23, // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
+	20, // 3: weft.v1.ClusterStatus.moves:type_name -> weft.v1.MoveProgress
+	19, // 4: weft.v1.ClusterStatus.placement:type_name -> weft.v1.PlacementSettings
+	17, // 5: weft.v1.ClusterStatus.mirrors:type_name -> weft.v1.MirrorStatus
 	1,  // 6: weft.v1.ClusterStatus.write_mode:type_name -> weft.v1.WriteMode
-	2,  // 7: weft.v1.MirrorStatus.phase:type_name -> weft.v1.MirrorPhase
-	10, // 8: weft.v1.MirrorStatus.checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	3,  // 9: weft.v1.MirrorStatus.promotion:type_name -> weft.v1.MirrorPromotion
-	18, // 10: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
-	4,  // 11: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
-	33, // 12: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
-	5,  // 13: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
-	7,  // 14: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
-	16, // 15: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
-	19, // 16: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
-	13, // 17: weft.v1.Cluster.MoveReplica:input_type -> weft.v1.MoveReplicaRequest
-	11, // 18: weft.v1.Cluster.ConfigurePlacement:input_type -> weft.v1.PlacementSettings
-	21, // 19: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
-	27, // 20: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
-	23, // 21: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
-	25, // 22: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
-	29, // 23: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
-	31, // 24: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
-	34, // 25: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
-	6,  // 26: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
-	8,  // 27: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
-	17, // 28: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
-	20, // 29: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
-	14, // 30: weft.v1.Cluster.MoveReplica:output_type -> weft.v1.MoveReplicaResponse
-	11, // 31: weft.v1.Cluster.ConfigurePlacement:output_type -> weft.v1.PlacementSettings
-	22, // 32: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
-	28, // 33: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
-	24, // 34: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
-	26, // 35: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
-	30, // 36: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
-	32, // 37: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
-	35, // 38: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
-	26, // [26:39] is the sub-list for method output_type
-	13, // [13:26] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	15, // 7: weft.v1.StartScrubResponse.nodes:type_name -> weft.v1.NodeScrub
+	15, // 8: weft.v1.ListScrubsResponse.nodes:type_name -> weft.v1.NodeScrub
+	16, // 9: weft.v1.NodeScrub.requested:type_name -> weft.v1.ScrubPass
+	16, // 10: weft.v1.NodeScrub.periodic:type_name -> weft.v1.ScrubPass
+	2,  // 11: weft.v1.MirrorStatus.phase:type_name -> weft.v1.MirrorPhase
+	18, // 12: weft.v1.MirrorStatus.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	3,  // 13: weft.v1.MirrorStatus.promotion:type_name -> weft.v1.MirrorPromotion
+	26, // 14: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
+	4,  // 15: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
+	41, // 16: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
+	5,  // 17: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
+	7,  // 18: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
+	9,  // 19: weft.v1.Cluster.CheckNodeStop:input_type -> weft.v1.CheckNodeStopRequest
+	24, // 20: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
+	27, // 21: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
+	21, // 22: weft.v1.Cluster.MoveReplica:input_type -> weft.v1.MoveReplicaRequest
+	19, // 23: weft.v1.Cluster.ConfigurePlacement:input_type -> weft.v1.PlacementSettings
+	29, // 24: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
+	35, // 25: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
+	31, // 26: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
+	11, // 27: weft.v1.Cluster.StartScrub:input_type -> weft.v1.StartScrubRequest
+	13, // 28: weft.v1.Cluster.ListScrubs:input_type -> weft.v1.ListScrubsRequest
+	33, // 29: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
+	37, // 30: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
+	39, // 31: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
+	42, // 32: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
+	6,  // 33: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
+	8,  // 34: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
+	10, // 35: weft.v1.Cluster.CheckNodeStop:output_type -> weft.v1.CheckNodeStopResponse
+	25, // 36: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
+	28, // 37: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
+	22, // 38: weft.v1.Cluster.MoveReplica:output_type -> weft.v1.MoveReplicaResponse
+	19, // 39: weft.v1.Cluster.ConfigurePlacement:output_type -> weft.v1.PlacementSettings
+	30, // 40: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
+	36, // 41: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
+	32, // 42: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
+	12, // 43: weft.v1.Cluster.StartScrub:output_type -> weft.v1.StartScrubResponse
+	14, // 44: weft.v1.Cluster.ListScrubs:output_type -> weft.v1.ListScrubsResponse
+	34, // 45: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
+	38, // 46: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
+	40, // 47: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
+	43, // 48: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
+	33, // [33:49] is the sub-list for method output_type
+	17, // [17:33] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_cluster_proto_init() }
@@ -2705,14 +3257,14 @@ func file_weft_v1_cluster_proto_init() {
 	if File_weft_v1_cluster_proto != nil {
 		return
 	}
-	file_weft_v1_cluster_proto_msgTypes[7].OneofWrappers = []any{}
+	file_weft_v1_cluster_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_cluster_proto_rawDesc), len(file_weft_v1_cluster_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   32,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

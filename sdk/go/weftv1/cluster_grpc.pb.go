@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Cluster_ListMembers_FullMethodName        = "/weft.v1.Cluster/ListMembers"
 	Cluster_GetStatus_FullMethodName          = "/weft.v1.Cluster/GetStatus"
+	Cluster_CheckNodeStop_FullMethodName      = "/weft.v1.Cluster/CheckNodeStop"
 	Cluster_ListShards_FullMethodName         = "/weft.v1.Cluster/ListShards"
 	Cluster_TransferShard_FullMethodName      = "/weft.v1.Cluster/TransferShard"
 	Cluster_MoveReplica_FullMethodName        = "/weft.v1.Cluster/MoveReplica"
@@ -28,6 +29,8 @@ const (
 	Cluster_DrainNode_FullMethodName          = "/weft.v1.Cluster/DrainNode"
 	Cluster_RemoveNode_FullMethodName         = "/weft.v1.Cluster/RemoveNode"
 	Cluster_Rebalance_FullMethodName          = "/weft.v1.Cluster/Rebalance"
+	Cluster_StartScrub_FullMethodName         = "/weft.v1.Cluster/StartScrub"
+	Cluster_ListScrubs_FullMethodName         = "/weft.v1.Cluster/ListScrubs"
 	Cluster_FinalizeUpgrade_FullMethodName    = "/weft.v1.Cluster/FinalizeUpgrade"
 	Cluster_WatchMembers_FullMethodName       = "/weft.v1.Cluster/WatchMembers"
 	Cluster_ListDecisions_FullMethodName      = "/weft.v1.Cluster/ListDecisions"
@@ -44,6 +47,9 @@ type ClusterClient interface {
 	ListMembers(ctx context.Context, in *ListMembersRequest, opts ...grpc.CallOption) (*ListMembersResponse, error)
 	// Returns a summary of cluster health. It covers shard ownership, replication and the registry leader.
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*ClusterStatus, error)
+	// Reports whether the registry and every shard would keep accepting writes if a node stopped now. Only replicas that
+	// are in sync with their leader count.
+	CheckNodeStop(ctx context.Context, in *CheckNodeStopRequest, opts ...grpc.CallOption) (*CheckNodeStopResponse, error)
 	// Lists all shards with their owners and replicas.
 	ListShards(ctx context.Context, in *ListShardsRequest, opts ...grpc.CallOption) (*ListShardsResponse, error)
 	// Transfers a shard's leadership to a node that holds a replica. That node remains the preferred leader, and regains
@@ -65,6 +71,11 @@ type ClusterClient interface {
 	// Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
 	// GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
 	Rebalance(ctx context.Context, in *RebalanceRequest, opts ...grpc.CallOption) (*RebalanceResponse, error)
+	// Starts to verify the stored data of one node or of all nodes. It replaces a scrub that is running. Returns
+	// immediately; ListScrubs shows the progress and the result.
+	StartScrub(ctx context.Context, in *StartScrubRequest, opts ...grpc.CallOption) (*StartScrubResponse, error)
+	// Returns the progress and the result of the nodes' latest scrubs.
+	ListScrubs(ctx context.Context, in *ListScrubsRequest, opts ...grpc.CallOption) (*ListScrubsResponse, error)
 	// Raises the cluster's feature level to the highest that all nodes support. This is irreversible: older versions can
 	// no longer join.
 	FinalizeUpgrade(ctx context.Context, in *FinalizeUpgradeRequest, opts ...grpc.CallOption) (*FinalizeUpgradeResponse, error)
@@ -99,6 +110,16 @@ func (c *clusterClient) GetStatus(ctx context.Context, in *GetStatusRequest, opt
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ClusterStatus)
 	err := c.cc.Invoke(ctx, Cluster_GetStatus_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterClient) CheckNodeStop(ctx context.Context, in *CheckNodeStopRequest, opts ...grpc.CallOption) (*CheckNodeStopResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CheckNodeStopResponse)
+	err := c.cc.Invoke(ctx, Cluster_CheckNodeStop_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -175,6 +196,26 @@ func (c *clusterClient) Rebalance(ctx context.Context, in *RebalanceRequest, opt
 	return out, nil
 }
 
+func (c *clusterClient) StartScrub(ctx context.Context, in *StartScrubRequest, opts ...grpc.CallOption) (*StartScrubResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StartScrubResponse)
+	err := c.cc.Invoke(ctx, Cluster_StartScrub_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterClient) ListScrubs(ctx context.Context, in *ListScrubsRequest, opts ...grpc.CallOption) (*ListScrubsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListScrubsResponse)
+	err := c.cc.Invoke(ctx, Cluster_ListScrubs_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterClient) FinalizeUpgrade(ctx context.Context, in *FinalizeUpgradeRequest, opts ...grpc.CallOption) (*FinalizeUpgradeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(FinalizeUpgradeResponse)
@@ -234,6 +275,9 @@ type ClusterServer interface {
 	ListMembers(context.Context, *ListMembersRequest) (*ListMembersResponse, error)
 	// Returns a summary of cluster health. It covers shard ownership, replication and the registry leader.
 	GetStatus(context.Context, *GetStatusRequest) (*ClusterStatus, error)
+	// Reports whether the registry and every shard would keep accepting writes if a node stopped now. Only replicas that
+	// are in sync with their leader count.
+	CheckNodeStop(context.Context, *CheckNodeStopRequest) (*CheckNodeStopResponse, error)
 	// Lists all shards with their owners and replicas.
 	ListShards(context.Context, *ListShardsRequest) (*ListShardsResponse, error)
 	// Transfers a shard's leadership to a node that holds a replica. That node remains the preferred leader, and regains
@@ -255,6 +299,11 @@ type ClusterServer interface {
 	// Balances leaders by traffic and replicas by size, overriding manual transfers and moves. Returns immediately;
 	// GetStatus shows the progress. Below feature level 5, it only gives the nodes equal numbers of leaders.
 	Rebalance(context.Context, *RebalanceRequest) (*RebalanceResponse, error)
+	// Starts to verify the stored data of one node or of all nodes. It replaces a scrub that is running. Returns
+	// immediately; ListScrubs shows the progress and the result.
+	StartScrub(context.Context, *StartScrubRequest) (*StartScrubResponse, error)
+	// Returns the progress and the result of the nodes' latest scrubs.
+	ListScrubs(context.Context, *ListScrubsRequest) (*ListScrubsResponse, error)
 	// Raises the cluster's feature level to the highest that all nodes support. This is irreversible: older versions can
 	// no longer join.
 	FinalizeUpgrade(context.Context, *FinalizeUpgradeRequest) (*FinalizeUpgradeResponse, error)
@@ -281,6 +330,9 @@ func (UnimplementedClusterServer) ListMembers(context.Context, *ListMembersReque
 func (UnimplementedClusterServer) GetStatus(context.Context, *GetStatusRequest) (*ClusterStatus, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetStatus not implemented")
 }
+func (UnimplementedClusterServer) CheckNodeStop(context.Context, *CheckNodeStopRequest) (*CheckNodeStopResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CheckNodeStop not implemented")
+}
 func (UnimplementedClusterServer) ListShards(context.Context, *ListShardsRequest) (*ListShardsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListShards not implemented")
 }
@@ -301,6 +353,12 @@ func (UnimplementedClusterServer) RemoveNode(context.Context, *RemoveNodeRequest
 }
 func (UnimplementedClusterServer) Rebalance(context.Context, *RebalanceRequest) (*RebalanceResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Rebalance not implemented")
+}
+func (UnimplementedClusterServer) StartScrub(context.Context, *StartScrubRequest) (*StartScrubResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method StartScrub not implemented")
+}
+func (UnimplementedClusterServer) ListScrubs(context.Context, *ListScrubsRequest) (*ListScrubsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListScrubs not implemented")
 }
 func (UnimplementedClusterServer) FinalizeUpgrade(context.Context, *FinalizeUpgradeRequest) (*FinalizeUpgradeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method FinalizeUpgrade not implemented")
@@ -367,6 +425,24 @@ func _Cluster_GetStatus_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServer).GetStatus(ctx, req.(*GetStatusRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Cluster_CheckNodeStop_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckNodeStopRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).CheckNodeStop(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_CheckNodeStop_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).CheckNodeStop(ctx, req.(*CheckNodeStopRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -497,6 +573,42 @@ func _Cluster_Rebalance_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Cluster_StartScrub_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StartScrubRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).StartScrub(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_StartScrub_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).StartScrub(ctx, req.(*StartScrubRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Cluster_ListScrubs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListScrubsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).ListScrubs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_ListScrubs_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).ListScrubs(ctx, req.(*ListScrubsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Cluster_FinalizeUpgrade_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(FinalizeUpgradeRequest)
 	if err := dec(in); err != nil {
@@ -578,6 +690,10 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Cluster_GetStatus_Handler,
 		},
 		{
+			MethodName: "CheckNodeStop",
+			Handler:    _Cluster_CheckNodeStop_Handler,
+		},
+		{
 			MethodName: "ListShards",
 			Handler:    _Cluster_ListShards_Handler,
 		},
@@ -604,6 +720,14 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Rebalance",
 			Handler:    _Cluster_Rebalance_Handler,
+		},
+		{
+			MethodName: "StartScrub",
+			Handler:    _Cluster_StartScrub_Handler,
+		},
+		{
+			MethodName: "ListScrubs",
+			Handler:    _Cluster_ListScrubs_Handler,
 		},
 		{
 			MethodName: "FinalizeUpgrade",

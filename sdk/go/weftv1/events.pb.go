@@ -5711,6 +5711,7 @@ type SubscribeRequest struct {
 	//	*SubscribeRequest_Nack
 	//	*SubscribeRequest_Extend
 	//	*SubscribeRequest_AckPublish
+	//	*SubscribeRequest_Window
 	Frame         isSubscribeRequest_Frame `protobuf_oneof:"frame"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5807,6 +5808,15 @@ func (x *SubscribeRequest) GetAckPublish() *AckPublishFrame {
 	return nil
 }
 
+func (x *SubscribeRequest) GetWindow() uint32 {
+	if x != nil {
+		if x, ok := x.Frame.(*SubscribeRequest_Window); ok {
+			return x.Window
+		}
+	}
+	return 0
+}
+
 type isSubscribeRequest_Frame interface {
 	isSubscribeRequest_Frame()
 }
@@ -5836,6 +5846,11 @@ type SubscribeRequest_AckPublish struct {
 	AckPublish *AckPublishFrame `protobuf:"bytes,6,opt,name=ack_publish,json=ackPublish,proto3,oneof"`
 }
 
+type SubscribeRequest_Window struct {
+	// Resizes the prefetch window: 0 to 10,000 deliveries. Send it only if `SubscribeOpened.accepts_window` is set.
+	Window uint32 `protobuf:"varint,7,opt,name=window,proto3,oneof"`
+}
+
 func (*SubscribeRequest_Open) isSubscribeRequest_Frame() {}
 
 func (*SubscribeRequest_Credit) isSubscribeRequest_Frame() {}
@@ -5847,6 +5862,8 @@ func (*SubscribeRequest_Nack) isSubscribeRequest_Frame() {}
 func (*SubscribeRequest_Extend) isSubscribeRequest_Frame() {}
 
 func (*SubscribeRequest_AckPublish) isSubscribeRequest_Frame() {}
+
+func (*SubscribeRequest_Window) isSubscribeRequest_Frame() {}
 
 type SubscribeOpen struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -5885,6 +5902,9 @@ type SubscribeOpen struct {
 	// With `prefetch`, the node also stops when the unsettled deliveries have this many bytes; the last one can exceed
 	// it. 0 selects the default, 32 MiB.
 	PrefetchBytes uint64 `protobuf:"varint,12,opt,name=prefetch_bytes,json=prefetchBytes,proto3" json:"prefetch_bytes,omitempty"`
+	// Groups only: the initial size of a prefetch window that the client resizes with `window` frames: 0 to 10,000. It
+	// replaces `prefetch` or `credit` if the node sets `SubscribeOpened.accepts_window`.
+	Window *uint32 `protobuf:"varint,17,opt,name=window,proto3,oneof" json:"window,omitempty"`
 	// Observers of a compacted topic only: ends the stream with OFFSET_TRIMMED if compaction has removed a tombstone
 	// that the observer needs. Send an empty message at first, and `SubscribeOpened.watch` when reconnecting.
 	Watch *Watch `protobuf:"bytes,170,opt,name=watch,proto3" json:"watch,omitempty"`
@@ -5906,6 +5926,9 @@ type SubscribeOpen struct {
 	// Consumers, and observers without `partition`, `offsets` and `until_end`, always receive added partitions on the same
 	// stream.
 	AllPartitions *bool `protobuf:"varint,190,opt,name=all_partitions,json=allPartitions,proto3,oneof" json:"all_partitions,omitempty"`
+	// Groups only: the consumer keeps its deliveries when a shard gets a new leader as planned, and when it moves to
+	// another stream. Ignored below feature level 6, and by older nodes.
+	Claims        *Claims `protobuf:"bytes,360,opt,name=claims,proto3" json:"claims,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6052,6 +6075,13 @@ func (x *SubscribeOpen) GetPrefetchBytes() uint64 {
 	return 0
 }
 
+func (x *SubscribeOpen) GetWindow() uint32 {
+	if x != nil && x.Window != nil {
+		return *x.Window
+	}
+	return 0
+}
+
 func (x *SubscribeOpen) GetWatch() *Watch {
 	if x != nil {
 		return x.Watch
@@ -6094,6 +6124,82 @@ func (x *SubscribeOpen) GetAllPartitions() bool {
 	return false
 }
 
+func (x *SubscribeOpen) GetClaims() *Claims {
+	if x != nil {
+		return x.Claims
+	}
+	return nil
+}
+
+// Identifies a consumer across its streams, and lists the deliveries that it still has.
+//
+// A consumer that sends this must obey `EpochFrame.kept`. Before it half-closes its stream, it must ack or nack every
+// delivery that it has started to process, because the others are then released without counting an attempt.
+type Claims struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A random ID that the consumer uses on all of its streams. If 0, its deliveries survive only changes of leader, and a
+	// half-close counts an attempt for them.
+	ConsumerId uint64 `protobuf:"fixed64,1,opt,name=consumer_id,json=consumerId,proto3" json:"consumer_id,omitempty"`
+	// Greater on each new stream of the consumer.
+	Stream uint32 `protobuf:"varint,2,opt,name=stream,proto3" json:"stream,omitempty"`
+	// The deliveries of earlier streams that are being processed, or whose acks are not confirmed: at most 100,000 events.
+	// The consumer's other deliveries are released without counting an attempt.
+	Ranges        []*OffsetRange `protobuf:"bytes,3,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Claims) Reset() {
+	*x = Claims{}
+	mi := &file_weft_v1_events_proto_msgTypes[71]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Claims) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Claims) ProtoMessage() {}
+
+func (x *Claims) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[71]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Claims.ProtoReflect.Descriptor instead.
+func (*Claims) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
+}
+
+func (x *Claims) GetConsumerId() uint64 {
+	if x != nil {
+		return x.ConsumerId
+	}
+	return 0
+}
+
+func (x *Claims) GetStream() uint32 {
+	if x != nil {
+		return x.Stream
+	}
+	return 0
+}
+
+func (x *Claims) GetRanges() []*OffsetRange {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
 // The state of an observer that must not miss the deletion of a key.
 type Watch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -6105,7 +6211,7 @@ type Watch struct {
 
 func (x *Watch) Reset() {
 	*x = Watch{}
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6117,7 +6223,7 @@ func (x *Watch) String() string {
 func (*Watch) ProtoMessage() {}
 
 func (x *Watch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6130,7 +6236,7 @@ func (x *Watch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Watch.ProtoReflect.Descriptor instead.
 func (*Watch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Watch) GetDeletionsFrom() map[uint32]uint64 {
@@ -6156,7 +6262,7 @@ type OffsetRange struct {
 
 func (x *OffsetRange) Reset() {
 	*x = OffsetRange{}
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6168,7 +6274,7 @@ func (x *OffsetRange) String() string {
 func (*OffsetRange) ProtoMessage() {}
 
 func (x *OffsetRange) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6181,7 +6287,7 @@ func (x *OffsetRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OffsetRange.ProtoReflect.Descriptor instead.
 func (*OffsetRange) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *OffsetRange) GetPartition() uint32 {
@@ -6234,7 +6340,7 @@ type AckFrame struct {
 
 func (x *AckFrame) Reset() {
 	*x = AckFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6246,7 +6352,7 @@ func (x *AckFrame) String() string {
 func (*AckFrame) ProtoMessage() {}
 
 func (x *AckFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6259,7 +6365,7 @@ func (x *AckFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckFrame.ProtoReflect.Descriptor instead.
 func (*AckFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *AckFrame) GetRequestId() uint64 {
@@ -6306,7 +6412,7 @@ type AckPublishFrame struct {
 
 func (x *AckPublishFrame) Reset() {
 	*x = AckPublishFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6318,7 +6424,7 @@ func (x *AckPublishFrame) String() string {
 func (*AckPublishFrame) ProtoMessage() {}
 
 func (x *AckPublishFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6331,7 +6437,7 @@ func (x *AckPublishFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckPublishFrame.ProtoReflect.Descriptor instead.
 func (*AckPublishFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *AckPublishFrame) GetRequestId() uint64 {
@@ -6368,7 +6474,7 @@ type AckPublish struct {
 
 func (x *AckPublish) Reset() {
 	*x = AckPublish{}
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6380,7 +6486,7 @@ func (x *AckPublish) String() string {
 func (*AckPublish) ProtoMessage() {}
 
 func (x *AckPublish) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6393,7 +6499,7 @@ func (x *AckPublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckPublish.ProtoReflect.Descriptor instead.
 func (*AckPublish) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *AckPublish) GetRanges() []*OffsetRange {
@@ -6430,7 +6536,7 @@ type Output struct {
 
 func (x *Output) Reset() {
 	*x = Output{}
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6442,7 +6548,7 @@ func (x *Output) String() string {
 func (*Output) ProtoMessage() {}
 
 func (x *Output) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6455,7 +6561,7 @@ func (x *Output) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Output.ProtoReflect.Descriptor instead.
 func (*Output) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Output) GetTopic() string {
@@ -6497,7 +6603,7 @@ type NackFrame struct {
 
 func (x *NackFrame) Reset() {
 	*x = NackFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6509,7 +6615,7 @@ func (x *NackFrame) String() string {
 func (*NackFrame) ProtoMessage() {}
 
 func (x *NackFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6522,7 +6628,7 @@ func (x *NackFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NackFrame.ProtoReflect.Descriptor instead.
 func (*NackFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *NackFrame) GetRanges() []*OffsetRange {
@@ -6570,7 +6676,7 @@ type ExtendFrame struct {
 
 func (x *ExtendFrame) Reset() {
 	*x = ExtendFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[78]
+	mi := &file_weft_v1_events_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6582,7 +6688,7 @@ func (x *ExtendFrame) String() string {
 func (*ExtendFrame) ProtoMessage() {}
 
 func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[78]
+	mi := &file_weft_v1_events_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6595,7 +6701,7 @@ func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendFrame.ProtoReflect.Descriptor instead.
 func (*ExtendFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ExtendFrame) GetRanges() []*OffsetRange {
@@ -6625,7 +6731,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[79]
+	mi := &file_weft_v1_events_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6637,7 +6743,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[79]
+	mi := &file_weft_v1_events_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6650,7 +6756,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{79}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *SubscribeResponse) GetFrame() isSubscribeResponse_Frame {
@@ -6762,7 +6868,7 @@ type SubscribeResponse_Ack struct {
 }
 
 type SubscribeResponse_Epoch struct {
-	// The partition has a new epoch. Deliveries from older epochs are void, so stop processing them.
+	// The partition's earlier deliveries are void, except those in `kept`. Stop processing them.
 	Epoch *EpochFrame `protobuf:"bytes,5,opt,name=epoch,proto3,oneof"`
 }
 
@@ -6806,14 +6912,16 @@ type SubscribeSettings struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Topic *Topic                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	// Absent for an observer.
-	Group         *Group `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
+	Group *Group `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
+	// The warnings that apply now and were not in `SubscribeOpened.warnings`.
+	Warnings      []string `protobuf:"bytes,360,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SubscribeSettings) Reset() {
 	*x = SubscribeSettings{}
-	mi := &file_weft_v1_events_proto_msgTypes[80]
+	mi := &file_weft_v1_events_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6825,7 +6933,7 @@ func (x *SubscribeSettings) String() string {
 func (*SubscribeSettings) ProtoMessage() {}
 
 func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[80]
+	mi := &file_weft_v1_events_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6838,7 +6946,7 @@ func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeSettings.ProtoReflect.Descriptor instead.
 func (*SubscribeSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{80}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SubscribeSettings) GetTopic() *Topic {
@@ -6855,6 +6963,13 @@ func (x *SubscribeSettings) GetGroup() *Group {
 	return nil
 }
 
+func (x *SubscribeSettings) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 // Events sent to an observer with `plain`. The offsets of a partition increase, and can have gaps.
 type ObservedFrame struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6865,7 +6980,7 @@ type ObservedFrame struct {
 
 func (x *ObservedFrame) Reset() {
 	*x = ObservedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[81]
+	mi := &file_weft_v1_events_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6877,7 +6992,7 @@ func (x *ObservedFrame) String() string {
 func (*ObservedFrame) ProtoMessage() {}
 
 func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[81]
+	mi := &file_weft_v1_events_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6890,7 +7005,7 @@ func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedFrame.ProtoReflect.Descriptor instead.
 func (*ObservedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{81}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ObservedFrame) GetEvents() []*StoredEvent {
@@ -6914,13 +7029,18 @@ type SubscribeOpened struct {
 	Watch *Watch `protobuf:"bytes,170,opt,name=watch,proto3" json:"watch,omitempty"`
 	// Consumers only: the node understands `ack_publish` frames.
 	AcceptsOutputs bool `protobuf:"varint,171,opt,name=accepts_outputs,json=acceptsOutputs,proto3" json:"accepts_outputs,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Consumers only: the node has applied `SubscribeOpen.window`, and understands `window` frames.
+	AcceptsWindow bool `protobuf:"varint,172,opt,name=accepts_window,json=acceptsWindow,proto3" json:"accepts_window,omitempty"`
+	// Problems that the client should log: options of `open` that differ from the group's settings and have no effect,
+	// and wildcards in a filter that are compared literally.
+	Warnings      []string `protobuf:"bytes,360,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SubscribeOpened) Reset() {
 	*x = SubscribeOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[82]
+	mi := &file_weft_v1_events_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6932,7 +7052,7 @@ func (x *SubscribeOpened) String() string {
 func (*SubscribeOpened) ProtoMessage() {}
 
 func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[82]
+	mi := &file_weft_v1_events_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6945,7 +7065,7 @@ func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpened.ProtoReflect.Descriptor instead.
 func (*SubscribeOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{82}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SubscribeOpened) GetTopic() *Topic {
@@ -6990,6 +7110,20 @@ func (x *SubscribeOpened) GetAcceptsOutputs() bool {
 	return false
 }
 
+func (x *SubscribeOpened) GetAcceptsWindow() bool {
+	if x != nil {
+		return x.AcceptsWindow
+	}
+	return false
+}
+
+func (x *SubscribeOpened) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 // Events delivered to a consumer of a group.
 type DeliveryFrame struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -7000,7 +7134,7 @@ type DeliveryFrame struct {
 
 func (x *DeliveryFrame) Reset() {
 	*x = DeliveryFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[83]
+	mi := &file_weft_v1_events_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7012,7 +7146,7 @@ func (x *DeliveryFrame) String() string {
 func (*DeliveryFrame) ProtoMessage() {}
 
 func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[83]
+	mi := &file_weft_v1_events_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7025,7 +7159,7 @@ func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeliveryFrame.ProtoReflect.Descriptor instead.
 func (*DeliveryFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{83}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *DeliveryFrame) GetDeliveries() []*Delivery {
@@ -7057,7 +7191,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_weft_v1_events_proto_msgTypes[84]
+	mi := &file_weft_v1_events_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7069,7 +7203,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[84]
+	mi := &file_weft_v1_events_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7082,7 +7216,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{84}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Delivery) GetPartition() uint32 {
@@ -7150,7 +7284,7 @@ type PackedFrame struct {
 
 func (x *PackedFrame) Reset() {
 	*x = PackedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[85]
+	mi := &file_weft_v1_events_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7162,7 +7296,7 @@ func (x *PackedFrame) String() string {
 func (*PackedFrame) ProtoMessage() {}
 
 func (x *PackedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[85]
+	mi := &file_weft_v1_events_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7175,7 +7309,7 @@ func (x *PackedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackedFrame.ProtoReflect.Descriptor instead.
 func (*PackedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{85}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *PackedFrame) GetPartition() uint32 {
@@ -7217,7 +7351,7 @@ type AckAnswer struct {
 
 func (x *AckAnswer) Reset() {
 	*x = AckAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[86]
+	mi := &file_weft_v1_events_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7229,7 +7363,7 @@ func (x *AckAnswer) String() string {
 func (*AckAnswer) ProtoMessage() {}
 
 func (x *AckAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[86]
+	mi := &file_weft_v1_events_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7242,7 +7376,7 @@ func (x *AckAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckAnswer.ProtoReflect.Descriptor instead.
 func (*AckAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{86}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *AckAnswer) GetRequestId() uint64 {
@@ -7271,7 +7405,7 @@ type AckRefusal struct {
 
 func (x *AckRefusal) Reset() {
 	*x = AckRefusal{}
-	mi := &file_weft_v1_events_proto_msgTypes[87]
+	mi := &file_weft_v1_events_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7283,7 +7417,7 @@ func (x *AckRefusal) String() string {
 func (*AckRefusal) ProtoMessage() {}
 
 func (x *AckRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[87]
+	mi := &file_weft_v1_events_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7296,7 +7430,7 @@ func (x *AckRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckRefusal.ProtoReflect.Descriptor instead.
 func (*AckRefusal) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{87}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *AckRefusal) GetRange() *OffsetRange {
@@ -7313,17 +7447,23 @@ func (x *AckRefusal) GetError() *Error {
 	return nil
 }
 
+// Precedes a partition's deliveries on each stream, and from each new leader.
 type EpochFrame struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Partition     uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Partition uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	Epoch     uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// With `SubscribeOpen.claims`: the `dispatch` of the deliveries that follow.
+	Dispatch uint32 `protobuf:"varint,360,opt,name=dispatch,proto3" json:"dispatch,omitempty"`
+	// With `SubscribeOpen.claims`: the earlier deliveries that remain valid. They keep their own epoch and dispatch, also
+	// in acks, and their ack deadline has restarted.
+	Kept          []*OffsetRange `protobuf:"bytes,361,rep,name=kept,proto3" json:"kept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *EpochFrame) Reset() {
 	*x = EpochFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[88]
+	mi := &file_weft_v1_events_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7335,7 +7475,7 @@ func (x *EpochFrame) String() string {
 func (*EpochFrame) ProtoMessage() {}
 
 func (x *EpochFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[88]
+	mi := &file_weft_v1_events_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7348,7 +7488,7 @@ func (x *EpochFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpochFrame.ProtoReflect.Descriptor instead.
 func (*EpochFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{88}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *EpochFrame) GetPartition() uint32 {
@@ -7363,6 +7503,20 @@ func (x *EpochFrame) GetEpoch() uint64 {
 		return x.Epoch
 	}
 	return 0
+}
+
+func (x *EpochFrame) GetDispatch() uint32 {
+	if x != nil {
+		return x.Dispatch
+	}
+	return 0
+}
+
+func (x *EpochFrame) GetKept() []*OffsetRange {
+	if x != nil {
+		return x.Kept
+	}
+	return nil
 }
 
 var File_weft_v1_events_proto protoreflect.FileDescriptor
@@ -7841,7 +7995,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\vproducer_id\x18\x01 \x01(\x04R\n" +
 	"producerId\x12%\n" +
 	"\x0eproducer_epoch\x18\x02 \x01(\rR\rproducerEpoch\x128\n" +
-	"\fcompressions\x18Z \x03(\x0e2\x14.weft.v1.CompressionR\fcompressions\"\xa1\x02\n" +
+	"\fcompressions\x18Z \x03(\x0e2\x14.weft.v1.CompressionR\fcompressions\"\xbb\x02\n" +
 	"\x10SubscribeRequest\x12,\n" +
 	"\x04open\x18\x01 \x01(\v2\x16.weft.v1.SubscribeOpenH\x00R\x04open\x12\x18\n" +
 	"\x06credit\x18\x02 \x01(\x04H\x00R\x06credit\x12%\n" +
@@ -7849,8 +8003,9 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x04nack\x18\x04 \x01(\v2\x12.weft.v1.NackFrameH\x00R\x04nack\x12.\n" +
 	"\x06extend\x18\x05 \x01(\v2\x14.weft.v1.ExtendFrameH\x00R\x06extend\x12;\n" +
 	"\vack_publish\x18\x06 \x01(\v2\x18.weft.v1.AckPublishFrameH\x00R\n" +
-	"ackPublishB\a\n" +
-	"\x05frame\"\xc6\x06\n" +
+	"ackPublish\x12\x18\n" +
+	"\x06window\x18\a \x01(\rH\x00R\x06windowB\a\n" +
+	"\x05frame\"\x98\a\n" +
 	"\rSubscribeOpen\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -7868,19 +8023,27 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\aoffsets\x18H \x03(\v2#.weft.v1.SubscribeOpen.OffsetsEntryR\aoffsets\x128\n" +
 	"\fcompressions\x18Z \x03(\x0e2\x14.weft.v1.CompressionR\fcompressions\x12\x1a\n" +
 	"\bprefetch\x18\v \x01(\rR\bprefetch\x12%\n" +
-	"\x0eprefetch_bytes\x18\f \x01(\x04R\rprefetchBytes\x12%\n" +
+	"\x0eprefetch_bytes\x18\f \x01(\x04R\rprefetchBytes\x12\x1b\n" +
+	"\x06window\x18\x11 \x01(\rH\x01R\x06window\x88\x01\x01\x12%\n" +
 	"\x05watch\x18\xaa\x01 \x01(\v2\x0e.weft.v1.WatchR\x05watch\x12\x14\n" +
 	"\x05plain\x18\r \x01(\bR\x05plain\x12%\n" +
 	"\x0ewatch_settings\x18\x0e \x01(\bR\rwatchSettings\x12!\n" +
 	"\fheartbeat_ms\x18\x0f \x01(\rR\vheartbeatMs\x12\x19\n" +
 	"\btopic_id\x18\x10 \x01(\rR\atopicId\x12+\n" +
-	"\x0eall_partitions\x18\xbe\x01 \x01(\bH\x01R\rallPartitions\x88\x01\x01\x1a:\n" +
+	"\x0eall_partitions\x18\xbe\x01 \x01(\bH\x02R\rallPartitions\x88\x01\x01\x12(\n" +
+	"\x06claims\x18\xe8\x02 \x01(\v2\x0f.weft.v1.ClaimsR\x06claims\x1a:\n" +
 	"\fOffsetsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\f\n" +
 	"\n" +
-	"_partitionB\x11\n" +
-	"\x0f_all_partitions\"\x93\x01\n" +
+	"_partitionB\t\n" +
+	"\a_windowB\x11\n" +
+	"\x0f_all_partitions\"o\n" +
+	"\x06Claims\x12\x1f\n" +
+	"\vconsumer_id\x18\x01 \x01(\x06R\n" +
+	"consumerId\x12\x16\n" +
+	"\x06stream\x18\x02 \x01(\rR\x06stream\x12,\n" +
+	"\x06ranges\x18\x03 \x03(\v2\x14.weft.v1.OffsetRangeR\x06ranges\"\x93\x01\n" +
 	"\x05Watch\x12H\n" +
 	"\x0edeletions_from\x18\x01 \x03(\v2!.weft.v1.Watch.DeletionsFromEntryR\rdeletionsFrom\x1a@\n" +
 	"\x12DeletionsFromEntry\x12\x10\n" +
@@ -7931,19 +8094,22 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x06events\x18\a \x01(\v2\x16.weft.v1.ObservedFrameH\x00R\x06events\x128\n" +
 	"\bsettings\x18\b \x01(\v2\x1a.weft.v1.SubscribeSettingsH\x00R\bsettings\x12\x1e\n" +
 	"\theartbeat\x18\t \x01(\bH\x00R\theartbeatB\a\n" +
-	"\x05frame\"_\n" +
+	"\x05frame\"|\n" +
 	"\x11SubscribeSettings\x12$\n" +
 	"\x05topic\x18\x01 \x01(\v2\x0e.weft.v1.TopicR\x05topic\x12$\n" +
-	"\x05group\x18\x02 \x01(\v2\x0e.weft.v1.GroupR\x05group\"=\n" +
+	"\x05group\x18\x02 \x01(\v2\x0e.weft.v1.GroupR\x05group\x12\x1b\n" +
+	"\bwarnings\x18\xe8\x02 \x03(\tR\bwarnings\"=\n" +
 	"\rObservedFrame\x12,\n" +
-	"\x06events\x18\x01 \x03(\v2\x14.weft.v1.StoredEventR\x06events\"\xd3\x02\n" +
+	"\x06events\x18\x01 \x03(\v2\x14.weft.v1.StoredEventR\x06events\"\x98\x03\n" +
 	"\x0fSubscribeOpened\x12$\n" +
 	"\x05topic\x18\x01 \x01(\v2\x0e.weft.v1.TopicR\x05topic\x12&\n" +
 	"\x0fack_deadline_ms\x18\x02 \x01(\rR\rackDeadlineMs\x12?\n" +
 	"\aoffsets\x18\x03 \x03(\v2%.weft.v1.SubscribeOpened.OffsetsEntryR\aoffsets\x12$\n" +
 	"\x05group\x18\x04 \x01(\v2\x0e.weft.v1.GroupR\x05group\x12%\n" +
 	"\x05watch\x18\xaa\x01 \x01(\v2\x0e.weft.v1.WatchR\x05watch\x12(\n" +
-	"\x0faccepts_outputs\x18\xab\x01 \x01(\bR\x0eacceptsOutputs\x1a:\n" +
+	"\x0faccepts_outputs\x18\xab\x01 \x01(\bR\x0eacceptsOutputs\x12&\n" +
+	"\x0eaccepts_window\x18\xac\x01 \x01(\bR\racceptsWindow\x12\x1b\n" +
+	"\bwarnings\x18\xe8\x02 \x03(\tR\bwarnings\x1a:\n" +
 	"\fOffsetsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"B\n" +
@@ -7972,11 +8138,13 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\n" +
 	"AckRefusal\x12*\n" +
 	"\x05range\x18\x01 \x01(\v2\x14.weft.v1.OffsetRangeR\x05range\x12$\n" +
-	"\x05error\x18\x02 \x01(\v2\x0e.weft.v1.ErrorR\x05error\"@\n" +
+	"\x05error\x18\x02 \x01(\v2\x0e.weft.v1.ErrorR\x05error\"\x88\x01\n" +
 	"\n" +
 	"EpochFrame\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x14\n" +
-	"\x05epoch\x18\x02 \x01(\x04R\x05epoch*Y\n" +
+	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1b\n" +
+	"\bdispatch\x18\xe8\x02 \x01(\rR\bdispatch\x12)\n" +
+	"\x04kept\x18\xe9\x02 \x03(\v2\x14.weft.v1.OffsetRangeR\x04kept*Y\n" +
 	"\vPartitioner\x12\x1b\n" +
 	"\x17PARTITIONER_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10PARTITIONER_WEFT\x10\x01\x12\x17\n" +
@@ -8056,7 +8224,7 @@ func file_weft_v1_events_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_events_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
+var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
 var file_weft_v1_events_proto_goTypes = []any{
 	(Partitioner)(0),              // 0: weft.v1.Partitioner
 	(GroupOrder)(0),               // 1: weft.v1.GroupOrder
@@ -8136,43 +8304,44 @@ var file_weft_v1_events_proto_goTypes = []any{
 	(*OpenProducerResponse)(nil),  // 75: weft.v1.OpenProducerResponse
 	(*SubscribeRequest)(nil),      // 76: weft.v1.SubscribeRequest
 	(*SubscribeOpen)(nil),         // 77: weft.v1.SubscribeOpen
-	(*Watch)(nil),                 // 78: weft.v1.Watch
-	(*OffsetRange)(nil),           // 79: weft.v1.OffsetRange
-	(*AckFrame)(nil),              // 80: weft.v1.AckFrame
-	(*AckPublishFrame)(nil),       // 81: weft.v1.AckPublishFrame
-	(*AckPublish)(nil),            // 82: weft.v1.AckPublish
-	(*Output)(nil),                // 83: weft.v1.Output
-	(*NackFrame)(nil),             // 84: weft.v1.NackFrame
-	(*ExtendFrame)(nil),           // 85: weft.v1.ExtendFrame
-	(*SubscribeResponse)(nil),     // 86: weft.v1.SubscribeResponse
-	(*SubscribeSettings)(nil),     // 87: weft.v1.SubscribeSettings
-	(*ObservedFrame)(nil),         // 88: weft.v1.ObservedFrame
-	(*SubscribeOpened)(nil),       // 89: weft.v1.SubscribeOpened
-	(*DeliveryFrame)(nil),         // 90: weft.v1.DeliveryFrame
-	(*Delivery)(nil),              // 91: weft.v1.Delivery
-	(*PackedFrame)(nil),           // 92: weft.v1.PackedFrame
-	(*AckAnswer)(nil),             // 93: weft.v1.AckAnswer
-	(*AckRefusal)(nil),            // 94: weft.v1.AckRefusal
-	(*EpochFrame)(nil),            // 95: weft.v1.EpochFrame
-	nil,                           // 96: weft.v1.Topic.KafkaSettingsEntry
-	nil,                           // 97: weft.v1.CreateTopicRequest.KafkaSettingsEntry
-	nil,                           // 98: weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
-	nil,                           // 99: weft.v1.Event.HeadersEntry
-	nil,                           // 100: weft.v1.GetKeyResponse.EndOffsetsEntry
-	nil,                           // 101: weft.v1.SubscribeOpen.OffsetsEntry
-	nil,                           // 102: weft.v1.Watch.DeletionsFromEntry
-	nil,                           // 103: weft.v1.SubscribeOpened.OffsetsEntry
-	(*Error)(nil),                 // 104: weft.v1.Error
+	(*Claims)(nil),                // 78: weft.v1.Claims
+	(*Watch)(nil),                 // 79: weft.v1.Watch
+	(*OffsetRange)(nil),           // 80: weft.v1.OffsetRange
+	(*AckFrame)(nil),              // 81: weft.v1.AckFrame
+	(*AckPublishFrame)(nil),       // 82: weft.v1.AckPublishFrame
+	(*AckPublish)(nil),            // 83: weft.v1.AckPublish
+	(*Output)(nil),                // 84: weft.v1.Output
+	(*NackFrame)(nil),             // 85: weft.v1.NackFrame
+	(*ExtendFrame)(nil),           // 86: weft.v1.ExtendFrame
+	(*SubscribeResponse)(nil),     // 87: weft.v1.SubscribeResponse
+	(*SubscribeSettings)(nil),     // 88: weft.v1.SubscribeSettings
+	(*ObservedFrame)(nil),         // 89: weft.v1.ObservedFrame
+	(*SubscribeOpened)(nil),       // 90: weft.v1.SubscribeOpened
+	(*DeliveryFrame)(nil),         // 91: weft.v1.DeliveryFrame
+	(*Delivery)(nil),              // 92: weft.v1.Delivery
+	(*PackedFrame)(nil),           // 93: weft.v1.PackedFrame
+	(*AckAnswer)(nil),             // 94: weft.v1.AckAnswer
+	(*AckRefusal)(nil),            // 95: weft.v1.AckRefusal
+	(*EpochFrame)(nil),            // 96: weft.v1.EpochFrame
+	nil,                           // 97: weft.v1.Topic.KafkaSettingsEntry
+	nil,                           // 98: weft.v1.CreateTopicRequest.KafkaSettingsEntry
+	nil,                           // 99: weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
+	nil,                           // 100: weft.v1.Event.HeadersEntry
+	nil,                           // 101: weft.v1.GetKeyResponse.EndOffsetsEntry
+	nil,                           // 102: weft.v1.SubscribeOpen.OffsetsEntry
+	nil,                           // 103: weft.v1.Watch.DeletionsFromEntry
+	nil,                           // 104: weft.v1.SubscribeOpened.OffsetsEntry
+	(*Error)(nil),                 // 105: weft.v1.Error
 }
 var file_weft_v1_events_proto_depIdxs = []int32{
 	8,   // 0: weft.v1.Topic.retention:type_name -> weft.v1.Retention
 	0,   // 1: weft.v1.Topic.partitioner:type_name -> weft.v1.Partitioner
-	96,  // 2: weft.v1.Topic.kafka_settings:type_name -> weft.v1.Topic.KafkaSettingsEntry
+	97,  // 2: weft.v1.Topic.kafka_settings:type_name -> weft.v1.Topic.KafkaSettingsEntry
 	8,   // 3: weft.v1.CreateTopicRequest.retention:type_name -> weft.v1.Retention
 	0,   // 4: weft.v1.CreateTopicRequest.partitioner:type_name -> weft.v1.Partitioner
-	97,  // 5: weft.v1.CreateTopicRequest.kafka_settings:type_name -> weft.v1.CreateTopicRequest.KafkaSettingsEntry
+	98,  // 5: weft.v1.CreateTopicRequest.kafka_settings:type_name -> weft.v1.CreateTopicRequest.KafkaSettingsEntry
 	8,   // 6: weft.v1.ConfigureTopicRequest.retention:type_name -> weft.v1.Retention
-	98,  // 7: weft.v1.ConfigureTopicRequest.kafka_settings:type_name -> weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
+	99,  // 7: weft.v1.ConfigureTopicRequest.kafka_settings:type_name -> weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
 	6,   // 8: weft.v1.TruncateTopicRequest.before:type_name -> weft.v1.StartAt
 	13,  // 9: weft.v1.TruncateTopicResponse.partitions:type_name -> weft.v1.TruncatedPartition
 	7,   // 10: weft.v1.TopicDescription.topic:type_name -> weft.v1.Topic
@@ -8188,7 +8357,7 @@ var file_weft_v1_events_proto_depIdxs = []int32{
 	6,   // 20: weft.v1.CreateGroupRequest.start:type_name -> weft.v1.StartAt
 	23,  // 21: weft.v1.CreateGroupRequest.settings:type_name -> weft.v1.GroupSettings
 	23,  // 22: weft.v1.ConfigureGroupRequest.settings:type_name -> weft.v1.GroupSettings
-	79,  // 23: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
+	80,  // 23: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
 	2,   // 24: weft.v1.SettleEventsRequest.settlement:type_name -> weft.v1.Settlement
 	6,   // 25: weft.v1.SeekGroupRequest.to:type_name -> weft.v1.StartAt
 	30,  // 26: weft.v1.SeekGroupResponse.positions:type_name -> weft.v1.GroupPosition
@@ -8201,17 +8370,17 @@ var file_weft_v1_events_proto_depIdxs = []int32{
 	39,  // 33: weft.v1.GroupFlow.way:type_name -> weft.v1.EventsWay
 	22,  // 34: weft.v1.ListGroupsResponse.groups:type_name -> weft.v1.Group
 	7,   // 35: weft.v1.ListTopicsResponse.topics:type_name -> weft.v1.Topic
-	99,  // 36: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
+	100, // 36: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
 	50,  // 37: weft.v1.Event.raw_headers:type_name -> weft.v1.RawHeader
 	49,  // 38: weft.v1.StoredEvent.event:type_name -> weft.v1.Event
 	51,  // 39: weft.v1.GetKeyResponse.latest:type_name -> weft.v1.StoredEvent
-	100, // 40: weft.v1.GetKeyResponse.end_offsets:type_name -> weft.v1.GetKeyResponse.EndOffsetsEntry
+	101, // 40: weft.v1.GetKeyResponse.end_offsets:type_name -> weft.v1.GetKeyResponse.EndOffsetsEntry
 	3,   // 41: weft.v1.PublishRequest.ack:type_name -> weft.v1.Ack
 	49,  // 42: weft.v1.PublishRequest.events:type_name -> weft.v1.Event
 	52,  // 43: weft.v1.PublishRequest.condition:type_name -> weft.v1.Condition
 	57,  // 44: weft.v1.PublishResponse.results:type_name -> weft.v1.PublishResult
 	58,  // 45: weft.v1.PublishResult.receipt:type_name -> weft.v1.Receipt
-	104, // 46: weft.v1.PublishResult.error:type_name -> weft.v1.Error
+	105, // 46: weft.v1.PublishResult.error:type_name -> weft.v1.Error
 	3,   // 47: weft.v1.Receipt.ack:type_name -> weft.v1.Ack
 	59,  // 48: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
 	4,   // 49: weft.v1.Handled.outcome:type_name -> weft.v1.HandledAs
@@ -8232,94 +8401,97 @@ var file_weft_v1_events_proto_depIdxs = []int32{
 	71,  // 64: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
 	7,   // 65: weft.v1.PublishOpened.topic:type_name -> weft.v1.Topic
 	58,  // 66: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
-	104, // 67: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
+	105, // 67: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
 	73,  // 68: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
-	104, // 69: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
+	105, // 69: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
 	5,   // 70: weft.v1.OpenProducerResponse.compressions:type_name -> weft.v1.Compression
 	77,  // 71: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
-	80,  // 72: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
-	84,  // 73: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
-	85,  // 74: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
-	81,  // 75: weft.v1.SubscribeRequest.ack_publish:type_name -> weft.v1.AckPublishFrame
+	81,  // 72: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
+	85,  // 73: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
+	86,  // 74: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
+	82,  // 75: weft.v1.SubscribeRequest.ack_publish:type_name -> weft.v1.AckPublishFrame
 	6,   // 76: weft.v1.SubscribeOpen.start:type_name -> weft.v1.StartAt
-	101, // 77: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
+	102, // 77: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
 	5,   // 78: weft.v1.SubscribeOpen.compressions:type_name -> weft.v1.Compression
-	78,  // 79: weft.v1.SubscribeOpen.watch:type_name -> weft.v1.Watch
-	102, // 80: weft.v1.Watch.deletions_from:type_name -> weft.v1.Watch.DeletionsFromEntry
-	79,  // 81: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
-	82,  // 82: weft.v1.AckPublishFrame.acks:type_name -> weft.v1.AckPublish
-	79,  // 83: weft.v1.AckPublish.ranges:type_name -> weft.v1.OffsetRange
-	83,  // 84: weft.v1.AckPublish.outputs:type_name -> weft.v1.Output
-	49,  // 85: weft.v1.Output.event:type_name -> weft.v1.Event
-	79,  // 86: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
-	79,  // 87: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
-	89,  // 88: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
-	90,  // 89: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
-	92,  // 90: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
-	93,  // 91: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
-	95,  // 92: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
-	88,  // 93: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
-	87,  // 94: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
-	7,   // 95: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
-	22,  // 96: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
-	51,  // 97: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
-	7,   // 98: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
-	103, // 99: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
-	22,  // 100: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
-	78,  // 101: weft.v1.SubscribeOpened.watch:type_name -> weft.v1.Watch
-	91,  // 102: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
-	94,  // 103: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
-	79,  // 104: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
-	104, // 105: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
-	9,   // 106: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
-	16,  // 107: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
-	45,  // 108: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
-	10,  // 109: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
-	11,  // 110: weft.v1.Topics.TruncateTopic:input_type -> weft.v1.TruncateTopicRequest
-	14,  // 111: weft.v1.Topics.AcceptLoss:input_type -> weft.v1.AcceptLossRequest
-	47,  // 112: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
-	40,  // 113: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
-	24,  // 114: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
-	42,  // 115: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
-	43,  // 116: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
-	25,  // 117: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
-	26,  // 118: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
-	28,  // 119: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
-	35,  // 120: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
-	55,  // 121: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
-	64,  // 122: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
-	74,  // 123: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
-	76,  // 124: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
-	60,  // 125: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
-	62,  // 126: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
-	53,  // 127: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
-	7,   // 128: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
-	17,  // 129: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
-	46,  // 130: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
-	7,   // 131: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
-	12,  // 132: weft.v1.Topics.TruncateTopic:output_type -> weft.v1.TruncateTopicResponse
-	15,  // 133: weft.v1.Topics.AcceptLoss:output_type -> weft.v1.AcceptLossResponse
-	48,  // 134: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
-	41,  // 135: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
-	22,  // 136: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
-	31,  // 137: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
-	44,  // 138: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
-	22,  // 139: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
-	27,  // 140: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
-	29,  // 141: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
-	36,  // 142: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
-	56,  // 143: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
-	70,  // 144: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
-	75,  // 145: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
-	86,  // 146: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
-	61,  // 147: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
-	63,  // 148: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
-	54,  // 149: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
-	128, // [128:150] is the sub-list for method output_type
-	106, // [106:128] is the sub-list for method input_type
-	106, // [106:106] is the sub-list for extension type_name
-	106, // [106:106] is the sub-list for extension extendee
-	0,   // [0:106] is the sub-list for field type_name
+	79,  // 79: weft.v1.SubscribeOpen.watch:type_name -> weft.v1.Watch
+	78,  // 80: weft.v1.SubscribeOpen.claims:type_name -> weft.v1.Claims
+	80,  // 81: weft.v1.Claims.ranges:type_name -> weft.v1.OffsetRange
+	103, // 82: weft.v1.Watch.deletions_from:type_name -> weft.v1.Watch.DeletionsFromEntry
+	80,  // 83: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
+	83,  // 84: weft.v1.AckPublishFrame.acks:type_name -> weft.v1.AckPublish
+	80,  // 85: weft.v1.AckPublish.ranges:type_name -> weft.v1.OffsetRange
+	84,  // 86: weft.v1.AckPublish.outputs:type_name -> weft.v1.Output
+	49,  // 87: weft.v1.Output.event:type_name -> weft.v1.Event
+	80,  // 88: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
+	80,  // 89: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
+	90,  // 90: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
+	91,  // 91: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
+	93,  // 92: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
+	94,  // 93: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
+	96,  // 94: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
+	89,  // 95: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
+	88,  // 96: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
+	7,   // 97: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
+	22,  // 98: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
+	51,  // 99: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
+	7,   // 100: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
+	104, // 101: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
+	22,  // 102: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
+	79,  // 103: weft.v1.SubscribeOpened.watch:type_name -> weft.v1.Watch
+	92,  // 104: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
+	95,  // 105: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
+	80,  // 106: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
+	105, // 107: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
+	80,  // 108: weft.v1.EpochFrame.kept:type_name -> weft.v1.OffsetRange
+	9,   // 109: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
+	16,  // 110: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
+	45,  // 111: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
+	10,  // 112: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
+	11,  // 113: weft.v1.Topics.TruncateTopic:input_type -> weft.v1.TruncateTopicRequest
+	14,  // 114: weft.v1.Topics.AcceptLoss:input_type -> weft.v1.AcceptLossRequest
+	47,  // 115: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
+	40,  // 116: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
+	24,  // 117: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
+	42,  // 118: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
+	43,  // 119: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
+	25,  // 120: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
+	26,  // 121: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
+	28,  // 122: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
+	35,  // 123: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
+	55,  // 124: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
+	64,  // 125: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
+	74,  // 126: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
+	76,  // 127: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
+	60,  // 128: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
+	62,  // 129: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
+	53,  // 130: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
+	7,   // 131: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
+	17,  // 132: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
+	46,  // 133: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
+	7,   // 134: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
+	12,  // 135: weft.v1.Topics.TruncateTopic:output_type -> weft.v1.TruncateTopicResponse
+	15,  // 136: weft.v1.Topics.AcceptLoss:output_type -> weft.v1.AcceptLossResponse
+	48,  // 137: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
+	41,  // 138: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
+	22,  // 139: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
+	31,  // 140: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
+	44,  // 141: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
+	22,  // 142: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
+	27,  // 143: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
+	29,  // 144: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
+	36,  // 145: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
+	56,  // 146: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
+	70,  // 147: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
+	75,  // 148: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
+	87,  // 149: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
+	61,  // 150: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
+	63,  // 151: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
+	54,  // 152: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
+	131, // [131:153] is the sub-list for method output_type
+	109, // [109:131] is the sub-list for method input_type
+	109, // [109:109] is the sub-list for extension type_name
+	109, // [109:109] is the sub-list for extension extendee
+	0,   // [0:109] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_events_proto_init() }
@@ -8362,9 +8534,10 @@ func file_weft_v1_events_proto_init() {
 		(*SubscribeRequest_Nack)(nil),
 		(*SubscribeRequest_Extend)(nil),
 		(*SubscribeRequest_AckPublish)(nil),
+		(*SubscribeRequest_Window)(nil),
 	}
 	file_weft_v1_events_proto_msgTypes[70].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[79].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[80].OneofWrappers = []any{
 		(*SubscribeResponse_Opened)(nil),
 		(*SubscribeResponse_Deliveries)(nil),
 		(*SubscribeResponse_Packed)(nil),
@@ -8381,7 +8554,7 @@ func file_weft_v1_events_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_events_proto_rawDesc), len(file_weft_v1_events_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   97,
+			NumMessages:   98,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -17,6 +17,12 @@ func (d *driver) consume(ctx context.Context, client *weft.Client, cmd *command)
 	if cmd.HoldMaxMs > 0 {
 		options = append(options, weft.WithMaxExtension(millis(cmd.HoldMaxMs)))
 	}
+	if cmd.Prioritize {
+		options = append(options, weft.WithPriorities())
+	}
+	if cmd.UpdateGroup {
+		options = append(options, weft.WithGroupUpdate(weft.WithFilter(cmd.Filter)))
+	}
 	if cmd.Mode == "batch" {
 		wait := 100 * time.Millisecond
 		if cmd.MaxWaitMs != nil {
@@ -95,6 +101,9 @@ func (d *driver) iterate(ctx context.Context, consumer *weft.Consumer, cmd *comm
 			return errors.Join(err, consumer.Close())
 		}
 		d.report(cmd, "started", toJSON(&delivery.Record, delivery.Attempt))
+		if mustFail(delivery) {
+			break
+		}
 		// A stale delivery is delivered again.
 		_ = delivery.Ack()
 		d.report(cmd, "finished", positionOf(delivery))

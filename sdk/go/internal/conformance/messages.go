@@ -45,7 +45,10 @@ type command struct {
 	Ack         string
 	Mode        string
 	Concurrency int
-	HoldMaxMs   int64  `json:"hold_max_ms"`
+	HoldMaxMs   int64 `json:"hold_max_ms"`
+	Filter      string
+	Prioritize  bool
+	UpdateGroup bool   `json:"update_group"`
 	MaxEvents   int    `json:"max_events"`
 	MaxWaitMs   *int64 `json:"max_wait_ms"`
 	Start       string
