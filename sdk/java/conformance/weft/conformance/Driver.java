@@ -310,6 +310,12 @@ public final class Driver {
     if (command.has("hold_max_ms")) {
       builder.maxExtension(command.millis("hold_max_ms"));
     }
+    if (command.flag("prioritize")) {
+      builder.prioritize();
+    }
+    if (command.flag("update_group")) {
+      builder.filter(command.text("filter")).updateGroup();
+    }
     if (command.text("mode").equals("iterator")) {
       EventStream<ReceivedEvent> deliveries = builder.open();
       allowPause(command, deliveries::pause, deliveries::resume);
@@ -318,6 +324,10 @@ public final class Driver {
           deliveries,
           delivery -> {
             emitStarted(command, delivery);
+            if (mustFail(delivery)) {
+              deliveries.close();
+              return;
+            }
             delivery.ack();
             emit(command, "finished", position(delivery));
           });
@@ -360,9 +370,13 @@ public final class Driver {
     print(Map.of("id", command.number("id"), "value", value, "content_type", contentType));
   }
 
-  private static void failIfRequested(ReceivedEvent delivery) {
+  private static boolean mustFail(ReceivedEvent delivery) {
     String failing = delivery.event().headers().getOrDefault("fail-attempts", "0");
-    if (delivery.attempt() <= Integer.parseInt(failing)) {
+    return delivery.attempt() <= Integer.parseInt(failing);
+  }
+
+  private static void failIfRequested(ReceivedEvent delivery) {
+    if (mustFail(delivery)) {
       throw new IllegalStateException("attempt " + delivery.attempt() + " fails as requested");
     }
   }

@@ -35,6 +35,7 @@ final class ConnectionManager {
   private static final int CONNECT_TICKS_MAX = 20;
   private static final int DRAIN_MS = 5000;
   private static final int MEMBERS_MAX = 256;
+  private static final int REMEMBERED_WARNINGS_MAX = 1000;
 
   /** False until the JVM's first attempt has ended, which is slow because it loads Netty. */
   private static volatile boolean isWarm;
@@ -48,6 +49,7 @@ final class ConnectionManager {
 
   private final Set<CompletableFuture<NodeConnection>> waiters = new LinkedHashSet<>();
   private final Set<ManagedChannel> draining = new HashSet<>();
+  private final Set<String> warnings = new HashSet<>();
   private final ZonePreference zone = new ZonePreference();
   private List<ServerAddress> learned = List.of();
   private ConnectionRound round;
@@ -66,6 +68,18 @@ final class ConnectionManager {
     this.settings = settings;
     state = new StateTracker(loop, settings.stateListener());
     loop.execute(this::startRound);
+  }
+
+  /** Logs a node's warnings about a subscription once, because each reconnection repeats them. */
+  void logWarnings(List<String> received) {
+    for (String warning : received) {
+      if (warnings.size() == REMEMBERED_WARNINGS_MAX) {
+        warnings.clear();
+      }
+      if (warnings.add(warning)) {
+        EventLoop.LOG.log(Level.WARNING, warning);
+      }
+    }
   }
 
   /** Returns the connection, or null during a failover. Any thread may call this. */

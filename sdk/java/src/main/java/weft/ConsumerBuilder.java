@@ -7,6 +7,8 @@ import java.util.Objects;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
 import weft.DeliveryTable.BatchLimits;
+import weft.WeftException.Code;
+import weft.v1.GroupSettings;
 import weft.v1.StartAt;
 import weft.v1.SubscribeOpen;
 
@@ -17,6 +19,9 @@ public final class ConsumerBuilder {
   private final WeftClient client;
   private final List<String> topics;
   private final SubscribeOpen.Builder open = SubscribeOpen.newBuilder();
+  private final GroupSettings.Builder declared = GroupSettings.newBuilder();
+  private boolean updatesGroup;
+  private List<String> priorities = List.of();
   private int concurrency = 1;
   private int prefetch = 256;
   private int holdMsMax = 3_600_000;
@@ -44,10 +49,17 @@ public final class ConsumerBuilder {
 
   /**
    * Sets the maximum number of unsettled deliveries per topic: 1 to 10,000, and at least the
-   * concurrency. They are also limited to 32 MiB. Defaults to 256.
+   * concurrency. They are also limited to 32 MiB. Defaults to 256. Within these limits, the
+   * consumer fetches only about 100 ms of work ahead.
    */
   public ConsumerBuilder prefetch(int prefetch) {
     this.prefetch = Errors.inRange("prefetch", prefetch, 1, PREFETCH_MAX);
+    return this;
+  }
+
+  /** Prefers the topics in the order in which they are listed. By default, they take turns. */
+  public ConsumerBuilder prioritize() {
+    priorities = topics;
     return this;
   }
 
@@ -76,8 +88,7 @@ public final class ConsumerBuilder {
 
   /**
    * Sets how long the application may hold a delivery before it becomes stale. Time in the prefetch
-   * queue does not count, but waiting deliveries return to the group if none is taken or settled
-   * for this long. Defaults to 1 h.
+   * queue does not count. Defaults to 1 h.
    */
   public ConsumerBuilder maxExtension(Duration duration) {
     holdMsMax = Errors.millis("maxExtension", duration, 1, Integer.MAX_VALUE);
@@ -87,6 +98,7 @@ public final class ConsumerBuilder {
   /** If this consumer creates the group, sets its ack deadline. Defaults to 30 s. */
   public ConsumerBuilder ackDeadline(Duration deadline) {
     open.setAckDeadlineMs(Errors.millis("ackDeadline", deadline, 10, 3_600_000));
+    declared.setAckDeadlineMs(open.getAckDeadlineMs());
     return this;
   }
 
@@ -99,6 +111,16 @@ public final class ConsumerBuilder {
   /** If this consumer creates the group, sets its filter, such as {@code type = order.placed}. */
   public ConsumerBuilder filter(String filter) {
     open.setFilter(filter);
+    declared.setFilter(filter);
+    return this;
+  }
+
+  /**
+   * Also applies {@link #filter} and {@link #ackDeadline} to an existing group, once, before
+   * joining it. A new release of an application can thus change its group's settings.
+   */
+  public ConsumerBuilder updateGroup() {
+    updatesGroup = true;
     return this;
   }
 
@@ -150,7 +172,7 @@ public final class ConsumerBuilder {
    * @throws WeftException if the group cannot be joined, for example {@code UNKNOWN_TOPIC}
    */
   public EventStream<ReceivedEvent> open() {
-    return join(BatchLimits.SINGLE).asStream();
+    return join(0, BatchLimits.SINGLE).asStream();
   }
 
   private static <T> DeliveryHandler decoding(
@@ -190,17 +212,32 @@ public final class ConsumerBuilder {
   }
 
   private GroupConsumer dispatch(BatchHandler handler, BatchLimits limits) {
-    GroupConsumer consumer = join(limits);
+    GroupConsumer consumer = join(concurrency, limits);
     consumer.dispatch(handler, limits, executor, concurrency);
     return consumer;
   }
 
-  private GroupConsumer join(BatchLimits limits) {
+  private void update(String topic) {
+    try {
+      client.topics().configureGroup(topic, open.getGroup(), it -> it.mergeFrom(declared.build()));
+    } catch (WeftException error) {
+      // Joining creates a missing group with these settings.
+      if (error.code() != Code.UNKNOWN_GROUP) {
+        throw error;
+      }
+    }
+  }
+
+  private GroupConsumer join(int handlers, BatchLimits limits) {
+    if (updatesGroup) {
+      topics.forEach(this::update);
+    }
     open.setPrefetch(Math.max(prefetch, Math.min(concurrency * limits.eventsMax(), PREFETCH_MAX)));
     List<SubscribeOpen> requests =
         topics.stream().map(topic -> open.setTopic(topic).build()).toList();
+    Prefetch window = new Prefetch(open.getPrefetch(), handlers, limits.eventsMax(), priorities);
     GroupConsumer consumer =
-        new GroupConsumer(client, requests, TimeUnit.MILLISECONDS.toNanos(holdMsMax));
+        new GroupConsumer(client, requests, window, TimeUnit.MILLISECONDS.toNanos(holdMsMax));
     client.track(client.consumers, consumer).join(timeoutMs);
     return consumer;
   }

@@ -3,6 +3,7 @@ package weft;
 import com.google.protobuf.ByteString;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
+import java.util.Comparator;
 import java.util.Deque;
 import java.util.HashMap;
 import java.util.Iterator;
@@ -14,6 +15,7 @@ import java.util.function.BooleanSupplier;
 import java.util.function.Predicate;
 import weft.ReceivedEvent.State;
 import weft.WeftException.Code;
+import weft.v1.EpochFrame;
 import weft.v1.NackFrame;
 import weft.v1.Output;
 
@@ -22,7 +24,7 @@ import weft.v1.Output;
  *
  * <p>The prefetch window bounds its size. No application code runs under its lock.
  */
-final class DeliveryTable {
+final class DeliveryTable implements ReceivedEvent.Settler {
   /** An ack or nack to send. {@code nack} is null for an ack. */
   record Outcome(ReceivedEvent delivery, ByteString result, List<Output> outputs, NackFrame nack) {}
 
@@ -30,6 +32,9 @@ final class DeliveryTable {
   record BatchLimits(int eventsMax, long waitNanosMax) {
     static final BatchLimits SINGLE = new BatchLimits(1, 0);
   }
+
+  /** The window that a stream should have, the deliveries to release, and when to ask again. */
+  record Demand(int window, List<ReceivedEvent> released, long nanosUntilChange) {}
 
   /** The deliveries of one handler call, and how many of them are neither settled nor stale. */
   static final class HandlerCall {
@@ -55,7 +60,9 @@ final class DeliveryTable {
   }
 
   private final EventLoop loop;
+  private final Prefetch prefetch;
   private final Runnable onSuspended;
+  private final Runnable onDemandChanged;
   private final Map<PartitionId, PartitionState> partitions = new HashMap<>();
   private final Deque<ReceivedEvent> waiting = new ArrayDeque<>();
 
@@ -73,13 +80,20 @@ final class DeliveryTable {
   /** The number of held deliveries that the application has. */
   private int taken;
 
-  /** When the application last took or settled a delivery. */
-  private long activeNanos = System.nanoTime();
+  /** The threads that wait in {@link #take}, and whether the last one got no delivery. */
+  private int askers;
 
-  /** {@code onSuspended} runs on the loop when {@link #isSuspended} may have become true. */
-  DeliveryTable(EventLoop loop, Runnable onSuspended) {
+  private boolean isStarved;
+
+  /** The last delivery of a loop, until it asks for the next one. */
+  private ReceivedEvent iterated;
+
+  /** The callbacks run on the loop, when {@link #isSuspended} or {@link #demand} may change. */
+  DeliveryTable(EventLoop loop, Prefetch prefetch, Runnable onSuspended, Runnable onDemandChanged) {
     this.loop = loop;
+    this.prefetch = prefetch;
     this.onSuspended = onSuspended;
+    this.onDemandChanged = onDemandChanged;
   }
 
   synchronized void add(List<ReceivedEvent> deliveries) {
@@ -103,16 +117,38 @@ final class DeliveryTable {
     if (hasReplaced) {
       waiting.removeIf(ReceivedEvent::isStale);
     }
+    if (!prefetch.priorities.isEmpty() && !deliveries.isEmpty()) {
+      applyPriorities(deliveries.get(0).topic());
+    }
     notifyAll();
   }
 
-  synchronized void onEpoch(GroupStream stream, int partition, long epoch) {
-    advance(stream, partition, epoch, 0);
+  /** Orders the waiting deliveries after some of a topic have arrived. */
+  private void applyPriorities(String topic) {
+    prefetch.onArrived(topic);
+    List<ReceivedEvent> sorted = new ArrayList<>(waiting);
+    sorted.sort(Comparator.comparingInt(it -> prefetch.priorities.indexOf(it.topic())));
+    waiting.clear();
+    waiting.addAll(sorted);
+    sendSoon();
+  }
+
+  /** Makes a partition's deliveries stale, except those that its leader has kept for the stream. */
+  synchronized void onEpoch(GroupStream stream, EpochFrame frame) {
+    PartitionState partition = partition(stream, frame.getPartition());
+    partition.epoch = frame.getEpoch();
+    partition.dispatch = frame.getDispatch();
+    List<ReceivedEvent> lost = new ArrayList<>(partition.held.values());
+    lost.removeIf(delivery -> OffsetRanges.anyCovers(frame.getKeptList(), delivery));
+    invalidate(lost);
+  }
+
+  private PartitionState partition(GroupStream stream, int index) {
+    return partitions.computeIfAbsent(new PartitionId(stream, index), id -> new PartitionState());
   }
 
   private PartitionState advance(GroupStream stream, int index, long epoch, int dispatch) {
-    PartitionState partition =
-        partitions.computeIfAbsent(new PartitionId(stream, index), id -> new PartitionState());
+    PartitionState partition = partition(stream, index);
     if (epoch > partition.epoch || epoch == partition.epoch && dispatch > partition.dispatch) {
       partition.epoch = epoch;
       partition.dispatch = dispatch;
@@ -121,9 +157,87 @@ final class DeliveryTable {
     return partition;
   }
 
+  /** Keeps the started deliveries for the next stream to claim. The node releases the others. */
   synchronized void onStreamLost(GroupStream stream) {
-    invalidate(held(delivery -> delivery.stream == stream));
-    partitions.keySet().removeIf(id -> id.stream() == stream);
+    removeWaiting(stream);
+    partitions.forEach(
+        (id, partition) -> {
+          if (id.stream() == stream) {
+            partition.epoch = 0;
+            partition.dispatch = 0;
+          }
+        });
+  }
+
+  /** Returns a stream's deliveries that the application has, or whose outcomes are gathered. */
+  synchronized List<ReceivedEvent> claimable(GroupStream stream) {
+    List<ReceivedEvent> found = held(delivery -> delivery.stream == stream);
+    outcomes.stream().map(Outcome::delivery).filter(it -> it.stream == stream).forEach(found::add);
+    return found;
+  }
+
+  /** Makes the deliveries that the application has stale, and returns them. */
+  synchronized List<ReceivedEvent> removeTaken(GroupStream stream) {
+    List<ReceivedEvent> started =
+        held(delivery -> delivery.stream == stream && delivery.state == State.TAKEN);
+    invalidate(started);
+    return started;
+  }
+
+  /** Removes a stream's unwanted and overdue deliveries, and computes its window. */
+  synchronized Demand demand(GroupStream stream, long nowNanos) {
+    boolean isHalted = isPaused || isStopped || stream.isGroupPaused;
+    // A node with a fixed window would replace the deliveries, unless the group is paused.
+    if (stream.isGroupPaused || isHalted && stream.isResizable) {
+      return new Demand(0, removeWaiting(stream), Long.MAX_VALUE);
+    }
+
+    // Idle handlers are about to take the first deliveries, or collect them for their batches.
+    int reserved = idleSlots();
+    List<ReceivedEvent> overdue = new ArrayList<>();
+    long nanosUntilRelease = Long.MAX_VALUE;
+    for (ReceivedEvent delivery : waiting) {
+      if (reserved > 0 && !isBlocked(delivery)) {
+        reserved--;
+      } else if (delivery.stream == stream) {
+        long remainingNanos = delivery.receivedNanos + stream.waitNanosMax() - nowNanos;
+        if (remainingNanos > 0) {
+          nanosUntilRelease = remainingNanos;
+          break;
+        }
+        overdue.add(delivery);
+      }
+    }
+    if (!overdue.isEmpty()) {
+      prefetch.onOverdue(stream.topic(), free());
+      invalidate(overdue);
+    }
+
+    int window = window(stream, nowNanos);
+    return new Demand(
+        window, overdue, Math.min(nanosUntilRelease, prefetch.nanosUntilChange(nowNanos)));
+  }
+
+  synchronized int window(GroupStream stream, long nowNanos) {
+    int spare = prefetch.spare(stream.topic(), free(), nowNanos);
+    if (isPaused || isStopped || stream.isGroupPaused) {
+      return 0;
+    }
+    // Each cancelled handler can block a redelivery, which must not take an idle handler's slot.
+    return Math.min(prefetch.limit, stream.taken + spare + cancelled.size());
+  }
+
+  /** Returns how many deliveries the idle handlers can take. */
+  private int idleSlots() {
+    return (prefetch.handlers - runningHandlers) * prefetch.batchSize;
+  }
+
+  /** Returns how many deliveries the application can start now. */
+  private int free() {
+    if (prefetch.handlers > 0) {
+      return idleSlots();
+    }
+    return Math.max(askers, isStarved || taken == 0 ? 1 : 0);
   }
 
   /**
@@ -140,16 +254,10 @@ final class DeliveryTable {
 
   /** Removes and returns the deliveries that the application has not seen. */
   synchronized List<ReceivedEvent> removeWaiting(GroupStream stream) {
-    return removeWaiting(stream, delivery -> true);
-  }
-
-  /** Removes and returns the deliveries that have waited while the application made no progress. */
-  synchronized List<ReceivedEvent> removeNeglected(GroupStream stream, long holdNanosMax) {
-    long nowNanos = System.nanoTime();
-    if (nowNanos - activeNanos <= holdNanosMax) {
-      return List.of();
-    }
-    return removeWaiting(stream, delivery -> nowNanos - delivery.receivedNanos > holdNanosMax);
+    List<ReceivedEvent> unseen =
+        held(delivery -> delivery.stream == stream && delivery.state == State.WAITING);
+    invalidate(unseen);
+    return unseen;
   }
 
   /**
@@ -159,15 +267,9 @@ final class DeliveryTable {
     return isSuspended() ? removeWaiting(stream) : null;
   }
 
-  private List<ReceivedEvent> removeWaiting(GroupStream stream, Predicate<ReceivedEvent> filter) {
-    List<ReceivedEvent> unseen =
-        held(filter.and(delivery -> delivery.stream == stream && delivery.state == State.WAITING));
-    invalidate(unseen);
-    return unseen;
-  }
-
   synchronized void setPaused(boolean isPaused) {
     this.isPaused = isPaused;
+    sendSoon();
     notifyAll();
     if (isSuspended()) {
       loop.execute(onSuspended);
@@ -195,6 +297,7 @@ final class DeliveryTable {
     if (!deliveries.isEmpty()) {
       deliveries.forEach(this::markStale);
       waiting.removeIf(ReceivedEvent::isStale);
+      sendSoon();
       notifyAll();
     }
   }
@@ -210,8 +313,11 @@ final class DeliveryTable {
   }
 
   private void remove(ReceivedEvent delivery, State state) {
-    if (delivery.state == State.TAKEN && --taken == 0 && isPaused) {
-      loop.execute(onSuspended);
+    if (delivery.state == State.TAKEN) {
+      delivery.stream.taken--;
+      if (--taken == 0 && isPaused) {
+        loop.execute(onSuspended);
+      }
     }
     if (delivery.call != null) {
       delivery.call.held--;
@@ -223,14 +329,38 @@ final class DeliveryTable {
 
   /** Returns the next delivery for an iterator, or null after the timeout or when stopped. */
   synchronized ReceivedEvent take(long timeoutNanos) throws InterruptedException {
-    await(() -> isStopped || !isPaused && !waiting.isEmpty(), timeoutNanos);
-    return isStopped || isPaused || waiting.isEmpty() ? null : handOut(waiting.remove());
+    if (iterated != null) {
+      prefetch.onFinished(1, System.nanoTime() - iterated.takenNanos);
+      iterated = null;
+    }
+    if (isPaused || waiting.isEmpty()) {
+      isStarved = true;
+      askers++;
+      sendSoon();
+      try {
+        await(() -> isStopped || !isPaused && !waiting.isEmpty(), timeoutNanos);
+      } finally {
+        askers--;
+      }
+    }
+    if (isStopped || isPaused || waiting.isEmpty()) {
+      return null;
+    }
+    if (isStarved) {
+      isStarved = false;
+      sendSoon();
+    }
+    iterated = handOut(waiting.remove());
+    return iterated;
   }
 
   private ReceivedEvent handOut(ReceivedEvent delivery) {
-    activeNanos = System.nanoTime();
+    if (prefetch.onStarted(delivery.topic())) {
+      sendSoon();
+    }
     delivery.state = State.TAKEN;
-    delivery.takenNanos = activeNanos;
+    delivery.takenNanos = System.nanoTime();
+    delivery.stream.taken++;
     delivery.thread = Thread.currentThread();
     taken++;
     return delivery;
@@ -306,6 +436,9 @@ final class DeliveryTable {
   /** Settles the deliveries of a handler that has returned, unless they are settled or stale. */
   synchronized void finishHandler(HandlerCall call, NackFrame failure) {
     runningHandlers--;
+    long elapsedNanos = System.nanoTime() - call.deliveries.get(0).takenNanos;
+    prefetch.onFinished(call.deliveries.size(), elapsedNanos);
+    sendSoon();
     // An interrupt that was meant for this handler must not reach the thread's next task.
     Thread.interrupted();
     boolean hasUnblocked = false;
@@ -322,7 +455,8 @@ final class DeliveryTable {
     }
   }
 
-  synchronized CompletableFuture<Void> ack(
+  @Override
+  public synchronized CompletableFuture<Void> ack(
       ReceivedEvent delivery, ByteString result, List<Output> outputs) {
     if (delivery.confirmation == null && settle(new Outcome(delivery, result, outputs, null))) {
       delivery.confirmation = new CompletableFuture<>();
@@ -336,7 +470,8 @@ final class DeliveryTable {
             : Errors.permanent(Code.FAILED_PRECONDITION, delivery + " is already settled"));
   }
 
-  synchronized void nack(ReceivedEvent delivery, NackFrame nack) {
+  @Override
+  public synchronized void nack(ReceivedEvent delivery, NackFrame nack) {
     settle(new Outcome(delivery, ByteString.EMPTY, List.of(), nack));
   }
 
@@ -345,8 +480,15 @@ final class DeliveryTable {
       return false;
     }
     remove(outcome.delivery(), State.SETTLED);
-    activeNanos = System.nanoTime();
     outcomes.add(outcome);
+    sendSoon();
+    if (isStopped) {
+      notifyAll();
+    }
+    return true;
+  }
+
+  private void sendSoon() {
     // While more deliveries wait, gathering for a millisecond saves most of the frames.
     if (waiting.isEmpty() && !isSendImmediate) {
       isSendImmediate = true;
@@ -355,13 +497,9 @@ final class DeliveryTable {
       isSendScheduled = true;
       loop.after(1, this::sendOutcomes);
     }
-    if (isStopped) {
-      notifyAll();
-    }
-    return true;
   }
 
-  /** Hands the gathered outcomes to their streams. Runs on the event loop. */
+  /** Resizes the windows, and hands the gathered outcomes to their streams. Runs on the loop. */
   void sendOutcomes() {
     List<Outcome> gathered;
     synchronized (this) {
@@ -370,6 +508,8 @@ final class DeliveryTable {
       isSendScheduled = false;
       isSendImmediate = false;
     }
+    // The acks would otherwise free slots of the old windows.
+    onDemandChanged.run();
     Map<GroupStream, List<Outcome>> byStream = new HashMap<>();
     for (Outcome outcome : gathered) {
       byStream.computeIfAbsent(outcome.delivery().stream, key -> new ArrayList<>()).add(outcome);
@@ -380,6 +520,7 @@ final class DeliveryTable {
   /** Stops handing out deliveries. */
   synchronized void stop() {
     isStopped = true;
+    sendSoon();
     notifyAll();
   }
 

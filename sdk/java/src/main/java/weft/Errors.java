@@ -1,5 +1,7 @@
 package weft;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import io.grpc.Metadata;
 import io.grpc.Status;
 import java.security.cert.CertificateException;
@@ -13,6 +15,7 @@ import weft.WeftException.RetryClass;
 
 /** Creates {@link WeftException}s from protocol errors, gRPC statuses and local failures. */
 final class Errors {
+  private static final int REASON_BYTES_MAX = 1024;
   private Errors() {}
 
   static WeftException fromProto(weft.v1.Error error) {
@@ -174,5 +177,25 @@ final class Errors {
 
   private static long number(String text) {
     return text.matches("[0-9]{1,18}") ? Long.parseLong(text) : 0;
+  }
+
+  /** Returns a reason such as {@code IOException: no card (Billing.java:12 in charge)}. */
+  static String describeFailure(Throwable error) {
+    String location = "";
+    for (StackTraceElement frame : error.getStackTrace()) {
+      // The JDK's own frames, such as that of Integer.parseInt, do not show the caller.
+      if (frame.getModuleName() == null || !frame.getModuleName().startsWith("java.")) {
+        location =
+            " (%s:%s in %s)"
+                .formatted(frame.getFileName(), frame.getLineNumber(), frame.getMethodName());
+        break;
+      }
+    }
+    String type = error.getClass().getName().replaceFirst(".*\\.", "");
+    String text = error.getMessage() == null ? type : type + ": " + error.getMessage();
+    // The node keeps 1,024 bytes, which must include the location. A cut character becomes 3 bytes.
+    byte[] bytes = text.getBytes(UTF_8);
+    int room = Math.max(0, REASON_BYTES_MAX - 2 - location.getBytes(UTF_8).length);
+    return new String(bytes, 0, Math.min(bytes.length, room), UTF_8) + location;
   }
 }

@@ -24,6 +24,8 @@ import weft.v1.SubscribeOpen;
  * <p>It reconnects after failures, and waits for a rejected certificate or token file to be
  * corrected. It ends only when it is closed, its topic or group is deleted, permission is denied, a
  * token that is a fixed string is rejected, or its executor rejects a task.
+ *
+ * <p>At SIGTERM it starts no more handlers, and the JVM exits when the running ones have finished.
  */
 public final class GroupConsumer implements AutoCloseable {
   /** The consumer whose handler runs on this thread. */
@@ -31,6 +33,8 @@ public final class GroupConsumer implements AutoCloseable {
 
   /** A worker returns its thread to the executor after this time, to let other tasks run. */
   private static final long WORKER_TURN_NANOS = 10_000_000;
+
+  private static final int CLOSED_POLL_MS = 100;
 
   private final WeftClient client;
   private final EventLoop loop;
@@ -40,10 +44,11 @@ public final class GroupConsumer implements AutoCloseable {
   private final CompletableFuture<Void> closed = new CompletableFuture<>();
   private volatile WeftException failure;
 
-  GroupConsumer(WeftClient client, List<SubscribeOpen> requests, long holdNanosMax) {
+  GroupConsumer(
+      WeftClient client, List<SubscribeOpen> requests, Prefetch prefetch, long holdNanosMax) {
     this.client = client;
     loop = client.connections.loop;
-    table = new DeliveryTable(loop, this::suspendStreams);
+    table = new DeliveryTable(loop, prefetch, this::suspendStreams, this::adjustStreams);
     streams =
         requests.stream()
             .map(open -> new GroupStream(client.connections, table, open, holdNanosMax))
@@ -86,9 +91,8 @@ public final class GroupConsumer implements AutoCloseable {
   /**
    * Starts no more handlers until {@link #resume}. It does not block, so a handler may call it.
    *
-   * <p>Running handlers finish, and their acks count. After that, the consumer returns its waiting
-   * deliveries to the group without counting a failure, and the group's other consumers receive the
-   * events.
+   * <p>Prefetched events go to the group's other consumers. Running handlers finish, and their acks
+   * count. After that, the consumer leaves the group.
    */
   public void pause() {
     table.setPaused(true);
@@ -109,10 +113,30 @@ public final class GroupConsumer implements AutoCloseable {
     streams.forEach(GroupStream::suspend);
   }
 
+  private void adjustStreams() {
+    streams.forEach(GroupStream::adjust);
+  }
+
+  void stopStarting() {
+    table.stop();
+  }
+
+  /** Waits for the running jobs, unless the application closes the consumer, and then closes it. */
+  void finishJobs() {
+    boolean isIdle = false;
+    while (!isIdle && !closed.isDone()) {
+      isIdle = table.awaitIdle(Thread.currentThread(), CLOSED_POLL_MS);
+    }
+    // Other shutdown hooks may still use the client, so it stays open.
+    close();
+    CloseTimeout.perWait(client.connections).bound(client.flush()).join();
+  }
+
   /**
    * Lets running handlers finish, commits their acks and returns unseen events to the group.
-   * Handlers that exceed the client's close timeout are interrupted. If a handler calls this
-   * method, it returns at once, and closing continues in the background.
+   * Handlers that exceed the client's close timeout are interrupted, and deliveries that the
+   * application has not settled are nacked. If a handler calls this method, it returns at once, and
+   * closing continues in the background.
    */
   @Override
   public void close() {
@@ -150,6 +174,7 @@ public final class GroupConsumer implements AutoCloseable {
   }
 
   void join(int timeoutMs) {
+    SigtermHook.add(this);
     for (GroupStream stream : streams) {
       stream.ended.whenComplete((value, error) -> fail(error));
       loop.execute(stream::start);
@@ -195,6 +220,7 @@ public final class GroupConsumer implements AutoCloseable {
               (value, error) -> {
                 streams.forEach(stream -> stream.fail(Errors.closed("consumer")));
                 client.consumers.remove(this);
+                SigtermHook.remove(this);
                 closed.complete(null);
               },
               loop);
@@ -308,8 +334,7 @@ public final class GroupConsumer implements AutoCloseable {
     }
     Level level = batch.get(0).isStale() ? Level.DEBUG : Level.WARNING;
     EventLoop.LOG.log(level, "the handler of " + batch.get(0) + " failed", error);
-    String reason = error.getMessage() == null ? error.toString() : error.getMessage();
-    NackFrame nack = ReceivedEvent.nackFrame(reason).build();
+    NackFrame nack = ReceivedEvent.nackFrame(Errors.describeFailure(error)).build();
     batch.forEach(delivery -> table.nack(delivery, nack));
   }
 

@@ -4,12 +4,16 @@ import com.google.protobuf.ByteString;
 import com.google.protobuf.InvalidProtocolBufferException;
 import java.lang.System.Logger.Level;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Future;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import weft.DeliveryTable.Demand;
 import weft.DeliveryTable.Outcome;
 import weft.WeftException.Code;
 import weft.WeftException.RetryClass;
@@ -17,7 +21,9 @@ import weft.v1.AckAnswer;
 import weft.v1.AckFrame;
 import weft.v1.AckPublishFrame;
 import weft.v1.AckRefusal;
+import weft.v1.Claims;
 import weft.v1.Delivery;
+import weft.v1.EpochFrame;
 import weft.v1.Event;
 import weft.v1.EventsGrpc;
 import weft.v1.ExtendFrame;
@@ -31,6 +37,21 @@ import weft.v1.SubscribeResponse;
 final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeResponse> {
   private static final int ACK_RETRIES_MAX = 10;
   private static final NackFrame RELEASE = NackFrame.newBuilder().setRelease(true).build();
+  private static final NackFrame CLOSED =
+      ReceivedEvent.nackFrame("the consumer closed before the delivery was settled").build();
+
+  /** How long a delivery waits for the application before it is released to the group. */
+  private static final long WAIT_NANOS_MAX = 1_000_000_000L;
+
+  /** A node with a fixed window replaces released deliveries at once. */
+  private static final long FIXED_WINDOW_WAIT_NANOS_MAX = 10_000_000_000L;
+
+  /** How long a node keeps the deliveries of a consumer that has no stream. */
+  private static final int CLAIM_TIMEOUT_MS = 10_000;
+
+  private static final int CLAIMS_MAX = 20_000;
+
+  private record PendingNack(ReceivedEvent delivery, NackFrame nack) {}
 
   private record PendingAck(List<ReceivedEvent> deliveries, ByteString result, int retries) {}
 
@@ -44,6 +65,20 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   /** The delivery limit of the group, or 0. Any thread may read it. */
   volatile int maxDeliveries;
 
+  boolean isGroupPaused;
+
+  /** Whether the node of the latest stream accepts {@code window} frames. */
+  boolean isResizable;
+
+  /** The number of held deliveries that the application has. The table's lock guards it. */
+  int taken;
+
+  private final long consumerId = ThreadLocalRandom.current().nextLong() | 1;
+  private final List<PendingNack> unsentNacks = new ArrayList<>();
+
+  /** The partitions whose claims the current stream has not answered yet. */
+  private final Set<Integer> claimedPartitions = new HashSet<>();
+
   private final SubscribeOpen open;
   private final long holdNanosMax;
   private final Map<Long, PendingAck> unconfirmed = new LinkedHashMap<>();
@@ -55,6 +90,11 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   private boolean isLeaving;
   private Future<?> extendTimer;
   private boolean acceptsOutputs;
+  private int streams;
+  private int window;
+  private Future<?> abandonTimer;
+  private Future<?> adjustTimer;
+  private long adjustNanos;
 
   /** Set while a rejection holds back the acks with outputs. */
   private Future<?> outputRetryTimer;
@@ -74,7 +114,54 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
 
   @Override
   SubscribeRequest openRequest() {
-    return SubscribeRequest.newBuilder().setOpen(open.toBuilder().setTopicId(topicId)).build();
+    window = table.window(this, System.nanoTime());
+    SubscribeOpen.Builder frame =
+        open.toBuilder().setTopicId(topicId).setWindow(window).setClaims(claims());
+    return SubscribeRequest.newBuilder().setOpen(frame).build();
+  }
+
+  /** Lists the deliveries of lost streams that are running, or whose outcome may be lost. */
+  private Claims claims() {
+    List<ReceivedEvent> claimed = table.claimable(this);
+    claimed.addAll(outputAcks.queuedDeliveries());
+    unconfirmed.values().forEach(ack -> claimed.addAll(ack.deliveries()));
+    unsentNacks.forEach(nack -> claimed.add(nack.delivery()));
+    claimed.forEach(delivery -> claimedPartitions.add(delivery.partition()));
+    return Claims.newBuilder()
+        .setConsumerId(consumerId)
+        .setStream(++streams)
+        .addAllRanges(OffsetRanges.of(claimed.subList(0, Math.min(claimed.size(), CLAIMS_MAX))))
+        .build();
+  }
+
+  long waitNanosMax() {
+    return isResizable ? WAIT_NANOS_MAX : FIXED_WINDOW_WAIT_NANOS_MAX;
+  }
+
+  /** Resizes the node's window to what the consumer wants, and releases what it no longer does. */
+  void adjust() {
+    if (!isWritable) {
+      return;
+    }
+    long nowNanos = System.nanoTime();
+    Demand demand = table.demand(this, nowNanos);
+    if (isResizable && demand.window() != window) {
+      window = demand.window();
+      send(SubscribeRequest.newBuilder().setWindow(window).build());
+    }
+    sendNack(demand.released(), RELEASE);
+
+    long delayNanos = demand.nanosUntilChange();
+    if (delayNanos < (adjustTimer == null ? Long.MAX_VALUE : adjustNanos - nowNanos)) {
+      EventLoop.cancel(adjustTimer);
+      adjustNanos = nowNanos + delayNanos;
+      adjustTimer = loop.after(TimeUnit.NANOSECONDS.toMillis(delayNanos) + 1, this::onAdjustDue);
+    }
+  }
+
+  private void onAdjustDue() {
+    adjustTimer = null;
+    table.sendOutcomes();
   }
 
   @Override
@@ -83,11 +170,13 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
       case OPENED -> onOpened(response.getOpened());
       case DELIVERIES -> onDeliveries(response.getDeliveries().getDeliveriesList());
       case ACK -> onAckAnswer(response.getAck());
-      case EPOCH ->
-          table.onEpoch(this, response.getEpoch().getPartition(), response.getEpoch().getEpoch());
+      case EPOCH -> onEpoch(response.getEpoch());
       case SETTINGS -> {
         maxDeliveries = response.getSettings().getGroup().getSettings().getMaxDeliveries();
+        isGroupPaused = response.getSettings().getGroup().getSettings().getPaused();
+        connections.logWarnings(response.getSettings().getWarningsList());
         scheduleExtensions(response.getSettings().getGroup().getAckDeadlineMs());
+        adjust();
         extend();
       }
       default -> {}
@@ -103,8 +192,15 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     topicId = response.getTopic().getId();
     groupId = response.getGroup().getId();
     maxDeliveries = response.getGroup().getSettings().getMaxDeliveries();
+    isGroupPaused = response.getGroup().getSettings().getPaused();
+    isResizable = response.getAcceptsWindow();
+    connections.logWarnings(response.getWarningsList());
+    EventLoop.cancel(abandonTimer);
+    abandonTimer = null;
+
     isWritable = true;
     scheduleExtensions(response.getAckDeadlineMs());
+    adjust();
     unconfirmed.keySet().forEach(this::sendAck);
     acceptsOutputs = response.getAcceptsOutputs();
     // Nodes that are too old for outputs keep their subscriptions open while they are isolated.
@@ -125,6 +221,19 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     }
   }
 
+  private void onEpoch(EpochFrame frame) {
+    table.onEpoch(this, frame);
+    claimedPartitions.remove(frame.getPartition());
+    List<PendingNack> waiting = List.copyOf(unsentNacks);
+    unsentNacks.clear();
+    for (PendingNack pending : waiting) {
+      if (pending.delivery().partition() != frame.getPartition()
+          || OffsetRanges.anyCovers(frame.getKeptList(), pending.delivery())) {
+        sendNack(List.of(pending.delivery()), pending.nack());
+      }
+    }
+  }
+
   private void onDeliveries(List<Delivery> deliveries) {
     if (!isWritable) {
       // After a half-close they cannot be settled, and the node gives them to other consumers.
@@ -142,7 +251,12 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
         sendNack(List.of(corrupt), ReceivedEvent.nackFrame("the record is not an event").build());
       }
     }
-    table.add(received);
+    if (isGroupPaused) {
+      sendNack(received, RELEASE);
+    } else {
+      table.add(received);
+      adjust();
+    }
   }
 
   private void scheduleExtensions(int ackDeadlineMs) {
@@ -152,7 +266,6 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   }
 
   private void extend() {
-    sendNack(table.removeNeglected(this, holdNanosMax), RELEASE);
     List<ReceivedEvent> held = table.extendable(this, holdNanosMax);
     if (isWritable && !held.isEmpty()) {
       ExtendFrame.Builder frame = ExtendFrame.newBuilder().addAllRanges(OffsetRanges.of(held));
@@ -234,9 +347,15 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   }
 
   private void sendNack(List<ReceivedEvent> deliveries, NackFrame nack) {
-    if (isWritable && !deliveries.isEmpty()) {
+    // Until an epoch frame has kept a claimed delivery, its nack could hit a redelivery.
+    boolean isUnanswered =
+        !nack.getRelease()
+            && deliveries.stream().anyMatch(it -> claimedPartitions.contains(it.partition()));
+    if (isWritable && !deliveries.isEmpty() && !isUnanswered) {
       NackFrame.Builder frame = nack.toBuilder().addAllRanges(OffsetRanges.of(deliveries));
       send(SubscribeRequest.newBuilder().setNack(frame).build());
+    } else if (!nack.getRelease()) {
+      deliveries.forEach(delivery -> unsentNacks.add(new PendingNack(delivery, nack)));
     }
   }
 
@@ -284,10 +403,12 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     }
   }
 
-  /** Releases unseen deliveries, sends the last acks and half-closes the stream. */
+  /** Sends the last acks, nacks started deliveries, releases the others and half-closes. */
   void leave() {
     isLeaving = true;
+    List<ReceivedEvent> unsettled = table.removeTaken(this);
     table.sendOutcomes();
+    sendNack(unsettled, CLOSED);
     if (!outputAcks.isEmpty()) {
       // They may need a retry or a nack. Their response calls this method again.
       return;
@@ -331,7 +452,16 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
     EventLoop.cancel(extendTimer);
     table.onStreamLost(this);
     outputAcks.onStreamLost();
+    if (abandonTimer == null) {
+      abandonTimer = loop.after(CLAIM_TIMEOUT_MS, this::abandonDeliveries);
+    }
     return isRecoverable(error) && (!isLeaving || hasUnconfirmedAcks());
+  }
+
+  /** The group has given the deliveries to other consumers by now. */
+  private void abandonDeliveries() {
+    unsentNacks.clear();
+    table.removeTaken(this);
   }
 
   private boolean hasUnconfirmedAcks() {
@@ -341,6 +471,9 @@ final class GroupStream extends ReconnectingStream<SubscribeRequest, SubscribeRe
   @Override
   void onFailed(WeftException error) {
     onLost(error);
+    EventLoop.cancel(abandonTimer);
+    EventLoop.cancel(adjustTimer);
+    abandonDeliveries();
     abandonAcks(error);
     opened.completeExceptionally(error);
     if (isLeaving) {

@@ -180,6 +180,7 @@ final class ObserverStream extends EventStream<ObservedEvent> {
     void onResponse(SubscribeResponse response) {
       if (response.hasOpened()) {
         markHealthy();
+        connections.logWarnings(response.getOpened().getWarningsList());
         open.setTopicId(response.getOpened().getTopic().getId());
         nextOffsets.putAll(response.getOpened().getOffsetsMap());
         if (response.getOpened().hasWatch() && open.getWatch().getDeletionsFromCount() == 0) {

@@ -43,6 +43,12 @@ final class OffsetRanges {
     return ranges;
   }
 
+  /** Returns whether one of a partition's ranges has exactly this delivery. */
+  static boolean anyCovers(List<OffsetRange> ranges, ReceivedEvent delivery) {
+    return ranges.stream()
+        .anyMatch(range -> contains(range, delivery) && range.getDispatch() == delivery.dispatch);
+  }
+
   static boolean contains(OffsetRange range, ReceivedEvent delivery) {
     return range.getPartition() == delivery.partition()
         && range.getEpoch() == delivery.epoch

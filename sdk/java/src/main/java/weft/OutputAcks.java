@@ -73,6 +73,11 @@ final class OutputAcks {
     return outputs;
   }
 
+  /** Returns the events whose acks wait for a stream. */
+  List<ReceivedEvent> queuedDeliveries() {
+    return queued.stream().map(ack -> ack.delivery).toList();
+  }
+
   boolean isEmpty() {
     return queued.isEmpty() && inFlight.isEmpty();
   }

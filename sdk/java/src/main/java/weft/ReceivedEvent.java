@@ -6,6 +6,7 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import weft.v1.Delivery;
 import weft.v1.NackFrame;
+import weft.v1.Output;
 
 /**
  * One delivery of an event to a consumer group. It is thread-safe.
@@ -24,7 +25,16 @@ public final class ReceivedEvent {
     STALE
   }
 
+  /** Receives the settlements of deliveries. */
+  interface Settler {
+    CompletableFuture<Void> ack(ReceivedEvent delivery, ByteString result, List<Output> outputs);
+
+    void nack(ReceivedEvent delivery, NackFrame nack);
+  }
+
+  /** Null for a {@link FakeDelivery}. */
   final GroupStream stream;
+
   final long epoch;
   final int dispatch;
   final long receivedNanos;
@@ -42,13 +52,27 @@ public final class ReceivedEvent {
   /** The error of the latest ack whose result was too large, or null. */
   volatile WeftException resultError;
 
+  private final Settler fake;
+  private final String fakeTopic;
   private final int partition;
   private final long offset;
   private final int attempt;
   private final WeftEvent event;
 
   ReceivedEvent(GroupStream stream, Delivery delivery, WeftEvent event, long receivedNanos) {
+    this(stream, null, null, delivery, event, receivedNanos);
+  }
+
+  ReceivedEvent(
+      GroupStream stream,
+      Settler fake,
+      String fakeTopic,
+      Delivery delivery,
+      WeftEvent event,
+      long receivedNanos) {
     this.stream = stream;
+    this.fake = fake;
+    this.fakeTopic = fakeTopic;
     this.event = event;
     this.receivedNanos = receivedNanos;
     partition = delivery.getPartition();
@@ -65,7 +89,7 @@ public final class ReceivedEvent {
 
   /** Returns the name of the event's topic. */
   public String topic() {
-    return stream.topic();
+    return fake == null ? stream.topic() : fakeTopic;
   }
 
   /** Returns the event's partition. */
@@ -107,7 +131,7 @@ public final class ReceivedEvent {
       resultError = Errors.tooLarge("result", result.length, "result_bytes_max", RESULT_BYTES_MAX);
       throw resultError;
     }
-    return stream.table.ack(this, ByteString.copyFrom(result), List.of());
+    return settler().ack(this, ByteString.copyFrom(result), List.of());
   }
 
   /**
@@ -130,7 +154,7 @@ public final class ReceivedEvent {
     if (result.length > RESULT_BYTES_MAX) {
       throw Errors.tooLarge("result", result.length, "result_bytes_max", RESULT_BYTES_MAX);
     }
-    return stream.table.ack(this, ByteString.copyFrom(result), OutputAcks.encode(outputs));
+    return settler().ack(this, ByteString.copyFrom(result), OutputAcks.encode(outputs));
   }
 
   /** Has the event redelivered after the group's backoff. */
@@ -141,12 +165,16 @@ public final class ReceivedEvent {
   /** Has the event redelivered after a delay. Zero selects the group's backoff. */
   public void nack(Duration delay) {
     int delayMs = Errors.millis("delay", delay, 0, Integer.MAX_VALUE);
-    stream.table.nack(this, NackFrame.newBuilder().setDelayMs(delayMs).build());
+    settler().nack(this, NackFrame.newBuilder().setDelayMs(delayMs).build());
   }
 
   /** Moves the event to the group's dead-letter topic, with a reason. */
   public void park(String reason) {
-    stream.table.nack(this, nackFrame(reason).setPark(true).build());
+    settler().nack(this, nackFrame(reason).setPark(true).build());
+  }
+
+  private Settler settler() {
+    return fake == null ? stream.table : fake;
   }
 
   boolean isDeletion() {

@@ -5,6 +5,7 @@ import java.time.Instant;
 import java.util.Map;
 import java.util.function.Consumer;
 import java.util.stream.Collectors;
+import weft.v1.ConfigureGroupRequest;
 import weft.v1.ConfigureTopicRequest;
 import weft.v1.CreateGroupRequest;
 import weft.v1.CreateTopicRequest;
@@ -12,6 +13,7 @@ import weft.v1.DescribeGroupRequest;
 import weft.v1.DescribeTopicRequest;
 import weft.v1.Group;
 import weft.v1.GroupDescription;
+import weft.v1.GroupSettings;
 import weft.v1.StartAt;
 import weft.v1.Topic;
 import weft.v1.TopicDescription;
@@ -161,6 +163,20 @@ public final class TopicAdmin {
     return EventLoop.await(
         UnaryCall.atMostOnce(
                 connections, TopicsGrpc.getCreateGroupMethod(), request.build(), timeoutMs)
+            .start());
+  }
+
+  /**
+   * Changes the given settings of a group, whose consumers stay connected: {@code settings ->
+   * settings.setPaused(true)}. Fails with {@code UNKNOWN_GROUP}.
+   */
+  public Group configureGroup(String topic, String group, Consumer<GroupSettings.Builder> changes) {
+    ConfigureGroupRequest.Builder request =
+        ConfigureGroupRequest.newBuilder().setTopic(topic).setGroup(group).setNamespace(namespace);
+    changes.accept(request.getSettingsBuilder());
+    return EventLoop.await(
+        UnaryCall.idempotent(
+                connections, TopicsGrpc.getConfigureGroupMethod(), request.build(), timeoutMs)
             .start());
   }
 

@@ -37,6 +37,7 @@ public class SubscriberTest {
   @Rule public final Timeout timeout = Timeout.seconds(180);
 
   private final BlockingQueue<String> steps = new LinkedBlockingQueue<>();
+  private boolean acceptsWindow;
   private ScriptedNode node;
   private WeftClient client;
   private ScriptedNode.Stream<SubscribeRequest, SubscribeResponse> stream;
@@ -49,7 +50,9 @@ public class SubscriberTest {
 
   @After
   public void disconnect() {
-    stream.endAfterHalfClose();
+    if (stream != null) {
+      stream.endAfterHalfClose();
+    }
     client.close();
     node.close();
   }
@@ -59,6 +62,7 @@ public class SubscriberTest {
     SubscribeOpen open = stream.next().getOpen();
     SubscribeResponse.Builder response = SubscribeResponse.newBuilder();
     response.getOpenedBuilder().setAckDeadlineMs(3_600_000).putOffsets(0, 5).putOffsets(1, 9);
+    response.getOpenedBuilder().setAcceptsWindow(acceptsWindow);
     response.getOpenedBuilder().getTopicBuilder().setId(7);
     stream.send(response.build());
     return open;
@@ -119,7 +123,8 @@ public class SubscriberTest {
     open(() -> consumer().start(handler));
     deliver(1, "bad", "good");
     NackFrame nack = stream.next().getNack();
-    assertEquals("out of beans", nack.getReason());
+    String reason = "AssertionError: out of beans \\(SubscriberTest.java:\\d+ in .+\\)";
+    assertTrue(nack.getReason(), nack.getReason().matches(reason));
     assertEquals(range(1, 0, 0), nack.getRangesList());
     assertEquals(range(1, 1, 1), confirmAck().getRangesList());
   }
@@ -153,7 +158,7 @@ public class SubscriberTest {
   }
 
   @Test
-  public void extendsAfterNewSettingsAndReleasesOnClose() {
+  public void extendsAfterNewSettingsAndNacksOnlyStartedDeliveriesOnClose() {
     EventStream<ReceivedEvent> deliveries = open(consumer()::open);
     deliver(1, "a", "b", "c");
     deliveries.iterator().next();
@@ -164,6 +169,9 @@ public class SubscriberTest {
 
     stream.endAfterHalfClose();
     deliveries.close();
+    NackFrame nack = stream.next().getNack();
+    assertFalse(nack.getRelease());
+    assertEquals(range(1, 0, 0), nack.getRangesList());
     assertEquals(
         NackFrame.newBuilder().setRelease(true).addAllRanges(range(1, 1, 2)).build(),
         stream.next().getNack());
@@ -171,27 +179,117 @@ public class SubscriberTest {
   }
 
   @Test
-  public void aLostStreamVoidsDeliveriesAndResendsAcks() {
+  public void aNewStreamClaimsDeliveriesAndResendsAcks() {
     Iterator<ReceivedEvent> deliveries = open(consumer()::open).iterator();
-    deliver(1, "a", "b");
+    deliver(1, "a", "b", "c", "d");
     CompletableFuture<Void> confirmation = deliveries.next().ack();
+    ReceivedEvent kept = deliveries.next();
     ReceivedEvent unsettled = deliveries.next();
     AckFrame ack = stream.next().getAck();
     stream.fail("NO_OWNER", "SAME");
 
-    assertEquals(7, accept().getTopicId());
+    SubscribeOpen open = accept();
+    assertEquals(7, open.getTopicId());
+    assertEquals(range(1, 0, 2), open.getClaims().getRangesList());
+    SubscribeResponse.Builder epoch = SubscribeResponse.newBuilder();
+    epoch.getEpochBuilder().setEpoch(2).addAllKept(range(1, 0, 1));
+    stream.send(epoch.build());
     assertEquals(ack, confirmAck());
     confirmation.join();
     assertEquals(Code.STALE_EPOCH, failure(unsettled.ack()).code());
+    kept.ack();
+    assertEquals(range(1, 1, 1), confirmAck().getRangesList());
   }
 
-  /** Returns the next frame that is not an extension. */
-  private SubscribeRequest nextSettlement() {
+  @Test
+  public void prefetchesAbout100MsOfWorkAndAsksReleasedTopicsFirst() {
+    for (long[] row : new long[][] {{1000, 256, 256}, {10_000_000, 5, 10}, {200_000_000, 0, 0}}) {
+      Prefetch prefetch = new Prefetch(256, 1, 1, List.of());
+      for (int job = 0; job < 1000; job++) {
+        prefetch.onFinished(1, row[0]);
+      }
+      int spare = prefetch.spare("fast", 0, 0);
+      assertTrue(spare + " with jobs of " + row[0] + " ns", row[1] <= spare && spare <= row[2]);
+
+      prefetch.onOverdue("slow", 0);
+      assertEquals(0, prefetch.spare("fast", 1, 0));
+      assertEquals(1, prefetch.spare("slow", 1, 0));
+      assertEquals(1, prefetch.spare("fast", 1, 100_000_000));
+    }
+  }
+
+  @Test
+  public void aBusyConsumerReleasesWhatWaitsAndAPausedGroupGetsNoWindow() {
+    acceptsWindow = true;
+    EventStream<ReceivedEvent> deliveries = open(consumer()::open);
+    deliver(1, "a", "b");
+    deliveries.iterator().next();
     SubscribeRequest request = stream.next();
-    while (request.hasExtend()) {
+    while (request.hasWindow()) {
       request = stream.next();
     }
-    return request;
+    assertEquals(release(1, 1), request.getNack());
+
+    SubscribeResponse.Builder settings = SubscribeResponse.newBuilder();
+    settings.getSettingsBuilder().getGroupBuilder().setAckDeadlineMs(3_000_000);
+    settings.getSettingsBuilder().getGroupBuilder().getSettingsBuilder().setPaused(true);
+    stream.send(settings.build());
+    assertEquals(SubscribeRequest.newBuilder().setWindow(0).build(), stream.next());
+  }
+
+  @Test
+  public void aFakeDeliveryRecordsItsFirstSettlement() {
+    FakeDelivery order = FakeDelivery.of(WeftEvent.of("customer-7", "one espresso"));
+    order.delivery().ackAndPublish(OutputEvent.of("invoices", order.delivery().event())).join();
+    order.delivery().park("late");
+    assertEquals(FakeDelivery.Outcome.ACKED, order.outcome());
+    assertEquals("one espresso", order.outputs().get(0).event().text());
+
+    FakeDelivery retried = FakeDelivery.of("orders", WeftEvent.of("", ""), 2);
+    retried.delivery().nack(Duration.ofSeconds(retried.delivery().attempt()));
+    assertEquals(Duration.ofSeconds(2), retried.delay());
+  }
+
+  /** A worker whose job ends with a line of input. */
+  public static final class Worker {
+    private Worker() {}
+
+    public static void main(String[] arguments) {
+      new ClientBuilder(Map.of())
+          .servers(arguments[0])
+          .requestTimeout(Duration.ofSeconds(60))
+          .connect()
+          .consumer("orders", "billing")
+          .start(
+              delivery -> {
+                System.out.println();
+                System.in.read();
+              });
+    }
+  }
+
+  @Test
+  public void sigtermEndsAWorkerAfterItsJob() throws Exception {
+    String java = System.getProperty("java.home") + "/bin/java";
+    String classPath = System.getProperty("java.class.path");
+    String main = Worker.class.getName();
+    Process worker =
+        new ProcessBuilder(java, "-XX:TieredStopAtLevel=1", "-cp", classPath, main, node.address())
+            .start();
+    try {
+      acceptsWindow = true;
+      accept();
+      stream.endAfterHalfClose();
+      deliver(1, "a");
+      worker.getInputStream().read();
+      worker.toHandle().destroy();
+      assertEquals(SubscribeRequest.newBuilder().setWindow(0).build(), stream.next());
+      worker.getOutputStream().close();
+      assertEquals(range(1, 0, 0), stream.next().getAck().getRangesList());
+      assertEquals(143, worker.waitFor());
+    } finally {
+      worker.destroyForcibly();
+    }
   }
 
   private static NackFrame release(long first, long last) {
@@ -202,7 +300,8 @@ public class SubscriberTest {
   public void theExtensionLimitCountsFromWhenTheApplicationGetsADelivery() throws Exception {
     GroupStream group =
         new GroupStream(client.connections, null, SubscribeOpen.getDefaultInstance(), 0);
-    DeliveryTable table = new DeliveryTable(client.connections.loop, () -> {});
+    Prefetch prefetch = new Prefetch(2, 0, 1, List.of());
+    DeliveryTable table = new DeliveryTable(client.connections.loop, prefetch, () -> {}, () -> {});
     long hourNanos = Duration.ofHours(1).toNanos();
     List<ReceivedEvent> old = new ArrayList<>();
     for (int offset = 0; offset < 2; offset++) {
@@ -213,14 +312,9 @@ public class SubscriberTest {
     }
     table.add(old);
     table.take(0);
-    assertEquals(List.of(), table.removeNeglected(group, hourNanos));
     assertEquals(2, table.extendable(group, hourNanos).size());
 
     assertEquals(List.of(old.get(1)), table.extendable(group, -1));
-
-    open(consumer().maxExtension(Duration.ofMillis(50))::open);
-    deliver(1, "a", "b");
-    assertEquals(release(0, 1), nextSettlement().getNack());
   }
 
   @Test
