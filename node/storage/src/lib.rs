@@ -363,11 +363,10 @@ impl Storage {
         self.inner.admit_catch_up(bytes)
     }
 
-    /// The free bytes above `storage.free_bytes_min`, as of the last check.
+    /// The free bytes above `storage.free_bytes_min`. Bytes that replicas have received since the last check are deducted, because
+    /// the planner adds the replicas' current sizes to this.
     pub fn spare_bytes(&self) -> u64 {
-        u64::try_from(self.inner.metrics.free_bytes.get())
-            .unwrap_or(0)
-            .saturating_sub(self.inner.config.free_bytes_min.0)
+        self.inner.space.spare()
     }
 
     pub fn metrics(&self) -> &Metrics {

@@ -127,6 +127,11 @@ impl Space {
         self.left() >= self.min.saturating_add(bytes)
     }
 
+    /// Returns the free bytes above the watermark, less those that were written since the last check.
+    pub(super) fn spare(&self) -> u64 {
+        self.left().saturating_sub(self.min)
+    }
+
     /// Returns how much lagging replicas may append between two checkpoints.
     pub(super) fn catch_up_bytes_max(&self) -> u64 {
         self.left() / CATCH_UP_DIVISOR
@@ -165,7 +170,7 @@ impl SpaceReservation {
 
     /// Changes the size. Returns false if all reservations together would then take free space below the watermark.
     pub(super) fn resize(&mut self, bytes: u64) -> bool {
-        let available = self.space.left().saturating_sub(self.space.min);
+        let available = self.space.spare();
         let change = |all: u64| (all - self.bytes).checked_add(bytes).filter(|all| bytes == 0 || *all <= available);
         let fits = self.space.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, change).is_ok();
         if fits {

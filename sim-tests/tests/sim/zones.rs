@@ -60,6 +60,36 @@ fn shards_stay_underreplicated_rather_than_fill_a_disk() {
     run_scenario(Plan { nodes: 5, shards: 8, forget_after: ms(3_000), ..with_short_logs(7401, faults) }, client);
 }
 
+/// Each move ends before the new node has measured its disk again, and the next ones are planned from that report.
+#[test]
+fn quick_moves_stop_at_four_fifths_of_a_disk() {
+    /// The space above `storage.free_bytes_min` and the journal.
+    const USABLE_BYTES: u64 = 7 << 20;
+
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        connect(&shared).await;
+        let client = shared.connect_pinned(1).await;
+        let cluster = client.cluster();
+        fill(&client, 192).await?;
+        cluster.replace("n1", "n4").await?;
+        shared.phase.send_replace(Phase::Storm);
+
+        let is_stuck =
+            async || cluster.status().await.ok()?.moves.filter(|it| it.blocked > 0 && it.active + it.waiting == 0);
+        eventually("n4 takes no more replicas", is_stuck).await;
+        sleep(ms(4_000)).await;
+        let shards = cluster.shards().await?;
+        let on_n4 = shards.iter().filter(|shard| shard.replicas.iter().chain(&shard.moving).any(|node| node == "n4"));
+        let bytes: u64 = on_n4.map(|shard| shard.bytes).sum();
+        assert!((USABLE_BYTES / 2..=USABLE_BYTES * 4 / 5).contains(&bytes), "{bytes} bytes: {shards:?}");
+        Ok(())
+    }
+    let free_bytes = USABLE_BYTES + (1 << 20) + (768 << 10);
+    let faults =
+        vec![(ms(0), Fault::FullDisk { node: 3, free_bytes, lasts: ms(60_000) }), (ms(0), Fault::Join { node: 3 })];
+    run_scenario(Plan { nodes: 4, late: 1, shards: 8, ..with_short_logs(7408, faults) }, client);
+}
+
 #[test]
 fn a_move_keeps_to_its_rate_and_can_be_cancelled_or_sped_up() {
     async fn client(shared: WorkloadContext) -> turmoil::Result {

@@ -324,3 +324,16 @@ fn segment_files_that_are_open_are_bounded() {
         assert_eq!(disk.open_files("seg"), OPEN_MAX);
     });
 }
+
+#[test]
+fn received_bytes_stop_being_spare_before_the_next_check() {
+    let disk = MemoryDisk::default();
+    run_process(&disk, &small(), async |storage, _, _| {
+        settled(&storage, &disk).await;
+        disk.set_capacity(Some(used(&disk) + small().free_bytes_min.0 + (8 << 20)));
+        crate::space::check(&storage.inner).await;
+        let before = storage.spare_bytes();
+        crate::space::SpaceReservation::new(&storage.inner.space).consume(3 << 20);
+        assert_eq!(storage.spare_bytes(), before - (3 << 20));
+    });
+}
