@@ -135,10 +135,11 @@ impl Broker {
         let mut batches = data.records.as_deref().unwrap_or_default();
         while !batches.is_empty() {
             let batch = RecordBatch::read(&mut batches).expect("the batch is valid");
+            // An empty batch moves a client past offsets without records.
+            fetched.next = batch.base_offset + i64::from(batch.last_offset_delta) + 1;
             let block = batch.decompress(1 << 20).expect("the batch is valid");
             for record in block.records() {
                 let record = record.expect("the record is valid");
-                fetched.next = record.offset + 1;
                 if !batch.is_control && record.offset >= offset {
                     fetched.records.push((record.offset, Bytes::copy_from_slice(record.value.unwrap_or_default())));
                 }
