@@ -59,7 +59,6 @@ jobs:
         with:
           cache: default-features
       - run: cargo clippy --locked --package weft-cli -- --deny warnings
-      - run: cargo clippy --locked --package weft-cli --features kubernetes -- --deny warnings
 
   workflows:
     runs-on: ubuntu-24.04

@@ -4,6 +4,7 @@
 //! last pods. Their replicas must move to other nodes first, and this hook is the only point at which there is time for
 //! that. A pod that only restarts waits here while the cluster needs it, because a rolling update does not look at the other pods.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
@@ -12,6 +13,8 @@ use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
 use weft_cli_client::safe_to_stop::wait_for_replicas;
 use weft_cli_client::scaling::assignment_count;
+use weft_host::disk::OsDisk;
+use weft_host::production::Production;
 use weft_node::{PodFate, StatefulSetPod};
 use weft_sdk::{Client, Cluster};
 
@@ -28,7 +31,8 @@ pub async fn run(
     output: &mut Output,
 ) -> Result<(), Failure> {
     let balanced = Instant::now() + pause;
-    let set = StatefulSetPod::of(pod).map_err(|error| Failure::failed(error.to_string()))?;
+    let host = Arc::new(Production::new(Arc::new(OsDisk)));
+    let set = StatefulSetPod::of(host, pod).await.map_err(|error| Failure::failed(error.to_string()))?;
     let mut fate = set.fate().await;
     for _ in 1..ATTEMPTS_MAX {
         if fate.is_err() {

@@ -8,7 +8,7 @@ use super::sections::list_or_commas;
 /// Maximum number of entries in `kubernetes.namespaces`. Each namespace needs its own watches.
 const NAMESPACES_MAX: usize = 100;
 
-/// Settings of Kubernetes service discovery.
+/// Settings of Kubernetes service discovery and NetworkPolicies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct KubernetesConfig {
@@ -48,17 +48,19 @@ impl Default for KubernetesConfig {
 }
 
 impl KubernetesConfig {
-    /// Checks the namespace names, and that this binary supports Kubernetes if it is enabled.
+    /// Returns the namespaces that each need their own watches. `None` stands for all namespaces.
+    pub(crate) fn scopes(&self) -> Vec<Option<&str>> {
+        if self.namespaces.is_empty() {
+            return vec![None];
+        }
+        self.namespaces.iter().map(|namespace| Some(namespace.as_str())).collect()
+    }
+
+    /// Checks the namespace names.
     ///
     /// # Errors
     /// Returns the first invalid key and its valid values.
     pub fn check(&self) -> Result<(), InvalidSetting> {
-        if self.services && !cfg!(feature = "kubernetes") {
-            return Err(InvalidSetting::new(
-                "kubernetes.services",
-                "is true, but this binary was built without Kubernetes support; use a release binary, or build with --features kubernetes",
-            ));
-        }
         if self.namespaces.len() > NAMESPACES_MAX {
             let count = self.namespaces.len();
             return Err(InvalidSetting::new(

@@ -1,21 +1,38 @@
 //! Queries the StatefulSet that a pod belongs to.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::apps::v1::StatefulSet;
-use kube::Api;
+use http::StatusCode;
+use weft_host::Host;
 
-use super::{PodFate, StatefulSetError};
+use super::api::ApiClient;
+use super::api::objects::StatefulSet;
 
 /// Time limit for one request to the Kubernetes API.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The HTTP status that the API returns to an unknown or deleted service account.
-const UNAUTHORIZED: u16 = 401;
+/// What happens to a pod after it has stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PodFate {
+    /// The StatefulSet recreates it.
+    Restarts,
+    /// The StatefulSet was scaled down to fewer pods, which do not include it.
+    ScaledAway,
+    /// The StatefulSet is deleted or scaled to 0, or the service account is gone. All pods exit, and their volumes are kept for the
+    /// next installation.
+    StopsWithAll,
+}
+
+/// The reason why a pod's StatefulSet cannot be identified or read. Nothing was changed, so a retry is safe.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct StatefulSetError(String);
 
 /// A pod's position in its StatefulSet.
 pub struct StatefulSetPod {
-    api: Api<StatefulSet>,
+    client: ApiClient,
+    namespace: String,
     name: String,
     ordinal: u32,
 }
@@ -25,15 +42,13 @@ impl StatefulSetPod {
     ///
     /// # Errors
     /// Fails if the name is not that of a StatefulSet's pod, or if this process does not run in a pod.
-    pub fn of(pod: &str) -> Result<StatefulSetPod, StatefulSetError> {
+    pub async fn of(host: Arc<dyn Host>, pod: &str) -> Result<StatefulSetPod, StatefulSetError> {
         let (name, ordinal) = split(pod).ok_or_else(|| {
             StatefulSetError(format!("`{pod}` is not a StatefulSet pod: its name must have a form like weft-0"))
         })?;
-        Ok(StatefulSetPod {
-            api: Api::default_namespaced(super::client().map_err(StatefulSetError)?),
-            name: name.to_owned(),
-            ordinal,
-        })
+        let client = ApiClient::new(host);
+        let namespace = client.own_namespace().await.map_err(|error| StatefulSetError(error.to_string()))?;
+        Ok(StatefulSetPod { client, namespace, name: name.to_owned(), ordinal })
     }
 
     /// Determines whether this pod will be recreated.
@@ -41,17 +56,17 @@ impl StatefulSetPod {
     /// # Errors
     /// Fails if the Kubernetes API does not respond, or denies the request.
     pub async fn fate(&self) -> Result<PodFate, StatefulSetError> {
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.api.get_opt(&self.name)).await;
+        let path = format!("/apis/apps/v1/namespaces/{}/statefulsets/{}", self.namespace, self.name);
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.client.get::<StatefulSet>(&path)).await;
         let found = response
             .map_err(|_| StatefulSetError(format!("the Kubernetes API did not respond within {REQUEST_TIMEOUT:?}")))?;
         // `helm uninstall` may delete the service account before the pods.
-        if matches!(&found, Err(kube::Error::Api(status)) if status.code == UNAUTHORIZED) {
+        if found.as_ref().is_err_and(|error| error.has_status(StatusCode::UNAUTHORIZED)) {
             return Ok(PodFate::StopsWithAll);
         }
         let set = found.map_err(|error| StatefulSetError(format!("the StatefulSet {}: {error}", self.name)))?;
         let stays = set.filter(|set| set.metadata.deletion_timestamp.is_none());
-        let replicas = stays.and_then(|set| set.spec?.replicas).and_then(|replicas| u32::try_from(replicas).ok());
-        Ok(match replicas {
+        Ok(match stays.and_then(|set| set.spec.replicas) {
             None | Some(0) => PodFate::StopsWithAll,
             Some(replicas) if self.ordinal >= replicas => PodFate::ScaledAway,
             Some(_) => PodFate::Restarts,

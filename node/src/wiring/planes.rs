@@ -251,15 +251,18 @@ fn start_instances(
         let put = service.registration().map_err(anyhow::Error::msg).context("a service of the configuration")?;
         instances.register_at_start(put, service.tls_ca.clone());
     }
-    // Every build exports these metrics, so that dashboards and alerts do not depend on the feature.
     let kubernetes_metrics = crate::kubernetes::Metrics::default();
     context.metrics.register(|registry| kubernetes_metrics.register(registry));
-    #[cfg(feature = "kubernetes")]
     if config.kubernetes.services {
         let instances = instances.clone();
         let registry = peers.registry.clone();
-        let discovery =
-            crate::kubernetes::run_discovery(instances, registry, config.kubernetes.clone(), kubernetes_metrics);
+        let discovery = crate::kubernetes::run_discovery(
+            host.clone(),
+            instances,
+            registry,
+            config.kubernetes.clone(),
+            kubernetes_metrics,
+        );
         tasks.spawn("Kubernetes service discovery", discovery);
     }
     Ok(instances)

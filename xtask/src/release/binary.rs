@@ -58,8 +58,6 @@ pub(super) fn compile(extra_flags: impl IntoIterator<Item = String>) -> Result<P
         "weft-cli",
         "--bin",
         "weft",
-        "--features",
-        "kubernetes",
         // With an explicit target, the flags do not apply to build scripts and procedural macros.
         "--target",
         &target,

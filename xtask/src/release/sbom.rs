@@ -17,19 +17,8 @@ const TOP: &str = "weft-cli";
 /// Writes the SBOM of a build for this machine's platform.
 pub(super) fn write(path: &Path, time: u64) -> Result<()> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".into());
-    let metadata = output(
-        &cargo,
-        &[
-            "metadata",
-            "--format-version",
-            "1",
-            "--locked",
-            "--features",
-            "weft-cli/kubernetes",
-            "--filter-platform",
-            &binary::target(),
-        ],
-    )?;
+    let metadata =
+        output(&cargo, &["metadata", "--format-version", "1", "--locked", "--filter-platform", &binary::target()])?;
     let metadata = serde_json::from_str(&metadata).context("cargo metadata prints JSON")?;
     let lock = fs::read_to_string(root().join("Cargo.lock")).context("read Cargo.lock")?;
     let lock = lock.parse().context("Cargo.lock is TOML")?;

@@ -30,8 +30,7 @@ const FLIGHTS: &str = "flights --rows 120000";
 const FAULTS: &str = "faults --group concurrent";
 const OVERLOAD: &str = "faults --group exclusive";
 const ROUND_TRIP: &str = "backup-round-trip --seeds 2";
-/// This check also builds, lints and tests the code behind the Cargo feature `kubernetes`.
-pub(super) const KUBERNETES: &str = "kubernetes-services";
+pub(super) const KUBERNETES: &str = "faults --only kubernetes-services";
 
 /// What `cargo xtask test` runs: a sample of the simulation, and one short check with a real client for each protocol and SDK.
 pub(super) const SAMPLE: Area = Area {

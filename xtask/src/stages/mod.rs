@@ -9,7 +9,6 @@ mod child;
 mod e2e_checks;
 mod features;
 mod kafka_clients;
-mod kubernetes;
 mod linters;
 mod plan;
 pub(crate) mod proof;

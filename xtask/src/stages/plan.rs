@@ -5,18 +5,16 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use super::areas::KUBERNETES;
 use super::changed::Scope;
 use super::e2e_checks::{load_of, subcommand};
 use super::stage::Load::{self, Background, Heavy, Light, Negligible};
 use super::stage::Stage;
 use super::workspace::{Package, Workspace};
-use super::{kafka_clients, kubernetes, scenarios, sdks};
+use super::{kafka_clients, scenarios, sdks};
 use crate::commands::dev_binary;
 
 pub(super) const BUILD_BINARIES: &str = "build binaries";
 const BUILD_TESTS: &str = "build tests";
-const BUILD_KUBERNETES: &str = "kubernetes feature";
 pub(super) const TOOLS: &str = "tools";
 const KAFKA_CHECK: &str = "kafka";
 
@@ -81,13 +79,7 @@ fn clients(scope: &Scope) -> Vec<Stage> {
 }
 
 fn end_to_end(scope: &Scope) -> Vec<Stage> {
-    let mut stages = Vec::new();
-    for args in &scope.checks {
-        match *args {
-            KUBERNETES => stages.extend(kubernetes()),
-            _ => stages.push(e2e(args)),
-        }
-    }
+    let mut stages: Vec<Stage> = scope.checks.iter().map(|args| e2e(args)).collect();
     if !scope.pages.is_empty() {
         let pages = Vec::from_iter(scope.pages.iter().map(String::as_str)).join(",");
         let stage = Stage::new("e2e manual", Light, dev_binary("weft-e2e"), &["command-line"]);
@@ -163,13 +155,6 @@ pub(super) fn e2e(args: &str) -> Stage {
     let stage = sdks::used_by(args).fold(stage, |stage, (_, build)| stage.needs(build));
     let stage = stage.needs(BUILD_BINARIES).after(TOOLS);
     if subcommand(args) == KAFKA_CHECK { stage.needs(kafka_clients::BUILD) } else { stage }
-}
-
-/// The only stages that build the Cargo feature `kubernetes`: its lints and unit tests, and service discovery against a mock API.
-pub(super) fn kubernetes() -> [Stage; 2] {
-    let build = xtask(BUILD_KUBERNETES, Heavy, &["step", "kubernetes"]).after(BUILD_BINARIES).timeout_minutes(60);
-    let check = Stage { name: format!("e2e {KUBERNETES}"), ..e2e(&format!("faults --only {KUBERNETES}")) };
-    [build, check.variable("WEFT_BIN", &kubernetes::binary().to_string_lossy()).needs(BUILD_KUBERNETES)]
 }
 
 #[cfg(test)]

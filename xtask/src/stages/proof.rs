@@ -123,7 +123,6 @@ fn end_to_end() -> Vec<Stage> {
         stages.extend(with_faults(on_distribution(plan::e2e(check.args)), check));
     }
 
-    let [kubernetes_feature, _] = plan::kubernetes();
     stages.extend([
         variant("large upload", "http --upload-mib 1024"),
         variant("mirror round trip", "backup-round-trip --mirror --seeds 6"),
@@ -131,8 +130,7 @@ fn end_to_end() -> Vec<Stage> {
         variant("mirror maker", "kafka --only mirror-maker"),
         variant("franz-go tests", "kafka --only franz-go"),
         variant("connect pipeline", "kafka --only connect"),
-        variant(KUBERNETES, &format!("faults --only {KUBERNETES}")),
-        kubernetes_feature,
+        variant("kubernetes-services", KUBERNETES),
     ]);
     for name in LONG_FAULTS {
         stages.push(long_and_alone(variant(name, &format!("faults --only {name}"))));

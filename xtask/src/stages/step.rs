@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use super::build::{self, TestBuild, TestKind};
-use super::{features, kafka_clients, kubernetes, linters, scenarios, scripts, sdks};
+use super::{features, kafka_clients, linters, scenarios, scripts, sdks};
 use crate::{release, tasks};
 
 /// The work of one stage.
@@ -29,8 +29,6 @@ pub(crate) enum Step {
     DocTests {
         packages: Vec<String>,
     },
-    /// Builds, lints and tests the code behind the Cargo feature `kubernetes`.
-    Kubernetes,
     /// Lints and tests the Rust SDK with the Cargo feature `opentelemetry`.
     Opentelemetry,
     /// Runs a step of an SDK's `ci.sh`.
@@ -87,7 +85,6 @@ impl Step {
             Step::Sdk { language, step } => sdks::run_step(&language, &step),
             Step::KafkaClients { step } => kafka_clients::run_step(&step),
             Step::DocTests { packages } => build::doc_tests(&packages),
-            Step::Kubernetes => kubernetes::build_and_test(),
             Step::Opentelemetry => sdks::test_opentelemetry(),
             Step::Tests { directory } => TestBuild::saved()?.run(&directory, TestKind::All, &[]),
             Step::UnitTests { directory } => TestBuild::saved()?.run(&directory, TestKind::Unit, &[]),

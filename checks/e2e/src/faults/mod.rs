@@ -80,7 +80,6 @@ const EXCLUSIVE: &[Check] = &[
 const LONG: &[Check] = &[
     ("damaged-folder-all", || Box::pin(corrupt_data_dir::check_all())),
     ("flood-long", || Box::pin(flood::check_long())),
-    // Needs a binary with the Cargo feature `kubernetes`.
     ("kubernetes-services", || Box::pin(kubernetes_services::check())),
     ("neighbours-many", || Box::pin(neighbours::check_many())),
     ("silent-observers-many", || Box::pin(silent_observers::check_many())),

@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Service;
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use weft_cluster_base::Feature;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::State;
@@ -13,17 +11,16 @@ use weft_proto::internal::v1::{
     ConfigureService, DeclareService, InstanceRecord, PutInstance, ServiceDeclaration, ServiceRecord,
 };
 
-use super::labels::{Labels, PodLabels, add_labels};
+use super::labels::{PodLabels, add_labels};
 use super::offer::{PREFIX, ServiceOffer};
 use super::settings::AnnotatedSettings;
 use super::tenancy::Tenancy;
 use crate::config::ServiceConfig;
+use crate::kubernetes::api::objects::{AGENT_LABEL, Endpoint, EndpointSlice, Labels, Service, text};
 
 /// The metadata key that marks an instance as coming from Kubernetes. Its value names the Service. Such an instance is
 /// deregistered when its endpoint disappears.
 pub(super) const ORIGIN: &str = "weft.dev/kubernetes";
-/// The label of pods that have an agent.
-const AGENT_LABEL: &str = "weft.dev/agent";
 /// The label by which a slice names its Service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The zone of an endpoint that has none. It matches the default of `node.zone`.
@@ -299,10 +296,6 @@ fn settings(instance: &InstanceRecord) -> InstanceRecord {
         health_since_ms: 0,
         ..instance.clone()
     }
-}
-
-pub(super) fn text(field: &Option<String>) -> &str {
-    field.as_deref().unwrap_or_default()
 }
 
 /// Returns the instances of one Service, each with the name of its pod if it has one.

@@ -1,11 +1,8 @@
 //! Turns the labels of pods into instance metadata.
 
-use std::collections::BTreeMap;
-
 use weft_cluster_registry::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
 
-/// Labels or metadata by key.
-pub(super) type Labels = BTreeMap<String, String>;
+use crate::kubernetes::api::objects::Labels;
 
 /// Returns the labels of a pod by namespace and name, or `None` if they are not known.
 pub(super) type PodLabels<'a> = &'a dyn Fn(&str, &str) -> Option<Labels>;

@@ -9,6 +9,7 @@ mod tenancy;
 mod watch;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -17,11 +18,13 @@ use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::command;
 use weft_cluster_registry::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
 use weft_control::instances::InstanceManager;
+use weft_host::Host;
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_registry::RegistryHandle;
 
 use super::Metrics;
+use super::api::ApiClient;
 use crate::config::{KubernetesConfig, NamespaceMapping};
 use desired::{DesiredState, InstanceChanges};
 use tenancy::Tenancy;
@@ -32,7 +35,7 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval of a full reconciliation even without changes, because an instance may have been deregistered manually, or
 /// a change may have been rejected.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(2);
-/// Delay between checks of whether this node leads the registry, and between attempts to create the Kubernetes client.
+/// Delay between checks of whether this node leads the registry.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent registrations, deregistrations or declarations.
 const CHANGES_MAX: usize = 32;
@@ -42,33 +45,20 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Runs for the node's lifetime, and reconciles the registry with the Kubernetes Services whenever this node leads the
 /// registry.
 pub(crate) async fn run_discovery(
+    host: Arc<dyn Host>,
     instances: InstanceManager,
     registry: RegistryHandle,
     config: KubernetesConfig,
     metrics: Metrics,
 ) {
     registry.ready().await;
-    let mut logged_error = String::new();
+    let client = ApiClient::new(host);
     loop {
         if registry.acting() {
-            match super::client() {
-                Ok(client) => {
-                    let cluster = ClusterWatch::watch(&client, &config, &metrics);
-                    Reconciler {
-                        instances: &instances,
-                        registry: &registry,
-                        metrics: &metrics,
-                        faults: BTreeMap::new(),
-                    }
-                    .run(cluster, config.namespace_mapping)
-                    .await;
-                }
-                Err(error) if error != logged_error => {
-                    tracing::error!(error, "Kubernetes service discovery is not running");
-                    logged_error = error;
-                }
-                Err(_) => {}
-            }
+            let cluster = ClusterWatch::watch(&client, &config, &metrics);
+            Reconciler { instances: &instances, registry: &registry, metrics: &metrics, faults: BTreeMap::new() }
+                .run(cluster, config.namespace_mapping)
+                .await;
             metrics.instances.set(0);
             metrics.faults.set(0);
         }
@@ -93,7 +83,7 @@ impl Reconciler<'_> {
         let mut compared = Instant::now();
         while self.registry.acting() {
             tokio::select! {
-                Some(()) = cluster.changes.next() => changed = true,
+                () = cluster.changed() => changed = true,
                 _ = ticks.tick() => if changed || compared.elapsed() >= RESYNC_INTERVAL {
                     let wanted = cluster.wanted(Tenancy { registered: &self.registry.state(), mapping });
                     if let Some(wanted) = wanted {

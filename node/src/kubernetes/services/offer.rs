@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use k8s_openapi::api::core::v1::{Service, ServicePort};
 use weft_cluster_registry::access::SERVICE_ACCOUNT;
 use weft_cluster_registry::registry::names;
 use weft_declarative::nearest_key;
 use weft_proto::internal::v1::PutInstance;
 
-use super::desired::{ORIGIN, text};
+use super::desired::ORIGIN;
 use super::settings::{AnnotatedSettings, is_setting, setting_names};
 use crate::config::ServiceConfig;
+use crate::kubernetes::api::objects::{Service, ServicePort, text};
 
 /// The prefix of Weft's annotations.
 pub(super) const PREFIX: &str = "weft.dev/";

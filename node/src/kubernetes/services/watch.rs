@@ -1,31 +1,31 @@
 //! Watches Services, EndpointSlices and the labels of Pods.
 
-use std::fmt::Debug;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::stream::{BoxStream, select_all};
-use futures::{FutureExt, StreamExt};
-use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service};
-use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::Api;
-use kube::core::{NamespaceResourceScope, ObjectMeta, PartialObjectMeta};
-use kube::runtime::reflector::{self, ObjectRef, Store};
-use kube::runtime::{WatchStreamExt, watcher};
-use kube::{Resource, ResourceExt};
-use serde::de::DeserializeOwned;
+use futures::StreamExt;
+use futures::stream::{BoxStream, SelectAll};
+use prometheus_client::metrics::counter::Counter;
 
 use super::desired::{DesiredState, is_annotated};
-use super::labels::Labels;
 use super::tenancy::Tenancy;
 use crate::config::KubernetesConfig;
 use crate::kubernetes::Metrics;
+use crate::kubernetes::api::objects::{EndpointSlice, Labels, PodMetadata, Resource, Service, text};
+use crate::kubernetes::api::{ApiClient, Event, watch};
 
 /// The watched objects of the Kubernetes cluster.
 pub(super) struct ClusterWatch {
     scopes: Vec<Scope>,
-    /// Yields when a watched object has changed. A broken watch restarts automatically.
-    pub(super) changes: BoxStream<'static, ()>,
+    /// Each change has the index of its scope. A broken watch restarts automatically.
+    changes: SelectAll<BoxStream<'static, (usize, Change)>>,
+    errors: Counter,
+}
+
+enum Change {
+    Service(Event<Service>),
+    Slice(Event<EndpointSlice>),
+    Pod(Event<PodMetadata>),
 }
 
 /// The objects of one namespace, or of all.
@@ -34,73 +34,103 @@ struct Scope {
     services: Watched<Service>,
     slices: Watched<EndpointSlice>,
     /// `None` if `kubernetes.pod_labels` is off.
-    pods: Option<Watched<PartialObjectMeta<Pod>>>,
+    pods: Option<Watched<PodMetadata>>,
 }
 
 impl Scope {
     /// Returns whether instances can be registered. Discovery continues without the pods if those cannot be listed.
     fn is_read(&self) -> bool {
-        let awaits_pods = self.pods.as_ref().is_some_and(|pods| !pods.is_listed() && !pods.has_failed());
-        self.services.is_listed() && self.slices.is_listed() && !awaits_pods
+        let awaits_pods = self.pods.as_ref().is_some_and(|pods| !pods.is_listed && !pods.has_failed);
+        self.services.is_listed && self.slices.is_listed && !awaits_pods
     }
 }
 
 /// The last known objects of one kind.
-struct Watched<K: Resource<DynamicType = ()> + 'static> {
-    store: Store<K>,
-    failed: Arc<AtomicBool>,
+#[derive(Default)]
+struct Watched<K> {
+    /// By namespace and name.
+    objects: BTreeMap<(String, String), Arc<K>>,
+    is_listed: bool,
+    /// Whether any request has failed.
+    has_failed: bool,
 }
 
-impl<K: Resource<DynamicType = ()> + Clone + 'static> Watched<K> {
-    fn is_listed(&self) -> bool {
-        matches!(self.store.wait_until_ready().now_or_never(), Some(Ok(())))
-    }
+fn key(object: &impl Resource) -> (String, String) {
+    let metadata = object.metadata();
+    (text(&metadata.namespace).to_owned(), text(&metadata.name).to_owned())
+}
 
-    /// Returns whether any request has failed.
-    fn has_failed(&self) -> bool {
-        self.failed.load(Ordering::Relaxed)
+impl<K: Resource> Watched<K> {
+    /// `reduce` removes the parts of an object that discovery does not need.
+    fn apply(&mut self, event: Event<K>, reduce: fn(&mut K), namespace: Option<&str>, errors: &Counter) {
+        let added = match event {
+            Event::Listed(objects) => {
+                self.objects.clear();
+                self.is_listed = true;
+                objects
+            }
+            Event::Applied(object) => vec![object],
+            Event::Deleted(object) => return drop(self.objects.remove(&key(&object))),
+            Event::Failed(error) => {
+                errors.inc();
+                self.has_failed = true;
+                tracing::warn!(%error, namespace, "Kubernetes API request failed; keeping the last known {}", K::PLURAL);
+                return;
+            }
+            Event::Resumed => return,
+        };
+        for mut object in added {
+            reduce(&mut object);
+            self.objects.insert(key(&object), Arc::new(object));
+        }
+    }
+}
+
+/// Keeps only the names of Services without Weft's annotations.
+fn reduce_service(service: &mut Service) {
+    if !is_annotated(service) {
+        service.spec = None;
+        service.metadata.annotations = None;
     }
 }
 
 impl ClusterWatch {
-    pub(super) fn watch(client: &kube::Client, config: &KubernetesConfig, metrics: &Metrics) -> ClusterWatch {
-        let namespaces = &config.namespaces;
+    pub(super) fn watch(client: &ApiClient, config: &KubernetesConfig, metrics: &Metrics) -> ClusterWatch {
         let mut scopes = Vec::new();
-        let mut changes = Vec::new();
-        let namespaces: Vec<Option<&String>> =
-            if namespaces.is_empty() { vec![None] } else { namespaces.iter().map(Some).collect() };
-        for namespace in namespaces {
-            // Only the names of Services without Weft's annotations are kept.
-            let (services, changed) = watch(client, namespace, metrics, |service: &mut Service| {
-                if !is_annotated(service) {
-                    service.spec = None;
-                    service.metadata.annotations = None;
-                }
-                service.status = None;
+        let mut changes = SelectAll::new();
+        for (index, namespace) in config.scopes().into_iter().enumerate() {
+            changes.push(watch(client, namespace).map(move |event| (index, Change::Service(event))).boxed());
+            changes.push(watch(client, namespace).map(move |event| (index, Change::Slice(event))).boxed());
+            if config.pod_labels {
+                changes.push(watch(client, namespace).map(move |event| (index, Change::Pod(event))).boxed());
+            }
+            scopes.push(Scope {
+                namespace: namespace.map(str::to_owned),
+                services: Watched::default(),
+                slices: Watched::default(),
+                pods: config.pod_labels.then(Watched::default),
             });
-            changes.push(changed);
-            let (slices, changed) = watch(client, namespace, metrics, |slice: &mut EndpointSlice| {
-                for endpoint in &mut slice.endpoints {
-                    let reduced =
-                        |ObjectReference { kind, name, .. }| ObjectReference { kind, name, ..Default::default() };
-                    endpoint.target_ref = endpoint.target_ref.take().map(reduced);
-                    endpoint.node_name = None;
-                    endpoint.hints = None;
-                }
-            });
-            changes.push(changed);
-            let pods = config.pod_labels.then(|| {
-                let (pods, changed) = watch(client, namespace, metrics, |pod: &mut PartialObjectMeta<Pod>| {
-                    let ObjectMeta { name, namespace, labels, resource_version, .. } =
-                        std::mem::take(&mut pod.metadata);
-                    pod.metadata = ObjectMeta { name, namespace, labels, resource_version, ..ObjectMeta::default() };
-                });
-                changes.push(changed);
-                pods
-            });
-            scopes.push(Scope { namespace: namespace.cloned(), services, slices, pods });
         }
-        ClusterWatch { scopes, changes: select_all(changes).boxed() }
+        ClusterWatch { scopes, changes, errors: metrics.errors.clone() }
+    }
+
+    /// Waits for the next change, and applies it. Cancelling loses no change.
+    pub(super) async fn changed(&mut self) {
+        let Some((index, change)) = self.changes.next().await else { return std::future::pending().await };
+        let Scope { namespace, services, slices, pods } = &mut self.scopes[index];
+        let namespace = namespace.as_deref();
+        match change {
+            Change::Service(event) => services.apply(event, reduce_service, namespace, &self.errors),
+            Change::Slice(event) => slices.apply(event, |_| {}, namespace, &self.errors),
+            Change::Pod(event) => {
+                pods.get_or_insert_default().apply(
+                    event,
+                    |pod| pod.metadata.annotations = None,
+                    namespace,
+                    &self.errors,
+                );
+            }
+        }
     }
 
     /// Returns the desired state of the namespaces that have been read, or `None` while a watch of all namespaces has
@@ -108,8 +138,8 @@ impl ClusterWatch {
     pub(super) fn wanted(&self, tenancy: Tenancy<'_>) -> Option<DesiredState> {
         let (read, unread): (Vec<&Scope>, Vec<&Scope>) = self.scopes.iter().partition(|scope| scope.is_read());
         let unread = unread.into_iter().map(|scope| scope.namespace.clone()).collect::<Option<_>>()?;
-        let services: Vec<Arc<Service>> = read.iter().flat_map(|scope| scope.services.store.state()).collect();
-        let slices: Vec<Arc<EndpointSlice>> = read.iter().flat_map(|scope| scope.slices.store.state()).collect();
+        let services: Vec<_> = read.iter().flat_map(|scope| scope.services.objects.values()).cloned().collect();
+        let slices: Vec<_> = read.iter().flat_map(|scope| scope.slices.objects.values()).cloned().collect();
         Some(DesiredState {
             unread,
             ..DesiredState::of(&services, &slices, &|namespace, pod| self.labels(namespace, pod), tenancy)
@@ -119,56 +149,17 @@ impl ClusterWatch {
     fn labels(&self, namespace: &str, pod: &str) -> Option<Labels> {
         let scope = self.scopes.iter().find(|scope| scope.namespace.as_ref().is_none_or(|own| own == namespace))?;
         let Some(pods) = &scope.pods else { return Some(Labels::new()) };
-        Some(pods.store.get(&ObjectRef::new(pod).within(namespace))?.labels().clone())
+        let pod = pods.objects.get(&(namespace.to_owned(), pod.to_owned()))?;
+        Some(pod.metadata.labels.clone().unwrap_or_default())
     }
 
     /// Returns a fault for each scope whose Services can be listed, but not its pods.
     pub(super) fn pod_faults(&self) -> impl Iterator<Item = (String, String)> {
-        let lacks_pods = |scope: &&Scope| scope.is_read() && scope.pods.as_ref().is_some_and(|pods| !pods.is_listed());
+        let lacks_pods = |scope: &&Scope| scope.is_read() && scope.pods.as_ref().is_some_and(|pods| !pods.is_listed);
         self.scopes.iter().filter(lacks_pods).map(|scope| {
             let remedy = "they cannot be listed, so their labels do not become instance metadata; allow the nodes to list and \
                  watch pods, or set kubernetes.pod_labels to false";
             (format!("the pods of {}", scope.namespace.as_deref().unwrap_or("all namespaces")), remedy.to_owned())
         })
     }
-}
-
-/// Watches all objects of a kind, in one namespace or in all.
-fn watch<K>(
-    client: &kube::Client,
-    namespace: Option<&String>,
-    metrics: &Metrics,
-    mut reduce: impl FnMut(&mut K) + Send + 'static,
-) -> (Watched<K>, BoxStream<'static, ()>)
-where
-    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-        + Clone
-        + Debug
-        + DeserializeOwned
-        + Send
-        + Sync
-        + 'static,
-{
-    let api: Api<K> = match namespace {
-        Some(namespace) => Api::namespaced(client.clone(), namespace),
-        None => Api::all(client.clone()),
-    };
-    let (store, writer) = reflector::store();
-    let watched = Watched { store, failed: Arc::default() };
-    let failed = watched.failed.clone();
-    let errors = metrics.errors.clone();
-    let namespace = namespace.cloned();
-    let reduced = move |object: &mut K| {
-        object.managed_fields_mut().clear();
-        reduce(object);
-    };
-    let changes = watcher(api, watcher::Config::default()).default_backoff().modify(reduced).reflect(writer);
-    let changes = changes.map(move |change| {
-        if let Err(error) = change {
-            errors.inc();
-            failed.store(true, Ordering::Relaxed);
-            tracing::warn!(%error, namespace, "Kubernetes API request failed; keeping the last known {}", K::plural(&()));
-        }
-    });
-    (watched, changes.boxed())
 }
