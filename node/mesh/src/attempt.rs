@@ -3,6 +3,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use futures::FutureExt;
+use futures::future::select;
 use tokio::time::Instant;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
@@ -45,8 +47,8 @@ impl<P: Protocol> AttemptContext<'_, P> {
     }
 
     pub(super) fn selection<'s>(&'s self, tried: &'s [InstanceId], now: Instant) -> Selection<'s, P::Request> {
-        let AttemptContext { rotation, call, head, turn, .. } = *self;
-        Selection { rotation, call, head, turn, tried, now_us: self.router.micros(now) }
+        let AttemptContext { router, rotation, call, head, turn, .. } = *self;
+        Selection { router, rotation, call, head, turn, tried, now_us: self.router.micros(now) }
     }
 }
 
@@ -106,6 +108,12 @@ impl<P: Protocol> CallProxy<P> {
             let sending = pin!(async {
                 match (request.time_left(start.at), member) {
                     (Err(late), _) => Err(late),
+                    (Ok(_), Some(member)) if context.router.network_rules(context.call).is_some() => {
+                        let sending = Box::pin(self.send_to(member, caller, request, &mut gate));
+                        let service = context.rotation.service.record();
+                        let excluded = Box::pin(context.router.excluded(context.call, service, &member.instance));
+                        select(excluded.map(Err), sending).await.factor_first().0
+                    }
                     (Ok(_), Some(member)) => self.send_to(member, caller, request, &mut gate).await,
                     (Ok(_), None) => {
                         Box::pin(self.call_owner(context.call, context.upload.began(), request, &mut gate, instance))

@@ -24,10 +24,11 @@ impl<P: Protocol> CallProxy<P> {
     /// Applies the checks of [`proxy`](Self::proxy) to a call that may be answered or stored instead, and charges it to its quota.
     ///
     /// # Errors
-    /// `LOOP`, `OVERLOADED`, and the errors of [`authorize`](Self::authorize).
+    /// `LOOP`, `OVERLOADED`, `NOT_READY`, and the errors of [`authorize`](Self::authorize).
     pub fn admit(&self, call: &CallSpec<'_>, path: &str) -> Result<(), Error> {
         self.router.check_hops(call)?;
         self.authorize(call, path)?;
+        self.router.check_reach_all(&self.router.view.borrow(), call)?;
         self.router.check_quota(call, path, Instant::now())
     }
 

@@ -63,6 +63,11 @@ impl CallError {
         CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, home_unavailable: false })
     }
 
+    /// The caller lost its permission during a call, which may have run.
+    pub(super) fn revoked(error: Error) -> CallError {
+        CallError::Failed(ProxyFailure { error, not_sent: false, unreachable: false, home_unavailable: false })
+    }
+
     /// The call may have run, but its response exceeds a configured limit.
     pub(super) fn over(limit: &str, max: u64, message: impl Into<String>) -> CallError {
         let error = over(ErrorCode::OutcomeUnknown, limit, max, message);

@@ -38,6 +38,10 @@ impl CallRouter {
         rejection: Error,
         client: &mut impl CallClient<P>,
     ) -> Result<(), CallError> {
+        // These come from the network's rules, which a newer view does not change.
+        if matches!(rejection.code(), ErrorCode::PermissionDenied | ErrorCode::NotReady) {
+            return Err(rejection.into());
+        }
         if route::is_settling(view, call.namespace, call.service) {
             return self.wait_for_view(view, call, wait, as_temporary(rejection).into(), client).await;
         }

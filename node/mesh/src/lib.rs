@@ -45,6 +45,7 @@ mod link_stream;
 mod local;
 mod metrics;
 mod mirror;
+mod network_rules;
 mod outcome;
 mod overload;
 mod ownership;
@@ -110,6 +111,7 @@ pub use http1::{Http1Pool, HttpRequest, TIMEOUT as HTTP_TIMEOUT, strip_hop_by_ho
 pub use http2::pool::Http2Pool;
 pub use http2::unary::UnaryError;
 pub use metrics::MeshMetrics;
+pub use network_rules::NetworkRules;
 pub use ownership::{HeldSlots, MethodKindQuery, OwnershipMetrics};
 pub use protocol::{Fields, Head, Protocol};
 pub use pushback::parse_retry_after;
@@ -158,6 +160,8 @@ pub struct MeshParts {
     pub audit: AuditLog,
     /// This node's shares of the rate limits and namespace quotas.
     pub limits: Arc<SharedLimits>,
+    /// Limits which callers reach which instances, in addition to roles.
+    pub network_rules: Option<Arc<dyn NetworkRules>>,
 }
 
 /// A callback that reports an unreachable instance and the reason.
@@ -178,6 +182,7 @@ pub struct CallRouter {
     enforces_access: bool,
     audit: AuditLog,
     limits: Arc<SharedLimits>,
+    network_rules: Option<Arc<dyn NetworkRules>>,
     shared: Arc<PoolContext>,
     tracer: Tracer,
     links: Links,
@@ -247,6 +252,7 @@ impl CallRouter {
             decisions,
             audit,
             limits,
+            network_rules,
         } = parts;
         let metrics = MeshMetrics::new(telemetry.label_sets_max);
         let rng = AtomicU64::new(host.random_id());
@@ -273,6 +279,7 @@ impl CallRouter {
             enforces_access,
             audit,
             limits,
+            network_rules,
             shared,
             tracer: telemetry.tracer,
             links,

@@ -85,6 +85,9 @@ impl<P: Protocol> CallProxy<P> {
     ) -> Option<()> {
         let permit = self.router.mirror_permits.clone().try_acquire_owned().ok()?;
         let index = rotation.choose_mirror(call, head.path(), turn, self.router.random())?;
+        if !self.router.may_reach(call, rotation.service.record(), &rotation.members[index].instance) {
+            return None;
+        }
         let head = marked_copy(head)?;
         // Copied, because the parts can keep large read buffers alive.
         let body = Bytes::from(body.concat());

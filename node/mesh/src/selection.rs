@@ -7,6 +7,7 @@ use weft_cluster_routing::route::{self, Availability};
 use weft_common::rng;
 use weft_proto::v1::{Balance, Error, ErrorCode};
 
+use super::CallRouter;
 use super::balancer::{BalancerPool, Member};
 use super::call::CallSpec;
 use super::protocol::Head;
@@ -42,6 +43,7 @@ enum Requirement {
 
 /// One call's view of a load-balancing pool.
 pub(super) struct Selection<'a, H> {
+    pub(super) router: &'a CallRouter,
     pub(super) rotation: &'a BalancerPool,
     pub(super) call: &'a CallSpec<'a>,
     pub(super) head: &'a H,
@@ -55,23 +57,42 @@ impl<'a, H: Head> Selection<'a, H> {
     /// Chooses an instance. `roll` is random.
     ///
     /// # Errors
-    /// `NO_INSTANCE`.
+    /// `NO_INSTANCE`, or the error of the network's rules if they exclude all eligible instances.
     pub(super) fn choose(&self, roll: u64) -> Result<Choice, Error> {
-        let Selection { rotation, now_us, .. } = *self;
+        let Selection { router, rotation, call, now_us, .. } = *self;
         let pool = self.eligible()?;
-        let balance = rotation.service.record().balance();
-        let key = self.call.key.filter(|_| balance == Balance::Keyed);
+        let key = call.key.filter(|_| rotation.service.record().balance() == Balance::Keyed);
         let ejections = &rotation.state.ejections;
         // A retry is never a probe: the call has been delayed enough.
         let may_probe = self.tried.is_empty() && ejections.is_any_ejected();
         // Scores must not keep an instance from being probed, but a keyed call probes only the instance of its key.
         if may_probe && key.is_none() {
-            let mut indexes = (0..pool.len()).map(|position| pool.index(position));
-            if let Some(index) = indexes.find(|index| ejections.start_probe(&rotation.members[*index], now_us)) {
-                return Ok(Choice { index, is_probe: true });
+            for index in pool.indexes() {
+                let member = &rotation.members[index];
+                if member.stats.is_probe_due(now_us) && self.may_reach(member) && ejections.start_probe(member, now_us)
+                {
+                    return Ok(Choice { index, is_probe: true });
+                }
             }
         }
 
+        let chosen = self.balance(pool, key, may_probe, roll);
+        let mut index = chosen.ok_or_else(|| route::no_instance(&rotation.view, &rotation.service))?;
+        // The rules usually treat all instances alike, so the others are checked only if the first choice is excluded.
+        if !self.may_reach(&rotation.members[index]) {
+            let reachable: Vec<usize> = pool.indexes().filter(|it| self.may_reach(&rotation.members[*it])).collect();
+            match self.balance(EligibleMembers::Subset(&reachable), key, may_probe, roll) {
+                Some(other) => index = other,
+                None => router.check_reach(call, rotation.service.record(), Some(&rotation.members[index].instance))?,
+            }
+        }
+        Ok(Choice { index, is_probe: may_probe && ejections.start_probe(&rotation.members[index], now_us) })
+    }
+
+    /// Applies the service's load-balancing policy. Returns `None` if `pool` is empty.
+    fn balance(&self, pool: EligibleMembers<'_>, key: Option<u64>, may_probe: bool, roll: u64) -> Option<usize> {
+        let Selection { rotation, now_us, .. } = *self;
+        let balance = rotation.service.record().balance();
         // A session's state is at its instance, so it must not overflow to another.
         let is_session = key.is_some() && has_sessions(&rotation.service);
         let mut chosen = None;
@@ -92,18 +113,22 @@ impl<'a, H: Head> Selection<'a, H> {
                 break;
             }
         }
-        let index = chosen.ok_or_else(|| route::no_instance(&rotation.view, &rotation.service))?;
-        Ok(Choice { index, is_probe: may_probe && ejections.start_probe(&rotation.members[index], now_us) })
+        chosen
+    }
+
+    fn may_reach(&self, member: &Member) -> bool {
+        self.router.may_reach(self.call, self.rotation.service.record(), &member.instance)
     }
 
     pub(super) fn alternatives(&self) -> Alternatives {
         let Ok(pool) = self.eligible() else { return Alternatives::None };
-        let members = (0..pool.len()).map(|position| &self.rotation.members[pool.index(position)]);
+        let members = pool.indexes().map(|index| &self.rotation.members[index]);
         let rank = |member| match self.meets(member, Requirement::Available, 0) {
             true => Alternatives::Available,
             false => Alternatives::Impaired,
         };
-        members.filter(|member| !self.tried.contains(&member.id())).map(rank).max().unwrap_or(Alternatives::None)
+        let untried = members.filter(|member| !self.tried.contains(&member.id()) && self.may_reach(member));
+        untried.map(rank).max().unwrap_or(Alternatives::None)
     }
 
     fn meets(&self, member: &Member, requirement: Requirement, roll: u64) -> bool {
@@ -177,6 +202,10 @@ impl EligibleMembers<'_> {
             EligibleMembers::Subset(indexes) => indexes.len(),
             EligibleMembers::One(_) => 1,
         }
+    }
+
+    fn indexes(self) -> impl Iterator<Item = usize> {
+        (0..self.len()).map(move |position| self.index(position))
     }
 
     /// Returns the index in `BalancerPool::members`.

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
 mod line;
+mod network_rules;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,13 +32,8 @@ async fn world(ports: &[u16]) -> (Arc<MemoryNet>, MeshTestNode<Line>) {
     (net, node)
 }
 
-async fn call(
-    node: &MeshTestNode<Line>,
-    method: &str,
-    idempotent: bool,
-    body: impl Into<Bytes>,
-) -> Result<String, CallError> {
-    let call = CallSpec {
+fn spec(method: &str, idempotent: bool) -> CallSpec<'_> {
+    CallSpec {
         caller: Caller::anonymous(),
         client: "shop.Orders",
         namespace: "",
@@ -48,8 +44,16 @@ async fn call(
         once: false,
         key: None,
         hops: 0,
-    };
-    let whole = node.calls.exchange(&call, &Word(method.into()), body.into()).await?;
+    }
+}
+
+async fn call(
+    node: &MeshTestNode<Line>,
+    method: &str,
+    idempotent: bool,
+    body: impl Into<Bytes>,
+) -> Result<String, CallError> {
+    let whole = node.calls.exchange(&spec(method, idempotent), &Word(method.into()), body.into()).await?;
     Ok(String::from_utf8(whole.data.into()).expect("text"))
 }
 

@@ -53,6 +53,9 @@ impl Verdict {
             (Some(Err(CallError::Failed(failed))), _) if failed.not_sent => {
                 if failed.unreachable && !failed.home_unavailable { Verdict::Failure } else { Verdict::Rejected }
             }
+            (Some(Err(CallError::Failed(failed))), _) if failed.error.code() == ErrorCode::PermissionDenied => {
+                Verdict::Rejected
+            }
             (_, Some(status)) if at_deadline && status.may_report_deadline() => Verdict::MissedDeadline,
             (_, Some(status)) if status.is_failure() => Verdict::Failure,
             (_, Some(status)) if status.is_throttled() => Verdict::Throttled,

@@ -1,4 +1,4 @@
-//! The admin listener: `/livez`, `/readyz`, `/metrics`, `/debug/view` and the console, over HTTP/1.1.
+//! The admin listener: `/livez`, `/readyz`, `/metrics`, `/debug/view`, `/debug/network-policies` and the console, over HTTP/1.1.
 
 mod config;
 mod pages;
@@ -27,6 +27,7 @@ use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, Connectio
 use weft_replicas::ReplicaManager;
 use weft_telemetry::{MetricsRegistry, ProcessMetrics};
 
+use crate::kubernetes::NetworkPolicies;
 pub(crate) use config::AdminConfig;
 use tls::AdminTls;
 
@@ -63,6 +64,7 @@ pub(crate) struct AdminListener {
     /// Cancelled once the registry has the token from `access.admin_token_file`.
     admin_token_registered: Option<CancellationToken>,
     console: Option<Console>,
+    network_policies: Option<Arc<NetworkPolicies>>,
     config: AdminConfig,
     accept_metrics: AcceptMetrics,
     secure: AdminTls,
@@ -117,6 +119,7 @@ impl AdminListener {
             draining,
             admin_token_registered,
             console,
+            network_policies: None,
             config,
             accept_metrics,
             secure,
@@ -127,6 +130,11 @@ impl AdminListener {
     /// use the admin token immediately.
     pub(crate) fn ready_after(self, admin_token_registered: Option<CancellationToken>) -> AdminListener {
         AdminListener { admin_token_registered, ..self }
+    }
+
+    /// Serves the findings of `network_policies`, for `weft check`.
+    pub(crate) fn with_network_policies(self, network_policies: Option<Arc<NetworkPolicies>>) -> AdminListener {
+        AdminListener { network_policies, ..self }
     }
 
     /// Spawns the accept loop, which runs until `stop` is cancelled. Each connection gets its own task.
@@ -221,6 +229,10 @@ impl AdminListener {
             "/debug/view" => {
                 let view = self.view.borrow().clone();
                 page(StatusCode::OK, "application/json", pages::view(&view).to_string())
+            }
+            "/debug/network-policies" => {
+                let findings = self.network_policies.as_ref().map(|policies| policies.findings()).unwrap_or_default();
+                page(StatusCode::OK, "application/json", pages::findings(&findings).to_string())
             }
             _ => text(StatusCode::NOT_FOUND, "not found; use /livez, /readyz, /metrics, /debug/view or /console\n"),
         }

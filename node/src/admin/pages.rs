@@ -1,10 +1,23 @@
-//! The cluster view as JSON, for debugging. IDs are hex strings, because JSON numbers would lose their last digits.
+//! The admin port's JSON pages. IDs are hex strings, because JSON numbers would lose their last digits.
 
 use serde_json::{Value, json};
 use weft_cluster_base::ids::{InstanceId, NodeId, ShardId};
+use weft_cluster_registry::operate::check::{Finding, Verdict};
 use weft_cluster_registry::registry::Service;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::ReplicaRecord;
+
+pub(super) fn findings(findings: &[Finding]) -> Value {
+    let object = |finding: &Finding| {
+        let verdict = match finding.verdict {
+            Verdict::Ok => "ok",
+            Verdict::Warn => "warn",
+            Verdict::Bad => "bad",
+        };
+        json!({"verdict": verdict, "message": finding.message, "remedy": finding.remedy})
+    };
+    findings.iter().map(object).collect()
+}
 
 pub(super) fn view(view: &ClusterView) -> Value {
     let registry = &view.registry;

@@ -20,6 +20,8 @@ pub struct KubernetesConfig {
     pub namespaces: Vec<String>,
     /// Whether the labels of pods become instance metadata.
     pub pod_labels: bool,
+    /// Whether to apply NetworkPolicies to the calls of agents, if `services` and `access.service_accounts` are on.
+    pub network_policies: bool,
     /// The Weft namespace of a discovered Service.
     pub namespace_mapping: NamespaceMapping,
 }
@@ -42,6 +44,7 @@ impl Default for KubernetesConfig {
             services: false,
             namespaces: Vec::new(),
             pod_labels: true,
+            network_policies: true,
             namespace_mapping: NamespaceMapping::Auto,
         }
     }

@@ -94,6 +94,7 @@ pub(super) fn open(
     let admin =
         AdminListener::new(host.clone(), metrics.clone(), view, replicas, draining, console, config.admin.clone());
     let admin = admin.ready_after(admin_token_registered).with_tls(tls.admin, reload.clone(), tasks.for_clients());
+    let admin = admin.with_network_policies(planes.network_policies.clone());
     admin.serve(addresses.admin, tasks, stopping.listeners.clone());
     (frontend, thrift, kafka)
 }

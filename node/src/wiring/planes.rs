@@ -15,7 +15,7 @@ use weft_cluster_routing::shared_limits::SharedLimits;
 use weft_control::handlers::{self, HandlerDispatcher, WebhookClient};
 use weft_control::instances::InstanceManager;
 use weft_durable::{DurableCalls, DurableParts};
-use weft_mesh::{CallProxy, CallRouter};
+use weft_mesh::{CallProxy, CallRouter, NetworkRules};
 use weft_net::endpoint::Dialer;
 use weft_peer::shared_limits::ShareExchange;
 use weft_peer::{CallProxies, PeerDispatcher};
@@ -28,6 +28,7 @@ use weft_tls::ClientCertificate;
 use super::NodeContext;
 use super::auth::AuthComponents;
 use super::peers::Peers;
+use crate::kubernetes::{self, NetworkPolicies};
 
 /// The components of the two data planes: the broker for events, and the mesh for calls.
 pub(super) struct DataPlanes {
@@ -39,6 +40,7 @@ pub(super) struct DataPlanes {
     pub(super) handlers: HandlerDispatcher,
     pub(super) forward: Forwarder,
     pub(super) sessions: SessionManager,
+    pub(super) network_policies: Option<Arc<NetworkPolicies>>,
 }
 
 impl DataPlanes {
@@ -71,6 +73,7 @@ impl DataPlanes {
         replicas.serve(shards.clone()).await.context("start the shards")?;
         let dialer = open_dialer(context).await?;
         let instances = start_instances(context, peers, dialer.clone(), listening)?;
+        let network_policies = start_kubernetes(context, peers, &instances).await?;
         let handlers = HandlerDispatcher::new(links.clone(), view.clone());
         let forward_config = config.forward.clone();
         let for_clients = tasks.for_clients();
@@ -98,7 +101,9 @@ impl DataPlanes {
         let shares = ShareExchange::new(limits.clone(), links.clone());
         context.metrics.register(|registry| shares.register(registry));
         tasks.spawn("limit shares", shares.clone().run(view.clone(), shards.clone()));
-        let calls = start_calls(context, peers, &instances, dialer.clone(), telemetry, audit.clone(), limits);
+        let network_rules = network_policies.clone().map(|policies| policies as Arc<dyn NetworkRules>);
+        let controls = CallControls { audit: audit.clone(), limits, network_rules };
+        let calls = start_calls(context, peers, &instances, dialer.clone(), telemetry, controls);
         let slots = calls.grpc.held_slots().clone();
         let stalls = shards.stalls().clone();
         weft_control::ownership::start(registry.clone(), slots, peers.decisions.clone(), stalls, &tasks.for_clients());
@@ -130,9 +135,13 @@ impl DataPlanes {
             caller: Caller::node(name),
             draining: context.stopping.draining.clone(),
         });
-        let planes = DataPlanes { shards, instances, dialer, calls, durable, handlers, forward, sessions };
+        let planes =
+            DataPlanes { shards, instances, dialer, calls, durable, handlers, forward, sessions, network_policies };
         planes.start_push_delivery(context, registry);
         planes.register(context);
+        if let Some(policies) = &planes.network_policies {
+            policies.wait_for_first_read().await;
+        }
         Ok(planes)
     }
 
@@ -233,8 +242,7 @@ async fn open_dialer(context: NodeContext<'_>) -> Result<Dialer> {
     Ok(dialer?.with_certificate(certificate).with_node_certificate(node_certificate))
 }
 
-/// Starts the instance manager, registers the instances in the configuration, and starts Kubernetes service discovery
-/// if it is enabled.
+/// Starts the instance manager, and registers the instances in the configuration.
 fn start_instances(
     context: NodeContext<'_>,
     peers: &Peers,
@@ -251,21 +259,34 @@ fn start_instances(
         let put = service.registration().map_err(anyhow::Error::msg).context("a service of the configuration")?;
         instances.register_at_start(put, service.tls_ca.clone());
     }
-    let kubernetes_metrics = crate::kubernetes::Metrics::default();
-    context.metrics.register(|registry| kubernetes_metrics.register(registry));
+    Ok(instances)
+}
+
+/// Starts service discovery and the watch of NetworkPolicies, if they are enabled.
+async fn start_kubernetes(
+    context: NodeContext<'_>,
+    peers: &Peers,
+    instances: &InstanceManager,
+) -> Result<Option<Arc<NetworkPolicies>>> {
+    let NodeContext { config, host, tasks, name, .. } = context;
+    let metrics = kubernetes::Metrics::default();
+    context.metrics.register(|registry| metrics.register(registry));
     if config.kubernetes.services {
-        let instances = instances.clone();
         let registry = peers.registry.clone();
-        let discovery = crate::kubernetes::run_discovery(
-            host.clone(),
-            instances,
-            registry,
-            config.kubernetes.clone(),
-            kubernetes_metrics,
-        );
+        let settings = config.kubernetes.clone();
+        let discovery = kubernetes::run_discovery(host.clone(), instances.clone(), registry, settings, metrics.clone());
         tasks.spawn("Kubernetes service discovery", discovery);
     }
-    Ok(instances)
+    // Decoding a large list of pods must not delay Raft's threads.
+    let policies = NetworkPolicies::start(config, name, host, &tasks.for_clients(), peers.view.clone(), metrics).await;
+    policies.context("kubernetes.network_policies")
+}
+
+/// The components that admit calls, and record denials.
+struct CallControls {
+    audit: AuditLog,
+    limits: Arc<SharedLimits>,
+    network_rules: Option<Arc<dyn NetworkRules>>,
 }
 
 /// Starts a call proxy for each protocol. They share one router.
@@ -275,8 +296,7 @@ fn start_calls(
     instances: &InstanceManager,
     dialer: Dialer,
     telemetry: Telemetry,
-    audit: AuditLog,
-    limits: Arc<SharedLimits>,
+    CallControls { audit, limits, network_rules }: CallControls,
 ) -> CallProxies {
     let NodeContext { config, host, tasks, .. } = context;
     let instance_manager = instances.clone();
@@ -294,6 +314,7 @@ fn start_calls(
         decisions: peers.decisions.clone(),
         audit,
         limits,
+        network_rules,
     });
     CallProxies {
         grpc: CallProxy::start(router.clone()),

@@ -69,12 +69,17 @@ pub async fn collect_findings(
         of_cluster.into_iter().map(|finding| NodeFinding { node: String::new(), finding }).collect();
     let mut unseen = Vec::new();
     for listen in nodes {
-        let metrics = async { AdminPort::open(*listen, target, Some(status.cluster_id)).await?.page("/metrics").await };
-        match metrics.await {
-            Ok(page) => {
+        let pages = async {
+            let port = AdminPort::open(*listen, target, Some(status.cluster_id)).await?;
+            // A node of an older version does not have the second page.
+            Ok((port.page("/metrics").await?, port.page("/debug/network-policies").await.unwrap_or_default()))
+        };
+        match pages.await {
+            Ok((page, policies)) => {
                 let node = machine::name(&page);
                 let measures = machine::measures(&page, members);
                 let of_node = check::node(&measures).into_iter().chain(warnings::kubernetes(&page));
+                let of_node = of_node.chain(warnings::network_policies(&policies));
                 found.extend(of_node.map(|finding| NodeFinding { node: node.clone(), finding }));
             }
             Err(why) => unseen.push(why),

@@ -1,5 +1,6 @@
 //! Warnings about single services and transactions. They are not problems of the cluster, whose health gates rolling upgrades.
 
+use serde_json::Value;
 use weft_cli_base::output::{duration, plural};
 use weft_cluster_registry::operate::check::{Finding, Verdict};
 use weft_console::measures::{LONG_TRANSACTION_MS, value};
@@ -15,6 +16,21 @@ pub(super) fn kubernetes(page: &str) -> Option<Finding> {
         message: format!("service discovery has {}", plural(faults, "fault")),
         remedy: "search this node's log for \"Kubernetes\"".to_owned(),
     })
+}
+
+/// Reads a node's findings about NetworkPolicies: failed watches, blocked ports of Weft, and rejected calls.
+pub(super) fn network_policies(page: &str) -> Vec<Finding> {
+    let finding = |entry: &Value| Finding {
+        about: "network policies",
+        verdict: match entry["verdict"].as_str() {
+            Some("ok") => Verdict::Ok,
+            Some("bad") => Verdict::Bad,
+            _ => Verdict::Warn,
+        },
+        message: entry["message"].as_str().unwrap_or_default().to_owned(),
+        remedy: entry["remedy"].as_str().unwrap_or_default().to_owned(),
+    };
+    serde_json::from_str::<Vec<Value>>(page).unwrap_or_default().iter().map(finding).collect()
 }
 
 /// Reports the services whose queued calls are blocked.

@@ -51,6 +51,27 @@ async fn no_issuer_can_name_the_principals_or_groups_of_another() {
     }
 }
 
+#[tokio::test]
+async fn a_projected_token_names_its_pod() {
+    let host = TestHost::new(MemoryDisk::default(), 1);
+    let exp = host.wall().0 / 1_000 + 600;
+    let provider = IdentityProvider::new(host, issuer("cluster", ""), Arc::new(|_| {}));
+    provider.set_keys(Issuer::new(1).keys(), tokio::time::Instant::now());
+    let provider = provider.among_others(String::new(), IssuerNames::Kubernetes, ProviderMetrics::default());
+
+    for (bound, expected) in [
+        (json!({"namespace": "shop", "pod": {"name": "web-0", "uid": "1"}}), Some("web-0")),
+        (json!({"namespace": "shop"}), None),
+        (json!("text"), None),
+    ] {
+        let own =
+            json!({"iss": "cluster", "sub": "system:serviceaccount:shop:web", "exp": exp, "kubernetes.io": bound});
+        let caller = provider.caller(&Issuer::new(1).token(&claims(own))).expect("a valid token");
+        let Credential::Claims(claims) = &caller.credential else { panic!("{caller:?} has no claims") };
+        assert_eq!(claims.pod.as_deref(), expected);
+    }
+}
+
 #[test]
 fn rejects_issuers_whose_names_could_collide() {
     assert_eq!(access(vec![issuer("a", "a:"), issuer("b", "b:")]).check(), Ok(()));

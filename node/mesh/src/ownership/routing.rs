@@ -61,6 +61,7 @@ impl<P: Protocol> CallProxy<P> {
             let service = route::service(&view, call.namespace, call.service)?;
             let reason = match route::key_owner(&view, service, key) {
                 Ok(mut owner) => {
+                    router.check_reach(call, service.record(), Some(&owner.instance))?;
                     if give_up_at.is_some() && view.registry.supports(Feature::CallIsolation) {
                         owner.route.arrival = Some(router.arrival(began));
                     }

@@ -31,7 +31,7 @@ use weft_tls::Authority;
 
 pub use net::{MemoryNet, SILENT, address};
 
-use super::{CallProxy, CallRouter, CallsConfig, Http2Pool, MeshParts as CallParts, Protocol};
+use super::{CallProxy, CallRouter, CallsConfig, Http2Pool, MeshParts as CallParts, NetworkRules, Protocol};
 
 /// The service that all instances have.
 pub const SERVICE: &str = "t.Echo";
@@ -76,6 +76,16 @@ pub struct MeshTestNode<P: Protocol = Http2Pool> {
 
 impl<P: Protocol> MeshTestNode<P> {
     pub async fn start(ca: &Authority, net: Arc<MemoryNet>, id: u64, config: CallsConfig) -> MeshTestNode<P> {
+        MeshTestNode::start_with_rules(ca, net, id, config, None).await
+    }
+
+    pub async fn start_with_rules(
+        ca: &Authority,
+        net: Arc<MemoryNet>,
+        id: u64,
+        config: CallsConfig,
+        network_rules: Option<Arc<dyn NetworkRules>>,
+    ) -> MeshTestNode<P> {
         let host: Arc<dyn Host> = net;
         let tasks = Tasks::new(host.clone());
         let links = links(ca, id, &tasks).await;
@@ -100,6 +110,7 @@ impl<P: Protocol> MeshTestNode<P> {
             failed: Arc::new(move |id, reason: &str| recorded.lock().push((id, reason.to_owned()))),
             audit: weft_auth::AuditLog::default(),
             limits: Arc::default(),
+            network_rules,
         }));
         links.set_handler(Arc::new(PeerHandler(calls.clone())));
         MeshTestNode { calls, tasks, view, failed, newest, links }
