@@ -135,6 +135,39 @@ def another_namespace_needs_a_role_and_cannot_connect_directly() -> None:
     until(lambda: run(client("teller", "status")) == "200\n")
 
 
+def network_policies_keep_their_meaning() -> None:
+    def apply_policy(name: str, spec: dict[str, object]) -> None:
+        policy = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec}
+        kubectl("apply -f -", json.dumps(policy))
+
+    def await_status(app: str, expected: int) -> None:
+        until(lambda: run(client(app, "status")) == f"{expected}\n")
+
+    # No plugin enforces policies here, so only the nodes can exclude a caller.
+    trusted = {"matchLabels": {"trusted": "yes"}}
+    rule = {"from": [{"podSelector": trusted}, {"namespaceSelector": trusted}], "ports": [{"port": "site"}, {"port": 6379}]}
+    apply_policy("trusted", {"podSelector": {}, "ingress": [rule]})
+    try:
+        await_status("front", 403)
+        ping = in_pod("front", "redis-cli -h redis.store ping")
+        until(lambda: "PONG" not in attempt(ping).stdout)
+        denial = "namespace store (trusted) do not allow ingress from pod store/front to pod store/web-"
+        assert any(denial in log.read_text() for log in Path().glob("mesh-?.log")), "no node has logged the denial"
+
+        kubectl("label pod front trusted=yes")
+        await_status("front", 200)
+        until(lambda: attempt(ping).stdout == "PONG\n")
+        await_status("teller", 403)
+        kubectl("label namespace bank trusted=yes")
+        await_status("teller", 200)
+
+        apply_policy("no-egress", {"podSelector": trusted, "policyTypes": ["Egress"]})
+        await_status("front", 403)
+    finally:
+        kubectl("delete networkpolicies --all")
+    await_status("front", 200)
+
+
 def a_service_account_can_only_serve_its_own_services() -> None:
     register = f"service register --address {pod_ips('front')[0]}:1"
     for audience, command, reason in [
@@ -210,6 +243,7 @@ def installed_rules_equal_the_printed_ones_also_after_a_restart() -> None:
 CASES = [
     a_job_and_its_init_container_use_every_protocol_without_plaintext,
     another_namespace_needs_a_role_and_cannot_connect_directly,
+    network_policies_keep_their_meaning,
     a_service_account_can_only_serve_its_own_services,
     calls_follow_the_probes,
     browsers_reach_only_public_routes,

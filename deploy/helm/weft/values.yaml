@@ -23,7 +23,8 @@ fullnameOverride: ""
 #     log: {format: json}
 #     kafka: {tls: {client_ca: /ports/ca.crt}}
 # `kubernetes: {services: true}` lets the nodes read Services, EndpointSlices and Pods in all namespaces, or only in those
-# listed in `namespaces: "shop,bank"`. With `pod_labels: false` they cannot read Pods.
+# listed in `namespaces: "shop,bank"`. With `pod_labels: false` they cannot read Pods. With `agents.enabled` they also read
+# NetworkPolicies, Namespaces and Pods there, unless `network_policies` is false.
 config: {}
 
 # Address family of the pod network: IPv4, or IPv6 for IPv6-only and IPv6-first clusters.

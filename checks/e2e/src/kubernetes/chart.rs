@@ -331,6 +331,8 @@ fn serves_agents_and_browsers(render: Render<'_>, python: &Python, report: &mut 
     for part in [
         "WEFT_ACCESS__SERVICE_ACCOUNTS",
         "[endpointslices]",
+        "[networkpolicies]",
+        "[namespaces]",
         "weft.dev/agent: ",
         "group:system:serviceaccounts:shop",
         "WEFT_API__PUBLIC_TLS__CERT",

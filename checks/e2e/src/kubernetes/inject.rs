@@ -11,7 +11,7 @@ use super::programs::Programs;
 use crate::python::Python;
 use crate::report::Report;
 
-const CASES: usize = 9;
+const CASES: usize = 10;
 const TOOLS: &str = "which curl nft tcpdump redis-server psql && ls /usr/lib/postgresql/*/bin/initdb";
 
 pub(super) async fn check(

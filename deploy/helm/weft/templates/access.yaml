@@ -1,4 +1,18 @@
+{{- define "weft.policyRules" -}}
+# Nodes apply NetworkPolicies to the calls of agents. In a Role, the last rule covers only the Role's own namespace.
+- apiGroups: [networking.k8s.io]
+  resources: [networkpolicies]
+  verbs: [list, watch]
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [list, watch]
+- apiGroups: [""]
+  resources: [namespaces]
+  verbs: {{ ternary "[list, watch]" "[get]" (empty (.Values.config.kubernetes).namespaces) }}
+{{- end }}
 {{- $name := include "weft.fullname" . }}
+{{- $asked := default dict .Values.config.kubernetes }}
+{{- $appliesPolicies := and (.Values.agents).enabled (ne (toString $asked.network_policies) "false") }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -16,6 +30,10 @@ rules:
     resources: [statefulsets]
     resourceNames: [{{ $name }}]
     verbs: [get]
+  {{- /* A node's own pod shows whether a policy blocks Weft's ports, also if this namespace is not listed. */}}
+  {{- if and $appliesPolicies $asked.namespaces }}
+  {{- include "weft.policyRules" . | nindent 2 }}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -25,7 +43,6 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace | quote }}}
-{{- $asked := default dict .Values.config.kubernetes }}
 {{- if or $asked.services (.Values.agents).enabled }}
 {{- /* One ClusterRole for all namespaces, or one Role in each listed namespace. */}}
 {{- $namespaces := splitList "," (default "" $asked.namespaces) }}
@@ -47,8 +64,10 @@ rules:
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [list, watch]
-  {{- /* The key is absent by default, also after an upgrade with --reuse-values. */}}
-  {{- if ne (toString $asked.pod_labels) "false" }}
+  {{- /* Both keys are absent by default, also after an upgrade with --reuse-values. */}}
+  {{- if $appliesPolicies }}
+  {{- include "weft.policyRules" $ | nindent 2 }}
+  {{- else if ne (toString $asked.pod_labels) "false" }}
   - apiGroups: [""]
     resources: [pods]
     verbs: [list, watch]
