@@ -113,6 +113,7 @@ impl ThriftSession {
 
         let (rotation, instance) = self.destination(&view, call)?;
         record.count_once(&rotation);
+        router.check_reach(call, rotation.service.record(), Some(&self.instance))?;
         if !rotation.service.record().policies.is_empty() {
             let mut request = ReplayableRequest::new(head, call.deadline, Body(None));
             Box::pin(self.calls.apply_policies(&rotation, &mut request, &mut ResponseBuffer::new(), record)).await?;
