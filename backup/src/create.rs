@@ -235,6 +235,7 @@ impl BackupRun<'_> {
                     existing: there.remove(&offsets.partition).unwrap_or_default(),
                     progress: self.progress.clone(),
                     written: 0,
+                    lost: BTreeMap::new(),
                 };
                 copies.push((number, copy));
             }
@@ -257,6 +258,14 @@ impl BackupRun<'_> {
                 Ok(copied) => {
                     manifest.topics[topic].partitions[partition] = copied.partition;
                     self.written += copied.written;
+                    let name = &manifest.topics[topic].name;
+                    self.warnings.extend(copied.lost.iter().map(|(start, end)| {
+                        format!(
+                            "the backup lacks offsets {start} to {} of partition {partition} of topic {name}, of which no replica \
+                             has an intact copy; see `weft cluster status`",
+                            end - 1
+                        )
+                    }));
                     trimmed.extend(copied.lacks_unconsumed.then(|| manifest.topics[topic].name.clone()));
                 }
                 // A full backup omits a topic that is deleted while it runs.

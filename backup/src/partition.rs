@@ -1,6 +1,8 @@
 //! Copies one partition's events to the backup location, reusing the objects that are already there.
 
-use weft_proto::v1::OffsetGap;
+use std::collections::BTreeMap;
+
+use weft_proto::v1::{OffsetGap, Retry};
 use weft_sdk::{ErrorCode, Observer};
 
 use crate::cut::PartitionCut;
@@ -42,6 +44,8 @@ pub(crate) struct PartitionBackup {
     pub(crate) progress: Progress,
     /// Bytes that were written.
     pub(crate) written: u64,
+    /// The start and end of each range that was omitted because no replica has an intact copy.
+    pub(crate) lost: BTreeMap<u64, u64>,
 }
 
 /// The result of a partition's backup.
@@ -51,6 +55,8 @@ pub(crate) struct CopiedPartition {
     pub(crate) written: u64,
     /// Events that a group had not consumed at the cut were deleted before they were copied.
     pub(crate) lacks_unconsumed: bool,
+    /// See [`PartitionBackup::lost`].
+    pub(crate) lost: BTreeMap<u64, u64>,
 }
 
 impl PartitionBackup {
@@ -84,6 +90,7 @@ impl PartitionBackup {
             partition: Partition { start: Some(self.start), end, log_end, objects, ..exported },
             written: self.written,
             lacks_unconsumed: self.cut.is_some_and(|cut| self.start > cut.unconsumed_from.max(first_start)),
+            lost: self.lost,
         })
     }
 
@@ -129,7 +136,34 @@ impl PartitionBackup {
         let mut gaps = false;
         let reused_end = at;
         while at < self.end || last.is_some() {
-            let Some(stored) = observer.next_batch().await? else {
+            let next = match observer.next_batch().await {
+                Ok(next) => next,
+                Err(error) => {
+                    let Some(lost) =
+                        lost_offsets(&error).filter(|it| self.allows_gaps && (it.end > at || last.is_some()))
+                    else {
+                        return Err(error.into());
+                    };
+                    if let Some(last) = last {
+                        self.existing.retain(|object| *object != last);
+                        return Ok(None);
+                    }
+                    if lost.start < self.end {
+                        self.lost.insert(lost.start, lost.end.min(self.end));
+                    }
+                    if at == reused_end && self.learn_gap(OffsetGap { start: at, end: lost.end }) {
+                        return Ok(None);
+                    }
+                    // No object spans the loss, so a later backup gets the events if their file is restored.
+                    objects.extend(self.write(&mut writer, self.directory.clone()).await?);
+                    at = lost.end;
+                    if at < self.end {
+                        observer = self.observe(at).await?;
+                    }
+                    continue;
+                }
+            };
+            let Some(stored) = next else {
                 let readable_end = observer.ended().get(&partition).copied().unwrap_or(0);
                 if at >= self.end || !self.is_transactional && readable_end < observed_end {
                     break;
@@ -226,4 +260,15 @@ impl PartitionBackup {
         self.location.put(&location::object(&directory, self.reader.partition as usize, &object), bytes).await?;
         Ok(Some(object))
     }
+}
+
+/// Returns the offsets that a read has found to be lost. Nodes name them only in the error's message.
+fn lost_offsets(error: &weft_sdk::Error) -> Option<OffsetGap> {
+    if error.code() != ErrorCode::Corrupt || error.retry() != Retry::Never {
+        return None;
+    }
+    let message = error.to_string();
+    let (first, rest) = message.split_once("offsets ")?.1.split_once(" to ")?;
+    let last: u64 = rest.split_once(' ')?.0.parse().ok()?;
+    Some(OffsetGap { start: first.parse().ok()?, end: last.checked_add(1)? })
 }

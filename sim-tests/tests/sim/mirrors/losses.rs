@@ -59,11 +59,20 @@ async fn assert_reported(sites: &Sites) -> turmoil::Result {
     }
     assert_eq!(kafka_error(source, 4).await?, weft_kafka_wire::ErrorCode::KAFKA_STORAGE_ERROR);
 
-    let error =
-        back_up(&source.client, &BackupLocation::in_memory()).await.map(drop).expect_err("it would be incomplete");
-    assert!(error.to_string().contains("offsets 0 to 0"), "{error}");
+    // The second backup reuses the objects of the first.
+    let location = BackupLocation::in_memory();
+    for number in 0..2 {
+        let report = back_up(&source.client, &location).await?;
+        let is_named = |offset| report.warnings.iter().any(|it| it.contains(&format!("offsets {offset} to {offset} ")));
+        assert!(LOST.into_iter().all(is_named), "{:?}", report.warnings);
+        let copy = restore(&source.client, &location, &report.head.id, number).await;
+        assert_eq!(offsets(&copy).await, intact());
+        copy.topics().delete(TOPIC).await?;
+    }
+    let mirror = sites.follow();
     let is_reported = |status: &MirrorStatus| status.problem.contains("offsets 0 to 0");
     eventually("the mirror reports the loss", async || sites.status().await.filter(is_reported)).await;
+    mirror.abort();
     Ok(())
 }
 
@@ -79,7 +88,6 @@ fn all_readers_report_a_loss_and_pass_it_once_it_is_accepted() {
         sleep(ms(4_000)).await;
         LOST.into_iter().for_each(|offset| corrupt(&sites.nodes[0], offset));
 
-        let mirror = sites.follow();
         assert_reported(&sites).await?;
         for offset in LOST {
             source.client.topics().accept_loss(TOPIC, 0, offset..=offset).await?;
@@ -95,11 +103,10 @@ fn all_readers_report_a_loss_and_pass_it_once_it_is_accepted() {
             delivery.handle.ack();
         }
 
-        sites.caught_up().await;
-        mirror.abort();
+        sites.copy().await;
         let location = BackupLocation::in_memory();
         let id = back_up(&source.client, &location).await?.head.id;
-        assert_eq!(offsets(&restore(&source.client, &location, &id, 0).await).await, intact());
+        assert_eq!(offsets(&restore(&source.client, &location, &id, 2).await).await, intact());
 
         assert_eq!(offsets(&sites.standby.client).await, intact());
         assert_eq!(sites.standby.records(TOPIC).await, (records, end));
