@@ -15,7 +15,7 @@ use super::driver::{DriverClient, Operation, encoded, event, position};
 use super::log::Log;
 use super::outputs::{check_outputs, forwarded};
 use super::relay::Relay;
-use super::{Suite, TIMEOUT, services};
+use super::{Suite, TIMEOUT, jobs, services};
 use crate::report::Report;
 
 /// The documented time from a node going silent until new events are published and consumed again.
@@ -82,7 +82,7 @@ pub(super) async fn check(suite: &Suite, cluster: &mut Cluster, fault: Fault, re
     };
     let connect = |driver| suite.connect(driver, fault.name(), options.clone());
     let clients = try_join_all(suite.drivers.iter().map(connect)).await?;
-    let workloads = try_join_all(clients.iter().map(Workload::start)).await?;
+    let workloads = try_join_all(clients.iter().map(|client| Workload::start(client, fault))).await?;
 
     let is_running = Cell::new(true);
     let inject = async {
@@ -121,10 +121,12 @@ struct Workload<'a> {
     consumer: Operation,
     observer: Operation,
     server: Operation,
+    /// A worker whose jobs run throughout a planned restart.
+    long_jobs: Option<Operation>,
 }
 
 impl<'a> Workload<'a> {
-    async fn start(client: &'a DriverClient<'a>) -> Result<Workload<'a>> {
+    async fn start(client: &'a DriverClient<'a>, fault: Fault) -> Result<Workload<'a>> {
         let topic = client.create_topic(json!({ "partitions": 4 })).await?;
         client
             .call("create_topic", json!({ "topic": format!("{topic}-kv"), "partitions": 1, "compacted": true }))
@@ -136,21 +138,33 @@ impl<'a> Workload<'a> {
         let observer = client.start("observe", json!({ "topic": topic, "start": "earliest" }));
         let server = services::serve(client).await?;
         services::wait_for_echo(client).await?;
-        Ok(Workload { client, consumer, observer, server })
+
+        let mut long_jobs = None;
+        if fault == Fault::RollingRestart {
+            let topic = format!("{topic}-long");
+            client.call("create_topic", json!({ "topic": topic, "partitions": 4 })).await?;
+            long_jobs = Some(jobs::start_endless(client, &topic, &["a", "b", "c", "d"]).await?);
+        }
+        Ok(Workload { client, consumer, observer, server, long_jobs })
     }
 
     /// Returns the acknowledged events, and the time when the consumer had finished all of them.
     async fn run(mut self, suite: &Suite, is_running: &Cell<bool>) -> Result<(Log, Instant)> {
         let client = self.client;
+        let is_planned = self.long_jobs.is_some();
         let events = async {
             let (log, with_outputs) = publish(client, is_running).await?;
-            check_consumed(&mut self.consumer, &log).await.context("consumer")?;
+            check_consumed(&mut self.consumer, &log, is_planned).await.context("consumer")?;
             Ok((log, with_outputs, Instant::now()))
         };
         let ((log, with_outputs, consumed), ()) = tokio::try_join!(events, count(client, is_running))?;
         check_outputs(suite, &format!("{}-out", client.name), &with_outputs).await?;
         check_observed(&mut self.observer, &log).await.context("observer")?;
         services::wait_for_echo(client).await?;
+        if let Some(mut worker) = self.long_jobs {
+            worker.expect_silence().context("a planned restart has interrupted a job")?;
+            jobs::end_endless(suite, &format!("{}-long", client.name), worker).await?;
+        }
         for operation in [self.consumer, self.observer, self.server] {
             client.stop(operation).await?;
         }
@@ -204,8 +218,8 @@ async fn count(client: &DriverClient<'_>, is_running: &Cell<bool>) -> Result<()>
     Ok(())
 }
 
-/// Every event is handled at least once, and first deliveries keep the order of their key.
-async fn check_consumed(consumer: &mut Operation, log: &Log) -> Result<()> {
+/// Every event is handled at least once, or exactly once if the fault `is_planned`, and first deliveries keep the order of their key.
+async fn check_consumed(consumer: &mut Operation, log: &Log, is_planned: bool) -> Result<()> {
     let mut unfinished: BTreeSet<_> = log.events.keys().copied().collect();
     let mut started = BTreeSet::new();
     let mut latest = HashMap::new();
@@ -213,9 +227,11 @@ async fn check_consumed(consumer: &mut Operation, log: &Log) -> Result<()> {
         let message = consumer.notification().await.with_context(|| format!("{} events remain", unfinished.len()))?;
         if let Some(finished) = message.get("finished") {
             unfinished.remove(&position(finished));
-        } else if let Some(event) = message.get("started")
-            && started.insert(position(event))
-        {
+        } else if let Some(event) = message.get("started") {
+            if !started.insert(position(event)) {
+                ensure!(!is_planned, "a planned restart has repeated {event}");
+                continue;
+            }
             ensure!(log.events.get(&position(event)) == Some(&event["data"]), "{event} is a duplicate in the log");
             let previous = latest.insert(event["key"].to_string(), position(event));
             ensure!(previous < Some(position(event)), "{event} was delivered after {previous:?}");

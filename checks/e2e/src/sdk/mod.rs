@@ -6,6 +6,7 @@ mod dead_letters;
 mod driver;
 mod failover;
 mod features;
+mod jobs;
 mod key_value;
 mod locks;
 mod log;
@@ -53,6 +54,7 @@ enum Part {
     Interop,
     Producers,
     Consumers,
+    Jobs,
     Outputs,
     Topics,
     KeyValue,
@@ -238,6 +240,14 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
         suite.each("stale", report, consumers::stale_delivery).await;
         suite.each("topics", report, consumers::several_topics).await;
         suite.each("handled", report, consumers::handled_and_request).await;
+    }
+    if args.runs(Part::Jobs) {
+        suite.each("busy", report, jobs::busy_partition).await;
+        suite.each("idle-worker", report, jobs::idle_worker).await;
+        suite.each("paused-group", report, jobs::paused_group).await;
+        suite.each("abandoned", report, jobs::abandoned_loop).await;
+        suite.each("updated", report, jobs::updated_group).await;
+        suite.each("priorities", report, jobs::priorities).await;
     }
     if args.runs(Part::Outputs) {
         suite.each("outputs", report, outputs::exactly_once).await;

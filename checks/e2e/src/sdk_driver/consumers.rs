@@ -19,6 +19,12 @@ pub(super) async fn consume(client: Client, command: Command, switch: PauseSwitc
     if let Some(limit_ms) = command.hold_max_ms {
         consumer = consumer.auto_extend(Duration::from_millis(limit_ms));
     }
+    if command.prioritize {
+        consumer = consumer.prioritize();
+    }
+    if command.update_group {
+        consumer = consumer.filter(&command.filter).update_group();
+    }
     match command.mode.as_str() {
         "iterator" => iterate(consumer, id, stop).await?,
         "batch" => {
@@ -73,6 +79,9 @@ async fn iterate(consumer: ConsumerBuilder, id: u64, mut stop: Signal) -> Result
     loop {
         let delivery = tokio::select! { delivery = consumer.next() => delivery?, _ = &mut stop => break };
         let position = print_started(id, &delivery);
+        if fail_if_directed(&delivery).is_err() {
+            break;
+        }
         delivery.handle.ack();
         print(id, "finished", position);
     }
