@@ -44,6 +44,9 @@ pub const ACK_RANGES_MAX: usize = 4_096;
 /// Maximum number of ranges in a subscription's acks, nacks and extensions that are waiting for shard leaders.
 pub const SUBSCRIPTION_RANGES_MAX: usize = 64 << 10;
 
+/// Maximum number of deliveries that a consumer claims when it opens a stream.
+pub const CLAIMED_EVENTS_MAX: usize = 100_000;
+
 /// Maximum number of groups consumed and topics observed on one Thrift connection.
 pub const SUBSCRIPTIONS_MAX: usize = 16;
 

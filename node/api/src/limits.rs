@@ -16,8 +16,8 @@ use weft_cluster_registry::registry::limits::{
 use weft_cluster_routing::ownership::KEY_QUEUE_MAX;
 
 use super::checks::{
-    ACK_RANGES_MAX, FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX, JSON_VALUES_MAX, PUBLISH_EVENTS_MAX, REPLIES_BYTES_MAX,
-    REQUEST_BYTES_MAX, SHARED_CONSUMERS_MAX, SUBSCRIPTION_RANGES_MAX, SUBSCRIPTIONS_MAX,
+    ACK_RANGES_MAX, CLAIMED_EVENTS_MAX, FORM_FIELDS_BYTES_MAX, FORM_FILES_MAX, JSON_VALUES_MAX, PUBLISH_EVENTS_MAX,
+    REPLIES_BYTES_MAX, REQUEST_BYTES_MAX, SHARED_CONSUMERS_MAX, SUBSCRIPTION_RANGES_MAX, SUBSCRIPTIONS_MAX,
 };
 
 /// The name, value and subject of each limit that errors name.
@@ -37,6 +37,7 @@ pub(super) const LIMITS: &[(&str, u64, &str)] = &[
         SUBSCRIPTION_RANGES_MAX as u64,
         "Ranges in a subscription's pending acks, nacks and extensions. Each such request counts as 8 more",
     ),
+    ("claimed_events_max", CLAIMED_EVENTS_MAX as u64, "Deliveries that a consumer claims when it opens a stream"),
     (
         "connection_subscriptions_max",
         SUBSCRIPTIONS_MAX as u64,

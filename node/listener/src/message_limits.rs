@@ -4,7 +4,7 @@
 //! event.
 
 use tonic::Status;
-use weft_api::checks::{ACK_RANGES_MAX, PUBLISH_EVENTS_MAX, REQUEST_BYTES_MAX};
+use weft_api::checks::{ACK_RANGES_MAX, CLAIMED_EVENTS_MAX, PUBLISH_EVENTS_MAX, REQUEST_BYTES_MAX};
 use weft_api::{error, over, status};
 use weft_batch::{HEADERS_MAX, RESTORE_BATCHES_MAX};
 use weft_cluster_events::outputs::{ACK_OUTPUTS_MAX, FRAME_OUTPUTS_MAX};
@@ -36,7 +36,7 @@ const fn rule(fields: &'static [u32], limit: &'static str, max: usize) -> Rule {
 
 const HEADERS_TOTAL_MAX: usize = PUBLISH_EVENTS_MAX * HEADERS_MAX;
 /// Maximum number of rules for one method.
-const RULES_MAX: usize = 9;
+const RULES_MAX: usize = 10;
 const PUBLISH: &[Rule] = &[
     rule(&[4], "publish_events_max", PUBLISH_EVENTS_MAX),
     rule(&[4, 9], "headers_max", HEADERS_TOTAL_MAX),
@@ -75,6 +75,7 @@ const SUBSCRIBE: &[Rule] = &[
     rule(&[6, 2, 2, 3, 9], "headers_max", FRAME_OUTPUTS_MAX * HEADERS_MAX),
     rule(&[6, 2, 2, 3, 132], "headers_max", FRAME_OUTPUTS_MAX * HEADERS_MAX),
     rule(&[1, 170, 1], "partitions_max", PARTITIONS_MAX as usize),
+    rule(&[1, 360, 3], "claimed_events_max", CLAIMED_EVENTS_MAX),
 ];
 const FINISH_EVENT: &[Rule] = &[rule(&[2, 5], "ack_outputs_max", ACK_OUTPUTS_MAX)];
 
@@ -370,6 +371,13 @@ mod tests {
         for (good, bad) in frames(ranges(4_096)).into_iter().zip(frames(ranges(4_097))) {
             let check = |frame| violation("/weft.v1.Events/Subscribe", &SubscribeRequest { frame: Some(frame) });
             assert_eq!((check(good), check(bad)), (None, too_many("ack_ranges_max")));
+        }
+
+        for (count, expected) in [(CLAIMED_EVENTS_MAX, None), (CLAIMED_EVENTS_MAX + 1, too_many("claimed_events_max"))]
+        {
+            let claims = Some(weft_proto::v1::Claims { ranges: ranges(count), ..Default::default() });
+            let open = subscribe_request::Frame::Open(weft_proto::v1::SubscribeOpen { claims, ..Default::default() });
+            assert_eq!(violation("/weft.v1.Events/Subscribe", &SubscribeRequest { frame: Some(open) }), expected);
         }
     }
 

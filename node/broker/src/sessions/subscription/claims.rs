@@ -7,8 +7,7 @@ use weft_proto::v1::{AckFrame, Claims, EpochFrame, Error, ErrorCode, NackFrame, 
 
 use super::{Subscription, range_of};
 
-/// Maximum number of events in `Claims.ranges`.
-const CLAIMED_EVENTS_MAX: u64 = 100_000;
+const CLAIMED_EVENTS_MAX: u64 = weft_api::checks::CLAIMED_EVENTS_MAX as u64;
 
 /// How long a consumer's deliveries stay its own.
 #[derive(Clone, Debug, PartialEq)]
