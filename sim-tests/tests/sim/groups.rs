@@ -110,7 +110,7 @@ fn redelivers_promptly_when_consumers_node_fails() {
     }
 }
 
-/// A stopping node releases its consumers' deliveries before it drains anything else.
+/// A consumer that moves to another node gives back the deliveries that it is not processing.
 #[test]
 fn redelivers_promptly_when_consumers_node_shuts_down() {
     let group = ConsumerBehaviour {

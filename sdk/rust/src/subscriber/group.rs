@@ -218,6 +218,13 @@ impl ConsumerState {
         if !is_first {
             self.return_credit(stale);
         }
+
+        // Keeping a delivery restarts its ack deadline, which would delay the redelivery of one that nobody processes.
+        for id in self.leases.remove_if(|id, phase| id.partition == frame.partition && phase == Phase::Abandoned) {
+            let reason = "its consumer gave it up without an ack or a nack".into();
+            self.nack(id, NackKind::Redeliver { delay_ms: 1, reason });
+            self.return_credit(1);
+        }
     }
 
     /// Extends and releases the deliveries that are due. Returns whether a delivery has become stale.

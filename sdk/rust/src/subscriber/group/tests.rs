@@ -95,6 +95,17 @@ fn the_next_stream_claims_started_deliveries_and_nacks_only_kept_ones() {
 }
 
 #[test]
+fn a_kept_delivery_that_the_application_has_dropped_is_nacked() {
+    let now = Instant::now();
+    let (mut state, lease) = consumer(now);
+    state.leases.advance(lease, Phase::Abandoned, now);
+    state.epoch(&EpochFrame { partition: 0, epoch: 2, dispatch: 1, kept: vec![range(7, 9)] });
+    let frames = state.frames();
+    let Some(Frame::Nack(nack)) = frames.last() else { panic!("{frames:?}") };
+    assert_eq!((&nack.ranges[..], nack.release), (&[range(7, 7)][..], false));
+}
+
+#[test]
 fn closing_nacks_what_the_application_has_started() {
     let now = Instant::now();
     let (mut state, lease) = consumer(now);
