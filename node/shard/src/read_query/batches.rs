@@ -87,7 +87,11 @@ impl ServedPartition {
             if bytes_max == 0 && !space.is_empty {
                 break;
             }
-            let (batches, stable) = self.batches_from(query, read.next_offset, readable_end, bytes_max).await?;
+            let (batches, stable) = match self.batches_from(query, read.next_offset, readable_end, bytes_max).await {
+                // The reader gets the intact batches now, and meets the damage with its next query.
+                Err(cause) if cause.code() == ErrorCode::Corrupt && read.next_offset > query.offset => break,
+                found => found?,
+            };
             if batches.is_empty() {
                 read.next_offset = readable_end;
             }
