@@ -183,6 +183,10 @@ impl Consumer {
 
     /// Returns the work of a loop that comes back for more.
     fn finished_work(&mut self) -> Option<FinishedWork> {
+        // With several topics, the loop may be busy with another one.
+        if let ([shared], None) = (&self.streams[..], self.taken) {
+            shared.lock().prefetch.window_min = 1;
+        }
         self.taken.take().map(|(at, events)| FinishedWork { events, duration: at.elapsed(), concurrency: 1 })
     }
 

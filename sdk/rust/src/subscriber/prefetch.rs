@@ -22,12 +22,14 @@ pub(super) struct Prefetch {
     pub(super) wanted: usize,
     /// The number of further deliveries that may wait.
     pub(super) ahead: usize,
+    /// The smallest window. A loop keeps one slot between its requests, because a group skips filtered events only for a free slot.
+    pub(super) window_min: usize,
 }
 
 impl Prefetch {
     /// Returns the window for an application that has `started` unsettled deliveries.
     pub(super) fn window(&self, started: usize) -> usize {
-        self.limit.min(started.saturating_add(self.wanted).saturating_add(self.ahead))
+        self.limit.min(started.saturating_add(self.wanted).saturating_add(self.ahead).max(self.window_min))
     }
 
     /// Fetches further ahead if those deliveries would still start in time at this speed, and otherwise half as far.
@@ -49,7 +51,7 @@ mod tests {
     #[test]
     fn fetches_at_most_100_ms_ahead() {
         for (duration_us, concurrency, ahead_max) in [(10, 1, 256), (10_000, 1, 10), (10_000, 4, 40), (150_000, 1, 0)] {
-            let mut prefetch = Prefetch { limit: 256, wanted: 1, ahead: 0 };
+            let mut prefetch = Prefetch { limit: 256, wanted: 1, ahead: 0, window_min: 0 };
             let mut seen_max = 0;
             for _ in 0..1_000 {
                 prefetch.record(FinishedWork { events: 1, duration: Duration::from_micros(duration_us), concurrency });
