@@ -101,28 +101,23 @@ pub(crate) fn earliest(node: &Node, topic: &str) -> Result<i64> {
     Ok(partition.offset)
 }
 
-/// Returns the records of partition 0 that a consumer of `group` reads next.
-///
-/// Fails if the group's offset has a higher leader epoch than the partition. The Java consumer would take the metadata for outdated,
-/// and wait for ever.
-pub(crate) fn resume(node: &Node, topic: &str, group: &str) -> Result<Vec<Value>> {
+/// Returns a group's offset in partition 0, and the leader epoch that comes with it.
+pub(crate) fn committed(node: &Node, topic: &str, group: &str) -> Result<(i64, i32)> {
     let topics = Some(vec![OffsetFetchRequestTopic { name: topic.into(), partition_indexes: vec![0] }]);
     let response = call(node, 7, &OffsetFetchRequest { group_id: group.into(), topics, ..Default::default() })?;
     ensure_ok(response.error_code)?;
     let committed = response.topics.first().and_then(|topic| topic.partitions.first());
     let committed = committed.context("the response has no partition")?;
     ensure_ok(committed.error_code)?;
+    Ok((committed.committed_offset, committed.committed_leader_epoch))
+}
 
+/// Returns the leader epoch of partition 0, or -1 if the node reports none.
+pub(crate) fn leader_epoch(node: &Node, topic: &str) -> Result<i32> {
     let topics = Some(vec![MetadataRequestTopic::named(topic)]);
     let metadata = call(node, 9, &MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() })?;
     let partition = metadata.topics.first().and_then(|topic| topic.partitions.first());
-    let epoch = partition.context("the metadata has no partition")?.leader_epoch;
-    ensure!(
-        epoch == -1 || committed.committed_leader_epoch <= epoch,
-        "the group's offset has leader epoch {}, but the partition has {epoch}",
-        committed.committed_leader_epoch
-    );
-    fetch(node, topic, committed.committed_offset)
+    Ok(partition.context("the metadata has no partition")?.leader_epoch)
 }
 
 /// Returns the records of partition 0, from an offset.

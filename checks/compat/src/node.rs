@@ -118,7 +118,8 @@ impl NodeSpec {
     /// Returns the settings as `KEY=VALUE`. Every node has a replica of every shard.
     pub(crate) fn settings(&self) -> Vec<String> {
         let mut settings = SETTINGS.map(str::to_owned).to_vec();
-        settings.push(format!("raft.replication={}", self.bootstrap_expect));
+        // The factor must be odd, and is capped at the number of nodes.
+        settings.push(format!("raft.replication={}", self.bootstrap_expect | 1));
         settings
     }
 }

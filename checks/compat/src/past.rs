@@ -46,7 +46,7 @@ pub(crate) fn check(binary: &Path, released: Option<&Path>, release: Release) ->
     let node = &nodes[0];
     node.cli(&["cluster", "upgrade", "finalize"])?;
     Ok(vec![
-        ("Kafka consumers with foreign offsets", observe(node).and_then(|after| require_all(&before, &after))),
+        ("Kafka consumers with foreign offsets", check_consumers(node, &before)),
         ("Kafka offsets in recreated and restored topics", check_offsets(node)),
         // Last, so that the rebalance that finalizing starts has had time.
         ("pinned leaders", check_pins(node)),
@@ -110,11 +110,22 @@ fn observe(node: &Node) -> Result<Facts> {
     let mut facts = Facts::new();
     for topic in TOPICS {
         facts.extend(json_values(&format!("fetch {topic}"), &records(node, topic)?));
-        let resumed = kafka::resume(node, topic, topic).with_context(|| format!("resume in {topic}"))?;
+        let (offset, _) = kafka::committed(node, topic, topic)?;
+        let resumed = kafka::fetch(node, topic, offset).with_context(|| format!("resume in {topic}"))?;
         facts
             .extend(json_values(&format!("resume {topic}"), resumed.get(..1).context("the group has no record left")?));
     }
     Ok(facts)
+}
+
+fn check_consumers(node: &Node, before: &Facts) -> Result<()> {
+    for topic in TOPICS {
+        let (_, committed) = kafka::committed(node, topic, topic)?;
+        let current = kafka::leader_epoch(node, topic)?;
+        // The Java consumer would take the metadata for outdated, and wait for ever.
+        ensure!(committed <= current, "{topic}: the group has leader epoch {committed}, but the partition {current}");
+    }
+    require_all(before, &observe(node)?)
 }
 
 /// Fetches until it has the last event that was published.
