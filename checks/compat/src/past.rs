@@ -25,15 +25,13 @@ pub(crate) fn check(binary: &Path, released: Option<&Path>, release: Release) ->
     let first = Sandbox::new(released.unwrap_or(binary))?;
     let second = first.with_same_certificates()?;
     let mut sandboxes = [first, second];
-    let mut specs = [NodeSpec::new("n1", 2, true)?, NodeSpec::new("n2", 2, true)?];
-    for (node, other) in [(0, 1), (1, 0)] {
-        let [_, peer_address, ..] = specs[other].addresses();
-        specs[node].seeds.push(peer_address);
-    }
     if released.is_none() {
+        // These nodes run in this process, which keeps their ports.
+        let specs = two_nodes()?;
         upgraded::bootstrap(&[(&sandboxes[0], &specs[0]), (&sandboxes[1], &specs[1])], release.feature_level())?;
     }
 
+    let specs = two_nodes()?;
     let mut nodes = start(&sandboxes, &specs)?;
     let before = create_past(&nodes[0]).context("create the past")?;
     if released.is_some() {
@@ -51,6 +49,16 @@ pub(crate) fn check(binary: &Path, released: Option<&Path>, release: Release) ->
         // Last, so that the rebalance that finalizing starts has had time.
         ("pinned leaders", check_pins(node)),
     ])
+}
+
+/// Returns two nodes on free ports, each with the other as its seed.
+fn two_nodes() -> Result<[NodeSpec; 2]> {
+    let mut specs = [NodeSpec::new("n1", 2, true)?, NodeSpec::new("n2", 2, true)?];
+    for (node, other) in [(0, 1), (1, 0)] {
+        let [_, peer_address, ..] = specs[other].addresses();
+        specs[node].seeds.push(peer_address);
+    }
+    Ok(specs)
 }
 
 fn start<'a>(sandboxes: &'a [Sandbox; 2], specs: &[NodeSpec; 2]) -> Result<Vec<Node<'a>>> {
