@@ -19,8 +19,9 @@ const (
 // prefetch decides how many deliveries a consumer requests beyond those that the application has. The number grows
 // while the application can work them off within prefetchHorizon, and halves otherwise.
 type prefetch struct {
-	limit int
-	ahead int
+	limit     int
+	ahead     int
+	meanNanos float64
 	// priorities lists all topics, if the consumer prefers some.
 	priorities []string
 	// Only the preferred topics are asked, or else the fastest one would get every idle handler. They are those of high
@@ -50,7 +51,9 @@ func (p *prefetch) isAsked(topic string) bool { return len(p.preferred) == 0 || 
 
 // finished records that one of several handlers took elapsed for count deliveries.
 func (p *prefetch) finished(count int, elapsed time.Duration, handlers int) {
-	if float64(p.ahead+count)*float64(elapsed) > float64(prefetchHorizon)*float64(handlers*count) {
+	// A mean over the prefetched deliveries keeps a short stall of the process from shrinking a large window.
+	p.meanNanos += (float64(elapsed) - p.meanNanos) * (float64(count) / float64(p.ahead+count))
+	if float64(p.ahead+count)*p.meanNanos > float64(prefetchHorizon)*float64(handlers*count) {
 		p.ahead /= 2
 	} else if p.ahead < p.limit {
 		p.ahead += count

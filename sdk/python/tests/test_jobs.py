@@ -28,6 +28,13 @@ def test_prefetches_about_100_ms_of_work(seconds, low, high):
     assert prefetch.spare("jobs", 0, 0.0) == 0
 
 
+def test_a_short_stall_does_not_shrink_a_large_window():
+    prefetch = Prefetch(256)
+    for seconds in [0.00001] * 300 + [0.02]:
+        prefetch.on_finished(1, seconds, 1)
+    assert prefetch.ahead == 256
+
+
 def test_a_topic_whose_deliveries_were_released_is_asked_first():
     prefetch = Prefetch(256)
     prefetch.on_overdue({"slow"}, 0)

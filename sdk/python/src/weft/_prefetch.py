@@ -18,6 +18,7 @@ class Prefetch:
         self.ranks = {topic: rank for rank, topic in enumerate(priorities)}
         self.limit = limit
         self.ahead = 0
+        self._mean_seconds = 0.0
         self.turn_ends_at: float | None = None
         # Only these topics are asked, or else the one that answers fastest would get every idle handler. They are those
         # of high priority, or without priorities, those whose deliveries were released.
@@ -38,7 +39,9 @@ class Prefetch:
 
     def on_finished(self, count: int, seconds: float, concurrency: int) -> None:
         """Records that one of `concurrency` handlers took `seconds` for `count` deliveries."""
-        if (self.ahead + count) * seconds > HORIZON_S * concurrency * count:
+        # A mean over the prefetched deliveries keeps a short stall of the process from shrinking a large window.
+        self._mean_seconds += (seconds - self._mean_seconds) * (count / (self.ahead + count))
+        if (self.ahead + count) * self._mean_seconds > HORIZON_S * concurrency * count:
             self.ahead //= 2
         elif self.ahead < self.limit:
             self.ahead += count

@@ -10,6 +10,7 @@ const TURN_MS = 100;
 export class Prefetch {
     turnEndsAt: number | undefined;
     private ahead = 0;
+    private meanMs = 0;
     /**
      * Only these topics are asked, or else the one that answers fastest would get every idle handler. They are those of
      * high priority, or without priorities, those whose deliveries were released.
@@ -34,7 +35,9 @@ export class Prefetch {
 
     /** Records that one of `concurrency` handlers took `elapsedMs` for `count` deliveries. */
     onFinished(count: number, elapsedMs: number, concurrency: number): void {
-        if ((this.ahead + count) * elapsedMs > HORIZON_MS * concurrency * count) this.ahead >>= 1;
+        // A mean over the prefetched deliveries keeps a short stall of the process from shrinking a large window.
+        this.meanMs += (elapsedMs - this.meanMs) * (count / (this.ahead + count));
+        if ((this.ahead + count) * this.meanMs > HORIZON_MS * concurrency * count) this.ahead >>= 1;
         else if (this.ahead < this.limit) this.ahead += count;
     }
 

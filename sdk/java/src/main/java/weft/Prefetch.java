@@ -34,6 +34,7 @@ final class Prefetch {
   private final Set<String> preferred = new HashSet<>();
 
   private int ahead;
+  private double meanNanos;
   private boolean hasTurn;
   private long turnEndNanos;
 
@@ -64,7 +65,9 @@ final class Prefetch {
   /** Records that a handler or a loop took some time for {@code count} deliveries. */
   void onFinished(int count, long elapsedNanos) {
     double slots = (double) Math.max(handlers, 1) * count;
-    if ((double) (ahead + count) * elapsedNanos > HORIZON_NANOS * slots) {
+    // A mean over the prefetched deliveries keeps a short stall from shrinking a large window.
+    meanNanos += (elapsedNanos - meanNanos) * ((double) count / (ahead + count));
+    if ((ahead + count) * meanNanos > HORIZON_NANOS * slots) {
       ahead /= 2;
     } else if (ahead < limit) {
       ahead += count;
