@@ -82,7 +82,7 @@ pub(super) const PAGES: &[Page] = &[
     Page { name: "security/namespaces", ..PLAIN },
     Page { name: "operations/scaling", ..PLAIN },
     Page { name: "operations/placement", ..PLAIN },
-    Page { name: "operations/disks", ..PLAIN },
+    Page { name: "operations/disks", placeholders: &[("n2", "n1")], ..PLAIN },
     Page {
         name: "operations/backup",
         before: "weft topic create orders\nweft publish orders --data tea",
@@ -112,7 +112,9 @@ pub(super) const PAGES: &[Page] = &[
     Page {
         name: "operations/monitoring",
         before: "while sleep 0.2; do weft call weft.demo.v1.Greeter/Greet --data '{}' > /dev/null || true; done &",
-        placeholders: &[("weft top", "weft top --once --interval 1s"), ("--errors", "--count 1")],
+        placeholders: &[("weft top", "weft top --once --interval 1s"), ("--errors", "--count 1"), ("n2", "n1")],
+        // A single node is never safe to stop.
+        refused: &["safe-to-stop"],
         ..PLAIN
     },
     Page { name: "operations/console", skipped: &[("ssh", "needs another machine"), ("kubectl", KUBERNETES)], ..PLAIN },

@@ -152,6 +152,12 @@ token() { meanwhile > /dev/null; curl "$GROUP/next?wait=60s&max=1" | field token
     Page { name: "clients/kafka-users", ..PLAIN },
     Page { name: "clients/migrate-nats", ..PLAIN },
     Page { name: "clients/migrate-envoy-linkerd", placeholders: &[("10.0.0.7:8080", "$SERVER")], ..PLAIN },
-    Page { name: "operations/upgrades", skipped: &[("apt install", ROOT), ("systemctl", ROOT)], ..PLAIN },
+    Page {
+        name: "operations/upgrades",
+        // A single node is never safe to stop.
+        refused: &["safe-to-stop"],
+        skipped: &[("apt install", ROOT), ("systemctl", ROOT)],
+        ..PLAIN
+    },
     Page { name: "reference/configuration", before: INSTALLED, placeholders: &[("/etc/weft", "etc")], ..PLAIN },
 ];
