@@ -176,14 +176,10 @@ features! {
     ThriftSessions = 6,
     /// A leader hands over its running deliveries, and their consumers claim them from the next one.
     DeliveryClaims = 6,
-    /// A consumer can change its group's settings when it joins.
-    GroupChanges = 6,
     /// An operator can start a scrub.
     ScrubRequests = 6,
     /// A data directory has a second copy of its manifest, and of the state file of each group that has no other voter.
     CheckpointCopies = 6,
     /// The leaders of a cluster that was below level 5 stay where they are until its nodes change.
     KeptLeaders = 6,
-    /// Kafka clients can send a user's password with SASL PLAIN.
-    PlainPasswords = 6,
 }
