@@ -12,9 +12,13 @@ const LINE_BYTES: usize = 32;
 /// # Panics
 /// Panics if the bytes differ.
 pub fn golden(name: &str, bytes: &[u8]) {
+    compare(name, bytes, std::env::var_os("WEFT_BLESS").is_some());
+}
+
+fn compare(name: &str, bytes: &[u8], rewrites: bool) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(format!("{name}.hex"));
     let written = hex_dump(bytes);
-    if std::env::var_os("WEFT_BLESS").is_some() {
+    if rewrites {
         std::fs::write(&path, &written).expect("the file can be written");
     }
     let committed = std::fs::read_to_string(&path).unwrap_or_default();
@@ -62,6 +66,6 @@ mod tests {
     #[test]
     fn another_byte_is_noticed() {
         golden("self", b"weft");
-        assert!(std::panic::catch_unwind(|| golden("self", b"left")).is_err());
+        assert!(std::panic::catch_unwind(|| compare("self", b"left", false)).is_err());
     }
 }

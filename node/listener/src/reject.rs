@@ -20,6 +20,9 @@ use weft_tls::PrefixedIo;
 use super::sniff::PREFACE;
 use super::{ListenerState, PLAINTEXT_MESSAGE, budget, event_source, grpc_checks};
 
+/// How long a node at a limit withholds its SETTINGS. A gRPC library with several addresses keeps the first connection that is
+/// established, and dials its next address after 250 ms (RFC 8305 §5), so another node wins.
+const SETTINGS_DELAY: Duration = Duration::from_millis(500);
 /// How long a rejected HTTP/2 connection stays open. This also limits how often its client reconnects.
 const OPEN_TIME: Duration = Duration::from_secs(1);
 /// How long a rejected connection waits for its turn, and for its client to react to the GOAWAY.
@@ -99,7 +102,12 @@ fn expects_reset(request: &Request<RecvStream>) -> bool {
 ///
 /// If too many connections are being rejected, closes it without a frame. Clients back off after that.
 pub(super) async fn fail_requests(listener: &ListenerState, io: Box<dyn Io>, rejection: &Rejection) {
+    let arrived = Instant::now();
     let Ok(Ok(_turn)) = timeout(WAIT_MAX, listener.rejections.acquire()).await else { return };
+    if matches!(rejection, Rejection::Limit { .. }) {
+        sleep_until(arrived + SETTINGS_DELAY).await;
+    }
+
     let handshake = h2::server::Builder::new()
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(budget::bytes(listener.config.header_bytes_max))

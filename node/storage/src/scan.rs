@@ -80,6 +80,16 @@ fn read_used_part(file: &dyn DiskFile, bytes: u64, floor: u64) -> io::Result<(Ve
     Ok((content, end))
 }
 
+/// A read error may be temporary, so the scan fails instead of fencing replicas for good.
+fn unreadable(path: &Path, error: &io::Error) -> io::Error {
+    let message = format!(
+        "journal file {} cannot be read: {error}. If it has bad sectors, replace it with a copy made by \
+         `dd bs=4096 conv=noerror,sync`, which loses only their contents",
+        path.display()
+    );
+    io::Error::new(error.kind(), message)
+}
+
 /// Reads all journal files; frames before `floor` are left over from an earlier use of their file.
 pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64, floor_prev_crc: u32) -> io::Result<Scan> {
     let mut scan = Scan::default();
@@ -89,9 +99,10 @@ pub(super) fn scan(disk: &dyn Disk, dir: &Path, floor: u64, floor_prev_crc: u32)
     let mut torn = Vec::new();
     for name in disk.list(dir)? {
         let Some(slot) = slot_of(&name) else { continue };
-        let file = disk.open(&dir.join(&name), OpenMode::Read)?;
+        let path = dir.join(&name);
+        let file = disk.open(&path, OpenMode::Read)?;
         let bytes = file.len()?;
-        let (content, end) = read_used_part(&*file, bytes, floor)?;
+        let (content, end) = read_used_part(&*file, bytes, floor).map_err(|error| unreadable(&path, &error))?;
         let mut used: Option<SlotUsage> = None;
         let mut note = |lsn: u64, prev_crc: u32| {
             let used = used.get_or_insert(SlotUsage { first_lsn: lsn, first_prev_crc: prev_crc, last_lsn: lsn });

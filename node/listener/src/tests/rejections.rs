@@ -50,6 +50,18 @@ async fn a_rejected_connection_starts_with_settings_and_stays_open_for_a_second(
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_has_time_to_reach_its_next_address_before_the_settings() {
+    let (server, _served) = full_server().await;
+    let mut stream = server.connect().await;
+    let started = Instant::now();
+    stream.write_all(&hello(&[])).await.expect("a write");
+
+    stream.read_u8().await.expect("the settings");
+    assert!(started.elapsed() >= Duration::from_millis(500), "gRPC libraries dial the next address after 250 ms");
+    server.assert_released().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn http_requests_get_503_and_event_sources_retry() {
     let (server, _served) = full_server().await;
     let mut rejected = server.client().await;

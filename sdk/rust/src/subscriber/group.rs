@@ -123,7 +123,7 @@ impl ConsumerState {
             extends: Vec::new(),
             accepts_outputs: false,
             next_request: 1,
-            prefetch: Prefetch { limit: limit.min(WINDOW_MAX) as usize, wanted: 1, ahead: 0, window_min: 0 },
+            prefetch: Prefetch::new(limit.min(WINDOW_MAX) as usize),
             flow: FlowControl::Credit(0),
             filling_until: None,
             is_passed_over: false,

@@ -24,9 +24,15 @@ pub(super) struct Prefetch {
     pub(super) ahead: usize,
     /// The smallest window. A loop keeps one slot between its requests, because a group skips filtered events only for a free slot.
     pub(super) window_min: usize,
+    /// The mean duration of as many recent calls as the window holds, so that a short stall does not shrink a large window.
+    mean_duration: Duration,
 }
 
 impl Prefetch {
+    pub(super) fn new(limit: usize) -> Prefetch {
+        Prefetch { limit, wanted: 1, ahead: 0, window_min: 0, mean_duration: Duration::ZERO }
+    }
+
     /// Returns the window for an application that has `started` unsettled deliveries.
     pub(super) fn window(&self, started: usize) -> usize {
         self.limit.min(started.saturating_add(self.wanted).saturating_add(self.ahead).max(self.window_min))
@@ -36,7 +42,9 @@ impl Prefetch {
     pub(super) fn record(&mut self, FinishedWork { events, duration, concurrency }: FinishedWork) {
         let more = self.ahead + events;
         let slots = concurrency.saturating_mul(events);
-        if more as u128 * duration.as_nanos() <= AHEAD_TIME.as_nanos() * slots as u128 {
+        let weight = events as f64 / more.max(1) as f64;
+        self.mean_duration = self.mean_duration.mul_f64(1.0 - weight) + duration.mul_f64(weight);
+        if more as u128 * self.mean_duration.as_nanos() <= AHEAD_TIME.as_nanos() * slots as u128 {
             self.ahead = more.min(self.limit);
         } else {
             self.ahead /= 2;
@@ -51,7 +59,7 @@ mod tests {
     #[test]
     fn fetches_at_most_100_ms_ahead() {
         for (duration_us, concurrency, ahead_max) in [(10, 1, 256), (10_000, 1, 10), (10_000, 4, 40), (150_000, 1, 0)] {
-            let mut prefetch = Prefetch { limit: 256, wanted: 1, ahead: 0, window_min: 0 };
+            let mut prefetch = Prefetch::new(256);
             let mut seen_max = 0;
             for _ in 0..1_000 {
                 prefetch.record(FinishedWork { events: 1, duration: Duration::from_micros(duration_us), concurrency });
@@ -60,5 +68,14 @@ mod tests {
             assert_eq!(seen_max, ahead_max, "{duration_us} µs");
             assert!(prefetch.window(3) <= 256);
         }
+    }
+
+    #[test]
+    fn a_short_stall_does_not_shrink_a_large_window() {
+        let mut prefetch = Prefetch::new(256);
+        for duration_us in [10; 300].into_iter().chain([20_000]) {
+            prefetch.record(FinishedWork { events: 1, duration: Duration::from_micros(duration_us), concurrency: 1 });
+        }
+        assert_eq!(prefetch.ahead, 256);
     }
 }
