@@ -182,4 +182,10 @@ features! {
     CheckpointCopies = 6,
     /// The leaders of a cluster that was below level 5 stay where they are until its nodes change.
     KeptLeaders = 6,
+    /// Filters with `in` and `matches`.
+    FilterOperators = 6,
+    /// The registry stores the keys with which a webhook's requests are signed.
+    SignedWebhooks = 6,
+    /// An HTTP service can be a handler.
+    HttpHandlers = 6,
 }
