@@ -62,6 +62,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .build_client(grpc)
         .bytes(".")
         .btree_map(".")
+        .skip_debug([".weft.internal.v1.SigningKeys"])
         .compile_fds(descriptors)?;
     Ok(())
 }

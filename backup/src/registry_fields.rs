@@ -84,6 +84,7 @@ const EXCLUDED: &[(&str, &str, &str)] = &[
     ("TopicRecord", "has_key_lookups", "recorded again at the next lookup"),
     ("UserTable", "decoy_key", "a secret, which the new cluster generates"),
     ("GroupRecord", "start", "only sets the first position, and the restore sets the position"),
+    ("GroupRecord", "signing_keys", "secrets, which never leave the nodes; the restore warns instead of binding the handler"),
     ("GroupRecord", "created_ms", CREATION_TIME),
     ("ServiceRecord", "declaration", "service discovery declares the service again"),
     ("ScheduleRecord", "id", INTERNAL_ID),

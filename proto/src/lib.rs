@@ -8,6 +8,7 @@
 #![allow(clippy::all, clippy::unwrap_used, unreachable_pub, missing_docs)]
 
 mod large_messages;
+mod signing_keys;
 
 /// The public API, package `weft.v1`.
 pub mod v1 {

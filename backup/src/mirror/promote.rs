@@ -117,7 +117,7 @@ async fn restore(
     report.refused.extend(try_all(kafka).await?.into_iter().flatten());
     let timers = checkpoint.topics.iter().map(|(id, topic)| restore_timers(standby, *id, topic));
     report.refused.extend(try_all(timers).await?.into_iter().flatten());
-    report.refused.extend(handlers(&targets).await?);
+    handlers(&targets, &mut report).await?;
     if let Some(saved) = &checkpoint.cluster {
         report.refused.extend(cluster(client, saved).await?);
     }

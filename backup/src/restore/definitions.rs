@@ -1,6 +1,7 @@
 //! Restores cluster metadata: topic settings, schemas, groups and their cursors, handlers, roles, services and quotas.
 
 use serde_json::Value;
+use weft_common::address::redact_url;
 use weft_proto::v1;
 use weft_sdk::handlers::Binding;
 use weft_sdk::{Client, Error as Refusal, ErrorCode, GroupSettings, StartAt};
@@ -9,6 +10,7 @@ use super::plan::TopicRestore;
 use super::positions::Positions;
 use super::retry_unknown_outcome;
 use super::services::set_service;
+use crate::RestoreReport;
 use crate::concurrent::try_all;
 use crate::error::Error;
 use crate::manifest::{Cluster, Group};
@@ -161,16 +163,35 @@ async fn place_group(
     groups.configure(topic, group, settings).await.map(drop)
 }
 
-/// Binds the handlers of all topics, and returns the rejections.
-pub(crate) async fn handlers(targets: &[TopicRestore]) -> Result<Vec<String>, Error> {
-    let bindings = targets.iter().flat_map(|target| {
-        target.source.groups.iter().filter_map(move |group| Some(bind(target, group.handler.as_ref()?)))
-    });
-    Ok(try_all(bindings).await?.into_iter().flatten().collect())
+/// Binds the handlers of all topics, and adds the rejections to `report`.
+///
+/// A handler with secrets stays unbound, because it would reject unsigned events until they are dead-lettered. That is only a
+/// warning, because a rejection would block the promotion of a standby.
+pub(crate) async fn handlers(targets: &[TopicRestore], report: &mut RestoreReport) -> Result<(), Error> {
+    let mut bindings = Vec::new();
+    for target in targets {
+        for handler in target.source.groups.iter().filter_map(|group| group.handler.as_ref()) {
+            let handler: v1::Handler = message(handler)?;
+            if handler.secret_count == 0 {
+                bindings.push(bind(target, handler));
+                continue;
+            }
+            report.warnings.push(format!(
+                "the handler of group {} of topic {} was not restored, because its secrets are not copied; bind {} with \
+                 `weft handler bind --secret-file`{}",
+                handler.group,
+                target.full_name(),
+                weft_batch::handler_name(&redact_url(&handler.service), &handler.method),
+                if handler.structured { " and `--structured`" } else { "" },
+            ));
+        }
+    }
+    let refusals = try_all(bindings).await?;
+    report.refused.extend(refusals.into_iter().flatten());
+    Ok(())
 }
 
-async fn bind(target: &TopicRestore, handler: &Value) -> Result<Option<String>, Error> {
-    let handler: v1::Handler = message(handler)?;
+async fn bind(target: &TopicRestore, handler: v1::Handler) -> Result<Option<String>, Error> {
     let to = weft_batch::handler_name(&handler.service, &handler.method);
     let binding = Binding { structured: handler.structured, ..Binding::default() };
     let bound = target.client.handlers().bind(&target.name, &handler.group, &to, binding).await;

@@ -161,7 +161,7 @@ pub async fn restore(
     }
     if !options.append && !options.is_copy() {
         schedules::resume(&plan.targets, now_ms(), &mut restored).await?;
-        restored.refused.extend(definitions::handlers(&plan.targets).await?);
+        definitions::handlers(&plan.targets, &mut restored).await?;
     }
     if let Some(cluster) = &plan.cluster {
         restored.refused.extend(definitions::cluster(client, cluster).await?);

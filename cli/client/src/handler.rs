@@ -1,10 +1,13 @@
 //! `weft handler`.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 use weft_batch::handler_name;
 use weft_cli_base::args::Handler as Command;
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::Output;
+use weft_cli_base::input::read_text;
+use weft_cli_base::output::{Output, plural};
 use weft_cli_base::server::Target;
 use weft_sdk::handlers::{Binding, Handler, HandlerState};
 
@@ -13,11 +16,16 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
     match command {
         Command::Bind(bind) => {
             crate::filter::warn(&crate::filter::warnings(&bind.filter), output);
+            let secrets = bind.secret_file.as_deref().map(read_secrets).transpose()?.unwrap_or_default();
             let binding = Binding { start: bind.from, filter: bind.filter, structured: bind.structured };
-            let handler = client.handlers().bind(&bind.topic, &bind.group, &bind.handler, binding).await?;
+            let handler = client.handlers().bind_signed(&bind.topic, &bind.group, &bind.handler, binding, secrets).await?;
             let topic = &bind.topic;
             let group = &bind.group;
-            let sentence = format_args!("pushing events of topic {topic} for group {group} to {}", bind.handler);
+            let signing = match handler.secret_count {
+                0 => String::new(),
+                count => format!(", signed with {}", plural(count, "secret")),
+            };
+            let sentence = format_args!("pushing events of topic {topic} for group {group} to {}{signing}", bind.handler);
             output.print_result(&handler_json(&handler), sentence)
         }
         Command::Unbind { topic, group } => {
@@ -27,6 +35,17 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         }
         Command::List { topic } => list(&client.handlers().list(topic.as_deref()).await?, output),
     }
+}
+
+fn read_secrets(file: &Path) -> Result<Vec<String>, Failure> {
+    if file.to_string_lossy().starts_with("whsec_") && !file.exists() {
+        return Err(Failure::invalid("--secret-file: this is a secret; pass the name of a file that contains it"));
+    }
+    let secrets: Vec<String> = read_text(file)?.split_whitespace().map(str::to_owned).collect();
+    if secrets.is_empty() {
+        return Err(Failure::invalid(format!("{}: the file is empty; write one secret per line", file.display())));
+    }
+    Ok(secrets)
 }
 
 fn state(handler: &Handler) -> &'static str {
@@ -42,6 +61,7 @@ fn handler_json(handler: &Handler) -> Value {
     json!({
         "topic": handler.topic, "group": handler.group, "service": handler.service, "method": handler.method,
         "structured": handler.structured, "state": state(handler), "problem": handler.problem, "since_ms": handler.since_ms,
+        "secret_count": handler.secret_count,
     })
 }
 

@@ -253,7 +253,7 @@ fn observers(observers: &[Observer], output: &mut Output) -> Result<(), Failure>
         humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since).to_string()
     };
     let row = |observer: &Observer| {
-        let GroupMember { id, node, address, principal } = observer.subscriber.clone().unwrap_or_default();
+        let GroupMember { id, node, address, principal, .. } = observer.subscriber.clone().unwrap_or_default();
         let (id, since) = match observer.subscriber.is_some() {
             true => (format!("{id:016x}"), date(observer.since_ms)),
             false => ("disconnected".to_owned(), format!("last seen {}", date(observer.seen_ms))),

@@ -7,7 +7,7 @@
 //! - [`observer_start`] and [`last_events`] resolve where an observer begins to read, and [`range_piece`] cuts the batches of a repair.
 //! - [`read_replica`] chooses the follower that serves the readers of a zone.
 //! - [`key_index`] finds the latest event of a key, [`schedule`] computes ticks, and [`outbox`] routes dead letters.
-//! - [`flow`] and [`stalls`] report on progress, and [`rejections`] builds the errors of these paths.
+//! - [`flow`], [`pending`] and [`stalls`] report on progress, and [`rejections`] builds the errors of these paths.
 //!
 //! Everything is synchronous and deterministic, and takes time as an argument. `weft-shard` and `weft-broker` perform the I/O.
 //! A shard's `apply` sees only that shard's state and log time, never the registry, because replicas have different views of it.
@@ -21,6 +21,7 @@ pub mod last_events;
 pub mod observer_start;
 pub mod outbox;
 pub mod outputs;
+pub mod pending;
 pub mod range_piece;
 pub mod read_replica;
 pub mod rejections;

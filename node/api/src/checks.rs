@@ -19,7 +19,7 @@ use weft_proto::v1::{
 };
 
 pub use descriptors::check_descriptors;
-pub use groups::{check_accept, handler_record};
+pub use groups::{check_accept, handler_record, signing_keys};
 pub use schedules::{plan, schedule};
 pub use schemas::{matches_schema, mismatch, next_schema, schedules_match, schema};
 pub use services::{CheckKindError, check_kind};

@@ -304,6 +304,34 @@ mod tests {
     }
 
     #[test]
+    fn pending_event_messages_do_not_change() {
+        use weft_proto::internal::v1::{DeliverReply, GroupStat, PendingQuery};
+
+        let query = PendingQuery { topic: 3, partition: 4, group: 5, from_offset: 6, events_max: 7, failed_only: true };
+        let event = v1::PendingEvent {
+            partition: 4,
+            offset: 6,
+            key: "k".into(),
+            running: true,
+            holder: Some(v1::GroupMember { name: "worker-1".into(), ..v1::GroupMember::default() }),
+            attempts: 2,
+            next_attempt_ms: 9,
+            last_error: "no".into(),
+        };
+        let page = v1::ListPendingEventsResponse { events: vec![event], ..Default::default() };
+        let failing = Some(v1::FailingEvent { partition: 4, offset: 6, failures: 5 });
+        let settle = |settlement: Settlement| Settle { settlement: settlement.into(), ..Settle::default() };
+        let messages = [
+            DeliverReply { pending: Some(query), ..DeliverReply::default() }.encode_to_vec(),
+            ControlResponse { response: Some(Response::Pending(page)) }.encode_to_vec(),
+            GroupStat { failing, ..GroupStat::default() }.encode_to_vec(),
+            settle(Settlement::RetryNow).encode_to_vec(),
+            settle(Settlement::Park).encode_to_vec(),
+        ];
+        weft_fuzz::golden("pending-events", &messages.concat());
+    }
+
+    #[test]
     fn truncations_do_not_change() {
         use weft_proto::internal::v1::TruncatePartition;
         use weft_proto::internal::v1::truncate_partition::Before;

@@ -342,7 +342,8 @@ pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionS
     let bytes = replica.segments.bytes(id);
     let state = replica.state();
     let partition = state.shard.partition(id)?;
-    let redrives = state.shard.redrives();
+    let shard = &state.shard;
+    let redrives = shard.redrives();
     let group = |(group, state): (weft_cluster_base::ids::GroupId, &weft_cluster_events::shard::Group)| GroupStat {
         group: group.0,
         acked_below: state.cursor.acked_below(),
@@ -358,6 +359,7 @@ pub(super) fn stat(replica: &ShardReplica, id: PartitionId) -> Option<PartitionS
         missed: state.missed,
         members: replica.dispatchers.members(id.topic, group),
         flow: replica.dispatchers.flow(id, group),
+        failing: crate::dispatch::failing(replica, shard, id, group),
     };
     let schedules = state.shard.schedules().iter().filter(|(_, progress)| progress.partition == id);
     Some(PartitionStat {

@@ -16,12 +16,14 @@ impl ShardManager {
             let replica = self.replica(view.shard_of(*id)?)?;
             let epoch = replica.acting().ok()?.epoch.0;
             let state = replica.state();
-            let partition = state.shard.partition(*id)?;
+            let shard = &state.shard;
+            let partition = shard.partition(*id)?;
             let groups = partition.groups().map(|(group, state)| GroupStat {
                 group: group.0,
                 acked_below: state.cursor.acked_below(),
                 acked_above: state.cursor.acked_above(),
                 members: replica.dispatchers.members(id.topic, group).into_iter().take(1).collect(),
+                failing: crate::dispatch::failing(&replica, shard, *id, group),
                 ..GroupStat::default()
             });
             Some(PartitionStat {

@@ -164,7 +164,7 @@ impl DataPlanes {
         let validator = webhooks.validator();
         let formats = sessions.clone();
         let router = sessions.clone();
-        let invoke = handlers::mesh_invoker(grpc, thrift, webhooks, caller, tracer);
+        let invoke = handlers::mesh_invoker(grpc, thrift, calls.http.clone(), webhooks, caller, tracer);
         let parts = handlers::HandlerParts {
             host: host.clone(),
             forward: forward.clone(),

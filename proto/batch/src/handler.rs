@@ -24,6 +24,7 @@ mod tests {
         for (text, service, method) in [
             ("shop.Billing/Handle", "shop.Billing", "Handle"),
             ("thrift:Billing/handle", "thrift:Billing", "handle"),
+            ("http:shop/jobs/new", "http:shop", "jobs/new"),
             ("https://shop.example/events?key=1", "https://shop.example/events?key=1", ""),
         ] {
             assert_eq!(service_and_method(text), Some((service, method)));

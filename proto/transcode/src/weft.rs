@@ -35,6 +35,7 @@ pub const ROUTES: &[Route] = &[
     Route::get("/v1/topics/{topic}/groups/{group}", "Topics/DescribeGroup"),
     Route::patch("/v1/topics/{topic}/groups/{group}", "Topics/ConfigureGroup").of_field("settings"),
     Route::delete("/v1/topics/{topic}/groups/{group}", "Topics/DeleteGroup"),
+    Route::get("/v1/topics/{topic}/groups/{group}/pending", "Topics/ListPendingEvents"),
     Route::post("/v1/topics/{topic}/groups/{group}:settle", "Topics/SettleEvents"),
     Route::post("/v1/topics/{topic}/groups/{group}:seek", "Topics/SeekGroup"),
     Route::get("/v1/kafka-groups", "KafkaGroups/ListKafkaGroups"),

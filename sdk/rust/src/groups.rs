@@ -8,7 +8,7 @@ use weft_proto::v1::topics_client::TopicsClient;
 use weft_proto::v1::{
     self as v1, ConfigureGroupRequest, CreateGroupRequest, DeleteGroupRequest, DescribeFlowRequest,
     DescribeGroupRequest, Group, GroupDescription, GroupFlow, GroupPosition, GroupSettings, ListGroupsRequest,
-    OffsetRange, SeekGroupRequest, SettleEventsRequest, Settlement,
+    ListPendingEventsRequest, ListPendingEventsResponse, OffsetRange, SeekGroupRequest, SettleEventsRequest, Settlement,
 };
 
 use crate::client::{Client, LIST_BYTES_MAX};
@@ -156,6 +156,61 @@ impl Groups {
                 TopicsClient::new(channel).configure_group(request).await
             })
             .await
+    }
+
+    /// Returns one page of a group's running and retrying events, by partition and offset.
+    ///
+    /// An empty `namespace` in the request means the client's.
+    ///
+    /// # Errors
+    ///
+    /// - `FeatureLevel` below feature level 6.
+    /// - `UnknownTopic` or `UnknownGroup` if either does not exist.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(client: weft_sdk::Client) -> Result<(), weft_sdk::Error> {
+    /// use weft_sdk::ListPendingEventsRequest;
+    ///
+    /// let request = ListPendingEventsRequest { topic: "orders".into(), group: "billing".into(), ..Default::default() };
+    /// for event in client.groups().pending(request).await?.events {
+    ///     println!("{}/{}: {}", event.partition, event.offset, event.last_error);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn pending(&self, mut request: ListPendingEventsRequest) -> Result<ListPendingEventsResponse, Error> {
+        if request.namespace.is_empty() {
+            request.namespace = self.client.namespace().to_owned();
+        }
+        self.client
+            .rpc("list pending events", request, |channel, request| async move {
+                TopicsClient::new(channel).list_pending_events(request).await
+            })
+            .await
+    }
+
+    /// Ends the backoff of failed events, and returns their number. Other events are ignored.
+    ///
+    /// `events` has the same form as in [`Groups::skip`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`Groups::pending`].
+    pub async fn retry_now(&self, topic: &str, group: &str, events: &[(u32, u64, u64)]) -> Result<u64, Error> {
+        self.settle(topic, group, events, Settlement::RetryNow).await
+    }
+
+    /// Dead-letters running and retrying events, and returns their number. Other events are ignored.
+    ///
+    /// `events` has the same form as in [`Groups::skip`]. A consumer that is processing one is not interrupted.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Groups::pending`].
+    pub async fn park(&self, topic: &str, group: &str, events: &[(u32, u64, u64)]) -> Result<u64, Error> {
+        self.settle(topic, group, events, Settlement::Park).await
     }
 
     /// Marks events as acked, even if a consumer is processing them, and returns how many were not acked before.

@@ -35,8 +35,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use tonic::{Request, Response, Status};
 use weft_batch::service_and_method;
+use weft_common::Feature;
 use weft_proto::v1::handlers_client::HandlersClient;
-use weft_proto::v1::{BindHandlerRequest, FinishEventRequest, ListHandlersRequest, UnbindHandlerRequest};
+use weft_proto::v1::{BindHandlerRequest, ErrorCode, FinishEventRequest, ListHandlersRequest, UnbindHandlerRequest};
 
 pub use weft_proto::v1::event_handler_server::{EventHandler, EventHandlerServer};
 pub use weft_proto::v1::{
@@ -73,17 +74,38 @@ impl Handlers {
     /// Pushes a group's events to a handler, replacing any previous one.
     ///
     /// `handler` is `SERVICE/Handle` or `SERVICE/HandleBatch` for a gRPC service, `thrift:NAME/handle` for a Thrift
-    /// service, or the URL of a webhook. The group is created if it does not exist. The handler does not have to be
-    /// running yet: events wait until it is.
+    /// service, `http:NAME/PATH` for an HTTP service, or the URL of a webhook. The group is created if it does not
+    /// exist. The handler does not have to be running yet: events wait until it is. A webhook or an HTTP service takes
+    /// over the group's [secrets](Handlers::bind_signed).
     ///
     /// # Errors
     ///
     /// - `Invalid` or `InvalidArgument` if `handler` or `binding` is invalid.
     /// - `UnknownTopic` if the topic does not exist.
     pub async fn bind(&self, topic: &str, group: &str, handler: &str, binding: Binding) -> Result<Handler, Error> {
+        self.bind_signed(topic, group, handler, binding, Vec::new()).await
+    }
+
+    /// Like [`bind`](Handlers::bind), and signs the requests to a webhook or an HTTP service as Standard Webhooks
+    /// specifies.
+    ///
+    /// A secret is `whsec_` and 24 to 64 random bytes in Base64. Pass one, or two during a rotation; each request then
+    /// has both signatures. With none, the group keeps its secrets. They cannot be read back.
+    ///
+    /// # Errors
+    ///
+    /// As for `bind`, and `FeatureLevel` if there are secrets and the cluster runs below feature level 6.
+    pub async fn bind_signed(
+        &self,
+        topic: &str,
+        group: &str,
+        handler: &str,
+        binding: Binding,
+        secrets: Vec<String>,
+    ) -> Result<Handler, Error> {
         let (service, method) = service_and_method(handler).ok_or_else(|| {
             Error::invalid(format!(
-                "{handler:?} is not a handler: use SERVICE/Handle, SERVICE/HandleBatch or https://host/path"
+                "{handler:?} is not a handler: use SERVICE/Handle, SERVICE/HandleBatch, http:NAME/PATH or https://host/path"
             ))
         })?;
         let start = match binding.start {
@@ -91,6 +113,14 @@ impl Handlers {
             Some(StartAt::Now) => weft_proto::v1::StartAt::Now,
             Some(_) => return Err(Error::invalid("a group must start at the earliest event or now")),
         };
+        // An older node would drop the field, and send events without signatures.
+        let level = Feature::SignedWebhooks.level();
+        if !secrets.is_empty() && self.client.cluster().status().await?.feature_level < level {
+            let message = format!(
+                "signing requires feature level {level}; upgrade all nodes, then run `weft cluster upgrade finalize`"
+            );
+            return Err(Error::refused(ErrorCode::FeatureLevel, message));
+        }
         let request = BindHandlerRequest {
             topic: topic.to_owned(),
             namespace: self.client.namespace().to_owned(),
@@ -100,6 +130,7 @@ impl Handlers {
             start: start.into(),
             filter: binding.filter,
             structured: binding.structured,
+            secrets,
         };
         self.client
             .rpc("bind a handler", request, |channel, request| async move {

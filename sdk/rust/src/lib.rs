@@ -137,6 +137,7 @@ pub use weft_proto::v1::{
     Topic, TopicDescription, Version,
 };
 pub use weft_proto::v1::{CheckNodeStopResponse, MoveProgress, NodeScrub, PlacementSettings, ScrubPass};
+pub use weft_proto::v1::{FailingEvent, ListPendingEventsRequest, ListPendingEventsResponse, PendingEvent};
 pub use weft_proto::v1::{
     CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, DurableCalls, FaultInjection, HeaderRoute, KeyOwnership,
     Mirror, OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset, ZonePreference,

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use tokio::time::{Instant, sleep};
-use weft_sdk::{Client, Event, StartAt};
-use weft_sim::plan::Fault;
+use weft_sdk::{Client, ErrorCode, Event, StartAt};
+use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::scenarios::{ms, plan, random, run_scenario, seeds};
@@ -14,6 +14,8 @@ use super::scenarios::{ms, plan, random, run_scenario, seeds};
 const TOPIC: &str = "readings";
 const GROUP: &str = "alarms";
 const FILTER: &str = "type = alarm and subject = eu/* and header.sensor";
+/// Selects the same events as `FILTER`.
+const LISTS_AND_PATTERNS: &str = "type in (alarm, fire) and subject matches (eu/*, asia.#) and header.sensor matches *";
 const PARTITIONS: u32 = 3;
 const EVENTS: u64 = 1_200;
 /// One event in this many matches the filter.
@@ -44,10 +46,10 @@ fn reading(number: u64) -> Event {
 }
 
 /// Consumes for the group. Redeliveries after a failover are counted too.
-async fn consume(shared: WorkloadContext, node: usize, given: DeliveryCounts) {
+async fn consume(shared: WorkloadContext, node: usize, filter: &str, given: DeliveryCounts) {
     loop {
         let client = shared.connect_with_retry(node).await;
-        let subscriber = client.subscriber(TOPIC).filter(FILTER).ack_deadline(ms(3_000)).credit(16);
+        let subscriber = client.subscriber(TOPIC).filter(filter).ack_deadline(ms(3_000)).credit(16);
         let Ok(mut consumer) = subscriber.group(GROUP).await else {
             sleep(ms(100)).await;
             continue;
@@ -61,11 +63,11 @@ async fn consume(shared: WorkloadContext, node: usize, given: DeliveryCounts) {
     }
 }
 
-async fn observe(shared: WorkloadContext, node: usize, seen: ObservedEvents) {
+async fn observe(shared: WorkloadContext, node: usize, filter: &str, seen: ObservedEvents) {
     let client = shared.connect_with_retry(node).await;
     loop {
         seen.lock().expect("no holder panics").clear();
-        let Ok(mut observer) = client.subscriber(TOPIC).filter(FILTER).start(StartAt::Earliest).observe().await else {
+        let Ok(mut observer) = client.subscriber(TOPIC).filter(filter).start(StartAt::Earliest).observe().await else {
             sleep(ms(100)).await;
             continue;
         };
@@ -83,7 +85,7 @@ async fn group_is_done(client: &Client) -> bool {
     })
 }
 
-async fn client(shared: WorkloadContext) -> turmoil::Result {
+async fn client(shared: WorkloadContext, filter: &'static str) -> turmoil::Result {
     let client = shared.connect_with_retry(0).await;
     while client.topics().create(TOPIC, PARTITIONS).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
         sleep(ms(100)).await;
@@ -91,8 +93,8 @@ async fn client(shared: WorkloadContext) -> turmoil::Result {
     let given = DeliveryCounts::default();
     let seen: Vec<ObservedEvents> = (0..3).map(|_| ObservedEvents::default()).collect();
     for (node, seen) in seen.iter().enumerate() {
-        tokio::spawn(consume(shared.clone(), node, given.clone()));
-        tokio::spawn(observe(shared.clone(), node, seen.clone()));
+        tokio::spawn(consume(shared.clone(), node, filter, given.clone()));
+        tokio::spawn(observe(shared.clone(), node, filter, seen.clone()));
     }
     let producer = client.producer(TOPIC).linger(ms(1)).timeout(ms(60_000)).open().await?;
     shared.phase.send_replace(Phase::Storm);
@@ -134,13 +136,38 @@ fn filters_deliver_all_matches_through_crashes_and_partitions() {
         let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
         let cut = |at, node| (ms(at), Fault::Partition { side: vec![node], clients: true, lasts: ms(2_000) });
         let faults = vec![kill(1_500, 1), cut(3_500, 2), kill(7_500, 0), cut(9_500, 1)];
-        run_scenario(plan(seed, ms(12_000), faults), client);
+        run_scenario(plan(seed, ms(12_000), faults), |shared| client(shared, FILTER));
     }
 }
 
 #[test]
 fn filters_deliver_all_matches_under_random_faults() {
     for seed in seeds([1310, 1311, 1312, 1313, 1314, 1315]) {
-        run_scenario(random(seed), client);
+        run_scenario(random(seed), |shared| client(shared, FILTER));
     }
+}
+
+#[test]
+fn lists_and_patterns_deliver_all_matches_through_crashes() {
+    let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
+    let faults = vec![kill(1_500, 1), kill(7_500, 0)];
+    run_scenario(plan(144, ms(12_000), faults), |shared| client(shared, LISTS_AND_PATTERNS));
+}
+
+async fn before_the_upgrade(shared: WorkloadContext) -> turmoil::Result {
+    let client = shared.connect_with_retry(0).await;
+    while client.topics().create(TOPIC, PARTITIONS).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
+        sleep(ms(100)).await;
+    }
+    let subscriber = || client.subscriber(TOPIC).filter(LISTS_AND_PATTERNS);
+    assert_eq!(subscriber().observe().await.err().map(|error| error.code()), Some(ErrorCode::FeatureLevel));
+    assert_eq!(subscriber().group(GROUP).await.err().map(|error| error.code()), Some(ErrorCode::FeatureLevel));
+    client.subscriber(TOPIC).filter(FILTER).observe().await?;
+    shared.phase.send_replace(Phase::Storm);
+    Ok(())
+}
+
+#[test]
+fn lists_and_patterns_are_rejected_while_a_node_may_not_know_them() {
+    run_scenario(Plan { feature_level: 5, ..Plan::calm(145) }, before_the_upgrade);
 }

@@ -1,5 +1,7 @@
 //! The commands of `weft handler`.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 
 use super::subscribe::parse_start;
@@ -12,7 +14,8 @@ pub enum Handler {
     /// service EventHandler from weft.thrift. Events wait while the service has no instance.
     ///
     /// A webhook must first pass the CloudEvents validation handshake (an OPTIONS request). It then receives each event
-    /// as a POST request and acknowledges it with a 2xx status.
+    /// as a POST request and acknowledges it with a 2xx status. An HTTP service receives the same requests, without the
+    /// handshake.
     Bind(Bind),
     /// Stop pushing a consumer group's events. The group keeps its offsets.
     Unbind {
@@ -32,14 +35,15 @@ pub enum Handler {
 #[command(after_help = "Examples:
   weft handler bind orders billing shop.Billing/HandleBatch
   weft handler bind orders billing thrift:Billing/handle
-  weft handler bind orders billing https://billing.example/events")]
+  weft handler bind orders billing http:billing/events
+  weft handler bind orders billing https://billing.example/events --secret-file billing.secret")]
 pub struct Bind {
     /// Topic name.
     pub topic: String,
     /// Consumer group name.
     pub group: String,
     /// Destination: SERVICE/Handle (one event per call) or SERVICE/HandleBatch for gRPC, thrift:NAME/handle for Thrift,
-    /// or a webhook URL.
+    /// http:NAME/PATH for an HTTP service, or a webhook URL.
     #[arg(value_name = "SERVICE/METHOD|URL")]
     pub handler: String,
     /// Start position if the group is new. Default: earliest.
@@ -49,8 +53,13 @@ pub struct Bind {
     /// events.
     #[arg(long, value_name = "CONDITIONS", default_value = "", hide_default_value = true)]
     pub filter: String,
-    /// Webhooks: use CloudEvents structured mode (application/cloudevents+json). Default: binary mode, with the
-    /// attributes in HTTP headers.
+    /// Webhooks and HTTP services: use CloudEvents structured mode (application/cloudevents+json). Default: binary
+    /// mode, with the attributes in HTTP headers.
     #[arg(long)]
     pub structured: bool,
+    /// Webhooks and HTTP services: sign requests (Standard Webhooks) with the secret in this file, or with its two
+    /// secrets during a rotation. Each line is whsec_ and 24 to 64 random bytes in Base64. Default: keep the group's
+    /// secrets, if it has any.
+    #[arg(long, value_name = "FILE")]
+    pub secret_file: Option<PathBuf>,
 }

@@ -13,11 +13,12 @@ use crate::template::Template;
   weft subscribe orders --filter 'type = order.placed and header.tenant = acme'
 
 Filter conditions, joined with `and` (put values that contain spaces in double quotes):
-  type = TYPE
-  subject = PATTERN     * matches any text
-  key = KEY
-  header.NAME = VALUE
-  header.NAME           the header is present
+  FIELD = VALUE           in a subject, * matches any text
+  FIELD in (A, B)         like =, with any of the values
+  FIELD matches PATTERN   * matches within one dot-separated word, and # any number of words
+  FIELD matches (A, B)    any of the patterns
+  header.NAME             the header is present
+FIELD is type, subject, key or header.NAME.
 
 Output with --json, one line per event:
   {\"partition\":0,\"offset\":0,\"epoch\":1,\"attempt\":1,\"key\":\"…\",\"time_ms\":0,\"data\":\"…\"}

@@ -118,7 +118,7 @@ impl Resource for HandlerEntry {
         let group = context.registry.group(TopicId(topic), &self.group);
         let target = self.resolved_target(context, group.and_then(|group| group.handler.as_ref()))?;
         let (service, method) = service_and_method(&target)
-            .ok_or_else(|| invalid("target: use SERVICE/Handle, SERVICE/HandleBatch, thrift:NAME/handle or a URL"))?;
+            .ok_or_else(|| invalid("target: use SERVICE/Handle, SERVICE/HandleBatch, thrift:NAME/handle, http:NAME/PATH or a URL"))?;
         let handler = handler_record(service.to_owned(), method.to_owned(), self.structured)?;
 
         let mut commands = Vec::new();
@@ -126,7 +126,7 @@ impl Resource for HandlerEntry {
             context.warnings.push("the group is not defined, so it is created with default settings".to_owned());
             commands.push(Command::CreateGroup(CreateGroup { topic, name: self.group.clone(), ..Default::default() }));
         }
-        let bind = BindHandler { topic, group: self.group.clone(), handler: Some(handler), instead_of: None };
+        let bind = BindHandler { topic, group: self.group.clone(), handler: Some(handler), ..Default::default() };
         commands.push(Command::BindHandler(bind));
         Ok(commands)
     }

@@ -1,12 +1,14 @@
 //! Subscription filters.
 //!
-//! A filter is a list of conditions that must all hold, such as `type = order.placed and subject = eu/* and
-//! header.tenant = acme and header.urgent and key = alice`. The hashes in a batch's envelopes exclude most events
-//! without decoding them. The remaining events are decoded, because hashes can collide.
+//! A filter is a list of conditions that must all hold, such as `type in (order.placed, order.paid) and subject matches eu.*.#
+//! and header.tenant = acme and header.urgent`. The hashes in a batch's envelopes exclude most events without decoding
+//! them. The remaining events are decoded, because hashes can collide.
 
 pub mod glob;
 mod parse;
+mod words;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
@@ -15,11 +17,16 @@ use weft_batch::{Batch, BatchError, Envelope, key_hash, type_hash};
 use weft_proto::v1::{Event, GroupSettings};
 
 pub use parse::FilterError;
+use words::{ANY_WORDS, WordPattern};
+
+use crate::Feature;
 
 /// Bytes of a filter's text.
 pub const FILTER_BYTES_MAX: usize = 1_024;
 /// Conditions of one filter.
 pub const FILTER_CONDITIONS_MAX: usize = 16;
+/// Words in all patterns of one filter. Matching takes time in proportion to them, and to the size of the event's fields.
+pub const FILTER_WORDS_MAX: usize = 64;
 
 /// A parsed filter. `parse` and `to_string` convert from and to its text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,16 +35,85 @@ pub struct Filter {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Condition {
-    Type(String),
-    Key(String),
-    /// `*` stands for any text.
-    Subject(String),
-    Header {
-        name: String,
-        /// `None` requires only that the header is present.
-        value: Option<String>,
-    },
+struct Condition {
+    field: Field,
+    test: Test,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Field {
+    Type,
+    Key,
+    Subject,
+    Header(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Test {
+    /// A header without an operator.
+    Present,
+    /// `=`. In a subject, `*` stands for any text.
+    Equals(String),
+    /// `in`, which holds if `=` holds for one of the values.
+    In(BTreeSet<String>),
+    /// `matches`, which holds if one of the patterns matches.
+    Matches(BTreeSet<WordPattern>),
+}
+
+impl Condition {
+    fn may_match(&self, envelope: &Envelope) -> bool {
+        let has_hash = |value: &String| match self.field {
+            Field::Type => envelope.type_hash == type_hash(value),
+            Field::Key => envelope.key_hash == key_hash(value.as_bytes()),
+            Field::Subject | Field::Header(_) => true,
+        };
+        match &self.test {
+            Test::Equals(value) => has_hash(value),
+            Test::In(values) => values.iter().any(has_hash),
+            Test::Present | Test::Matches(_) => true,
+        }
+    }
+
+    fn matches(&self, event: &Event) -> bool {
+        let found: &[u8] = match &self.field {
+            Field::Type => event.r#type.as_bytes(),
+            Field::Key => &event.key,
+            Field::Subject => event.subject.as_bytes(),
+            Field::Header(name) => match event.headers.get(name) {
+                Some(value) => value.as_bytes(),
+                None => return false,
+            },
+        };
+        let equals = |value: &String| match self.field {
+            Field::Subject => glob::matches(value, &event.subject),
+            _ => found == value.as_bytes(),
+        };
+        match &self.test {
+            Test::Present => true,
+            Test::Equals(value) => equals(value),
+            Test::In(values) => values.iter().any(equals),
+            Test::Matches(patterns) => {
+                // A key can be binary, and wildcards must still match it.
+                let text = String::from_utf8_lossy(found);
+                patterns.iter().any(|pattern| pattern.matches(&text))
+            }
+        }
+    }
+
+    /// Returns a character of the values that would be a wildcard with `matches`, but is not one here.
+    fn literal_wildcard(&self) -> Option<&'static str> {
+        let in_value = |value: &String| {
+            if self.field != Field::Subject && value.contains('*') {
+                return Some("*");
+            }
+            words::split(value).any(|word| word == ANY_WORDS).then_some(ANY_WORDS)
+        };
+        match &self.test {
+            Test::Equals(value) => in_value(value),
+            Test::In(values) => values.iter().find_map(in_value),
+            Test::Present | Test::Matches(_) => None,
+        }
+    }
 }
 
 impl Filter {
@@ -63,20 +139,21 @@ impl Filter {
             && other.conditions.iter().all(|condition| self.conditions.contains(condition))
     }
 
-    /// Returns a warning for each condition with a `*` that is not a wildcard. Such filters are valid, because a value can contain one.
+    /// Returns the feature that all nodes need in order to read this filter.
+    pub fn feature(&self) -> Feature {
+        let is_basic = |condition: &Condition| matches!(condition.test, Test::Present | Test::Equals(_));
+        if self.conditions.iter().all(is_basic) { Feature::Filters } else { Feature::FilterOperators }
+    }
+
+    /// Returns a warning for each condition with a `*` or `#` that is not a wildcard. Such filters are valid, because a value can
+    /// contain one.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for condition in &self.conditions {
-            let (Condition::Type(value) | Condition::Key(value) | Condition::Header { value: Some(value), .. }) =
-                condition
-            else {
-                continue;
-            };
-            if value.contains('*') {
-                let condition = Filter { conditions: vec![condition.clone()] };
+            if let Some(wildcard) = condition.literal_wildcard() {
                 warnings.push(format!(
-                    "the filter condition `{condition}` compares `*` literally, because it is a wildcard only in a subject; \
-                     name the exact value, or filter by subject"
+                    "the filter condition `{condition}` compares `{wildcard}` literally; for wildcards, write `{} matches PATTERN`",
+                    condition.field
                 ));
             }
         }
@@ -104,23 +181,12 @@ impl Filter {
 
     /// False only if the event of this envelope certainly does not match.
     pub fn may_match(&self, envelope: &Envelope) -> bool {
-        self.conditions.iter().all(|condition| match condition {
-            Condition::Type(value) => envelope.type_hash == type_hash(value),
-            Condition::Key(value) => envelope.key_hash == key_hash(value.as_bytes()),
-            Condition::Subject(_) | Condition::Header { .. } => true,
-        })
+        self.conditions.iter().all(|condition| condition.may_match(envelope))
     }
 
     /// Whether an event matches.
     pub fn matches(&self, event: &Event) -> bool {
-        self.conditions.iter().all(|condition| match condition {
-            Condition::Type(value) => event.r#type == *value,
-            Condition::Key(value) => event.key == value.as_bytes(),
-            Condition::Subject(pattern) => glob::matches(pattern, &event.subject),
-            Condition::Header { name, value } => {
-                event.headers.get(name).is_some_and(|found| value.as_ref().is_none_or(|value| value == found))
-            }
-        })
+        self.conditions.iter().all(|condition| condition.matches(event))
     }
 }
 
@@ -130,19 +196,34 @@ impl fmt::Display for Filter {
             if index > 0 {
                 f.write_str(" and ")?;
             }
-            match condition {
-                Condition::Type(value) => write!(f, "type = {}", parse::written(value))?,
-                Condition::Key(value) => write!(f, "key = {}", parse::written(value))?,
-                Condition::Subject(pattern) => write!(f, "subject = {}", parse::written(pattern))?,
-                Condition::Header { name, value } => {
-                    write!(f, "header.{}", parse::written(name))?;
-                    if let Some(value) = value {
-                        write!(f, " = {}", parse::written(value))?;
-                    }
-                }
-            }
+            write!(f, "{condition}")?;
         }
         Ok(())
+    }
+}
+
+impl fmt::Display for Condition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let field = &self.field;
+        match &self.test {
+            Test::Present => write!(f, "{field}"),
+            Test::Equals(value) => write!(f, "{field} = {}", parse::written(value)),
+            Test::In(values) => write!(f, "{field} in {}", parse::written_list(values.iter().cloned())),
+            Test::Matches(patterns) => {
+                write!(f, "{field} matches {}", parse::written_list(patterns.iter().map(WordPattern::text)))
+            }
+        }
+    }
+}
+
+impl fmt::Display for Field {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Field::Type => f.write_str("type"),
+            Field::Key => f.write_str("key"),
+            Field::Subject => f.write_str("subject"),
+            Field::Header(name) => write!(f, "header.{}", parse::written(name)),
+        }
     }
 }
 

@@ -1,6 +1,9 @@
 //! Parses and formats filters.
 
-use super::{Condition, FILTER_BYTES_MAX, FILTER_CONDITIONS_MAX, Filter};
+use std::collections::BTreeSet;
+
+use super::words::WordPattern;
+use super::{Condition, FILTER_BYTES_MAX, FILTER_CONDITIONS_MAX, FILTER_WORDS_MAX, Field, Filter, Test};
 
 /// The attributes that a filter can test.
 const ATTRIBUTES: &str = "type, key, subject or header.NAME";
@@ -19,9 +22,9 @@ impl Filter {
     /// Reads a filter.
     ///
     /// # Errors
-    /// The text is malformed, is longer than `FILTER_BYTES_MAX`, or has more than `FILTER_CONDITIONS_MAX` conditions.
+    /// The text is malformed, or exceeds `FILTER_BYTES_MAX`, `FILTER_CONDITIONS_MAX` or `FILTER_WORDS_MAX`.
     pub fn parse(text: &str) -> Result<Filter, FilterError> {
-        let mut reader = Reader { text, at: 0 };
+        let mut reader = Reader { text, at: 0, words_left: FILTER_WORDS_MAX };
         if text.len() > FILTER_BYTES_MAX {
             reader.at = text.floor_char_boundary(FILTER_BYTES_MAX);
             return Err(reader.error(format!("it exceeds the limit of {FILTER_BYTES_MAX} bytes")));
@@ -37,10 +40,13 @@ impl Filter {
                 return Ok(Filter { conditions });
             }
             let before = reader.at;
-            if reader.word(char::is_whitespace) != "and" {
-                reader.at = before;
-                return Err(reader.error("join conditions with `and`, and quote values that contain spaces"));
-            }
+            let remedy = match reader.word(char::is_whitespace) {
+                "and" => continue,
+                "or" => "join conditions with `and`, and list alternatives as in `type in (a, b)`",
+                _ => "join conditions with `and`, and quote values that contain spaces",
+            };
+            reader.at = before;
+            return Err(reader.error(remedy));
         }
     }
 }
@@ -51,13 +57,30 @@ pub(super) fn written(value: &str) -> String {
     if !value.is_empty() && value.chars().all(plain) {
         return value.to_owned();
     }
+    quoted(value)
+}
+
+/// Formats the values of `in` or `matches`.
+pub(super) fn written_list(values: impl Iterator<Item = String>) -> String {
+    let item = |value: String| if value.contains(ends_item) { quoted(&value) } else { written(&value) };
+    format!("({})", values.map(item).collect::<Vec<_>>().join(", "))
+}
+
+fn quoted(value: &str) -> String {
     format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
+/// Whether a character ends an unquoted value of `in` or `matches`.
+fn ends_item(c: char) -> bool {
+    c.is_whitespace() || matches!(c, ',' | '(' | ')')
 }
 
 struct Reader<'a> {
     text: &'a str,
     /// In bytes, at the beginning of a character.
     at: usize,
+    /// How many more words the filter's patterns can have.
+    words_left: usize,
 }
 
 impl<'a> Reader<'a> {
@@ -82,43 +105,86 @@ impl<'a> Reader<'a> {
     }
 
     fn condition(&mut self) -> Result<Condition, FilterError> {
+        let field = self.field()?;
+        let after_field = self.at;
+        if self.symbol('=') {
+            self.skip_space();
+            return Ok(Condition { field, test: Test::Equals(self.text("a value", char::is_whitespace)?) });
+        }
+
+        self.skip_space();
+        let test = match self.word(ends_item) {
+            "in" => Test::In(self.list(Reader::value)?),
+            "matches" => Test::Matches(self.list(Reader::pattern)?),
+            _ => {
+                self.at = after_field;
+                if !matches!(field, Field::Header(_)) {
+                    let others = "the other operators are `in (A, B)` and `matches PATTERN`";
+                    return Err(self.error(format!("`= VALUE` is missing after {field}; {others}")));
+                }
+                Test::Present
+            }
+        };
+        Ok(Condition { field, test })
+    }
+
+    fn field(&mut self) -> Result<Field, FilterError> {
         self.skip_space();
         let began = self.at;
         if self.rest().starts_with("header.") {
             self.at += "header.".len();
-            let name = self.text("a header's name", |c| c.is_whitespace() || c == '=')?;
-            let value = if self.equals() { Some(self.value()?) } else { None };
-            return Ok(Condition::Header { name, value });
+            return self.text("a header's name", |c| c.is_whitespace() || c == '=').map(Field::Header);
         }
-        let name = self.word(|c| c.is_whitespace() || c == '=');
-        let make = match name {
-            "type" => Condition::Type,
-            "key" => Condition::Key,
-            "subject" => Condition::Subject,
-            _ => {
+        match self.word(|c| c.is_whitespace() || c == '=') {
+            "type" => Ok(Field::Type),
+            "key" => Ok(Field::Key),
+            "subject" => Ok(Field::Subject),
+            name => {
                 self.at = began;
                 let found =
                     if name.is_empty() { "a condition is missing".into() } else { format!("{name:?} is unknown") };
-                return Err(self.error(format!("{found}: use {ATTRIBUTES}")));
+                Err(self.error(format!("{found}: use {ATTRIBUTES}")))
             }
-        };
-        if !self.equals() {
-            return Err(self.error(format!("`= VALUE` is missing after {name}")));
         }
-        self.value().map(make)
     }
 
-    fn equals(&mut self) -> bool {
-        let before = self.at;
-        self.skip_space();
-        let found = self.rest().starts_with('=');
-        self.at = if found { self.at + 1 } else { before };
-        found
+    /// Consumes `symbol` and the space before it, if it is next.
+    fn symbol(&mut self, symbol: char) -> bool {
+        let Some(rest) = self.rest().trim_start().strip_prefix(symbol) else { return false };
+        self.at = self.text.len() - rest.len();
+        true
+    }
+
+    /// Consumes `(A, B, ...)`, or one item without parentheses.
+    fn list<T: Ord>(&mut self, item: fn(&mut Self) -> Result<T, FilterError>) -> Result<BTreeSet<T>, FilterError> {
+        let has_parentheses = self.symbol('(');
+        let mut items = BTreeSet::from([item(self)?]);
+        while self.symbol(',') {
+            if !has_parentheses {
+                return Err(self.error("a list needs parentheses, as in `(a, b)`"));
+            }
+            items.insert(item(self)?);
+        }
+        if has_parentheses && !self.symbol(')') {
+            self.skip_space();
+            return Err(self.error("`,` or `)` is missing; quote values that contain spaces, commas or parentheses"));
+        }
+        Ok(items)
     }
 
     fn value(&mut self) -> Result<String, FilterError> {
         self.skip_space();
-        self.text("a value", char::is_whitespace)
+        self.text("a value", ends_item)
+    }
+
+    fn pattern(&mut self) -> Result<WordPattern, FilterError> {
+        self.skip_space();
+        let began = self.at;
+        let text = self.text("a pattern", ends_item)?;
+        WordPattern::parse(&text, &mut self.words_left).map_err(|problem| {
+            self.at = began;
+            self.error(problem)
+        })
     }
 
     /// Consumes a quoted text, or an unquoted one up to the first character for which `ends` is true.

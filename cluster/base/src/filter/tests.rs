@@ -1,6 +1,8 @@
 //! Tests of filter matching and parsing.
 
+use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use weft_batch::{Compression, Limits, Packer};
 
 use super::*;
@@ -32,6 +34,20 @@ fn conditions_must_all_hold() {
         ("header.note", true),
         ("header.note = \"\"", true),
         ("header.urgent", false),
+        ("type in (order.placed, order.paid)", true),
+        ("type in(order.placed,order.sent)", false),
+        ("type in order.paid and key in ( \"a, b\" , alice )", true),
+        ("type in (order.*)", false),
+        ("subject in (us/*, eu/*)", true),
+        ("header.tenant in (acme, zenith) and header.note in (\"\")", true),
+        ("header.urgent in (\"\")", false),
+        ("type matches order.*", true),
+        ("type matches *", false),
+        ("type matches (user.#, *.pa*)", true),
+        ("key matches al* and subject matches eu/* and header.tenant matches *", true),
+        ("header.note matches #", true),
+        ("header.note matches *", false),
+        ("header.urgent matches #", false),
         ("header.note and header.tenant = acme and type = order.paid and subject = * and key = alice", true),
     ] {
         let read = Filter::parse(filter).expect(filter);
@@ -40,10 +56,79 @@ fn conditions_must_all_hold() {
     }
 }
 
+/// Filters are stored as text, so the syntax of `in` and `matches` must not change what an older one means.
+#[test]
+fn filters_without_the_newer_operators_keep_their_meaning() {
+    let odd = event("(a,b)", "order.*", "a.b.c", &[("in", "#"), ("matches", "in")]);
+    for filter in ["key = (a,b)", "type = order.*", "subject = a.*", "header.in = #", "header.in and header.matches = in"] {
+        let read = Filter::parse(filter).expect(filter);
+        assert!(read.matches(&odd), "{filter}");
+        assert_eq!((read.to_string().as_str(), read.feature()), (filter, Feature::Filters));
+    }
+    assert!(!Filter::parse("type = order.*").expect("valid").matches(&event("", "order.paid", "", &[])));
+    for filter in ["key = a and type in (a)", "type matches a"] {
+        assert_eq!(Filter::parse(filter).expect(filter).feature(), Feature::FilterOperators);
+    }
+}
+
+#[test]
+fn patterns_route_like_a_topic_exchange() {
+    let first = Filter::parse("type matches *.red.*").expect("valid");
+    let second = Filter::parse("type matches (*.*.van, slow.#)").expect("valid");
+    for (kind, expected) in [
+        ("fast.red.van", [true, true]),
+        ("slow.red.car", [true, true]),
+        ("fast.red.car", [true, false]),
+        ("fast.blue.car", [false, false]),
+        ("red", [false, false]),
+        ("fast.red.old.van", [false, false]),
+        ("slow.red.old.van", [false, true]),
+        ("slow", [false, true]),
+        ("slower", [false, false]),
+        (".red.", [true, false]),
+    ] {
+        assert_eq!([&first, &second].map(|filter| filter.matches(&event("", kind, "", &[]))), expected, "{kind}");
+    }
+    let binary = Event { key: Bytes::from_static(b"user.\xff"), ..Event::default() };
+    assert!(Filter::parse("key matches user.*").expect("valid").matches(&binary));
+}
+
+/// A matcher that backtracks would never finish this.
+#[test]
+fn the_longest_pattern_needs_no_backtracking() {
+    let filter = Filter::parse(&format!("key matches {}#.b", "#.a.".repeat(FILTER_WORDS_MAX / 2 - 1))).expect("valid");
+    let key = "a.".repeat(2_000);
+    assert!(!filter.matches(&event(&key, "", "", &[])));
+    assert!(filter.matches(&event(&format!("{key}b"), "", "", &[])));
+}
+
+#[test]
+fn the_order_of_a_list_does_not_matter() {
+    let read = |text| Filter::parse(text).expect("valid");
+    let filter = read("type in (a, b) and key matches (c, d)");
+    assert!(filter.is_equivalent(&read("key matches (d, c) and type in (b, a, b)")));
+    assert!(!filter.is_equivalent(&read("key matches (c, d) and type in (a)")));
+}
+
+#[test]
+fn warns_of_wildcards_that_are_compared_literally() {
+    for (filter, expected) in [
+        ("type = order.*", Some("`type = order.*` compares `*` literally; for wildcards, write `type matches PATTERN`")),
+        ("header.to in (a, b*)", Some("`header.to matches PATTERN`")),
+        ("subject = eu.#", Some("compares `#` literally")),
+        ("subject in (eu/*) and type matches order.* and key = order#7 and header.to", None),
+    ] {
+        let warnings = Filter::parse(filter).expect(filter).warnings();
+        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
+        assert!(warnings.iter().zip(expected).all(|(warning, part)| warning.contains(part)), "{warnings:?}");
+    }
+}
+
 #[test]
 fn errors_name_the_problem_and_its_position() {
     let many = ["key = a"; FILTER_CONDITIONS_MAX + 1].join(" and ");
     let long = format!("key = {}", "é".repeat(FILTER_BYTES_MAX));
+    let wordy = format!("key matches {} and type matches a", ["a"; FILTER_WORDS_MAX].join("."));
     for (text, at, message) in [
         ("", 1, "a condition is missing: use type, key, subject or header.NAME"),
         ("kind = a", 1, "\"kind\" is unknown"),
@@ -55,6 +140,16 @@ fn errors_name_the_problem_and_its_position() {
         ("key = é or key = b", 9, "join conditions with `and`"),
         ("key = \"a", 7, "the quote is not closed"),
         ("type = a and ", 14, "a condition is missing"),
+        ("type = a or type = b", 10, "list alternatives as in `type in (a, b)`"),
+        ("type like a", 5, "`in (A, B)` and `matches PATTERN`"),
+        ("type in ()", 10, "a value is missing"),
+        ("type in (a,)", 12, "a value is missing"),
+        ("type in (a b)", 12, "`,` or `)` is missing"),
+        ("type in (a", 11, "`,` or `)` is missing"),
+        ("type in a, b", 11, "a list needs parentheses"),
+        ("header.a matches", 17, "a pattern is missing"),
+        ("type matches (a, eu/#)", 18, "`#` must be a whole word"),
+        (&wordy, 158, "more than 64 words"),
         (&many, 192, "more than 16 conditions"),
         (&long, 516, "limit of 1024 bytes"),
     ] {
@@ -74,20 +169,65 @@ fn like(pattern: &[char], text: &[char]) -> bool {
     }
 }
 
+/// A naive reference implementation of word patterns.
+fn has_words(pattern: &[&str], text: &[&str]) -> bool {
+    let chars = |text: &str| text.chars().collect::<Vec<_>>();
+    match (pattern.split_first(), text.split_first()) {
+        (None, _) => text.is_empty(),
+        (Some((&"#", rest)), _) => (0..=text.len()).any(|from| has_words(rest, &text[from..])),
+        (Some((one, rest)), Some((other, behind))) => like(&chars(one), &chars(other)) && has_words(rest, behind),
+        (Some(_), None) => false,
+    }
+}
+
 fn value() -> impl Strategy<Value = String> {
-    prop_oneof!["[ab]{1,2}", "[ab =\"\\\\*é]{0,3}"]
+    prop_oneof!["[ab]{1,2}", "[ab =\"\\\\*é.,()#]{0,3}"]
+}
+
+fn pattern() -> impl Strategy<Value = WordPattern> {
+    let word = prop_oneof!["[ab*#]", "[ab =\"\\\\*é,()]{0,3}"];
+    vec(word, 0..4).prop_map(|words| {
+        let mut words_left = FILTER_WORDS_MAX;
+        WordPattern::parse(&words.join("."), &mut words_left).expect("a valid pattern")
+    })
 }
 
 fn condition() -> impl Strategy<Value = Condition> {
+    let field = prop_oneof![Just(Field::Type), Just(Field::Key), Just(Field::Subject), value().prop_map(Field::Header)];
+    let test = prop_oneof![
+        value().prop_map(Test::Equals),
+        btree_set(value(), 1..4).prop_map(Test::In),
+        btree_set(pattern(), 1..4).prop_map(Test::Matches),
+    ];
     prop_oneof![
-        value().prop_map(Condition::Type),
-        value().prop_map(Condition::Key),
-        value().prop_map(Condition::Subject),
-        (value(), proptest::option::of(value())).prop_map(|(name, value)| Condition::Header { name, value }),
+        4 => (field, test).prop_map(|(field, test)| Condition { field, test }),
+        1 => value().prop_map(|name| Condition { field: Field::Header(name), test: Test::Present }),
     ]
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn word_patterns_match_the_reference(pattern in vec("[ab*#]|#|a\\*|\\*b", 0..6), text in vec("[ab]{1,2}", 0..7)) {
+        let filter = Filter::parse(&format!("type matches \"{}\"", pattern.join("."))).expect("valid");
+        let found = filter.matches(&event("", &text.join("."), "", &[]));
+        let pattern: Vec<&str> = pattern.iter().map(String::as_str).collect();
+        let text: Vec<&str> = text.iter().map(String::as_str).collect();
+        prop_assert_eq!(found, has_words(&pattern, &text));
+    }
+
+    #[test]
+    fn a_list_matches_if_one_of_its_values_does(
+        field in prop_oneof![Just(Field::Type), Just(Field::Key), Just(Field::Subject), Just(Field::Header("h".into()))],
+        values in btree_set(value(), 1..4),
+        found in value(),
+    ) {
+        let event = event(&found, &found, &found, &[("h", &found)]);
+        let holds = |test| Condition { field: field.clone(), test }.matches(&event);
+        prop_assert_eq!(holds(Test::In(values.clone())), values.into_iter().any(|value| holds(Test::Equals(value))));
+    }
+
     #[test]
     fn globs_match_the_reference(pattern in "[ab*é]{0,6}", text in "[abé]{0,8}") {
         let chars = |text: &str| text.chars().collect::<Vec<_>>();
@@ -95,7 +235,7 @@ proptest! {
     }
 
     #[test]
-    fn formatting_round_trips(conditions in proptest::collection::vec(condition(), 1..5)) {
+    fn formatting_round_trips(conditions in vec(condition(), 1..5)) {
         let filter = Filter { conditions };
         prop_assert_eq!(Filter::parse(&filter.to_string()), Ok(filter));
     }
@@ -103,8 +243,8 @@ proptest! {
     /// The envelope check never excludes a matching event.
     #[test]
     fn pick_selects_exactly_the_matching_events(
-        conditions in proptest::collection::vec(condition(), 1..3),
-        events in proptest::collection::vec((value(), value(), value(), value(), value()), 1..20),
+        conditions in vec(condition(), 1..3),
+        events in vec((value(), value(), value(), value(), value()), 1..20),
     ) {
         let filter = Filter { conditions };
         let events: Vec<Event> = events
@@ -121,9 +261,10 @@ proptest! {
 
 #[test]
 fn fuzz_filters() {
-    let seeds = ["type = a and subject = eu/* and header.\"a b\" = \"\\\"\"", "header.x and key=\"é\""];
+    let seeds = ["type = a and subject = eu/* and header.\"a b\" = \"\\\"\"", "header.x and key=\"é\"", "type in (a, \"b,\") and key matches (a.*, #.b) and header.x matches #"];
     weft_fuzz::run(&seeds.map(|seed| seed.as_bytes().to_vec()), |input| {
         if let Ok(filter) = Filter::parse(&String::from_utf8_lossy(input)) {
+            filter.matches(&event("a.b", "a", "", &[("x", "a..b")]));
             assert_eq!(Filter::parse(&filter.to_string()), Ok(filter));
         }
     });

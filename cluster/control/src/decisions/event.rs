@@ -101,6 +101,7 @@ mod tests {
             cursors: vec![GroupCursor { partition: 3, acked_below: 20, acked, ..GroupCursor::default() }],
             group: Some(Group { settings: Some(settings), handler: handler.into(), ..Group::default() }),
             members: vec![GroupMember::default(); consumers],
+            failing: None,
         }
     }
 

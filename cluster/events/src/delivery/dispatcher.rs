@@ -1,6 +1,7 @@
 //! The dispatcher: turns consumer actions and commits into deliveries and proposals.
 
 mod claims;
+mod operator;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -341,7 +342,7 @@ impl Dispatcher {
         } else {
             self.return_ready(place);
         }
-        effects.push(Effect::Failed { partition, offset, failures: Failures { count, due } });
+        effects.push(Effect::Failed { partition, offset, failures: Failures { count, due }, reason: why.to_owned() });
     }
 
     /// Parks an event, and releases the next event of its key.

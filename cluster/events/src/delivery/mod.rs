@@ -42,6 +42,9 @@
 //! event only if the session has reported that the client had no other event, from any shard. This applies to consumers
 //! that send [`Input::Isolate`].
 //!
+//! **Operators.** [`Dispatcher::retry_now`] and [`Dispatcher::park_pending`] act on events without a consumer, also on those that have
+//! failed earlier and are not in the window yet.
+//!
 //! **Expiry and compaction.** An event's time to live is checked just before delivery, so nothing expires while no
 //! consumer has credit. Offsets that compaction has emptied are acked when the group reaches them.
 //!
@@ -354,7 +357,7 @@ pub enum Effect {
         propose: Vec<ProposedRange>,
     },
     /// Propose an event's failure count with the next acks, so that the next leader continues it.
-    Failed { partition: u32, offset: u64, failures: Failures },
+    Failed { partition: u32, offset: u64, failures: Failures, reason: String },
     /// Propose that an event is parked.
     Park {
         partition: u32,

@@ -189,7 +189,7 @@ impl Model {
                     );
                     vec![ProposedRange { partition: *partition, first: *offset, last: *offset }]
                 }
-                Effect::Failed { partition, offset, failures } => {
+                Effect::Failed { partition, offset, failures, .. } => {
                     let before = self.failed.insert((*partition, *offset), failures.count).unwrap_or(0);
                     assert_eq!(failures.count, before + 1, "each failure is recorded");
                     continue;

@@ -1,5 +1,7 @@
 //! Step-by-step tests of the dispatcher.
 
+mod operator;
+
 use std::time::{Duration, Instant};
 
 use weft_cluster_base::ids::{PartitionId, TopicId};

@@ -1,6 +1,6 @@
 //! The window of tracked events of one partition, and its per-key queues.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use super::reservations::Reservations;
@@ -33,6 +33,8 @@ pub(super) struct Window {
     acked_before: Cursor,
     /// Failures from earlier epochs, for events that have not yet entered the window.
     failed_before: BTreeMap<u64, Failures>,
+    /// Events that an operator has parked before they entered the window.
+    parked_before: BTreeSet<u64>,
     /// Acked events that are being redelivered. They are not in any key's queue.
     redelivered: BTreeMap<u64, Slot>,
     pub(super) reservations: Reservations,
@@ -128,6 +130,7 @@ impl Window {
             key_tails: BTreeMap::new(),
             acked_before: cursor,
             failed_before: failed,
+            parked_before: BTreeSet::new(),
             redelivered: BTreeMap::new(),
             reservations: Reservations::default(),
             in_flight: 0,
@@ -220,6 +223,7 @@ impl Window {
     /// Advances the window to `start`, unless it is already there. All slots before `start` must be committed.
     pub(super) fn begin_at(&mut self, start: u64) {
         self.failed_before = self.failed_before.split_off(&start);
+        self.parked_before = self.parked_before.split_off(&start);
         if self.base < start {
             assert!(self.slots.is_empty(), "committed slots have been removed");
             (self.base, self.wanted) = (start, false);
@@ -267,7 +271,8 @@ impl Window {
             let key_hash = if config.keyed { key_hash } else { 0 };
             let failed = self.failed_before.remove(&offset);
             let failures = failed.map_or(0, |failed| failed.count);
-            let entered = match skipped && !self.acked_before.contains(offset) {
+            let is_parked = self.parked_before.remove(&offset);
+            let entered = match (skipped || is_parked) && !self.acked_before.contains(offset) {
                 // A filtered event joins no key's queue, so it blocks nothing.
                 true => Phase::Acked,
                 false => self.enqueue(offset, key_hash),
@@ -280,12 +285,36 @@ impl Window {
             let blame = Blame::inherited(failures, config);
             let slot = Slot { key_hash, bytes, expires, next: None, behind, attempt, failures, blame, phase };
             self.slots.push_back(slot);
-            if !matches!(phase, Phase::Waiting | Phase::Committed) {
+            if !is_parked && !matches!(phase, Phase::Waiting | Phase::Committed) {
                 first(offset, phase);
             }
         }
         self.trim();
         passed
+    }
+
+    /// Returns the unacked events within first..=last that have failed and have not entered the window yet.
+    pub(super) fn unread_failures(&mut self, first: u64, last: u64) -> impl Iterator<Item = (u64, &mut Failures)> {
+        let first = first.max(self.next_offset());
+        let acked = &self.acked_before;
+        let within = (first <= last).then(|| self.failed_before.range_mut(first..=last));
+        let within = within.into_iter().flatten().map(|(offset, failures)| (*offset, failures));
+        within.filter(move |(offset, _)| !acked.contains(*offset))
+    }
+
+    /// Makes one of the [`Window::unread_failures`] enter the window as acked.
+    pub(super) fn park_unread(&mut self, offset: u64) {
+        self.failed_before.remove(&offset);
+        self.parked_before.insert(offset);
+    }
+
+    /// Whether an event is in flight or awaits redelivery.
+    pub(super) fn is_pending(&self, offset: u64) -> bool {
+        self.find(offset).is_some_and(|slot| match slot.phase {
+            Phase::InFlight(..) | Phase::Backoff(_) => true,
+            Phase::Ready | Phase::Waiting => slot.failures > 0 || self.redelivered.contains_key(&offset),
+            Phase::Acked | Phase::Committed => false,
+        })
     }
 
     /// Returns the phase and the number of earlier deliveries of an event that enters the window with nothing before it.

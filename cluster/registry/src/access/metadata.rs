@@ -26,9 +26,10 @@ impl MetadataScope {
         const TOPICS: &str = "\
             Ack AckAndPublish AckWithResult CancelTicket ConfigureGroup ConfigureService CreateGroup CreateSchedule \
             DeleteGroup DeleteKafkaGroup DeleteSchedule DeregisterInstance DescribeGroup DescribeKafkaGroup \
-            DescribeTicket DescribeTopic Extend FinishEvent FireSchedule GetKey Leave Nack Observe OpenProducer Park \
-            PauseSchedule Poll Publish PublishMany PublishStream RedeliverEvents RegisterInstance RenewInstance Reply \
-            Request RequestMany SeekGroup SetKafkaGroupOffsets SettleEvents SkipEvents Subscribe TapService WatchSlots";
+            DescribeTicket DescribeTopic Extend FinishEvent FireSchedule GetKey Leave ListPendingEvents Nack \
+            Observe OpenProducer Park PauseSchedule Poll Publish PublishMany PublishStream RedeliverEvents \
+            RegisterInstance RenewInstance Reply Request RequestMany SeekGroup SetKafkaGroupOffsets SettleEvents \
+            SkipEvents Subscribe TapService WatchSlots";
         let is_in = |methods: &str| methods.split(' ').any(|method| method.eq_ignore_ascii_case(name));
         if is_in(CALLS) {
             MetadataScope::OwnCalls

@@ -3,11 +3,11 @@
 use weft_batch::is_webhook;
 use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_proto::internal::v1::registry_outcome::Outcome;
-use weft_proto::internal::v1::{BindHandler, GroupRecord, HandlerRecord};
+use weft_proto::internal::v1::{BindHandler, GroupRecord, HandlerRecord, SigningKeys};
 
 use super::apply::{CommandResult, full, invalid};
 use super::groups::unknown_group;
-use super::limits::HANDLERS_MAX;
+use super::limits::{HANDLERS_MAX, SIGNING_KEY_BYTES, SIGNING_KEYS_MAX, WEBHOOK_BYTES_MAX};
 use super::webhook::Webhook;
 use super::{State, names};
 
@@ -42,13 +42,21 @@ impl State {
         if command.instead_of.is_some() && group.handler != command.instead_of {
             return Ok(Outcome::Group(group));
         }
+        let mut signing_keys = None;
         if let Some(handler) = &command.handler {
             check_handler(handler).map_err(invalid)?;
+            if let Some(keys) = &command.signing_keys {
+                check_signing_keys(handler, keys).map_err(invalid)?;
+            }
             if group.handler.is_none() && self.handled.len() >= HANDLERS_MAX {
                 return Err(full("handlers", HANDLERS_MAX));
             }
+            // Clients cannot read the keys, so one that binds the group again must not turn off signing by accident.
+            if receives_cloudevents(handler) {
+                signing_keys = command.signing_keys.as_ref().or(group.signing_keys.as_ref()).cloned();
+            }
         }
-        let group = GroupRecord { handler: command.handler.clone(), ..group };
+        let group = GroupRecord { handler: command.handler.clone(), signing_keys, ..group };
         self.put_group(group.clone());
         Ok(Outcome::Group(group))
     }
@@ -60,6 +68,61 @@ impl State {
             None => drop(self.handled.remove(&group)),
         }
     }
+}
+
+/// Returns the path to which a handler's events are posted, if it is an HTTP service.
+pub fn http_path(handler: &HandlerRecord) -> Option<String> {
+    is_http_service(handler).then(|| format!("/{}", handler.method))
+}
+
+/// Whether one call to a handler can have several events.
+pub fn takes_batches(handler: &HandlerRecord) -> bool {
+    handler.method == HANDLE_BATCH && !is_http_service(handler)
+}
+
+pub(super) fn is_http_service(handler: &HandlerRecord) -> bool {
+    // A webhook's URL can begin with `http:` too.
+    handler.service.starts_with(names::HTTP) && !is_webhook(&handler.service)
+}
+
+fn receives_cloudevents(handler: &HandlerRecord) -> bool {
+    is_webhook(&handler.service) || is_http_service(handler)
+}
+
+/// Validates the keys with which the requests to a handler are to be signed.
+///
+/// # Errors
+/// A sentence that names the problem and the remedy, and no key.
+pub fn check_signing_keys(handler: &HandlerRecord, SigningKeys { keys }: &SigningKeys) -> Result<(), HandlerError> {
+    if !receives_cloudevents(handler) {
+        let service = names::shown(&handler.service);
+        return Err(HandlerError(format!("secrets apply only to webhooks and HTTP services, not to {service}: omit them")));
+    }
+    if !(1..=SIGNING_KEYS_MAX).contains(&keys.len()) {
+        return Err(HandlerError(format!("there are {} secrets: use one, or two during a rotation", keys.len())));
+    }
+    let (min, max) = SIGNING_KEY_BYTES.into_inner();
+    match keys.iter().find(|key| !SIGNING_KEY_BYTES.contains(&key.len())) {
+        Some(key) => Err(HandlerError(format!("a secret has {} bytes: use {min} to {max} random bytes", key.len()))),
+        None => Ok(()),
+    }
+}
+
+/// Validates the path of a handler on an HTTP service, which is given without its leading slash.
+fn check_path(path: &str) -> Result<(), HandlerError> {
+    if path.len() > WEBHOOK_BYTES_MAX {
+        return Err(HandlerError(format!("the handler's path has {} bytes: use at most {WEBHOOK_BYTES_MAX}", path.len())));
+    }
+    // The characters of RFC 3986 §3.3. A query is not allowed, because it could hold a secret, and the path is shown to everyone.
+    let allowed = |c: char| c.is_ascii_alphanumeric() || "-._~:/@!$&'()*+,;=%".contains(c);
+    if path.starts_with('/') || !path.chars().all(allowed) {
+        return Err(HandlerError(
+            "the handler's path is not allowed: use http:NAME/path with one slash after the name and without a query, and \
+             percent-encode non-ASCII characters"
+                .to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 /// Validates a handler's service or webhook, and its method.
@@ -74,18 +137,20 @@ pub fn check_handler(handler: &HandlerRecord) -> Result<(), HandlerError> {
             false => Err(HandlerError(format!("a webhook has no method: omit {}", names::shown(&handler.method)))),
         };
     }
-    if handler.structured {
+    if handler.structured && !is_http_service(handler) {
         let service = names::shown(&handler.service);
-        return Err(HandlerError(format!("structured applies only to webhooks, and {service} is a service: omit it")));
+        return Err(HandlerError(format!("structured applies only to webhooks and HTTP services, not to {service}: omit it")));
     }
     names::check_service("service", &handler.service).map_err(|wrong| match handler.service.contains(':') {
         true => HandlerError(format!("{wrong}; a webhook begins with http:// or https://")),
         false => HandlerError(wrong.to_string()),
     })?;
-    let others = [(names::HTTP, "an HTTP"), (names::TCP, "a TCP")];
-    if let Some((_, kind)) = others.iter().find(|(prefix, _)| handler.service.starts_with(prefix)) {
+    if is_http_service(handler) {
+        return check_path(&handler.method);
+    }
+    if handler.service.starts_with(names::TCP) {
         return Err(HandlerError(format!(
-            "{:?} is {kind} service: a handler must be a gRPC service, a Thrift service or a webhook",
+            "{:?} is a TCP service: a handler must be a gRPC, Thrift or HTTP service, or a webhook",
             handler.service
         )));
     }

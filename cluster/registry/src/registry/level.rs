@@ -3,6 +3,7 @@
 
 use weft_batch::{has_extended_fields, has_large_fields};
 use weft_cluster_base::Feature;
+use weft_cluster_base::filter::Filter;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
     ConfigureGroup, ConfigureService, CreateGroup, CreateSchedule, GrantRole, PutInstance, RegistryCommand,
@@ -48,6 +49,10 @@ pub(super) fn level_of(command: &Command) -> u32 {
                 || has_compaction_deadline(change.retention) =>
         {
             Feature::TopicChanges.level()
+        }
+        Command::BindHandler(bind) if bind.signing_keys.is_some() => Feature::SignedWebhooks.level(),
+        Command::BindHandler(bind) if bind.handler.as_ref().is_some_and(super::handlers::is_http_service) => {
+            Feature::HttpHandlers.level()
         }
         Command::DeleteTopic(delete) if delete.id.is_some() => Feature::TopicDeletionById.level(),
         Command::CreateTopic(create) if !create.former_ids.is_empty() => Feature::Backups.level(),
@@ -212,6 +217,9 @@ fn thrift_transport(put: &PutInstance) -> Option<ThriftTransport> {
 
 /// Older nodes would drop the fields that they do not know, and their registry would diverge.
 fn level_of_settings(settings: &GroupSettings) -> u32 {
+    if Filter::of(settings).is_ok_and(|filter| filter.is_some_and(|it| it.feature() == Feature::FilterOperators)) {
+        return Feature::FilterOperators.level();
+    }
     if names::is_extended_topic(settings.dead_letter_topic()) {
         return Feature::Kafka.level();
     }

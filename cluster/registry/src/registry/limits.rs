@@ -43,8 +43,12 @@ pub const GROUPS_PER_TOPIC_MAX: usize = 1_000;
 pub const GROUPS_MAX: usize = 200_000;
 /// Groups of a cluster that have a handler.
 pub const HANDLERS_MAX: usize = 10_000;
-/// Bytes of a webhook's URL.
+/// Bytes of a webhook's URL, or of the path of a handler on an HTTP service.
 pub const WEBHOOK_BYTES_MAX: usize = 1_024;
+/// Signing keys of one handler: the current one, and another during a rotation.
+pub const SIGNING_KEYS_MAX: usize = 2;
+/// Length of a signing key: the range that Standard Webhooks specifies.
+pub const SIGNING_KEY_BYTES: std::ops::RangeInclusive<usize> = 24..=64;
 /// Named observers of one topic. The least recently seen is evicted.
 pub const OBSERVERS_PER_TOPIC_MAX: usize = 100;
 /// The shortest ack deadline of a group, in milliseconds.

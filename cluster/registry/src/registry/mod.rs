@@ -66,7 +66,7 @@ pub use call_topics::{CALL_QUEUE_GROUP, call_keys_topic, call_queue_topic, is_ca
 pub use codec::StateError;
 pub use features::TopicFeature;
 pub use groups::dead_letter_topic;
-pub use handlers::{HANDLE, HANDLE_BATCH, HandlerError, check_handler};
+pub use handlers::{HANDLE, HANDLE_BATCH, HandlerError, check_handler, check_signing_keys, http_path, takes_batches};
 pub use level::command;
 pub use mirrors::{SWITCHED_MESSAGE, mirrored_topic};
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};

@@ -15,6 +15,7 @@ mod mailbox;
 mod metrics;
 mod observers;
 mod peer_requests;
+mod pending;
 mod publish;
 mod read;
 mod read_query;

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use weft_api::{HeartbeatTimer, ProtocolError, checks, records};
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
+use weft_cluster_base::filter::Filter;
 use weft_cluster_base::hashing::original_partitions;
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::{ClientEpochs, Config};
@@ -348,8 +349,9 @@ async fn open_subscription(
         checks::name("observer", &open.name)?;
     }
     if !(open.filter.is_empty() && open.name.is_empty()) {
-        // An older leader would ignore the filter and the name.
-        sessions.inner.forward.view().registry.require(Feature::Filters)?;
+        // An older leader would ignore the filter and the name, or reject the filter's operators.
+        let filter = Filter::parse_any(&open.filter).unwrap_or_default();
+        sessions.inner.forward.view().registry.require(filter.map_or(Feature::Filters, |filter| filter.feature()))?;
     }
     let topic = find_topic(sessions, &caller, &open).await?;
     let consumer = sessions.inner.host.random_id();

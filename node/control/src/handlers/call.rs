@@ -9,11 +9,11 @@ use tonic::{Code, Status};
 use weft_batch::is_webhook;
 use weft_cluster_base::caller::{Caller, Trace};
 use weft_cluster_base::ids::{Epoch, GroupId, PartitionId, TopicId};
-use weft_cluster_registry::registry::HANDLE;
-use weft_cluster_registry::registry::names::THRIFT;
+use weft_cluster_registry::registry::names::{HTTP, THRIFT};
+use weft_cluster_registry::registry::takes_batches;
 use weft_cluster_routing::route;
 use weft_host::BoxFuture;
-use weft_mesh::{CallError, CallProxy, CallSpec, Http2Pool, ThriftPool, UnaryError};
+use weft_mesh::{CallError, CallProxy, CallSpec, Http1Pool, Http2Pool, ThriftPool, UnaryError};
 use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
 use weft_proto::v1::{Delivery, ErrorCode, Event, HandleBatchResponse, HandleResponse, Verdict};
 use weft_telemetry::{SpanKind, TraceSpan, Tracer, trace_of};
@@ -52,10 +52,11 @@ pub struct InvokeError {
 /// Calls a handler and returns its encoded response.
 pub type HandlerInvoker = Arc<dyn Fn(Invocation) -> BoxFuture<'static, Result<Bytes, InvokeError>> + Send + Sync>;
 
-/// Returns an invoker for gRPC, Thrift and webhook handlers. A call uses the trace and the key of its first event.
+/// Returns an invoker for gRPC, Thrift, HTTP and webhook handlers. A call uses the trace and the key of its first event.
 pub fn mesh_invoker(
     calls: CallProxy<Http2Pool>,
     thrift_calls: CallProxy<ThriftPool>,
+    http_calls: CallProxy<Http1Pool>,
     webhooks: WebhookClient,
     caller: Caller,
     tracer: Tracer,
@@ -63,6 +64,7 @@ pub fn mesh_invoker(
     Arc::new(move |invocation| {
         let calls = calls.clone();
         let thrift_calls = thrift_calls.clone();
+        let http_calls = http_calls.clone();
         let caller = caller.clone();
         let webhooks = webhooks.clone();
         let tracer = tracer.clone();
@@ -71,8 +73,14 @@ pub fn mesh_invoker(
             let span = span(&tracer, &trace, &invocation);
             let caller = caller.traced(span.as_ref().map_or(trace, |span| span.trace().clone()));
             if is_webhook(&invocation.handler.service) {
-                let response = webhooks.handle(invocation, &caller.trace).await?;
+                let signing_keys = webhooks.signing_keys(&invocation)?;
+                let response = webhooks.handle(invocation, &caller.trace, signing_keys.as_ref()).await?;
                 return Ok(response.encode_to_vec().into());
+            }
+            if invocation.handler.service.starts_with(HTTP) {
+                let signing_keys = webhooks.signing_keys(&invocation)?;
+                let post = webhooks.handle_at_service(http_calls, caller, key, invocation, signing_keys.as_ref());
+                return Ok(Box::pin(post).await?.encode_to_vec().into());
             }
             if let Some(plain) = invocation.handler.service.strip_prefix(THRIFT).map(str::to_owned) {
                 let response = thrift::handle(&thrift_calls, caller, invocation, &plain).await?;
@@ -219,9 +227,9 @@ fn request(spec: &PushSpec, events: &[Delivery]) -> PushRequest {
 }
 
 fn parse_responses(spec: &PushSpec, encoded: Bytes, events: usize) -> Result<Vec<HandleResponse>, InvokeError> {
-    let responses = match spec.handler.method == HANDLE {
-        true => HandleResponse::decode(encoded).map(|response| vec![response]),
-        false => HandleBatchResponse::decode(encoded).map(|batch| batch.responses),
+    let responses = match takes_batches(&spec.handler) {
+        true => HandleBatchResponse::decode(encoded).map(|batch| batch.responses),
+        false => HandleResponse::decode(encoded).map(|response| vec![response]),
     };
     let HandlerRecord { service, method, .. } = &spec.handler;
     let invalid =
@@ -255,6 +263,7 @@ async fn send_reply(spec: &PushSpec, delivery: &Delivery, result: Event, reply: 
 
 #[cfg(test)]
 mod tests {
+    use weft_cluster_registry::registry::HANDLE;
     use weft_proto::v1::{HandleBatchRequest, HandleRequest, PushedEvent};
 
     use super::*;

@@ -23,7 +23,7 @@ use weft_batch::{handler_name, is_webhook};
 use weft_broker::forward::{ConsumerOptions, DeliverySpec, DeliveryStreams};
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_events::delivery::Config;
-use weft_cluster_registry::registry::{HANDLE, Service};
+use weft_cluster_registry::registry::{Service, takes_batches};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route;
 use weft_common::Backoff;
@@ -74,12 +74,8 @@ struct CallLimits {
 }
 
 impl CallLimits {
-    fn of(method: &str) -> CallLimits {
-        match method == HANDLE {
-            true => CallLimits { events_max: 1, calls_max: 64, credit: 128 },
-            false => CallLimits { events_max: 500, calls_max: 4, credit: 4_000 },
-        }
-    }
+    const SINGLE: CallLimits = CallLimits { events_max: 1, calls_max: 64, credit: 128 };
+    const BATCHED: CallLimits = CallLimits { events_max: 500, calls_max: 4, credit: 4_000 };
 }
 
 /// An event that waits for a call, or is in one.
@@ -173,7 +169,7 @@ impl PushTask {
 
     async fn until_validated(&mut self, shared: &DispatcherState) -> Option<()> {
         let spec = self.spec.clone();
-        while let Some(pause) = shared.pauses.get(&spec.handler.service) {
+        while let Some(pause) = shared.pauses.get(&spec.namespace, &spec.handler) {
             self.health.set(shared, HandlerState::Waiting, pause.reason);
             self.wait_outside_group(tokio::time::sleep_until(pause.until)).await?;
         }
@@ -207,7 +203,7 @@ impl PushTask {
 
     async fn join(&mut self) {
         let shared = self.shared.clone();
-        let limits = CallLimits::of(&self.spec.handler.method);
+        let limits = if takes_batches(&self.spec.handler) { CallLimits::BATCHED } else { CallLimits::SINGLE };
         let consumer = shared.host.random_id();
         let spec = DeliverySpec {
             caller: shared.caller.clone(),
@@ -469,7 +465,7 @@ impl<'a> PushSession<'a> {
         let PushSpec { namespace, handler, .. } = &*self.push.spec;
         let view = self.push.shared.view.borrow();
         let is_owned = view.registry.service_of_grpc(namespace, &handler.service).is_some_and(Service::is_owned);
-        if is_owned { CallLimits::of(HANDLE) } else { self.limits }
+        if is_owned { CallLimits::SINGLE } else { self.limits }
     }
 
     /// Starts calls for the waiting events, as far as the limits allow.
@@ -526,7 +522,7 @@ impl<'a> PushSession<'a> {
     /// Returns whether the webhook is paused, and if so, schedules the next call for the end of the pause.
     fn wait_out_pause(&mut self) -> bool {
         let PushTask { shared, spec, health, .. } = &*self.push;
-        let Some(pause) = shared.pauses.get(&spec.handler.service) else { return false };
+        let Some(pause) = shared.pauses.get(&spec.namespace, &spec.handler) else { return false };
         if !self.waiting.is_empty() {
             health.set(shared, HandlerState::Waiting, pause.reason);
         }

@@ -104,7 +104,7 @@ impl World {
 
     async fn bind(&self, group: &str, service: &str, method: &str) {
         let handler = HandlerRecord { service: service.into(), method: method.into(), structured: false };
-        let bind = BindHandler { topic: self.topic.0, group: group.into(), handler: Some(handler), instead_of: None };
+        let bind = BindHandler { topic: self.topic.0, group: group.into(), handler: Some(handler), ..BindHandler::default() };
         self.node.propose(Command::BindHandler(bind)).await;
     }
 
@@ -380,7 +380,7 @@ async fn poison_event_does_not_use_up_the_deliveries_of_its_batch() {
     .await;
     let settings = Some(GroupSettings { max_deliveries: Some(3), ..GroupSettings::default() });
     let create = CreateGroup { topic: world.topic.0, name: "limited".into(), settings, ..CreateGroup::default() };
-    let unbind = BindHandler { topic: world.topic.0, group: "g".into(), handler: None, instead_of: None };
+    let unbind = BindHandler { topic: world.topic.0, group: "g".into(), handler: None, ..BindHandler::default() };
     world.node.propose(Command::BindHandler(unbind)).await;
     world.node.propose(Command::CreateGroup(create)).await;
     world.store(5).await;

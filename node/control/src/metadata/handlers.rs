@@ -7,7 +7,8 @@ use weft_api::records::handler_method;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_cluster_registry::access::{self, Resource};
-use weft_cluster_registry::registry::{State, names};
+use weft_cluster_registry::policy::CallTarget;
+use weft_cluster_registry::registry::{self, State, http_path, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_common::address::redact_url;
 use weft_host::BoxFuture;
@@ -41,7 +42,7 @@ impl HandlerAdmin {
     /// Binds a group to a handler, replacing any previous one. Creates the group if it does not exist.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
+    /// `INVALID_ARGUMENT`, `UNKNOWN_TOPIC` or `FEATURE_LEVEL`.
     pub fn bind<'a>(
         &'a self,
         caller: &'a Caller,
@@ -49,14 +50,27 @@ impl HandlerAdmin {
     ) -> BoxFuture<'a, Result<v1::Handler, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
-            let v1::BindHandlerRequest { topic, namespace, group, service, method, start, filter, structured } =
+            let v1::BindHandlerRequest { topic, namespace, group, service, method, start, filter, structured, secrets } =
                 request;
             checks::topic(&namespace, &topic)?;
             checks::name("group", &group)?;
             checks::filter(&filter)?;
             let start = checks::group_start(start)? as u32;
             let handler = checks::handler_record(service, method, structured)?;
+            let signing_keys = checks::signing_keys(&handler, &secrets)?;
             let record = self.topic(&namespace, &topic).await?;
+            let bind = Command::BindHandler(BindHandler {
+                topic: record.id,
+                group: group.clone(),
+                handler: Some(handler.clone()),
+                instead_of: None,
+                signing_keys,
+            });
+            // Checked first, so that a rejected request leaves no group behind.
+            let allowed = check_may_call(&self.store.view(), caller, &record.namespace, &handler);
+            allowed.inspect_err(|failure| self.store.audit_denial(caller, "bind handler", failure))?;
+            self.store.newest().await.require_level(registry::command(bind.clone()).level)?;
+
             let settings = GroupSettings { filter: (!filter.is_empty()).then_some(filter), ..GroupSettings::default() };
             let create = CreateGroup {
                 topic: record.id,
@@ -69,11 +83,10 @@ impl HandlerAdmin {
                 return Err(unexpected());
             };
             if settings.filter.is_some() && known.settings.as_ref().is_none_or(|now| now.filter != settings.filter) {
-                let change = ConfigureGroup { topic: record.id, name: group.clone(), settings: Some(settings) };
+                let change = ConfigureGroup { topic: record.id, name: group, settings: Some(settings) };
                 self.store.change(caller, Command::ConfigureGroup(change)).await?;
             }
-            let bind = BindHandler { topic: record.id, group, handler: Some(handler.clone()), instead_of: None };
-            let Outcome::Group(bound) = self.store.change(caller, Command::BindHandler(bind)).await? else {
+            let Outcome::Group(bound) = self.store.change(caller, bind).await? else {
                 return Err(unexpected());
             };
             let stat = match known.handler.as_ref() == Some(&handler) {
@@ -100,7 +113,7 @@ impl HandlerAdmin {
             checks::topic(&namespace, &topic)?;
             checks::name("group", &group)?;
             let record = self.topic(&namespace, &topic).await?;
-            let bind = BindHandler { topic: record.id, group, handler: None, instead_of: None };
+            let bind = BindHandler { topic: record.id, group, ..BindHandler::default() };
             self.store.change(caller, Command::BindHandler(bind)).await.map(drop)
         })
     }
@@ -167,6 +180,14 @@ impl HandlerAdmin {
     }
 }
 
+/// Checks that the caller may post to the handler's path, if it is an HTTP service. Nodes post under their own identity, so the
+/// administrator of a topic could otherwise reach every path of every service in its namespace.
+fn check_may_call(view: &ClusterView, caller: &Caller, namespace: &str, handler: &HandlerRecord) -> Result<(), v1::Error> {
+    let Some(path) = http_path(handler) else { return Ok(()) };
+    let service = &handler.service;
+    access::check_call(view, caller, namespace, service, &CallTarget { service, method: "POST", path: &path })
+}
+
 /// Returns the status of a handler that has not been called yet.
 fn initial_stat(now_ms: i64) -> HandlerStat {
     let problem = "the handler was just bound and has not been called yet".to_owned();
@@ -197,6 +218,7 @@ fn public_handler(
         problem,
         since_ms,
         structured: handler.structured,
+        secret_count: group.signing_keys.as_ref().map_or(0, |it| it.keys.len() as u32),
     }
 }
 
@@ -204,6 +226,19 @@ fn public_handler(
 mod tests {
     use super::*;
     use crate::metadata::testing::FakeRegistry;
+
+    #[test]
+    fn binding_an_http_service_needs_the_permission_to_call_it() {
+        let fake = FakeRegistry::bootstrapped();
+        fake.change(|view| view.enforces_access = true);
+        let is_allowed = |caller: &Caller, service: &str| {
+            let handler = HandlerRecord { service: service.into(), method: "events".into(), structured: false };
+            check_may_call(&fake.view.borrow(), caller, "default", &handler).is_ok()
+        };
+        assert!(!is_allowed(&Caller::anonymous(), "http:shop"));
+        assert!(is_allowed(&Caller::node("n1"), "http:shop"));
+        assert!(is_allowed(&Caller::anonymous(), "http://shop.example/"), "a webhook is not part of the mesh");
+    }
 
     #[test]
     fn redacts_webhook_url_without_admin_permission() {

@@ -2,6 +2,7 @@
 
 mod dry_run;
 mod groups;
+mod pending;
 mod retry;
 mod seek;
 mod truncate;
@@ -25,7 +26,7 @@ use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
-    ConfigureTopic, CreateTopic, DeleteTopic, ObserverRecord, ObserverStat, PartitionStat, Settle, TopicRecord,
+    ConfigureTopic, CreateTopic, DeleteTopic, ObserverRecord, ObserverStat, PartitionStat, PendingQuery, Settle, TopicRecord,
     TruncatePartition,
 };
 use weft_proto::v1::{self, ErrorCode};
@@ -61,6 +62,8 @@ pub trait PartitionOwners: Send + Sync + 'static {
         settle: Settle,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<u64, v1::Error>>;
+    /// Lists a group's running and retrying events at their partition's leader.
+    fn pending_events(&self, query: PendingQuery) -> BoxFuture<'_, Result<Vec<v1::PendingEvent>, v1::Error>>;
     /// Deletes the oldest events of a partition at its leader.
     fn truncate(&self, request: TruncatePartition) -> BoxFuture<'_, Result<v1::TruncatedPartition, v1::Error>>;
     /// Returns the batch that holds an offset below the partition's end. If the event was removed, returns a later batch or `None`.
@@ -98,6 +101,10 @@ impl PartitionOwners for Forwarder {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<u64, v1::Error>> {
         Box::pin(Forwarder::settle(self, caller, partition, settle, timeout))
+    }
+
+    fn pending_events(&self, query: PendingQuery) -> BoxFuture<'_, Result<Vec<v1::PendingEvent>, v1::Error>> {
+        Box::pin(Forwarder::pending_events(self, query, STATS_TIMEOUT))
     }
 
     fn truncate(&self, request: TruncatePartition) -> BoxFuture<'_, Result<v1::TruncatedPartition, v1::Error>> {

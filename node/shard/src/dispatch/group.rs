@@ -3,6 +3,7 @@
 mod ack_publish;
 mod claims;
 mod damage;
+mod operator;
 mod redelivery_log;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -421,6 +422,8 @@ impl DispatchTask {
                 let waiting = self.pending_redeliveries(partition, &ranges);
                 return self.round.redeliver(partition, ranges, waiting, reply);
             }
+            Message::Operate(request) => return self.operate(request),
+            Message::ListRunning { partition, reply } => return drop(reply.send(self.core.running(partition))),
             Message::Seek { partition, offset, reply } => return self.round.seek(partition, offset, reply),
         };
         self.input(input);
@@ -459,6 +462,7 @@ impl DispatchTask {
                 continue;
             }
             self.flow.settled(partition, &part.ranges);
+            self.replica.dispatchers.last_errors.lock().forget(self.group, partition, &part.ranges);
             self.input(Input::Committed { partition, ranges: part.ranges });
             self.redeliver(partition, &part.redeliver);
         }
@@ -537,7 +541,9 @@ impl DispatchTask {
                         self.pass(propose);
                     }
                     Effect::SkipDeleted { propose } => self.pass(propose),
-                    Effect::Failed { partition, offset, failures } => {
+                    Effect::Failed { partition, offset, failures, reason } => {
+                        let key = (self.group, partition, offset);
+                        self.replica.dispatchers.last_errors.lock().record(key, failures.count, reason);
                         self.round.failed(partition, offset, failures, now);
                     }
                     Effect::Park { partition, offset, failures, reason } => {

@@ -5,6 +5,7 @@ mod flow;
 mod group;
 mod handover;
 mod outputs;
+mod pending;
 mod redrive;
 mod round;
 mod seek;
@@ -18,6 +19,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Epoch, GroupId, NodeId, PartitionId, TopicId};
 use weft_cluster_events::delivery::{ConsumerId, Departure, Holder, OffsetRange, REDELIVERED_MAX, Verdict};
+use weft_cluster_events::pending::LastErrors;
 use weft_cluster_events::rejections;
 
 use bytes::Bytes;
@@ -35,6 +37,8 @@ use weft_proto::v1::{self, AckAnswer, AckRefusal, EpochFrame, Error, ErrorCode, 
 
 use self::flow::Flow;
 pub(super) use self::handover::transfer_hook;
+pub(super) use self::pending::failing;
+use self::pending::{OperatorRequest, RunningEvents};
 use super::replica::ShardReplica;
 
 /// The bytes that each delivery counts against its consumer's byte credit, in addition to its event.
@@ -54,6 +58,8 @@ pub(super) struct Dispatchers {
     running: Mutex<BTreeMap<(TopicId, GroupId), Handle>>,
     members: Mutex<BTreeMap<(TopicId, GroupId, ConsumerId), GroupMember>>,
     consumers: AtomicU64,
+    /// Kept here, because a group's task ends with its last consumer.
+    last_errors: Mutex<LastErrors>,
     /// The last dispatch number. A process leads an epoch at most once, so (epoch, dispatch number) identifies a
     /// dispatch uniquely.
     begun: AtomicU32,
@@ -181,6 +187,13 @@ enum Message {
         ranges: Vec<(u64, u64)>,
         reply: oneshot::Sender<Vec<AckRefusal>>,
     },
+    /// Retries or dead-letters pending events, on behalf of an operator.
+    Operate(OperatorRequest),
+    /// Requests a partition's events in flight.
+    ListRunning {
+        partition: u32,
+        reply: oneshot::Sender<RunningEvents>,
+    },
     /// Moves the group's cursor to `offset`.
     Seek {
         partition: u32,
@@ -259,7 +272,7 @@ pub(super) async fn serve(
     let mut membership = Membership { replica: replica.clone(), member_key, inputs, left: false };
     let principal = caller.principal.to_string();
     let address = open.address;
-    let member = GroupMember { consumer: open.consumer, node: from.0, address, principal, ..GroupMember::default() };
+    let member = GroupMember { consumer: open.consumer, node: from.0, address, principal, name: open.name };
     replica.dispatchers.lock_members().insert(member_key, member);
     for partition in partitions {
         let frame = EpochFrame { partition, epoch: epoch.0, ..EpochFrame::default() };
@@ -384,6 +397,9 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
     if settle.settlement() == Settlement::RetryParked {
         return redrive::add(replica, epoch, settle).await;
     }
+    if matches!(settle.settlement(), Settlement::RetryNow | Settlement::Park) {
+        return pending::operate(replica, id, epoch, &settle).await;
+    }
     let mut ranges = Vec::new();
     let mut count = 0;
     let mut requested = 0u64;
@@ -409,6 +425,11 @@ pub(super) async fn settle(replica: &Arc<ShardReplica>, id: PartitionId, settle:
             requested = requested.saturating_add(last - first + 1);
             count += if skips { open } else { last - first + 1 - open };
             ranges.push((first, last));
+        }
+        if skips {
+            let copies = pending::named_copies(&state.shard, id, &settle);
+            count += copies.len() as u64;
+            ranges.extend(copies);
         }
     }
     if !skips && requested > REDELIVERED_MAX as u64 {

@@ -201,6 +201,13 @@ impl Topics for FakeService {
         Err(Status::unimplemented("groups stay where they are"))
     }
 
+    async fn list_pending_events(
+        &self,
+        _: Request<ListPendingEventsRequest>,
+    ) -> Result<Response<ListPendingEventsResponse>, Status> {
+        Err(Status::unimplemented("failures are not recorded"))
+    }
+
     async fn settle_events(&self, _: Request<SettleEventsRequest>) -> Result<Response<SettleEventsResponse>, Status> {
         Err(Status::unimplemented("consumers settle events"))
     }

@@ -1,7 +1,7 @@
 //! Handlers and filters of groups.
 
 use weft_fuzz::golden;
-use weft_proto::internal::v1::{BindHandler, HandlerRecord, ObserverSeen, ObserversSeen};
+use weft_proto::internal::v1::{BindHandler, HandlerRecord, ObserverSeen, ObserversSeen, SigningKeys};
 
 use super::*;
 
@@ -12,7 +12,7 @@ fn bind(group: &str, handler: Option<(&str, &str)>) -> Command {
         ..HandlerRecord::default()
     };
     let handler = handler.map(record);
-    Command::BindHandler(BindHandler { topic: 1, group: group.into(), handler, instead_of: None })
+    Command::BindHandler(BindHandler { topic: 1, group: group.into(), handler, ..BindHandler::default() })
 }
 
 /// Returns a webhook that receives structured events.
@@ -21,7 +21,12 @@ fn webhook() -> HandlerRecord {
 }
 
 fn rebind(handler: Option<HandlerRecord>, instead_of: Option<HandlerRecord>) -> Command {
-    Command::BindHandler(BindHandler { topic: 1, group: "g".into(), handler, instead_of })
+    Command::BindHandler(BindHandler { topic: 1, group: "g".into(), handler, instead_of, signing_keys: None })
+}
+
+fn signed(handler: HandlerRecord, keys: &[&[u8]]) -> Command {
+    let signing_keys = Some(SigningKeys { keys: keys.iter().map(|key| key.to_vec().into()).collect() });
+    Command::BindHandler(BindHandler { topic: 1, group: "g".into(), handler: Some(handler), instead_of: None, signing_keys })
 }
 
 fn configure(filter: &str) -> Command {
@@ -171,4 +176,108 @@ fn fuzz_handlers_of_the_registry() {
         log.state.apply(LogPosition { term: 1, index: log.index }, &entry);
         assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state), "a written state can be read");
     });
+}
+
+#[test]
+fn filters_with_lists_or_patterns_need_their_level() {
+    let mut log = log();
+    let commands = [configure("type in (a, b)"), configure("key matches a.*.#")];
+    log.state.level = 5;
+    log.ok(configure("type = (a,b)"));
+    for command in commands.clone() {
+        log.refused_with(command, ErrorCode::FeatureLevel, "level 6");
+    }
+    log.state.level = 6;
+    for command in commands.clone() {
+        log.ok(command);
+    }
+    let entries = commands.map(|command| crate::registry::command(command).encode_to_vec());
+    golden("registry-filter-operators", &entries.concat());
+}
+
+#[test]
+fn signing_keys_stay_until_they_are_replaced_or_cannot_apply() {
+    let first_bytes = |log: &Log| {
+        let group = log.state.group(TopicId(1), "g").expect("it is there");
+        group.signing_keys.iter().flat_map(|it| &it.keys).map(|key| key[0]).collect::<Vec<u8>>()
+    };
+    let mut log = log();
+    log.state.level = 6;
+    log.ok(signed(webhook(), &[&[1; 24]]));
+    log.ok(signed(webhook(), &[&[2; 64], &[1; 24]]));
+    log.ok(rebind(Some(HandlerRecord { structured: false, ..webhook() }), None));
+    log.ok(bind("g", Some(("http:shop", "events"))));
+    log.ok(configure("type = a"));
+    assert_eq!(first_bytes(&log), [2, 1]);
+    assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
+
+    for ending in [bind("g", None), bind("g", Some(("shop.Billing", HANDLE))), rebind(None, Some(webhook()))] {
+        log.ok(signed(webhook(), &[&[3; 32]]));
+        assert_eq!(first_bytes(&log), [3]);
+        log.ok(ending);
+        assert!(first_bytes(&log).is_empty());
+    }
+}
+
+#[test]
+fn signing_keys_are_not_formatted() {
+    let formatted = format!("{:?}", signed(webhook(), &[&[b'z'; 24]]));
+    assert!(formatted.contains("SigningKeys(1 hidden)") && !formatted.contains("zz"), "{formatted}");
+}
+
+#[test]
+fn rejects_invalid_signing_keys_and_paths() {
+    let mut log = log();
+    log.state.level = 6;
+    let key: &[u8] = &[1; 32];
+    let grpc = HandlerRecord { service: "shop.Billing".into(), structured: false, ..webhook() };
+    let long = "a".repeat(limits::WEBHOOK_BYTES_MAX + 1);
+    for (command, message) in [
+        (signed(webhook(), &[]), "there are 0 secrets"),
+        (signed(webhook(), &[key; 3]), "there are 3 secrets"),
+        (signed(webhook(), &[key, &[1; 23]]), "has 23 bytes: use 24 to 64"),
+        (signed(webhook(), &[&[1; 65]]), "has 65 bytes"),
+        (signed(grpc, &[key]), "only to webhooks and HTTP services"),
+        (bind("g", Some(("http:shop", "/events"))), "one slash"),
+        (bind("g", Some(("http:shop", "events?key=1"))), "without a query"),
+        (bind("g", Some(("http:shop", "a b"))), "percent-encode"),
+        (bind("g", Some(("http:shop", &long))), "use at most 1024"),
+        (bind("g", Some(("tcp:redis", HANDLE))), "is a TCP service"),
+    ] {
+        log.refused_with(command, ErrorCode::InvalidArgument, message);
+    }
+}
+
+#[test]
+fn the_method_of_an_http_service_is_a_path() {
+    use crate::registry::{http_path, takes_batches};
+
+    for (service, method, path, batches) in [
+        ("http:shop", "", Some("/"), false),
+        ("http:shop", HANDLE_BATCH, Some("/HandleBatch"), false),
+        ("http://shop/events", HANDLE, None, false),
+        ("shop.Billing", HANDLE_BATCH, None, true),
+    ] {
+        let handler = HandlerRecord { service: service.into(), method: method.into(), structured: false };
+        assert_eq!((http_path(&handler).as_deref(), takes_batches(&handler)), (path, batches), "{service}");
+    }
+}
+
+#[test]
+fn signing_keys_and_http_services_need_their_level() {
+    let mut log = log();
+    let commands = [bind("g", Some(("http:shop", "jobs/new"))), signed(webhook(), &[&[1; 24], &[2; 24]])];
+    log.state.level = 5;
+    log.ok(bind("g", Some(("http://shop/events", HANDLE))));
+    for command in commands.clone() {
+        log.refused_with(command, ErrorCode::FeatureLevel, "level 6");
+    }
+    log.state.level = 6;
+    for command in commands.clone() {
+        log.ok(command);
+    }
+    let entries = commands.map(|command| crate::registry::command(command).encode_to_vec());
+    let signing_keys = log.state.group(TopicId(1), "g").and_then(|group| group.signing_keys.clone());
+    let record = GroupRecord { signing_keys, ..GroupRecord::default() };
+    golden("registry-signed-and-http-handlers", &[entries.concat(), record.encode_to_vec()].concat());
 }

@@ -617,7 +617,7 @@ impl Backend for FakeBackend {
             state: state.into(),
             problem: problem.into(),
             since_ms: NOW_MS - 42_000,
-            structured: false,
+            ..v1::Handler::default()
         };
         let waiting = handler("copies", v1::HandlerState::Waiting, "no instance of shop.Audit can be called");
         ready(self.some(vec![handler("audit", v1::HandlerState::Ready, ""), waiting]))

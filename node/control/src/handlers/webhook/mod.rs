@@ -5,6 +5,8 @@
 mod connection;
 mod request;
 mod response;
+mod service;
+mod signature;
 #[cfg(test)]
 mod tests;
 
@@ -15,7 +17,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioTimer;
 use tokio::time::{Instant, timeout_at};
@@ -24,8 +26,8 @@ use weft_cluster_registry::registry::{self, Webhook};
 use weft_host::{Host, Tasks};
 use weft_net::endpoint::TaskSpawner;
 use weft_net::http1::{DEFAULT_IDLE_TIMEOUT, RESPONSE_HEADERS_MAX};
-use weft_proto::internal::v1::BindHandler;
 use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{BindHandler, SigningKeys};
 use weft_proto::v1::HandleResponse;
 use weft_registry::RegistryHandle;
 
@@ -54,7 +56,7 @@ pub struct WebhookClient {
 }
 
 impl WebhookClient {
-    /// Creates a client. It uses `registry` and `caller` to unbind webhooks that return 410.
+    /// Creates a client. It reads signing keys from `registry`, and unbinds webhooks that return 410 as `caller`.
     pub fn new(
         host: Arc<dyn Host>,
         registry: RegistryHandle,
@@ -103,34 +105,81 @@ impl WebhookClient {
         })
     }
 
-    /// Posts the invocation's event as part of `trace`. A webhook that returns 410 is unbound from its group.
+    /// Returns the current signing keys of the invocation's group, if it has any.
+    ///
+    /// # Errors
+    /// The group no longer has this handler, so its keys are gone or belong to another.
+    pub(super) fn signing_keys(&self, invocation: &Invocation) -> Result<Option<SigningKeys>, InvokeError> {
+        let token = invocation.request.events.first().and_then(|pushed| DeliveryToken::parse(&pushed.token).ok());
+        let view = self.registry.view().borrow().clone();
+        match token.and_then(|token| view.registry.group_by_id(token.group)) {
+            Some(group) if group.handler.as_ref() == Some(&invocation.handler) => Ok(group.signing_keys.clone()),
+            _ => Err(InvokeError { sent: false, reason: "the group's handler has changed".to_owned() }),
+        }
+    }
+
+    /// Posts the invocation's event to its webhook as part of `trace`.
     ///
     /// # Errors
     /// The webhook did not respond, or returned a failure status.
-    pub(super) async fn handle(&self, invocation: Invocation, trace: &Trace) -> Result<HandleResponse, InvokeError> {
-        let Invocation { handler, request, deadline, pauses, .. } = invocation;
-        let failed = |reason: String| InvokeError { sent: true, reason };
-        let Webhook { address, .. } = Webhook::read(&handler.service).map_err(|wrong| failed(wrong.to_string()))?;
-        let post = request::post(&handler, &request, trace, &self.origin).map_err(failed)?;
-        let (head, body) = self.exchange(&address, post, deadline).await?.into_parts();
-        let now = UNIX_EPOCH + Duration::from_millis(u64::try_from(self.host.wall().0).unwrap_or_default());
+    pub(super) async fn handle(
+        &self,
+        invocation: Invocation,
+        trace: &Trace,
+        signing_keys: Option<&SigningKeys>,
+    ) -> Result<HandleResponse, InvokeError> {
+        let webhook = Webhook::read(&invocation.handler.service);
+        let Webhook { address, .. } = webhook.map_err(|wrong| InvokeError { sent: true, reason: wrong.to_string() })?;
+        let post = self.post(&invocation, trace, signing_keys)?;
+        let response = self.exchange(&address, post.map(Full::new), invocation.deadline).await?;
+        self.read_response(&address, invocation, response).await
+    }
+
+    fn post(
+        &self,
+        Invocation { handler, request, .. }: &Invocation,
+        trace: &Trace,
+        signing_keys: Option<&SigningKeys>,
+    ) -> Result<Request<Bytes>, InvokeError> {
+        let post = request::post(handler, request, trace, &self.origin, signing_keys, self.unix_time().as_secs());
+        post.map_err(|reason| InvokeError { sent: true, reason })
+    }
+
+    fn unix_time(&self) -> Duration {
+        Duration::from_millis(u64::try_from(self.host.wall().0).unwrap_or_default())
+    }
+
+    /// Reads the response of the handler at `address`. A handler that returns 410 is unbound from its group.
+    async fn read_response<B>(
+        &self,
+        address: &str,
+        invocation: Invocation,
+        response: Response<B>,
+    ) -> Result<HandleResponse, InvokeError>
+    where
+        B: Body<Data = Bytes>,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        let Invocation { namespace, handler, request, deadline, pauses } = invocation;
+        let (head, body) = response.into_parts();
+        let now = UNIX_EPOCH + self.unix_time();
         let retry_after = response::retry_after(&head.headers, now);
         // Source: the specification's §2.2. The rate limit is not a failure of this event.
         if let Some(delay) = retry_after.filter(|_| head.status == StatusCode::TOO_MANY_REQUESTS) {
             let reason = format!("{address} returned {}: paused for {} s (Retry-After)", head.status, delay.as_secs());
-            pauses.start(&handler.service, delay, &reason);
+            pauses.start(&namespace, &handler, delay, &reason);
             return Err(InvokeError { sent: false, reason });
         }
         // A body that is too long or times out is dropped. The status alone still decides the outcome.
         let body = timeout_at(deadline, Limited::new(body, RESPONSE_BYTES_MAX).collect()).await;
         let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes()).unwrap_or_default();
         if head.status != StatusCode::GONE {
-            return response::read(&address, &head, body, retry_after);
+            return response::read(address, &head, body, retry_after);
         }
         let topic = request.events.first().and_then(|pushed| DeliveryToken::parse(&pushed.token).ok());
         let topic = topic.map_or(0, |token| token.partition.topic.0);
         let group = request.group.clone();
-        let bind = BindHandler { topic, group: request.group, handler: None, instead_of: Some(handler) };
+        let bind = BindHandler { topic, group: request.group, instead_of: Some(handler), ..BindHandler::default() };
         let command = registry::command(Command::BindHandler(bind));
         if let Err(error) = self.registry.propose(&self.caller, command, UNBIND_TIMEOUT).await {
             // The next delivery gets 410 again, and retries the unbinding.

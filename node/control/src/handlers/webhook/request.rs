@@ -7,11 +7,13 @@ use http_body_util::Full;
 use prost::Message;
 use serde::de::IgnoredAny;
 use weft_cluster_base::caller::Trace;
+use weft_cluster_registry::registry::http_path;
 use weft_formats::cloudevents::{self, DeliveredEvent, JSON};
-use weft_proto::internal::v1::{HandlerRecord, PushRequest};
+use weft_proto::internal::v1::{HandlerRecord, PushRequest, SigningKeys};
 use weft_proto::v1::Event;
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
 
+use super::signature;
 use crate::handlers::token::DeliveryToken;
 
 const AGENT: &str = "weft";
@@ -25,7 +27,7 @@ pub(super) fn validation(url: &str, origin: &str) -> http::Result<Request<Full<B
 }
 
 /// Builds the request that posts the single event of `pushed` as a CloudEvent, in the handler's content mode and as
-/// part of `trace`.
+/// part of `trace`. `now_s` is the Unix time for its signatures.
 ///
 /// # Errors
 /// A one-sentence reason if the request cannot be built.
@@ -34,7 +36,9 @@ pub(super) fn post(
     pushed: &PushRequest,
     trace: &Trace,
     origin: &str,
-) -> Result<Request<Full<Bytes>>, String> {
+    signing_keys: Option<&SigningKeys>,
+    now_s: u64,
+) -> Result<Request<Bytes>, String> {
     let one = pushed.events.first().ok_or("there is no event")?;
     let event = Event::decode(one.event.clone()).map_err(|error| format!("the event cannot be decoded: {error}"))?;
     let delivered = DeliveredEvent {
@@ -71,9 +75,12 @@ pub(super) fn post(
     }
     // hyper omits `Content-Length` for an empty body, and many servers then return 411 or fail.
     headers.insert(CONTENT_LENGTH, body.len().into());
-    let request = Request::post(&handler.service).body(Full::new(body));
+    let request = Request::post(http_path(handler).unwrap_or_else(|| handler.service.clone())).body(body);
     let mut request = request.map_err(|error| format!("invalid webhook URL: {error}"))?;
     *request.headers_mut() = headers;
+    if let Some(keys) = signing_keys {
+        signature::sign(&mut request, keys, &signature::message_id(pushed, one, &event), now_s);
+    }
     Ok(request)
 }
 

@@ -83,6 +83,10 @@ impl World {
     }
 
     async fn push_event(&self, handler: HandlerRecord, event: Event) -> Result<HandleResponse, InvokeError> {
+        self.webhooks.handle(self.invocation(handler, event), &Trace::default(), None).await
+    }
+
+    fn invocation(&self, handler: HandlerRecord, event: Event) -> Invocation {
         let partition = PartitionId { topic: self.topic, index: 0 };
         let token = DeliveryToken { partition, group: GroupId(1), offset: 17, epoch: Epoch(3), dispatch: 1 }.encode();
         let event =
@@ -90,12 +94,7 @@ impl World {
         let request =
             PushRequest { topic: "orders".into(), namespace: "default".into(), group: "g".into(), events: vec![event] };
         let deadline = Instant::now() + Duration::from_secs(30);
-        self.webhooks
-            .handle(
-                Invocation { namespace: "default".into(), handler, request, deadline, pauses: self.pauses.clone() },
-                &Trace::default(),
-            )
-            .await
+        Invocation { namespace: "default".into(), handler, request, deadline, pauses: self.pauses.clone() }
     }
 
     fn bound(&self) -> bool {
@@ -143,7 +142,7 @@ async fn an_event_without_data_has_a_length() {
 #[tokio::test]
 async fn a_webhook_that_is_gone_is_unbound_and_its_successor_is_not() {
     let world = World::start(|_| StatusCode::GONE.into_response()).await;
-    let bind = |handler| BindHandler { topic: world.topic.0, group: "g".into(), handler, instead_of: None };
+    let bind = |handler| BindHandler { topic: world.topic.0, group: "g".into(), handler, ..BindHandler::default() };
     world.node.propose(Command::BindHandler(bind(Some(world.handler(true))))).await;
     let gone = world.push(world.handler(false)).await.expect_err("the webhook is gone");
     assert!(!gone.sent && gone.reason.contains("410"), "{}", gone.reason);
@@ -212,8 +211,33 @@ async fn rate_limit_pauses_the_url_and_is_not_a_failure() {
     let world = World::start(|_| (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "3600")]).into_response()).await;
     let error = world.push(world.handler(false)).await.expect_err("a rate limit");
     assert!(!error.sent, "{}", error.reason);
-    let pause = world.pauses.get(&world.handler(false).service).expect("a pause");
+    let pause = world.pauses.get("default", &world.handler(false)).expect("a pause");
     assert!(pause.until > Instant::now() + Duration::from_secs(3_000));
-    assert!(world.pauses.get(&format!("http://{}/other", world.address)).is_none());
+    let other = HandlerRecord { service: format!("http://{}/other", world.address), ..world.handler(false) };
+    assert!(world.pauses.get("default", &other).is_none());
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn only_the_current_handler_of_a_group_gets_its_signatures() {
+    let world = World::start(|_| StatusCode::NO_CONTENT.into_response()).await;
+    let keys = SigningKeys { keys: vec![vec![1; 24].into(), vec![2; 24].into()] };
+    let handler = Some(world.handler(true));
+    let signing_keys = Some(keys.clone());
+    let bind = BindHandler { topic: world.topic.0, group: "g".into(), handler, instead_of: None, signing_keys };
+    world.node.propose(Command::BindHandler(bind)).await;
+    let mut view = world.node.registry.view();
+    view.wait_for(|view| view.registry.handled_groups().next().is_some()).await.expect("the node runs");
+
+    let replaced = world.invocation(world.handler(false), Event::default());
+    assert!(world.webhooks.signing_keys(&replaced).is_err_and(|error| !error.sent));
+    let current = world.invocation(world.handler(true), Event::default());
+    assert_eq!(world.webhooks.signing_keys(&current).expect("it is bound"), Some(keys.clone()));
+
+    world.webhooks.handle(current, &Trace::default(), Some(&keys)).await.expect("a response");
+    world.push(world.handler(true)).await.expect("a response");
+    let received = world.received.lock().clone();
+    assert_eq!(received[0].2["webhook-signature"].to_str().expect("text").matches("v1,").count(), 2);
+    assert!(!received[1].2.contains_key("webhook-signature"));
     world.node.stop().await;
 }

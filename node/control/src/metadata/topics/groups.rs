@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use weft_api::records::group;
 use weft_api::{checks, error};
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
 use weft_cluster_events::flow;
@@ -189,7 +190,7 @@ impl TopicAdmin {
         })
     }
 
-    /// Skips or redelivers events for a group, or retries its dead letters. Returns the number of events affected.
+    /// Skips, retries, dead-letters or redelivers events for a group, or retries its dead letters. Returns the number of events affected.
     ///
     /// # Errors
     /// As for `describe_group`, and errors from the partition leaders.
@@ -211,6 +212,10 @@ impl TopicAdmin {
             let settlement = checks::settle_events(&request, topic.partitions)?;
             if settlement == v1::Settlement::Redeliver {
                 registry.require_release_2("redelivering events")?;
+            }
+            if matches!(settlement, v1::Settlement::RetryNow | v1::Settlement::Park) {
+                // An older leader would take these for a redelivery.
+                registry.require(Feature::PendingEvents)?;
             }
             let mut partitions = BTreeMap::<u32, Vec<v1::AckedRange>>::new();
             for v1::OffsetRange { partition, first, last, .. } in request.ranges {
@@ -257,11 +262,12 @@ pub(super) fn subscriber(view: &ClusterView, member: &GroupMember) -> v1::GroupM
         node: view.name_of(NodeId(member.node)),
         address: member.address.clone(),
         principal: member.principal.clone(),
+        name: member.name.clone(),
     }
 }
 
 /// Returns a group's statistics in one partition.
-fn group_stat<'a>(stat: &'a PartitionStat, group: &GroupRecord) -> Option<&'a GroupStat> {
+pub(super) fn group_stat<'a>(stat: &'a PartitionStat, group: &GroupRecord) -> Option<&'a GroupStat> {
     // A partition lists its groups by ID. A scan for each of 1,000 groups in 1,024 partitions would take seconds.
     stat.groups.get(stat.groups.binary_search_by_key(&group.id, |it| it.group).ok()?)
 }
@@ -287,6 +293,7 @@ pub(super) fn described_group(
         v1::GroupCursor { partition, acked_below, lag, end_offset, acked, retrying, expired, missed, in_flight }
     });
     let groups = of_group.map(|(_, group)| group);
+    let failing = groups.clone().filter_map(|group| group.failing).max_by_key(|event| event.failures);
     // A consumer is connected to every shard leader, so deduplicate by ID.
     let members: BTreeMap<u64, &GroupMember> =
         groups.flat_map(|group| &group.members).map(|member| (member.consumer, member)).collect();
@@ -296,5 +303,6 @@ pub(super) fn described_group(
         cursors: cursors.collect(),
         group: Some(group(record, topic)),
         members: members.collect(),
+        failing,
     }
 }

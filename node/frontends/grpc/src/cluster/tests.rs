@@ -18,7 +18,7 @@ use weft_control::metadata::topics::{PartitionOwners, TopicAdmin};
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
-    CreateGroup, CreateTopic, GroupStat, NodeRecord, PartitionStat, PlanSeats, PlanShards, PlannedShard, RegisterNode,
+    CreateGroup, CreateTopic, GroupStat, NodeRecord, PartitionStat, PendingQuery, PlanSeats, PlanShards, PlannedShard, RegisterNode,
     SeatsTaken, Settle, TruncatePartition,
 };
 use weft_proto::v1::cluster_client::ClusterClient;
@@ -86,6 +86,10 @@ impl PartitionOwners for Fake {
         _: u64,
     ) -> BoxFuture<'a, Result<Option<weft_batch::Batch>, v1::Error>> {
         Box::pin(async { Ok(None) })
+    }
+
+    fn pending_events(&self, _: PendingQuery) -> BoxFuture<'_, Result<Vec<v1::PendingEvent>, v1::Error>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     fn stalls(&self) -> Vec<String> {

@@ -94,6 +94,13 @@ impl topics_server::Topics for TopicsService {
         Ok(Response::new(v1::SeekGroupResponse { positions }))
     }
 
+    async fn list_pending_events(
+        &self,
+        request: Request<v1::ListPendingEventsRequest>,
+    ) -> RpcResult<v1::ListPendingEventsResponse> {
+        self.0.pending_events(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
     async fn settle_events(&self, request: Request<v1::SettleEventsRequest>) -> RpcResult<v1::SettleEventsResponse> {
         let events = self.0.settle(&caller(&request), request.into_inner()).await.map_err(status)?;
         Ok(Response::new(v1::SettleEventsResponse { events }))

@@ -13,7 +13,7 @@ use weft_control::metadata::topics::PartitionOwners;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
-    CreateGroup, FlowCounts, GroupMember, GroupStat, NodeRecord, PartitionStat, RegisterNode, SetFeatureLevel, Settle,
+    CreateGroup, FlowCounts, GroupMember, GroupStat, NodeRecord, PartitionStat, PendingQuery, RegisterNode, SetFeatureLevel, Settle,
     TruncatePartition,
 };
 use weft_proto::v1::topics_client::TopicsClient;
@@ -41,6 +41,13 @@ impl PartitionOwners for FakeOwners {
         _: u64,
     ) -> BoxFuture<'a, Result<Option<weft_batch::Batch>, v1::Error>> {
         Box::pin(async { Ok(None) })
+    }
+
+    /// Each partition has the pending events 5 and 8.
+    fn pending_events(&self, query: PendingQuery) -> BoxFuture<'_, Result<Vec<v1::PendingEvent>, v1::Error>> {
+        let offsets = [5, 8].into_iter().filter(|offset| *offset >= query.from_offset).take(query.events_max as usize);
+        let event = |offset| v1::PendingEvent { partition: query.partition, offset, ..Default::default() };
+        Box::pin(std::future::ready(Ok(offsets.map(event).collect())))
     }
 
     fn stalls(&self) -> Vec<String> {
