@@ -56,6 +56,7 @@ func TestWithCluster(t *testing.T) {
 		"service":    callsRegisteredServices,
 		"pause":      pausesAndResumes,
 		"batches":    consumesCompressedEventsInBatches,
+		"tickets":    cancelsDelayedEvents,
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -125,6 +126,23 @@ func panicNacksAndResultReachesThePublisher(t *testing.T, ctx context.Context, c
 	if parked.Outcome != weft.OutcomeParked || !strings.Contains(parked.Reason, "out of milk") {
 		t.Fatalf("got %+v", parked)
 	}
+}
+
+func cancelsDelayedEvents(t *testing.T, ctx context.Context, client *weft.Client) {
+	must(client.CreateTopic(ctx, "reminders", weft.WithPartitions(4)))
+	reminder := weft.Event{Key: []byte("booking-7"), Delay: time.Hour}
+	kept := must(client.Publish(ctx, "reminders", reminder))
+	cancelled := must(client.Publish(ctx, "reminders", reminder))
+	for range 2 {
+		want(t, must(client.CancelTicket(ctx, "reminders", cancelled)).State, weftv1.TicketState_TICKET_STATE_CANCELLED)
+	}
+
+	// The receipt of an event without a delay has no ticket, which must not select ticket 0.
+	_, err := client.CancelTicket(ctx, "reminders", must(client.Publish(ctx, "reminders", weft.Event{Key: reminder.Key})))
+	wantError(t, err, weft.ErrInvalidArgument)
+	want(t, must(client.DescribeTicket(ctx, "reminders", kept)).State, weftv1.TicketState_TICKET_STATE_WAITING)
+	_, err = client.DescribeTicket(ctx, "reminders", weft.Receipt{Partition: kept.Partition, Ticket: 1000, Delayed: true})
+	wantError(t, err, weft.ErrNotFound)
 }
 
 func pausesAndResumes(t *testing.T, ctx context.Context, client *weft.Client) {

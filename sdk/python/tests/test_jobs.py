@@ -12,6 +12,7 @@ import weft
 from weft._delivery import describe_failure
 from weft._prefetch import TURN_S, Prefetch
 from weft.testing import FakeDelivery
+from weft.v1.schedules_pb2 import TICKET_STATE_CANCELLED, TICKET_STATE_WAITING
 
 
 def connect(cluster):
@@ -92,6 +93,39 @@ def test_a_reason_has_the_type_and_keeps_its_location():
         assert reason.startswith(start)
         assert reason.endswith(f" (test_jobs.py:{charge.__code__.co_firstlineno + 1} in charge)")
         assert len(reason.encode()) <= 1024
+
+
+@pytest.mark.parametrize("method", ["json", "ack"])
+def test_a_reason_has_the_location_in_the_application_not_in_a_library(method):
+    def charge(order):
+        return order.json() if method == "json" else order.ack(bytes(5000))
+
+    with pytest.raises((ValueError, weft.WeftError)) as raised:
+        charge(FakeDelivery("not JSON"))
+    assert describe_failure(raised.value).endswith(f" (test_jobs.py:{charge.__code__.co_firstlineno + 1} in charge)")
+
+
+def test_a_delayed_event_is_cancelled_by_its_ticket(blocking_client):
+    blocking_client.create_topic("reminders", partitions=4)
+    kept, cancelled = [blocking_client.publish("reminders", "", key="booking-7", delay=3600) for _ in range(2)]
+    for _ in range(2):
+        ticket = blocking_client.cancel_ticket("reminders", cancelled.partition, cancelled.ticket)
+        assert ticket.state == TICKET_STATE_CANCELLED
+    # The receipt of an event without a delay has no ticket, which must not select ticket 0.
+    with pytest.raises(weft.WeftError, match="has no ticket"):
+        blocking_client.cancel_ticket("reminders", kept.partition, None)
+    assert blocking_client.describe_ticket("reminders", kept.partition, kept.ticket).state == TICKET_STATE_WAITING
+    with pytest.raises(weft.WeftError) as raised:
+        blocking_client.describe_ticket("reminders", kept.partition, 1000)
+    assert raised.value.code is weft.ErrorCode.NOT_FOUND
+
+
+def test_a_groups_backoff_is_set_and_changed(blocking_client):
+    blocking_client.create_topic("backoff", partitions=1)
+    settings = blocking_client.create_group("backoff", "billing", backoff=1, backoff_max=60).settings
+    assert (settings.backoff_first_ms, settings.backoff_max_ms) == (1000, 60_000)
+    settings = blocking_client.configure_group("backoff", "billing", backoff=2.5).settings
+    assert (settings.backoff_first_ms, settings.backoff_max_ms) == (2500, 60_000)
 
 
 async def test_a_loop_that_collects_a_batch_gets_it(cluster):

@@ -9,8 +9,9 @@ import { type CallOptions, type RpcOptions, unary } from "./connection/requests.
 import { type ConsumeOptions, Consumer } from "./consumer/consumer.js";
 import { checkHandler, type Handler } from "./consumer/handlers.js";
 import { type WaitOptions, withDeadline } from "./deadline.js";
-import { checkName, checkOptions, closedError, toWeftError, WeftError } from "./errors.js";
+import { checkInteger, checkName, checkOptions, closedError, invalidArgument, toWeftError, WeftError } from "./errors.js";
 import type { EventOptions, WeftEvent } from "./event.js";
+import { Schedules, type Ticket } from "./generated/weft/v1/schedules_pb.js";
 import { KeyValueStore } from "./key-value.js";
 import { type Closeable, type CloseOptions, closeTimeoutMs } from "./lifecycle.js";
 import { type ObserveOptions, Observer } from "./observer.js";
@@ -95,6 +96,27 @@ export class Client {
         this.connection.warnOfUnknown("call", options);
         const flushed = () => Promise.all([...this.sharedProducers.values()].map((producer) => producer.flush()));
         await withDeadline("flushing", options, flushed);
+    }
+
+    /**
+     * Returns the state of a delayed event, given the `partition` and `ticket` of its receipt. Rejects with `NOT_FOUND`
+     * if the ticket does not exist, or is not among the last 10,000 of its shard that have ended.
+     */
+    describeTicket(
+        topic: string,
+        partition: number,
+        ticket: bigint | undefined,
+        options?: CallOptions,
+    ): Promise<Ticket> {
+        return this.callTicket("describeTicket", topic, partition, ticket, options);
+    }
+
+    /**
+     * Cancels a delayed event, unless it has been delivered. The result's `state` reports which. It is safe to repeat,
+     * and fails like {@link describeTicket}.
+     */
+    cancelTicket(topic: string, partition: number, ticket: bigint | undefined, options?: CallOptions): Promise<Ticket> {
+        return this.callTicket("cancelTicket", topic, partition, ticket, options);
     }
 
     /** Opens a producer with its own settings and buffer. Rejects with `UNKNOWN_TOPIC` if the topic does not exist. */
@@ -236,6 +258,23 @@ export class Client {
         for (const result of results) {
             if (result.status === "rejected") throw result.reason;
         }
+    }
+
+    private async callTicket(
+        method: "describeTicket" | "cancelTicket",
+        topic: string,
+        partition: number,
+        ticket: bigint | undefined,
+        options: CallOptions = {},
+    ): Promise<Ticket> {
+        this.connection.warnOfUnknown("call", options);
+        // Protobuf would send a missing value as 0, which identifies another event.
+        if (typeof ticket !== "bigint") {
+            throw invalidArgument("ticket must be a bigint, from the receipt of a delayed event");
+        }
+        checkInteger("partition", partition, 0);
+        const request = { topic, namespace: this.namespace, partition, ticket };
+        return unary(this.connection, Schedules.method[method], request, { ...options, idempotent: true });
     }
 
     private whileOpen(): Connection {

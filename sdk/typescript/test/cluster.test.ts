@@ -13,7 +13,7 @@ import { promisify } from "node:util";
 
 import * as grpc from "@grpc/grpc-js";
 import { type Client, connect, EpochFence, type OpenTelemetryApi, protobufSerializer, serialize } from "weft-mesh-sdk";
-import { Balance, Services, TopicSchema } from "weft-mesh-sdk/proto";
+import { Balance, Services, TicketState, TopicSchema } from "weft-mesh-sdk/proto";
 import { type DevCluster, startDevCluster } from "weft-mesh-sdk/testing";
 
 import { Deferred, ignore } from "#internal/async";
@@ -206,4 +206,18 @@ test("a registered server is called through the channel, behind its fence", asyn
     fence.revoke(Array.from({ length: 4096 }, (_, slot) => ({ slot, epoch: 2n ** 63n })));
     assert.equal(await call(), grpc.status.ABORTED);
     await registration.drain(server);
+});
+
+test("a delayed event is cancelled by its ticket", async () => {
+    await client.topics.create("reminders", { partitions: 4 });
+    const remind = () => client.publish("reminders", "", { key: "booking-7", delayMs: 3_600_000 });
+    const kept = await remind();
+    const { partition, ticket } = await remind();
+    for (let round = 0; round < 2; round++) {
+        assert.equal((await client.cancelTicket("reminders", partition, ticket)).state, TicketState.CANCELLED);
+    }
+    // The receipt of an event without a delay has no ticket, which must not select ticket 0.
+    await assert.rejects(client.cancelTicket("reminders", partition, undefined), { code: "INVALID_ARGUMENT" });
+    assert.equal((await client.describeTicket("reminders", partition, kept.ticket)).state, TicketState.WAITING);
+    await assert.rejects(client.describeTicket("reminders", partition, 1000n), { code: "NOT_FOUND" });
 });

@@ -6,6 +6,7 @@ import { test } from "node:test";
 import type { PublishOptions } from "weft-mesh-sdk";
 import { fakeDelivery } from "weft-mesh-sdk/testing";
 
+import { describeFailure } from "#internal/consumer/handlers";
 import { Prefetch } from "#internal/consumer/prefetch";
 
 import { acceptSubscriber, controlledHandler, FakeNode } from "./fake-node.js";
@@ -41,6 +42,20 @@ test("a fake delivery records its first settlement", async () => {
     const empty = fakeDelivery();
     empty.park("no item");
     assert.deepEqual([empty.outcome, empty.reason], ["parked", "no item"]);
+});
+
+test("a reason has the error's type, and its location in the application instead of a library", () => {
+    assert.throws(
+        () => new URL("not a URL"),
+        (thrown) => /^TypeError: Invalid URL \(jobs\.js:\d+.*\)$/.test(describeFailure(thrown)),
+    );
+
+    const error = new Error("no connection");
+    const library = "Error: no connection\n    at connect (/shop/node_modules/pg/client.js:7:1)";
+    error.stack = `${library}\n    at async charge (/shop/billing.js:12:5)`;
+    assert.equal(describeFailure(error), "Error: no connection (billing.js:12 in charge)");
+    error.stack = library;
+    assert.equal(describeFailure(error), "Error: no connection (client.js:7 in connect)");
 });
 
 test("a fast job grows the window, and a slow one shrinks it and releases what waits", async (context) => {

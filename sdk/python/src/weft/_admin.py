@@ -142,6 +142,8 @@ class TopicAdmin:
         start: Literal["earliest", "now"] = "earliest",
         ack_deadline: float = 30,
         max_deliveries: int = 0,
+        backoff: float | None = None,
+        backoff_max: float | None = None,
         filter: str = "",
         exist_ok: bool = False,
         timeout: float | None = None,
@@ -152,6 +154,8 @@ class TopicAdmin:
             start: The initial position.
             ack_deadline: Seconds after which an event is redelivered if its consumer stops extending the deadline.
             max_deliveries: The number of failed deliveries after which an event is dead-lettered; 0 for no limit.
+            backoff: Seconds until a nacked event is redelivered, which double with each failure. Defaults to 0.1.
+            backoff_max: The limit of that delay in seconds, at least `backoff`. Defaults to 30.
             filter: Skips events that do not match, for example `type = order.placed`.
             exist_ok: Returns an existing group unchanged, instead of raising FAILED_PRECONDITION.
         """
@@ -163,6 +167,8 @@ class TopicAdmin:
             settings=events_pb2.GroupSettings(
                 ack_deadline_ms=to_millis("ack_deadline", ack_deadline),
                 max_deliveries=in_range("max_deliveries", max_deliveries),
+                backoff_first_ms=None if backoff is None else to_millis("backoff", backoff),
+                backoff_max_ms=None if backoff_max is None else to_millis("backoff_max", backoff_max),
                 filter=filter or None,
             ),
         )
@@ -182,6 +188,8 @@ class TopicAdmin:
         *,
         ack_deadline: float | None = None,
         max_deliveries: int | None = None,
+        backoff: float | None = None,
+        backoff_max: float | None = None,
         filter: str | None = None,
         paused: bool | None = None,
         timeout: float | None = None,
@@ -190,6 +198,8 @@ class TopicAdmin:
         settings = events_pb2.GroupSettings(
             ack_deadline_ms=None if ack_deadline is None else to_millis("ack_deadline", ack_deadline),
             max_deliveries=None if max_deliveries is None else in_range("max_deliveries", max_deliveries),
+            backoff_first_ms=None if backoff is None else to_millis("backoff", backoff),
+            backoff_max_ms=None if backoff_max is None else to_millis("backoff_max", backoff_max),
             filter=filter,
             paused=paused,
         )

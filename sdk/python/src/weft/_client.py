@@ -28,7 +28,7 @@ from ._producer_session import ProducerSession, SessionSettings
 from ._receipts import AckLevel, Receipt
 from ._registration import Registration, RegistrationOptions
 from ._tasks import log, spawn, within
-from .v1 import events_pb2
+from .v1 import events_pb2, schedules_pb2
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -120,6 +120,27 @@ class Client(TopicAdmin):
         check_timeout(timeout)
         if busy := [producer for producer in self._shared_producers.values() if producer._is_busy()]:
             await within(timeout, "flushing", asyncio.gather(*(producer.flush() for producer in busy)))
+
+    async def describe_ticket(
+        self, topic: str, partition: int, ticket: int | None, *, timeout: float | None = None
+    ) -> schedules_pb2.Ticket:
+        """Returns the state of a delayed event, given the `partition` and `ticket` of its receipt.
+
+        Raises NOT_FOUND if the ticket does not exist, or is not among the last 10,000 of its shard that have ended.
+        Raises INVALID_ARGUMENT if it is None.
+        """
+        request = self._ticket_request(topic, partition, ticket)
+        return await self._connection.call("Schedules/DescribeTicket", request, schedules_pb2.Ticket, timeout=timeout)
+
+    async def cancel_ticket(
+        self, topic: str, partition: int, ticket: int | None, *, timeout: float | None = None
+    ) -> schedules_pb2.Ticket:
+        """Cancels a delayed event, unless it has been delivered. The result's `state` reports which.
+
+        It is safe to repeat, and fails like `describe_ticket`.
+        """
+        request = self._ticket_request(topic, partition, ticket)
+        return await self._connection.call("Schedules/CancelTicket", request, schedules_pb2.Ticket, timeout=timeout)
 
     def producer(self, topic: str, **options: Unpack[ProducerOptions]) -> Producer:
         """Returns a producer with its own buffer and settings. See `ProducerOptions`."""
@@ -250,6 +271,17 @@ class Client(TopicAdmin):
                 lock._end()
             await self._connection.close()
             await self._channel._wait_closed()
+
+    def _ticket_request(self, topic: str, partition: int, ticket: int | None) -> schedules_pb2.TicketRequest:
+        # Protobuf would send None as 0, which is the ID of another event.
+        if ticket is None:
+            raise invalid('the receipt has no ticket, because its event was not delayed or used ack="accepted"')
+        return schedules_pb2.TicketRequest(
+            topic=topic,
+            namespace=self.namespace,
+            partition=in_range("partition", partition),
+            ticket=in_range("ticket", ticket, 0, 2**64 - 1),
+        )
 
     def _shared_producer(self, topic: str, ack: AckLevel) -> Producer:
         producer = self._shared_producers.get((topic, ack))

@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 RESULT_BYTES_MAX = 4096
 REASON_CHARACTERS_MAX = 1024
 
+# This SDK and the standard library.
+_LIBRARY_PREFIXES = (os.path.dirname(__file__) + os.sep, os.path.dirname(traceback.__file__) + os.sep, "<frozen ")
+
 
 def check_result(result: bytes | str) -> bytes:
     encoded = to_bytes("result", result)
@@ -34,10 +37,21 @@ def clean_reason(reason: object) -> str:
     return str(reason)[:REASON_CHARACTERS_MAX].encode(errors="replace").decode()
 
 
+def _is_library(path: str) -> bool:
+    return path.startswith(_LIBRARY_PREFIXES) or not {"site-packages", "dist-packages"}.isdisjoint(path.split(os.sep))
+
+
 def describe_failure(error: BaseException) -> str:
-    """Returns a reason such as `KeyError: 'card' (billing.py:12 in charge)`."""
+    """Returns a reason such as `KeyError: 'card' (billing.py:12 in charge)`.
+
+    The location is the innermost one outside libraries, if there is any: that of a database driver is the same for all
+    queries.
+    """
+    frames = list(traceback.walk_tb(error.__traceback__))
+    in_application = [(frame, line) for frame, line in frames if not _is_library(frame.f_code.co_filename)]
     location = ""
-    for frame, line in traceback.walk_tb(error.__traceback__):
+    if frames:
+        frame, line = (in_application or frames)[-1]
         location = f" ({os.path.basename(frame.f_code.co_filename)}:{line} in {frame.f_code.co_name})"
     text = f"{type(error).__name__}: {error}".removesuffix(": ")
     # The node keeps 1,024 bytes, which must include the location.

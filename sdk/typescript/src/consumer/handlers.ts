@@ -7,6 +7,7 @@ import type { Serializer } from "../serializer.js";
 import type { Delivery } from "./delivery.js";
 
 const REASON_BYTES_MAX = 1024;
+const LIBRARY_PATH = /^node:|[\\/]node_modules[\\/]/;
 
 /** Processes one delivery. Returning acks it and throwing nacks it, unless the handler has settled it itself. */
 export type Handler = (delivery: Delivery) => unknown;
@@ -69,7 +70,9 @@ export function describeFailure(thrown: unknown): string {
     const type = thrown.name === "Error" ? thrown.constructor.name : thrown.name;
     // The message can have lines that look like frames.
     const frames = String(thrown.stack).replace(String(thrown.message), "");
-    const [, caller, file, line] = /^ +at (?:async )?(?:(.+?) \()?(.+?):(\d+):\d+\)?$/m.exec(frames) ?? [];
+    const calls = [...frames.matchAll(/^ +at (?:async )?(?:(.+?) \()?(.+?):(\d+):\d+\)?$/gm)];
+    // A location in a library, such as a database driver, is the same for all its callers.
+    const [, caller, file, line] = calls.find((call) => !LIBRARY_PATH.test(call[2] ?? "")) ?? calls[0] ?? [];
     const location = file ? ` (${basename(file)}:${line}${caller ? ` in ${caller}` : ""})` : "";
     const text = Buffer.from(thrown.message ? `${type}: ${thrown.message}` : type);
     // The node keeps 1,024 bytes, which must include the location. A cut character becomes one of 3 bytes.

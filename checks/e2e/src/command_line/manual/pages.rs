@@ -13,6 +13,8 @@ pub(super) const PAGES: &[Page] = &[
         ..PLAIN
     },
     Page { name: "start/quick-start", skipped: &[("weft dev", RUNS)], ..PLAIN },
+    // `sdk/python/proof/test_jobs_guide.py` runs the page's programs.
+    Page { name: "events/background-jobs", ..PLAIN },
     Page {
         name: "events/publishing",
         // The groups can exist only after the page has created their topic.

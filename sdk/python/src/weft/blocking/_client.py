@@ -184,6 +184,8 @@ class Client:
         return self._channel
 
     flush = blocking(_client.Client.flush)
+    describe_ticket = blocking(_client.Client.describe_ticket)
+    cancel_ticket = blocking(_client.Client.cancel_ticket)
     request = blocking(_client.Client.request)
     request_many = blocking(_client.Client.request_many)
     reply = blocking(_client.Client.reply)

@@ -1,6 +1,7 @@
 package weft;
 
 import io.grpc.Channel;
+import io.grpc.MethodDescriptor;
 import java.time.Duration;
 import java.util.Collection;
 import java.util.HashMap;
@@ -17,6 +18,9 @@ import weft.v1.Event;
 import weft.v1.EventsGrpc;
 import weft.v1.ReplyEvent;
 import weft.v1.RequestEvent;
+import weft.v1.SchedulesGrpc;
+import weft.v1.Ticket;
+import weft.v1.TicketRequest;
 
 /**
  * A connection to a Weft cluster that fails over between its nodes. It is thread-safe, so one
@@ -137,6 +141,36 @@ public final class WeftClient implements AutoCloseable {
   public CompletableFuture<Void> flushWithin(Duration timeout) {
     return connections.loop.withDeadline(
         flush(), Errors.timeoutMs(timeout), "flushing did not finish");
+  }
+
+  /**
+   * Returns the state of a delayed event, given the partition and ticket of its receipt. The future
+   * fails with {@code NOT_FOUND} if the ticket does not exist, or is not among the last 10,000 of
+   * its shard that have ended.
+   */
+  public CompletableFuture<Ticket> describeTicket(String topic, int partition, long ticket) {
+    return callTicket(SchedulesGrpc.getDescribeTicketMethod(), topic, partition, ticket);
+  }
+
+  /**
+   * Cancels a delayed event, unless it has been delivered. The result's state reports which. It is
+   * safe to repeat, and fails like {@link #describeTicket}.
+   */
+  public CompletableFuture<Ticket> cancelTicket(String topic, int partition, long ticket) {
+    return callTicket(SchedulesGrpc.getCancelTicketMethod(), topic, partition, ticket);
+  }
+
+  private CompletableFuture<Ticket> callTicket(
+      MethodDescriptor<TicketRequest, Ticket> method, String topic, int partition, long ticket) {
+    TicketRequest request =
+        TicketRequest.newBuilder()
+            .setTopic(topic)
+            .setNamespace(namespace())
+            .setPartition(partition)
+            .setTicket(ticket)
+            .build();
+    return connections.loop.expose(
+        UnaryCall.idempotent(connections, method, request, requestTimeoutMs()).start());
   }
 
   /** Returns a builder for a producer with its own settings. */

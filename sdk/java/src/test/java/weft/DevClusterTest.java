@@ -18,6 +18,7 @@ import org.junit.rules.Timeout;
 import weft.WeftException.Code;
 import weft.testing.DevCluster;
 import weft.v1.ListTopicsRequest;
+import weft.v1.TicketState;
 import weft.v1.TopicsGrpc;
 
 /** Runs against {@code weft dev}, so it needs WEFT_BIN or the binary on the PATH. */
@@ -111,6 +112,27 @@ public class DevClusterTest {
       producer.publish(WeftEvent.of("", text)).join();
       assertEquals(text, events.iterator().next().event().text());
     }
+  }
+
+  @Test
+  public void aDelayedEventIsCancelledByItsTicket() {
+    client.topics().create("reminders", topic -> topic.setPartitions(4));
+    WeftEvent reminder = WeftEvent.builder().key("booking-7").delay(Duration.ofHours(1)).build();
+    long kept = client.publish("reminders", reminder).join().ticket().getAsLong();
+    PublishReceipt receipt = client.publish("reminders", reminder).join();
+    int partition = receipt.partition();
+    long cancelled = receipt.ticket().getAsLong();
+
+    for (int round = 0; round < 2; round++) {
+      assertEquals(
+          TicketState.TICKET_STATE_CANCELLED,
+          client.cancelTicket("reminders", partition, cancelled).join().getState());
+    }
+    assertEquals(
+        TicketState.TICKET_STATE_WAITING,
+        client.describeTicket("reminders", partition, kept).join().getState());
+    assertEquals(
+        Code.NOT_FOUND, failure(client.describeTicket("reminders", partition, 1000)).code());
   }
 
   @Test

@@ -1,0 +1,35 @@
+package weft
+
+import (
+	"context"
+
+	"weft.local/weft/weftv1"
+)
+
+// DescribeTicket returns the state of the delayed event that a receipt identifies by its Partition, Ticket and Delayed.
+// It fails with [ErrNotFound] if the ticket does not exist, or is not among the last 10,000 of its shard that have ended.
+func (c *Client) DescribeTicket(ctx context.Context, topic string, receipt Receipt) (*weftv1.Ticket, error) {
+	request, err := c.ticketRequest(topic, receipt)
+	if err != nil {
+		return nil, err
+	}
+	return weftv1.NewSchedulesClient(c.idempotent()).DescribeTicket(ctx, request)
+}
+
+// CancelTicket cancels a delayed event, unless it has been delivered. The result's State reports which. It is safe to
+// repeat, and fails like [Client.DescribeTicket].
+func (c *Client) CancelTicket(ctx context.Context, topic string, receipt Receipt) (*weftv1.Ticket, error) {
+	request, err := c.ticketRequest(topic, receipt)
+	if err != nil {
+		return nil, err
+	}
+	return weftv1.NewSchedulesClient(c.idempotent()).CancelTicket(ctx, request)
+}
+
+func (c *Client) ticketRequest(topic string, receipt Receipt) (*weftv1.TicketRequest, error) {
+	// The zero value of Ticket is the ID of another event.
+	if !receipt.Delayed {
+		return nil, invalidArgument("the receipt has no ticket, because its event was not delayed or used AckAccepted")
+	}
+	return &weftv1.TicketRequest{Topic: topic, Namespace: c.config.namespace, Partition: toUint32(receipt.Partition), Ticket: receipt.Ticket}, nil
+}
