@@ -2,8 +2,6 @@
 //!
 //! `backups.proto` describes their limits and errors.
 
-use std::collections::BTreeMap;
-
 use weft_proto::v1;
 use weft_sdk::{Client, Error};
 
@@ -19,13 +17,13 @@ pub(crate) async fn read_cut(client: &Client, id: u64, shard: u32, page: u32) ->
     client.backups().call("read a cut", request, |mut rpc, request| async move { rpc.read_cut(request).await }).await
 }
 
-/// Returns the offsets of the events that were delayed at a cut and have been delivered since, by ticket.
-pub(crate) async fn delivered_since_cut(
+/// Returns what has become of the events that were delayed at a cut.
+pub(crate) async fn ended_since_cut(
     client: &Client,
     topic: &str,
     partition: u32,
     cut: v1::CutTickets,
-) -> Result<BTreeMap<u64, u64>, Error> {
+) -> Result<v1::PartitionExport, Error> {
     let request = v1::ExportPartitionRequest {
         topic: topic.to_owned(),
         namespace: client.namespace().to_owned(),
@@ -37,7 +35,6 @@ pub(crate) async fn delivered_since_cut(
         .backups()
         .call("export a partition", request, |mut rpc, request| async move { rpc.export_partition(request).await })
         .await
-        .map(|export| export.delivered_tickets)
 }
 
 /// Renews a retention hold, or ends it if `release` is set.

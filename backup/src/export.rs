@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use weft_batch::{Batch, BatchError, Header};
+use weft_batch::{Batch, BatchError, Header, REPLACE};
 use weft_proto::v1::CutTickets;
 use weft_sdk::{ErrorCode, PartitionDescription, TopicDescription};
 
@@ -46,6 +46,8 @@ pub(crate) struct DelayedExport {
     /// Taken when the last page is read.
     at_cut: Option<CutTickets>,
     next_ticket: Option<u64>,
+    /// Whether the pages continue beyond the cut, because one of its events has been replaced.
+    reads_replacements: bool,
     tickets: SavedOffsets,
     count: u64,
     /// The highest end offset of any page.
@@ -92,6 +94,7 @@ impl DelayedExport {
             reader,
             at_cut,
             next_ticket: Some(0),
+            reads_replacements: false,
             tickets,
             count: 0,
             end_offset: 0,
@@ -100,34 +103,54 @@ impl DelayedExport {
     }
 
     pub(crate) async fn next_page(&mut self) -> Result<Option<Vec<Batch>>, Error> {
-        let tickets_below = self.at_cut.map_or(u64::MAX, |tickets| tickets.next);
-        let Some(from_ticket) = self.next_ticket else {
-            let Some(at_cut) = self.at_cut.take().filter(|at_cut| self.count < at_cut.count) else { return Ok(None) };
-            return match self.delivered(at_cut).await {
-                Err(error) if error.code() == Some(ErrorCode::OffsetTrimmed) => Err(self.reader.overtaken(DELIVERED)),
-                delivered => delivered.map(Some),
-            };
-        };
+        if let Some(from_ticket) = self.next_ticket {
+            return self.waiting(from_ticket).await.map(Some);
+        }
+        let Some(at_cut) = self.at_cut else { return Ok(None) };
+        if !self.reads_replacements && self.count >= at_cut.count {
+            return Ok(None);
+        }
+        match self.ended(at_cut).await {
+            Err(error) if error.code() == Some(ErrorCode::OffsetTrimmed) => Err(self.reader.overtaken(DELIVERED)),
+            ended => ended.map(Some),
+        }
+    }
 
+    async fn waiting(&mut self, from_ticket: u64) -> Result<Vec<Batch>, Error> {
+        let tickets_below = self.at_cut.map_or(u64::MAX, |tickets| tickets.next);
         let page = self.reader.export(from_ticket).await?;
-        self.next_ticket = page.next_ticket.filter(|ticket| *ticket < tickets_below);
+        self.next_ticket = page.next_ticket.filter(|ticket| self.reads_replacements || *ticket < tickets_below);
         self.end_offset = self.end_offset.max(page.end_offset);
         self.redeliveries.extend(page.redeliveries.into_iter().map(|pending| (pending.group, pending.offsets)));
+
         let mut batches = Vec::new();
         for packed in page.delayed {
             let header = Header::read(&packed).map_err(|error| self.corrupt(&error))?;
             if header.base_offset < tickets_below {
                 self.tickets.push(header.base_offset..header.end_offset());
                 batches.push(self.number(packed)?);
+            } else if self.reads_replacements && is_replacement(&packed) {
+                batches.push(self.number(packed)?);
             }
         }
-        Ok(Some(batches))
+        Ok(batches)
+    }
+
+    /// Looks for the events of the cut that were no longer waiting.
+    async fn ended(&mut self, at_cut: CutTickets) -> Result<Vec<Batch>, Error> {
+        let PartitionReader { client, topic, partition, .. } = &self.reader;
+        let ended = api::ended_since_cut(client, topic, *partition, at_cut).await?;
+        if ended.has_replacements && !self.reads_replacements {
+            // A replacement has a higher ticket, so reading to the end finds it. A restore keeps the last event of each ID.
+            self.reads_replacements = true;
+            return self.waiting(at_cut.next).await;
+        }
+        self.at_cut = None;
+        self.delivered(ended.delivered_tickets).await
     }
 
     /// Returns the events that became due between the cut and the export, which are in the partition beyond the cut.
-    async fn delivered(&mut self, at_cut: CutTickets) -> Result<Vec<Batch>, Error> {
-        let PartitionReader { client, topic, partition, .. } = &self.reader;
-        let mut delivered = api::delivered_since_cut(client, topic, *partition, at_cut).await?;
+    async fn delivered(&mut self, mut delivered: BTreeMap<u64, u64>) -> Result<Vec<Batch>, Error> {
         delivered.retain(|ticket, _| !self.tickets.contains(*ticket));
         let offsets: BTreeSet<u64> = delivered.into_values().collect();
         let Some((&first, &last)) = offsets.first().zip(offsets.last()) else { return Ok(Vec::new()) };
@@ -157,6 +180,11 @@ impl DelayedExport {
     fn corrupt(&self, error: &BatchError) -> Error {
         Error::Refused(format!("a node returned a corrupt delayed event of topic {}: {error}", self.reader.topic))
     }
+}
+
+fn is_replacement(packed: &Bytes) -> bool {
+    let event = Batch::parse(packed.clone()).and_then(|batch| batch.decode(0));
+    event.is_ok_and(|event| event.headers.contains_key(REPLACE))
 }
 
 /// Replaces a batch's offsets or tickets with consecutive numbers, starting at `first`.

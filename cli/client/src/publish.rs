@@ -44,10 +44,17 @@ pub async fn run(publish: Publish, target: &Target, output: &mut Output) -> Resu
     let delayed =
         publish.delay.map(|delay| SystemTime::now() + delay).and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     let delayed = delayed.map(|at| i64::try_from(at.as_millis()).unwrap_or(i64::MAX));
+    let mut headers = headers(&publish.headers)?;
+    if publish.replace {
+        if publish.deliver_at.or(delayed).is_none() {
+            return Err(Failure::invalid("--replace requires --delay or --deliver-at"));
+        }
+        headers.extend(weft_sdk::replacing(Event::default()).headers);
+    }
     let defaults = Defaults {
         event_type: publish.event_type.clone(),
         content_type: publish.content_type.clone(),
-        headers: headers(&publish.headers)?,
+        headers,
         ttl_s: publish.ttl.map_or(0, |ttl| u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX).max(1)),
         deliver_at_ms: publish.deliver_at.or(delayed).unwrap_or(0),
     };
@@ -202,8 +209,9 @@ fn print_receipt(
     let Event { key, deliver_at_ms, .. } = event;
     if let Some(ticket) = receipt.ticket {
         let outcome = match receipt.batch.duplicate {
-            true => "the event is a duplicate, so that ticket is unchanged; check it with `weft event ticket show`"
-                .to_owned(),
+            true => {
+                "the event is a duplicate, so that ticket is unchanged; to reschedule it, pass --replace".to_owned()
+            }
             false => format!("the event will be delivered at {}", format_time(*deliver_at_ms)),
         };
         let sentence = format!("ticket {}/{ticket}: {outcome}", receipt.partition);

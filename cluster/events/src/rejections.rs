@@ -1,13 +1,14 @@
 //! Errors of the publish and delivery paths. Each has one constructor, so that its code, retry advice and message agree.
 
-use weft_batch::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, BatchError};
+use weft_batch::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, BatchError, REPLACE};
+use weft_cluster_base::Feature;
 pub use weft_cluster_base::errors::outcome_unknown;
 use weft_cluster_base::errors::{error, not_owner, over};
 use weft_cluster_base::ids::{NodeId, PartitionId, ShardId};
-use weft_cluster_registry::registry::{SWITCHED_MESSAGE, mirrored_topic};
+use weft_cluster_registry::registry::{SWITCHED_MESSAGE, State, mirrored_topic};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::TopicRecord;
-use weft_proto::v1::{Ack, Error, ErrorCode, MirrorPhase, Retry, WriteMode};
+use weft_proto::v1::{Ack, Error, ErrorCode, Event, MirrorPhase, Retry, WriteMode};
 
 /// Returns the error for a shard that this node does not own, with the owner if it is known. Nothing was proposed.
 pub fn elsewhere(owner: Option<NodeId>) -> Error {
@@ -109,6 +110,33 @@ pub fn delay_too_long(due_ms: i64) -> Error {
 /// Returns the error for a delayed event that is published with HANDLED.
 pub fn delay_with_handled() -> Error {
     invalid("a publish with HANDLED cannot have deliver_at_ms in the future: publish it with COMMITTED")
+}
+
+/// Checks that a delayed event can replace another, if it asks to.
+///
+/// # Errors
+/// `INVALID_ARGUMENT` or `FEATURE_LEVEL`.
+pub fn check_replacement(registry: &State, topic: &TopicRecord, event: &Event) -> Result<(), Error> {
+    if !event.headers.contains_key(REPLACE) {
+        return Ok(());
+    }
+    if event.id.is_empty() {
+        return Err(invalid(format!(
+            "the event has the header {REPLACE}, but no ID; give it the ID of the event to replace"
+        )));
+    }
+    if topic.dedup_window_ms == 0 {
+        return Err(needs_deduplication(&topic.name));
+    }
+    registry.require(Feature::DelayedEventIds)
+}
+
+/// Returns the error for using the ID of a delayed event on a topic that does not track IDs.
+pub fn needs_deduplication(topic: &str) -> Error {
+    invalid(format!(
+        "topic {topic} does not track event IDs, so its delayed events cannot be replaced or cancelled by ID; run \
+         `weft topic configure {topic} --dedup-window 1m`"
+    ))
 }
 
 /// Returns `CORRUPT`: data on this node's disk failed an integrity check or could not be read.

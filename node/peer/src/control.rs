@@ -383,8 +383,11 @@ mod tests {
 
     #[test]
     fn ticket_requests_do_not_change() {
-        let query = AskTicket { topic: 3, partition: 4, ticket: 17, cancel: true, caller: Some(Caller::default()) };
+        let caller = Some(Caller::default());
+        let query = AskTicket { topic: 3, partition: 4, ticket: 17, cancel: true, caller, ..AskTicket::default() };
         let request = ControlRequest { request: Some(Request::Ticket(query)) };
         weft_fuzz::golden("control-ticket", &request.encode_to_vec());
+        let by_id = AskTicket { id_key: vec![7; 16].into(), ..AskTicket::default() };
+        weft_fuzz::golden("control-ticket-by-id", &by_id.encode_to_vec());
     }
 }

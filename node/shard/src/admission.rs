@@ -9,7 +9,8 @@ use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_base::retention::compaction::Keyed;
 use weft_cluster_events::rejections::{
-    bad_batch, check_writable, delay_too_long, delay_with_handled, disk_full, invalid, keyless, overloaded,
+    bad_batch, check_replacement, check_writable, delay_too_long, delay_with_handled, disk_full, invalid, keyless,
+    overloaded,
 };
 use weft_cluster_events::shard::{Appended, DELAY_MS_MAX, SkippedEvents, is_output_producer, is_shard};
 use weft_cluster_registry::view::ClusterView;
@@ -198,6 +199,20 @@ fn check_delay(
     }
     if topic.dedup_window_ms > 0 && first_with_id(batch)?.is_some() {
         view.registry.require(Feature::DelayedDeduplication)?;
+    }
+    check_replacements(view, topic, batch)
+}
+
+/// Rejects a delayed event that asks to replace another, but could not.
+fn check_replacements(view: &ClusterView, topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
+    // Outputs were checked with their ack, and cannot be rejected any more.
+    if is_output(batch) {
+        return Ok(());
+    }
+    for (index, record) in batch.records().map_err(bad_batch)? {
+        if let Ok(event) = Event::decode(record) {
+            check_replacement(&view.registry, topic, &event).map_err(|error| caused_by(index, error))?;
+        }
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Looks up and cancels delayed events by ticket.
+//! Looks up and cancels delayed events by ticket or by ID.
 
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
@@ -21,19 +21,27 @@ impl ShardManager {
         let shard = self.inner.shared.view().shard_of(id);
         let replica = shard.and_then(|shard| self.replica(shard)).ok_or_else(|| rejections::elsewhere(None))?;
         replica.confirm().await?;
+        let tickets = match <[u8; 16]>::try_from(&request.id_key[..]) {
+            Ok(key) => replica.state().shard.delayed().tickets_with_id(id, u128::from_le_bytes(key)),
+            Err(_) => vec![request.ticket],
+        };
+        let Some(&newest) = tickets.last() else {
+            return Err(error(
+                ErrorCode::NotFound,
+                format!("partition {} has no delayed event with this ID", id.index),
+            ));
+        };
         let lookup = || {
-            let found = replica.state().shard.delayed().ticket(id, request.ticket);
-            found.ok_or_else(|| {
-                error(ErrorCode::NotFound, format!("partition {} has no ticket {}", id.index, request.ticket))
-            })
+            let found = replica.state().shard.delayed().ticket(id, newest);
+            found.ok_or_else(|| error(ErrorCode::NotFound, format!("partition {} has no ticket {newest}", id.index)))
         };
         let found = lookup()?;
-        if !request.cancel || matches!(found, Ticket::Ended(_)) {
+        if !request.cancel || matches!(found, Ticket::Ended(_)) && tickets.len() == 1 {
             return Ok(ticket_to_proto(found));
         }
-        tracing::info!(%caller, partition = %id, ticket = request.ticket, "cancelling a delayed event");
-        timer::commit(&replica, TimedCommands { cancel_tickets: vec![request.ticket], ..TimedCommands::default() })
-            .await?;
+
+        tracing::info!(%caller, partition = %id, ticket = newest, "cancelling a delayed event");
+        timer::commit(&replica, TimedCommands { cancel_tickets: tickets, ..TimedCommands::default() }).await?;
         match lookup()? {
             Ticket::Waiting(_) => Err(rejections::read_only(id)),
             ended => Ok(ticket_to_proto(ended)),
@@ -45,7 +53,7 @@ fn ticket_to_proto(ticket: Ticket) -> v1::Ticket {
     let (state, deliver_at_ms, offset) = match ticket {
         Ticket::Waiting(due) => (TicketState::Waiting, due.0, None),
         Ticket::Ended(TicketEnd::Delivered(offset)) => (TicketState::Delivered, 0, Some(offset.0)),
-        Ticket::Ended(TicketEnd::Cancelled) => (TicketState::Cancelled, 0, None),
+        Ticket::Ended(TicketEnd::Cancelled | TicketEnd::Replaced(_)) => (TicketState::Cancelled, 0, None),
     };
     v1::Ticket { state: state.into(), deliver_at_ms, offset }
 }

@@ -63,6 +63,9 @@ pub const EXPIRED: &str = "weft-expired";
 /// The header that holds an event's time in RFC 3339 form, where `time_ms` cannot. With it, a `time_ms` of 0 is the Unix epoch.
 pub const EXACT_TIME: &str = "weft-exact-time";
 
+/// The header, with any value, of an event that replaces the waiting delayed events with its key and ID. It needs a delivery time.
+pub const REPLACE: &str = "weft-replace";
+
 /// Maximum length of a key below feature level 4, and in an HTTP header. Otherwise only the event's size limits a key.
 pub const KEY_BYTES_MAX: usize = 4 << 10;
 

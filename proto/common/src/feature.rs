@@ -176,6 +176,8 @@ features! {
     ThriftSessions = 6,
     /// A leader hands over its running deliveries, and their consumers claim them from the next one.
     DeliveryClaims = 6,
+    /// Shards find waiting delayed events by their event IDs, to replace and cancel them.
+    DelayedEventIds = 6,
     /// An operator can start a scrub.
     ScrubRequests = 6,
     /// A data directory has a second copy of its manifest, and of the state file of each group that has no other voter.

@@ -50,6 +50,8 @@ pub const ROUTES: &[Route] = &[
     Route::post("/v1/handlers:finish", "Handlers/FinishEvent"),
     Route::get("/v1/topics/{topic}/partitions/{partition}/tickets/{ticket}", "Schedules/DescribeTicket"),
     Route::delete("/v1/topics/{topic}/partitions/{partition}/tickets/{ticket}", "Schedules/CancelTicket"),
+    Route::get("/v1/topics/{topic}/delayed", "Schedules/ListDelayedEvents"),
+    Route::delete("/v1/topics/{topic}/delayed/{id}", "Schedules/CancelDelayedEvent"),
     Route::get("/v1/schedules", "Schedules/ListSchedules"),
     Route::post("/v1/schedules", "Schedules/CreateSchedule").of_field("schedule"),
     Route::get("/v1/schedules/{name}", "Schedules/DescribeSchedule"),

@@ -118,7 +118,7 @@ pub use key_value::{KeyValue, Lock, LockBuilder};
 pub use ownership::{EpochFence, SlotChange, SlotWatch};
 pub use parked::{Parked, ParkedEvent};
 pub use producer::{EventReceipt, Pending, Producer, ProducerBuilder, Published};
-pub use schedules::Schedules;
+pub use schedules::{Schedules, replacing};
 pub use schemas::Schemas;
 pub use serializer::{Json, Protobuf, Serializer, route_deletions, typed};
 pub use services::{InstanceBuilder, Registration, ServiceSettings, Services};
@@ -142,7 +142,7 @@ pub use weft_proto::v1::{
     CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, DurableCalls, FaultInjection, HeaderRoute, KeyOwnership,
     Mirror, OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset, ZonePreference,
 };
-pub use weft_proto::v1::{CreateTopicRequest, Output, Partitioner, RawHeader, TruncatedPartition};
+pub use weft_proto::v1::{CreateTopicRequest, DelayedEvent, Output, Partitioner, RawHeader, TruncatedPartition};
 pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schedule, schema_definition};
 
 /// Creates an event with a key and data, leaving all other attributes empty.

@@ -4,12 +4,22 @@ use std::time::Duration;
 
 use weft_proto::v1::schedules_client::SchedulesClient;
 use weft_proto::v1::{
-    CreateScheduleRequest, ListSchedulesRequest, ListSchedulesResponse, PauseScheduleRequest, Receipt, Schedule,
-    ScheduleDescription, ScheduleRequest, Ticket, TicketRequest,
+    CancelDelayedEventRequest, CreateScheduleRequest, Event, ListDelayedEventsRequest, ListDelayedEventsResponse,
+    ListSchedulesRequest, ListSchedulesResponse, PauseScheduleRequest, Receipt, Schedule, ScheduleDescription,
+    ScheduleRequest, Ticket, TicketRequest,
 };
 
 use crate::client::{Client, LIST_BYTES_MAX};
 use crate::error::Error;
+
+/// Makes a delayed event replace the waiting ones with its key and ID, instead of being their duplicate.
+///
+/// The event needs an `id` and a `deliver_at_ms`, and its topic a deduplication window.
+#[must_use]
+pub fn replacing(mut event: Event) -> Event {
+    event.headers.insert(weft_batch::REPLACE.to_owned(), "true".to_owned());
+    event
+}
 
 /// Manages the schedules and delayed events in the client's namespace. Created by [`Client::schedules`].
 ///
@@ -165,6 +175,48 @@ impl Schedules {
         self.client
             .rpc("cancel a ticket", self.ticket_of(topic, partition, ticket), |channel, request| async move {
                 SchedulesClient::new(channel).cancel_ticket(request).await
+            })
+            .await
+    }
+
+    /// Cancels the waiting delayed events with this `source` and `id`, and returns whether there were any.
+    ///
+    /// # Errors
+    ///
+    /// `InvalidArgument` if the topic has no deduplication window.
+    pub async fn cancel_id(&self, topic: &str, source: &str, id: &str) -> Result<bool, Error> {
+        let request = CancelDelayedEventRequest {
+            topic: topic.to_owned(),
+            namespace: self.client.namespace().to_owned(),
+            id: id.to_owned(),
+            source: source.to_owned(),
+        };
+        self.client
+            .rpc("cancel a delayed event", request, |channel, request| async move {
+                SchedulesClient::new(channel).cancel_delayed_event(request).await
+            })
+            .await
+            .map(|response| response.cancelled)
+    }
+
+    /// Returns up to 1,000 of a topic's waiting delayed events. `page_token` is empty, or the previous page's `next_page_token`.
+    ///
+    /// # Errors
+    ///
+    /// `UnknownTopic` if the topic does not exist.
+    pub async fn delayed(&self, topic: &str, page_token: &str) -> Result<ListDelayedEventsResponse, Error> {
+        let request = ListDelayedEventsRequest {
+            topic: topic.to_owned(),
+            namespace: self.client.namespace().to_owned(),
+            page_size: 0,
+            page_token: page_token.to_owned(),
+        };
+        self.client
+            .rpc("list delayed events", request, |channel, request| async move {
+                SchedulesClient::new(channel)
+                    .max_decoding_message_size(LIST_BYTES_MAX)
+                    .list_delayed_events(request)
+                    .await
             })
             .await
     }

@@ -110,3 +110,67 @@ fn ticks_and_tickets_fire_once_under_random_faults() {
         run_scenario(random(seed), client);
     }
 }
+
+/// Each ID is rescheduled several times before it is due, and some are then cancelled.
+async fn rescheduling_client(shared: WorkloadContext) -> turmoil::Result {
+    const IDS: u32 = 24;
+    const VERSIONS: u32 = 5;
+
+    let client = shared.connect_with_retry(0).await;
+    while client.topics().create(DELAYED, 4).await.is_err() && client.topics().describe(DELAYED).await.is_err() {
+        sleep(ms(100)).await;
+    }
+    while client.topics().dedup_window(DELAYED, ms(1_000)).await.is_err() {
+        sleep(ms(100)).await;
+    }
+    sleep(ms(500)).await;
+    let producer = client.producer(DELAYED).linger(ms(1)).timeout(ms(40_000)).open().await?;
+    shared.phase.send_replace(Phase::Storm);
+
+    let now_ms = || turmoil::since_epoch().unwrap_or_default().as_millis() as i64;
+    let schedule = async |id: u32, version: u32, delay_ms: i64| {
+        let event = Event { id: id.to_string(), deliver_at_ms: now_ms() + delay_ms, ..weft_sdk::event("", version.to_string()) };
+        producer.send(weft_sdk::replacing(event)).await
+    };
+    for version in 1..VERSIONS {
+        for id in 0..IDS {
+            schedule(id, version, 3_600_000).await?;
+            sleep(ms(80)).await;
+        }
+    }
+    producer.flush().await?;
+    for id in 0..IDS {
+        if id % 3 > 0 {
+            schedule(id, VERSIONS, 500).await?;
+            continue;
+        }
+        while client.schedules().cancel_id(DELAYED, "", &id.to_string()).await.is_err() {
+            sleep(ms(100)).await;
+        }
+    }
+    producer.flush().await?;
+
+    sleep(ms(30_000)).await;
+    let mut delivered: Vec<_> = stored(&client, DELAYED).await?.into_iter().map(|event| (event.id, event.data)).collect();
+    delivered.sort_by_key(|(id, _)| id.parse::<u32>().expect("a number"));
+    let expected = (0..IDS).filter(|id| id % 3 > 0).map(|id| (id.to_string(), VERSIONS.to_string().into()));
+    assert_eq!(delivered, Vec::from_iter(expected));
+    assert_eq!(client.schedules().delayed(DELAYED, "").await?.events, []);
+    Ok(())
+}
+
+#[test]
+fn only_the_last_replacement_fires_through_failovers() {
+    let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
+    let faults = vec![kill(3_000, 0), kill(5_000, 1), kill(7_000, 2), kill(9_000, 0)];
+    for seed in seeds([64]) {
+        run_scenario(plan(seed, ms(60_000), faults.clone()), rescheduling_client);
+    }
+}
+
+#[test]
+fn only_the_last_replacement_fires_under_random_faults() {
+    for seed in seeds([1306, 1307]) {
+        run_scenario(random(seed), rescheduling_client);
+    }
+}

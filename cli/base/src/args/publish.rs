@@ -97,13 +97,15 @@ pub struct Publish {
     /// Header to add to every event. Repeatable.
     #[arg(long = "header", value_name = "NAME=VALUE")]
     pub headers: Vec<String>,
-    /// Delay delivery by this long, such as 10m. Prints a ticket, the ID of the delayed event, for `weft event ticket`.
-    /// Default: no delay.
+    /// Delay delivery by this long, such as 10m. Prints a ticket for `weft event ticket`. Default: no delay.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "deliver_at")]
     pub delay: Option<Duration>,
     /// Delay delivery until this time, such as 2035-03-01T08:00:00Z or 2035-03-01T10:00:00+02:00. Default: no delay.
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub deliver_at: Option<i64>,
+    /// With --delay or --deliver-at: replace the waiting event with the same key and ID. The topic needs a --dedup-window.
+    #[arg(long)]
+    pub replace: bool,
     /// Time to live, such as 1h, in whole seconds. Consumer groups skip older events, and a compacted topic deletes
     /// the key. Default: no expiry.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]

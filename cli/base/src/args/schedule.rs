@@ -85,7 +85,25 @@ pub struct CreateSchedule {
 
 #[derive(Debug, Subcommand)]
 pub enum Event {
-    /// Show or cancel a delayed event by its ticket (ID).
+    /// List a topic's delayed events that are still waiting, by partition and ticket.
+    List {
+        /// Topic name.
+        topic: String,
+    },
+    /// Cancel a delayed event by its event ID.
+    ///
+    /// The topic needs a --dedup-window. Exits with status 1 if no event with this ID is waiting.
+    #[command(after_help = "Example:\n  weft event cancel reminders cart-7")]
+    Cancel {
+        /// Topic name.
+        topic: String,
+        /// Event ID, from `weft publish --id`.
+        id: String,
+        /// The event's source attribute. Default: none.
+        #[arg(long)]
+        source: Option<String>,
+    },
+    /// Show or cancel a delayed event by its ticket.
     #[command(subcommand)]
     Ticket(TicketCommand),
 }
@@ -96,7 +114,7 @@ pub enum TicketCommand {
     Show {
         /// Topic name.
         topic: String,
-        /// ID of the delayed event, as PARTITION/TICKET from `weft publish --delay`.
+        /// The ticket, as PARTITION/TICKET from `weft publish --delay`.
         #[arg(value_parser = parse_ticket)]
         ticket: (u32, u64),
     },
@@ -104,7 +122,7 @@ pub enum TicketCommand {
     Cancel {
         /// Topic name.
         topic: String,
-        /// ID of the delayed event, as PARTITION/TICKET from `weft publish --delay`.
+        /// The ticket, as PARTITION/TICKET from `weft publish --delay`.
         #[arg(value_parser = parse_ticket)]
         ticket: (u32, u64),
     },

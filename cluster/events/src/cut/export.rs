@@ -36,7 +36,7 @@ pub fn partition_export(state: &State, query: &ExportQuery) -> Result<PartitionE
         export.unsent_dead_letters = by_group(unsent.into_iter());
     }
     if let Some(cut) = query.since_cut {
-        export.delivered_tickets = delivered_since(state, id, cut)?;
+        add_ended_since(state, id, cut, &mut export)?;
     }
     Ok(export)
 }
@@ -55,22 +55,39 @@ fn by_group(groups: impl Iterator<Item = (u32, Vec<u64>)>) -> Vec<PendingRedeliv
         .collect()
 }
 
-fn delivered_since(state: &State, id: PartitionId, cut: CutTickets) -> Result<BTreeMap<u64, u64>, Error> {
+/// Reports what has become of the events that were delayed at a cut, following each through its replacements.
+fn add_ended_since(state: &State, id: PartitionId, cut: CutTickets, export: &mut PartitionExport) -> Result<(), Error> {
     let (ended, has_forgotten) = state.delayed().recently_ended();
-    let mut delivered = BTreeMap::new();
+    let mut reached_cut = false;
+    let mut since_cut = Vec::new();
     for (ticket, partition, end) in ended {
-        if Some(ticket) == cut.last_ended {
-            return Ok(delivered);
+        reached_cut = Some(ticket) == cut.last_ended;
+        if reached_cut {
+            break;
         }
-        if let TicketEnd::Delivered(offset) = end
-            && partition == id
-            && ticket < cut.next
-        {
-            delivered.insert(ticket, offset.0);
+        if partition == id {
+            since_cut.push((ticket, end));
         }
     }
-    if has_forgotten || cut.last_ended.is_some() {
+    if !reached_cut && (has_forgotten || cut.last_ended.is_some()) {
         return Err(error(ErrorCode::OffsetTrimmed, "too many delayed events have been delivered since the cut"));
     }
-    Ok(delivered)
+
+    // The ticket at the cut, by the ticket of its waiting replacement.
+    let mut originals = BTreeMap::new();
+    for (ticket, end) in since_cut.into_iter().rev() {
+        let original = originals.remove(&ticket).unwrap_or(ticket);
+        match end {
+            _ if original >= cut.next => {}
+            TicketEnd::Delivered(offset) => {
+                export.delivered_tickets.insert(original, offset.0);
+            }
+            TicketEnd::Replaced(successor) => {
+                originals.insert(successor, original);
+            }
+            TicketEnd::Cancelled => {}
+        }
+    }
+    export.has_replacements = !originals.is_empty();
+    Ok(())
 }

@@ -6,11 +6,12 @@ use weft_cluster_base::ids::{Epoch, GroupId, LogPosition, Millis, Offset, Partit
 use weft_proto::internal::v1::{Append, ConditionVerdict, Sequencing, Skipped};
 use weft_proto::v1::{ErrorCode, WriteMode};
 
+use super::delayed::TicketEnd;
 use super::outbox::is_shard;
 use super::outputs::is_output_producer;
 use super::producers::KeptBatch;
 use super::skipped::{SkippedEvents, detached};
-use super::{AppendResult, Refusal, State, StoredBatch, seen};
+use super::{AppendResult, Refusal, State, StoredBatch, delayed_ids, seen};
 use crate::key_index::CONDITION_FAILED_MESSAGE;
 
 /// A committed entry contains a corrupt batch.
@@ -37,6 +38,8 @@ pub(super) struct CheckedAppend {
     awaited: Option<Vec<GroupId>>,
     /// Whether the ID is deduplicated even if the batch is delayed. Never set below feature level 3.
     dedup_delayed: bool,
+    /// Whether a delayed event can be found, and replace others, by ID. Never set below feature level 6.
+    indexes_delayed: bool,
     /// Always `Strict` below feature level 3.
     sequencing: Sequencing,
 }
@@ -52,7 +55,7 @@ impl CheckedAppend {
     }
 }
 
-pub(super) fn check_all(appends: Vec<Append>) -> Result<Vec<CheckedAppend>, ApplyError> {
+pub(super) fn check_all(appends: Vec<Append>, indexes_delayed: bool) -> Result<Vec<CheckedAppend>, ApplyError> {
     let read = |(index, append): (usize, Append)| {
         let partition = PartitionId { topic: TopicId(append.topic), index: append.partition };
         let sequencing = append.sequencing();
@@ -71,6 +74,7 @@ pub(super) fn check_all(appends: Vec<Append>) -> Result<Vec<CheckedAppend>, Appl
             accepted: append.accepted,
             awaited,
             dedup_delayed: append.dedup_delayed,
+            indexes_delayed,
             sequencing,
         })
     };
@@ -165,7 +169,8 @@ impl State {
         let deduplicates =
             window_ms > 0 && !producer.is_some_and(is_dead_letter) && (!is_delayed || append.dedup_delayed);
         let key = (deduplicates && !is_transactional).then(|| seen::key_of(batch)).flatten();
-        if let Some(first) = key.and_then(|key| self.seen.find(id, key, log_time, window_ms)) {
+        let replaces = key.is_some() && append.indexes_delayed && delayed_ids::replaces(batch);
+        if !replaces && let Some(first) = key.and_then(|key| self.seen.find(id, key, log_time, window_ms)) {
             self.use_sequences(append, first.offset, first.epoch, first.ticket);
             return Ok(AppendResult::Duplicate {
                 partition: id,
@@ -202,6 +207,9 @@ impl State {
         }
         if let Some(key) = key {
             self.seen.remember_stored(id, key, stored.base_offset, stored.epoch, log_time);
+            if replaces {
+                self.delayed.end_by_id(id, key, TicketEnd::Delivered(stored.base_offset));
+            }
         }
         if let Some(groups) = awaited {
             self.awaited.add(id, stored.base_offset.0, stored.count, &groups, log_time);
@@ -279,9 +287,20 @@ impl State {
                 key,
                 seen::FirstAppend { offset, epoch: Epoch(at.term), ticket: Some(ticket), at: log_time },
             );
+            if append.indexes_delayed {
+                self.index_delayed(id, key, ticket, batch);
+            }
         }
         let stored = stored(at, bucket, Offset(ticket), log_time, batch);
         Ok(AppendResult::Delayed { partition: id, ticket, stored })
+    }
+
+    /// Lets a new delayed event be found by ID. If it asks for that, it replaces the others with its ID.
+    pub(super) fn index_delayed(&mut self, id: PartitionId, key: u128, ticket: u64, batch: &Batch) {
+        if delayed_ids::replaces(batch) {
+            self.delayed.end_by_id(id, key, TicketEnd::Replaced(ticket));
+        }
+        self.delayed.index(id, key, ticket);
     }
 
     /// Returns the groups to wait for: those in `named`, or all groups if it is empty.

@@ -14,6 +14,7 @@ use weft_proto::internal::v1::{DelayedBucket, DelayedState, EndedTicket, Fire};
 use weft_proto::v1::ErrorCode;
 
 use super::Refusal;
+use super::delayed_ids::DelayedIds;
 
 /// Maximum number of waiting delayed events per shard.
 pub const DELAYED_EVENTS_MAX: usize = 1_000_000;
@@ -40,6 +41,7 @@ pub struct DelayedEvents {
     buckets: BTreeMap<u64, Bucket>,
     next_bucket: u32,
     ended: VecDeque<(u64, PartitionId, TicketEnd)>,
+    ids: DelayedIds,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -62,6 +64,8 @@ pub enum TicketEnd {
     Delivered(Offset),
     /// The event will never be appended.
     Cancelled,
+    /// The event with this ticket has taken its place.
+    Replaced(u64),
 }
 
 /// The status of a ticket.
@@ -145,6 +149,28 @@ impl DelayedEvents {
         }
         let found = self.ended.iter().rev().find(|(ended, of, _)| (*ended, *of) == (ticket, partition));
         found.map(|(_, _, ended)| Ticket::Ended(*ended))
+    }
+
+    /// Returns the tickets of a partition's waiting events whose IDs have this deduplication key.
+    pub fn tickets_with_id(&self, partition: PartitionId, key: u128) -> Vec<u64> {
+        self.ids.tickets(partition, key)
+    }
+
+    /// Returns the partition and the deduplication key of a waiting event that can be found by ID.
+    pub(super) fn id_of(&self, ticket: u64) -> Option<(PartitionId, u128)> {
+        Some((self.waiting.get(&ticket)?.partition, self.ids.key(ticket)?))
+    }
+
+    /// Lets a waiting event be found by ID.
+    pub(super) fn index(&mut self, partition: PartitionId, key: u128, ticket: u64) {
+        self.ids.insert(partition, key, ticket);
+    }
+
+    /// Ends the tickets of a partition's waiting events whose IDs have this deduplication key.
+    pub(super) fn end_by_id(&mut self, partition: PartitionId, key: u128, ended: TicketEnd) {
+        for ticket in self.ids.tickets(partition, key) {
+            self.end(ticket, ended);
+        }
     }
 
     /// Returns the ticket that the next event gets.
@@ -249,6 +275,7 @@ impl DelayedEvents {
     fn take(&mut self, ticket: u64) -> Option<PartitionId> {
         let waiting = self.waiting.remove(&ticket)?;
         self.by_due.remove(&(waiting.due, ticket));
+        self.ids.remove(waiting.partition, ticket);
         let (_, bucket) = self.buckets.range_mut(..=ticket).next_back().expect("every waiting event is in a bucket");
         bucket.waiting -= 1;
         let count = self.counts.get_mut(&waiting.partition).expect("every waiting event is counted");
@@ -274,13 +301,18 @@ impl DelayedEvents {
             partition: partition.index,
             offset: match ended {
                 TicketEnd::Delivered(offset) => Some(offset.0),
-                TicketEnd::Cancelled => None,
+                TicketEnd::Cancelled | TicketEnd::Replaced(_) => None,
+            },
+            replaced_by: match ended {
+                TicketEnd::Replaced(successor) => Some(*successor),
+                TicketEnd::Delivered(_) | TicketEnd::Cancelled => None,
             },
         };
         if self.next_ticket == 0 {
             return None;
         }
         let count = self.waiting.len();
+        let (id_tickets, id_keys) = self.ids.to_columns();
         let mut state = DelayedState {
             next_ticket: self.next_ticket,
             tickets: Vec::with_capacity(count),
@@ -290,6 +322,8 @@ impl DelayedEvents {
             buckets: self.buckets.iter().map(bucket).collect(),
             next_bucket: self.next_bucket,
             ended: self.ended.iter().map(ended).collect(),
+            id_tickets,
+            id_keys: id_keys.into(),
         };
         // A single pass, because the shard is blocked meanwhile.
         for (ticket, waiting) in &self.waiting {
@@ -342,10 +376,17 @@ impl DelayedEvents {
         for waiting in waiting.values() {
             *new.counts.entry(waiting.partition).or_default() += 1;
         }
+        let partition_of = |ticket| waiting.get(&ticket).map(|waiting| waiting.partition);
+        new.ids = DelayedIds::from_columns(&state.id_tickets, &state.id_keys, partition_of)
+            .ok_or("an ID without a waiting event")?;
         new.waiting = waiting;
         let ended = |ended: EndedTicket| {
             let partition = PartitionId { topic: TopicId(ended.topic), index: ended.partition };
-            let how = ended.offset.map_or(TicketEnd::Cancelled, |offset| TicketEnd::Delivered(Offset(offset)));
+            let how = match (ended.offset, ended.replaced_by) {
+                (Some(offset), _) => TicketEnd::Delivered(Offset(offset)),
+                (None, Some(successor)) => TicketEnd::Replaced(successor),
+                (None, None) => TicketEnd::Cancelled,
+            };
             (ended.ticket, partition, how)
         };
         new.ended = state.ended.into_iter().map(ended).collect();

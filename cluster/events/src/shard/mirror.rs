@@ -116,7 +116,7 @@ impl State {
         }
         self.partition_mut(id).sparse.mirror = Some(mirror);
 
-        let delayed = delayed.iter().map(|batch| self.delay_restored(at, id, batch, &mut state)).collect();
+        let delayed = delayed.iter().map(|batch| self.delay_restored(at, batch, command, &mut state)).collect();
         if let Some(schedule) = &command.schedule {
             self.schedules.restore(id, schedule, self.log_time);
         }

@@ -50,6 +50,7 @@ mod append;
 mod awaited;
 mod cursor;
 mod delayed;
+mod delayed_ids;
 mod gaps;
 mod mirror;
 mod outbox;
@@ -99,7 +100,7 @@ pub use producers::{
 pub use redrive::{REDRIVE_BYTES_MAX, Redrives, redrive_bytes};
 pub use restore::RestoreOutcome;
 pub use schedules::{Progress, Schedules};
-pub use seen::SEEN_IDS_MAX;
+pub use seen::{SEEN_IDS_MAX, deduplication_key};
 pub use skipped::{Appended, FRAME_BATCHES_MAX, SPAN_BYTES_MAX, SPAN_EVENTS_MAX, SkippedEvents};
 pub use snapshot::StateError;
 
@@ -148,8 +149,8 @@ impl State {
     /// A batch is malformed or fails its CRC. The leader verified it before proposing it, so this replica's copy is
     /// corrupt. The state is unchanged, and the replica must stop because its log differs from the others'.
     pub fn apply(&mut self, at: LogPosition, entry: ShardEntry, out: &mut Outcome) -> Result<(), ApplyError> {
-        let batches = append::check_all(entry.appends)?;
-        let restores = restore::check_all(entry.restores)?;
+        let batches = append::check_all(entry.appends, entry.indexes_delayed)?;
+        let restores = restore::check_all(entry.restores, entry.indexes_delayed)?;
         let timed = entry.timed.map(timed::check).transpose()?;
         self.advance(at);
         self.log_time = self.log_time.max(Millis(entry.log_time_ms));

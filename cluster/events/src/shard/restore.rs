@@ -45,9 +45,14 @@ pub(super) struct CheckedRestore {
     pub(super) mirror: Option<MirrorStep>,
     /// 0 below feature level 4.
     offset_floor: u64,
+    /// Whether the delayed events can be found by ID. Never set below feature level 6.
+    indexes_delayed: bool,
 }
 
-pub(super) fn check_all(commands: Vec<RestoreCommand>) -> Result<Vec<CheckedRestore>, ApplyError> {
+pub(super) fn check_all(
+    commands: Vec<RestoreCommand>,
+    indexes_delayed: bool,
+) -> Result<Vec<CheckedRestore>, ApplyError> {
     if commands.is_empty() {
         return Ok(Vec::new());
     }
@@ -68,6 +73,7 @@ pub(super) fn check_all(commands: Vec<RestoreCommand>) -> Result<Vec<CheckedRest
             schedule: command.schedule,
             mirror: command.mirror,
             offset_floor: command.offset_floor,
+            indexes_delayed,
         })
     };
     commands.into_iter().enumerate().map(check).collect()
@@ -115,7 +121,7 @@ impl State {
             self.partition_mut(id).end_at(chunk.end_offset);
             out.transactional.push(id);
         }
-        let delayed = delayed.iter().map(|batch| self.delay_restored(at, id, batch, &mut state)).collect();
+        let delayed = delayed.iter().map(|batch| self.delay_restored(at, batch, command, &mut state)).collect();
         if let Some(schedule) = &command.schedule {
             self.schedules.restore(id, schedule, self.log_time);
         }
@@ -232,11 +238,17 @@ impl State {
     pub(super) fn delay_restored(
         &mut self,
         at: LogPosition,
-        id: PartitionId,
         batch: &Batch,
+        command: &CheckedRestore,
         state: &mut RestoreState,
     ) -> StoredBatch {
+        let id = command.partition;
         let (ticket, bucket) = self.delayed.add(id, batch, Millis(batch.header().log_time_ms));
+        if command.indexes_delayed
+            && let Some(key) = seen::key_of(batch)
+        {
+            self.index_delayed(id, key, ticket, batch);
+        }
         state.delayed = batch.header().end_offset();
         stored(at, bucket, Offset(ticket), self.log_time, batch)
     }

@@ -44,9 +44,13 @@ impl FirstAppend {
 pub(super) fn key_of(batch: &Batch) -> Option<u128> {
     let may_be_named = batch.count() == 1 && batch.header().compression == Compression::None;
     let event = may_be_named.then(|| batch.decode(0).ok()).flatten()?;
+    (!event.id.is_empty()).then(|| deduplication_key(&event.source, &event.id))
+}
+
+/// Returns the hash by which a shard knows an event's ID.
+pub fn deduplication_key(source: &str, id: &str) -> u128 {
     // The length distinguishes ("a", "bc") from ("ab", "c").
-    let named = [&(event.source.len() as u64).to_le_bytes(), event.source.as_bytes(), event.id.as_bytes()].concat();
-    (!event.id.is_empty()).then(|| xxh3_128(&named))
+    xxh3_128(&[&(source.len() as u64).to_le_bytes(), source.as_bytes(), id.as_bytes()].concat())
 }
 
 impl SeenIds {
@@ -89,6 +93,13 @@ impl SeenIds {
     /// Forgets the IDs of a partition's events from an offset on.
     pub(super) fn forget_from(&mut self, id: PartitionId, from: Offset) {
         for (_, seen) in self.first.extract_if((id, 0)..=(id, u128::MAX), |_, seen| seen.offset >= from) {
+            self.by_age.remove(&seen.age(id));
+        }
+    }
+
+    /// Forgets an ID, unless it belongs to another event than the one with `ticket`.
+    pub(super) fn forget_ticket(&mut self, id: PartitionId, key: u128, ticket: u64) {
+        for (_, seen) in self.first.extract_if((id, key)..=(id, key), |_, seen| seen.ticket == Some(ticket)) {
             self.by_age.remove(&seen.age(id));
         }
     }

@@ -35,6 +35,10 @@ impl State {
             commands.cancel_tickets.clear();
         }
         for ticket in &commands.cancel_tickets {
+            // The ID can be published again, or else that publish would be confirmed but never delivered.
+            if let Some((partition, key)) = self.delayed.id_of(*ticket) {
+                self.seen.forget_ticket(partition, key, *ticket);
+            }
             self.delayed.end(*ticket, TicketEnd::Cancelled);
         }
         for (fire, batch) in commands.fires.iter().zip(&fires) {

@@ -27,9 +27,9 @@ impl MetadataScope {
             Ack AckAndPublish AckWithResult CancelTicket ConfigureGroup ConfigureService CreateGroup CreateSchedule \
             DeleteGroup DeleteKafkaGroup DeleteSchedule DeregisterInstance DescribeGroup DescribeKafkaGroup \
             DescribeTicket DescribeTopic Extend FinishEvent FireSchedule GetKey Leave ListPendingEvents Nack \
-            Observe OpenProducer Park PauseSchedule Poll Publish PublishMany PublishStream RedeliverEvents \
-            RegisterInstance RenewInstance Reply Request RequestMany SeekGroup SetKafkaGroupOffsets SettleEvents \
-            SkipEvents Subscribe TapService WatchSlots";
+            CancelDelayedEvent ListDelayedEvents Observe OpenProducer Park PauseSchedule Poll Publish PublishMany \
+            PublishStream RedeliverEvents RegisterInstance RenewInstance Reply Request RequestMany SeekGroup \
+            SetKafkaGroupOffsets SettleEvents SkipEvents Subscribe TapService WatchSlots";
         let is_in = |methods: &str| methods.split(' ').any(|method| method.eq_ignore_ascii_case(name));
         if is_in(CALLS) {
             MetadataScope::OwnCalls

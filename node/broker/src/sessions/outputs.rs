@@ -168,7 +168,7 @@ impl OutputRouter {
         let view = self.sessions.inner.forward.view();
         view.registry.require(Feature::Outputs)?;
         outputs::check_size(&all)?;
-        let latest_delivery_ms = self.sessions.inner.host.wall().0.saturating_add(DELAY_MS_MAX);
+        let now_ms = self.sessions.inner.host.wall().0;
         let mut routed = Vec::with_capacity(all.len());
         // For each namespace with a quota: the bytes, and whether all events are tombstones.
         let mut charges = BTreeMap::<String, (usize, bool)>::new();
@@ -186,8 +186,11 @@ impl OutputRouter {
             }
             let topic = self.topics[&name].as_ref().map_err(|error| numbered(error.clone()))?;
             check_event(topic, &event).map_err(numbered)?;
-            if event.deliver_at_ms > latest_delivery_ms {
+            if event.deliver_at_ms > now_ms.saturating_add(DELAY_MS_MAX) {
                 return Err(numbered(delay_too_long(event.deliver_at_ms)));
+            }
+            if event.deliver_at_ms > now_ms {
+                rejections::check_replacement(&view.registry, topic, &event).map_err(numbered)?;
             }
 
             let validation = self.sessions.validate_events(TopicId(topic.id), std::slice::from_ref(&event));

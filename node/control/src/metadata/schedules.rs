@@ -1,5 +1,7 @@
 //! The admin API for schedules and the tickets of delayed events.
 
+mod delayed;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -207,7 +209,7 @@ impl ScheduleAdmin {
                     format!("partition {partition} does not exist: the topic's partition count is {partitions}");
                 return Err(error(ErrorCode::UnknownPartition, message));
             }
-            let query = AskTicket { topic, partition, ticket, cancel, caller: None };
+            let query = AskTicket { topic, partition, ticket, cancel, ..AskTicket::default() };
             self.forward.ticket(caller, query, CHANGE_TIMEOUT).await
         })
     }

@@ -67,6 +67,20 @@ impl schedules_server::Schedules for SchedulesService {
     async fn cancel_ticket(&self, request: Request<v1::TicketRequest>) -> RpcResult<v1::Ticket> {
         self.0.ticket(&caller(&request), request.into_inner(), true).await.map(Response::new).map_err(status)
     }
+
+    async fn list_delayed_events(
+        &self,
+        request: Request<v1::ListDelayedEventsRequest>,
+    ) -> RpcResult<v1::ListDelayedEventsResponse> {
+        self.0.list_delayed(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn cancel_delayed_event(
+        &self,
+        request: Request<v1::CancelDelayedEventRequest>,
+    ) -> RpcResult<v1::CancelDelayedEventResponse> {
+        self.0.cancel_delayed(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
 }
 
 #[cfg(test)]

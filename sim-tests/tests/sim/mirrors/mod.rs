@@ -7,6 +7,7 @@ mod faults;
 mod files;
 mod losses;
 mod mistakes;
+mod reminders;
 mod stops;
 mod switches;
 mod topics;

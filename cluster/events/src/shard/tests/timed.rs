@@ -170,10 +170,11 @@ fn formats_do_not_change() {
             partitions: vec![3, 4],
             buckets: vec![DelayedBucket { index: 2, first_ticket: 4, waiting: 2, bytes: 800 }],
             ended: vec![
-                EndedTicket { ticket: 4, topic: 1, partition: 3, offset: Some(17) },
-                EndedTicket { ticket: 6, topic: 1, partition: 3, offset: None },
+                EndedTicket { ticket: 4, topic: 1, partition: 3, offset: Some(17), replaced_by: None },
+                EndedTicket { ticket: 6, topic: 1, partition: 3, offset: None, replaced_by: None },
             ],
             next_bucket: 3,
+            ..DelayedState::default()
         }),
         schedules: Some(SchedulesState {
             schedules: vec![ScheduleProgress { schedule: 7, topic: 1, partition: 3, ticks: 12, last_ms: 4_000 }],

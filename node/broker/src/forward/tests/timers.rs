@@ -103,7 +103,7 @@ impl World {
     }
 
     async fn ticket(&self, ticket: u64, cancel: bool) -> v1::Ticket {
-        let query = AskTicket { topic: self.partition.topic.0, partition: 0, ticket, cancel, caller: None };
+        let query = AskTicket { topic: self.partition.topic.0, partition: 0, ticket, cancel, ..AskTicket::default() };
         self.node.forward.ticket(&Caller::anonymous(), query, TIMEOUT).await.expect("its state")
     }
 

@@ -177,3 +177,33 @@ async fn a_ticket_is_looked_up_and_cancelled_once() {
     assert_eq!(rejection(frontend.client.cancel_ticket(request(7, ticket)).await).0, ErrorCode::UnknownPartition);
     frontend.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delayed_events_are_listed_in_pages_and_their_ids_need_deduplication() {
+    let mut frontend = open().await;
+    let deliver_at_ms = frontend.node.host.wall().0 + HOUR_MS as i64;
+    let event = |id: &str| Event { id: id.into(), key: "k".into(), deliver_at_ms, ..Event::default() };
+    let publish = async |events| {
+        let request =
+            v1::PublishRequest { topic: "t".into(), ack: Ack::Committed.into(), events, ..Default::default() };
+        frontend.sessions.publish(Caller::anonymous(), request, None).await.expect("it is answered").results
+    };
+    publish(vec![event("a"), event("b"), event("c")]).await;
+    let headers = [("weft-replace".to_owned(), String::new())].into();
+    let rejected = publish(vec![Event { headers, ..event("a") }]).await.remove(0).result;
+    assert!(matches!(&rejected, Some(publish_result::Result::Error(it)) if it.message.contains("--dedup-window")));
+
+    let mut request = v1::ListDelayedEventsRequest { topic: "t".into(), page_size: 2, ..Default::default() };
+    for (ids, is_last) in [(&["a", "b"][..], false), (&["c"], true)] {
+        let page = frontend.client.list_delayed_events(request.clone()).await.expect("a page").into_inner();
+        assert_eq!(Vec::from_iter(page.events.iter().map(|event| &event.id)), ids);
+        assert_eq!((page.events[0].deliver_at_ms, page.next_page_token.is_empty()), (deliver_at_ms, is_last));
+        request.page_token = page.next_page_token;
+    }
+    request.page_token = "7".into();
+    assert_eq!(rejection(frontend.client.list_delayed_events(request).await).0, ErrorCode::InvalidArgument);
+
+    let cancel = v1::CancelDelayedEventRequest { topic: "t".into(), id: "a".into(), ..Default::default() };
+    assert!(rejection(frontend.client.cancel_delayed_event(cancel).await).1.contains("--dedup-window"));
+    frontend.node.stop().await;
+}

@@ -1,0 +1,148 @@
+//! Lists a topic's delayed events, and cancels them by ID.
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use prost::Message;
+use weft_api::{checks, error};
+use weft_batch::{Batch, BatchError};
+use weft_cluster_base::Feature;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_events::rejections::{corrupt, invalid, needs_deduplication};
+use weft_cluster_events::shard::deduplication_key;
+use weft_cluster_registry::access::Resource;
+use weft_cluster_registry::registry::State;
+use weft_host::BoxFuture;
+use weft_proto::internal::v1::{AskTicket, ExportQuery};
+use weft_proto::v1::{self, ErrorCode, Permission, TicketState};
+
+use super::ScheduleAdmin;
+use crate::metadata::CHANGE_TIMEOUT;
+
+const PAGE_EVENTS_DEFAULT: u32 = 1_000;
+const PAGE_EVENTS_MAX: u32 = 10_000;
+/// A page ends with the event that reaches this size.
+const PAGE_BYTES: usize = 1 << 20;
+/// The number of partitions in which an ID is looked up at a time.
+const LOOKUPS_MAX: usize = 32;
+
+impl ScheduleAdmin {
+    /// Returns a page of a topic's waiting events, by partition and ticket.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `PERMISSION_DENIED`, `INVALID_ARGUMENT`, or the error of a partition's leader.
+    pub fn list_delayed<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::ListDelayedEventsRequest,
+    ) -> BoxFuture<'a, Result<v1::ListDelayedEventsResponse, v1::Error>> {
+        Box::pin(async move {
+            self.store.check(caller, Permission::Subscribe, Resource::Topic(&request.namespace, &request.topic))?;
+            let (topic, _, partitions) = self.topic(&request.namespace, &request.topic).await?;
+            let (mut partition, mut from_ticket) = parse_page_token(&request.page_token)?;
+            let events_max = match request.page_size {
+                0 => PAGE_EVENTS_DEFAULT,
+                size => size.min(PAGE_EVENTS_MAX),
+            };
+
+            let mut page = v1::ListDelayedEventsResponse::default();
+            let mut bytes = 0;
+            while partition < partitions {
+                let query = ExportQuery { topic, partition, from_ticket, since_cut: None };
+                let export = self.forward.export(query, CHANGE_TIMEOUT).await?;
+                for packed in export.delayed {
+                    let events = summaries(partition, packed).map_err(|error| corrupt(error.to_string()))?;
+                    // An export has whole batches.
+                    for event in events.into_iter().filter(|event| event.ticket >= from_ticket) {
+                        if page.events.len() == events_max as usize || bytes >= PAGE_BYTES {
+                            page.next_page_token = format!("{partition}/{}", event.ticket);
+                            return Ok(page);
+                        }
+                        bytes += event.encoded_len();
+                        page.events.push(event);
+                    }
+                }
+                (partition, from_ticket) = match export.next_ticket {
+                    Some(next) => (partition, next),
+                    None => (partition + 1, 0),
+                };
+            }
+            Ok(page)
+        })
+    }
+
+    /// Cancels the waiting events with an ID, in all partitions.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, `PERMISSION_DENIED`, `INVALID_ARGUMENT`, `FEATURE_LEVEL`, or the error of a partition's leader.
+    pub fn cancel_delayed<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::CancelDelayedEventRequest,
+    ) -> BoxFuture<'a, Result<v1::CancelDelayedEventResponse, v1::Error>> {
+        Box::pin(async move {
+            let v1::CancelDelayedEventRequest { topic: name, namespace, id, source } = request;
+            self.store.check(caller, Permission::Publish, Resource::Topic(&namespace, &name))?;
+            checks::topic(&namespace, &name)?;
+            if id.is_empty() {
+                return Err(invalid("the event ID is empty; pass the ID with which the event was published"));
+            }
+            let is_ready = |registry: &State| {
+                registry.supports(Feature::DelayedEventIds)
+                    && registry.topic(&namespace, &name).is_some_and(|topic| topic.dedup_window_ms > 0)
+            };
+            let registry = self.store.with(is_ready).await?;
+            registry.require(Feature::DelayedEventIds)?;
+            let unknown = || error(ErrorCode::UnknownTopic, format!("there is no topic named {name:?}"));
+            let topic = registry.topic(&namespace, &name).ok_or_else(unknown)?;
+            if topic.dedup_window_ms == 0 {
+                return Err(needs_deduplication(&name));
+            }
+
+            let id_key = Bytes::copy_from_slice(&deduplication_key(&source, &id).to_le_bytes());
+            let query = AskTicket { topic: topic.id, cancel: true, id_key, ..AskTicket::default() };
+            let lookups = stream::iter(0..topic.partitions)
+                .map(|partition| self.cancel_in_partition(caller, AskTicket { partition, ..query.clone() }));
+            let outcomes: Vec<bool> = lookups.buffer_unordered(LOOKUPS_MAX).try_collect().await?;
+            Ok(v1::CancelDelayedEventResponse { cancelled: outcomes.contains(&true) })
+        })
+    }
+
+    /// Returns whether an event was cancelled.
+    async fn cancel_in_partition(&self, caller: &Caller, query: AskTicket) -> Result<bool, v1::Error> {
+        match self.forward.ticket(caller, query, CHANGE_TIMEOUT).await {
+            Ok(ticket) => Ok(ticket.state() == TicketState::Cancelled),
+            Err(error) if error.code() == ErrorCode::NotFound => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Returns the partition and the ticket at which a page starts.
+fn parse_page_token(token: &str) -> Result<(u32, u64), v1::Error> {
+    if token.is_empty() {
+        return Ok((0, 0));
+    }
+    let parsed = token.split_once('/').and_then(|(partition, ticket)| partition.parse().ok().zip(ticket.parse().ok()));
+    parsed.ok_or_else(|| invalid("page_token is invalid; pass the next_page_token of the previous page"))
+}
+
+/// Describes the events of an exported batch, whose offsets are tickets and whose log time is the delivery time.
+fn summaries(partition: u32, packed: Bytes) -> Result<Vec<v1::DelayedEvent>, BatchError> {
+    let batch = Batch::parse(packed)?;
+    let header = batch.header();
+    let mut events = Vec::new();
+    for (index, record) in batch.records()? {
+        // A record that is not an event is still listed, so that it can be cancelled.
+        let event = v1::Event::decode(record).unwrap_or_default();
+        events.push(v1::DelayedEvent {
+            partition,
+            ticket: header.base_offset + u64::from(index),
+            deliver_at_ms: header.log_time_ms,
+            key: Bytes::copy_from_slice(&event.key),
+            id: event.id,
+            source: event.source,
+            r#type: event.r#type,
+        });
+    }
+    Ok(events)
+}
