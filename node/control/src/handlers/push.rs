@@ -5,7 +5,9 @@
 //! consumer.
 
 mod acks;
+mod calls;
 mod claims;
+mod results;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,23 +25,20 @@ use weft_batch::{handler_name, is_webhook};
 use weft_broker::forward::{ConsumerOptions, DeliverySpec, DeliveryStreams};
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_events::delivery::Config;
-use weft_cluster_registry::registry::{Service, takes_batches};
-use weft_cluster_registry::view::ClusterView;
+use weft_cluster_registry::registry::takes_batches;
 use weft_cluster_routing::route;
 use weft_common::Backoff;
 use weft_common::address::redact_url;
 use weft_proto::internal::v1::deliver_request::Frame;
-use weft_proto::internal::v1::{DeliveryHolder, InstanceRecord, RoutedOutput, deliver_response};
-use weft_proto::v1::{
-    Balance, Delivery, Error, ErrorCode, HandleResponse, HandlerState, NackFrame, OffsetRange, Verdict,
-};
+use weft_proto::internal::v1::{DeliveryHolder, RoutedOutput, deliver_response};
+use weft_proto::v1::{Delivery, Error, ErrorCode, HandleResponse, HandlerState, OffsetRange};
 use weft_shard::delivery_cost;
 use weft_telemetry::GaugeGuard;
 
 use super::call::{self, InvokeError};
 use super::concurrency::Callee;
 use super::health::HandlerHealth;
-use super::outputs::{DeadlineExtender, OutputRejection, RoutedResponse};
+use super::outputs::RoutedResponse;
 use super::pending::PendingFrames;
 use super::{DispatcherState, PushSpec};
 
@@ -47,11 +46,6 @@ use super::{DispatcherState, PushSpec};
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(50), Duration::from_secs(2));
 /// Capacity of the channel for the calls' deadline extensions.
 const FRAMES_MAX: usize = 16;
-/// Bytes of events in one call; one event may exceed it.
-const CALL_BYTES_MAX: usize = 1 << 20;
-/// While a call to an instance is in flight, a second one starts only once this many events are waiting, so that events
-/// are batched.
-const EVENTS_MIN: usize = 64;
 /// The placeholder for an event that may go to any instance.
 const ANY: InstanceId = InstanceId(0);
 /// How long calls may take to finish once the handler has changed, and then how long their acks may take to be committed.
@@ -242,13 +236,6 @@ fn callable(shared: &DispatcherState, spec: &PushSpec) -> Result<(), String> {
         Some(_) => Ok(()),
         None => Err(route::no_instance(&view, service).message),
     }
-}
-
-/// Returns the number of callable instances. A webhook counts as one.
-fn instances(shared: &DispatcherState, spec: &PushSpec) -> usize {
-    let view = shared.view.borrow().clone();
-    let service = route::service(&view, &spec.namespace, &spec.handler.service);
-    service.map_or(1, |service| route::callable(&view, service).count())
 }
 
 fn not_assigned() -> Error {
@@ -444,258 +431,6 @@ impl<'a> PushSession<'a> {
         }
     }
 
-    /// Returns the instances that keys map to. Empty if calls need no grouping by instance, because they have one event
-    /// each or the service is not keyed.
-    fn keyed<'v>(&self, view: &'v ClusterView) -> Vec<&'v Arc<InstanceRecord>> {
-        let PushSpec { namespace, handler, .. } = &*self.push.spec;
-        if self.limits.events_max == 1 {
-            return Vec::new();
-        }
-        let service = route::service(view, namespace, &handler.service).ok();
-        let service = service.filter(|service| service.record().balance() == Balance::Keyed);
-        service.map_or_else(Vec::new, |service| route::callable(view, service).collect())
-    }
-
-    /// Returns the limits of the next calls. A call has one key, so an owned service gets one event per call even with
-    /// `HandleBatch`.
-    fn current_limits(&self) -> CallLimits {
-        if self.limits.events_max == 1 {
-            return self.limits;
-        }
-        let PushSpec { namespace, handler, .. } = &*self.push.spec;
-        let view = self.push.shared.view.borrow();
-        let is_owned = view.registry.service_of_grpc(namespace, &handler.service).is_some_and(Service::is_owned);
-        if is_owned { CallLimits::SINGLE } else { self.limits }
-    }
-
-    /// Starts calls for the waiting events, as far as the limits allow.
-    fn call(&mut self, stopping: bool) {
-        let now = Instant::now();
-        if stopping || self.wait_out_pause() || self.backoff_until.is_some_and(|until| now < until) {
-            return;
-        }
-        self.backoff_until = None;
-        self.freed.mark_unchanged();
-        let was_full = std::mem::replace(&mut self.is_full, false);
-        let limits = self.current_limits();
-        while self.calls.len() < limits.calls_max
-            && self.pending.accepts_outputs()
-            && let Some(instance) = self.next(limits)
-        {
-            let shared = self.push.shared.clone();
-            let spec = self.push.spec.clone();
-            let Some(mut permit) = self.callee.try_acquire(&spec, instances(&shared, &spec)) else {
-                self.is_full = true;
-                if !was_full {
-                    shared.metrics.full.inc();
-                    weft_host::capacity::reached("handlers.calls_max", "events wait for it, or for handlers.bytes_max");
-                }
-                if !self.callee.serves(spec.group) {
-                    let reason =
-                        "other consumer groups are using all capacity (handlers.calls_max, handlers.bytes_max)"
-                            .to_owned();
-                    self.push.health.set(&shared, HandlerState::Waiting, reason);
-                }
-                break;
-            };
-            let events = self.take(now, instance, limits);
-            permit.hold(events.iter().map(|held| held.delivery.event.len()).sum());
-            let cancel = CancellationToken::new();
-            self.targets.push(CallTarget { instance, first: range_of(&events[0].delivery), cancel: cancel.clone() });
-            let ack_deadline = self.ack_deadline();
-            let deadline = now + ack_deadline.mul_f64(0.9);
-            let period = ack_deadline / TICKS_PER_DEADLINE;
-            let extender = DeadlineExtender { extensions: self.extension_sender.clone(), period, extended: now };
-            shared.metrics.calls.inc();
-            self.calls.push(Box::pin(async move {
-                let _permit = permit;
-                let _open = GaugeGuard::new(shared.metrics.calls_open.clone());
-                let deliveries: Vec<Delivery> = events.iter().map(|held| held.delivery.clone()).collect();
-                let pauses = shared.pauses.clone();
-                let senders = (&shared.reply, &shared.route);
-                let call = call::handle(&spec, &deliveries, deadline, &shared.invoke, senders, pauses, extender);
-                (events, cancel.run_until_cancelled(call).await)
-            }));
-        }
-    }
-
-    /// Returns whether the webhook is paused, and if so, schedules the next call for the end of the pause.
-    fn wait_out_pause(&mut self) -> bool {
-        let PushTask { shared, spec, health, .. } = &*self.push;
-        let Some(pause) = shared.pauses.get(&spec.namespace, &spec.handler) else { return false };
-        if !self.waiting.is_empty() {
-            health.set(shared, HandlerState::Waiting, pause.reason);
-        }
-        self.backoff_until = Some(pause.until);
-        true
-    }
-
-    /// Returns the instance to call next: one with waiting events and no call in flight, or any once enough events are
-    /// waiting.
-    fn next(&self, limits: CallLimits) -> Option<InstanceId> {
-        let enough = self.waiting.len() >= EVENTS_MIN.min(limits.events_max);
-        self.waiting
-            .iter()
-            .map(|held| held.instance)
-            .find(|instance| enough || !self.targets.iter().any(|call| call.instance == *instance))
-    }
-
-    /// Takes the events for the next call to `instance`, and restarts the ack deadline of those that have waited.
-    ///
-    /// A failed call counts against all of its events. If the group dead-letters events, a redelivered event is therefore sent
-    /// alone, so that a poison event does not use up the deliveries of the others.
-    fn take(&mut self, now: Instant, instance: InstanceId, limits: CallLimits) -> Vec<HeldEvent> {
-        let fresh = self.ack_deadline() / TICKS_PER_DEADLINE;
-        let mut events = Vec::new();
-        let mut others = Vec::new();
-        let mut bytes = 0;
-        let isolates_retries = self.group_config().max_deliveries.is_some();
-        while events.len() < limits.events_max
-            && let Some(held) = self.waiting.pop_front()
-        {
-            if held.instance != instance {
-                others.push(held);
-                continue;
-            }
-            bytes += held.delivery.event.len();
-            let is_alone = isolates_retries && held.delivery.attempt > 1;
-            if (bytes > CALL_BYTES_MAX || is_alone) && !events.is_empty() {
-                self.waiting.push_front(held);
-                break;
-            }
-            let range = range_of(&held.delivery);
-            self.in_calls.entry((range.partition, range.first)).or_insert((range, None));
-            events.push(held);
-            if is_alone {
-                break;
-            }
-        }
-        others.into_iter().rev().for_each(|held| self.waiting.push_front(held));
-        self.pending.extend(
-            events.iter_mut().filter(|held| now.duration_since(held.since) > fresh).map(|held| renewed(held, now)),
-        );
-        events
-    }
-
-    /// Handles the result of a call.
-    fn on_call_finished(&mut self, (events, outcome): FinishedCall) {
-        let shared = self.push.shared.clone();
-        let first = range_of(&events[0].delivery);
-        let at = self.targets.iter().position(|call| call.first == first);
-        let is_cancelled = at.is_some_and(|at| self.targets.swap_remove(at).cancel.is_cancelled());
-        let (Some(outcome), false) = (outcome, is_cancelled) else {
-            for held in &events {
-                self.in_calls.remove(&(held.delivery.partition, held.delivery.offset));
-                self.refund(held);
-            }
-            return;
-        };
-        match outcome {
-            Ok(responses) => {
-                self.backoffs = 0;
-                match responses.iter().find(|routed| routed.rejection == Some(OutputRejection::Invalid)) {
-                    Some(routed) => {
-                        self.push.health.set(&shared, HandlerState::Failing, routed.response.reason.clone())
-                    }
-                    None => self.push.health.set(&shared, HandlerState::Ready, String::new()),
-                }
-                events.into_iter().zip(responses).for_each(|(held, response)| self.settle(&held, response));
-            }
-            Err(InvokeError { sent: false, reason }) => {
-                self.push.health.set(&shared, HandlerState::Waiting, reason);
-                self.backoff_until = Some(Instant::now() + BACKOFF.pause(self.backoffs, shared.jitter()));
-                self.backoffs = self.backoffs.saturating_add(1);
-                events.into_iter().rev().for_each(|held| self.waiting.push_front(held));
-            }
-            Err(InvokeError { sent: true, reason }) => {
-                shared.metrics.failures.inc();
-                self.push.health.set(&shared, HandlerState::Failing, reason.clone());
-                let again = RoutedResponse::retry(reason);
-                events.iter().for_each(|held| self.settle(held, again.clone()));
-            }
-        }
-    }
-
-    /// Settles an event according to the handler's response.
-    fn settle(&mut self, held: &HeldEvent, RoutedResponse { response, outputs, rejection }: RoutedResponse) {
-        let metrics = &self.push.shared.metrics;
-        let range = range_of(&held.delivery);
-        let position = (range.partition, range.first);
-        self.pending.grant_bytes(cost_of(held));
-        let early = self.in_calls.remove(&position).and_then(|(_, early)| early);
-        match response.verdict() {
-            // A `FinishEvent` request implies that the handler accepted the event, even if that response was lost.
-            verdict if verdict == Verdict::Accepted || early.is_some() => {
-                metrics.accepted.inc();
-                let until = held.since + self.ack_deadline();
-                self.accepted.insert(position, (range, until));
-                return early.into_iter().for_each(|early| self.apply_finish(range, early));
-            }
-            _ if rejection == Some(OutputRejection::Transient) => self.postpone(range, response.reason),
-            Verdict::Handled => {
-                metrics.handled.inc();
-                // Publishers that wait for the group receive the result, or an error if it is too large.
-                self.ack(range, response.result.map(|event| event.data).unwrap_or_default(), outputs);
-            }
-            _ => {
-                metrics.refused.inc();
-                self.pending.nack(nack(range, response));
-            }
-        }
-        self.pending.credit(1);
-    }
-
-    /// Handles a client's `FinishEvent` request for an accepted event.
-    fn finish(&mut self, FinishRequest { range, response, outputs, reply }: FinishRequest) {
-        let position = (range.partition, range.first);
-        let accepted = self.accepted.get(&position).is_some_and(|(known, _)| *known == range);
-        let is_open =
-            |early: &Option<HandleResponse>| early.as_ref().is_none_or(|it| it.verdict() == Verdict::Accepted);
-        let called = self.in_calls.get_mut(&position).filter(|(known, early)| *known == range && is_open(early));
-        if response.verdict() == Verdict::Handled {
-            // Always pass the ack to the group, which knows whether it is valid, even if it repeats one sent to an
-            // earlier session.
-            let request_id = acks::confirmed_ack(&mut self.pending, range, outputs);
-            self.confirms.insert(request_id, reply);
-        } else {
-            let _ = reply.send(if accepted || called.is_some() { Ok(()) } else { Err(not_assigned()) });
-        }
-        match called {
-            // Apply the response when the call ends. Only then may the group redeliver or dead-letter the event.
-            Some((_, early)) => *early = Some(response),
-            None if accepted => self.apply_finish(range, response),
-            None => {}
-        }
-    }
-
-    /// Applies the response of a `FinishEvent` request to an accepted event.
-    fn apply_finish(&mut self, range: OffsetRange, response: HandleResponse) {
-        let position = (range.partition, range.first);
-        let metrics = &self.push.shared.metrics;
-        match response.verdict() {
-            Verdict::Accepted => {
-                let until = Instant::now() + self.ack_deadline();
-                self.pending.extend([range].into_iter());
-                self.accepted.insert(position, (range, until));
-                return;
-            }
-            Verdict::Handled => _ = metrics.handled.inc(),
-            _ => {
-                metrics.refused.inc();
-                self.pending.nack(nack(range, response));
-            }
-        }
-        self.forget(position);
-    }
-
-    /// Stops tracking an accepted event, and returns its credit.
-    fn forget(&mut self, position: (u32, u64)) {
-        if self.accepted.remove(&position).is_some() {
-            self.push.shared.metrics.accepted.dec();
-            self.pending.credit(1);
-        }
-    }
-
     /// Releases or extends waiting events, and forgets accepted events whose deadline has passed.
     fn tick(&mut self) {
         let now = Instant::now();
@@ -753,9 +488,4 @@ fn cost_of(held: &HeldEvent) -> u64 {
 fn renewed(held: &mut HeldEvent, now: Instant) -> OffsetRange {
     held.since = now;
     range_of(&held.delivery)
-}
-
-fn nack(range: OffsetRange, response: HandleResponse) -> NackFrame {
-    let HandleResponse { verdict, delay_ms, reason, .. } = response;
-    NackFrame { ranges: vec![range], delay_ms, park: verdict == Verdict::Park as i32, reason, ..NackFrame::default() }
 }
