@@ -123,9 +123,12 @@ type PartitionExport struct {
 	// Compaction may have removed the tombstones below this offset.
 	TombstonesBelow uint64 `protobuf:"varint,10,opt,name=tombstones_below,json=tombstonesBelow,proto3" json:"tombstones_below,omitempty"`
 	// The offset of the first event in a partition of the topic that has never had one.
-	OffsetFloor   uint64 `protobuf:"varint,11,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	OffsetFloor uint64 `protobuf:"varint,11,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
+	// With `since_cut`, whether an event that was delayed at the cut has been replaced by one that is still waiting. If its
+	// replacement has been delivered, it is in `delivered_tickets`.
+	HasReplacements bool `protobuf:"varint,12,opt,name=has_replacements,json=hasReplacements,proto3" json:"has_replacements,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *PartitionExport) Reset() {
@@ -233,6 +236,13 @@ func (x *PartitionExport) GetOffsetFloor() uint64 {
 		return x.OffsetFloor
 	}
 	return 0
+}
+
+func (x *PartitionExport) GetHasReplacements() bool {
+	if x != nil {
+		return x.HasReplacements
+	}
+	return false
 }
 
 type PendingRedeliveries struct {
@@ -3027,7 +3037,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\tpartition\x18\x03 \x01(\rR\tpartition\x12\x1f\n" +
 	"\vfrom_ticket\x18\x04 \x01(\x04R\n" +
 	"fromTicket\x120\n" +
-	"\tsince_cut\x18\x05 \x01(\v2\x13.weft.v1.CutTicketsR\bsinceCut\"\x89\x05\n" +
+	"\tsince_cut\x18\x05 \x01(\v2\x13.weft.v1.CutTicketsR\bsinceCut\"\xb4\x05\n" +
 	"\x0fPartitionExport\x12\x18\n" +
 	"\adelayed\x18\x01 \x03(\fR\adelayed\x12$\n" +
 	"\vnext_ticket\x18\x02 \x01(\x04H\x00R\n" +
@@ -3042,7 +3052,8 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x11delivered_tickets\x18\t \x03(\v2..weft.v1.PartitionExport.DeliveredTicketsEntryR\x10deliveredTickets\x12)\n" +
 	"\x10tombstones_below\x18\n" +
 	" \x01(\x04R\x0ftombstonesBelow\x12!\n" +
-	"\foffset_floor\x18\v \x01(\x04R\voffsetFloor\x1aC\n" +
+	"\foffset_floor\x18\v \x01(\x04R\voffsetFloor\x12)\n" +
+	"\x10has_replacements\x18\f \x01(\bR\x0fhasReplacements\x1aC\n" +
 	"\x15DeliveredTicketsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\x0e\n" +

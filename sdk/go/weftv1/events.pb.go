@@ -140,6 +140,12 @@ const (
 	// original at its offset, or is compacted, the copy is delivered under an offset of 2^52 or more. An event that cannot
 	// be delivered stays listed and is not counted in the response.
 	Settlement_SETTLEMENT_RETRY_PARKED Settlement = 3
+	// Ends the backoff of failed events, so that they are delivered as soon as possible. Other events are ignored.
+	// Requires feature level 6.
+	Settlement_SETTLEMENT_RETRY_NOW Settlement = 4
+	// Dead-letters running and retrying events. A consumer that is processing one is not interrupted. Other events are
+	// ignored. Requires feature level 6.
+	Settlement_SETTLEMENT_PARK Settlement = 5
 )
 
 // Enum value maps for Settlement.
@@ -149,12 +155,16 @@ var (
 		1: "SETTLEMENT_SKIP",
 		2: "SETTLEMENT_REDELIVER",
 		3: "SETTLEMENT_RETRY_PARKED",
+		4: "SETTLEMENT_RETRY_NOW",
+		5: "SETTLEMENT_PARK",
 	}
 	Settlement_value = map[string]int32{
 		"SETTLEMENT_UNSPECIFIED":  0,
 		"SETTLEMENT_SKIP":         1,
 		"SETTLEMENT_REDELIVER":    2,
 		"SETTLEMENT_RETRY_PARKED": 3,
+		"SETTLEMENT_RETRY_NOW":    4,
+		"SETTLEMENT_PARK":         5,
 	}
 )
 
@@ -1832,7 +1842,18 @@ type GroupSettings struct {
 	// The format in which handlers, webhooks and HTTP consumers receive event data, written like an HTTP Accept header,
 	// such as "application/json". At most 256 bytes. Empty, the default, delivers data as published. gRPC and Thrift
 	// consumers always receive data as published.
-	Accept        *string `protobuf:"bytes,71,opt,name=accept,proto3,oneof" json:"accept,omitempty"`
+	Accept *string `protobuf:"bytes,71,opt,name=accept,proto3,oneof" json:"accept,omitempty"`
+	// Maximum number of unacked events of the whole group: 1 to 1,000,000. Absent or 0 means no limit. This field and the
+	// next three require feature level 6.
+	MaxConcurrent *uint32 `protobuf:"varint,72,opt,name=max_concurrent,json=maxConcurrent,proto3,oneof" json:"max_concurrent,omitempty"`
+	// Maximum number of deliveries of the whole group per `rate_period_ms`, including redeliveries: 1 to 1,000,000. They
+	// are spread evenly over the period. Absent or 0 means no limit.
+	RateLimit *uint32 `protobuf:"varint,73,opt,name=rate_limit,json=rateLimit,proto3,oneof" json:"rate_limit,omitempty"`
+	// The period of `rate_limit`, in milliseconds: 1,000 to 86,400,000. Defaults to 1,000.
+	RatePeriodMs *uint32 `protobuf:"varint,74,opt,name=rate_period_ms,json=ratePeriodMs,proto3,oneof" json:"rate_period_ms,omitempty"`
+	// The name of an event header, such as "tenant", whose values take turns. At most 256 bytes. Absent or empty delivers
+	// the oldest events first.
+	FairHeader    *string `protobuf:"bytes,75,opt,name=fair_header,json=fairHeader,proto3,oneof" json:"fair_header,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1947,6 +1968,34 @@ func (x *GroupSettings) GetFilter() string {
 func (x *GroupSettings) GetAccept() string {
 	if x != nil && x.Accept != nil {
 		return *x.Accept
+	}
+	return ""
+}
+
+func (x *GroupSettings) GetMaxConcurrent() uint32 {
+	if x != nil && x.MaxConcurrent != nil {
+		return *x.MaxConcurrent
+	}
+	return 0
+}
+
+func (x *GroupSettings) GetRateLimit() uint32 {
+	if x != nil && x.RateLimit != nil {
+		return *x.RateLimit
+	}
+	return 0
+}
+
+func (x *GroupSettings) GetRatePeriodMs() uint32 {
+	if x != nil && x.RatePeriodMs != nil {
+		return *x.RatePeriodMs
+	}
+	return 0
+}
+
+func (x *GroupSettings) GetFairHeader() string {
+	if x != nil && x.FairHeader != nil {
+		return *x.FairHeader
 	}
 	return ""
 }
@@ -2097,6 +2146,265 @@ func (x *ConfigureGroupRequest) GetSettings() *GroupSettings {
 	return nil
 }
 
+type ListPendingEventsRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Group     string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	// Lists only the events that have failed at least once.
+	FailedOnly bool `protobuf:"varint,4,opt,name=failed_only,json=failedOnly,proto3" json:"failed_only,omitempty"`
+	// Maximum number of results. 0 selects the default, 100. Values above 500 are reduced to 500.
+	PageSize uint32 `protobuf:"varint,14,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The `next_page_token` of the previous response; empty for the first page.
+	PageToken     string `protobuf:"bytes,15,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListPendingEventsRequest) Reset() {
+	*x = ListPendingEventsRequest{}
+	mi := &file_weft_v1_events_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListPendingEventsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListPendingEventsRequest) ProtoMessage() {}
+
+func (x *ListPendingEventsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListPendingEventsRequest.ProtoReflect.Descriptor instead.
+func (*ListPendingEventsRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ListPendingEventsRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *ListPendingEventsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ListPendingEventsRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *ListPendingEventsRequest) GetFailedOnly() bool {
+	if x != nil {
+		return x.FailedOnly
+	}
+	return false
+}
+
+func (x *ListPendingEventsRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListPendingEventsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+type ListPendingEventsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A page can have fewer events than requested although more follow.
+	Events []*PendingEvent `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	// The partitions of this page whose owners did not respond. Their events are missing.
+	UnavailablePartitions []uint32 `protobuf:"varint,2,rep,packed,name=unavailable_partitions,json=unavailablePartitions,proto3" json:"unavailable_partitions,omitempty"`
+	// The `page_token` of the next page; empty on the last page.
+	NextPageToken string `protobuf:"bytes,15,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListPendingEventsResponse) Reset() {
+	*x = ListPendingEventsResponse{}
+	mi := &file_weft_v1_events_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListPendingEventsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListPendingEventsResponse) ProtoMessage() {}
+
+func (x *ListPendingEventsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListPendingEventsResponse.ProtoReflect.Descriptor instead.
+func (*ListPendingEventsResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ListPendingEventsResponse) GetEvents() []*PendingEvent {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
+func (x *ListPendingEventsResponse) GetUnavailablePartitions() []uint32 {
+	if x != nil {
+		return x.UnavailablePartitions
+	}
+	return nil
+}
+
+func (x *ListPendingEventsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// An event that a consumer holds, or that awaits redelivery.
+type PendingEvent struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Partition uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	Offset    uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	// The first 256 bytes of the event's key. Empty if it has none, or the event cannot be read.
+	Key []byte `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	// True if the event is in flight, which includes a consumer's prefetch queue. Otherwise it awaits redelivery.
+	Running bool `protobuf:"varint,4,opt,name=running,proto3" json:"running,omitempty"`
+	// The consumer of a running event. Absent while the event is reserved for a consumer that is not connected.
+	Holder *GroupMember `protobuf:"bytes,5,opt,name=holder,proto3" json:"holder,omitempty"`
+	// The `Delivery.attempt` of a running event, or else the number of failed deliveries.
+	Attempts uint32 `protobuf:"varint,6,opt,name=attempts,proto3" json:"attempts,omitempty"`
+	// The earliest time of the next delivery, as Unix time in milliseconds; 0 for a running event. If it has passed, the
+	// event waits for a consumer.
+	NextAttemptMs int64 `protobuf:"varint,7,opt,name=next_attempt_ms,json=nextAttemptMs,proto3" json:"next_attempt_ms,omitempty"`
+	// The reason of the last failure: at most 1,024 bytes. Each owner keeps the newest 1 MiB of reasons per shard in
+	// memory, so this is empty for older failures, and for those before a change of owner.
+	LastError     string `protobuf:"bytes,8,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PendingEvent) Reset() {
+	*x = PendingEvent{}
+	mi := &file_weft_v1_events_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PendingEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PendingEvent) ProtoMessage() {}
+
+func (x *PendingEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PendingEvent.ProtoReflect.Descriptor instead.
+func (*PendingEvent) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *PendingEvent) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *PendingEvent) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *PendingEvent) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *PendingEvent) GetRunning() bool {
+	if x != nil {
+		return x.Running
+	}
+	return false
+}
+
+func (x *PendingEvent) GetHolder() *GroupMember {
+	if x != nil {
+		return x.Holder
+	}
+	return nil
+}
+
+func (x *PendingEvent) GetAttempts() uint32 {
+	if x != nil {
+		return x.Attempts
+	}
+	return 0
+}
+
+func (x *PendingEvent) GetNextAttemptMs() int64 {
+	if x != nil {
+		return x.NextAttemptMs
+	}
+	return 0
+}
+
+func (x *PendingEvent) GetLastError() string {
+	if x != nil {
+		return x.LastError
+	}
+	return ""
+}
+
 type SettleEventsRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -2111,7 +2419,7 @@ type SettleEventsRequest struct {
 
 func (x *SettleEventsRequest) Reset() {
 	*x = SettleEventsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[19]
+	mi := &file_weft_v1_events_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2123,7 +2431,7 @@ func (x *SettleEventsRequest) String() string {
 func (*SettleEventsRequest) ProtoMessage() {}
 
 func (x *SettleEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[19]
+	mi := &file_weft_v1_events_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2136,7 +2444,7 @@ func (x *SettleEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleEventsRequest.ProtoReflect.Descriptor instead.
 func (*SettleEventsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *SettleEventsRequest) GetTopic() string {
@@ -2184,7 +2492,7 @@ type SettleEventsResponse struct {
 
 func (x *SettleEventsResponse) Reset() {
 	*x = SettleEventsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[20]
+	mi := &file_weft_v1_events_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2196,7 +2504,7 @@ func (x *SettleEventsResponse) String() string {
 func (*SettleEventsResponse) ProtoMessage() {}
 
 func (x *SettleEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[20]
+	mi := &file_weft_v1_events_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2209,7 +2517,7 @@ func (x *SettleEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleEventsResponse.ProtoReflect.Descriptor instead.
 func (*SettleEventsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SettleEventsResponse) GetEvents() uint64 {
@@ -2238,7 +2546,7 @@ type SeekGroupRequest struct {
 
 func (x *SeekGroupRequest) Reset() {
 	*x = SeekGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[21]
+	mi := &file_weft_v1_events_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2250,7 +2558,7 @@ func (x *SeekGroupRequest) String() string {
 func (*SeekGroupRequest) ProtoMessage() {}
 
 func (x *SeekGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[21]
+	mi := &file_weft_v1_events_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2263,7 +2571,7 @@ func (x *SeekGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeekGroupRequest.ProtoReflect.Descriptor instead.
 func (*SeekGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SeekGroupRequest) GetTopic() string {
@@ -2325,7 +2633,7 @@ type SeekGroupResponse struct {
 
 func (x *SeekGroupResponse) Reset() {
 	*x = SeekGroupResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[22]
+	mi := &file_weft_v1_events_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2337,7 +2645,7 @@ func (x *SeekGroupResponse) String() string {
 func (*SeekGroupResponse) ProtoMessage() {}
 
 func (x *SeekGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[22]
+	mi := &file_weft_v1_events_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2350,7 +2658,7 @@ func (x *SeekGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeekGroupResponse.ProtoReflect.Descriptor instead.
 func (*SeekGroupResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SeekGroupResponse) GetPositions() []*GroupPosition {
@@ -2370,7 +2678,7 @@ type GroupPosition struct {
 
 func (x *GroupPosition) Reset() {
 	*x = GroupPosition{}
-	mi := &file_weft_v1_events_proto_msgTypes[23]
+	mi := &file_weft_v1_events_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2382,7 +2690,7 @@ func (x *GroupPosition) String() string {
 func (*GroupPosition) ProtoMessage() {}
 
 func (x *GroupPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[23]
+	mi := &file_weft_v1_events_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2395,7 +2703,7 @@ func (x *GroupPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupPosition.ProtoReflect.Descriptor instead.
 func (*GroupPosition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GroupPosition) GetPartition() uint32 {
@@ -2419,14 +2727,17 @@ type GroupDescription struct {
 	Cursors []*GroupCursor `protobuf:"bytes,2,rep,name=cursors,proto3" json:"cursors,omitempty"`
 	Group   *Group         `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
 	// The connected consumers, as reported by the partition owners that responded.
-	Members       []*GroupMember `protobuf:"bytes,4,rep,name=members,proto3" json:"members,omitempty"`
+	Members []*GroupMember `protobuf:"bytes,4,rep,name=members,proto3" json:"members,omitempty"`
+	// Present if the oldest retrying event of a partition has failed at least 5 times. Of several such events, this is
+	// the one with the most failures.
+	Failing       *FailingEvent `protobuf:"bytes,5,opt,name=failing,proto3" json:"failing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GroupDescription) Reset() {
 	*x = GroupDescription{}
-	mi := &file_weft_v1_events_proto_msgTypes[24]
+	mi := &file_weft_v1_events_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2749,7 @@ func (x *GroupDescription) String() string {
 func (*GroupDescription) ProtoMessage() {}
 
 func (x *GroupDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[24]
+	mi := &file_weft_v1_events_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2762,7 @@ func (x *GroupDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupDescription.ProtoReflect.Descriptor instead.
 func (*GroupDescription) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GroupDescription) GetName() string {
@@ -2482,6 +2793,75 @@ func (x *GroupDescription) GetMembers() []*GroupMember {
 	return nil
 }
 
+func (x *GroupDescription) GetFailing() *FailingEvent {
+	if x != nil {
+		return x.Failing
+	}
+	return nil
+}
+
+// An event that keeps failing.
+type FailingEvent struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Partition uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	Offset    uint64                 `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`
+	// Number of failed deliveries.
+	Failures      uint32 `protobuf:"varint,3,opt,name=failures,proto3" json:"failures,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FailingEvent) Reset() {
+	*x = FailingEvent{}
+	mi := &file_weft_v1_events_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FailingEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FailingEvent) ProtoMessage() {}
+
+func (x *FailingEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_events_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FailingEvent.ProtoReflect.Descriptor instead.
+func (*FailingEvent) Descriptor() ([]byte, []int) {
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *FailingEvent) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *FailingEvent) GetOffset() uint64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *FailingEvent) GetFailures() uint32 {
+	if x != nil {
+		return x.Failures
+	}
+	return 0
+}
+
 // A connected subscriber.
 type GroupMember struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2492,14 +2872,16 @@ type GroupMember struct {
 	// The client's address, as `IP:port`.
 	Address string `protobuf:"bytes,3,opt,name=address,proto3" json:"address,omitempty"`
 	// The authenticated identity, or `anonymous`.
-	Principal     string `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
+	Principal string `protobuf:"bytes,4,opt,name=principal,proto3" json:"principal,omitempty"`
+	// The name that the subscriber chose, if any.
+	Name          string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GroupMember) Reset() {
 	*x = GroupMember{}
-	mi := &file_weft_v1_events_proto_msgTypes[25]
+	mi := &file_weft_v1_events_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2511,7 +2893,7 @@ func (x *GroupMember) String() string {
 func (*GroupMember) ProtoMessage() {}
 
 func (x *GroupMember) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[25]
+	mi := &file_weft_v1_events_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2524,7 +2906,7 @@ func (x *GroupMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupMember.ProtoReflect.Descriptor instead.
 func (*GroupMember) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GroupMember) GetId() uint64 {
@@ -2555,6 +2937,13 @@ func (x *GroupMember) GetPrincipal() string {
 	return ""
 }
 
+func (x *GroupMember) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
 // A group's progress in one partition.
 type GroupCursor struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -2581,7 +2970,7 @@ type GroupCursor struct {
 
 func (x *GroupCursor) Reset() {
 	*x = GroupCursor{}
-	mi := &file_weft_v1_events_proto_msgTypes[26]
+	mi := &file_weft_v1_events_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2593,7 +2982,7 @@ func (x *GroupCursor) String() string {
 func (*GroupCursor) ProtoMessage() {}
 
 func (x *GroupCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[26]
+	mi := &file_weft_v1_events_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2606,7 +2995,7 @@ func (x *GroupCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupCursor.ProtoReflect.Descriptor instead.
 func (*GroupCursor) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GroupCursor) GetPartition() uint32 {
@@ -2682,7 +3071,7 @@ type AckedRange struct {
 
 func (x *AckedRange) Reset() {
 	*x = AckedRange{}
-	mi := &file_weft_v1_events_proto_msgTypes[27]
+	mi := &file_weft_v1_events_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2694,7 +3083,7 @@ func (x *AckedRange) String() string {
 func (*AckedRange) ProtoMessage() {}
 
 func (x *AckedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[27]
+	mi := &file_weft_v1_events_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2707,7 +3096,7 @@ func (x *AckedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckedRange.ProtoReflect.Descriptor instead.
 func (*AckedRange) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AckedRange) GetFirst() uint64 {
@@ -2739,7 +3128,7 @@ type DescribeFlowRequest struct {
 
 func (x *DescribeFlowRequest) Reset() {
 	*x = DescribeFlowRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[28]
+	mi := &file_weft_v1_events_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2751,7 +3140,7 @@ func (x *DescribeFlowRequest) String() string {
 func (*DescribeFlowRequest) ProtoMessage() {}
 
 func (x *DescribeFlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[28]
+	mi := &file_weft_v1_events_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2764,7 +3153,7 @@ func (x *DescribeFlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeFlowRequest.ProtoReflect.Descriptor instead.
 func (*DescribeFlowRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *DescribeFlowRequest) GetTopic() string {
@@ -2804,7 +3193,7 @@ type DescribeFlowResponse struct {
 
 func (x *DescribeFlowResponse) Reset() {
 	*x = DescribeFlowResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[29]
+	mi := &file_weft_v1_events_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2816,7 +3205,7 @@ func (x *DescribeFlowResponse) String() string {
 func (*DescribeFlowResponse) ProtoMessage() {}
 
 func (x *DescribeFlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[29]
+	mi := &file_weft_v1_events_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2829,7 +3218,7 @@ func (x *DescribeFlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeFlowResponse.ProtoReflect.Descriptor instead.
 func (*DescribeFlowResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *DescribeFlowResponse) GetGroups() []*GroupFlow {
@@ -2878,7 +3267,7 @@ type GroupFlow struct {
 
 func (x *GroupFlow) Reset() {
 	*x = GroupFlow{}
-	mi := &file_weft_v1_events_proto_msgTypes[30]
+	mi := &file_weft_v1_events_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2890,7 +3279,7 @@ func (x *GroupFlow) String() string {
 func (*GroupFlow) ProtoMessage() {}
 
 func (x *GroupFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[30]
+	mi := &file_weft_v1_events_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2903,7 +3292,7 @@ func (x *GroupFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupFlow.ProtoReflect.Descriptor instead.
 func (*GroupFlow) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{30}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GroupFlow) GetGroup() string {
@@ -3019,7 +3408,7 @@ type FlowPrediction struct {
 
 func (x *FlowPrediction) Reset() {
 	*x = FlowPrediction{}
-	mi := &file_weft_v1_events_proto_msgTypes[31]
+	mi := &file_weft_v1_events_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3031,7 +3420,7 @@ func (x *FlowPrediction) String() string {
 func (*FlowPrediction) ProtoMessage() {}
 
 func (x *FlowPrediction) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[31]
+	mi := &file_weft_v1_events_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3044,7 +3433,7 @@ func (x *FlowPrediction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlowPrediction.ProtoReflect.Descriptor instead.
 func (*FlowPrediction) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{31}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *FlowPrediction) GetWaitingProbability() float64 {
@@ -3102,7 +3491,7 @@ type EventsWay struct {
 
 func (x *EventsWay) Reset() {
 	*x = EventsWay{}
-	mi := &file_weft_v1_events_proto_msgTypes[32]
+	mi := &file_weft_v1_events_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3114,7 +3503,7 @@ func (x *EventsWay) String() string {
 func (*EventsWay) ProtoMessage() {}
 
 func (x *EventsWay) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[32]
+	mi := &file_weft_v1_events_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3127,7 +3516,7 @@ func (x *EventsWay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventsWay.ProtoReflect.Descriptor instead.
 func (*EventsWay) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{32}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *EventsWay) GetTransportMs() float64 {
@@ -3187,7 +3576,7 @@ type ListGroupsRequest struct {
 
 func (x *ListGroupsRequest) Reset() {
 	*x = ListGroupsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[33]
+	mi := &file_weft_v1_events_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3199,7 +3588,7 @@ func (x *ListGroupsRequest) String() string {
 func (*ListGroupsRequest) ProtoMessage() {}
 
 func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[33]
+	mi := &file_weft_v1_events_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3212,7 +3601,7 @@ func (x *ListGroupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsRequest.ProtoReflect.Descriptor instead.
 func (*ListGroupsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{33}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListGroupsRequest) GetNamespace() string {
@@ -3254,7 +3643,7 @@ type ListGroupsResponse struct {
 
 func (x *ListGroupsResponse) Reset() {
 	*x = ListGroupsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[34]
+	mi := &file_weft_v1_events_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3266,7 +3655,7 @@ func (x *ListGroupsResponse) String() string {
 func (*ListGroupsResponse) ProtoMessage() {}
 
 func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[34]
+	mi := &file_weft_v1_events_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3279,7 +3668,7 @@ func (x *ListGroupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGroupsResponse.ProtoReflect.Descriptor instead.
 func (*ListGroupsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{34}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListGroupsResponse) GetGroups() []*Group {
@@ -3307,7 +3696,7 @@ type DescribeGroupRequest struct {
 
 func (x *DescribeGroupRequest) Reset() {
 	*x = DescribeGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[35]
+	mi := &file_weft_v1_events_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3319,7 +3708,7 @@ func (x *DescribeGroupRequest) String() string {
 func (*DescribeGroupRequest) ProtoMessage() {}
 
 func (x *DescribeGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[35]
+	mi := &file_weft_v1_events_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3332,7 +3721,7 @@ func (x *DescribeGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeGroupRequest.ProtoReflect.Descriptor instead.
 func (*DescribeGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{35}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DescribeGroupRequest) GetTopic() string {
@@ -3367,7 +3756,7 @@ type DeleteGroupRequest struct {
 
 func (x *DeleteGroupRequest) Reset() {
 	*x = DeleteGroupRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[36]
+	mi := &file_weft_v1_events_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3379,7 +3768,7 @@ func (x *DeleteGroupRequest) String() string {
 func (*DeleteGroupRequest) ProtoMessage() {}
 
 func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[36]
+	mi := &file_weft_v1_events_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3392,7 +3781,7 @@ func (x *DeleteGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupRequest.ProtoReflect.Descriptor instead.
 func (*DeleteGroupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{36}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DeleteGroupRequest) GetTopic() string {
@@ -3424,7 +3813,7 @@ type DeleteGroupResponse struct {
 
 func (x *DeleteGroupResponse) Reset() {
 	*x = DeleteGroupResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[37]
+	mi := &file_weft_v1_events_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3436,7 +3825,7 @@ func (x *DeleteGroupResponse) String() string {
 func (*DeleteGroupResponse) ProtoMessage() {}
 
 func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[37]
+	mi := &file_weft_v1_events_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3449,7 +3838,7 @@ func (x *DeleteGroupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteGroupResponse.ProtoReflect.Descriptor instead.
 func (*DeleteGroupResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{37}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{41}
 }
 
 type ListTopicsRequest struct {
@@ -3466,7 +3855,7 @@ type ListTopicsRequest struct {
 
 func (x *ListTopicsRequest) Reset() {
 	*x = ListTopicsRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[38]
+	mi := &file_weft_v1_events_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3478,7 +3867,7 @@ func (x *ListTopicsRequest) String() string {
 func (*ListTopicsRequest) ProtoMessage() {}
 
 func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[38]
+	mi := &file_weft_v1_events_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3491,7 +3880,7 @@ func (x *ListTopicsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsRequest.ProtoReflect.Descriptor instead.
 func (*ListTopicsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{38}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListTopicsRequest) GetNamespace() string {
@@ -3526,7 +3915,7 @@ type ListTopicsResponse struct {
 
 func (x *ListTopicsResponse) Reset() {
 	*x = ListTopicsResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[39]
+	mi := &file_weft_v1_events_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3538,7 +3927,7 @@ func (x *ListTopicsResponse) String() string {
 func (*ListTopicsResponse) ProtoMessage() {}
 
 func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[39]
+	mi := &file_weft_v1_events_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3551,7 +3940,7 @@ func (x *ListTopicsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTopicsResponse.ProtoReflect.Descriptor instead.
 func (*ListTopicsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{39}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListTopicsResponse) GetTopics() []*Topic {
@@ -3578,7 +3967,7 @@ type DeleteTopicRequest struct {
 
 func (x *DeleteTopicRequest) Reset() {
 	*x = DeleteTopicRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[40]
+	mi := &file_weft_v1_events_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3590,7 +3979,7 @@ func (x *DeleteTopicRequest) String() string {
 func (*DeleteTopicRequest) ProtoMessage() {}
 
 func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[40]
+	mi := &file_weft_v1_events_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3603,7 +3992,7 @@ func (x *DeleteTopicRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTopicRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{40}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DeleteTopicRequest) GetName() string {
@@ -3628,7 +4017,7 @@ type DeleteTopicResponse struct {
 
 func (x *DeleteTopicResponse) Reset() {
 	*x = DeleteTopicResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[41]
+	mi := &file_weft_v1_events_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3640,7 +4029,7 @@ func (x *DeleteTopicResponse) String() string {
 func (*DeleteTopicResponse) ProtoMessage() {}
 
 func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[41]
+	mi := &file_weft_v1_events_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3653,7 +4042,7 @@ func (x *DeleteTopicResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTopicResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTopicResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{41}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{45}
 }
 
 // An event, with the attributes defined by CloudEvents. A packed batch holds one encoded `Event` per record.
@@ -3696,7 +4085,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_weft_v1_events_proto_msgTypes[42]
+	mi := &file_weft_v1_events_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3708,7 +4097,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[42]
+	mi := &file_weft_v1_events_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3721,7 +4110,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{42}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Event) GetKey() []byte {
@@ -3833,7 +4222,7 @@ type RawHeader struct {
 
 func (x *RawHeader) Reset() {
 	*x = RawHeader{}
-	mi := &file_weft_v1_events_proto_msgTypes[43]
+	mi := &file_weft_v1_events_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3845,7 +4234,7 @@ func (x *RawHeader) String() string {
 func (*RawHeader) ProtoMessage() {}
 
 func (x *RawHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[43]
+	mi := &file_weft_v1_events_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3858,7 +4247,7 @@ func (x *RawHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RawHeader.ProtoReflect.Descriptor instead.
 func (*RawHeader) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{43}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RawHeader) GetName() string {
@@ -3887,7 +4276,7 @@ type StoredEvent struct {
 
 func (x *StoredEvent) Reset() {
 	*x = StoredEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[44]
+	mi := &file_weft_v1_events_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3899,7 +4288,7 @@ func (x *StoredEvent) String() string {
 func (*StoredEvent) ProtoMessage() {}
 
 func (x *StoredEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[44]
+	mi := &file_weft_v1_events_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3912,7 +4301,7 @@ func (x *StoredEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredEvent.ProtoReflect.Descriptor instead.
 func (*StoredEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{44}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StoredEvent) GetPartition() uint32 {
@@ -3951,7 +4340,7 @@ type Condition struct {
 
 func (x *Condition) Reset() {
 	*x = Condition{}
-	mi := &file_weft_v1_events_proto_msgTypes[45]
+	mi := &file_weft_v1_events_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3963,7 +4352,7 @@ func (x *Condition) String() string {
 func (*Condition) ProtoMessage() {}
 
 func (x *Condition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[45]
+	mi := &file_weft_v1_events_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3976,7 +4365,7 @@ func (x *Condition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Condition.ProtoReflect.Descriptor instead.
 func (*Condition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{45}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Condition) GetExpected() isCondition_Expected {
@@ -4033,7 +4422,7 @@ type GetKeyRequest struct {
 
 func (x *GetKeyRequest) Reset() {
 	*x = GetKeyRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[46]
+	mi := &file_weft_v1_events_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4045,7 +4434,7 @@ func (x *GetKeyRequest) String() string {
 func (*GetKeyRequest) ProtoMessage() {}
 
 func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[46]
+	mi := &file_weft_v1_events_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4058,7 +4447,7 @@ func (x *GetKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{46}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GetKeyRequest) GetTopic() string {
@@ -4105,7 +4494,7 @@ type GetKeyResponse struct {
 
 func (x *GetKeyResponse) Reset() {
 	*x = GetKeyResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[47]
+	mi := &file_weft_v1_events_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4117,7 +4506,7 @@ func (x *GetKeyResponse) String() string {
 func (*GetKeyResponse) ProtoMessage() {}
 
 func (x *GetKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[47]
+	mi := &file_weft_v1_events_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4130,7 +4519,7 @@ func (x *GetKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{47}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GetKeyResponse) GetLatest() *StoredEvent {
@@ -4201,7 +4590,7 @@ type PublishRequest struct {
 
 func (x *PublishRequest) Reset() {
 	*x = PublishRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[48]
+	mi := &file_weft_v1_events_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4213,7 +4602,7 @@ func (x *PublishRequest) String() string {
 func (*PublishRequest) ProtoMessage() {}
 
 func (x *PublishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[48]
+	mi := &file_weft_v1_events_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4226,7 +4615,7 @@ func (x *PublishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishRequest.ProtoReflect.Descriptor instead.
 func (*PublishRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{48}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PublishRequest) GetTopic() string {
@@ -4288,7 +4677,7 @@ type PublishResponse struct {
 
 func (x *PublishResponse) Reset() {
 	*x = PublishResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[49]
+	mi := &file_weft_v1_events_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4300,7 +4689,7 @@ func (x *PublishResponse) String() string {
 func (*PublishResponse) ProtoMessage() {}
 
 func (x *PublishResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[49]
+	mi := &file_weft_v1_events_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4313,7 +4702,7 @@ func (x *PublishResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResponse.ProtoReflect.Descriptor instead.
 func (*PublishResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{49}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PublishResponse) GetResults() []*PublishResult {
@@ -4336,7 +4725,7 @@ type PublishResult struct {
 
 func (x *PublishResult) Reset() {
 	*x = PublishResult{}
-	mi := &file_weft_v1_events_proto_msgTypes[50]
+	mi := &file_weft_v1_events_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4348,7 +4737,7 @@ func (x *PublishResult) String() string {
 func (*PublishResult) ProtoMessage() {}
 
 func (x *PublishResult) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[50]
+	mi := &file_weft_v1_events_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4361,7 +4750,7 @@ func (x *PublishResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishResult.ProtoReflect.Descriptor instead.
 func (*PublishResult) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{50}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PublishResult) GetResult() isPublishResult_Result {
@@ -4434,7 +4823,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_weft_v1_events_proto_msgTypes[51]
+	mi := &file_weft_v1_events_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4446,7 +4835,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[51]
+	mi := &file_weft_v1_events_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4459,7 +4848,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{51}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Receipt) GetPartition() uint32 {
@@ -4550,7 +4939,7 @@ type Handled struct {
 
 func (x *Handled) Reset() {
 	*x = Handled{}
-	mi := &file_weft_v1_events_proto_msgTypes[52]
+	mi := &file_weft_v1_events_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4562,7 +4951,7 @@ func (x *Handled) String() string {
 func (*Handled) ProtoMessage() {}
 
 func (x *Handled) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[52]
+	mi := &file_weft_v1_events_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4575,7 +4964,7 @@ func (x *Handled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Handled.ProtoReflect.Descriptor instead.
 func (*Handled) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{52}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Handled) GetEvent() uint32 {
@@ -4630,7 +5019,7 @@ type RequestEvent struct {
 
 func (x *RequestEvent) Reset() {
 	*x = RequestEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[53]
+	mi := &file_weft_v1_events_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4642,7 +5031,7 @@ func (x *RequestEvent) String() string {
 func (*RequestEvent) ProtoMessage() {}
 
 func (x *RequestEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[53]
+	mi := &file_weft_v1_events_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4655,7 +5044,7 @@ func (x *RequestEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestEvent.ProtoReflect.Descriptor instead.
 func (*RequestEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{53}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RequestEvent) GetTopic() string {
@@ -4710,7 +5099,7 @@ type RequestReplies struct {
 
 func (x *RequestReplies) Reset() {
 	*x = RequestReplies{}
-	mi := &file_weft_v1_events_proto_msgTypes[54]
+	mi := &file_weft_v1_events_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4722,7 +5111,7 @@ func (x *RequestReplies) String() string {
 func (*RequestReplies) ProtoMessage() {}
 
 func (x *RequestReplies) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[54]
+	mi := &file_weft_v1_events_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4735,7 +5124,7 @@ func (x *RequestReplies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestReplies.ProtoReflect.Descriptor instead.
 func (*RequestReplies) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{54}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RequestReplies) GetReplies() []*Event {
@@ -4756,7 +5145,7 @@ type ReplyEvent struct {
 
 func (x *ReplyEvent) Reset() {
 	*x = ReplyEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[55]
+	mi := &file_weft_v1_events_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4768,7 +5157,7 @@ func (x *ReplyEvent) String() string {
 func (*ReplyEvent) ProtoMessage() {}
 
 func (x *ReplyEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[55]
+	mi := &file_weft_v1_events_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4781,7 +5170,7 @@ func (x *ReplyEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyEvent.ProtoReflect.Descriptor instead.
 func (*ReplyEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{55}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ReplyEvent) GetReplyTo() string {
@@ -4806,7 +5195,7 @@ type ReplyAnswer struct {
 
 func (x *ReplyAnswer) Reset() {
 	*x = ReplyAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[56]
+	mi := &file_weft_v1_events_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4818,7 +5207,7 @@ func (x *ReplyAnswer) String() string {
 func (*ReplyAnswer) ProtoMessage() {}
 
 func (x *ReplyAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[56]
+	mi := &file_weft_v1_events_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4831,7 +5220,7 @@ func (x *ReplyAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplyAnswer.ProtoReflect.Descriptor instead.
 func (*ReplyAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{56}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{60}
 }
 
 type PublishStreamRequest struct {
@@ -4849,7 +5238,7 @@ type PublishStreamRequest struct {
 
 func (x *PublishStreamRequest) Reset() {
 	*x = PublishStreamRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[57]
+	mi := &file_weft_v1_events_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4861,7 +5250,7 @@ func (x *PublishStreamRequest) String() string {
 func (*PublishStreamRequest) ProtoMessage() {}
 
 func (x *PublishStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[57]
+	mi := &file_weft_v1_events_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4874,7 +5263,7 @@ func (x *PublishStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishStreamRequest.ProtoReflect.Descriptor instead.
 func (*PublishStreamRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{57}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *PublishStreamRequest) GetFrame() isPublishStreamRequest_Frame {
@@ -4982,7 +5371,7 @@ type PublishOpen struct {
 
 func (x *PublishOpen) Reset() {
 	*x = PublishOpen{}
-	mi := &file_weft_v1_events_proto_msgTypes[58]
+	mi := &file_weft_v1_events_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4994,7 +5383,7 @@ func (x *PublishOpen) String() string {
 func (*PublishOpen) ProtoMessage() {}
 
 func (x *PublishOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[58]
+	mi := &file_weft_v1_events_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5007,7 +5396,7 @@ func (x *PublishOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishOpen.ProtoReflect.Descriptor instead.
 func (*PublishOpen) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{58}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PublishOpen) GetTopic() string {
@@ -5108,7 +5497,7 @@ type PublishBatch struct {
 
 func (x *PublishBatch) Reset() {
 	*x = PublishBatch{}
-	mi := &file_weft_v1_events_proto_msgTypes[59]
+	mi := &file_weft_v1_events_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5120,7 +5509,7 @@ func (x *PublishBatch) String() string {
 func (*PublishBatch) ProtoMessage() {}
 
 func (x *PublishBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[59]
+	mi := &file_weft_v1_events_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5133,7 +5522,7 @@ func (x *PublishBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishBatch.ProtoReflect.Descriptor instead.
 func (*PublishBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{59}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PublishBatch) GetRequestId() uint64 {
@@ -5168,7 +5557,7 @@ type PublishEvents struct {
 
 func (x *PublishEvents) Reset() {
 	*x = PublishEvents{}
-	mi := &file_weft_v1_events_proto_msgTypes[60]
+	mi := &file_weft_v1_events_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5180,7 +5569,7 @@ func (x *PublishEvents) String() string {
 func (*PublishEvents) ProtoMessage() {}
 
 func (x *PublishEvents) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[60]
+	mi := &file_weft_v1_events_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5193,7 +5582,7 @@ func (x *PublishEvents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishEvents.ProtoReflect.Descriptor instead.
 func (*PublishEvents) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{60}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *PublishEvents) GetFirstRequestId() uint64 {
@@ -5220,7 +5609,7 @@ type PublishBatches struct {
 
 func (x *PublishBatches) Reset() {
 	*x = PublishBatches{}
-	mi := &file_weft_v1_events_proto_msgTypes[61]
+	mi := &file_weft_v1_events_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5232,7 +5621,7 @@ func (x *PublishBatches) String() string {
 func (*PublishBatches) ProtoMessage() {}
 
 func (x *PublishBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[61]
+	mi := &file_weft_v1_events_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5245,7 +5634,7 @@ func (x *PublishBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishBatches.ProtoReflect.Descriptor instead.
 func (*PublishBatches) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{61}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PublishBatches) GetBatches() []*EventBatch {
@@ -5278,7 +5667,7 @@ type EventBatch struct {
 
 func (x *EventBatch) Reset() {
 	*x = EventBatch{}
-	mi := &file_weft_v1_events_proto_msgTypes[62]
+	mi := &file_weft_v1_events_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5290,7 +5679,7 @@ func (x *EventBatch) String() string {
 func (*EventBatch) ProtoMessage() {}
 
 func (x *EventBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[62]
+	mi := &file_weft_v1_events_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5303,7 +5692,7 @@ func (x *EventBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventBatch.ProtoReflect.Descriptor instead.
 func (*EventBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{62}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *EventBatch) GetRequestId() uint64 {
@@ -5353,7 +5742,7 @@ type PublishStreamResponse struct {
 
 func (x *PublishStreamResponse) Reset() {
 	*x = PublishStreamResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[63]
+	mi := &file_weft_v1_events_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5365,7 +5754,7 @@ func (x *PublishStreamResponse) String() string {
 func (*PublishStreamResponse) ProtoMessage() {}
 
 func (x *PublishStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[63]
+	mi := &file_weft_v1_events_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5378,7 +5767,7 @@ func (x *PublishStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishStreamResponse.ProtoReflect.Descriptor instead.
 func (*PublishStreamResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{63}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *PublishStreamResponse) GetAnswers() []*PublishAnswer {
@@ -5404,7 +5793,7 @@ type PublishOpened struct {
 
 func (x *PublishOpened) Reset() {
 	*x = PublishOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[64]
+	mi := &file_weft_v1_events_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5416,7 +5805,7 @@ func (x *PublishOpened) String() string {
 func (*PublishOpened) ProtoMessage() {}
 
 func (x *PublishOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[64]
+	mi := &file_weft_v1_events_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5429,7 +5818,7 @@ func (x *PublishOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishOpened.ProtoReflect.Descriptor instead.
 func (*PublishOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{64}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PublishOpened) GetTopic() *Topic {
@@ -5456,7 +5845,7 @@ type PublishAnswer struct {
 
 func (x *PublishAnswer) Reset() {
 	*x = PublishAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[65]
+	mi := &file_weft_v1_events_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5468,7 +5857,7 @@ func (x *PublishAnswer) String() string {
 func (*PublishAnswer) ProtoMessage() {}
 
 func (x *PublishAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[65]
+	mi := &file_weft_v1_events_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5481,7 +5870,7 @@ func (x *PublishAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PublishAnswer.ProtoReflect.Descriptor instead.
 func (*PublishAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{65}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *PublishAnswer) GetRequestId() uint64 {
@@ -5550,7 +5939,7 @@ type RejectedEvent struct {
 
 func (x *RejectedEvent) Reset() {
 	*x = RejectedEvent{}
-	mi := &file_weft_v1_events_proto_msgTypes[66]
+	mi := &file_weft_v1_events_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5562,7 +5951,7 @@ func (x *RejectedEvent) String() string {
 func (*RejectedEvent) ProtoMessage() {}
 
 func (x *RejectedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[66]
+	mi := &file_weft_v1_events_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5575,7 +5964,7 @@ func (x *RejectedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RejectedEvent.ProtoReflect.Descriptor instead.
 func (*RejectedEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{66}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RejectedEvent) GetIndex() uint32 {
@@ -5603,7 +5992,7 @@ type OpenProducerRequest struct {
 
 func (x *OpenProducerRequest) Reset() {
 	*x = OpenProducerRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[67]
+	mi := &file_weft_v1_events_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5615,7 +6004,7 @@ func (x *OpenProducerRequest) String() string {
 func (*OpenProducerRequest) ProtoMessage() {}
 
 func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[67]
+	mi := &file_weft_v1_events_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5628,7 +6017,7 @@ func (x *OpenProducerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerRequest.ProtoReflect.Descriptor instead.
 func (*OpenProducerRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{67}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *OpenProducerRequest) GetName() string {
@@ -5652,7 +6041,7 @@ type OpenProducerResponse struct {
 
 func (x *OpenProducerResponse) Reset() {
 	*x = OpenProducerResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[68]
+	mi := &file_weft_v1_events_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5664,7 +6053,7 @@ func (x *OpenProducerResponse) String() string {
 func (*OpenProducerResponse) ProtoMessage() {}
 
 func (x *OpenProducerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[68]
+	mi := &file_weft_v1_events_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5677,7 +6066,7 @@ func (x *OpenProducerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenProducerResponse.ProtoReflect.Descriptor instead.
 func (*OpenProducerResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{68}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *OpenProducerResponse) GetProducerId() uint64 {
@@ -5719,7 +6108,7 @@ type SubscribeRequest struct {
 
 func (x *SubscribeRequest) Reset() {
 	*x = SubscribeRequest{}
-	mi := &file_weft_v1_events_proto_msgTypes[69]
+	mi := &file_weft_v1_events_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5731,7 +6120,7 @@ func (x *SubscribeRequest) String() string {
 func (*SubscribeRequest) ProtoMessage() {}
 
 func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[69]
+	mi := &file_weft_v1_events_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5744,7 +6133,7 @@ func (x *SubscribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeRequest.ProtoReflect.Descriptor instead.
 func (*SubscribeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{69}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SubscribeRequest) GetFrame() isSubscribeRequest_Frame {
@@ -5928,14 +6317,17 @@ type SubscribeOpen struct {
 	AllPartitions *bool `protobuf:"varint,190,opt,name=all_partitions,json=allPartitions,proto3,oneof" json:"all_partitions,omitempty"`
 	// Groups only: the consumer keeps its deliveries when a shard gets a new leader as planned, and when it moves to
 	// another stream. Ignored below feature level 6, and by older nodes.
-	Claims        *Claims `protobuf:"bytes,360,opt,name=claims,proto3" json:"claims,omitempty"`
+	Claims *Claims `protobuf:"bytes,360,opt,name=claims,proto3" json:"claims,omitempty"`
+	// Groups only: a name under which the consumer is listed, such as its host name: up to 128 characters from
+	// `a-z A-Z 0-9 . _ -`, beginning with a letter or digit. It need not be unique. Older nodes ignore it.
+	ConsumerName  string `protobuf:"bytes,361,opt,name=consumer_name,json=consumerName,proto3" json:"consumer_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SubscribeOpen) Reset() {
 	*x = SubscribeOpen{}
-	mi := &file_weft_v1_events_proto_msgTypes[70]
+	mi := &file_weft_v1_events_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5947,7 +6339,7 @@ func (x *SubscribeOpen) String() string {
 func (*SubscribeOpen) ProtoMessage() {}
 
 func (x *SubscribeOpen) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[70]
+	mi := &file_weft_v1_events_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5960,7 +6352,7 @@ func (x *SubscribeOpen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpen.ProtoReflect.Descriptor instead.
 func (*SubscribeOpen) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{70}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SubscribeOpen) GetTopic() string {
@@ -6131,6 +6523,13 @@ func (x *SubscribeOpen) GetClaims() *Claims {
 	return nil
 }
 
+func (x *SubscribeOpen) GetConsumerName() string {
+	if x != nil {
+		return x.ConsumerName
+	}
+	return ""
+}
+
 // Identifies a consumer across its streams, and lists the deliveries that it still has.
 //
 // A consumer that sends this must obey `EpochFrame.kept`. Before it half-closes its stream, it must ack or nack every
@@ -6151,7 +6550,7 @@ type Claims struct {
 
 func (x *Claims) Reset() {
 	*x = Claims{}
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6163,7 +6562,7 @@ func (x *Claims) String() string {
 func (*Claims) ProtoMessage() {}
 
 func (x *Claims) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[71]
+	mi := &file_weft_v1_events_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6176,7 +6575,7 @@ func (x *Claims) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claims.ProtoReflect.Descriptor instead.
 func (*Claims) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{71}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Claims) GetConsumerId() uint64 {
@@ -6211,7 +6610,7 @@ type Watch struct {
 
 func (x *Watch) Reset() {
 	*x = Watch{}
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6223,7 +6622,7 @@ func (x *Watch) String() string {
 func (*Watch) ProtoMessage() {}
 
 func (x *Watch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[72]
+	mi := &file_weft_v1_events_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6236,7 +6635,7 @@ func (x *Watch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Watch.ProtoReflect.Descriptor instead.
 func (*Watch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{72}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Watch) GetDeletionsFrom() map[uint32]uint64 {
@@ -6262,7 +6661,7 @@ type OffsetRange struct {
 
 func (x *OffsetRange) Reset() {
 	*x = OffsetRange{}
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6274,7 +6673,7 @@ func (x *OffsetRange) String() string {
 func (*OffsetRange) ProtoMessage() {}
 
 func (x *OffsetRange) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[73]
+	mi := &file_weft_v1_events_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6287,7 +6686,7 @@ func (x *OffsetRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OffsetRange.ProtoReflect.Descriptor instead.
 func (*OffsetRange) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{73}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *OffsetRange) GetPartition() uint32 {
@@ -6340,7 +6739,7 @@ type AckFrame struct {
 
 func (x *AckFrame) Reset() {
 	*x = AckFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6352,7 +6751,7 @@ func (x *AckFrame) String() string {
 func (*AckFrame) ProtoMessage() {}
 
 func (x *AckFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[74]
+	mi := &file_weft_v1_events_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6365,7 +6764,7 @@ func (x *AckFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckFrame.ProtoReflect.Descriptor instead.
 func (*AckFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{74}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *AckFrame) GetRequestId() uint64 {
@@ -6412,7 +6811,7 @@ type AckPublishFrame struct {
 
 func (x *AckPublishFrame) Reset() {
 	*x = AckPublishFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6424,7 +6823,7 @@ func (x *AckPublishFrame) String() string {
 func (*AckPublishFrame) ProtoMessage() {}
 
 func (x *AckPublishFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[75]
+	mi := &file_weft_v1_events_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6437,7 +6836,7 @@ func (x *AckPublishFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckPublishFrame.ProtoReflect.Descriptor instead.
 func (*AckPublishFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{75}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *AckPublishFrame) GetRequestId() uint64 {
@@ -6474,7 +6873,7 @@ type AckPublish struct {
 
 func (x *AckPublish) Reset() {
 	*x = AckPublish{}
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6486,7 +6885,7 @@ func (x *AckPublish) String() string {
 func (*AckPublish) ProtoMessage() {}
 
 func (x *AckPublish) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[76]
+	mi := &file_weft_v1_events_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6499,7 +6898,7 @@ func (x *AckPublish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckPublish.ProtoReflect.Descriptor instead.
 func (*AckPublish) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{76}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *AckPublish) GetRanges() []*OffsetRange {
@@ -6536,7 +6935,7 @@ type Output struct {
 
 func (x *Output) Reset() {
 	*x = Output{}
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6548,7 +6947,7 @@ func (x *Output) String() string {
 func (*Output) ProtoMessage() {}
 
 func (x *Output) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[77]
+	mi := &file_weft_v1_events_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6561,7 +6960,7 @@ func (x *Output) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Output.ProtoReflect.Descriptor instead.
 func (*Output) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{77}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Output) GetTopic() string {
@@ -6592,7 +6991,8 @@ type NackFrame struct {
 	DelayMs uint32 `protobuf:"varint,2,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
 	// Moves the events to the dead-letter topic instead of redelivering them.
 	Park bool `protobuf:"varint,3,opt,name=park,proto3" json:"park,omitempty"`
-	// The reason, recorded with the event if this nack parks it or exhausts `max_deliveries`. Truncated to 1,024 bytes.
+	// The reason, which becomes `PendingEvent.last_error`, or is recorded with the event if this nack parks it or exhausts
+	// `max_deliveries`. Truncated to 1,024 bytes.
 	Reason string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
 	// Returns events that the consumer has not started to process. They are redelivered immediately and no failure is
 	// counted. Overrides `delay_ms`, `park` and `reason`.
@@ -6603,7 +7003,7 @@ type NackFrame struct {
 
 func (x *NackFrame) Reset() {
 	*x = NackFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[78]
+	mi := &file_weft_v1_events_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6615,7 +7015,7 @@ func (x *NackFrame) String() string {
 func (*NackFrame) ProtoMessage() {}
 
 func (x *NackFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[78]
+	mi := &file_weft_v1_events_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6628,7 +7028,7 @@ func (x *NackFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NackFrame.ProtoReflect.Descriptor instead.
 func (*NackFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{78}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *NackFrame) GetRanges() []*OffsetRange {
@@ -6676,7 +7076,7 @@ type ExtendFrame struct {
 
 func (x *ExtendFrame) Reset() {
 	*x = ExtendFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[79]
+	mi := &file_weft_v1_events_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6688,7 +7088,7 @@ func (x *ExtendFrame) String() string {
 func (*ExtendFrame) ProtoMessage() {}
 
 func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[79]
+	mi := &file_weft_v1_events_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6701,7 +7101,7 @@ func (x *ExtendFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendFrame.ProtoReflect.Descriptor instead.
 func (*ExtendFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{79}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ExtendFrame) GetRanges() []*OffsetRange {
@@ -6731,7 +7131,7 @@ type SubscribeResponse struct {
 
 func (x *SubscribeResponse) Reset() {
 	*x = SubscribeResponse{}
-	mi := &file_weft_v1_events_proto_msgTypes[80]
+	mi := &file_weft_v1_events_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6743,7 +7143,7 @@ func (x *SubscribeResponse) String() string {
 func (*SubscribeResponse) ProtoMessage() {}
 
 func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[80]
+	mi := &file_weft_v1_events_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6756,7 +7156,7 @@ func (x *SubscribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeResponse.ProtoReflect.Descriptor instead.
 func (*SubscribeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{80}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *SubscribeResponse) GetFrame() isSubscribeResponse_Frame {
@@ -6921,7 +7321,7 @@ type SubscribeSettings struct {
 
 func (x *SubscribeSettings) Reset() {
 	*x = SubscribeSettings{}
-	mi := &file_weft_v1_events_proto_msgTypes[81]
+	mi := &file_weft_v1_events_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6933,7 +7333,7 @@ func (x *SubscribeSettings) String() string {
 func (*SubscribeSettings) ProtoMessage() {}
 
 func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[81]
+	mi := &file_weft_v1_events_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6946,7 +7346,7 @@ func (x *SubscribeSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeSettings.ProtoReflect.Descriptor instead.
 func (*SubscribeSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{81}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *SubscribeSettings) GetTopic() *Topic {
@@ -6980,7 +7380,7 @@ type ObservedFrame struct {
 
 func (x *ObservedFrame) Reset() {
 	*x = ObservedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[82]
+	mi := &file_weft_v1_events_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6992,7 +7392,7 @@ func (x *ObservedFrame) String() string {
 func (*ObservedFrame) ProtoMessage() {}
 
 func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[82]
+	mi := &file_weft_v1_events_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7005,7 +7405,7 @@ func (x *ObservedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObservedFrame.ProtoReflect.Descriptor instead.
 func (*ObservedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{82}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ObservedFrame) GetEvents() []*StoredEvent {
@@ -7040,7 +7440,7 @@ type SubscribeOpened struct {
 
 func (x *SubscribeOpened) Reset() {
 	*x = SubscribeOpened{}
-	mi := &file_weft_v1_events_proto_msgTypes[83]
+	mi := &file_weft_v1_events_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7052,7 +7452,7 @@ func (x *SubscribeOpened) String() string {
 func (*SubscribeOpened) ProtoMessage() {}
 
 func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[83]
+	mi := &file_weft_v1_events_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7065,7 +7465,7 @@ func (x *SubscribeOpened) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubscribeOpened.ProtoReflect.Descriptor instead.
 func (*SubscribeOpened) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{83}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *SubscribeOpened) GetTopic() *Topic {
@@ -7134,7 +7534,7 @@ type DeliveryFrame struct {
 
 func (x *DeliveryFrame) Reset() {
 	*x = DeliveryFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[84]
+	mi := &file_weft_v1_events_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7146,7 +7546,7 @@ func (x *DeliveryFrame) String() string {
 func (*DeliveryFrame) ProtoMessage() {}
 
 func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[84]
+	mi := &file_weft_v1_events_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7159,7 +7559,7 @@ func (x *DeliveryFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeliveryFrame.ProtoReflect.Descriptor instead.
 func (*DeliveryFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{84}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *DeliveryFrame) GetDeliveries() []*Delivery {
@@ -7191,7 +7591,7 @@ type Delivery struct {
 
 func (x *Delivery) Reset() {
 	*x = Delivery{}
-	mi := &file_weft_v1_events_proto_msgTypes[85]
+	mi := &file_weft_v1_events_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7203,7 +7603,7 @@ func (x *Delivery) String() string {
 func (*Delivery) ProtoMessage() {}
 
 func (x *Delivery) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[85]
+	mi := &file_weft_v1_events_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7216,7 +7616,7 @@ func (x *Delivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Delivery.ProtoReflect.Descriptor instead.
 func (*Delivery) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{85}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Delivery) GetPartition() uint32 {
@@ -7284,7 +7684,7 @@ type PackedFrame struct {
 
 func (x *PackedFrame) Reset() {
 	*x = PackedFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[86]
+	mi := &file_weft_v1_events_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7296,7 +7696,7 @@ func (x *PackedFrame) String() string {
 func (*PackedFrame) ProtoMessage() {}
 
 func (x *PackedFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[86]
+	mi := &file_weft_v1_events_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7309,7 +7709,7 @@ func (x *PackedFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackedFrame.ProtoReflect.Descriptor instead.
 func (*PackedFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{86}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *PackedFrame) GetPartition() uint32 {
@@ -7351,7 +7751,7 @@ type AckAnswer struct {
 
 func (x *AckAnswer) Reset() {
 	*x = AckAnswer{}
-	mi := &file_weft_v1_events_proto_msgTypes[87]
+	mi := &file_weft_v1_events_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7363,7 +7763,7 @@ func (x *AckAnswer) String() string {
 func (*AckAnswer) ProtoMessage() {}
 
 func (x *AckAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[87]
+	mi := &file_weft_v1_events_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7376,7 +7776,7 @@ func (x *AckAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckAnswer.ProtoReflect.Descriptor instead.
 func (*AckAnswer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{87}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *AckAnswer) GetRequestId() uint64 {
@@ -7405,7 +7805,7 @@ type AckRefusal struct {
 
 func (x *AckRefusal) Reset() {
 	*x = AckRefusal{}
-	mi := &file_weft_v1_events_proto_msgTypes[88]
+	mi := &file_weft_v1_events_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7417,7 +7817,7 @@ func (x *AckRefusal) String() string {
 func (*AckRefusal) ProtoMessage() {}
 
 func (x *AckRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[88]
+	mi := &file_weft_v1_events_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7430,7 +7830,7 @@ func (x *AckRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckRefusal.ProtoReflect.Descriptor instead.
 func (*AckRefusal) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{88}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *AckRefusal) GetRange() *OffsetRange {
@@ -7463,7 +7863,7 @@ type EpochFrame struct {
 
 func (x *EpochFrame) Reset() {
 	*x = EpochFrame{}
-	mi := &file_weft_v1_events_proto_msgTypes[89]
+	mi := &file_weft_v1_events_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7475,7 +7875,7 @@ func (x *EpochFrame) String() string {
 func (*EpochFrame) ProtoMessage() {}
 
 func (x *EpochFrame) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_events_proto_msgTypes[89]
+	mi := &file_weft_v1_events_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7488,7 +7888,7 @@ func (x *EpochFrame) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpochFrame.ProtoReflect.Descriptor instead.
 func (*EpochFrame) Descriptor() ([]byte, []int) {
-	return file_weft_v1_events_proto_rawDescGZIP(), []int{89}
+	return file_weft_v1_events_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *EpochFrame) GetPartition() uint32 {
@@ -7674,7 +8074,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\n" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x122\n" +
 	"\bsettings\x18\a \x01(\v2\x16.weft.v1.GroupSettingsR\bsettings\x12\x18\n" +
-	"\ahandler\x18F \x01(\tR\ahandler\"\xc3\x05\n" +
+	"\ahandler\x18F \x01(\tR\ahandler\"\xa9\a\n" +
 	"\rGroupSettings\x12+\n" +
 	"\x0fack_deadline_ms\x18\x01 \x01(\rH\x00R\rackDeadlineMs\x88\x01\x01\x12*\n" +
 	"\x0emax_deliveries\x18\x02 \x01(\rH\x01R\rmaxDeliveries\x88\x01\x01\x12-\n" +
@@ -7689,7 +8089,13 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	" \x01(\tH\tR\x0fdeadLetterTopic\x88\x01\x01\x12\x1b\n" +
 	"\x06filter\x18F \x01(\tH\n" +
 	"R\x06filter\x88\x01\x01\x12\x1b\n" +
-	"\x06accept\x18G \x01(\tH\vR\x06accept\x88\x01\x01B\x12\n" +
+	"\x06accept\x18G \x01(\tH\vR\x06accept\x88\x01\x01\x12*\n" +
+	"\x0emax_concurrent\x18H \x01(\rH\fR\rmaxConcurrent\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"rate_limit\x18I \x01(\rH\rR\trateLimit\x88\x01\x01\x12)\n" +
+	"\x0erate_period_ms\x18J \x01(\rH\x0eR\fratePeriodMs\x88\x01\x01\x12$\n" +
+	"\vfair_header\x18K \x01(\tH\x0fR\n" +
+	"fairHeader\x88\x01\x01B\x12\n" +
 	"\x10_ack_deadline_msB\x11\n" +
 	"\x0f_max_deliveriesB\x13\n" +
 	"\x11_backoff_first_msB\x11\n" +
@@ -7701,7 +8107,11 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\a_pausedB\x14\n" +
 	"\x12_dead_letter_topicB\t\n" +
 	"\a_filterB\t\n" +
-	"\a_accept\"\xba\x01\n" +
+	"\a_acceptB\x11\n" +
+	"\x0f_max_concurrentB\r\n" +
+	"\v_rate_limitB\x11\n" +
+	"\x0f_rate_period_msB\x0e\n" +
+	"\f_fair_header\"\xba\x01\n" +
 	"\x12CreateGroupRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -7712,7 +8122,30 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x122\n" +
-	"\bsettings\x18\x04 \x01(\v2\x16.weft.v1.GroupSettingsR\bsettings\"\xc2\x01\n" +
+	"\bsettings\x18\x04 \x01(\v2\x16.weft.v1.GroupSettingsR\bsettings\"\xc1\x01\n" +
+	"\x18ListPendingEventsRequest\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\tR\x05group\x12\x1f\n" +
+	"\vfailed_only\x18\x04 \x01(\bR\n" +
+	"failedOnly\x12\x1b\n" +
+	"\tpage_size\x18\x0e \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x0f \x01(\tR\tpageToken\"\xa9\x01\n" +
+	"\x19ListPendingEventsResponse\x12-\n" +
+	"\x06events\x18\x01 \x03(\v2\x15.weft.v1.PendingEventR\x06events\x125\n" +
+	"\x16unavailable_partitions\x18\x02 \x03(\rR\x15unavailablePartitions\x12&\n" +
+	"\x0fnext_page_token\x18\x0f \x01(\tR\rnextPageToken\"\x81\x02\n" +
+	"\fPendingEvent\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\fR\x03key\x12\x18\n" +
+	"\arunning\x18\x04 \x01(\bR\arunning\x12,\n" +
+	"\x06holder\x18\x05 \x01(\v2\x14.weft.v1.GroupMemberR\x06holder\x12\x1a\n" +
+	"\battempts\x18\x06 \x01(\rR\battempts\x12&\n" +
+	"\x0fnext_attempt_ms\x18\a \x01(\x03R\rnextAttemptMs\x12\x1d\n" +
+	"\n" +
+	"last_error\x18\b \x01(\tR\tlastError\"\xc2\x01\n" +
 	"\x13SettleEventsRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -7737,17 +8170,23 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\tpositions\x18\x01 \x03(\v2\x16.weft.v1.GroupPositionR\tpositions\"E\n" +
 	"\rGroupPosition\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
-	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xac\x01\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\"\xdd\x01\n" +
 	"\x10GroupDescription\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\acursors\x18\x02 \x03(\v2\x14.weft.v1.GroupCursorR\acursors\x12$\n" +
 	"\x05group\x18\x03 \x01(\v2\x0e.weft.v1.GroupR\x05group\x12.\n" +
-	"\amembers\x18\x04 \x03(\v2\x14.weft.v1.GroupMemberR\amembers\"i\n" +
+	"\amembers\x18\x04 \x03(\v2\x14.weft.v1.GroupMemberR\amembers\x12/\n" +
+	"\afailing\x18\x05 \x01(\v2\x15.weft.v1.FailingEventR\afailing\"`\n" +
+	"\fFailingEvent\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
+	"\x06offset\x18\x02 \x01(\x04R\x06offset\x12\x1a\n" +
+	"\bfailures\x18\x03 \x01(\rR\bfailures\"}\n" +
 	"\vGroupMember\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x18\n" +
 	"\aaddress\x18\x03 \x01(\tR\aaddress\x12\x1c\n" +
-	"\tprincipal\x18\x04 \x01(\tR\tprincipal\"\x93\x02\n" +
+	"\tprincipal\x18\x04 \x01(\tR\tprincipal\x12\x12\n" +
+	"\x04name\x18\x05 \x01(\tR\x04name\"\x93\x02\n" +
 	"\vGroupCursor\x12\x1c\n" +
 	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x1f\n" +
 	"\vacked_below\x18\x02 \x01(\x04R\n" +
@@ -8005,7 +8444,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\vack_publish\x18\x06 \x01(\v2\x18.weft.v1.AckPublishFrameH\x00R\n" +
 	"ackPublish\x12\x18\n" +
 	"\x06window\x18\a \x01(\rH\x00R\x06windowB\a\n" +
-	"\x05frame\"\x98\a\n" +
+	"\x05frame\"\xbe\a\n" +
 	"\rSubscribeOpen\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -8031,7 +8470,8 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\fheartbeat_ms\x18\x0f \x01(\rR\vheartbeatMs\x12\x19\n" +
 	"\btopic_id\x18\x10 \x01(\rR\atopicId\x12+\n" +
 	"\x0eall_partitions\x18\xbe\x01 \x01(\bH\x02R\rallPartitions\x88\x01\x01\x12(\n" +
-	"\x06claims\x18\xe8\x02 \x01(\v2\x0f.weft.v1.ClaimsR\x06claims\x1a:\n" +
+	"\x06claims\x18\xe8\x02 \x01(\v2\x0f.weft.v1.ClaimsR\x06claims\x12$\n" +
+	"\rconsumer_name\x18\xe9\x02 \x01(\tR\fconsumerName\x1a:\n" +
 	"\fOffsetsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\f\n" +
@@ -8153,13 +8593,15 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"GroupOrder\x12\x1b\n" +
 	"\x17GROUP_ORDER_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11GROUP_ORDER_KEYED\x10\x01\x12\x14\n" +
-	"\x10GROUP_ORDER_NONE\x10\x02*t\n" +
+	"\x10GROUP_ORDER_NONE\x10\x02*\xa3\x01\n" +
 	"\n" +
 	"Settlement\x12\x1a\n" +
 	"\x16SETTLEMENT_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fSETTLEMENT_SKIP\x10\x01\x12\x18\n" +
 	"\x14SETTLEMENT_REDELIVER\x10\x02\x12\x1b\n" +
-	"\x17SETTLEMENT_RETRY_PARKED\x10\x03*P\n" +
+	"\x17SETTLEMENT_RETRY_PARKED\x10\x03\x12\x18\n" +
+	"\x14SETTLEMENT_RETRY_NOW\x10\x04\x12\x13\n" +
+	"\x0fSETTLEMENT_PARK\x10\x05*P\n" +
 	"\x03Ack\x12\x13\n" +
 	"\x0fACK_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fACK_ACCEPTED\x10\x01\x12\x11\n" +
@@ -8181,7 +8623,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\fSTART_AT_NOW\x10\x02\x12\x13\n" +
 	"\x0fSTART_AT_OFFSET\x10\x03\x12\x11\n" +
 	"\rSTART_AT_LAST\x10\x04\x12\x11\n" +
-	"\rSTART_AT_TIME\x10\x052\xb1\b\n" +
+	"\rSTART_AT_TIME\x10\x052\x8d\t\n" +
 	"\x06Topics\x12:\n" +
 	"\vCreateTopic\x12\x1b.weft.v1.CreateTopicRequest\x1a\x0e.weft.v1.Topic\x12I\n" +
 	"\rDescribeTopic\x12\x1d.weft.v1.DescribeTopicRequest\x1a\x19.weft.v1.TopicDescription\x12E\n" +
@@ -8197,7 +8639,8 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\vCreateGroup\x12\x1b.weft.v1.CreateGroupRequest\x1a\x0e.weft.v1.Group\x12I\n" +
 	"\rDescribeGroup\x12\x1d.weft.v1.DescribeGroupRequest\x1a\x19.weft.v1.GroupDescription\x12H\n" +
 	"\vDeleteGroup\x12\x1b.weft.v1.DeleteGroupRequest\x1a\x1c.weft.v1.DeleteGroupResponse\x12@\n" +
-	"\x0eConfigureGroup\x12\x1e.weft.v1.ConfigureGroupRequest\x1a\x0e.weft.v1.Group\x12K\n" +
+	"\x0eConfigureGroup\x12\x1e.weft.v1.ConfigureGroupRequest\x1a\x0e.weft.v1.Group\x12Z\n" +
+	"\x11ListPendingEvents\x12!.weft.v1.ListPendingEventsRequest\x1a\".weft.v1.ListPendingEventsResponse\x12K\n" +
 	"\fSettleEvents\x12\x1c.weft.v1.SettleEventsRequest\x1a\x1d.weft.v1.SettleEventsResponse\x12B\n" +
 	"\tSeekGroup\x12\x19.weft.v1.SeekGroupRequest\x1a\x1a.weft.v1.SeekGroupResponse\x12K\n" +
 	"\fDescribeFlow\x12\x1c.weft.v1.DescribeFlowRequest\x1a\x1d.weft.v1.DescribeFlowResponse2\xd9\x03\n" +
@@ -8224,131 +8667,135 @@ func file_weft_v1_events_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_events_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 98)
+var file_weft_v1_events_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
 var file_weft_v1_events_proto_goTypes = []any{
-	(Partitioner)(0),              // 0: weft.v1.Partitioner
-	(GroupOrder)(0),               // 1: weft.v1.GroupOrder
-	(Settlement)(0),               // 2: weft.v1.Settlement
-	(Ack)(0),                      // 3: weft.v1.Ack
-	(HandledAs)(0),                // 4: weft.v1.HandledAs
-	(Compression)(0),              // 5: weft.v1.Compression
-	(StartAt)(0),                  // 6: weft.v1.StartAt
-	(*Topic)(nil),                 // 7: weft.v1.Topic
-	(*Retention)(nil),             // 8: weft.v1.Retention
-	(*CreateTopicRequest)(nil),    // 9: weft.v1.CreateTopicRequest
-	(*ConfigureTopicRequest)(nil), // 10: weft.v1.ConfigureTopicRequest
-	(*TruncateTopicRequest)(nil),  // 11: weft.v1.TruncateTopicRequest
-	(*TruncateTopicResponse)(nil), // 12: weft.v1.TruncateTopicResponse
-	(*TruncatedPartition)(nil),    // 13: weft.v1.TruncatedPartition
-	(*AcceptLossRequest)(nil),     // 14: weft.v1.AcceptLossRequest
-	(*AcceptLossResponse)(nil),    // 15: weft.v1.AcceptLossResponse
-	(*DescribeTopicRequest)(nil),  // 16: weft.v1.DescribeTopicRequest
-	(*TopicDescription)(nil),      // 17: weft.v1.TopicDescription
-	(*Observer)(nil),              // 18: weft.v1.Observer
-	(*PartitionDescription)(nil),  // 19: weft.v1.PartitionDescription
-	(*PendingOutputs)(nil),        // 20: weft.v1.PendingOutputs
-	(*OffsetGap)(nil),             // 21: weft.v1.OffsetGap
-	(*Group)(nil),                 // 22: weft.v1.Group
-	(*GroupSettings)(nil),         // 23: weft.v1.GroupSettings
-	(*CreateGroupRequest)(nil),    // 24: weft.v1.CreateGroupRequest
-	(*ConfigureGroupRequest)(nil), // 25: weft.v1.ConfigureGroupRequest
-	(*SettleEventsRequest)(nil),   // 26: weft.v1.SettleEventsRequest
-	(*SettleEventsResponse)(nil),  // 27: weft.v1.SettleEventsResponse
-	(*SeekGroupRequest)(nil),      // 28: weft.v1.SeekGroupRequest
-	(*SeekGroupResponse)(nil),     // 29: weft.v1.SeekGroupResponse
-	(*GroupPosition)(nil),         // 30: weft.v1.GroupPosition
-	(*GroupDescription)(nil),      // 31: weft.v1.GroupDescription
-	(*GroupMember)(nil),           // 32: weft.v1.GroupMember
-	(*GroupCursor)(nil),           // 33: weft.v1.GroupCursor
-	(*AckedRange)(nil),            // 34: weft.v1.AckedRange
-	(*DescribeFlowRequest)(nil),   // 35: weft.v1.DescribeFlowRequest
-	(*DescribeFlowResponse)(nil),  // 36: weft.v1.DescribeFlowResponse
-	(*GroupFlow)(nil),             // 37: weft.v1.GroupFlow
-	(*FlowPrediction)(nil),        // 38: weft.v1.FlowPrediction
-	(*EventsWay)(nil),             // 39: weft.v1.EventsWay
-	(*ListGroupsRequest)(nil),     // 40: weft.v1.ListGroupsRequest
-	(*ListGroupsResponse)(nil),    // 41: weft.v1.ListGroupsResponse
-	(*DescribeGroupRequest)(nil),  // 42: weft.v1.DescribeGroupRequest
-	(*DeleteGroupRequest)(nil),    // 43: weft.v1.DeleteGroupRequest
-	(*DeleteGroupResponse)(nil),   // 44: weft.v1.DeleteGroupResponse
-	(*ListTopicsRequest)(nil),     // 45: weft.v1.ListTopicsRequest
-	(*ListTopicsResponse)(nil),    // 46: weft.v1.ListTopicsResponse
-	(*DeleteTopicRequest)(nil),    // 47: weft.v1.DeleteTopicRequest
-	(*DeleteTopicResponse)(nil),   // 48: weft.v1.DeleteTopicResponse
-	(*Event)(nil),                 // 49: weft.v1.Event
-	(*RawHeader)(nil),             // 50: weft.v1.RawHeader
-	(*StoredEvent)(nil),           // 51: weft.v1.StoredEvent
-	(*Condition)(nil),             // 52: weft.v1.Condition
-	(*GetKeyRequest)(nil),         // 53: weft.v1.GetKeyRequest
-	(*GetKeyResponse)(nil),        // 54: weft.v1.GetKeyResponse
-	(*PublishRequest)(nil),        // 55: weft.v1.PublishRequest
-	(*PublishResponse)(nil),       // 56: weft.v1.PublishResponse
-	(*PublishResult)(nil),         // 57: weft.v1.PublishResult
-	(*Receipt)(nil),               // 58: weft.v1.Receipt
-	(*Handled)(nil),               // 59: weft.v1.Handled
-	(*RequestEvent)(nil),          // 60: weft.v1.RequestEvent
-	(*RequestReplies)(nil),        // 61: weft.v1.RequestReplies
-	(*ReplyEvent)(nil),            // 62: weft.v1.ReplyEvent
-	(*ReplyAnswer)(nil),           // 63: weft.v1.ReplyAnswer
-	(*PublishStreamRequest)(nil),  // 64: weft.v1.PublishStreamRequest
-	(*PublishOpen)(nil),           // 65: weft.v1.PublishOpen
-	(*PublishBatch)(nil),          // 66: weft.v1.PublishBatch
-	(*PublishEvents)(nil),         // 67: weft.v1.PublishEvents
-	(*PublishBatches)(nil),        // 68: weft.v1.PublishBatches
-	(*EventBatch)(nil),            // 69: weft.v1.EventBatch
-	(*PublishStreamResponse)(nil), // 70: weft.v1.PublishStreamResponse
-	(*PublishOpened)(nil),         // 71: weft.v1.PublishOpened
-	(*PublishAnswer)(nil),         // 72: weft.v1.PublishAnswer
-	(*RejectedEvent)(nil),         // 73: weft.v1.RejectedEvent
-	(*OpenProducerRequest)(nil),   // 74: weft.v1.OpenProducerRequest
-	(*OpenProducerResponse)(nil),  // 75: weft.v1.OpenProducerResponse
-	(*SubscribeRequest)(nil),      // 76: weft.v1.SubscribeRequest
-	(*SubscribeOpen)(nil),         // 77: weft.v1.SubscribeOpen
-	(*Claims)(nil),                // 78: weft.v1.Claims
-	(*Watch)(nil),                 // 79: weft.v1.Watch
-	(*OffsetRange)(nil),           // 80: weft.v1.OffsetRange
-	(*AckFrame)(nil),              // 81: weft.v1.AckFrame
-	(*AckPublishFrame)(nil),       // 82: weft.v1.AckPublishFrame
-	(*AckPublish)(nil),            // 83: weft.v1.AckPublish
-	(*Output)(nil),                // 84: weft.v1.Output
-	(*NackFrame)(nil),             // 85: weft.v1.NackFrame
-	(*ExtendFrame)(nil),           // 86: weft.v1.ExtendFrame
-	(*SubscribeResponse)(nil),     // 87: weft.v1.SubscribeResponse
-	(*SubscribeSettings)(nil),     // 88: weft.v1.SubscribeSettings
-	(*ObservedFrame)(nil),         // 89: weft.v1.ObservedFrame
-	(*SubscribeOpened)(nil),       // 90: weft.v1.SubscribeOpened
-	(*DeliveryFrame)(nil),         // 91: weft.v1.DeliveryFrame
-	(*Delivery)(nil),              // 92: weft.v1.Delivery
-	(*PackedFrame)(nil),           // 93: weft.v1.PackedFrame
-	(*AckAnswer)(nil),             // 94: weft.v1.AckAnswer
-	(*AckRefusal)(nil),            // 95: weft.v1.AckRefusal
-	(*EpochFrame)(nil),            // 96: weft.v1.EpochFrame
-	nil,                           // 97: weft.v1.Topic.KafkaSettingsEntry
-	nil,                           // 98: weft.v1.CreateTopicRequest.KafkaSettingsEntry
-	nil,                           // 99: weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
-	nil,                           // 100: weft.v1.Event.HeadersEntry
-	nil,                           // 101: weft.v1.GetKeyResponse.EndOffsetsEntry
-	nil,                           // 102: weft.v1.SubscribeOpen.OffsetsEntry
-	nil,                           // 103: weft.v1.Watch.DeletionsFromEntry
-	nil,                           // 104: weft.v1.SubscribeOpened.OffsetsEntry
-	(*Error)(nil),                 // 105: weft.v1.Error
+	(Partitioner)(0),                  // 0: weft.v1.Partitioner
+	(GroupOrder)(0),                   // 1: weft.v1.GroupOrder
+	(Settlement)(0),                   // 2: weft.v1.Settlement
+	(Ack)(0),                          // 3: weft.v1.Ack
+	(HandledAs)(0),                    // 4: weft.v1.HandledAs
+	(Compression)(0),                  // 5: weft.v1.Compression
+	(StartAt)(0),                      // 6: weft.v1.StartAt
+	(*Topic)(nil),                     // 7: weft.v1.Topic
+	(*Retention)(nil),                 // 8: weft.v1.Retention
+	(*CreateTopicRequest)(nil),        // 9: weft.v1.CreateTopicRequest
+	(*ConfigureTopicRequest)(nil),     // 10: weft.v1.ConfigureTopicRequest
+	(*TruncateTopicRequest)(nil),      // 11: weft.v1.TruncateTopicRequest
+	(*TruncateTopicResponse)(nil),     // 12: weft.v1.TruncateTopicResponse
+	(*TruncatedPartition)(nil),        // 13: weft.v1.TruncatedPartition
+	(*AcceptLossRequest)(nil),         // 14: weft.v1.AcceptLossRequest
+	(*AcceptLossResponse)(nil),        // 15: weft.v1.AcceptLossResponse
+	(*DescribeTopicRequest)(nil),      // 16: weft.v1.DescribeTopicRequest
+	(*TopicDescription)(nil),          // 17: weft.v1.TopicDescription
+	(*Observer)(nil),                  // 18: weft.v1.Observer
+	(*PartitionDescription)(nil),      // 19: weft.v1.PartitionDescription
+	(*PendingOutputs)(nil),            // 20: weft.v1.PendingOutputs
+	(*OffsetGap)(nil),                 // 21: weft.v1.OffsetGap
+	(*Group)(nil),                     // 22: weft.v1.Group
+	(*GroupSettings)(nil),             // 23: weft.v1.GroupSettings
+	(*CreateGroupRequest)(nil),        // 24: weft.v1.CreateGroupRequest
+	(*ConfigureGroupRequest)(nil),     // 25: weft.v1.ConfigureGroupRequest
+	(*ListPendingEventsRequest)(nil),  // 26: weft.v1.ListPendingEventsRequest
+	(*ListPendingEventsResponse)(nil), // 27: weft.v1.ListPendingEventsResponse
+	(*PendingEvent)(nil),              // 28: weft.v1.PendingEvent
+	(*SettleEventsRequest)(nil),       // 29: weft.v1.SettleEventsRequest
+	(*SettleEventsResponse)(nil),      // 30: weft.v1.SettleEventsResponse
+	(*SeekGroupRequest)(nil),          // 31: weft.v1.SeekGroupRequest
+	(*SeekGroupResponse)(nil),         // 32: weft.v1.SeekGroupResponse
+	(*GroupPosition)(nil),             // 33: weft.v1.GroupPosition
+	(*GroupDescription)(nil),          // 34: weft.v1.GroupDescription
+	(*FailingEvent)(nil),              // 35: weft.v1.FailingEvent
+	(*GroupMember)(nil),               // 36: weft.v1.GroupMember
+	(*GroupCursor)(nil),               // 37: weft.v1.GroupCursor
+	(*AckedRange)(nil),                // 38: weft.v1.AckedRange
+	(*DescribeFlowRequest)(nil),       // 39: weft.v1.DescribeFlowRequest
+	(*DescribeFlowResponse)(nil),      // 40: weft.v1.DescribeFlowResponse
+	(*GroupFlow)(nil),                 // 41: weft.v1.GroupFlow
+	(*FlowPrediction)(nil),            // 42: weft.v1.FlowPrediction
+	(*EventsWay)(nil),                 // 43: weft.v1.EventsWay
+	(*ListGroupsRequest)(nil),         // 44: weft.v1.ListGroupsRequest
+	(*ListGroupsResponse)(nil),        // 45: weft.v1.ListGroupsResponse
+	(*DescribeGroupRequest)(nil),      // 46: weft.v1.DescribeGroupRequest
+	(*DeleteGroupRequest)(nil),        // 47: weft.v1.DeleteGroupRequest
+	(*DeleteGroupResponse)(nil),       // 48: weft.v1.DeleteGroupResponse
+	(*ListTopicsRequest)(nil),         // 49: weft.v1.ListTopicsRequest
+	(*ListTopicsResponse)(nil),        // 50: weft.v1.ListTopicsResponse
+	(*DeleteTopicRequest)(nil),        // 51: weft.v1.DeleteTopicRequest
+	(*DeleteTopicResponse)(nil),       // 52: weft.v1.DeleteTopicResponse
+	(*Event)(nil),                     // 53: weft.v1.Event
+	(*RawHeader)(nil),                 // 54: weft.v1.RawHeader
+	(*StoredEvent)(nil),               // 55: weft.v1.StoredEvent
+	(*Condition)(nil),                 // 56: weft.v1.Condition
+	(*GetKeyRequest)(nil),             // 57: weft.v1.GetKeyRequest
+	(*GetKeyResponse)(nil),            // 58: weft.v1.GetKeyResponse
+	(*PublishRequest)(nil),            // 59: weft.v1.PublishRequest
+	(*PublishResponse)(nil),           // 60: weft.v1.PublishResponse
+	(*PublishResult)(nil),             // 61: weft.v1.PublishResult
+	(*Receipt)(nil),                   // 62: weft.v1.Receipt
+	(*Handled)(nil),                   // 63: weft.v1.Handled
+	(*RequestEvent)(nil),              // 64: weft.v1.RequestEvent
+	(*RequestReplies)(nil),            // 65: weft.v1.RequestReplies
+	(*ReplyEvent)(nil),                // 66: weft.v1.ReplyEvent
+	(*ReplyAnswer)(nil),               // 67: weft.v1.ReplyAnswer
+	(*PublishStreamRequest)(nil),      // 68: weft.v1.PublishStreamRequest
+	(*PublishOpen)(nil),               // 69: weft.v1.PublishOpen
+	(*PublishBatch)(nil),              // 70: weft.v1.PublishBatch
+	(*PublishEvents)(nil),             // 71: weft.v1.PublishEvents
+	(*PublishBatches)(nil),            // 72: weft.v1.PublishBatches
+	(*EventBatch)(nil),                // 73: weft.v1.EventBatch
+	(*PublishStreamResponse)(nil),     // 74: weft.v1.PublishStreamResponse
+	(*PublishOpened)(nil),             // 75: weft.v1.PublishOpened
+	(*PublishAnswer)(nil),             // 76: weft.v1.PublishAnswer
+	(*RejectedEvent)(nil),             // 77: weft.v1.RejectedEvent
+	(*OpenProducerRequest)(nil),       // 78: weft.v1.OpenProducerRequest
+	(*OpenProducerResponse)(nil),      // 79: weft.v1.OpenProducerResponse
+	(*SubscribeRequest)(nil),          // 80: weft.v1.SubscribeRequest
+	(*SubscribeOpen)(nil),             // 81: weft.v1.SubscribeOpen
+	(*Claims)(nil),                    // 82: weft.v1.Claims
+	(*Watch)(nil),                     // 83: weft.v1.Watch
+	(*OffsetRange)(nil),               // 84: weft.v1.OffsetRange
+	(*AckFrame)(nil),                  // 85: weft.v1.AckFrame
+	(*AckPublishFrame)(nil),           // 86: weft.v1.AckPublishFrame
+	(*AckPublish)(nil),                // 87: weft.v1.AckPublish
+	(*Output)(nil),                    // 88: weft.v1.Output
+	(*NackFrame)(nil),                 // 89: weft.v1.NackFrame
+	(*ExtendFrame)(nil),               // 90: weft.v1.ExtendFrame
+	(*SubscribeResponse)(nil),         // 91: weft.v1.SubscribeResponse
+	(*SubscribeSettings)(nil),         // 92: weft.v1.SubscribeSettings
+	(*ObservedFrame)(nil),             // 93: weft.v1.ObservedFrame
+	(*SubscribeOpened)(nil),           // 94: weft.v1.SubscribeOpened
+	(*DeliveryFrame)(nil),             // 95: weft.v1.DeliveryFrame
+	(*Delivery)(nil),                  // 96: weft.v1.Delivery
+	(*PackedFrame)(nil),               // 97: weft.v1.PackedFrame
+	(*AckAnswer)(nil),                 // 98: weft.v1.AckAnswer
+	(*AckRefusal)(nil),                // 99: weft.v1.AckRefusal
+	(*EpochFrame)(nil),                // 100: weft.v1.EpochFrame
+	nil,                               // 101: weft.v1.Topic.KafkaSettingsEntry
+	nil,                               // 102: weft.v1.CreateTopicRequest.KafkaSettingsEntry
+	nil,                               // 103: weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
+	nil,                               // 104: weft.v1.Event.HeadersEntry
+	nil,                               // 105: weft.v1.GetKeyResponse.EndOffsetsEntry
+	nil,                               // 106: weft.v1.SubscribeOpen.OffsetsEntry
+	nil,                               // 107: weft.v1.Watch.DeletionsFromEntry
+	nil,                               // 108: weft.v1.SubscribeOpened.OffsetsEntry
+	(*Error)(nil),                     // 109: weft.v1.Error
 }
 var file_weft_v1_events_proto_depIdxs = []int32{
 	8,   // 0: weft.v1.Topic.retention:type_name -> weft.v1.Retention
 	0,   // 1: weft.v1.Topic.partitioner:type_name -> weft.v1.Partitioner
-	97,  // 2: weft.v1.Topic.kafka_settings:type_name -> weft.v1.Topic.KafkaSettingsEntry
+	101, // 2: weft.v1.Topic.kafka_settings:type_name -> weft.v1.Topic.KafkaSettingsEntry
 	8,   // 3: weft.v1.CreateTopicRequest.retention:type_name -> weft.v1.Retention
 	0,   // 4: weft.v1.CreateTopicRequest.partitioner:type_name -> weft.v1.Partitioner
-	98,  // 5: weft.v1.CreateTopicRequest.kafka_settings:type_name -> weft.v1.CreateTopicRequest.KafkaSettingsEntry
+	102, // 5: weft.v1.CreateTopicRequest.kafka_settings:type_name -> weft.v1.CreateTopicRequest.KafkaSettingsEntry
 	8,   // 6: weft.v1.ConfigureTopicRequest.retention:type_name -> weft.v1.Retention
-	99,  // 7: weft.v1.ConfigureTopicRequest.kafka_settings:type_name -> weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
+	103, // 7: weft.v1.ConfigureTopicRequest.kafka_settings:type_name -> weft.v1.ConfigureTopicRequest.KafkaSettingsEntry
 	6,   // 8: weft.v1.TruncateTopicRequest.before:type_name -> weft.v1.StartAt
 	13,  // 9: weft.v1.TruncateTopicResponse.partitions:type_name -> weft.v1.TruncatedPartition
 	7,   // 10: weft.v1.TopicDescription.topic:type_name -> weft.v1.Topic
 	19,  // 11: weft.v1.TopicDescription.partitions:type_name -> weft.v1.PartitionDescription
-	31,  // 12: weft.v1.TopicDescription.groups:type_name -> weft.v1.GroupDescription
+	34,  // 12: weft.v1.TopicDescription.groups:type_name -> weft.v1.GroupDescription
 	18,  // 13: weft.v1.TopicDescription.observers:type_name -> weft.v1.Observer
-	32,  // 14: weft.v1.Observer.subscriber:type_name -> weft.v1.GroupMember
+	36,  // 14: weft.v1.Observer.subscriber:type_name -> weft.v1.GroupMember
 	20,  // 15: weft.v1.PartitionDescription.pending_outputs:type_name -> weft.v1.PendingOutputs
 	21,  // 16: weft.v1.PartitionDescription.gaps:type_name -> weft.v1.OffsetGap
 	6,   // 17: weft.v1.Group.start:type_name -> weft.v1.StartAt
@@ -8357,141 +8804,146 @@ var file_weft_v1_events_proto_depIdxs = []int32{
 	6,   // 20: weft.v1.CreateGroupRequest.start:type_name -> weft.v1.StartAt
 	23,  // 21: weft.v1.CreateGroupRequest.settings:type_name -> weft.v1.GroupSettings
 	23,  // 22: weft.v1.ConfigureGroupRequest.settings:type_name -> weft.v1.GroupSettings
-	80,  // 23: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
-	2,   // 24: weft.v1.SettleEventsRequest.settlement:type_name -> weft.v1.Settlement
-	6,   // 25: weft.v1.SeekGroupRequest.to:type_name -> weft.v1.StartAt
-	30,  // 26: weft.v1.SeekGroupResponse.positions:type_name -> weft.v1.GroupPosition
-	33,  // 27: weft.v1.GroupDescription.cursors:type_name -> weft.v1.GroupCursor
-	22,  // 28: weft.v1.GroupDescription.group:type_name -> weft.v1.Group
-	32,  // 29: weft.v1.GroupDescription.members:type_name -> weft.v1.GroupMember
-	34,  // 30: weft.v1.GroupCursor.acked:type_name -> weft.v1.AckedRange
-	37,  // 31: weft.v1.DescribeFlowResponse.groups:type_name -> weft.v1.GroupFlow
-	38,  // 32: weft.v1.GroupFlow.predicted:type_name -> weft.v1.FlowPrediction
-	39,  // 33: weft.v1.GroupFlow.way:type_name -> weft.v1.EventsWay
-	22,  // 34: weft.v1.ListGroupsResponse.groups:type_name -> weft.v1.Group
-	7,   // 35: weft.v1.ListTopicsResponse.topics:type_name -> weft.v1.Topic
-	100, // 36: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
-	50,  // 37: weft.v1.Event.raw_headers:type_name -> weft.v1.RawHeader
-	49,  // 38: weft.v1.StoredEvent.event:type_name -> weft.v1.Event
-	51,  // 39: weft.v1.GetKeyResponse.latest:type_name -> weft.v1.StoredEvent
-	101, // 40: weft.v1.GetKeyResponse.end_offsets:type_name -> weft.v1.GetKeyResponse.EndOffsetsEntry
-	3,   // 41: weft.v1.PublishRequest.ack:type_name -> weft.v1.Ack
-	49,  // 42: weft.v1.PublishRequest.events:type_name -> weft.v1.Event
-	52,  // 43: weft.v1.PublishRequest.condition:type_name -> weft.v1.Condition
-	57,  // 44: weft.v1.PublishResponse.results:type_name -> weft.v1.PublishResult
-	58,  // 45: weft.v1.PublishResult.receipt:type_name -> weft.v1.Receipt
-	105, // 46: weft.v1.PublishResult.error:type_name -> weft.v1.Error
-	3,   // 47: weft.v1.Receipt.ack:type_name -> weft.v1.Ack
-	59,  // 48: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
-	4,   // 49: weft.v1.Handled.outcome:type_name -> weft.v1.HandledAs
-	49,  // 50: weft.v1.RequestEvent.event:type_name -> weft.v1.Event
-	3,   // 51: weft.v1.RequestEvent.ack:type_name -> weft.v1.Ack
-	49,  // 52: weft.v1.RequestReplies.replies:type_name -> weft.v1.Event
-	49,  // 53: weft.v1.ReplyEvent.event:type_name -> weft.v1.Event
-	65,  // 54: weft.v1.PublishStreamRequest.open:type_name -> weft.v1.PublishOpen
-	66,  // 55: weft.v1.PublishStreamRequest.batch:type_name -> weft.v1.PublishBatch
-	67,  // 56: weft.v1.PublishStreamRequest.events:type_name -> weft.v1.PublishEvents
-	68,  // 57: weft.v1.PublishStreamRequest.batches:type_name -> weft.v1.PublishBatches
-	3,   // 58: weft.v1.PublishOpen.ack:type_name -> weft.v1.Ack
-	49,  // 59: weft.v1.PublishEvents.events:type_name -> weft.v1.Event
-	69,  // 60: weft.v1.PublishBatches.batches:type_name -> weft.v1.EventBatch
-	49,  // 61: weft.v1.EventBatch.events:type_name -> weft.v1.Event
-	52,  // 62: weft.v1.EventBatch.condition:type_name -> weft.v1.Condition
-	72,  // 63: weft.v1.PublishStreamResponse.answers:type_name -> weft.v1.PublishAnswer
-	71,  // 64: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
-	7,   // 65: weft.v1.PublishOpened.topic:type_name -> weft.v1.Topic
-	58,  // 66: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
-	105, // 67: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
-	73,  // 68: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
-	105, // 69: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
-	5,   // 70: weft.v1.OpenProducerResponse.compressions:type_name -> weft.v1.Compression
-	77,  // 71: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
-	81,  // 72: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
-	85,  // 73: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
-	86,  // 74: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
-	82,  // 75: weft.v1.SubscribeRequest.ack_publish:type_name -> weft.v1.AckPublishFrame
-	6,   // 76: weft.v1.SubscribeOpen.start:type_name -> weft.v1.StartAt
-	102, // 77: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
-	5,   // 78: weft.v1.SubscribeOpen.compressions:type_name -> weft.v1.Compression
-	79,  // 79: weft.v1.SubscribeOpen.watch:type_name -> weft.v1.Watch
-	78,  // 80: weft.v1.SubscribeOpen.claims:type_name -> weft.v1.Claims
-	80,  // 81: weft.v1.Claims.ranges:type_name -> weft.v1.OffsetRange
-	103, // 82: weft.v1.Watch.deletions_from:type_name -> weft.v1.Watch.DeletionsFromEntry
-	80,  // 83: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
-	83,  // 84: weft.v1.AckPublishFrame.acks:type_name -> weft.v1.AckPublish
-	80,  // 85: weft.v1.AckPublish.ranges:type_name -> weft.v1.OffsetRange
-	84,  // 86: weft.v1.AckPublish.outputs:type_name -> weft.v1.Output
-	49,  // 87: weft.v1.Output.event:type_name -> weft.v1.Event
-	80,  // 88: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
-	80,  // 89: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
-	90,  // 90: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
-	91,  // 91: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
-	93,  // 92: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
-	94,  // 93: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
-	96,  // 94: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
-	89,  // 95: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
-	88,  // 96: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
-	7,   // 97: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
-	22,  // 98: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
-	51,  // 99: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
-	7,   // 100: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
-	104, // 101: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
-	22,  // 102: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
-	79,  // 103: weft.v1.SubscribeOpened.watch:type_name -> weft.v1.Watch
-	92,  // 104: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
-	95,  // 105: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
-	80,  // 106: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
-	105, // 107: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
-	80,  // 108: weft.v1.EpochFrame.kept:type_name -> weft.v1.OffsetRange
-	9,   // 109: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
-	16,  // 110: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
-	45,  // 111: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
-	10,  // 112: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
-	11,  // 113: weft.v1.Topics.TruncateTopic:input_type -> weft.v1.TruncateTopicRequest
-	14,  // 114: weft.v1.Topics.AcceptLoss:input_type -> weft.v1.AcceptLossRequest
-	47,  // 115: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
-	40,  // 116: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
-	24,  // 117: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
-	42,  // 118: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
-	43,  // 119: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
-	25,  // 120: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
-	26,  // 121: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
-	28,  // 122: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
-	35,  // 123: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
-	55,  // 124: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
-	64,  // 125: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
-	74,  // 126: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
-	76,  // 127: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
-	60,  // 128: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
-	62,  // 129: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
-	53,  // 130: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
-	7,   // 131: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
-	17,  // 132: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
-	46,  // 133: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
-	7,   // 134: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
-	12,  // 135: weft.v1.Topics.TruncateTopic:output_type -> weft.v1.TruncateTopicResponse
-	15,  // 136: weft.v1.Topics.AcceptLoss:output_type -> weft.v1.AcceptLossResponse
-	48,  // 137: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
-	41,  // 138: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
-	22,  // 139: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
-	31,  // 140: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
-	44,  // 141: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
-	22,  // 142: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
-	27,  // 143: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
-	29,  // 144: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
-	36,  // 145: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
-	56,  // 146: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
-	70,  // 147: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
-	75,  // 148: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
-	87,  // 149: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
-	61,  // 150: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
-	63,  // 151: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
-	54,  // 152: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
-	131, // [131:153] is the sub-list for method output_type
-	109, // [109:131] is the sub-list for method input_type
-	109, // [109:109] is the sub-list for extension type_name
-	109, // [109:109] is the sub-list for extension extendee
-	0,   // [0:109] is the sub-list for field type_name
+	28,  // 23: weft.v1.ListPendingEventsResponse.events:type_name -> weft.v1.PendingEvent
+	36,  // 24: weft.v1.PendingEvent.holder:type_name -> weft.v1.GroupMember
+	84,  // 25: weft.v1.SettleEventsRequest.ranges:type_name -> weft.v1.OffsetRange
+	2,   // 26: weft.v1.SettleEventsRequest.settlement:type_name -> weft.v1.Settlement
+	6,   // 27: weft.v1.SeekGroupRequest.to:type_name -> weft.v1.StartAt
+	33,  // 28: weft.v1.SeekGroupResponse.positions:type_name -> weft.v1.GroupPosition
+	37,  // 29: weft.v1.GroupDescription.cursors:type_name -> weft.v1.GroupCursor
+	22,  // 30: weft.v1.GroupDescription.group:type_name -> weft.v1.Group
+	36,  // 31: weft.v1.GroupDescription.members:type_name -> weft.v1.GroupMember
+	35,  // 32: weft.v1.GroupDescription.failing:type_name -> weft.v1.FailingEvent
+	38,  // 33: weft.v1.GroupCursor.acked:type_name -> weft.v1.AckedRange
+	41,  // 34: weft.v1.DescribeFlowResponse.groups:type_name -> weft.v1.GroupFlow
+	42,  // 35: weft.v1.GroupFlow.predicted:type_name -> weft.v1.FlowPrediction
+	43,  // 36: weft.v1.GroupFlow.way:type_name -> weft.v1.EventsWay
+	22,  // 37: weft.v1.ListGroupsResponse.groups:type_name -> weft.v1.Group
+	7,   // 38: weft.v1.ListTopicsResponse.topics:type_name -> weft.v1.Topic
+	104, // 39: weft.v1.Event.headers:type_name -> weft.v1.Event.HeadersEntry
+	54,  // 40: weft.v1.Event.raw_headers:type_name -> weft.v1.RawHeader
+	53,  // 41: weft.v1.StoredEvent.event:type_name -> weft.v1.Event
+	55,  // 42: weft.v1.GetKeyResponse.latest:type_name -> weft.v1.StoredEvent
+	105, // 43: weft.v1.GetKeyResponse.end_offsets:type_name -> weft.v1.GetKeyResponse.EndOffsetsEntry
+	3,   // 44: weft.v1.PublishRequest.ack:type_name -> weft.v1.Ack
+	53,  // 45: weft.v1.PublishRequest.events:type_name -> weft.v1.Event
+	56,  // 46: weft.v1.PublishRequest.condition:type_name -> weft.v1.Condition
+	61,  // 47: weft.v1.PublishResponse.results:type_name -> weft.v1.PublishResult
+	62,  // 48: weft.v1.PublishResult.receipt:type_name -> weft.v1.Receipt
+	109, // 49: weft.v1.PublishResult.error:type_name -> weft.v1.Error
+	3,   // 50: weft.v1.Receipt.ack:type_name -> weft.v1.Ack
+	63,  // 51: weft.v1.Receipt.handled:type_name -> weft.v1.Handled
+	4,   // 52: weft.v1.Handled.outcome:type_name -> weft.v1.HandledAs
+	53,  // 53: weft.v1.RequestEvent.event:type_name -> weft.v1.Event
+	3,   // 54: weft.v1.RequestEvent.ack:type_name -> weft.v1.Ack
+	53,  // 55: weft.v1.RequestReplies.replies:type_name -> weft.v1.Event
+	53,  // 56: weft.v1.ReplyEvent.event:type_name -> weft.v1.Event
+	69,  // 57: weft.v1.PublishStreamRequest.open:type_name -> weft.v1.PublishOpen
+	70,  // 58: weft.v1.PublishStreamRequest.batch:type_name -> weft.v1.PublishBatch
+	71,  // 59: weft.v1.PublishStreamRequest.events:type_name -> weft.v1.PublishEvents
+	72,  // 60: weft.v1.PublishStreamRequest.batches:type_name -> weft.v1.PublishBatches
+	3,   // 61: weft.v1.PublishOpen.ack:type_name -> weft.v1.Ack
+	53,  // 62: weft.v1.PublishEvents.events:type_name -> weft.v1.Event
+	73,  // 63: weft.v1.PublishBatches.batches:type_name -> weft.v1.EventBatch
+	53,  // 64: weft.v1.EventBatch.events:type_name -> weft.v1.Event
+	56,  // 65: weft.v1.EventBatch.condition:type_name -> weft.v1.Condition
+	76,  // 66: weft.v1.PublishStreamResponse.answers:type_name -> weft.v1.PublishAnswer
+	75,  // 67: weft.v1.PublishStreamResponse.opened:type_name -> weft.v1.PublishOpened
+	7,   // 68: weft.v1.PublishOpened.topic:type_name -> weft.v1.Topic
+	62,  // 69: weft.v1.PublishAnswer.receipt:type_name -> weft.v1.Receipt
+	109, // 70: weft.v1.PublishAnswer.error:type_name -> weft.v1.Error
+	77,  // 71: weft.v1.PublishAnswer.rejected:type_name -> weft.v1.RejectedEvent
+	109, // 72: weft.v1.RejectedEvent.error:type_name -> weft.v1.Error
+	5,   // 73: weft.v1.OpenProducerResponse.compressions:type_name -> weft.v1.Compression
+	81,  // 74: weft.v1.SubscribeRequest.open:type_name -> weft.v1.SubscribeOpen
+	85,  // 75: weft.v1.SubscribeRequest.ack:type_name -> weft.v1.AckFrame
+	89,  // 76: weft.v1.SubscribeRequest.nack:type_name -> weft.v1.NackFrame
+	90,  // 77: weft.v1.SubscribeRequest.extend:type_name -> weft.v1.ExtendFrame
+	86,  // 78: weft.v1.SubscribeRequest.ack_publish:type_name -> weft.v1.AckPublishFrame
+	6,   // 79: weft.v1.SubscribeOpen.start:type_name -> weft.v1.StartAt
+	106, // 80: weft.v1.SubscribeOpen.offsets:type_name -> weft.v1.SubscribeOpen.OffsetsEntry
+	5,   // 81: weft.v1.SubscribeOpen.compressions:type_name -> weft.v1.Compression
+	83,  // 82: weft.v1.SubscribeOpen.watch:type_name -> weft.v1.Watch
+	82,  // 83: weft.v1.SubscribeOpen.claims:type_name -> weft.v1.Claims
+	84,  // 84: weft.v1.Claims.ranges:type_name -> weft.v1.OffsetRange
+	107, // 85: weft.v1.Watch.deletions_from:type_name -> weft.v1.Watch.DeletionsFromEntry
+	84,  // 86: weft.v1.AckFrame.ranges:type_name -> weft.v1.OffsetRange
+	87,  // 87: weft.v1.AckPublishFrame.acks:type_name -> weft.v1.AckPublish
+	84,  // 88: weft.v1.AckPublish.ranges:type_name -> weft.v1.OffsetRange
+	88,  // 89: weft.v1.AckPublish.outputs:type_name -> weft.v1.Output
+	53,  // 90: weft.v1.Output.event:type_name -> weft.v1.Event
+	84,  // 91: weft.v1.NackFrame.ranges:type_name -> weft.v1.OffsetRange
+	84,  // 92: weft.v1.ExtendFrame.ranges:type_name -> weft.v1.OffsetRange
+	94,  // 93: weft.v1.SubscribeResponse.opened:type_name -> weft.v1.SubscribeOpened
+	95,  // 94: weft.v1.SubscribeResponse.deliveries:type_name -> weft.v1.DeliveryFrame
+	97,  // 95: weft.v1.SubscribeResponse.packed:type_name -> weft.v1.PackedFrame
+	98,  // 96: weft.v1.SubscribeResponse.ack:type_name -> weft.v1.AckAnswer
+	100, // 97: weft.v1.SubscribeResponse.epoch:type_name -> weft.v1.EpochFrame
+	93,  // 98: weft.v1.SubscribeResponse.events:type_name -> weft.v1.ObservedFrame
+	92,  // 99: weft.v1.SubscribeResponse.settings:type_name -> weft.v1.SubscribeSettings
+	7,   // 100: weft.v1.SubscribeSettings.topic:type_name -> weft.v1.Topic
+	22,  // 101: weft.v1.SubscribeSettings.group:type_name -> weft.v1.Group
+	55,  // 102: weft.v1.ObservedFrame.events:type_name -> weft.v1.StoredEvent
+	7,   // 103: weft.v1.SubscribeOpened.topic:type_name -> weft.v1.Topic
+	108, // 104: weft.v1.SubscribeOpened.offsets:type_name -> weft.v1.SubscribeOpened.OffsetsEntry
+	22,  // 105: weft.v1.SubscribeOpened.group:type_name -> weft.v1.Group
+	83,  // 106: weft.v1.SubscribeOpened.watch:type_name -> weft.v1.Watch
+	96,  // 107: weft.v1.DeliveryFrame.deliveries:type_name -> weft.v1.Delivery
+	99,  // 108: weft.v1.AckAnswer.refused:type_name -> weft.v1.AckRefusal
+	84,  // 109: weft.v1.AckRefusal.range:type_name -> weft.v1.OffsetRange
+	109, // 110: weft.v1.AckRefusal.error:type_name -> weft.v1.Error
+	84,  // 111: weft.v1.EpochFrame.kept:type_name -> weft.v1.OffsetRange
+	9,   // 112: weft.v1.Topics.CreateTopic:input_type -> weft.v1.CreateTopicRequest
+	16,  // 113: weft.v1.Topics.DescribeTopic:input_type -> weft.v1.DescribeTopicRequest
+	49,  // 114: weft.v1.Topics.ListTopics:input_type -> weft.v1.ListTopicsRequest
+	10,  // 115: weft.v1.Topics.ConfigureTopic:input_type -> weft.v1.ConfigureTopicRequest
+	11,  // 116: weft.v1.Topics.TruncateTopic:input_type -> weft.v1.TruncateTopicRequest
+	14,  // 117: weft.v1.Topics.AcceptLoss:input_type -> weft.v1.AcceptLossRequest
+	51,  // 118: weft.v1.Topics.DeleteTopic:input_type -> weft.v1.DeleteTopicRequest
+	44,  // 119: weft.v1.Topics.ListGroups:input_type -> weft.v1.ListGroupsRequest
+	24,  // 120: weft.v1.Topics.CreateGroup:input_type -> weft.v1.CreateGroupRequest
+	46,  // 121: weft.v1.Topics.DescribeGroup:input_type -> weft.v1.DescribeGroupRequest
+	47,  // 122: weft.v1.Topics.DeleteGroup:input_type -> weft.v1.DeleteGroupRequest
+	25,  // 123: weft.v1.Topics.ConfigureGroup:input_type -> weft.v1.ConfigureGroupRequest
+	26,  // 124: weft.v1.Topics.ListPendingEvents:input_type -> weft.v1.ListPendingEventsRequest
+	29,  // 125: weft.v1.Topics.SettleEvents:input_type -> weft.v1.SettleEventsRequest
+	31,  // 126: weft.v1.Topics.SeekGroup:input_type -> weft.v1.SeekGroupRequest
+	39,  // 127: weft.v1.Topics.DescribeFlow:input_type -> weft.v1.DescribeFlowRequest
+	59,  // 128: weft.v1.Events.Publish:input_type -> weft.v1.PublishRequest
+	68,  // 129: weft.v1.Events.PublishStream:input_type -> weft.v1.PublishStreamRequest
+	78,  // 130: weft.v1.Events.OpenProducer:input_type -> weft.v1.OpenProducerRequest
+	80,  // 131: weft.v1.Events.Subscribe:input_type -> weft.v1.SubscribeRequest
+	64,  // 132: weft.v1.Events.Request:input_type -> weft.v1.RequestEvent
+	66,  // 133: weft.v1.Events.Reply:input_type -> weft.v1.ReplyEvent
+	57,  // 134: weft.v1.Events.GetKey:input_type -> weft.v1.GetKeyRequest
+	7,   // 135: weft.v1.Topics.CreateTopic:output_type -> weft.v1.Topic
+	17,  // 136: weft.v1.Topics.DescribeTopic:output_type -> weft.v1.TopicDescription
+	50,  // 137: weft.v1.Topics.ListTopics:output_type -> weft.v1.ListTopicsResponse
+	7,   // 138: weft.v1.Topics.ConfigureTopic:output_type -> weft.v1.Topic
+	12,  // 139: weft.v1.Topics.TruncateTopic:output_type -> weft.v1.TruncateTopicResponse
+	15,  // 140: weft.v1.Topics.AcceptLoss:output_type -> weft.v1.AcceptLossResponse
+	52,  // 141: weft.v1.Topics.DeleteTopic:output_type -> weft.v1.DeleteTopicResponse
+	45,  // 142: weft.v1.Topics.ListGroups:output_type -> weft.v1.ListGroupsResponse
+	22,  // 143: weft.v1.Topics.CreateGroup:output_type -> weft.v1.Group
+	34,  // 144: weft.v1.Topics.DescribeGroup:output_type -> weft.v1.GroupDescription
+	48,  // 145: weft.v1.Topics.DeleteGroup:output_type -> weft.v1.DeleteGroupResponse
+	22,  // 146: weft.v1.Topics.ConfigureGroup:output_type -> weft.v1.Group
+	27,  // 147: weft.v1.Topics.ListPendingEvents:output_type -> weft.v1.ListPendingEventsResponse
+	30,  // 148: weft.v1.Topics.SettleEvents:output_type -> weft.v1.SettleEventsResponse
+	32,  // 149: weft.v1.Topics.SeekGroup:output_type -> weft.v1.SeekGroupResponse
+	40,  // 150: weft.v1.Topics.DescribeFlow:output_type -> weft.v1.DescribeFlowResponse
+	60,  // 151: weft.v1.Events.Publish:output_type -> weft.v1.PublishResponse
+	74,  // 152: weft.v1.Events.PublishStream:output_type -> weft.v1.PublishStreamResponse
+	79,  // 153: weft.v1.Events.OpenProducer:output_type -> weft.v1.OpenProducerResponse
+	91,  // 154: weft.v1.Events.Subscribe:output_type -> weft.v1.SubscribeResponse
+	65,  // 155: weft.v1.Events.Request:output_type -> weft.v1.RequestReplies
+	67,  // 156: weft.v1.Events.Reply:output_type -> weft.v1.ReplyAnswer
+	58,  // 157: weft.v1.Events.GetKey:output_type -> weft.v1.GetKeyResponse
+	135, // [135:158] is the sub-list for method output_type
+	112, // [112:135] is the sub-list for method input_type
+	112, // [112:112] is the sub-list for extension type_name
+	112, // [112:112] is the sub-list for extension extendee
+	0,   // [0:112] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_events_proto_init() }
@@ -8505,29 +8957,29 @@ func file_weft_v1_events_proto_init() {
 	file_weft_v1_events_proto_msgTypes[4].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[12].OneofWrappers = []any{}
 	file_weft_v1_events_proto_msgTypes[16].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[21].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[30].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[43].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[45].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[24].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[34].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[47].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[49].OneofWrappers = []any{
 		(*Condition_Offset)(nil),
 		(*Condition_Absent)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[50].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[54].OneofWrappers = []any{
 		(*PublishResult_Receipt)(nil),
 		(*PublishResult_Error)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[51].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[57].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[55].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[61].OneofWrappers = []any{
 		(*PublishStreamRequest_Open)(nil),
 		(*PublishStreamRequest_Batch)(nil),
 		(*PublishStreamRequest_Events)(nil),
 		(*PublishStreamRequest_Batches)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[65].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[69].OneofWrappers = []any{
 		(*PublishAnswer_Receipt)(nil),
 		(*PublishAnswer_Error)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[69].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[73].OneofWrappers = []any{
 		(*SubscribeRequest_Open)(nil),
 		(*SubscribeRequest_Credit)(nil),
 		(*SubscribeRequest_Ack)(nil),
@@ -8536,8 +8988,8 @@ func file_weft_v1_events_proto_init() {
 		(*SubscribeRequest_AckPublish)(nil),
 		(*SubscribeRequest_Window)(nil),
 	}
-	file_weft_v1_events_proto_msgTypes[70].OneofWrappers = []any{}
-	file_weft_v1_events_proto_msgTypes[80].OneofWrappers = []any{
+	file_weft_v1_events_proto_msgTypes[74].OneofWrappers = []any{}
+	file_weft_v1_events_proto_msgTypes[84].OneofWrappers = []any{
 		(*SubscribeResponse_Opened)(nil),
 		(*SubscribeResponse_Deliveries)(nil),
 		(*SubscribeResponse_Packed)(nil),
@@ -8554,7 +9006,7 @@ func file_weft_v1_events_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_events_proto_rawDesc), len(file_weft_v1_events_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   98,
+			NumMessages:   102,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -19,21 +19,22 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Topics_CreateTopic_FullMethodName    = "/weft.v1.Topics/CreateTopic"
-	Topics_DescribeTopic_FullMethodName  = "/weft.v1.Topics/DescribeTopic"
-	Topics_ListTopics_FullMethodName     = "/weft.v1.Topics/ListTopics"
-	Topics_ConfigureTopic_FullMethodName = "/weft.v1.Topics/ConfigureTopic"
-	Topics_TruncateTopic_FullMethodName  = "/weft.v1.Topics/TruncateTopic"
-	Topics_AcceptLoss_FullMethodName     = "/weft.v1.Topics/AcceptLoss"
-	Topics_DeleteTopic_FullMethodName    = "/weft.v1.Topics/DeleteTopic"
-	Topics_ListGroups_FullMethodName     = "/weft.v1.Topics/ListGroups"
-	Topics_CreateGroup_FullMethodName    = "/weft.v1.Topics/CreateGroup"
-	Topics_DescribeGroup_FullMethodName  = "/weft.v1.Topics/DescribeGroup"
-	Topics_DeleteGroup_FullMethodName    = "/weft.v1.Topics/DeleteGroup"
-	Topics_ConfigureGroup_FullMethodName = "/weft.v1.Topics/ConfigureGroup"
-	Topics_SettleEvents_FullMethodName   = "/weft.v1.Topics/SettleEvents"
-	Topics_SeekGroup_FullMethodName      = "/weft.v1.Topics/SeekGroup"
-	Topics_DescribeFlow_FullMethodName   = "/weft.v1.Topics/DescribeFlow"
+	Topics_CreateTopic_FullMethodName       = "/weft.v1.Topics/CreateTopic"
+	Topics_DescribeTopic_FullMethodName     = "/weft.v1.Topics/DescribeTopic"
+	Topics_ListTopics_FullMethodName        = "/weft.v1.Topics/ListTopics"
+	Topics_ConfigureTopic_FullMethodName    = "/weft.v1.Topics/ConfigureTopic"
+	Topics_TruncateTopic_FullMethodName     = "/weft.v1.Topics/TruncateTopic"
+	Topics_AcceptLoss_FullMethodName        = "/weft.v1.Topics/AcceptLoss"
+	Topics_DeleteTopic_FullMethodName       = "/weft.v1.Topics/DeleteTopic"
+	Topics_ListGroups_FullMethodName        = "/weft.v1.Topics/ListGroups"
+	Topics_CreateGroup_FullMethodName       = "/weft.v1.Topics/CreateGroup"
+	Topics_DescribeGroup_FullMethodName     = "/weft.v1.Topics/DescribeGroup"
+	Topics_DeleteGroup_FullMethodName       = "/weft.v1.Topics/DeleteGroup"
+	Topics_ConfigureGroup_FullMethodName    = "/weft.v1.Topics/ConfigureGroup"
+	Topics_ListPendingEvents_FullMethodName = "/weft.v1.Topics/ListPendingEvents"
+	Topics_SettleEvents_FullMethodName      = "/weft.v1.Topics/SettleEvents"
+	Topics_SeekGroup_FullMethodName         = "/weft.v1.Topics/SeekGroup"
+	Topics_DescribeFlow_FullMethodName      = "/weft.v1.Topics/DescribeFlow"
 )
 
 // TopicsClient is the client API for Topics service.
@@ -72,7 +73,11 @@ type TopicsClient interface {
 	DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupResponse, error)
 	// Changes a consumer group's settings. They take effect shortly afterwards, and consumers stay connected.
 	ConfigureGroup(ctx context.Context, in *ConfigureGroupRequest, opts ...grpc.CallOption) (*Group, error)
-	// Skips or redelivers events of a consumer group, without a consumer. Returns when the change is committed.
+	// Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
+	// subscribe to the topic, and feature level 6.
+	ListPendingEvents(ctx context.Context, in *ListPendingEventsRequest, opts ...grpc.CallOption) (*ListPendingEventsResponse, error)
+	// Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
+	// is committed.
 	SettleEvents(ctx context.Context, in *SettleEventsRequest, opts ...grpc.CallOption) (*SettleEventsResponse, error)
 	// Moves a consumer group to the start, the end, an offset or a time. Earlier acks and pending retries are discarded,
 	// and connected consumers continue from the new position. Returns when the change is committed.
@@ -210,6 +215,16 @@ func (c *topicsClient) ConfigureGroup(ctx context.Context, in *ConfigureGroupReq
 	return out, nil
 }
 
+func (c *topicsClient) ListPendingEvents(ctx context.Context, in *ListPendingEventsRequest, opts ...grpc.CallOption) (*ListPendingEventsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListPendingEventsResponse)
+	err := c.cc.Invoke(ctx, Topics_ListPendingEvents_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *topicsClient) SettleEvents(ctx context.Context, in *SettleEventsRequest, opts ...grpc.CallOption) (*SettleEventsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SettleEventsResponse)
@@ -276,7 +291,11 @@ type TopicsServer interface {
 	DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupResponse, error)
 	// Changes a consumer group's settings. They take effect shortly afterwards, and consumers stay connected.
 	ConfigureGroup(context.Context, *ConfigureGroupRequest) (*Group, error)
-	// Skips or redelivers events of a consumer group, without a consumer. Returns when the change is committed.
+	// Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
+	// subscribe to the topic, and feature level 6.
+	ListPendingEvents(context.Context, *ListPendingEventsRequest) (*ListPendingEventsResponse, error)
+	// Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
+	// is committed.
 	SettleEvents(context.Context, *SettleEventsRequest) (*SettleEventsResponse, error)
 	// Moves a consumer group to the start, the end, an offset or a time. Earlier acks and pending retries are discarded,
 	// and connected consumers continue from the new position. Returns when the change is committed.
@@ -329,6 +348,9 @@ func (UnimplementedTopicsServer) DeleteGroup(context.Context, *DeleteGroupReques
 }
 func (UnimplementedTopicsServer) ConfigureGroup(context.Context, *ConfigureGroupRequest) (*Group, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConfigureGroup not implemented")
+}
+func (UnimplementedTopicsServer) ListPendingEvents(context.Context, *ListPendingEventsRequest) (*ListPendingEventsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListPendingEvents not implemented")
 }
 func (UnimplementedTopicsServer) SettleEvents(context.Context, *SettleEventsRequest) (*SettleEventsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SettleEvents not implemented")
@@ -576,6 +598,24 @@ func _Topics_ConfigureGroup_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Topics_ListPendingEvents_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListPendingEventsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TopicsServer).ListPendingEvents(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Topics_ListPendingEvents_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TopicsServer).ListPendingEvents(ctx, req.(*ListPendingEventsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Topics_SettleEvents_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(SettleEventsRequest)
 	if err := dec(in); err != nil {
@@ -684,6 +724,10 @@ var Topics_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ConfigureGroup",
 			Handler:    _Topics_ConfigureGroup_Handler,
+		},
+		{
+			MethodName: "ListPendingEvents",
+			Handler:    _Topics_ListPendingEvents_Handler,
 		},
 		{
 			MethodName: "SettleEvents",

@@ -492,10 +492,12 @@ type BindHandlerRequest struct {
 	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Group     string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	// A gRPC service name, "thrift:NAME" for a Thrift service, or the URL of a webhook, which receives each event as a
-	// CloudEvent in an HTTP POST.
+	// A gRPC service name, "thrift:NAME" for a Thrift service, "http:NAME" for an HTTP service, or the URL of a webhook.
+	// The last two receive each event as a CloudEvent in an HTTP POST. An HTTP service requires feature level 6, and the
+	// permission to call its path.
 	Service string `protobuf:"bytes,4,opt,name=service,proto3" json:"service,omitempty"`
-	// "Handle" or "HandleBatch" for a gRPC service, "handle" for a Thrift service, and empty for a webhook.
+	// "Handle" or "HandleBatch" for a gRPC service, "handle" for a Thrift service, the path without its leading slash for
+	// an HTTP service, and empty for a webhook.
 	Method string `protobuf:"bytes,5,opt,name=method,proto3" json:"method,omitempty"`
 	// The initial position of a new group: EARLIEST (the default) or NOW.
 	Start StartAt `protobuf:"varint,6,opt,name=start,proto3,enum=weft.v1.StartAt" json:"start,omitempty"`
@@ -503,7 +505,12 @@ type BindHandlerRequest struct {
 	Filter string `protobuf:"bytes,7,opt,name=filter,proto3" json:"filter,omitempty"`
 	// Sends webhook requests in CloudEvents structured mode (application/cloudevents+json) instead of binary mode, which
 	// has the data in the body and the attributes in headers.
-	Structured    bool `protobuf:"varint,8,opt,name=structured,proto3" json:"structured,omitempty"`
+	Structured bool `protobuf:"varint,8,opt,name=structured,proto3" json:"structured,omitempty"`
+	// Signs the requests to a webhook or an HTTP service as Standard Webhooks specifies, once with each secret. A secret
+	// is "whsec_" and 24 to 64 random bytes in Base64. Pass one, or two during a rotation. If empty, the group keeps its
+	// secrets until it is unbound, or bound to a gRPC or Thrift service. No API returns them. Requires feature level 6; an
+	// older node ignores this field, so check `Handler.secret_count`.
+	Secrets       []string `protobuf:"bytes,9,rep,name=secrets,proto3" json:"secrets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -592,6 +599,13 @@ func (x *BindHandlerRequest) GetStructured() bool {
 		return x.Structured
 	}
 	return false
+}
+
+func (x *BindHandlerRequest) GetSecrets() []string {
+	if x != nil {
+		return x.Secrets
+	}
+	return nil
 }
 
 type UnbindHandlerRequest struct {
@@ -827,7 +841,9 @@ type Handler struct {
 	// When the handler entered this state, as Unix time in milliseconds.
 	SinceMs int64 `protobuf:"varint,7,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
 	// See `BindHandlerRequest.structured`.
-	Structured    bool `protobuf:"varint,8,opt,name=structured,proto3" json:"structured,omitempty"`
+	Structured bool `protobuf:"varint,8,opt,name=structured,proto3" json:"structured,omitempty"`
+	// The number of secrets with which requests are signed. See `BindHandlerRequest.secrets`.
+	SecretCount   uint32 `protobuf:"varint,9,opt,name=secret_count,json=secretCount,proto3" json:"secret_count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -916,6 +932,13 @@ func (x *Handler) GetStructured() bool {
 		return x.Structured
 	}
 	return false
+}
+
+func (x *Handler) GetSecretCount() uint32 {
+	if x != nil {
+		return x.SecretCount
+	}
+	return 0
 }
 
 type FinishEventRequest struct {
@@ -1035,7 +1058,7 @@ const file_weft_v1_handlers_proto_rawDesc = "" +
 	"\x06result\x18\x04 \x01(\v2\x0e.weft.v1.EventR\x06result\x12)\n" +
 	"\aoutputs\x18\x05 \x03(\v2\x0f.weft.v1.OutputR\aoutputs\"L\n" +
 	"\x13HandleBatchResponse\x125\n" +
-	"\tresponses\x18\x01 \x03(\v2\x17.weft.v1.HandleResponseR\tresponses\"\xf0\x01\n" +
+	"\tresponses\x18\x01 \x03(\v2\x17.weft.v1.HandleResponseR\tresponses\"\x8a\x02\n" +
 	"\x12BindHandlerRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -1046,7 +1069,8 @@ const file_weft_v1_handlers_proto_rawDesc = "" +
 	"\x06filter\x18\a \x01(\tR\x06filter\x12\x1e\n" +
 	"\n" +
 	"structured\x18\b \x01(\bR\n" +
-	"structured\"`\n" +
+	"structured\x12\x18\n" +
+	"\asecrets\x18\t \x03(\tR\asecrets\"`\n" +
 	"\x14UnbindHandlerRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -1060,7 +1084,7 @@ const file_weft_v1_handlers_proto_rawDesc = "" +
 	"page_token\x18\x0f \x01(\tR\tpageToken\"l\n" +
 	"\x14ListHandlersResponse\x12,\n" +
 	"\bhandlers\x18\x01 \x03(\v2\x10.weft.v1.HandlerR\bhandlers\x12&\n" +
-	"\x0fnext_page_token\x18\x0f \x01(\tR\rnextPageToken\"\xe9\x01\n" +
+	"\x0fnext_page_token\x18\x0f \x01(\tR\rnextPageToken\"\x8c\x02\n" +
 	"\aHandler\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x18\n" +
@@ -1071,7 +1095,8 @@ const file_weft_v1_handlers_proto_rawDesc = "" +
 	"\bsince_ms\x18\a \x01(\x03R\asinceMs\x12\x1e\n" +
 	"\n" +
 	"structured\x18\b \x01(\bR\n" +
-	"structured\"_\n" +
+	"structured\x12!\n" +
+	"\fsecret_count\x18\t \x01(\rR\vsecretCount\"_\n" +
 	"\x12FinishEventRequest\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x123\n" +
 	"\bresponse\x18\x02 \x01(\v2\x17.weft.v1.HandleResponseR\bresponse\"\x15\n" +

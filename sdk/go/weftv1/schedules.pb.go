@@ -83,7 +83,8 @@ const (
 	TicketState_TICKET_STATE_UNSPECIFIED TicketState = 0
 	TicketState_TICKET_STATE_WAITING     TicketState = 1
 	TicketState_TICKET_STATE_DELIVERED   TicketState = 2
-	TicketState_TICKET_STATE_CANCELLED   TicketState = 3
+	// Cancelled, or replaced by another delayed event.
+	TicketState_TICKET_STATE_CANCELLED TicketState = 3
 )
 
 // Enum value maps for TicketState.
@@ -891,6 +892,338 @@ func (x *Ticket) GetOffset() uint64 {
 	return 0
 }
 
+type ListDelayedEventsRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// Maximum number of results, up to 10,000. 0 selects the default, 1,000.
+	PageSize uint32 `protobuf:"varint,14,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// The `next_page_token` of the previous response; empty for the first page.
+	PageToken     string `protobuf:"bytes,15,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListDelayedEventsRequest) Reset() {
+	*x = ListDelayedEventsRequest{}
+	mi := &file_weft_v1_schedules_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListDelayedEventsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListDelayedEventsRequest) ProtoMessage() {}
+
+func (x *ListDelayedEventsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_schedules_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListDelayedEventsRequest.ProtoReflect.Descriptor instead.
+func (*ListDelayedEventsRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_schedules_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ListDelayedEventsRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *ListDelayedEventsRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ListDelayedEventsRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListDelayedEventsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
+type ListDelayedEventsResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Events []*DelayedEvent        `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	// The `page_token` of the next page; empty on the last page.
+	NextPageToken string `protobuf:"bytes,15,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListDelayedEventsResponse) Reset() {
+	*x = ListDelayedEventsResponse{}
+	mi := &file_weft_v1_schedules_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListDelayedEventsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListDelayedEventsResponse) ProtoMessage() {}
+
+func (x *ListDelayedEventsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_schedules_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListDelayedEventsResponse.ProtoReflect.Descriptor instead.
+func (*ListDelayedEventsResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_schedules_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *ListDelayedEventsResponse) GetEvents() []*DelayedEvent {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
+func (x *ListDelayedEventsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
+}
+
+// A waiting delayed event, without its data and headers.
+type DelayedEvent struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Partition uint32                 `protobuf:"varint,1,opt,name=partition,proto3" json:"partition,omitempty"`
+	Ticket    uint64                 `protobuf:"varint,2,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	// The delivery time as Unix time in milliseconds.
+	DeliverAtMs   int64  `protobuf:"varint,3,opt,name=deliver_at_ms,json=deliverAtMs,proto3" json:"deliver_at_ms,omitempty"`
+	Key           []byte `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
+	Id            string `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`
+	Source        string `protobuf:"bytes,6,opt,name=source,proto3" json:"source,omitempty"`
+	Type          string `protobuf:"bytes,7,opt,name=type,proto3" json:"type,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DelayedEvent) Reset() {
+	*x = DelayedEvent{}
+	mi := &file_weft_v1_schedules_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DelayedEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DelayedEvent) ProtoMessage() {}
+
+func (x *DelayedEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_schedules_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DelayedEvent.ProtoReflect.Descriptor instead.
+func (*DelayedEvent) Descriptor() ([]byte, []int) {
+	return file_weft_v1_schedules_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *DelayedEvent) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *DelayedEvent) GetTicket() uint64 {
+	if x != nil {
+		return x.Ticket
+	}
+	return 0
+}
+
+func (x *DelayedEvent) GetDeliverAtMs() int64 {
+	if x != nil {
+		return x.DeliverAtMs
+	}
+	return 0
+}
+
+func (x *DelayedEvent) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *DelayedEvent) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *DelayedEvent) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *DelayedEvent) GetType() string {
+	if x != nil {
+		return x.Type
+	}
+	return ""
+}
+
+type CancelDelayedEventRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The event's `id`.
+	Id string `protobuf:"bytes,3,opt,name=id,proto3" json:"id,omitempty"`
+	// The event's `source`, if it has one.
+	Source        string `protobuf:"bytes,4,opt,name=source,proto3" json:"source,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CancelDelayedEventRequest) Reset() {
+	*x = CancelDelayedEventRequest{}
+	mi := &file_weft_v1_schedules_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CancelDelayedEventRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CancelDelayedEventRequest) ProtoMessage() {}
+
+func (x *CancelDelayedEventRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_schedules_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CancelDelayedEventRequest.ProtoReflect.Descriptor instead.
+func (*CancelDelayedEventRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_schedules_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *CancelDelayedEventRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *CancelDelayedEventRequest) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *CancelDelayedEventRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *CancelDelayedEventRequest) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+type CancelDelayedEventResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if no event with this ID was waiting: it was never published, or was delivered or cancelled before.
+	Cancelled     bool `protobuf:"varint,1,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CancelDelayedEventResponse) Reset() {
+	*x = CancelDelayedEventResponse{}
+	mi := &file_weft_v1_schedules_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CancelDelayedEventResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CancelDelayedEventResponse) ProtoMessage() {}
+
+func (x *CancelDelayedEventResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_schedules_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CancelDelayedEventResponse.ProtoReflect.Descriptor instead.
+func (*CancelDelayedEventResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_schedules_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *CancelDelayedEventResponse) GetCancelled() bool {
+	if x != nil {
+		return x.Cancelled
+	}
+	return false
+}
+
 var File_weft_v1_schedules_proto protoreflect.FileDescriptor
 
 const file_weft_v1_schedules_proto_rawDesc = "" +
@@ -954,7 +1287,31 @@ const file_weft_v1_schedules_proto_rawDesc = "" +
 	"\x05state\x18\x01 \x01(\x0e2\x14.weft.v1.TicketStateR\x05state\x12\"\n" +
 	"\rdeliver_at_ms\x18\x02 \x01(\x03R\vdeliverAtMs\x12\x1b\n" +
 	"\x06offset\x18\x03 \x01(\x04H\x00R\x06offset\x88\x01\x01B\t\n" +
-	"\a_offset*[\n" +
+	"\a_offset\"\x8a\x01\n" +
+	"\x18ListDelayedEventsRequest\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x1b\n" +
+	"\tpage_size\x18\x0e \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x0f \x01(\tR\tpageToken\"r\n" +
+	"\x19ListDelayedEventsResponse\x12-\n" +
+	"\x06events\x18\x01 \x03(\v2\x15.weft.v1.DelayedEventR\x06events\x12&\n" +
+	"\x0fnext_page_token\x18\x0f \x01(\tR\rnextPageToken\"\xb6\x01\n" +
+	"\fDelayedEvent\x12\x1c\n" +
+	"\tpartition\x18\x01 \x01(\rR\tpartition\x12\x16\n" +
+	"\x06ticket\x18\x02 \x01(\x04R\x06ticket\x12\"\n" +
+	"\rdeliver_at_ms\x18\x03 \x01(\x03R\vdeliverAtMs\x12\x10\n" +
+	"\x03key\x18\x04 \x01(\fR\x03key\x12\x0e\n" +
+	"\x02id\x18\x05 \x01(\tR\x02id\x12\x16\n" +
+	"\x06source\x18\x06 \x01(\tR\x06source\x12\x12\n" +
+	"\x04type\x18\a \x01(\tR\x04type\"w\n" +
+	"\x19CancelDelayedEventRequest\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\tR\x02id\x12\x16\n" +
+	"\x06source\x18\x04 \x01(\tR\x06source\":\n" +
+	"\x1aCancelDelayedEventResponse\x12\x1c\n" +
+	"\tcancelled\x18\x01 \x01(\bR\tcancelled*[\n" +
 	"\aCatchUp\x12\x18\n" +
 	"\x14CATCH_UP_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rCATCH_UP_NONE\x10\x01\x12\x11\n" +
@@ -964,7 +1321,7 @@ const file_weft_v1_schedules_proto_rawDesc = "" +
 	"\x18TICKET_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14TICKET_STATE_WAITING\x10\x01\x12\x1a\n" +
 	"\x16TICKET_STATE_DELIVERED\x10\x02\x12\x1a\n" +
-	"\x16TICKET_STATE_CANCELLED\x10\x032\xac\x04\n" +
+	"\x16TICKET_STATE_CANCELLED\x10\x032\xe7\x05\n" +
 	"\tSchedules\x12C\n" +
 	"\x0eCreateSchedule\x12\x1e.weft.v1.CreateScheduleRequest\x1a\x11.weft.v1.Schedule\x12N\n" +
 	"\rListSchedules\x12\x1d.weft.v1.ListSchedulesRequest\x1a\x1e.weft.v1.ListSchedulesResponse\x12J\n" +
@@ -973,7 +1330,9 @@ const file_weft_v1_schedules_proto_rawDesc = "" +
 	"\x0eDeleteSchedule\x12\x18.weft.v1.ScheduleRequest\x1a\x1f.weft.v1.DeleteScheduleResponse\x12:\n" +
 	"\fFireSchedule\x12\x18.weft.v1.ScheduleRequest\x1a\x10.weft.v1.Receipt\x129\n" +
 	"\x0eDescribeTicket\x12\x16.weft.v1.TicketRequest\x1a\x0f.weft.v1.Ticket\x127\n" +
-	"\fCancelTicket\x12\x16.weft.v1.TicketRequest\x1a\x0f.weft.v1.TicketB3\n" +
+	"\fCancelTicket\x12\x16.weft.v1.TicketRequest\x1a\x0f.weft.v1.Ticket\x12Z\n" +
+	"\x11ListDelayedEvents\x12!.weft.v1.ListDelayedEventsRequest\x1a\".weft.v1.ListDelayedEventsResponse\x12]\n" +
+	"\x12CancelDelayedEvent\x12\".weft.v1.CancelDelayedEventRequest\x1a#.weft.v1.CancelDelayedEventResponseB3\n" +
 	"\aweft.v1B\x0eSchedulesProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3"
 
 var (
@@ -989,53 +1348,63 @@ func file_weft_v1_schedules_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_schedules_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_weft_v1_schedules_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_weft_v1_schedules_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
 var file_weft_v1_schedules_proto_goTypes = []any{
-	(CatchUp)(0),                   // 0: weft.v1.CatchUp
-	(TicketState)(0),               // 1: weft.v1.TicketState
-	(*Schedule)(nil),               // 2: weft.v1.Schedule
-	(*Cron)(nil),                   // 3: weft.v1.Cron
-	(*CreateScheduleRequest)(nil),  // 4: weft.v1.CreateScheduleRequest
-	(*ListSchedulesRequest)(nil),   // 5: weft.v1.ListSchedulesRequest
-	(*ListSchedulesResponse)(nil),  // 6: weft.v1.ListSchedulesResponse
-	(*ScheduleRequest)(nil),        // 7: weft.v1.ScheduleRequest
-	(*ScheduleDescription)(nil),    // 8: weft.v1.ScheduleDescription
-	(*PauseScheduleRequest)(nil),   // 9: weft.v1.PauseScheduleRequest
-	(*DeleteScheduleResponse)(nil), // 10: weft.v1.DeleteScheduleResponse
-	(*TicketRequest)(nil),          // 11: weft.v1.TicketRequest
-	(*Ticket)(nil),                 // 12: weft.v1.Ticket
-	(*Event)(nil),                  // 13: weft.v1.Event
-	(*Receipt)(nil),                // 14: weft.v1.Receipt
+	(CatchUp)(0),                       // 0: weft.v1.CatchUp
+	(TicketState)(0),                   // 1: weft.v1.TicketState
+	(*Schedule)(nil),                   // 2: weft.v1.Schedule
+	(*Cron)(nil),                       // 3: weft.v1.Cron
+	(*CreateScheduleRequest)(nil),      // 4: weft.v1.CreateScheduleRequest
+	(*ListSchedulesRequest)(nil),       // 5: weft.v1.ListSchedulesRequest
+	(*ListSchedulesResponse)(nil),      // 6: weft.v1.ListSchedulesResponse
+	(*ScheduleRequest)(nil),            // 7: weft.v1.ScheduleRequest
+	(*ScheduleDescription)(nil),        // 8: weft.v1.ScheduleDescription
+	(*PauseScheduleRequest)(nil),       // 9: weft.v1.PauseScheduleRequest
+	(*DeleteScheduleResponse)(nil),     // 10: weft.v1.DeleteScheduleResponse
+	(*TicketRequest)(nil),              // 11: weft.v1.TicketRequest
+	(*Ticket)(nil),                     // 12: weft.v1.Ticket
+	(*ListDelayedEventsRequest)(nil),   // 13: weft.v1.ListDelayedEventsRequest
+	(*ListDelayedEventsResponse)(nil),  // 14: weft.v1.ListDelayedEventsResponse
+	(*DelayedEvent)(nil),               // 15: weft.v1.DelayedEvent
+	(*CancelDelayedEventRequest)(nil),  // 16: weft.v1.CancelDelayedEventRequest
+	(*CancelDelayedEventResponse)(nil), // 17: weft.v1.CancelDelayedEventResponse
+	(*Event)(nil),                      // 18: weft.v1.Event
+	(*Receipt)(nil),                    // 19: weft.v1.Receipt
 }
 var file_weft_v1_schedules_proto_depIdxs = []int32{
 	3,  // 0: weft.v1.Schedule.cron:type_name -> weft.v1.Cron
-	13, // 1: weft.v1.Schedule.event:type_name -> weft.v1.Event
+	18, // 1: weft.v1.Schedule.event:type_name -> weft.v1.Event
 	0,  // 2: weft.v1.Schedule.catch_up:type_name -> weft.v1.CatchUp
 	2,  // 3: weft.v1.CreateScheduleRequest.schedule:type_name -> weft.v1.Schedule
 	2,  // 4: weft.v1.ListSchedulesResponse.schedules:type_name -> weft.v1.Schedule
 	2,  // 5: weft.v1.ScheduleDescription.schedule:type_name -> weft.v1.Schedule
 	1,  // 6: weft.v1.Ticket.state:type_name -> weft.v1.TicketState
-	4,  // 7: weft.v1.Schedules.CreateSchedule:input_type -> weft.v1.CreateScheduleRequest
-	5,  // 8: weft.v1.Schedules.ListSchedules:input_type -> weft.v1.ListSchedulesRequest
-	7,  // 9: weft.v1.Schedules.DescribeSchedule:input_type -> weft.v1.ScheduleRequest
-	9,  // 10: weft.v1.Schedules.PauseSchedule:input_type -> weft.v1.PauseScheduleRequest
-	7,  // 11: weft.v1.Schedules.DeleteSchedule:input_type -> weft.v1.ScheduleRequest
-	7,  // 12: weft.v1.Schedules.FireSchedule:input_type -> weft.v1.ScheduleRequest
-	11, // 13: weft.v1.Schedules.DescribeTicket:input_type -> weft.v1.TicketRequest
-	11, // 14: weft.v1.Schedules.CancelTicket:input_type -> weft.v1.TicketRequest
-	2,  // 15: weft.v1.Schedules.CreateSchedule:output_type -> weft.v1.Schedule
-	6,  // 16: weft.v1.Schedules.ListSchedules:output_type -> weft.v1.ListSchedulesResponse
-	8,  // 17: weft.v1.Schedules.DescribeSchedule:output_type -> weft.v1.ScheduleDescription
-	2,  // 18: weft.v1.Schedules.PauseSchedule:output_type -> weft.v1.Schedule
-	10, // 19: weft.v1.Schedules.DeleteSchedule:output_type -> weft.v1.DeleteScheduleResponse
-	14, // 20: weft.v1.Schedules.FireSchedule:output_type -> weft.v1.Receipt
-	12, // 21: weft.v1.Schedules.DescribeTicket:output_type -> weft.v1.Ticket
-	12, // 22: weft.v1.Schedules.CancelTicket:output_type -> weft.v1.Ticket
-	15, // [15:23] is the sub-list for method output_type
-	7,  // [7:15] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	15, // 7: weft.v1.ListDelayedEventsResponse.events:type_name -> weft.v1.DelayedEvent
+	4,  // 8: weft.v1.Schedules.CreateSchedule:input_type -> weft.v1.CreateScheduleRequest
+	5,  // 9: weft.v1.Schedules.ListSchedules:input_type -> weft.v1.ListSchedulesRequest
+	7,  // 10: weft.v1.Schedules.DescribeSchedule:input_type -> weft.v1.ScheduleRequest
+	9,  // 11: weft.v1.Schedules.PauseSchedule:input_type -> weft.v1.PauseScheduleRequest
+	7,  // 12: weft.v1.Schedules.DeleteSchedule:input_type -> weft.v1.ScheduleRequest
+	7,  // 13: weft.v1.Schedules.FireSchedule:input_type -> weft.v1.ScheduleRequest
+	11, // 14: weft.v1.Schedules.DescribeTicket:input_type -> weft.v1.TicketRequest
+	11, // 15: weft.v1.Schedules.CancelTicket:input_type -> weft.v1.TicketRequest
+	13, // 16: weft.v1.Schedules.ListDelayedEvents:input_type -> weft.v1.ListDelayedEventsRequest
+	16, // 17: weft.v1.Schedules.CancelDelayedEvent:input_type -> weft.v1.CancelDelayedEventRequest
+	2,  // 18: weft.v1.Schedules.CreateSchedule:output_type -> weft.v1.Schedule
+	6,  // 19: weft.v1.Schedules.ListSchedules:output_type -> weft.v1.ListSchedulesResponse
+	8,  // 20: weft.v1.Schedules.DescribeSchedule:output_type -> weft.v1.ScheduleDescription
+	2,  // 21: weft.v1.Schedules.PauseSchedule:output_type -> weft.v1.Schedule
+	10, // 22: weft.v1.Schedules.DeleteSchedule:output_type -> weft.v1.DeleteScheduleResponse
+	19, // 23: weft.v1.Schedules.FireSchedule:output_type -> weft.v1.Receipt
+	12, // 24: weft.v1.Schedules.DescribeTicket:output_type -> weft.v1.Ticket
+	12, // 25: weft.v1.Schedules.CancelTicket:output_type -> weft.v1.Ticket
+	14, // 26: weft.v1.Schedules.ListDelayedEvents:output_type -> weft.v1.ListDelayedEventsResponse
+	17, // 27: weft.v1.Schedules.CancelDelayedEvent:output_type -> weft.v1.CancelDelayedEventResponse
+	18, // [18:28] is the sub-list for method output_type
+	8,  // [8:18] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_schedules_proto_init() }
@@ -1057,7 +1426,7 @@ func file_weft_v1_schedules_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_schedules_proto_rawDesc), len(file_weft_v1_schedules_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   11,
+			NumMessages:   16,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

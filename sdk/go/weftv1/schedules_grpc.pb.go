@@ -19,14 +19,16 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Schedules_CreateSchedule_FullMethodName   = "/weft.v1.Schedules/CreateSchedule"
-	Schedules_ListSchedules_FullMethodName    = "/weft.v1.Schedules/ListSchedules"
-	Schedules_DescribeSchedule_FullMethodName = "/weft.v1.Schedules/DescribeSchedule"
-	Schedules_PauseSchedule_FullMethodName    = "/weft.v1.Schedules/PauseSchedule"
-	Schedules_DeleteSchedule_FullMethodName   = "/weft.v1.Schedules/DeleteSchedule"
-	Schedules_FireSchedule_FullMethodName     = "/weft.v1.Schedules/FireSchedule"
-	Schedules_DescribeTicket_FullMethodName   = "/weft.v1.Schedules/DescribeTicket"
-	Schedules_CancelTicket_FullMethodName     = "/weft.v1.Schedules/CancelTicket"
+	Schedules_CreateSchedule_FullMethodName     = "/weft.v1.Schedules/CreateSchedule"
+	Schedules_ListSchedules_FullMethodName      = "/weft.v1.Schedules/ListSchedules"
+	Schedules_DescribeSchedule_FullMethodName   = "/weft.v1.Schedules/DescribeSchedule"
+	Schedules_PauseSchedule_FullMethodName      = "/weft.v1.Schedules/PauseSchedule"
+	Schedules_DeleteSchedule_FullMethodName     = "/weft.v1.Schedules/DeleteSchedule"
+	Schedules_FireSchedule_FullMethodName       = "/weft.v1.Schedules/FireSchedule"
+	Schedules_DescribeTicket_FullMethodName     = "/weft.v1.Schedules/DescribeTicket"
+	Schedules_CancelTicket_FullMethodName       = "/weft.v1.Schedules/CancelTicket"
+	Schedules_ListDelayedEvents_FullMethodName  = "/weft.v1.Schedules/ListDelayedEvents"
+	Schedules_CancelDelayedEvent_FullMethodName = "/weft.v1.Schedules/CancelDelayedEvent"
 )
 
 // SchedulesClient is the client API for Schedules service.
@@ -54,6 +56,10 @@ type SchedulesClient interface {
 	// Cancels a delayed event that has not been delivered yet. The response reports whether it was cancelled or
 	// delivered. The request is idempotent.
 	CancelTicket(ctx context.Context, in *TicketRequest, opts ...grpc.CallOption) (*Ticket, error)
+	// Lists a topic's waiting delayed events, sorted by partition and ticket. Requires permission to subscribe.
+	ListDelayedEvents(ctx context.Context, in *ListDelayedEventsRequest, opts ...grpc.CallOption) (*ListDelayedEventsResponse, error)
+	// Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate.
+	CancelDelayedEvent(ctx context.Context, in *CancelDelayedEventRequest, opts ...grpc.CallOption) (*CancelDelayedEventResponse, error)
 }
 
 type schedulesClient struct {
@@ -144,6 +150,26 @@ func (c *schedulesClient) CancelTicket(ctx context.Context, in *TicketRequest, o
 	return out, nil
 }
 
+func (c *schedulesClient) ListDelayedEvents(ctx context.Context, in *ListDelayedEventsRequest, opts ...grpc.CallOption) (*ListDelayedEventsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListDelayedEventsResponse)
+	err := c.cc.Invoke(ctx, Schedules_ListDelayedEvents_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *schedulesClient) CancelDelayedEvent(ctx context.Context, in *CancelDelayedEventRequest, opts ...grpc.CallOption) (*CancelDelayedEventResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CancelDelayedEventResponse)
+	err := c.cc.Invoke(ctx, Schedules_CancelDelayedEvent_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // SchedulesServer is the server API for Schedules service.
 // All implementations must embed UnimplementedSchedulesServer
 // for forward compatibility.
@@ -169,6 +195,10 @@ type SchedulesServer interface {
 	// Cancels a delayed event that has not been delivered yet. The response reports whether it was cancelled or
 	// delivered. The request is idempotent.
 	CancelTicket(context.Context, *TicketRequest) (*Ticket, error)
+	// Lists a topic's waiting delayed events, sorted by partition and ticket. Requires permission to subscribe.
+	ListDelayedEvents(context.Context, *ListDelayedEventsRequest) (*ListDelayedEventsResponse, error)
+	// Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate.
+	CancelDelayedEvent(context.Context, *CancelDelayedEventRequest) (*CancelDelayedEventResponse, error)
 	mustEmbedUnimplementedSchedulesServer()
 }
 
@@ -202,6 +232,12 @@ func (UnimplementedSchedulesServer) DescribeTicket(context.Context, *TicketReque
 }
 func (UnimplementedSchedulesServer) CancelTicket(context.Context, *TicketRequest) (*Ticket, error) {
 	return nil, status.Error(codes.Unimplemented, "method CancelTicket not implemented")
+}
+func (UnimplementedSchedulesServer) ListDelayedEvents(context.Context, *ListDelayedEventsRequest) (*ListDelayedEventsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListDelayedEvents not implemented")
+}
+func (UnimplementedSchedulesServer) CancelDelayedEvent(context.Context, *CancelDelayedEventRequest) (*CancelDelayedEventResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CancelDelayedEvent not implemented")
 }
 func (UnimplementedSchedulesServer) mustEmbedUnimplementedSchedulesServer() {}
 func (UnimplementedSchedulesServer) testEmbeddedByValue()                   {}
@@ -368,6 +404,42 @@ func _Schedules_CancelTicket_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Schedules_ListDelayedEvents_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListDelayedEventsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SchedulesServer).ListDelayedEvents(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Schedules_ListDelayedEvents_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SchedulesServer).ListDelayedEvents(ctx, req.(*ListDelayedEventsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Schedules_CancelDelayedEvent_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CancelDelayedEventRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SchedulesServer).CancelDelayedEvent(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Schedules_CancelDelayedEvent_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SchedulesServer).CancelDelayedEvent(ctx, req.(*CancelDelayedEventRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Schedules_ServiceDesc is the grpc.ServiceDesc for Schedules service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -406,6 +478,14 @@ var Schedules_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CancelTicket",
 			Handler:    _Schedules_CancelTicket_Handler,
+		},
+		{
+			MethodName: "ListDelayedEvents",
+			Handler:    _Schedules_ListDelayedEvents_Handler,
+		},
+		{
+			MethodName: "CancelDelayedEvent",
+			Handler:    _Schedules_CancelDelayedEvent_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

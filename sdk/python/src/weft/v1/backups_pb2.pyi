@@ -80,6 +80,7 @@ class PartitionExport(google.protobuf.message.Message):
     DELIVERED_TICKETS_FIELD_NUMBER: builtins.int
     TOMBSTONES_BELOW_FIELD_NUMBER: builtins.int
     OFFSET_FLOOR_FIELD_NUMBER: builtins.int
+    HAS_REPLACEMENTS_FIELD_NUMBER: builtins.int
     next_ticket: builtins.int
     """The `from_ticket` of the next page. Absent on the last page."""
     end_offset: builtins.int
@@ -90,6 +91,10 @@ class PartitionExport(google.protobuf.message.Message):
     """Compaction may have removed the tombstones below this offset."""
     offset_floor: builtins.int
     """The offset of the first event in a partition of the topic that has never had one."""
+    has_replacements: builtins.bool
+    """With `since_cut`, whether an event that was delayed at the cut has been replaced by one that is still waiting. If its
+    replacement has been delivered, it is in `delivered_tickets`.
+    """
     @property
     def delayed(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
         """Packed batches of delayed events that are not yet due. The log time of each batch is its delivery time."""
@@ -128,9 +133,10 @@ class PartitionExport(google.protobuf.message.Message):
         delivered_tickets: collections.abc.Mapping[builtins.int, builtins.int] | None = ...,
         tombstones_below: builtins.int = ...,
         offset_floor: builtins.int = ...,
+        has_replacements: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "next_ticket", b"next_ticket"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "compacted_below", b"compacted_below", "delayed", b"delayed", "delivered_tickets", b"delivered_tickets", "end_offset", b"end_offset", "former_topic_ids", b"former_topic_ids", "histories", b"histories", "next_ticket", b"next_ticket", "offset_floor", b"offset_floor", "redeliveries", b"redeliveries", "tombstones_below", b"tombstones_below", "unsent_dead_letters", b"unsent_dead_letters"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "compacted_below", b"compacted_below", "delayed", b"delayed", "delivered_tickets", b"delivered_tickets", "end_offset", b"end_offset", "former_topic_ids", b"former_topic_ids", "has_replacements", b"has_replacements", "histories", b"histories", "next_ticket", b"next_ticket", "offset_floor", b"offset_floor", "redeliveries", b"redeliveries", "tombstones_below", b"tombstones_below", "unsent_dead_letters", b"unsent_dead_letters"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_next_ticket", b"_next_ticket"]) -> typing.Literal["next_ticket"] | None: ...
 
 global___PartitionExport = PartitionExport

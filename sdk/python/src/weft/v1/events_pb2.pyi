@@ -85,6 +85,14 @@ class _SettlementEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._Enu
     original at its offset, or is compacted, the copy is delivered under an offset of 2^52 or more. An event that cannot
     be delivered stays listed and is not counted in the response.
     """
+    SETTLEMENT_RETRY_NOW: _Settlement.ValueType  # 4
+    """Ends the backoff of failed events, so that they are delivered as soon as possible. Other events are ignored.
+    Requires feature level 6.
+    """
+    SETTLEMENT_PARK: _Settlement.ValueType  # 5
+    """Dead-letters running and retrying events. A consumer that is processing one is not interrupted. Other events are
+    ignored. Requires feature level 6.
+    """
 
 class Settlement(_Settlement, metaclass=_SettlementEnumTypeWrapper): ...
 
@@ -100,6 +108,14 @@ SETTLEMENT_RETRY_PARKED: Settlement.ValueType  # 3
 event is delivered to this group again and leaves its list of parked events. If the topic no longer holds the
 original at its offset, or is compacted, the copy is delivered under an offset of 2^52 or more. An event that cannot
 be delivered stays listed and is not counted in the response.
+"""
+SETTLEMENT_RETRY_NOW: Settlement.ValueType  # 4
+"""Ends the backoff of failed events, so that they are delivered as soon as possible. Other events are ignored.
+Requires feature level 6.
+"""
+SETTLEMENT_PARK: Settlement.ValueType  # 5
+"""Dead-letters running and retrying events. A consumer that is processing one is not interrupted. Other events are
+ignored. Requires feature level 6.
 """
 global___Settlement = Settlement
 
@@ -927,6 +943,10 @@ class GroupSettings(google.protobuf.message.Message):
     DEAD_LETTER_TOPIC_FIELD_NUMBER: builtins.int
     FILTER_FIELD_NUMBER: builtins.int
     ACCEPT_FIELD_NUMBER: builtins.int
+    MAX_CONCURRENT_FIELD_NUMBER: builtins.int
+    RATE_LIMIT_FIELD_NUMBER: builtins.int
+    RATE_PERIOD_MS_FIELD_NUMBER: builtins.int
+    FAIR_HEADER_FIELD_NUMBER: builtins.int
     ack_deadline_ms: builtins.int
     """How long a delivery may stay unacked before it counts as failed, in milliseconds: 10 to 3,600,000. Defaults to
     30,000.
@@ -966,6 +986,20 @@ class GroupSettings(google.protobuf.message.Message):
     such as "application/json". At most 256 bytes. Empty, the default, delivers data as published. gRPC and Thrift
     consumers always receive data as published.
     """
+    max_concurrent: builtins.int
+    """Maximum number of unacked events of the whole group: 1 to 1,000,000. Absent or 0 means no limit. This field and the
+    next three require feature level 6.
+    """
+    rate_limit: builtins.int
+    """Maximum number of deliveries of the whole group per `rate_period_ms`, including redeliveries: 1 to 1,000,000. They
+    are spread evenly over the period. Absent or 0 means no limit.
+    """
+    rate_period_ms: builtins.int
+    """The period of `rate_limit`, in milliseconds: 1,000 to 86,400,000. Defaults to 1,000."""
+    fair_header: builtins.str
+    """The name of an event header, such as "tenant", whose values take turns. At most 256 bytes. Absent or empty delivers
+    the oldest events first.
+    """
     def __init__(
         self,
         *,
@@ -981,9 +1015,13 @@ class GroupSettings(google.protobuf.message.Message):
         dead_letter_topic: builtins.str | None = ...,
         filter: builtins.str | None = ...,
         accept: builtins.str | None = ...,
+        max_concurrent: builtins.int | None = ...,
+        rate_limit: builtins.int | None = ...,
+        rate_period_ms: builtins.int | None = ...,
+        fair_header: builtins.str | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_accept", b"_accept", "_ack_deadline_ms", b"_ack_deadline_ms", "_backoff_factor", b"_backoff_factor", "_backoff_first_ms", b"_backoff_first_ms", "_backoff_jitter", b"_backoff_jitter", "_backoff_max_ms", b"_backoff_max_ms", "_dead_letter_topic", b"_dead_letter_topic", "_filter", b"_filter", "_max_deliveries", b"_max_deliveries", "_max_in_flight", b"_max_in_flight", "_order", b"_order", "_paused", b"_paused", "accept", b"accept", "ack_deadline_ms", b"ack_deadline_ms", "backoff_factor", b"backoff_factor", "backoff_first_ms", b"backoff_first_ms", "backoff_jitter", b"backoff_jitter", "backoff_max_ms", b"backoff_max_ms", "dead_letter_topic", b"dead_letter_topic", "filter", b"filter", "max_deliveries", b"max_deliveries", "max_in_flight", b"max_in_flight", "order", b"order", "paused", b"paused"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_accept", b"_accept", "_ack_deadline_ms", b"_ack_deadline_ms", "_backoff_factor", b"_backoff_factor", "_backoff_first_ms", b"_backoff_first_ms", "_backoff_jitter", b"_backoff_jitter", "_backoff_max_ms", b"_backoff_max_ms", "_dead_letter_topic", b"_dead_letter_topic", "_filter", b"_filter", "_max_deliveries", b"_max_deliveries", "_max_in_flight", b"_max_in_flight", "_order", b"_order", "_paused", b"_paused", "accept", b"accept", "ack_deadline_ms", b"ack_deadline_ms", "backoff_factor", b"backoff_factor", "backoff_first_ms", b"backoff_first_ms", "backoff_jitter", b"backoff_jitter", "backoff_max_ms", b"backoff_max_ms", "dead_letter_topic", b"dead_letter_topic", "filter", b"filter", "max_deliveries", b"max_deliveries", "max_in_flight", b"max_in_flight", "order", b"order", "paused", b"paused"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_accept", b"_accept", "_ack_deadline_ms", b"_ack_deadline_ms", "_backoff_factor", b"_backoff_factor", "_backoff_first_ms", b"_backoff_first_ms", "_backoff_jitter", b"_backoff_jitter", "_backoff_max_ms", b"_backoff_max_ms", "_dead_letter_topic", b"_dead_letter_topic", "_fair_header", b"_fair_header", "_filter", b"_filter", "_max_concurrent", b"_max_concurrent", "_max_deliveries", b"_max_deliveries", "_max_in_flight", b"_max_in_flight", "_order", b"_order", "_paused", b"_paused", "_rate_limit", b"_rate_limit", "_rate_period_ms", b"_rate_period_ms", "accept", b"accept", "ack_deadline_ms", b"ack_deadline_ms", "backoff_factor", b"backoff_factor", "backoff_first_ms", b"backoff_first_ms", "backoff_jitter", b"backoff_jitter", "backoff_max_ms", b"backoff_max_ms", "dead_letter_topic", b"dead_letter_topic", "fair_header", b"fair_header", "filter", b"filter", "max_concurrent", b"max_concurrent", "max_deliveries", b"max_deliveries", "max_in_flight", b"max_in_flight", "order", b"order", "paused", b"paused", "rate_limit", b"rate_limit", "rate_period_ms", b"rate_period_ms"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_accept", b"_accept", "_ack_deadline_ms", b"_ack_deadline_ms", "_backoff_factor", b"_backoff_factor", "_backoff_first_ms", b"_backoff_first_ms", "_backoff_jitter", b"_backoff_jitter", "_backoff_max_ms", b"_backoff_max_ms", "_dead_letter_topic", b"_dead_letter_topic", "_fair_header", b"_fair_header", "_filter", b"_filter", "_max_concurrent", b"_max_concurrent", "_max_deliveries", b"_max_deliveries", "_max_in_flight", b"_max_in_flight", "_order", b"_order", "_paused", b"_paused", "_rate_limit", b"_rate_limit", "_rate_period_ms", b"_rate_period_ms", "accept", b"accept", "ack_deadline_ms", b"ack_deadline_ms", "backoff_factor", b"backoff_factor", "backoff_first_ms", b"backoff_first_ms", "backoff_jitter", b"backoff_jitter", "backoff_max_ms", b"backoff_max_ms", "dead_letter_topic", b"dead_letter_topic", "fair_header", b"fair_header", "filter", b"filter", "max_concurrent", b"max_concurrent", "max_deliveries", b"max_deliveries", "max_in_flight", b"max_in_flight", "order", b"order", "paused", b"paused", "rate_limit", b"rate_limit", "rate_period_ms", b"rate_period_ms"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_accept", b"_accept"]) -> typing.Literal["accept"] | None: ...
     @typing.overload
@@ -999,7 +1037,11 @@ class GroupSettings(google.protobuf.message.Message):
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_dead_letter_topic", b"_dead_letter_topic"]) -> typing.Literal["dead_letter_topic"] | None: ...
     @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_fair_header", b"_fair_header"]) -> typing.Literal["fair_header"] | None: ...
+    @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_filter", b"_filter"]) -> typing.Literal["filter"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_max_concurrent", b"_max_concurrent"]) -> typing.Literal["max_concurrent"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_max_deliveries", b"_max_deliveries"]) -> typing.Literal["max_deliveries"] | None: ...
     @typing.overload
@@ -1008,6 +1050,10 @@ class GroupSettings(google.protobuf.message.Message):
     def WhichOneof(self, oneof_group: typing.Literal["_order", b"_order"]) -> typing.Literal["order"] | None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_paused", b"_paused"]) -> typing.Literal["paused"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_rate_limit", b"_rate_limit"]) -> typing.Literal["rate_limit"] | None: ...
+    @typing.overload
+    def WhichOneof(self, oneof_group: typing.Literal["_rate_period_ms", b"_rate_period_ms"]) -> typing.Literal["rate_period_ms"] | None: ...
 
 global___GroupSettings = GroupSettings
 
@@ -1068,6 +1114,118 @@ class ConfigureGroupRequest(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["group", b"group", "namespace", b"namespace", "settings", b"settings", "topic", b"topic"]) -> None: ...
 
 global___ConfigureGroupRequest = ConfigureGroupRequest
+
+@typing.final
+class ListPendingEventsRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    NAMESPACE_FIELD_NUMBER: builtins.int
+    GROUP_FIELD_NUMBER: builtins.int
+    FAILED_ONLY_FIELD_NUMBER: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    topic: builtins.str
+    namespace: builtins.str
+    group: builtins.str
+    failed_only: builtins.bool
+    """Lists only the events that have failed at least once."""
+    page_size: builtins.int
+    """Maximum number of results. 0 selects the default, 100. Values above 500 are reduced to 500."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous response; empty for the first page."""
+    def __init__(
+        self,
+        *,
+        topic: builtins.str = ...,
+        namespace: builtins.str = ...,
+        group: builtins.str = ...,
+        failed_only: builtins.bool = ...,
+        page_size: builtins.int = ...,
+        page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["failed_only", b"failed_only", "group", b"group", "namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token", "topic", b"topic"]) -> None: ...
+
+global___ListPendingEventsRequest = ListPendingEventsRequest
+
+@typing.final
+class ListPendingEventsResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    EVENTS_FIELD_NUMBER: builtins.int
+    UNAVAILABLE_PARTITIONS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """The `page_token` of the next page; empty on the last page."""
+    @property
+    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___PendingEvent]:
+        """A page can have fewer events than requested although more follow."""
+
+    @property
+    def unavailable_partitions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The partitions of this page whose owners did not respond. Their events are missing."""
+
+    def __init__(
+        self,
+        *,
+        events: collections.abc.Iterable[global___PendingEvent] | None = ...,
+        unavailable_partitions: collections.abc.Iterable[builtins.int] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["events", b"events", "next_page_token", b"next_page_token", "unavailable_partitions", b"unavailable_partitions"]) -> None: ...
+
+global___ListPendingEventsResponse = ListPendingEventsResponse
+
+@typing.final
+class PendingEvent(google.protobuf.message.Message):
+    """An event that a consumer holds, or that awaits redelivery."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: builtins.int
+    OFFSET_FIELD_NUMBER: builtins.int
+    KEY_FIELD_NUMBER: builtins.int
+    RUNNING_FIELD_NUMBER: builtins.int
+    HOLDER_FIELD_NUMBER: builtins.int
+    ATTEMPTS_FIELD_NUMBER: builtins.int
+    NEXT_ATTEMPT_MS_FIELD_NUMBER: builtins.int
+    LAST_ERROR_FIELD_NUMBER: builtins.int
+    partition: builtins.int
+    offset: builtins.int
+    key: builtins.bytes
+    """The first 256 bytes of the event's key. Empty if it has none, or the event cannot be read."""
+    running: builtins.bool
+    """True if the event is in flight, which includes a consumer's prefetch queue. Otherwise it awaits redelivery."""
+    attempts: builtins.int
+    """The `Delivery.attempt` of a running event, or else the number of failed deliveries."""
+    next_attempt_ms: builtins.int
+    """The earliest time of the next delivery, as Unix time in milliseconds; 0 for a running event. If it has passed, the
+    event waits for a consumer.
+    """
+    last_error: builtins.str
+    """The reason of the last failure: at most 1,024 bytes. Each owner keeps the newest 1 MiB of reasons per shard in
+    memory, so this is empty for older failures, and for those before a change of owner.
+    """
+    @property
+    def holder(self) -> global___GroupMember:
+        """The consumer of a running event. Absent while the event is reserved for a consumer that is not connected."""
+
+    def __init__(
+        self,
+        *,
+        partition: builtins.int = ...,
+        offset: builtins.int = ...,
+        key: builtins.bytes = ...,
+        running: builtins.bool = ...,
+        holder: global___GroupMember | None = ...,
+        attempts: builtins.int = ...,
+        next_attempt_ms: builtins.int = ...,
+        last_error: builtins.str = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["holder", b"holder"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["attempts", b"attempts", "holder", b"holder", "key", b"key", "last_error", b"last_error", "next_attempt_ms", b"next_attempt_ms", "offset", b"offset", "partition", b"partition", "running", b"running"]) -> None: ...
+
+global___PendingEvent = PendingEvent
 
 @typing.final
 class SettleEventsRequest(google.protobuf.message.Message):
@@ -1199,6 +1357,7 @@ class GroupDescription(google.protobuf.message.Message):
     CURSORS_FIELD_NUMBER: builtins.int
     GROUP_FIELD_NUMBER: builtins.int
     MEMBERS_FIELD_NUMBER: builtins.int
+    FAILING_FIELD_NUMBER: builtins.int
     name: builtins.str
     @property
     def cursors(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___GroupCursor]:
@@ -1210,6 +1369,12 @@ class GroupDescription(google.protobuf.message.Message):
     def members(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___GroupMember]:
         """The connected consumers, as reported by the partition owners that responded."""
 
+    @property
+    def failing(self) -> global___FailingEvent:
+        """Present if the oldest retrying event of a partition has failed at least 5 times. Of several such events, this is
+        the one with the most failures.
+        """
+
     def __init__(
         self,
         *,
@@ -1217,11 +1382,36 @@ class GroupDescription(google.protobuf.message.Message):
         cursors: collections.abc.Iterable[global___GroupCursor] | None = ...,
         group: global___Group | None = ...,
         members: collections.abc.Iterable[global___GroupMember] | None = ...,
+        failing: global___FailingEvent | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["group", b"group"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["cursors", b"cursors", "group", b"group", "members", b"members", "name", b"name"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["failing", b"failing", "group", b"group"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["cursors", b"cursors", "failing", b"failing", "group", b"group", "members", b"members", "name", b"name"]) -> None: ...
 
 global___GroupDescription = GroupDescription
+
+@typing.final
+class FailingEvent(google.protobuf.message.Message):
+    """An event that keeps failing."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: builtins.int
+    OFFSET_FIELD_NUMBER: builtins.int
+    FAILURES_FIELD_NUMBER: builtins.int
+    partition: builtins.int
+    offset: builtins.int
+    failures: builtins.int
+    """Number of failed deliveries."""
+    def __init__(
+        self,
+        *,
+        partition: builtins.int = ...,
+        offset: builtins.int = ...,
+        failures: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["failures", b"failures", "offset", b"offset", "partition", b"partition"]) -> None: ...
+
+global___FailingEvent = FailingEvent
 
 @typing.final
 class GroupMember(google.protobuf.message.Message):
@@ -1233,6 +1423,7 @@ class GroupMember(google.protobuf.message.Message):
     NODE_FIELD_NUMBER: builtins.int
     ADDRESS_FIELD_NUMBER: builtins.int
     PRINCIPAL_FIELD_NUMBER: builtins.int
+    NAME_FIELD_NUMBER: builtins.int
     id: builtins.int
     """A random ID, generated for each subscription."""
     node: builtins.str
@@ -1241,6 +1432,8 @@ class GroupMember(google.protobuf.message.Message):
     """The client's address, as `IP:port`."""
     principal: builtins.str
     """The authenticated identity, or `anonymous`."""
+    name: builtins.str
+    """The name that the subscriber chose, if any."""
     def __init__(
         self,
         *,
@@ -1248,8 +1441,9 @@ class GroupMember(google.protobuf.message.Message):
         node: builtins.str = ...,
         address: builtins.str = ...,
         principal: builtins.str = ...,
+        name: builtins.str = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "id", b"id", "node", b"node", "principal", b"principal"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["address", b"address", "id", b"id", "name", b"name", "node", b"node", "principal", b"principal"]) -> None: ...
 
 global___GroupMember = GroupMember
 
@@ -2642,6 +2836,7 @@ class SubscribeOpen(google.protobuf.message.Message):
     TOPIC_ID_FIELD_NUMBER: builtins.int
     ALL_PARTITIONS_FIELD_NUMBER: builtins.int
     CLAIMS_FIELD_NUMBER: builtins.int
+    CONSUMER_NAME_FIELD_NUMBER: builtins.int
     topic: builtins.str
     namespace: builtins.str
     group: builtins.str
@@ -2702,6 +2897,10 @@ class SubscribeOpen(google.protobuf.message.Message):
     Consumers, and observers without `partition`, `offsets` and `until_end`, always receive added partitions on the same
     stream.
     """
+    consumer_name: builtins.str
+    """Groups only: a name under which the consumer is listed, such as its host name: up to 128 characters from
+    `a-z A-Z 0-9 . _ -`, beginning with a letter or digit. It need not be unique. Older nodes ignore it.
+    """
     @property
     def offsets(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
         """Observers with START_AT_OFFSET only: the start offset of each partition, instead of `partition` and `offset`. Only
@@ -2751,9 +2950,10 @@ class SubscribeOpen(google.protobuf.message.Message):
         topic_id: builtins.int = ...,
         all_partitions: builtins.bool | None = ...,
         claims: global___Claims | None = ...,
+        consumer_name: builtins.str = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "_window", b"_window", "all_partitions", b"all_partitions", "claims", b"claims", "partition", b"partition", "watch", b"watch", "window", b"window"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "_window", b"_window", "ack_deadline_ms", b"ack_deadline_ms", "all_partitions", b"all_partitions", "claims", b"claims", "compressions", b"compressions", "credit", b"credit", "filter", b"filter", "group", b"group", "heartbeat_ms", b"heartbeat_ms", "name", b"name", "namespace", b"namespace", "offset", b"offset", "offsets", b"offsets", "partition", b"partition", "plain", b"plain", "prefetch", b"prefetch", "prefetch_bytes", b"prefetch_bytes", "start", b"start", "time_ms", b"time_ms", "topic", b"topic", "topic_id", b"topic_id", "until_end", b"until_end", "watch", b"watch", "watch_settings", b"watch_settings", "window", b"window"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "_window", b"_window", "ack_deadline_ms", b"ack_deadline_ms", "all_partitions", b"all_partitions", "claims", b"claims", "compressions", b"compressions", "consumer_name", b"consumer_name", "credit", b"credit", "filter", b"filter", "group", b"group", "heartbeat_ms", b"heartbeat_ms", "name", b"name", "namespace", b"namespace", "offset", b"offset", "offsets", b"offsets", "partition", b"partition", "plain", b"plain", "prefetch", b"prefetch", "prefetch_bytes", b"prefetch_bytes", "start", b"start", "time_ms", b"time_ms", "topic", b"topic", "topic_id", b"topic_id", "until_end", b"until_end", "watch", b"watch", "watch_settings", b"watch_settings", "window", b"window"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_all_partitions", b"_all_partitions"]) -> typing.Literal["all_partitions"] | None: ...
     @typing.overload
@@ -3001,7 +3201,9 @@ class NackFrame(google.protobuf.message.Message):
     park: builtins.bool
     """Moves the events to the dead-letter topic instead of redelivering them."""
     reason: builtins.str
-    """The reason, recorded with the event if this nack parks it or exhausts `max_deliveries`. Truncated to 1,024 bytes."""
+    """The reason, which becomes `PendingEvent.last_error`, or is recorded with the event if this nack parks it or exhausts
+    `max_deliveries`. Truncated to 1,024 bytes.
+    """
     release: builtins.bool
     """Returns events that the consumer has not started to process. They are redelivered immediately and no failure is
     counted. Overrides `delay_ms`, `park` and `reason`.

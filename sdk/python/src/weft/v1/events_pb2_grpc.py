@@ -76,6 +76,11 @@ class TopicsStub(object):
                 request_serializer=weft_dot_v1_dot_events__pb2.ConfigureGroupRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_events__pb2.Group.FromString,
                 )
+        self.ListPendingEvents = channel.unary_unary(
+                '/weft.v1.Topics/ListPendingEvents',
+                request_serializer=weft_dot_v1_dot_events__pb2.ListPendingEventsRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_events__pb2.ListPendingEventsResponse.FromString,
+                )
         self.SettleEvents = channel.unary_unary(
                 '/weft.v1.Topics/SettleEvents',
                 request_serializer=weft_dot_v1_dot_events__pb2.SettleEventsRequest.SerializeToString,
@@ -187,8 +192,17 @@ class TopicsServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListPendingEvents(self, request, context):
+        """Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
+        subscribe to the topic, and feature level 6.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SettleEvents(self, request, context):
-        """Skips or redelivers events of a consumer group, without a consumer. Returns when the change is committed.
+        """Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
+        is committed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -272,6 +286,11 @@ def add_TopicsServicer_to_server(servicer, server):
                     servicer.ConfigureGroup,
                     request_deserializer=weft_dot_v1_dot_events__pb2.ConfigureGroupRequest.FromString,
                     response_serializer=weft_dot_v1_dot_events__pb2.Group.SerializeToString,
+            ),
+            'ListPendingEvents': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListPendingEvents,
+                    request_deserializer=weft_dot_v1_dot_events__pb2.ListPendingEventsRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_events__pb2.ListPendingEventsResponse.SerializeToString,
             ),
             'SettleEvents': grpc.unary_unary_rpc_method_handler(
                     servicer.SettleEvents,
@@ -501,6 +520,23 @@ class Topics(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Topics/ConfigureGroup',
             weft_dot_v1_dot_events__pb2.ConfigureGroupRequest.SerializeToString,
             weft_dot_v1_dot_events__pb2.Group.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListPendingEvents(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Topics/ListPendingEvents',
+            weft_dot_v1_dot_events__pb2.ListPendingEventsRequest.SerializeToString,
+            weft_dot_v1_dot_events__pb2.ListPendingEventsResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

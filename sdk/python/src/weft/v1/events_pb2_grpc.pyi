@@ -103,11 +103,21 @@ class TopicsStub:
     ]
     """Changes a consumer group's settings. They take effect shortly afterwards, and consumers stay connected."""
 
+    ListPendingEvents: grpc.UnaryUnaryMultiCallable[
+        weft.v1.events_pb2.ListPendingEventsRequest,
+        weft.v1.events_pb2.ListPendingEventsResponse,
+    ]
+    """Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
+    subscribe to the topic, and feature level 6.
+    """
+
     SettleEvents: grpc.UnaryUnaryMultiCallable[
         weft.v1.events_pb2.SettleEventsRequest,
         weft.v1.events_pb2.SettleEventsResponse,
     ]
-    """Skips or redelivers events of a consumer group, without a consumer. Returns when the change is committed."""
+    """Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
+    is committed.
+    """
 
     SeekGroup: grpc.UnaryUnaryMultiCallable[
         weft.v1.events_pb2.SeekGroupRequest,
@@ -210,11 +220,21 @@ class TopicsAsyncStub:
     ]
     """Changes a consumer group's settings. They take effect shortly afterwards, and consumers stay connected."""
 
+    ListPendingEvents: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.events_pb2.ListPendingEventsRequest,
+        weft.v1.events_pb2.ListPendingEventsResponse,
+    ]
+    """Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
+    subscribe to the topic, and feature level 6.
+    """
+
     SettleEvents: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.events_pb2.SettleEventsRequest,
         weft.v1.events_pb2.SettleEventsResponse,
     ]
-    """Skips or redelivers events of a consumer group, without a consumer. Returns when the change is committed."""
+    """Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
+    is committed.
+    """
 
     SeekGroup: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.events_pb2.SeekGroupRequest,
@@ -342,12 +362,24 @@ class TopicsServicer(metaclass=abc.ABCMeta):
         """Changes a consumer group's settings. They take effect shortly afterwards, and consumers stay connected."""
 
     @abc.abstractmethod
+    def ListPendingEvents(
+        self,
+        request: weft.v1.events_pb2.ListPendingEventsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.events_pb2.ListPendingEventsResponse, collections.abc.Awaitable[weft.v1.events_pb2.ListPendingEventsResponse]]:
+        """Lists the running and retrying events of a consumer group, by partition and offset. Requires permission to
+        subscribe to the topic, and feature level 6.
+        """
+
+    @abc.abstractmethod
     def SettleEvents(
         self,
         request: weft.v1.events_pb2.SettleEventsRequest,
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.events_pb2.SettleEventsResponse, collections.abc.Awaitable[weft.v1.events_pb2.SettleEventsResponse]]:
-        """Skips or redelivers events of a consumer group, without a consumer. Returns when the change is committed."""
+        """Skips, retries, dead-letters or redelivers events of a consumer group, without a consumer. Returns when the change
+        is committed.
+        """
 
     @abc.abstractmethod
     def SeekGroup(

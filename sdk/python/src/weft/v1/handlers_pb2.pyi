@@ -247,15 +247,19 @@ class BindHandlerRequest(google.protobuf.message.Message):
     START_FIELD_NUMBER: builtins.int
     FILTER_FIELD_NUMBER: builtins.int
     STRUCTURED_FIELD_NUMBER: builtins.int
+    SECRETS_FIELD_NUMBER: builtins.int
     topic: builtins.str
     namespace: builtins.str
     group: builtins.str
     service: builtins.str
-    """A gRPC service name, "thrift:NAME" for a Thrift service, or the URL of a webhook, which receives each event as a
-    CloudEvent in an HTTP POST.
+    """A gRPC service name, "thrift:NAME" for a Thrift service, "http:NAME" for an HTTP service, or the URL of a webhook.
+    The last two receive each event as a CloudEvent in an HTTP POST. An HTTP service requires feature level 6, and the
+    permission to call its path.
     """
     method: builtins.str
-    """"Handle" or "HandleBatch" for a gRPC service, "handle" for a Thrift service, and empty for a webhook."""
+    """"Handle" or "HandleBatch" for a gRPC service, "handle" for a Thrift service, the path without its leading slash for
+    an HTTP service, and empty for a webhook.
+    """
     start: weft.v1.events_pb2.StartAt.ValueType
     """The initial position of a new group: EARLIEST (the default) or NOW."""
     filter: builtins.str
@@ -264,6 +268,14 @@ class BindHandlerRequest(google.protobuf.message.Message):
     """Sends webhook requests in CloudEvents structured mode (application/cloudevents+json) instead of binary mode, which
     has the data in the body and the attributes in headers.
     """
+    @property
+    def secrets(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Signs the requests to a webhook or an HTTP service as Standard Webhooks specifies, once with each secret. A secret
+        is "whsec_" and 24 to 64 random bytes in Base64. Pass one, or two during a rotation. If empty, the group keeps its
+        secrets until it is unbound, or bound to a gRPC or Thrift service. No API returns them. Requires feature level 6; an
+        older node ignores this field, so check `Handler.secret_count`.
+        """
+
     def __init__(
         self,
         *,
@@ -275,8 +287,9 @@ class BindHandlerRequest(google.protobuf.message.Message):
         start: weft.v1.events_pb2.StartAt.ValueType = ...,
         filter: builtins.str = ...,
         structured: builtins.bool = ...,
+        secrets: collections.abc.Iterable[builtins.str] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["filter", b"filter", "group", b"group", "method", b"method", "namespace", b"namespace", "service", b"service", "start", b"start", "structured", b"structured", "topic", b"topic"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["filter", b"filter", "group", b"group", "method", b"method", "namespace", b"namespace", "secrets", b"secrets", "service", b"service", "start", b"start", "structured", b"structured", "topic", b"topic"]) -> None: ...
 
 global___BindHandlerRequest = BindHandlerRequest
 
@@ -372,6 +385,7 @@ class Handler(google.protobuf.message.Message):
     PROBLEM_FIELD_NUMBER: builtins.int
     SINCE_MS_FIELD_NUMBER: builtins.int
     STRUCTURED_FIELD_NUMBER: builtins.int
+    SECRET_COUNT_FIELD_NUMBER: builtins.int
     topic: builtins.str
     group: builtins.str
     service: builtins.str
@@ -383,6 +397,8 @@ class Handler(google.protobuf.message.Message):
     """When the handler entered this state, as Unix time in milliseconds."""
     structured: builtins.bool
     """See `BindHandlerRequest.structured`."""
+    secret_count: builtins.int
+    """The number of secrets with which requests are signed. See `BindHandlerRequest.secrets`."""
     def __init__(
         self,
         *,
@@ -394,8 +410,9 @@ class Handler(google.protobuf.message.Message):
         problem: builtins.str = ...,
         since_ms: builtins.int = ...,
         structured: builtins.bool = ...,
+        secret_count: builtins.int = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "method", b"method", "problem", b"problem", "service", b"service", "since_ms", b"since_ms", "state", b"state", "structured", b"structured", "topic", b"topic"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["group", b"group", "method", b"method", "problem", b"problem", "secret_count", b"secret_count", "service", b"service", "since_ms", b"since_ms", "state", b"state", "structured", b"structured", "topic", b"topic"]) -> None: ...
 
 global___Handler = Handler
 

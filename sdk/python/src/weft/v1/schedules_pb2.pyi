@@ -57,6 +57,7 @@ class _TicketStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._En
     TICKET_STATE_WAITING: _TicketState.ValueType  # 1
     TICKET_STATE_DELIVERED: _TicketState.ValueType  # 2
     TICKET_STATE_CANCELLED: _TicketState.ValueType  # 3
+    """Cancelled, or replaced by another delayed event."""
 
 class TicketState(_TicketState, metaclass=_TicketStateEnumTypeWrapper): ...
 
@@ -64,6 +65,7 @@ TICKET_STATE_UNSPECIFIED: TicketState.ValueType  # 0
 TICKET_STATE_WAITING: TicketState.ValueType  # 1
 TICKET_STATE_DELIVERED: TicketState.ValueType  # 2
 TICKET_STATE_CANCELLED: TicketState.ValueType  # 3
+"""Cancelled, or replaced by another delayed event."""
 global___TicketState = TicketState
 
 @typing.final
@@ -361,3 +363,127 @@ class Ticket(google.protobuf.message.Message):
     def WhichOneof(self, oneof_group: typing.Literal["_offset", b"_offset"]) -> typing.Literal["offset"] | None: ...
 
 global___Ticket = Ticket
+
+@typing.final
+class ListDelayedEventsRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    NAMESPACE_FIELD_NUMBER: builtins.int
+    PAGE_SIZE_FIELD_NUMBER: builtins.int
+    PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    topic: builtins.str
+    namespace: builtins.str
+    page_size: builtins.int
+    """Maximum number of results, up to 10,000. 0 selects the default, 1,000."""
+    page_token: builtins.str
+    """The `next_page_token` of the previous response; empty for the first page."""
+    def __init__(
+        self,
+        *,
+        topic: builtins.str = ...,
+        namespace: builtins.str = ...,
+        page_size: builtins.int = ...,
+        page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["namespace", b"namespace", "page_size", b"page_size", "page_token", b"page_token", "topic", b"topic"]) -> None: ...
+
+global___ListDelayedEventsRequest = ListDelayedEventsRequest
+
+@typing.final
+class ListDelayedEventsResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    EVENTS_FIELD_NUMBER: builtins.int
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: builtins.int
+    next_page_token: builtins.str
+    """The `page_token` of the next page; empty on the last page."""
+    @property
+    def events(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___DelayedEvent]: ...
+    def __init__(
+        self,
+        *,
+        events: collections.abc.Iterable[global___DelayedEvent] | None = ...,
+        next_page_token: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["events", b"events", "next_page_token", b"next_page_token"]) -> None: ...
+
+global___ListDelayedEventsResponse = ListDelayedEventsResponse
+
+@typing.final
+class DelayedEvent(google.protobuf.message.Message):
+    """A waiting delayed event, without its data and headers."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PARTITION_FIELD_NUMBER: builtins.int
+    TICKET_FIELD_NUMBER: builtins.int
+    DELIVER_AT_MS_FIELD_NUMBER: builtins.int
+    KEY_FIELD_NUMBER: builtins.int
+    ID_FIELD_NUMBER: builtins.int
+    SOURCE_FIELD_NUMBER: builtins.int
+    TYPE_FIELD_NUMBER: builtins.int
+    partition: builtins.int
+    ticket: builtins.int
+    deliver_at_ms: builtins.int
+    """The delivery time as Unix time in milliseconds."""
+    key: builtins.bytes
+    id: builtins.str
+    source: builtins.str
+    type: builtins.str
+    def __init__(
+        self,
+        *,
+        partition: builtins.int = ...,
+        ticket: builtins.int = ...,
+        deliver_at_ms: builtins.int = ...,
+        key: builtins.bytes = ...,
+        id: builtins.str = ...,
+        source: builtins.str = ...,
+        type: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["deliver_at_ms", b"deliver_at_ms", "id", b"id", "key", b"key", "partition", b"partition", "source", b"source", "ticket", b"ticket", "type", b"type"]) -> None: ...
+
+global___DelayedEvent = DelayedEvent
+
+@typing.final
+class CancelDelayedEventRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    NAMESPACE_FIELD_NUMBER: builtins.int
+    ID_FIELD_NUMBER: builtins.int
+    SOURCE_FIELD_NUMBER: builtins.int
+    topic: builtins.str
+    namespace: builtins.str
+    id: builtins.str
+    """The event's `id`."""
+    source: builtins.str
+    """The event's `source`, if it has one."""
+    def __init__(
+        self,
+        *,
+        topic: builtins.str = ...,
+        namespace: builtins.str = ...,
+        id: builtins.str = ...,
+        source: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["id", b"id", "namespace", b"namespace", "source", b"source", "topic", b"topic"]) -> None: ...
+
+global___CancelDelayedEventRequest = CancelDelayedEventRequest
+
+@typing.final
+class CancelDelayedEventResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CANCELLED_FIELD_NUMBER: builtins.int
+    cancelled: builtins.bool
+    """False if no event with this ID was waiting: it was never published, or was delivered or cancelled before."""
+    def __init__(
+        self,
+        *,
+        cancelled: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cancelled", b"cancelled"]) -> None: ...
+
+global___CancelDelayedEventResponse = CancelDelayedEventResponse

@@ -57,6 +57,16 @@ class SchedulesStub(object):
                 request_serializer=weft_dot_v1_dot_schedules__pb2.TicketRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_schedules__pb2.Ticket.FromString,
                 )
+        self.ListDelayedEvents = channel.unary_unary(
+                '/weft.v1.Schedules/ListDelayedEvents',
+                request_serializer=weft_dot_v1_dot_schedules__pb2.ListDelayedEventsRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_schedules__pb2.ListDelayedEventsResponse.FromString,
+                )
+        self.CancelDelayedEvent = channel.unary_unary(
+                '/weft.v1.Schedules/CancelDelayedEvent',
+                request_serializer=weft_dot_v1_dot_schedules__pb2.CancelDelayedEventRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_schedules__pb2.CancelDelayedEventResponse.FromString,
+                )
 
 
 class SchedulesServicer(object):
@@ -122,6 +132,20 @@ class SchedulesServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListDelayedEvents(self, request, context):
+        """Lists a topic's waiting delayed events, sorted by partition and ticket. Requires permission to subscribe.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CancelDelayedEvent(self, request, context):
+        """Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_SchedulesServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -164,6 +188,16 @@ def add_SchedulesServicer_to_server(servicer, server):
                     servicer.CancelTicket,
                     request_deserializer=weft_dot_v1_dot_schedules__pb2.TicketRequest.FromString,
                     response_serializer=weft_dot_v1_dot_schedules__pb2.Ticket.SerializeToString,
+            ),
+            'ListDelayedEvents': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListDelayedEvents,
+                    request_deserializer=weft_dot_v1_dot_schedules__pb2.ListDelayedEventsRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_schedules__pb2.ListDelayedEventsResponse.SerializeToString,
+            ),
+            'CancelDelayedEvent': grpc.unary_unary_rpc_method_handler(
+                    servicer.CancelDelayedEvent,
+                    request_deserializer=weft_dot_v1_dot_schedules__pb2.CancelDelayedEventRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_schedules__pb2.CancelDelayedEventResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -310,5 +344,39 @@ class Schedules(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Schedules/CancelTicket',
             weft_dot_v1_dot_schedules__pb2.TicketRequest.SerializeToString,
             weft_dot_v1_dot_schedules__pb2.Ticket.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListDelayedEvents(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Schedules/ListDelayedEvents',
+            weft_dot_v1_dot_schedules__pb2.ListDelayedEventsRequest.SerializeToString,
+            weft_dot_v1_dot_schedules__pb2.ListDelayedEventsResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def CancelDelayedEvent(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Schedules/CancelDelayedEvent',
+            weft_dot_v1_dot_schedules__pb2.CancelDelayedEventRequest.SerializeToString,
+            weft_dot_v1_dot_schedules__pb2.CancelDelayedEventResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -76,6 +76,18 @@ class SchedulesStub:
     delivered. The request is idempotent.
     """
 
+    ListDelayedEvents: grpc.UnaryUnaryMultiCallable[
+        weft.v1.schedules_pb2.ListDelayedEventsRequest,
+        weft.v1.schedules_pb2.ListDelayedEventsResponse,
+    ]
+    """Lists a topic's waiting delayed events, sorted by partition and ticket. Requires permission to subscribe."""
+
+    CancelDelayedEvent: grpc.UnaryUnaryMultiCallable[
+        weft.v1.schedules_pb2.CancelDelayedEventRequest,
+        weft.v1.schedules_pb2.CancelDelayedEventResponse,
+    ]
+    """Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate."""
+
 class SchedulesAsyncStub:
     """Manages schedules, which publish an event at set times, and delayed events, which were published with
     `deliver_at_ms`. Any node can serve these requests.
@@ -132,6 +144,18 @@ class SchedulesAsyncStub:
     """Cancels a delayed event that has not been delivered yet. The response reports whether it was cancelled or
     delivered. The request is idempotent.
     """
+
+    ListDelayedEvents: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.schedules_pb2.ListDelayedEventsRequest,
+        weft.v1.schedules_pb2.ListDelayedEventsResponse,
+    ]
+    """Lists a topic's waiting delayed events, sorted by partition and ticket. Requires permission to subscribe."""
+
+    CancelDelayedEvent: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.schedules_pb2.CancelDelayedEventRequest,
+        weft.v1.schedules_pb2.CancelDelayedEventResponse,
+    ]
+    """Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate."""
 
 class SchedulesServicer(metaclass=abc.ABCMeta):
     """Manages schedules, which publish an event at set times, and delayed events, which were published with
@@ -205,5 +229,21 @@ class SchedulesServicer(metaclass=abc.ABCMeta):
         """Cancels a delayed event that has not been delivered yet. The response reports whether it was cancelled or
         delivered. The request is idempotent.
         """
+
+    @abc.abstractmethod
+    def ListDelayedEvents(
+        self,
+        request: weft.v1.schedules_pb2.ListDelayedEventsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.schedules_pb2.ListDelayedEventsResponse, collections.abc.Awaitable[weft.v1.schedules_pb2.ListDelayedEventsResponse]]:
+        """Lists a topic's waiting delayed events, sorted by partition and ticket. Requires permission to subscribe."""
+
+    @abc.abstractmethod
+    def CancelDelayedEvent(
+        self,
+        request: weft.v1.schedules_pb2.CancelDelayedEventRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.schedules_pb2.CancelDelayedEventResponse, collections.abc.Awaitable[weft.v1.schedules_pb2.CancelDelayedEventResponse]]:
+        """Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate."""
 
 def add_SchedulesServicer_to_server(servicer: SchedulesServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

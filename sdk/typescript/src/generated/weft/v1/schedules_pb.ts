@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/schedules.proto.
  */
 export const file_weft_v1_schedules: GenFile = /*@__PURE__*/
-  fileDesc("Chd3ZWZ0L3YxL3NjaGVkdWxlcy5wcm90bxIHd2VmdC52MSKDAgoIU2NoZWR1bGUSDAoEbmFtZRgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSDQoFdG9waWMYAyABKAkSHQoEY3JvbhgEIAEoCzINLndlZnQudjEuQ3JvbkgAEhIKCGV2ZXJ5X21zGAUgASgESAASDwoFYXRfbXMYBiABKANIABIdCgVldmVudBgHIAEoCzIOLndlZnQudjEuRXZlbnQSIgoIY2F0Y2hfdXAYCCABKA4yEC53ZWZ0LnYxLkNhdGNoVXASFAoMY2F0Y2hfdXBfbWF4GAkgASgNEg4KBnBhdXNlZBgKIAEoCBISCgpjcmVhdGVkX21zGAsgASgDQgYKBHdoZW4iLQoEQ3JvbhISCgpleHByZXNzaW9uGAEgASgJEhEKCXRpbWVfem9uZRgCIAEoCSI8ChVDcmVhdGVTY2hlZHVsZVJlcXVlc3QSIwoIc2NoZWR1bGUYASABKAsyES53ZWZ0LnYxLlNjaGVkdWxlIlAKFExpc3RTY2hlZHVsZXNSZXF1ZXN0EhEKCW5hbWVzcGFjZRgBIAEoCRIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJvChVMaXN0U2NoZWR1bGVzUmVzcG9uc2USJAoJc2NoZWR1bGVzGAEgAygLMhEud2VmdC52MS5TY2hlZHVsZRIXCg9pbnRlcnZhbF9tc19taW4YAiABKAQSFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJIjIKD1NjaGVkdWxlUmVxdWVzdBIMCgRuYW1lGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCSKeAQoTU2NoZWR1bGVEZXNjcmlwdGlvbhIjCghzY2hlZHVsZRgBIAEoCzIRLndlZnQudjEuU2NoZWR1bGUSEQoJcGFydGl0aW9uGAIgASgNEhQKB25leHRfbXMYAyABKANIAIgBARISCgV0aWNrcxgEIAEoBEgBiAEBEg8KB2xhc3RfbXMYBSABKANCCgoIX25leHRfbXNCCAoGX3RpY2tzIkcKFFBhdXNlU2NoZWR1bGVSZXF1ZXN0EgwKBG5hbWUYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEg4KBnBhdXNlZBgDIAEoCCIYChZEZWxldGVTY2hlZHVsZVJlc3BvbnNlIlQKDVRpY2tldFJlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhEKCXBhcnRpdGlvbhgDIAEoDRIOCgZ0aWNrZXQYBCABKAQiZAoGVGlja2V0EiMKBXN0YXRlGAEgASgOMhQud2VmdC52MS5UaWNrZXRTdGF0ZRIVCg1kZWxpdmVyX2F0X21zGAIgASgDEhMKBm9mZnNldBgDIAEoBEgAiAEBQgkKB19vZmZzZXQqWwoHQ2F0Y2hVcBIYChRDQVRDSF9VUF9VTlNQRUNJRklFRBAAEhEKDUNBVENIX1VQX05PTkUQARIRCg1DQVRDSF9VUF9MQVNUEAISEAoMQ0FUQ0hfVVBfQUxMEAMqfQoLVGlja2V0U3RhdGUSHAoYVElDS0VUX1NUQVRFX1VOU1BFQ0lGSUVEEAASGAoUVElDS0VUX1NUQVRFX1dBSVRJTkcQARIaChZUSUNLRVRfU1RBVEVfREVMSVZFUkVEEAISGgoWVElDS0VUX1NUQVRFX0NBTkNFTExFRBADMqwECglTY2hlZHVsZXMSQwoOQ3JlYXRlU2NoZWR1bGUSHi53ZWZ0LnYxLkNyZWF0ZVNjaGVkdWxlUmVxdWVzdBoRLndlZnQudjEuU2NoZWR1bGUSTgoNTGlzdFNjaGVkdWxlcxIdLndlZnQudjEuTGlzdFNjaGVkdWxlc1JlcXVlc3QaHi53ZWZ0LnYxLkxpc3RTY2hlZHVsZXNSZXNwb25zZRJKChBEZXNjcmliZVNjaGVkdWxlEhgud2VmdC52MS5TY2hlZHVsZVJlcXVlc3QaHC53ZWZ0LnYxLlNjaGVkdWxlRGVzY3JpcHRpb24SQQoNUGF1c2VTY2hlZHVsZRIdLndlZnQudjEuUGF1c2VTY2hlZHVsZVJlcXVlc3QaES53ZWZ0LnYxLlNjaGVkdWxlEksKDkRlbGV0ZVNjaGVkdWxlEhgud2VmdC52MS5TY2hlZHVsZVJlcXVlc3QaHy53ZWZ0LnYxLkRlbGV0ZVNjaGVkdWxlUmVzcG9uc2USOgoMRmlyZVNjaGVkdWxlEhgud2VmdC52MS5TY2hlZHVsZVJlcXVlc3QaEC53ZWZ0LnYxLlJlY2VpcHQSOQoORGVzY3JpYmVUaWNrZXQSFi53ZWZ0LnYxLlRpY2tldFJlcXVlc3QaDy53ZWZ0LnYxLlRpY2tldBI3CgxDYW5jZWxUaWNrZXQSFi53ZWZ0LnYxLlRpY2tldFJlcXVlc3QaDy53ZWZ0LnYxLlRpY2tldEIzCgd3ZWZ0LnYxQg5TY2hlZHVsZXNQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM", [file_weft_v1_events]);
+  fileDesc("Chd3ZWZ0L3YxL3NjaGVkdWxlcy5wcm90bxIHd2VmdC52MSKDAgoIU2NoZWR1bGUSDAoEbmFtZRgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSDQoFdG9waWMYAyABKAkSHQoEY3JvbhgEIAEoCzINLndlZnQudjEuQ3JvbkgAEhIKCGV2ZXJ5X21zGAUgASgESAASDwoFYXRfbXMYBiABKANIABIdCgVldmVudBgHIAEoCzIOLndlZnQudjEuRXZlbnQSIgoIY2F0Y2hfdXAYCCABKA4yEC53ZWZ0LnYxLkNhdGNoVXASFAoMY2F0Y2hfdXBfbWF4GAkgASgNEg4KBnBhdXNlZBgKIAEoCBISCgpjcmVhdGVkX21zGAsgASgDQgYKBHdoZW4iLQoEQ3JvbhISCgpleHByZXNzaW9uGAEgASgJEhEKCXRpbWVfem9uZRgCIAEoCSI8ChVDcmVhdGVTY2hlZHVsZVJlcXVlc3QSIwoIc2NoZWR1bGUYASABKAsyES53ZWZ0LnYxLlNjaGVkdWxlIlAKFExpc3RTY2hlZHVsZXNSZXF1ZXN0EhEKCW5hbWVzcGFjZRgBIAEoCRIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJvChVMaXN0U2NoZWR1bGVzUmVzcG9uc2USJAoJc2NoZWR1bGVzGAEgAygLMhEud2VmdC52MS5TY2hlZHVsZRIXCg9pbnRlcnZhbF9tc19taW4YAiABKAQSFwoPbmV4dF9wYWdlX3Rva2VuGA8gASgJIjIKD1NjaGVkdWxlUmVxdWVzdBIMCgRuYW1lGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCSKeAQoTU2NoZWR1bGVEZXNjcmlwdGlvbhIjCghzY2hlZHVsZRgBIAEoCzIRLndlZnQudjEuU2NoZWR1bGUSEQoJcGFydGl0aW9uGAIgASgNEhQKB25leHRfbXMYAyABKANIAIgBARISCgV0aWNrcxgEIAEoBEgBiAEBEg8KB2xhc3RfbXMYBSABKANCCgoIX25leHRfbXNCCAoGX3RpY2tzIkcKFFBhdXNlU2NoZWR1bGVSZXF1ZXN0EgwKBG5hbWUYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEg4KBnBhdXNlZBgDIAEoCCIYChZEZWxldGVTY2hlZHVsZVJlc3BvbnNlIlQKDVRpY2tldFJlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhEKCXBhcnRpdGlvbhgDIAEoDRIOCgZ0aWNrZXQYBCABKAQiZAoGVGlja2V0EiMKBXN0YXRlGAEgASgOMhQud2VmdC52MS5UaWNrZXRTdGF0ZRIVCg1kZWxpdmVyX2F0X21zGAIgASgDEhMKBm9mZnNldBgDIAEoBEgAiAEBQgkKB19vZmZzZXQiYwoYTGlzdERlbGF5ZWRFdmVudHNSZXF1ZXN0Eg0KBXRvcGljGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIRCglwYWdlX3NpemUYDiABKA0SEgoKcGFnZV90b2tlbhgPIAEoCSJbChlMaXN0RGVsYXllZEV2ZW50c1Jlc3BvbnNlEiUKBmV2ZW50cxgBIAMoCzIVLndlZnQudjEuRGVsYXllZEV2ZW50EhcKD25leHRfcGFnZV90b2tlbhgPIAEoCSJ/CgxEZWxheWVkRXZlbnQSEQoJcGFydGl0aW9uGAEgASgNEg4KBnRpY2tldBgCIAEoBBIVCg1kZWxpdmVyX2F0X21zGAMgASgDEgsKA2tleRgEIAEoDBIKCgJpZBgFIAEoCRIOCgZzb3VyY2UYBiABKAkSDAoEdHlwZRgHIAEoCSJZChlDYW5jZWxEZWxheWVkRXZlbnRSZXF1ZXN0Eg0KBXRvcGljGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIKCgJpZBgDIAEoCRIOCgZzb3VyY2UYBCABKAkiLwoaQ2FuY2VsRGVsYXllZEV2ZW50UmVzcG9uc2USEQoJY2FuY2VsbGVkGAEgASgIKlsKB0NhdGNoVXASGAoUQ0FUQ0hfVVBfVU5TUEVDSUZJRUQQABIRCg1DQVRDSF9VUF9OT05FEAESEQoNQ0FUQ0hfVVBfTEFTVBACEhAKDENBVENIX1VQX0FMTBADKn0KC1RpY2tldFN0YXRlEhwKGFRJQ0tFVF9TVEFURV9VTlNQRUNJRklFRBAAEhgKFFRJQ0tFVF9TVEFURV9XQUlUSU5HEAESGgoWVElDS0VUX1NUQVRFX0RFTElWRVJFRBACEhoKFlRJQ0tFVF9TVEFURV9DQU5DRUxMRUQQAzLnBQoJU2NoZWR1bGVzEkMKDkNyZWF0ZVNjaGVkdWxlEh4ud2VmdC52MS5DcmVhdGVTY2hlZHVsZVJlcXVlc3QaES53ZWZ0LnYxLlNjaGVkdWxlEk4KDUxpc3RTY2hlZHVsZXMSHS53ZWZ0LnYxLkxpc3RTY2hlZHVsZXNSZXF1ZXN0Gh4ud2VmdC52MS5MaXN0U2NoZWR1bGVzUmVzcG9uc2USSgoQRGVzY3JpYmVTY2hlZHVsZRIYLndlZnQudjEuU2NoZWR1bGVSZXF1ZXN0Ghwud2VmdC52MS5TY2hlZHVsZURlc2NyaXB0aW9uEkEKDVBhdXNlU2NoZWR1bGUSHS53ZWZ0LnYxLlBhdXNlU2NoZWR1bGVSZXF1ZXN0GhEud2VmdC52MS5TY2hlZHVsZRJLCg5EZWxldGVTY2hlZHVsZRIYLndlZnQudjEuU2NoZWR1bGVSZXF1ZXN0Gh8ud2VmdC52MS5EZWxldGVTY2hlZHVsZVJlc3BvbnNlEjoKDEZpcmVTY2hlZHVsZRIYLndlZnQudjEuU2NoZWR1bGVSZXF1ZXN0GhAud2VmdC52MS5SZWNlaXB0EjkKDkRlc2NyaWJlVGlja2V0EhYud2VmdC52MS5UaWNrZXRSZXF1ZXN0Gg8ud2VmdC52MS5UaWNrZXQSNwoMQ2FuY2VsVGlja2V0EhYud2VmdC52MS5UaWNrZXRSZXF1ZXN0Gg8ud2VmdC52MS5UaWNrZXQSWgoRTGlzdERlbGF5ZWRFdmVudHMSIS53ZWZ0LnYxLkxpc3REZWxheWVkRXZlbnRzUmVxdWVzdBoiLndlZnQudjEuTGlzdERlbGF5ZWRFdmVudHNSZXNwb25zZRJdChJDYW5jZWxEZWxheWVkRXZlbnQSIi53ZWZ0LnYxLkNhbmNlbERlbGF5ZWRFdmVudFJlcXVlc3QaIy53ZWZ0LnYxLkNhbmNlbERlbGF5ZWRFdmVudFJlc3BvbnNlQjMKB3dlZnQudjFCDlNjaGVkdWxlc1Byb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw", [file_weft_v1_events]);
 
 /**
  * An event that is published at set times. Each time is called a tick, and each tick is published exactly once, even
@@ -399,6 +399,172 @@ export const TicketSchema: GenMessage<Ticket> = /*@__PURE__*/
   messageDesc(file_weft_v1_schedules, 10);
 
 /**
+ * @generated from message weft.v1.ListDelayedEventsRequest
+ */
+export type ListDelayedEventsRequest = Message<"weft.v1.ListDelayedEventsRequest"> & {
+  /**
+   * @generated from field: string topic = 1;
+   */
+  topic: string;
+
+  /**
+   * @generated from field: string namespace = 2;
+   */
+  namespace: string;
+
+  /**
+   * Maximum number of results, up to 10,000. 0 selects the default, 1,000.
+   *
+   * @generated from field: uint32 page_size = 14;
+   */
+  pageSize: number;
+
+  /**
+   * The `next_page_token` of the previous response; empty for the first page.
+   *
+   * @generated from field: string page_token = 15;
+   */
+  pageToken: string;
+};
+
+/**
+ * Describes the message weft.v1.ListDelayedEventsRequest.
+ * Use `create(ListDelayedEventsRequestSchema)` to create a new message.
+ */
+export const ListDelayedEventsRequestSchema: GenMessage<ListDelayedEventsRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_schedules, 11);
+
+/**
+ * @generated from message weft.v1.ListDelayedEventsResponse
+ */
+export type ListDelayedEventsResponse = Message<"weft.v1.ListDelayedEventsResponse"> & {
+  /**
+   * @generated from field: repeated weft.v1.DelayedEvent events = 1;
+   */
+  events: DelayedEvent[];
+
+  /**
+   * The `page_token` of the next page; empty on the last page.
+   *
+   * @generated from field: string next_page_token = 15;
+   */
+  nextPageToken: string;
+};
+
+/**
+ * Describes the message weft.v1.ListDelayedEventsResponse.
+ * Use `create(ListDelayedEventsResponseSchema)` to create a new message.
+ */
+export const ListDelayedEventsResponseSchema: GenMessage<ListDelayedEventsResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_schedules, 12);
+
+/**
+ * A waiting delayed event, without its data and headers.
+ *
+ * @generated from message weft.v1.DelayedEvent
+ */
+export type DelayedEvent = Message<"weft.v1.DelayedEvent"> & {
+  /**
+   * @generated from field: uint32 partition = 1;
+   */
+  partition: number;
+
+  /**
+   * @generated from field: uint64 ticket = 2;
+   */
+  ticket: bigint;
+
+  /**
+   * The delivery time as Unix time in milliseconds.
+   *
+   * @generated from field: int64 deliver_at_ms = 3;
+   */
+  deliverAtMs: bigint;
+
+  /**
+   * @generated from field: bytes key = 4;
+   */
+  key: Uint8Array;
+
+  /**
+   * @generated from field: string id = 5;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string source = 6;
+   */
+  source: string;
+
+  /**
+   * @generated from field: string type = 7;
+   */
+  type: string;
+};
+
+/**
+ * Describes the message weft.v1.DelayedEvent.
+ * Use `create(DelayedEventSchema)` to create a new message.
+ */
+export const DelayedEventSchema: GenMessage<DelayedEvent> = /*@__PURE__*/
+  messageDesc(file_weft_v1_schedules, 13);
+
+/**
+ * @generated from message weft.v1.CancelDelayedEventRequest
+ */
+export type CancelDelayedEventRequest = Message<"weft.v1.CancelDelayedEventRequest"> & {
+  /**
+   * @generated from field: string topic = 1;
+   */
+  topic: string;
+
+  /**
+   * @generated from field: string namespace = 2;
+   */
+  namespace: string;
+
+  /**
+   * The event's `id`.
+   *
+   * @generated from field: string id = 3;
+   */
+  id: string;
+
+  /**
+   * The event's `source`, if it has one.
+   *
+   * @generated from field: string source = 4;
+   */
+  source: string;
+};
+
+/**
+ * Describes the message weft.v1.CancelDelayedEventRequest.
+ * Use `create(CancelDelayedEventRequestSchema)` to create a new message.
+ */
+export const CancelDelayedEventRequestSchema: GenMessage<CancelDelayedEventRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_schedules, 14);
+
+/**
+ * @generated from message weft.v1.CancelDelayedEventResponse
+ */
+export type CancelDelayedEventResponse = Message<"weft.v1.CancelDelayedEventResponse"> & {
+  /**
+   * False if no event with this ID was waiting: it was never published, or was delivered or cancelled before.
+   *
+   * @generated from field: bool cancelled = 1;
+   */
+  cancelled: boolean;
+};
+
+/**
+ * Describes the message weft.v1.CancelDelayedEventResponse.
+ * Use `create(CancelDelayedEventResponseSchema)` to create a new message.
+ */
+export const CancelDelayedEventResponseSchema: GenMessage<CancelDelayedEventResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_schedules, 15);
+
+/**
  * @generated from enum weft.v1.CatchUp
  */
 export enum CatchUp {
@@ -457,6 +623,8 @@ export enum TicketState {
   DELIVERED = 2,
 
   /**
+   * Cancelled, or replaced by another delayed event.
+   *
    * @generated from enum value: TICKET_STATE_CANCELLED = 3;
    */
   CANCELLED = 3,
@@ -556,6 +724,26 @@ export const Schedules: GenService<{
     methodKind: "unary";
     input: typeof TicketRequestSchema;
     output: typeof TicketSchema;
+  },
+  /**
+   * Lists a topic's waiting delayed events, sorted by partition and ticket. Requires permission to subscribe.
+   *
+   * @generated from rpc weft.v1.Schedules.ListDelayedEvents
+   */
+  listDelayedEvents: {
+    methodKind: "unary";
+    input: typeof ListDelayedEventsRequestSchema;
+    output: typeof ListDelayedEventsResponseSchema;
+  },
+  /**
+   * Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate.
+   *
+   * @generated from rpc weft.v1.Schedules.CancelDelayedEvent
+   */
+  cancelDelayedEvent: {
+    methodKind: "unary";
+    input: typeof CancelDelayedEventRequestSchema;
+    output: typeof CancelDelayedEventResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_weft_v1_schedules, 0);
