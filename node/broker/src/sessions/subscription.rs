@@ -1,6 +1,7 @@
 //! The state of a subscription: credit, in-flight acks, epochs and end offsets.
 
 mod ack_publish;
+mod acks;
 mod added_partitions;
 mod claims;
 mod observer;
@@ -8,16 +9,15 @@ mod observer;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
-use weft_api::checks::{self, SUBSCRIPTION_RANGES_MAX};
+use weft_api::checks;
 use weft_cluster_base::ids::GroupId;
 use weft_cluster_events::delivery::{ClientEpochs, Config};
 use weft_cluster_events::rejections;
 use weft_proto::internal::v1::{deliver_request, deliver_response};
 use weft_proto::v1::{
-    AckAnswer, AckFrame, AckRefusal, Delivery, DeliveryFrame, EpochFrame, Error, ErrorCode, ExtendFrame, NackFrame,
-    OffsetRange, SubscribeRequest, SubscribeResponse, SubscribeSettings, subscribe_request, subscribe_response,
+    AckAnswer, AckRefusal, Delivery, DeliveryFrame, EpochFrame, Error, ErrorCode, ExtendFrame, NackFrame, OffsetRange,
+    SubscribeRequest, SubscribeResponse, SubscribeSettings, subscribe_request, subscribe_response,
 };
 
 use super::SessionMetrics;
@@ -31,6 +31,7 @@ use super::plain_events::PlainEvents;
 use super::prefetch::PrefetchWindow;
 use super::subscribe::GROUP_CREDIT_MAX;
 use crate::forward::{DeliverySpec, DeliveryStreams, allowance_cost};
+use acks::{PendingAck, bytes_of};
 pub(super) use added_partitions::WholeTopic;
 pub(super) use claims::{Continuity, LeaveReason, check_claims};
 
@@ -40,8 +41,6 @@ const OUTBOX_MAX: usize = 64;
 const FRAME_BYTES_MAX: usize = 256 << 10;
 /// With this many bytes of unconfirmed acks and unread ack responses, no more frames are read from the client.
 const ACK_BYTES_MAX: usize = 1 << 20;
-/// The memory overhead charged per ack or ack response, in addition to its ranges and rejections.
-const ACK_OVERHEAD_BYTES: usize = 256;
 /// How long a delivery waits for a client that takes no more. This bounds the delay of a skip or a time to live.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 /// Lost events end a consumer only after this time without deliveries, so that it first gets those of the other shards.
@@ -108,36 +107,6 @@ pub(super) struct Subscription {
     loss_since: Option<Instant>,
     /// Set for a subscriber of the whole topic.
     pub(super) whole_topic: Option<WholeTopic>,
-}
-
-/// A client's ack frame that is waiting for confirmation from one or more shards.
-struct PendingAck {
-    request_id: u64,
-    /// The key of the multi-frame ack that this frame belongs to, if any.
-    whole: Option<u64>,
-    /// The memory charged for it.
-    bytes: usize,
-    /// The ranges sent to each shard that has not responded yet.
-    parts: BTreeMap<usize, Vec<OffsetRange>>,
-    refused: Vec<AckRefusal>,
-    /// Covers the ack's outputs.
-    _memory: Option<OwnedSemaphorePermit>,
-}
-
-impl PendingAck {
-    /// Records a shard's response. A rejection without a range applies to all ranges that were sent to the shard.
-    fn record_response(&mut self, shard: usize, refused: Vec<AckRefusal>) {
-        let Some(sent) = self.parts.remove(&shard) else { return };
-        for refusal in refused {
-            match (refusal.range, refusal.error) {
-                (Some(range), error) => self.refused.push(AckRefusal { range: Some(range), error }),
-                (None, error) => {
-                    let error = error.unwrap_or_default();
-                    self.refused.extend(sent.iter().map(|range| rejection(*range, error.clone())));
-                }
-            }
-        }
-    }
 }
 
 impl Subscription {
@@ -552,63 +521,6 @@ impl Subscription {
         self.split.granted(shard, credit);
     }
 
-    /// Splits an ack or a claim among the shards, and joins their responses.
-    fn send_confirmed(&mut self, frame: AckFrame, whole: Option<u64>, kind: fn(AckFrame) -> deliver_request::Frame) {
-        let (shards, unknown) = self.by_shard(frame.ranges);
-        let confirm = frame.request_id != 0;
-        let mut waiting = PendingAck {
-            request_id: frame.request_id,
-            whole,
-            bytes: 0,
-            parts: BTreeMap::new(),
-            refused: unknown,
-            _memory: None,
-        };
-        self.acks_sent += 1;
-        let key = self.acks_sent;
-        for (shard, ranges) in shards {
-            let request_id = if confirm { key } else { 0 };
-            let part =
-                kind(AckFrame { request_id, ranges: ranges.clone(), continued: false, result: frame.result.clone() });
-            if self.deliveries.request(shard, part, ranges.len()) {
-                waiting.parts.insert(shard, ranges);
-            } else {
-                let error = rejections::overloaded("subscription_ranges_max", SUBSCRIPTION_RANGES_MAX as u64);
-                weft_host::capacity::record(&error);
-                waiting.refused.extend(ranges.into_iter().map(|range| rejection(range, error.clone())));
-            }
-        }
-        if confirm {
-            self.await_shards(key, waiting);
-        }
-    }
-
-    /// Holds an ack until its shards have responded, and charges its memory.
-    fn await_shards(&mut self, key: u64, mut waiting: PendingAck) {
-        waiting.bytes +=
-            ACK_OVERHEAD_BYTES + waiting.parts.values().map(|ranges| size_of_val(&ranges[..])).sum::<usize>();
-        let reads = self.accepts_client_frames();
-        self.ack_bytes += waiting.bytes;
-        if reads && !self.accepts_client_frames() {
-            self.metrics.answer_waits.inc();
-        }
-        self.acks.insert(key, waiting);
-        self.settle_ack(key);
-    }
-
-    /// Responds to the client once all shards have responded to the ack.
-    fn settle_ack(&mut self, key: u64) {
-        if self.acks.get(&key).is_some_and(|waiting| waiting.parts.is_empty())
-            && let Some(PendingAck { request_id, whole, bytes, refused, .. }) = self.acks.remove(&key)
-        {
-            self.ack_bytes -= bytes;
-            let Some(refused) = self.continued.settle(whole, refused) else { return };
-            let answer = AckAnswer { request_id, refused };
-            self.ack_bytes += bytes_of(&answer);
-            self.respond(subscribe_response::Frame::Ack(answer));
-        }
-    }
-
     /// Groups ranges by shard. Also returns rejections for ranges that are empty or name an unknown partition.
     fn by_shard(&self, ranges: Vec<OffsetRange>) -> (BTreeMap<usize, Vec<OffsetRange>>, Vec<AckRefusal>) {
         let mut shards = BTreeMap::<usize, Vec<OffsetRange>>::new();
@@ -732,11 +644,6 @@ impl Subscription {
 fn range_of(delivery: &Delivery) -> OffsetRange {
     let Delivery { partition, epoch, offset, dispatch, .. } = *delivery;
     OffsetRange { partition, epoch, first: offset, last: offset, dispatch }
-}
-
-/// Returns the memory charged for a queued ack response.
-fn bytes_of(answer: &AckAnswer) -> usize {
-    ACK_OVERHEAD_BYTES + answer.refused.len() * (size_of::<AckRefusal>() + ACK_OVERHEAD_BYTES)
 }
 
 fn rejection(range: OffsetRange, error: Error) -> AckRefusal {

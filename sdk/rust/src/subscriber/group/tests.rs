@@ -1,3 +1,5 @@
+//! Tests of a consumer's state.
+
 use weft_proto::v1::{self, AckFrame, AckRefusal};
 
 use super::*;
