@@ -297,6 +297,14 @@ struct GroupSettings {
   11: optional string filter,
   /** The data format for handlers, webhooks and HTTP consumers, such as "application/json". */
   12: optional string accept,
+  /** Maximum number of unacked events of the whole group. 0 means no limit. */
+  13: optional i32 max_concurrent,
+  /** Maximum number of deliveries of the whole group per rate_period_ms. 0 means no limit. */
+  14: optional i32 rate_limit,
+  /** Defaults to 1,000. */
+  15: optional i32 rate_period_ms,
+  /** The name of an event header whose values take turns. */
+  16: optional string fair_header,
 }
 
 struct Group {

@@ -2,7 +2,7 @@
 //!
 //! - [`shard`] is the replicated state of a shard: offsets, producer sequences, cursors, delayed events and the outbox.
 //! - [`forward`] decides which batches the publisher's node sends to a shard leader, and which it retries.
-//! - [`delivery`] assigns a group's events to its consumers.
+//! - [`delivery`] assigns a group's events to its consumers, and [`permits`] enforces the group's limits across shards.
 //! - [`outputs`] packs the events that acks publish, and decides which of them the shard leader sends.
 //! - [`observer_start`] and [`last_events`] resolve where an observer begins to read, and [`range_piece`] cuts the batches of a repair.
 //! - [`read_replica`] chooses the follower that serves the readers of a zone.
@@ -22,6 +22,7 @@ pub mod observer_start;
 pub mod outbox;
 pub mod outputs;
 pub mod pending;
+pub mod permits;
 pub mod range_piece;
 pub mod read_replica;
 pub mod rejections;

@@ -13,6 +13,24 @@ pub const LOOKAHEAD_EVENTS_MAX: usize = 10_000;
 /// them.
 pub const ASIDE_EVENTS_MAX: usize = 50_000;
 
+/// The default period of a rate limit.
+pub const RATE_PERIOD_MS_DEFAULT: u32 = 1_000;
+
+/// A limit on deliveries per period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rate {
+    /// At least 1.
+    pub events: u32,
+    pub period: Duration,
+}
+
+impl Rate {
+    /// Returns the time between two deliveries, which is never zero.
+    pub fn interval(self) -> Duration {
+        (self.period / self.events).max(Duration::from_nanos(1))
+    }
+}
+
 /// The group settings that affect delivery.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Config {
@@ -24,6 +42,12 @@ pub struct Config {
     pub max_deliveries: Option<u32>,
     /// Maximum number of events in flight per partition. Default: limited only by the window.
     pub max_in_flight: usize,
+    /// Maximum number of events in flight in all partitions. Default: no limit.
+    pub max_concurrent: Option<u32>,
+    /// Maximum rate of deliveries from all partitions. Default: no limit.
+    pub rate: Option<Rate>,
+    /// Whether the values of a header take turns. Default false.
+    pub is_fair: bool,
     /// Whether the events of a key are delivered one at a time, in order. Default true.
     pub keyed: bool,
     /// Whether delivery is suspended. Acks are still accepted. Default false.
@@ -41,6 +65,9 @@ impl Default for Config {
             backoff: Backoff::doubling(Duration::from_millis(100), Duration::from_secs(30)),
             max_deliveries: None,
             max_in_flight: usize::MAX,
+            max_concurrent: None,
+            rate: None,
+            is_fair: false,
             keyed: true,
             paused: false,
             lookahead_events: LOOKAHEAD_EVENTS_MAX,
@@ -50,12 +77,12 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Converts a group's settings. Absent values get their defaults, and 0 disables `max_deliveries` and
-    /// `max_in_flight`.
+    /// Converts a group's settings. Absent values get their defaults, and 0 disables a limit.
     pub fn of(settings: &GroupSettings) -> Config {
         let default = Config::default();
         let ms = |ms: Option<u32>, default| ms.map_or(default, |ms| Duration::from_millis(u64::from(ms)));
         let limit = |limit: Option<u32>| limit.filter(|limit| *limit > 0);
+        let period = Duration::from_millis(settings.rate_period_ms.unwrap_or(RATE_PERIOD_MS_DEFAULT).into());
         Config {
             ack_deadline: ms(settings.ack_deadline_ms, default.ack_deadline),
             backoff: Backoff {
@@ -66,13 +93,22 @@ impl Config {
             },
             max_deliveries: limit(settings.max_deliveries),
             max_in_flight: limit(settings.max_in_flight).map_or(default.max_in_flight, |limit| limit as usize),
+            max_concurrent: limit(settings.max_concurrent),
+            rate: limit(settings.rate_limit).map(|events| Rate { events, period }),
+            is_fair: !settings.fair_header().is_empty(),
             keyed: settings.order() != GroupOrder::None,
             paused: settings.paused(),
             ..default
         }
     }
 
-    /// Converts back to group settings, with defaults filled in.
+    /// Whether a limit applies to the whole group.
+    pub fn is_limited(&self) -> bool {
+        self.max_concurrent.is_some() || self.rate.is_some()
+    }
+
+    /// Converts back to group settings, with defaults filled in. Omits the settings of feature level 6, so that the result is valid at
+    /// any level.
     pub fn settings(&self) -> GroupSettings {
         let ms = |time: Duration| Some(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
         let order = if self.keyed { GroupOrder::Keyed } else { GroupOrder::None };

@@ -37,6 +37,10 @@ pub fn group(record: &GroupRecord, topic: &TopicRecord) -> Group {
         dead_letter_topic: Some(dead_letter_topic(&topic.name, record)),
         filter: Some(explicit.filter().to_owned()),
         accept: Some(explicit.accept().to_owned()),
+        max_concurrent: explicit.max_concurrent,
+        rate_limit: explicit.rate_limit,
+        rate_period_ms: explicit.rate_period_ms,
+        fair_header: explicit.fair_header.clone(),
         ..Config::of(&explicit).settings()
     };
     let name_of = |handler: &HandlerRecord| handler_name(&redact_url(&handler.service), handler_method(handler));

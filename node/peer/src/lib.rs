@@ -75,7 +75,7 @@ impl PeerDispatcher {
 impl PeerDispatcher {
     /// Serves a request on the deliver lane: a reply to a request-reply event published through this node, a
     /// publisher's query for the `HANDLED` result, a request of a Kafka group or transaction, a key lookup, a query for pending
-    /// events, or a backup request.
+    /// events, a request for permits, or a backup request.
     async fn reply(self, body: Bytes) -> Result<FrameParts, String> {
         let reply = DeliverReply::decode(body).map_err(|error| unreadable("reply", &error))?;
         if let Some(mut awaited) = reply.await_handled {
@@ -94,6 +94,11 @@ impl PeerDispatcher {
         if let Some(query) = reply.key {
             let response = self.shards.get_key(query).await;
             let response = response.map_or_else(control_response::Response::Error, control_response::Response::Key);
+            return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
+        }
+        if let Some(request) = reply.permits {
+            let response = self.shards.grant_permits(&request);
+            let response = response.map_or_else(control_response::Response::Error, control_response::Response::Permits);
             return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
         }
         if let Some(query) = reply.pending {

@@ -80,7 +80,7 @@ mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -140,9 +140,15 @@ struct ShardContext {
     compacting: tokio::sync::Mutex<()>,
     /// Limits the requests of Kafka transactions that are in flight to other nodes.
     transaction_window: tokio::sync::Semaphore,
+    /// Lets a replica reach the other replicas of its node.
+    manager: OnceLock<Weak<Inner>>,
 }
 
 impl ShardContext {
+    fn manager(&self) -> Option<ShardManager> {
+        Some(ShardManager { inner: self.manager.get()?.upgrade()? })
+    }
+
     fn me(&self) -> NodeId {
         self.view.borrow().me
     }
@@ -222,9 +228,11 @@ impl ShardManager {
             move_limiter: load::MoveLimiter::default(),
             compacting,
             transaction_window: tokio::sync::Semaphore::new(transactions::WINDOW_BYTES_MAX),
+            manager: OnceLock::new(),
         };
         let inner = Inner { shared: Arc::new(shared), replicas: Mutex::default(), stamps: Mutex::default() };
         let manager = ShardManager { inner: Arc::new(inner) };
+        manager.inner.shared.manager.get_or_init(|| Arc::downgrade(&manager.inner));
         manager.inner.shared.tasks.spawn("segment repair", repair::run(manager.clone()));
         manager
     }

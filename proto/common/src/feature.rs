@@ -190,4 +190,8 @@ features! {
     SignedWebhooks = 6,
     /// An HTTP service can be a handler.
     HttpHandlers = 6,
+    /// A consumer group has a rate limit, a concurrency limit, or a header whose values take turns.
+    GroupLimits = 6,
+    /// A group's running and retrying events can be listed, retried at once and dead-lettered.
+    PendingEvents = 6,
 }

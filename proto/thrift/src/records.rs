@@ -233,7 +233,8 @@ records! {
     "TopicDescription" TopicDescription { 1 topic, 2 partitions, 3 groups }
     "GroupSettings" v1::GroupSettings {
         1 ack_deadline_ms, 2 max_deliveries, 3 backoff_first_ms, 4 backoff_max_ms, 5 backoff_factor, 6 backoff_jitter,
-        7 max_in_flight, 8 order, 9 paused, 10 dead_letter_topic, 11 filter, 12 accept,
+        7 max_in_flight, 8 order, 9 paused, 10 dead_letter_topic, 11 filter, 12 accept, 13 max_concurrent,
+        14 rate_limit, 15 rate_period_ms, 16 fair_header,
     }
     "Group" v1::Group { 1 topic, 2 name, 3 start, 4 settings, 5 handler, 6 created_ms }
     "GroupCursor" v1::GroupCursor { 1 partition, 2 acked_below, 3 lag, 4 end_offset, 5 retrying }

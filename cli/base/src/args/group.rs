@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::subscribe::parse_since;
-use super::{KafkaGroup, Since, parse_ms};
+use super::{KafkaGroup, Pending, Since, parse_ms};
 
 #[derive(Debug, Subcommand)]
 pub enum Group {
@@ -59,6 +59,9 @@ pub enum Group {
         #[arg(required = true, value_parser = parse_events)]
         events: Vec<(u32, u64, u64)>,
     },
+    /// Inspect running and retrying events, and retry, park or skip them.
+    #[command(subcommand)]
+    Pending(Pending),
     /// Inspect, retry and drop parked (dead-lettered) events.
     #[command(subcommand)]
     Parked(Parked),
@@ -127,7 +130,7 @@ pub enum GroupStart {
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("settings").required(true).multiple(true).args([
     "ack_deadline", "max_deliveries", "backoff", "backoff_max", "backoff_factor", "backoff_jitter", "max_in_flight", "order",
-    "pause", "resume", "dead_letter_topic", "filter", "accept",
+    "pause", "resume", "dead_letter_topic", "filter", "accept", "max_concurrent", "rate_limit", "fair_header",
 ]))]
 pub struct ConfigureGroup {
     /// Topic name.
@@ -164,6 +167,17 @@ pub struct GroupFlags {
     /// the consumers' prefetch limits.
     #[arg(long, value_name = "COUNT")]
     pub max_in_flight: Option<u32>,
+    /// Maximum number of unacknowledged events of the whole group. 0 means no limit, the default for a new group.
+    #[arg(long, value_name = "COUNT")]
+    pub max_concurrent: Option<u32>,
+    /// Maximum rate of deliveries of the whole group, such as 10/s, 100/m or 5/15m. 0 means no limit, the default for a new
+    /// group.
+    #[arg(long, value_name = "RATE", value_parser = parse_rate_limit)]
+    pub rate_limit: Option<RateLimit>,
+    /// Let the values of this event header, such as tenants, take turns. '' delivers the oldest events first, the default
+    /// for a new group.
+    #[arg(long, value_name = "NAME")]
+    pub fair_header: Option<String>,
     /// Delivery order. Default for a new group: keyed.
     #[arg(long, value_enum)]
     pub order: Option<Order>,
@@ -184,6 +198,23 @@ pub struct GroupFlags {
     /// disables conversion, the default for a new group.
     #[arg(long, value_name = "MEDIA_TYPE")]
     pub accept: Option<String>,
+}
+
+/// A number of deliveries per period.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RateLimit {
+    pub events: u32,
+    pub period_ms: u32,
+}
+
+/// Parses `COUNT/PERIOD`, or a count per second.
+fn parse_rate_limit(text: &str) -> Result<RateLimit, &'static str> {
+    let (events, period) = text.split_once('/').unwrap_or((text, "s"));
+    let multiplier = if period.starts_with(char::is_alphabetic) { "1" } else { "" };
+    match (events.parse(), parse_ms(&format!("{multiplier}{period}"))) {
+        (Ok(events), Ok(period_ms @ 1_000..=86_400_000)) => Ok(RateLimit { events, period_ms }),
+        _ => Err("use a whole number per period of 1s to 1d, such as 10/s, 100/m or 5/15m, or 0 for no limit"),
+    }
 }
 
 /// The delivery order of a consumer group.
@@ -237,7 +268,7 @@ pub struct ParkedEvents {
 }
 
 /// `3/17` or `3/17-20`: partition, first and last offset.
-fn parse_events(text: &str) -> Result<(u32, u64, u64), String> {
+pub(super) fn parse_events(text: &str) -> Result<(u32, u64, u64), String> {
     let parse = || {
         let (partition, offsets) = text.split_once('/')?;
         let (first, last) = offsets.split_once('-').unwrap_or((offsets, offsets));

@@ -2,6 +2,7 @@
 
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_events::delivery::Config;
+use weft_cluster_registry::group_config::RATE_PERIOD_MS_DEFAULT;
 use weft_cluster_registry::registry::{State, dead_letter_topic};
 use weft_declarative::syntax::{Choice, Flag, Milliseconds, Number, Optional, Text};
 use weft_declarative::{Entries, Fields, Section, check_accept, write_section};
@@ -34,6 +35,10 @@ impl Section for GroupEntry {
         fields.field("ack_deadline", &mut settings.ack_deadline_ms, &Optional(Milliseconds));
         fields.field("max_deliveries", &mut settings.max_deliveries, &Optional(Number));
         fields.field("max_in_flight", &mut settings.max_in_flight, &Optional(Number));
+        fields.field("max_concurrent", &mut settings.max_concurrent, &Optional(Number));
+        fields.field("rate_limit", &mut settings.rate_limit, &Optional(Number));
+        fields.field("rate_period", &mut settings.rate_period_ms, &Optional(Milliseconds));
+        fields.field("fair_header", &mut settings.fair_header, &Optional(Text));
         fields.field("backoff_first", &mut settings.backoff_first_ms, &Optional(Milliseconds));
         fields.field("backoff_max", &mut settings.backoff_max_ms, &Optional(Milliseconds));
         fields.field("backoff_factor", &mut settings.backoff_factor, &Optional(Number));
@@ -70,6 +75,10 @@ fn with_defaults(settings: &GroupSettings) -> GroupSettings {
         dead_letter_topic: Some(settings.dead_letter_topic().to_owned()),
         filter: Some(settings.filter().to_owned()),
         accept: Some(settings.accept().to_owned()),
+        max_concurrent: Some(settings.max_concurrent()),
+        rate_limit: Some(settings.rate_limit()),
+        rate_period_ms: Some(settings.rate_period_ms.unwrap_or(RATE_PERIOD_MS_DEFAULT)),
+        fair_header: Some(settings.fair_header().to_owned()),
         ..Config::of(settings).settings()
     }
 }
@@ -92,6 +101,10 @@ fn difference(settings: &GroupSettings, base: &GroupSettings) -> GroupSettings {
         dead_letter_topic: unless(&settings.dead_letter_topic, &base.dead_letter_topic),
         filter: unless(&settings.filter, &base.filter),
         accept: unless(&settings.accept, &base.accept),
+        max_concurrent: unless(&settings.max_concurrent, &base.max_concurrent),
+        rate_limit: unless(&settings.rate_limit, &base.rate_limit),
+        rate_period_ms: unless(&settings.rate_period_ms, &base.rate_period_ms),
+        fair_header: unless(&settings.fair_header, &base.fair_header),
     }
 }
 

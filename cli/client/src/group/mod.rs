@@ -2,14 +2,16 @@
 
 pub(crate) mod kafka;
 mod parked;
+mod pending;
 
 use serde_json::{Value, json};
 use weft_cli_base::args::{ConfigureGroup, CreateGroup, Group as Command, GroupFlags, GroupStart, Order, SeekGroup};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, duration, plural};
 use weft_cli_base::server::Target;
+use weft_cluster_registry::group_config::RATE_PERIOD_MS_DEFAULT;
 use weft_proto::v1::{GroupCursor, GroupMember, GroupOrder, GroupSettings};
-use weft_sdk::{Group, GroupDescription, GroupPosition, StartAt};
+use weft_sdk::{FailingEvent, Group, GroupDescription, GroupPosition, StartAt};
 
 use super::{filter, offsets};
 
@@ -71,6 +73,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             let text = format!("redelivering {} to group {group}", plural(events, "event"));
             output.print_result(&json!({"redelivered": events}), text)
         }
+        Command::Pending(command) => pending::run(command, &client, output).await,
         Command::Parked(command) => parked::run(command, &client, output).await,
         Command::Kafka(command) => kafka::run(command, &client, output).await,
         Command::Delete { topic, group } => {
@@ -124,6 +127,10 @@ fn settings(configure: GroupFlags) -> GroupSettings {
         dead_letter_topic: configure.dead_letter_topic,
         filter: configure.filter,
         accept: configure.accept,
+        max_concurrent: configure.max_concurrent,
+        rate_limit: configure.rate_limit.map(|rate| rate.events),
+        rate_period_ms: configure.rate_limit.map(|rate| rate.period_ms),
+        fair_header: configure.fair_header,
     }
 }
 
@@ -136,8 +143,13 @@ fn group_json(group: &Group) -> Value {
         "backoff_factor": settings.backoff_factor(), "backoff_jitter": settings.backoff_jitter(),
         "max_in_flight": settings.max_in_flight(), "order": order(&settings), "paused": settings.paused(),
         "dead_letter_topic": settings.dead_letter_topic(), "filter": settings.filter(), "handler": group.handler,
-        "accept": settings.accept(),
+        "accept": settings.accept(), "max_concurrent": settings.max_concurrent(), "rate_limit": settings.rate_limit(),
+        "rate_period_ms": rate_period_ms(&settings), "fair_header": settings.fair_header(),
     })
+}
+
+fn rate_period_ms(settings: &GroupSettings) -> u32 {
+    settings.rate_period_ms.unwrap_or(RATE_PERIOD_MS_DEFAULT)
 }
 
 fn order(settings: &GroupSettings) -> &'static str {
@@ -163,6 +175,15 @@ fn settings_text(settings: &GroupSettings) -> String {
     );
     if settings.max_in_flight() > 0 {
         text += &format!(", at most {} per partition", plural(settings.max_in_flight(), "unacked event"));
+    }
+    if settings.max_concurrent() > 0 {
+        text += &format!(", at most {} in total", plural(settings.max_concurrent(), "unacked event"));
+    }
+    if settings.rate_limit() > 0 {
+        text += &format!(", at most {} per {}", plural(settings.rate_limit(), "event"), time(rate_period_ms(settings)));
+    }
+    if !settings.fair_header().is_empty() {
+        text += &format!(", fair by header {}", settings.fair_header());
     }
     if !settings.filter().is_empty() {
         text += &format!(", filter: {}", settings.filter());
@@ -205,14 +226,13 @@ fn describe(description: &GroupDescription, partitions: u32, output: &mut Output
                 "expired": cursor.expired, "missed": cursor.missed,
             })
         });
-        let members = description.members.iter().map(|member| {
-            json!({
-                "id": id(member), "node": member.node, "address": member.address, "principal": member.principal,
-            })
-        });
+        let members = description.members.iter().map(member_json);
+        let failing = description
+            .failing
+            .map(|event| json!({"partition": event.partition, "offset": event.offset, "failures": event.failures}));
         return output.line(json!({
             "group": group_json(&group), "lag": lag, "cursors": Value::from_iter(cursors),
-            "members": Value::from_iter(members),
+            "members": Value::from_iter(members), "failing": failing,
         }));
     }
     let name = &group.name;
@@ -228,6 +248,11 @@ fn describe(description: &GroupDescription, partitions: u32, output: &mut Output
         }
     }
     output.line(format_args!("{}\n", settings_text(&group.settings.clone().unwrap_or_default())))?;
+    if let Some(FailingEvent { partition, offset, failures }) = description.failing {
+        output.line(format_args!(
+            "event {partition}/{offset} has failed {failures} times; see `weft group pending list {topic} {name} --failed`\n"
+        ))?;
+    }
     let rows = description.cursors.iter().map(|cursor| {
         let GroupCursor { partition, acked_below, end_offset, lag, in_flight, retrying, expired, missed, .. } = cursor;
         let row = [u64::from(*partition), *acked_below, *end_offset, *lag, *in_flight, *retrying, *expired, *missed];
@@ -239,9 +264,17 @@ fn describe(description: &GroupDescription, partitions: u32, output: &mut Output
         return output.line("\nno consumer is connected");
     }
     output.line("")?;
-    let row =
-        |member: &GroupMember| vec![id(member), member.address.clone(), member.node.clone(), member.principal.clone()];
-    output.table(&["consumer", "address", "node", "principal"], description.members.iter().map(row).collect())
+    let row = |member: &GroupMember| {
+        vec![id(member), member.address.clone(), member.node.clone(), member.principal.clone(), member.name.clone()]
+    };
+    output.table(&["consumer", "address", "node", "principal", "name"], description.members.iter().map(row).collect())
+}
+
+fn member_json(member: &GroupMember) -> Value {
+    json!({
+        "id": id(member), "node": member.node, "address": member.address, "principal": member.principal,
+        "name": member.name,
+    })
 }
 
 fn id(member: &GroupMember) -> String {

@@ -1,5 +1,6 @@
 //! The dispatcher: turns consumer actions and commits into deliveries and proposals.
 
+mod assign;
 mod claims;
 mod operator;
 
@@ -10,12 +11,13 @@ use weft_cluster_base::ids::{Epoch, PartitionId};
 
 use super::consumers::Consumers;
 use super::holds::KeyHolds;
+use super::queues::{Queues, ReadyEvent};
 use super::ranges::{AckResult, merged};
 use super::timers::{EventPosition, Timers};
 use super::window::{Phase, Window};
 use super::{
-    Config, ConsumerId, Delivery, Effect, EventSummary, Failures, Holder, Input, NACK_DELAY_MAX, OffsetRange,
-    ProposedRange, REDRIVE_OFFSETS_FROM, RefusalReason, Verdict,
+    Config, ConsumerId, Effect, EventSummary, Failures, Holder, Input, NACK_DELAY_MAX, OffsetRange, ProposedRange,
+    REDRIVE_OFFSETS_FROM, RefusalReason, Verdict,
 };
 
 /// Dispatch of one group on the partitions of one shard, for one epoch.
@@ -34,10 +36,10 @@ pub struct Dispatcher {
     timers: Timers,
     /// Events to redeliver. They take priority over `ready`.
     redeliveries: VecDeque<EventPosition>,
-    /// Events to deliver, each with the consumer that had the previous event of its key.
-    ready: VecDeque<(EventPosition, Option<ConsumerId>)>,
-    /// Ready events of partitions that have reached `max_in_flight`.
-    held_back: BTreeMap<u32, VecDeque<(EventPosition, Option<ConsumerId>)>>,
+    /// Events to deliver.
+    ready: VecDeque<ReadyEvent>,
+    /// Ready events of partitions that had reached `max_in_flight`, or all ready events of a fair group.
+    queues: Queues,
     holds: KeyHolds,
 }
 
@@ -58,13 +60,14 @@ impl Dispatcher {
             timers: Timers::new(seed),
             redeliveries: VecDeque::new(),
             ready: VecDeque::new(),
-            held_back: BTreeMap::new(),
+            queues: Queues::default(),
             holds: KeyHolds::default(),
         }
     }
 
     /// Processes one input and appends the resulting actions to `effects`. `now` must never decrease.
     pub fn handle(&mut self, now: Instant, input: Input, effects: &mut Vec<Effect>) {
+        let mut permits = 0;
         match input {
             Input::Open { partition, dispatch, cursor, failed } => {
                 self.close(partition);
@@ -106,10 +109,11 @@ impl Dispatcher {
             Input::Nack { consumer, ranges, verdict } => self.nack(now, consumer, ranges, &verdict, effects),
             Input::Extend { consumer, ranges } => self.extend(now, consumer, ranges),
             Input::Committed { partition, ranges } => self.committed(partition, &ranges),
+            Input::Permit(granted) => permits = granted,
             Input::Tick => {}
         }
         self.expire(now, effects);
-        self.dispatch(now, effects);
+        self.dispatch(now, if self.config.is_limited() { permits } else { u64::MAX }, effects);
         self.consumers.flush(effects);
         self.request_events(effects);
         let windows = &self.windows;
@@ -222,7 +226,7 @@ impl Dispatcher {
     fn close(&mut self, partition: u32) {
         if self.windows.remove(&partition).is_some() {
             self.timers.forget(partition);
-            self.held_back.remove(&partition);
+            self.queues.remove(partition);
             self.redeliveries.retain(|place| place.0 != partition);
             self.ready.retain(|(place, _)| place.0 != partition);
         }
@@ -523,76 +527,6 @@ impl Dispatcher {
     fn return_ready(&mut self, place: EventPosition) {
         self.windows.get_mut(&place.0).expect("its phase was just read").set(place.1, Phase::Ready);
         self.redeliveries.push_back(place);
-    }
-
-    fn dispatch(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        if self.config.paused || self.is_suspended {
-            return;
-        }
-        if !self.holds.released.is_empty() {
-            self.ready.extend(self.holds.released.drain(..));
-        }
-        self.release_held_back();
-        let deadline = now + self.config.ack_deadline;
-        while self.consumers.free() > 0 {
-            let again = self.redeliveries.pop_front().map(|place| (place, None));
-            let Some((place, preferred)) = again.or_else(|| self.ready.pop_front()) else { break };
-            if self.phase(place) != Some(Phase::Ready) {
-                continue;
-            }
-            let window = self.windows.get_mut(&place.0).expect("its phase was just read");
-            if window.is_expired(place.1, now) {
-                let next = window.finish(place.1, Phase::Acked);
-                self.ready.extend(next.map(|next| ((place.0, next), None)));
-                effects.push(Effect::Expire { partition: place.0, offset: place.1 });
-                continue;
-            }
-            if !self.holds.is_empty()
-                && let Some(key_hash) = window.key_hash(place.1)
-                && self.holds.defer((place.0, key_hash), (place, preferred))
-            {
-                continue;
-            }
-            if window.in_flight() >= self.config.max_in_flight {
-                self.held_back.entry(place.0).or_default().push_back((place, preferred));
-                continue;
-            }
-            let consumer = self.consumers.choose(preferred).expect("there is free credit");
-            let (attempt, bytes) = window.deliver(place.1, consumer, deadline);
-            window.blame(place.1).is_sole = !self.isolating.contains(&consumer);
-            self.timers.deadline(deadline, place);
-            self.consumers.assign(consumer, Delivery { partition: place.0, offset: place.1, attempt }, bytes);
-        }
-    }
-
-    /// Moves held-back events to the front of `ready`, as far as `max_in_flight` allows.
-    fn release_held_back(&mut self) {
-        let Dispatcher { held_back, windows, ready, config, .. } = self;
-        held_back.retain(|partition, places| {
-            let in_flight = windows.get(partition).map_or(0, Window::in_flight);
-            let may_go = config.max_in_flight.saturating_sub(in_flight).min(places.len());
-            places.drain(..may_go).rev().for_each(|place| ready.push_front(place));
-            !places.is_empty()
-        });
-    }
-
-    /// Requests events only while consumers have spare credit, so that memory use follows the consumers and not the
-    /// backlog. Waits until a quarter of the window is free, so that a batch is not read again for each event.
-    fn request_events(&mut self, effects: &mut Vec<Effect>) {
-        let enough = (self.redeliveries.len() + self.ready.len()) as u64 >= self.consumers.free();
-        let has_demand = !enough && !self.config.paused;
-        let quarter = self.quarter();
-        for (partition, window) in &mut self.windows {
-            let is_needed = has_demand && !self.held_back.contains_key(partition) && !self.holds.blocks(*partition);
-            if window.wanted || !(is_needed || window.reservations.awaits_events(window.next_offset())) {
-                continue;
-            }
-            window.set_aside_slow_events(quarter, &self.config);
-            if window.free_slots(&self.config) >= quarter {
-                window.wanted = true;
-                effects.push(Effect::WantMore { partition: *partition, from: window.next_offset() });
-            }
-        }
     }
 
     fn quarter(&self) -> usize {

@@ -33,6 +33,11 @@
 //! stays with the consumer that acked its previous event unless another has fewer unsettled events. A consumer needs
 //! both event credit and byte credit. Events that no consumer can take stay on disk.
 //!
+//! **Limits.** A group with a rate or concurrency limit delivers only on [`Input::Permit`], which the driver obtains from the
+//! group's coordinator (see [`crate::permits`]).
+//!
+//! **Fairness.** In a fair group, each value of a header is a lane, and the lanes of a partition's window take turns.
+//!
 //! **Failures.** A nack, a missed ack deadline and a lost consumer each count as a failure. The counts are replicated,
 //! so the next leader continues them. After `max_deliveries` failures the event is parked (dead-lettered), which acts
 //! as an ack for its key and for the cursor.
@@ -55,6 +60,7 @@ mod consumers;
 mod dispatcher;
 mod epochs;
 mod holds;
+mod queues;
 mod ranges;
 mod reservations;
 mod timers;
@@ -299,6 +305,8 @@ pub enum Input {
         /// Inclusive (first, last) offsets.
         ranges: Vec<(u64, u64)>,
     },
+    /// Allows a group with limits to deliver this many events now. Unused permits are void.
+    Permit(u64),
     /// Processes expired deadlines and backoffs.
     Tick,
 }
@@ -310,6 +318,8 @@ pub struct EventSummary {
     pub gap_before: u64,
     /// The key hash from the event's envelope, or 0 if it has no key.
     pub key_hash: u64,
+    /// In a fair group, the hash of the value of its header. Otherwise 0.
+    pub lane: u64,
     /// The byte credit that the event uses.
     pub bytes: u32,
     /// When its time to live ends.
@@ -430,7 +440,13 @@ mod trimmed;
 /// Returns one-byte events with these key hashes.
 #[cfg(test)]
 fn summaries(key_hashes: &[u64]) -> Vec<EventSummary> {
-    let outline =
-        |key_hash: &u64| EventSummary { gap_before: 0, key_hash: *key_hash, bytes: 1, expires: None, skipped: false };
+    let outline = |key_hash: &u64| EventSummary {
+        gap_before: 0,
+        key_hash: *key_hash,
+        lane: 0,
+        bytes: 1,
+        expires: None,
+        skipped: false,
+    };
     key_hashes.iter().map(outline).collect()
 }

@@ -248,7 +248,14 @@ impl Model {
                 let key_hash = log[offset as usize];
                 let expires = expires[offset as usize];
                 let gap_before = std::mem::take(&mut gap_before);
-                Some(EventSummary { gap_before, key_hash, bytes: 1, expires, skipped: is_skipped(offset) })
+                Some(EventSummary {
+                    gap_before,
+                    key_hash,
+                    lane: offset % 3,
+                    bytes: 1,
+                    expires,
+                    skipped: is_skipped(offset),
+                })
             });
             let events = there.take(9).collect();
             self.input(Input::Events { partition, base, events });

@@ -1,5 +1,6 @@
 //! Step-by-step tests of the dispatcher.
 
+mod limits;
 mod operator;
 
 use std::time::{Duration, Instant};
@@ -334,7 +335,7 @@ fn an_expired_event_is_skipped_and_releases_its_key() {
     let mut bench = Bench::new(Config::default(), Cursor::default());
     bench.input(Input::Join { consumer: A, credit: 1, byte_credit: i64::MAX });
     let over = Some(bench.now + Duration::from_secs(5));
-    let event = |expires| EventSummary { gap_before: 0, key_hash: 1, bytes: 1, expires, skipped: false };
+    let event = |expires| EventSummary { gap_before: 0, key_hash: 1, lane: 0, bytes: 1, expires, skipped: false };
     let events = vec![event(over), event(over), event(None)];
     assert_eq!(bench.input(Input::Events { partition: 0, base: 0, events }), [deliver(A, &[(0, 1)])]);
     assert_eq!(bench.wait(Duration::from_secs(6)), [], "an event in flight does not expire");
@@ -415,7 +416,8 @@ fn timers_of_acked_events_take_no_memory() {
 fn a_consumer_without_byte_credit_gets_nothing() {
     let mut bench = Bench::new(Config::default(), Cursor::default());
     bench.input(Input::Join { consumer: A, credit: 9, byte_credit: 150 });
-    let events = vec![EventSummary { gap_before: 0, key_hash: 0, bytes: 100, expires: None, skipped: false }; 6];
+    let events =
+        vec![EventSummary { gap_before: 0, key_hash: 0, lane: 0, bytes: 100, expires: None, skipped: false }; 6];
     // The last event may overdraw the byte credit. No more events are requested while no consumer could take them.
     assert_eq!(bench.input(Input::Events { partition: 0, base: 0, events }), [deliver(A, &[(0, 1), (1, 1)])]);
     assert_eq!(bench.ack(A, 0, 1), [acked(&[(0, 1)], &[])], "an ack grants no byte credit");

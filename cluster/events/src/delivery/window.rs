@@ -46,6 +46,7 @@ pub(super) struct Window {
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     key_hash: u64,
+    lane: u64,
     /// The byte credit that the event uses.
     bytes: u32,
     /// When its time to live ends.
@@ -103,6 +104,7 @@ impl Slot {
     /// The slot of a deleted offset.
     const EMPTY: Slot = Slot {
         key_hash: 0,
+        lane: 0,
         bytes: 0,
         expires: None,
         next: None,
@@ -213,6 +215,11 @@ impl Window {
         self.find(offset).map(|slot| slot.key_hash).filter(|hash| *hash != 0)
     }
 
+    /// Returns an event's lane, or 0 if it is not in the window.
+    pub(super) fn lane(&self, offset: u64) -> u64 {
+        self.find(offset).map_or(0, |slot| slot.lane)
+    }
+
     fn find(&self, offset: u64) -> Option<&Slot> {
         if let Some(slot) = self.redelivered.get(&offset).or_else(|| self.aside.get(&offset)) {
             return Some(slot);
@@ -254,7 +261,7 @@ impl Window {
     ) -> Vec<(u64, u64)> {
         let mut position = base;
         let mut passed = Vec::new();
-        for EventSummary { gap_before, key_hash, bytes, expires, skipped } in events.iter().copied() {
+        for EventSummary { gap_before, key_hash, lane, bytes, expires, skipped } in events.iter().copied() {
             let before = position;
             let offset = position + gap_before;
             position = offset + 1;
@@ -283,7 +290,7 @@ impl Window {
             };
             let behind = phase == Phase::Waiting;
             let blame = Blame::inherited(failures, config);
-            let slot = Slot { key_hash, bytes, expires, next: None, behind, attempt, failures, blame, phase };
+            let slot = Slot { key_hash, lane, bytes, expires, next: None, behind, attempt, failures, blame, phase };
             self.slots.push_back(slot);
             if !is_parked && !matches!(phase, Phase::Waiting | Phase::Committed) {
                 first(offset, phase);

@@ -17,7 +17,8 @@ use weft_proto::v1::{Error, ErrorCode, GroupOrder, GroupSettings, StartAt};
 use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
 use super::limits::{
     ACCEPT_BYTES_MAX, ACK_DEADLINE_MS_MAX, ACK_DEADLINE_MS_MIN, BACKOFF_FACTOR_MAX, BACKOFF_MS_MAX, DELIVERIES_MAX,
-    GROUPS_MAX, GROUPS_PER_TOPIC_MAX, IN_FLIGHT_MAX, NAME_CHARS_MAX, PRODUCERS_MAX, TOPIC_NAME_CHARS_MAX,
+    FAIR_HEADER_BYTES_MAX, GROUP_LIMIT_MAX, GROUPS_MAX, GROUPS_PER_TOPIC_MAX, IN_FLIGHT_MAX, NAME_CHARS_MAX,
+    PRODUCERS_MAX, RATE_PERIOD_MS_MAX, RATE_PERIOD_MS_MIN, TOPIC_NAME_CHARS_MAX,
 };
 use super::{State, migrate_group, names, stored_group_settings};
 use crate::group_config::Config;
@@ -164,6 +165,10 @@ fn changed(settings: GroupSettings, change: GroupSettings) -> GroupSettings {
         dead_letter_topic: change.dead_letter_topic.or(settings.dead_letter_topic),
         filter: change.filter.or(settings.filter),
         accept: change.accept.or(settings.accept),
+        max_concurrent: change.max_concurrent.or(settings.max_concurrent),
+        rate_limit: change.rate_limit.or(settings.rate_limit),
+        rate_period_ms: change.rate_period_ms.or(settings.rate_period_ms),
+        fair_header: change.fair_header.or(settings.fair_header),
     }
 }
 
@@ -176,6 +181,9 @@ fn check_settings(settings: &GroupSettings, topic: &TopicRecord) -> Result<(), E
         ("backoff_max_ms", settings.backoff_max_ms, 1, BACKOFF_MS_MAX),
         ("backoff_factor", settings.backoff_factor, 1, BACKOFF_FACTOR_MAX),
         ("max_in_flight", settings.max_in_flight, 0, IN_FLIGHT_MAX),
+        ("max_concurrent", settings.max_concurrent, 0, GROUP_LIMIT_MAX),
+        ("rate_limit", settings.rate_limit, 0, GROUP_LIMIT_MAX),
+        ("rate_period_ms", settings.rate_period_ms, RATE_PERIOD_MS_MIN, RATE_PERIOD_MS_MAX),
     ];
     for (name, value, min, max) in ranges {
         if let Some(value) = value.filter(|value| !(min..=max).contains(value)) {
@@ -198,6 +206,10 @@ fn check_settings(settings: &GroupSettings, topic: &TopicRecord) -> Result<(), E
     }
     if settings.accept().len() > ACCEPT_BYTES_MAX {
         return Err(invalid(format!("accept has {} bytes: use at most {ACCEPT_BYTES_MAX}", settings.accept().len())));
+    }
+    if settings.fair_header().len() > FAIR_HEADER_BYTES_MAX {
+        let bytes = settings.fair_header().len();
+        return Err(invalid(format!("fair_header has {bytes} bytes: use at most {FAIR_HEADER_BYTES_MAX}")));
     }
     Filter::of(settings).map_err(|wrong| invalid(wrong.to_string()))?;
     match settings.dead_letter_topic.as_deref() {

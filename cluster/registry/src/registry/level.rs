@@ -217,6 +217,10 @@ fn thrift_transport(put: &PutInstance) -> Option<ThriftTransport> {
 
 /// Older nodes would drop the fields that they do not know, and their registry would diverge.
 fn level_of_settings(settings: &GroupSettings) -> u32 {
+    let GroupSettings { max_concurrent, rate_limit, rate_period_ms, fair_header, .. } = settings;
+    if max_concurrent.or(*rate_limit).or(*rate_period_ms).is_some() || fair_header.is_some() {
+        return Feature::GroupLimits.level();
+    }
     if Filter::of(settings).is_ok_and(|filter| filter.is_some_and(|it| it.feature() == Feature::FilterOperators)) {
         return Feature::FilterOperators.level();
     }

@@ -63,6 +63,14 @@ pub const BACKOFF_MS_MAX: u32 = 24 * 3_600_000;
 pub const BACKOFF_FACTOR_MAX: u32 = 10;
 /// The largest `max_in_flight` of a group, in events per partition.
 pub const IN_FLIGHT_MAX: u32 = 10_000;
+/// The largest `max_concurrent` and `rate_limit` of a group.
+pub const GROUP_LIMIT_MAX: u32 = 1_000_000;
+/// The shortest period of a group's rate limit: one second, in milliseconds.
+pub const RATE_PERIOD_MS_MIN: u32 = 1_000;
+/// The longest period of a group's rate limit: one day, in milliseconds.
+pub const RATE_PERIOD_MS_MAX: u32 = 24 * 3_600_000;
+/// Bytes of the name of a group's `fair_header`.
+pub const FAIR_HEADER_BYTES_MAX: usize = 256;
 /// Bytes of the media types that a group accepts.
 pub const ACCEPT_BYTES_MAX: usize = 256;
 /// Schedules of a cluster, over all namespaces.

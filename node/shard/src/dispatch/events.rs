@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use prost::Message as _;
 use tokio::time::Instant;
-use weft_batch::{Batch, Envelope, is_event};
+use weft_batch::{Batch, Envelope, is_event, key_hash};
 use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::EventSummary;
+use weft_proto::v1::{Event, GroupSettings};
 
 use super::super::replica::ShardReplica;
 use super::delivery_cost;
@@ -44,6 +46,22 @@ pub(super) struct CachedEvent {
     pub(super) stored: Millis,
 }
 
+/// The settings of a group that depend on its events' content.
+#[derive(Default)]
+pub(super) struct Selection {
+    /// `None` to deliver all events.
+    filter: Option<Filter>,
+    /// Empty unless the group is fair.
+    fair_header: String,
+}
+
+impl Selection {
+    pub(super) fn of(settings: &GroupSettings) -> Selection {
+        // The registry rejects invalid filters, so parsing cannot fail.
+        Selection { filter: Filter::of(settings).unwrap_or_default(), fair_header: settings.fair_header().to_owned() }
+    }
+}
+
 /// Events of one topic's partitions on a shard.
 pub(super) struct Events {
     replica: Arc<ShardReplica>,
@@ -60,16 +78,17 @@ impl Events {
 
     /// Reads the next batches, starting with the one that contains or follows `from`, and returns the outlines of their
     /// events in order. Also returns the first batch's base offset, or `from` if that is lower. There are no outlines
-    /// at the end of the partition. Events that are aborted or do not match `filter` are marked as skipped.
+    /// at the end of the partition. Events that are aborted or do not match the filter are marked as skipped.
     pub(super) async fn outlines(
         &mut self,
         partition: u32,
         from: u64,
-        filter: Option<&Filter>,
+        selection: &Selection,
     ) -> io::Result<(u64, Vec<EventSummary>)> {
         let log_time = self.replica.state().shard.log_time();
         let clock = (Instant::now().into_std(), self.replica.log_time(log_time));
         let id = PartitionId { topic: self.topic, index: partition };
+        let filter = selection.filter.as_ref();
         let mut base = from;
         let mut next = from;
         let mut all = Vec::new();
@@ -78,13 +97,21 @@ impl Events {
             stable.filter(|end| batches.is_empty() && self.replica.state().shard.ends_with_loss(id, from, *end))
         {
             // Only an event can end a gap, so the last lost one counts as skipped.
-            all.push(EventSummary { gap_before: end - 1 - from, key_hash: 0, bytes: 0, expires: None, skipped: true });
+            all.push(EventSummary {
+                gap_before: end - 1 - from,
+                key_hash: 0,
+                lane: 0,
+                bytes: 0,
+                expires: None,
+                skipped: true,
+            });
         }
         for (batch, is_aborted) in batches {
             let stored = Millis(batch.header().log_time_ms);
             let outline = |envelope: Envelope| EventSummary {
                 gap_before: 0,
                 key_hash: envelope.key_hash,
+                lane: 0,
                 bytes: delivery_cost(envelope.len),
                 expires: expires(stored, envelope.ttl_s, clock),
                 skipped: filter.is_some() || is_aborted,
@@ -94,6 +121,11 @@ impl Events {
                 filter.filter(|_| !is_aborted).map(|filter| filter.pick(&batch)).transpose().map_err(damaged)?;
             for index in wanted.unwrap_or_default() {
                 events[index as usize].skipped = false;
+            }
+            if !selection.fair_header.is_empty() && !is_aborted {
+                for (event, (_, record)) in events.iter_mut().zip(batch.records().map_err(damaged)?) {
+                    event.lane = lane(record, &selection.fair_header);
+                }
             }
             let begins = batch.header().base_offset;
             if all.is_empty() {
@@ -200,6 +232,12 @@ fn find(loaded: &BTreeMap<(u32, u64), CachedBatch>, partition: u32, offset: u64)
     let index = usize::try_from(offset - base).ok()?;
     let Record { bytes, happened } = loaded.records.get(index)?.clone();
     (offset < loaded.end).then_some(CachedEvent { bytes, happened, stored: loaded.stored })
+}
+
+/// Returns the hash of an event's header. Events without it share lane 0.
+fn lane(record: Bytes, header: &str) -> u64 {
+    let event = Event::decode(record).unwrap_or_default();
+    event.headers.get(header).map_or(0, |value| key_hash(value.as_bytes()))
 }
 
 fn damaged(error: weft_batch::BatchError) -> io::Error {

@@ -3,7 +3,9 @@
 mod ack_publish;
 mod claims;
 mod damage;
+mod frames;
 mod operator;
+mod permits;
 mod redelivery_log;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,33 +13,31 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::future::{BoxFuture, OptionFuture};
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use weft_cluster_base::errors::error;
-use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::{Epoch, GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::{
-    self, Config, ConsumerId, Departure, Dispatcher, Effect, Failures, Input, NACK_DELAY_MAX, ProposedRange,
+    Config, ConsumerId, Departure, Dispatcher, Effect, Failures, Input, NACK_DELAY_MAX, ProposedRange,
     REDRIVE_OFFSETS_FROM, RefusalReason, RefusedRange,
 };
 use weft_cluster_events::rejections;
 use weft_cluster_events::shard::{PendingRetry, RESULT_BYTES_MAX};
 use weft_proto::internal::v1::deliver_response::Frame;
 use weft_proto::internal::v1::{ParkedEvent, WorkResult};
-use weft_proto::v1::{self, AckRefusal, Delivery, DeliveryFrame, ErrorCode};
+use weft_proto::v1::{self, AckRefusal, ErrorCode};
 use weft_telemetry::GaugeGuard;
 
+use self::permits::PermitClient;
 use super::super::replica::{Reader, ShardReplica};
-use super::events::{CachedEvent, Events};
-use super::flow::{DeliveryTiming, Flow};
+use super::events::{CachedEvent, Events, Selection};
+use super::flow::Flow;
 use super::round::{Round, RoundOutcome};
 use super::{Message, delivery_cost, redrive, wire_range};
 
-/// Bytes of events in one delivery frame; one event may exceed it.
-const FRAME_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of inputs handled before their effects are executed.
 const INPUTS_PER_TURN: usize = 256;
 /// How long a task without consumers remembers its suspects, for a crashed consumer to restart.
@@ -73,6 +73,7 @@ pub(super) async fn run(
             return task.report_loss(&error);
         }
         task.park();
+        task.request_permits();
         task.flow.sample(&replica, topic, &task.core);
         stalled.resize_with(task.core.stalled(), || GaugeGuard::new(replica.shared.metrics.stalled.clone()));
         if !stalled.is_empty() {
@@ -92,7 +93,7 @@ pub(super) async fn run(
             acks_run = true;
         }
         let is_idle = joined && task.consumers.is_empty() && !acks_run && inputs.is_empty() && messages.is_empty();
-        let is_idle = is_idle && !task.core.has_reservations();
+        let is_idle = is_idle && !task.core.has_reservations() && task.permits.is_idle();
         linger_until = (is_idle && task.core.has_suspects())
             .then(|| linger_until.unwrap_or_else(|| Instant::now() + SUSPECTS_LINGER));
         if is_idle && linger_until.is_none_or(|until| until <= Instant::now()) {
@@ -103,7 +104,7 @@ pub(super) async fn run(
             }
         }
         let deadline = task.core.next_deadline().map(Instant::from_std).into_iter().chain(linger_until);
-        let deadline = deadline.chain(task.blocked.values().copied()).min();
+        let deadline = deadline.chain(task.blocked.values().copied()).chain(task.permits.deadline()).min();
         tokio::select! {
             biased;
             changed = leadership.changed() => {
@@ -125,6 +126,7 @@ pub(super) async fn run(
                 task.open();
                 task.trim();
             }
+            Some(response) = OptionFuture::from(task.permits.pending.as_mut()) => task.use_permits(response),
             () = std::future::ready(()), if !messages.is_empty() && !task.round.outputs.is_full() => {
                 task.take_waiting(&mut messages);
             }
@@ -174,8 +176,8 @@ struct DispatchTask {
     more: bool,
     round: Round,
     config: Config,
-    /// The group's filter, or `None` to deliver all events.
-    filter: Option<Filter>,
+    selection: Selection,
+    permits: PermitClient,
     /// Dead letters that are not yet in a round. They wait here while the shard's outbox is full.
     parked: VecDeque<(u32, ParkedEvent)>,
     /// Acked events to redeliver. They are read first, because the dispatcher needs their sizes.
@@ -208,7 +210,7 @@ struct DispatchTask {
 
 impl DispatchTask {
     fn new(replica: Arc<ShardReplica>, topic: TopicId, group: GroupId, epoch: Epoch, flow: Flow) -> Self {
-        let (config, filter) = config_of(&replica, topic, group);
+        let (config, selection) = config_of(&replica, topic, group);
         let parked_metric = replica.shared.metrics.by_topic.parked(&replica.shared.view().registry, topic, group);
         DispatchTask {
             topic,
@@ -225,7 +227,8 @@ impl DispatchTask {
             more: false,
             round: Round::default(),
             config,
-            filter,
+            selection,
+            permits: PermitClient::default(),
             parked: VecDeque::new(),
             redelivered: VecDeque::new(),
             next_redrive: 0,
@@ -330,11 +333,11 @@ impl DispatchTask {
         self.load_redrives(partition, 0..self.next_redrive);
     }
 
-    /// Applies the group's current settings. A new filter affects only events that were not yet read. Returns false if
+    /// Applies the group's current settings. A new filter or fair header affects only events that were not yet read. Returns false if
     /// key ordering was switched on: the events read so far are in no per-key queue, so the dispatch must restart.
     fn configure(&mut self) -> bool {
-        let (config, filter) = config_of(&self.replica, self.topic, self.group);
-        self.filter = filter;
+        let (config, selection) = config_of(&self.replica, self.topic, self.group);
+        self.selection = selection;
         let can_continue = self.config.keyed || !config.keyed;
         if config != self.config && can_continue {
             self.config = config;
@@ -600,7 +603,7 @@ impl DispatchTask {
             {
                 continue;
             }
-            let (base, events) = match self.events.outlines(partition, from, self.filter.as_ref()).await {
+            let (base, events) = match self.events.outlines(partition, from, &self.selection).await {
                 Ok(outlines) => outlines,
                 Err(error) => {
                     self.block(partition, error)?;
@@ -615,65 +618,13 @@ impl DispatchTask {
         }
         Ok(())
     }
-
-    async fn deliver(&mut self, consumer: ConsumerId, deliveries: Vec<delivery::Delivery>) -> io::Result<()> {
-        let mut frame = DeliveryFrame::default();
-        let mut bytes = 0;
-        self.replica.shared.metrics.deliveries.inc_by(deliveries.len() as u64);
-        let log_time = self.replica.state().shard.log_time();
-        let log_time = self.replica.log_time(log_time);
-        let mut timings = Vec::with_capacity(deliveries.len());
-        for delivery in deliveries {
-            let Some(event) = self.event(delivery.partition, delivery.offset).await? else {
-                self.input(Input::Missing { partition: delivery.partition, offset: delivery.offset });
-                continue;
-            };
-            timings.push(DeliveryTiming::of(&delivery, &event, log_time));
-            let event = event.bytes;
-            if bytes + event.len() > FRAME_BYTES_MAX && !frame.deliveries.is_empty() {
-                self.send(consumer, std::mem::take(&mut frame));
-                bytes = 0;
-            }
-            bytes += event.len();
-            frame.deliveries.push(Delivery {
-                partition: delivery.partition,
-                offset: delivery.offset,
-                epoch: self.epoch.0,
-                attempt: delivery.attempt,
-                event,
-                dispatch: self.core.dispatch_number(delivery.partition).unwrap_or(self.number),
-                suspect: self.core.is_suspect(delivery.partition, delivery.offset),
-            });
-        }
-        self.flow.record_deliveries(&timings);
-        if !frame.deliveries.is_empty() {
-            self.send(consumer, frame);
-        }
-        Ok(())
-    }
-
-    /// Hands a frame to the consumer's stream.
-    fn send(&mut self, consumer: ConsumerId, mut frame: DeliveryFrame) {
-        self.log_redeliveries(&frame);
-
-        // The events are copied, so that a frame that waits does not keep their whole batches in memory.
-        let mut copies = BytesMut::with_capacity(frame.deliveries.iter().map(|delivery| delivery.event.len()).sum());
-        for delivery in &mut frame.deliveries {
-            copies.extend_from_slice(&delivery.event);
-            delivery.event = copies.split().freeze();
-        }
-        if self.consumers.get(&consumer).is_some_and(|frames| frames.send(Ok(Frame::Deliveries(frame))).is_err()) {
-            self.disconnect(consumer);
-        }
-    }
 }
 
-fn config_of(replica: &ShardReplica, topic: TopicId, group: GroupId) -> (Config, Option<Filter>) {
+fn config_of(replica: &ShardReplica, topic: TopicId, group: GroupId) -> (Config, Selection) {
     let state = replica.state();
     let mut of_topic = state.shard.partitions_of(topic);
     let Some(group) = of_topic.find_map(|(_, partition)| partition.group(group)) else { return Default::default() };
-    // The registry rejects invalid filters, so parsing cannot fail.
-    (Config::of(&group.settings), Filter::of(&group.settings).unwrap_or_default())
+    (Config::of(&group.settings), Selection::of(&group.settings))
 }
 
 /// Converts a committed failure record, whose due time is a log time, to local time.

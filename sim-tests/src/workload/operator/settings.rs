@@ -50,6 +50,14 @@ impl Operator {
                     GroupSettings { ack_deadline_ms, max_in_flight, ..Default::default() },
                 )
                 .await;
+                // Not repeated, because a cluster rejects it until its upgrade is finalized.
+                let limits = GroupSettings {
+                    max_concurrent: Some([0, 24, 200][rng.random_range(0..3)]),
+                    rate_limit: Some([0, 1_000][rng.random_range(0..2)]),
+                    fair_header: Some(["", "tenant"][rng.random_range(0..2)].into()),
+                    ..Default::default()
+                };
+                let _ = self.client.groups().configure(topic, group, limits).await;
                 format!("the limits of {group}")
             }
             4 if plan.has(Activity::KeyedCalls) || plan.has(Activity::QueuedCalls) => {

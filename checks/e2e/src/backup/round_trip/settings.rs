@@ -32,6 +32,9 @@ const GROUP_FLAGS: &str = "--ack-deadline 5s
 --backoff-factor 3
 --backoff-jitter 0.75
 --max-in-flight 7
+--max-concurrent 5
+--rate-limit 90/m
+--fair-header tenant
 --order none
 --pause
 --dead-letter-topic rejects

@@ -300,6 +300,10 @@ impl TopicBuilder<'_> {
             // A running group could skip events that do not match.
             filter: paused.then(|| "type = order and header.number".to_owned()),
             accept: dice.flip().then(|| "application/json".to_owned()),
+            max_concurrent: dice.maybe(1..100),
+            rate_limit: dice.maybe(1..100),
+            rate_period_ms: dice.maybe(1_000..100_000),
+            fair_header: dice.flip().then(|| "tenant".to_owned()),
         };
         self.client.groups().create(self.name, "idle", dice.pick(&[StartAt::Earliest, StartAt::Now]), settings).await?;
         let mut ranges = Vec::new();

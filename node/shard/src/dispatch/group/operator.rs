@@ -22,7 +22,8 @@ impl DispatchTask {
                 ranges.into_iter().map(|range| self.park_pending(partition, range)).sum()
             }
             OperatorAction::Park => {
-                let message = "the shard has too many dead letters that are not stored yet; run `weft check` for the cause";
+                let message =
+                    "the shard has too many dead letters that are not stored yet; run `weft check` for the cause";
                 let error = weft_host::capacity::overloaded("outbox_records_max", OUTBOX_RECORDS_MAX as u64, message);
                 return drop(reply.send(vec![AckRefusal { range: None, error: Some(error) }]));
             }

@@ -1,0 +1,114 @@
+//! Chooses the next events to deliver, and requests more from the log.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use super::Dispatcher;
+use crate::delivery::queues::ReadyEvent;
+use crate::delivery::window::{Phase, Window};
+use crate::delivery::{Config, Delivery, Effect};
+
+impl Dispatcher {
+    /// Returns the number of deliveries that wait only for [`Input::Permit`](crate::delivery::Input::Permit). It may include events
+    /// that were settled while they waited.
+    pub fn wanted_permits(&self) -> u64 {
+        if self.config.paused || self.is_suspended { 0 } else { self.ready_events().min(self.consumers.free()) }
+    }
+
+    fn ready_events(&self) -> u64 {
+        let queued = self.queues.available(capacity(&self.windows, &self.config));
+        (self.redeliveries.len() + self.ready.len() + queued) as u64
+    }
+
+    /// Delivers ready events while consumers have credit, up to `permits` events.
+    pub(super) fn dispatch(&mut self, now: Instant, mut permits: u64, effects: &mut Vec<Effect>) {
+        if self.config.paused || self.is_suspended {
+            return;
+        }
+        if !self.holds.released.is_empty() {
+            self.ready.extend(self.holds.released.drain(..));
+        }
+        let deadline = now + self.config.ack_deadline;
+        loop {
+            if self.config.is_fair {
+                self.sort_into_lanes();
+            }
+            if permits == 0 || self.consumers.free() == 0 {
+                break;
+            }
+            let Some((place, preferred)) = self.pop_ready() else { break };
+            if self.phase(place) != Some(Phase::Ready) {
+                continue;
+            }
+            let window = self.windows.get_mut(&place.0).expect("its phase was just read");
+            if window.is_expired(place.1, now) {
+                let next = window.finish(place.1, Phase::Acked);
+                self.ready.extend(next.map(|next| ((place.0, next), None)));
+                effects.push(Effect::Expire { partition: place.0, offset: place.1 });
+                continue;
+            }
+            if !self.holds.is_empty()
+                && let Some(key_hash) = window.key_hash(place.1)
+                && self.holds.defer((place.0, key_hash), (place, preferred))
+            {
+                continue;
+            }
+            if window.in_flight() >= self.config.max_in_flight {
+                self.queues.push_back(0, (place, preferred));
+                continue;
+            }
+            let consumer = self.consumers.choose(preferred).expect("there is free credit");
+            let (attempt, bytes) = window.deliver(place.1, consumer, deadline);
+            window.blame(place.1).is_sole = !self.isolating.contains(&consumer);
+            self.timers.deadline(deadline, place);
+            self.consumers.assign(consumer, Delivery { partition: place.0, offset: place.1, attempt }, bytes);
+            permits -= 1;
+        }
+    }
+
+    fn pop_ready(&mut self) -> Option<ReadyEvent> {
+        let again = self.redeliveries.pop_front().map(|place| (place, None));
+        again.or_else(|| self.queues.pop(capacity(&self.windows, &self.config))).or_else(|| self.ready.pop_front())
+    }
+
+    /// Moves all ready events to their lanes. Redeliveries take priority only within a lane, so that one whose events keep failing
+    /// does not delay the others.
+    fn sort_into_lanes(&mut self) {
+        let lane_of = |(partition, offset)| self.windows.get(&partition).map_or(0, |window| window.lane(offset));
+        for place in self.redeliveries.drain(..).rev() {
+            self.queues.push_front(lane_of(place), (place, None));
+        }
+        for event in self.ready.drain(..) {
+            self.queues.push_back(lane_of(event.0), event);
+        }
+    }
+
+    /// Requests events only while consumers have spare credit, so that memory use follows the consumers and not the
+    /// backlog. A fair group fills its windows, to find the other lanes behind a backlog. Waits until a quarter of the window is
+    /// free, so that a batch is not read again for each event.
+    pub(super) fn request_events(&mut self, effects: &mut Vec<Effect>) {
+        let has_demand = self.ready_events() < self.consumers.free() && !self.config.paused;
+        let reads_ahead = self.config.is_fair && !self.config.paused;
+        let quarter = self.quarter();
+        for (partition, window) in &mut self.windows {
+            if window.wanted {
+                continue;
+            }
+            let is_needed = has_demand && !self.queues.contains(*partition) && !self.holds.blocks(*partition);
+            if is_needed || window.reservations.awaits_events(window.next_offset()) {
+                window.set_aside_slow_events(quarter, &self.config);
+            } else if !reads_ahead {
+                continue;
+            }
+            if window.free_slots(&self.config) >= quarter {
+                window.wanted = true;
+                effects.push(Effect::WantMore { partition: *partition, from: window.next_offset() });
+            }
+        }
+    }
+}
+
+/// Returns a function that tells how many more events of a partition `max_in_flight` allows.
+fn capacity<'a>(windows: &'a BTreeMap<u32, Window>, config: &'a Config) -> impl Fn(u32) -> usize + 'a {
+    |partition| config.max_in_flight.saturating_sub(windows.get(&partition).map_or(0, Window::in_flight))
+}

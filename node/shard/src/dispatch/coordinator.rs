@@ -1,0 +1,84 @@
+//! Serves and sends the requests for permits under a group's rate and concurrency limits.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message as _;
+use tokio::time::Instant;
+use weft_cluster_base::errors::error;
+use weft_cluster_base::ids::{GroupId, NodeId, PartitionId, TopicId};
+use weft_cluster_events::delivery::Config;
+use weft_cluster_events::permits::Ledger;
+use weft_link::Lane;
+use weft_proto::internal::v1::control_response::Response;
+use weft_proto::internal::v1::{ControlResponse, DeliverReply, PermitRequest, PermitResponse};
+use weft_proto::v1::{Error, ErrorCode};
+
+use crate::ShardManager;
+use crate::replica::ShardReplica;
+
+/// Shorter than the warm-up, so that a former coordinator's permits are never used after the next one has begun to grant.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the partition whose leader coordinates the groups of the request's topic.
+fn coordinating_partition(request: &PermitRequest) -> PartitionId {
+    PartitionId { topic: TopicId(request.topic), index: 0 }
+}
+
+impl ShardManager {
+    /// Grants permits to deliver events of a group with limits.
+    ///
+    /// # Errors
+    ///
+    /// `NOT_OWNER` if this node is not the group's coordinator, and `NOT_READY` if its shard does not have the group.
+    pub fn grant_permits(&self, request: &PermitRequest) -> Result<PermitResponse, Error> {
+        let id = coordinating_partition(request);
+        let replica = self.replica_of(id)?;
+        let epoch = replica.acting()?.epoch;
+        replica.record_acting(epoch);
+        let now = Instant::now().into_std();
+        let since = now.checked_sub(Duration::from_millis(replica.acting_ms())).unwrap_or(now);
+
+        let state = replica.state();
+        let group_of = |topic, group| state.shard.partition(PartitionId { topic, index: 0 })?.group(group);
+        let key = (id.topic, GroupId(request.group));
+        let group = group_of(key.0, key.1).ok_or_else(|| error(ErrorCode::NotReady, "its shard lacks the group"))?;
+        let mut ledgers = replica.dispatchers.ledgers.lock();
+        if ledgers.get(&key).is_none_or(|(of, _)| *of != epoch) {
+            ledgers.retain(|(topic, group), (of, _)| *of == epoch && group_of(*topic, *group).is_some());
+        }
+        let (_, ledger) = ledgers.entry(key).or_insert_with(|| (epoch, Ledger::new(since)));
+        Ok(ledger.request(now, &Config::of(&group.settings), request))
+    }
+}
+
+/// Sends one request to the group's coordinator. Fails as soon as another node takes that role.
+pub(super) async fn request(replica: Arc<ShardReplica>, request: PermitRequest) -> Result<PermitResponse, String> {
+    let id = coordinating_partition(&request);
+    let mut view = replica.shared.view.clone();
+    let owner = view.borrow_and_update().owner_of(id);
+    let node = owner.ok_or("the shard of partition 0 has no leader")?.node;
+    tokio::select! {
+        biased;
+        response = request_node(&replica, node, request) => response,
+        () = async { drop(view.wait_for(|view| view.owner_of(id) != owner).await) } => {
+            Err("the shard of partition 0 is changing its leader".to_owned())
+        }
+    }
+}
+
+async fn request_node(replica: &ShardReplica, node: NodeId, request: PermitRequest) -> Result<PermitResponse, String> {
+    let shared = &replica.shared;
+    if node == shared.me() {
+        let manager = shared.manager().ok_or("the node is stopping")?;
+        return manager.grant_permits(&request).map_err(|error| error.message);
+    }
+    let body = DeliverReply { permits: Some(request), ..DeliverReply::default() }.encode_to_vec();
+    let response = shared.links.request(node, Lane::Deliver, vec![body.into()], REQUEST_TIMEOUT).await;
+    let response = response.map_err(|error| error.to_string())?;
+    match ControlResponse::decode(response).ok().and_then(|response| response.response) {
+        Some(Response::Permits(response)) => Ok(response),
+        Some(Response::Error(error)) => Err(error.message),
+        _ => Err("the response is invalid".to_owned()),
+    }
+}
