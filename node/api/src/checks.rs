@@ -263,10 +263,10 @@ pub fn settle_events(request: &SettleEventsRequest, partitions: u32) -> Result<S
     topic(&request.namespace, &request.topic)?;
     name("group", &request.group)?;
     let settlement = match Settlement::try_from(request.settlement) {
-        Ok(settlement @ (Settlement::Skip | Settlement::Redeliver | Settlement::RetryParked)) => settlement,
+        Ok(settlement) if settlement != Settlement::Unspecified => settlement,
         _ => {
             return Err(invalid(format!(
-                "settlement is {}; use 1 (skip), 2 (redeliver) or 3 (retry parked)",
+                "settlement is {}; use 1 (skip), 2 (redeliver), 3 (retry parked), 4 (retry now) or 5 (park)",
                 request.settlement
             )));
         }

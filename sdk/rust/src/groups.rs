@@ -8,7 +8,8 @@ use weft_proto::v1::topics_client::TopicsClient;
 use weft_proto::v1::{
     self as v1, ConfigureGroupRequest, CreateGroupRequest, DeleteGroupRequest, DescribeFlowRequest,
     DescribeGroupRequest, Group, GroupDescription, GroupFlow, GroupPosition, GroupSettings, ListGroupsRequest,
-    ListPendingEventsRequest, ListPendingEventsResponse, OffsetRange, SeekGroupRequest, SettleEventsRequest, Settlement,
+    ListPendingEventsRequest, ListPendingEventsResponse, OffsetRange, SeekGroupRequest, SettleEventsRequest,
+    Settlement,
 };
 
 use crate::client::{Client, LIST_BYTES_MAX};

@@ -51,8 +51,8 @@ pub struct Subscribe {
     /// command creates the group. Default: all events.
     #[arg(long, value_name = "CONDITIONS", default_value = "", hide_default_value = true)]
     pub filter: String,
-    /// Name of this observer. `weft topic observers` shows when it was last connected. Default: unnamed.
-    #[arg(long, conflicts_with = "group")]
+    /// Name of this subscriber in `weft topic observers`, or with --group in `weft group describe`. Default: unnamed.
+    #[arg(long)]
     pub name: Option<String>,
     /// Exit after this many events. Default: no limit.
     #[arg(long, value_name = "N")]

@@ -370,6 +370,7 @@ async fn open_subscription(
     let spec = spec(sessions, caller, &topic, partitions, Some(GroupId(group.id)), consumer, |shards| {
         CreditSplit::share(shards, credit)
     });
+    let spec = DeliverySpec { name: open.consumer_name.clone(), ..spec };
     let (continuity, options) = continuity(sessions, &mut open, &topic, (consumer, is_shared));
     let deliveries = sessions.inner.forward.consume(&spec, options.clone());
     let ack_deadline_ms = ack_deadline_ms(&group);
@@ -466,6 +467,9 @@ async fn join(
     topic: &TopicRecord,
 ) -> Result<GroupRecord, Error> {
     checks::name("group", &open.group)?;
+    if !open.consumer_name.is_empty() {
+        checks::name("consumer", &open.consumer_name)?;
+    }
     let start = checks::group_start(open.start)? as u32;
     let ack_deadline_ms = checks::ack_deadline_ms(open.ack_deadline_ms)?;
     if open.partition.is_some() || open.until_end || !open.name.is_empty() || !open.offsets.is_empty() {

@@ -628,9 +628,10 @@ impl Handle {
         self.nack_because(delay, "");
     }
 
-    /// Like [`Handle::nack`], with a reason that is recorded if this failure exhausts the group's `max_deliveries`.
+    /// Like [`Handle::nack`], with a reason that is listed as the event's last error.
     ///
-    /// The reason is truncated to 1,024 bytes, and stored in a header of the parked event.
+    /// The reason is truncated to 1,024 bytes. If this failure exhausts the group's `max_deliveries`, it is stored in a header of the
+    /// parked event.
     pub fn nack_because(&self, delay: Duration, reason: impl Into<String>) {
         let delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX);
         self.refuse(NackKind::Redeliver { delay_ms, reason: reason.into() });

@@ -101,6 +101,11 @@ impl ConsumerBuilder {
         ConsumerBuilder { batching: Batching { events_max, wait_max }, ..self }
     }
 
+    /// Sets a name under which the consumer and its running events are listed, such as its host name.
+    pub fn name(self, name: &str) -> Self {
+        ConsumerBuilder { template: self.template.name(name), ..self }
+    }
+
     /// Sets the start position of a new group: `Earliest`, the default, or `Now`.
     pub fn start(self, start: StartAt) -> Self {
         ConsumerBuilder { template: self.template.start(start), ..self }

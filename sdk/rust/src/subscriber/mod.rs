@@ -173,7 +173,7 @@ impl SubscriberBuilder {
         self
     }
 
-    /// Sets a name under which the observer is listed, even after it disconnects. For observers only.
+    /// Sets a name under which the subscriber is listed, such as its host name. An observer stays listed after it disconnects.
     pub fn name(mut self, name: &str) -> Self {
         self.name = name.to_owned();
         self
@@ -206,7 +206,8 @@ impl SubscriberBuilder {
             return Err(Error::invalid("a group must start at the earliest event or now, on all partitions"));
         }
         let credit = self.credit.unwrap_or(group::CREDIT);
-        let open = SubscribeOpen { group: name.to_owned(), credit, watch_settings: true, ..self.frame() };
+        let mut open = SubscribeOpen { group: name.to_owned(), credit, watch_settings: true, ..self.frame() };
+        open.consumer_name = std::mem::take(&mut open.name);
         if self.updates_group {
             self.configure_group(&open).await?;
         }

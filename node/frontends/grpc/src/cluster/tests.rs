@@ -18,8 +18,8 @@ use weft_control::metadata::topics::{PartitionOwners, TopicAdmin};
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
-    CreateGroup, CreateTopic, GroupStat, NodeRecord, PartitionStat, PendingQuery, PlanSeats, PlanShards, PlannedShard, RegisterNode,
-    SeatsTaken, Settle, TruncatePartition,
+    CreateGroup, CreateTopic, GroupStat, NodeRecord, PartitionStat, PendingQuery, PlanSeats, PlanShards, PlannedShard,
+    RegisterNode, SeatsTaken, Settle, TruncatePartition,
 };
 use weft_proto::v1::cluster_client::ClusterClient;
 use weft_proto::v1::{ErrorCode, Retry};

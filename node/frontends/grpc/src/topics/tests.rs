@@ -13,8 +13,8 @@ use weft_control::metadata::topics::PartitionOwners;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{
-    CreateGroup, FlowCounts, GroupMember, GroupStat, NodeRecord, PartitionStat, PendingQuery, RegisterNode, SetFeatureLevel, Settle,
-    TruncatePartition,
+    CreateGroup, FlowCounts, GroupMember, GroupStat, NodeRecord, PartitionStat, PendingQuery, RegisterNode,
+    SetFeatureLevel, Settle, TruncatePartition,
 };
 use weft_proto::v1::topics_client::TopicsClient;
 use weft_proto::v1::{ErrorCode, Retry};
