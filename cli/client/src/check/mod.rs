@@ -1,5 +1,6 @@
 //! `weft check`: reports the problems of a deployment, with their remedies. The rules are in `weft_cluster_registry::operate`.
 
+mod groups;
 pub mod machine;
 mod warnings;
 
@@ -65,6 +66,9 @@ pub async fn collect_findings(
     of_cluster.extend(services(target).await);
     of_cluster.extend(warnings::blocked_queues(&status.blocked_queues));
     of_cluster.extend(transactions(target).await);
+    if let Ok(client) = target.connect().await {
+        of_cluster.extend(groups::check(&client).await);
+    }
     let mut found: Vec<NodeFinding> =
         of_cluster.into_iter().map(|finding| NodeFinding { node: String::new(), finding }).collect();
     let mut unseen = Vec::new();
@@ -79,6 +83,7 @@ pub async fn collect_findings(
                 let node = machine::name(&page);
                 let measures = machine::measures(&page, members);
                 let of_node = check::node(&measures).into_iter().chain(warnings::kubernetes(&page));
+                let of_node = of_node.chain(warnings::token_changes(&page, std::time::SystemTime::now()));
                 let of_node = of_node.chain(warnings::network_policies(&policies));
                 found.extend(of_node.map(|finding| NodeFinding { node: node.clone(), finding }));
             }

@@ -1,0 +1,150 @@
+//! Finds the consumer groups whose oldest retrying event keeps failing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use tokio::time::{Instant, timeout_at};
+use weft_cli_base::output::plural;
+use weft_cluster_registry::operate::check::{Finding, Verdict};
+use weft_cluster_registry::registry::names::ALL_NAMESPACES;
+use weft_sdk::{Client, FailingEvent, TopicDescription};
+
+/// Time limit for all topics together.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of topics that are described concurrently.
+const DESCRIBES_AT_ONCE: usize = 16;
+/// Number of groups that get a finding of their own.
+const LISTED_MAX: usize = 10;
+
+struct FailingGroup {
+    namespace: String,
+    topic: String,
+    group: String,
+    event: FailingEvent,
+}
+
+/// Checks the groups of all namespaces. A cluster that cannot list its topics gives no finding.
+pub(super) async fn check(client: &Client) -> Vec<Finding> {
+    let until = Instant::now() + TIMEOUT;
+    let Ok(topics) = timeout_at(until, consumed_topics(client)).await else {
+        return vec![unchecked("the groups could not be listed in time".to_owned())];
+    };
+    let mut unchecked_topics = topics.len();
+    let describes = stream::iter(topics).map(|(namespace, topic)| {
+        let topics = client.in_namespace(&namespace).topics();
+        async move { topics.describe(&topic).await }
+    });
+    let mut describes = describes.buffer_unordered(DESCRIBES_AT_ONCE);
+
+    let mut failing = Vec::new();
+    while let Ok(Some(described)) = timeout_at(until, describes.next()).await {
+        if let Ok(described) = described {
+            unchecked_topics -= 1;
+            failing.extend(failing_groups(described));
+        }
+    }
+
+    let mut found = findings(failing);
+    if unchecked_topics > 0 {
+        found.push(unchecked(format!("the groups of {} could not be checked", plural(unchecked_topics, "topic"))));
+    }
+    found
+}
+
+/// Returns the namespace and name of each topic that has a group.
+async fn consumed_topics(client: &Client) -> BTreeSet<(String, String)> {
+    let mut namespaces = BTreeMap::<String, BTreeSet<String>>::new();
+    for topic in client.in_namespace(ALL_NAMESPACES).topics().list().await.unwrap_or_default() {
+        namespaces.entry(topic.namespace).or_default().insert(topic.name);
+    }
+
+    let mut consumed = BTreeSet::new();
+    for (namespace, mut topics) in namespaces {
+        if let Ok(groups) = client.in_namespace(&namespace).groups().list(None).await {
+            topics = groups.into_iter().map(|group| group.topic).collect();
+        }
+        consumed.extend(topics.into_iter().map(|topic| (namespace.clone(), topic)));
+    }
+    consumed
+}
+
+/// Omits paused groups, whose events are not retried.
+fn failing_groups(described: TopicDescription) -> Vec<FailingGroup> {
+    let topic = described.topic.unwrap_or_default();
+    let mut failing = Vec::new();
+    for group in described.groups {
+        let is_paused = group.group.and_then(|group| group.settings).is_some_and(|settings| settings.paused());
+        if !is_paused && let Some(event) = group.failing {
+            let namespace = topic.namespace.clone();
+            failing.push(FailingGroup { namespace, topic: topic.name.clone(), group: group.name, event });
+        }
+    }
+    failing
+}
+
+/// The findings quote no error, because errors can contain event data, and support bundles contain the findings.
+fn findings(mut failing: Vec<FailingGroup>) -> Vec<Finding> {
+    failing.sort_by(|a, b| (&a.namespace, &a.topic, &a.group).cmp(&(&b.namespace, &b.topic, &b.group)));
+    let unlisted = failing.split_off(failing.len().min(LISTED_MAX)).len();
+    let mut findings: Vec<Finding> = failing.iter().map(finding).collect();
+    if unlisted > 0 {
+        findings.push(Finding {
+            about: "groups",
+            verdict: Verdict::Bad,
+            message: format!("events keep failing in {}", plural(unlisted, "more group")),
+            remedy: "see the Groups page of the console".to_owned(),
+        });
+    }
+    findings
+}
+
+fn finding(FailingGroup { namespace, topic, group, event }: &FailingGroup) -> Finding {
+    let FailingEvent { partition, offset, failures } = event;
+    Finding {
+        about: "groups",
+        verdict: Verdict::Bad,
+        message: format!("event {partition}/{offset} of topic {topic} has failed {failures} times in group {group}"),
+        remedy: format!("weft group pending list {topic} {group} --failed --namespace {namespace}"),
+    }
+}
+
+fn unchecked(message: String) -> Finding {
+    Finding { about: "groups", verdict: Verdict::Warn, message, remedy: "run this command again".to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_sdk::{Group, GroupDescription, GroupSettings, Topic};
+
+    use super::*;
+
+    fn group(name: &str, failures: u32, is_paused: bool) -> GroupDescription {
+        let settings = GroupSettings { paused: Some(is_paused), ..GroupSettings::default() };
+        GroupDescription {
+            name: name.into(),
+            group: Some(Group { settings: Some(settings), ..Group::default() }),
+            failing: (failures > 0).then_some(FailingEvent { partition: 3, offset: 17, failures }),
+            ..GroupDescription::default()
+        }
+    }
+
+    fn check_groups(groups: Vec<GroupDescription>) -> Vec<Finding> {
+        let topic = Topic { name: "orders".into(), namespace: "eu".into(), ..Topic::default() };
+        findings(failing_groups(TopicDescription { topic: Some(topic), groups, ..TopicDescription::default() }))
+    }
+
+    #[test]
+    fn reports_failing_groups_unless_they_are_paused() {
+        let found = check_groups(vec![group("audit", 0, false), group("billing", 6, false), group("mail", 9, true)]);
+        let [Finding { verdict: Verdict::Bad, message, remedy, .. }] = &found[..] else { panic!("{found:?}") };
+        assert_eq!(message, "event 3/17 of topic orders has failed 6 times in group billing");
+        assert_eq!(remedy, "weft group pending list orders billing --failed --namespace eu");
+    }
+
+    #[test]
+    fn counts_the_groups_beyond_the_limit() {
+        let found = check_groups(vec![group("billing", 5, false); LISTED_MAX + 2]);
+        assert_eq!(found[LISTED_MAX].message, "events keep failing in 2 more groups");
+    }
+}
