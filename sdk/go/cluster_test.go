@@ -57,6 +57,8 @@ func TestWithCluster(t *testing.T) {
 		"pause":      pausesAndResumes,
 		"batches":    consumesCompressedEventsInBatches,
 		"tickets":    cancelsDelayedEvents,
+		"replace":    replacesDelayedEvents,
+		"limits":     setsGroupLimits,
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -143,6 +145,33 @@ func cancelsDelayedEvents(t *testing.T, ctx context.Context, client *weft.Client
 	want(t, must(client.DescribeTicket(ctx, "reminders", kept)).State, weftv1.TicketState_TICKET_STATE_WAITING)
 	_, err = client.DescribeTicket(ctx, "reminders", weft.Receipt{Partition: kept.Partition, Ticket: 1000, Delayed: true})
 	wantError(t, err, weft.ErrNotFound)
+}
+
+func replacesDelayedEvents(t *testing.T, ctx context.Context, client *weft.Client) {
+	must(client.CreateTopic(ctx, "carts", weft.WithPartitions(4), weft.WithDedupWindow(time.Minute)))
+	reminder := weft.Event{ID: "cart-7", Source: "shop", Headers: map[string]string{"tenant": "a"}, Delay: time.Hour, Replace: true}
+	must(client.Publish(ctx, "carts", reminder))
+	second := must(client.Publish(ctx, "carts", reminder))
+	want(t, len(reminder.Headers), 1)
+
+	waiting := must(client.ListDelayed(ctx, "carts", "")).Events
+	want(t, len(waiting), 1)
+	want(t, waiting[0].Ticket, second.Ticket)
+	want(t, must(client.CancelDelayed(ctx, "carts", "", "cart-7")), false)
+	want(t, must(client.CancelDelayed(ctx, "carts", "shop", "cart-7")), true)
+}
+
+func setsGroupLimits(t *testing.T, ctx context.Context, client *weft.Client) {
+	must(client.CreateTopic(ctx, "limited", weft.WithPartitions(1)))
+	limits := []weft.GroupOption{weft.WithMaxConcurrent(4), weft.WithRateLimit(100, time.Minute), weft.WithFairHeader("tenant")}
+	settings := must(client.CreateGroup(ctx, "limited", "billing", limits...)).Settings
+	want(t, settings.GetRateLimit(), uint32(100))
+	want(t, settings.GetRatePeriodMs(), uint32(60_000))
+	want(t, settings.GetFairHeader(), "tenant")
+
+	settings = must(client.ConfigureGroup(ctx, "limited", "billing", weft.WithRateLimit(0, 0))).Settings
+	want(t, settings.GetRateLimit(), uint32(0))
+	want(t, settings.GetMaxConcurrent(), uint32(4))
 }
 
 func pausesAndResumes(t *testing.T, ctx context.Context, client *weft.Client) {

@@ -1,10 +1,13 @@
 package weft
 
 import (
+	"maps"
 	"time"
 
 	"weft.local/weft/weftv1"
 )
+
+const replaceHeader = "weft-replace"
 
 // Event is a message with the attributes of CloudEvents. All fields are optional.
 type Event struct {
@@ -31,6 +34,9 @@ type Event struct {
 	DeliverAt time.Time
 	// Delay sets DeliverAt relative to the local clock, if DeliverAt is zero.
 	Delay time.Duration
+	// Replace makes the event replace the waiting delayed events with the same Key, Source and ID, instead of being
+	// their duplicate. The topic must deduplicate.
+	Replace bool
 	// EmptyKey distinguishes a zero-length key from a missing one, for Kafka clients. Key must be empty.
 	EmptyKey bool
 	// NullData distinguishes a missing payload from a zero-length one, for Kafka clients. Data must be empty.
@@ -69,8 +75,13 @@ func (e *Event) toProto() *weftv1.Event {
 		EmptyKey:        e.EmptyKey,
 		NullData:        e.NullData,
 	}
-	if e.DeliverAt.IsZero() && e.Delay > 0 {
+	// Only an event with a delivery time replaces others.
+	if e.DeliverAt.IsZero() && (e.Delay > 0 || e.Replace) {
 		message.DeliverAtMs = time.Now().Add(e.Delay).UnixMilli()
+	}
+	if e.Replace {
+		message.Headers = map[string]string{replaceHeader: "true"}
+		maps.Copy(message.Headers, e.Headers)
 	}
 	for _, header := range e.RawHeaders {
 		message.RawHeaders = append(message.RawHeaders, &weftv1.RawHeader{Name: header.Name, Value: header.Value})

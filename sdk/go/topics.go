@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"weft.local/weft/weftv1"
 )
@@ -149,6 +150,28 @@ func WithMaxDeliveries(count int) GroupOption {
 	return func(r *weftv1.CreateGroupRequest) { r.Settings.MaxDeliveries = proto.Uint32(toUint32(count)) }
 }
 
+// WithMaxConcurrent limits the unacked events of the whole group: 1 to 1,000,000, or 0 for no limit, the default.
+func WithMaxConcurrent(events int) GroupOption {
+	return func(r *weftv1.CreateGroupRequest) { r.Settings.MaxConcurrent = proto.Uint32(toUint32(events)) }
+}
+
+// WithRateLimit limits the whole group to 1 to 1,000,000 deliveries per period of 1 second to 1 day. With 0 deliveries,
+// the default, there is no limit, and the period is ignored.
+func WithRateLimit(deliveries int, period time.Duration) GroupOption {
+	return func(r *weftv1.CreateGroupRequest) {
+		r.Settings.RateLimit = proto.Uint32(toUint32(deliveries))
+		if deliveries != 0 {
+			r.Settings.RatePeriodMs = proto.Uint32(toMillis(period))
+		}
+	}
+}
+
+// WithFairHeader makes the values of an event header, such as "tenant", take turns. With an empty name, the default,
+// the oldest events are delivered first.
+func WithFairHeader(name string) GroupOption {
+	return func(r *weftv1.CreateGroupRequest) { r.Settings.FairHeader = &name }
+}
+
 // WithFilter skips events that do not match a filter, such as "type = order.placed".
 func WithFilter(filter string) GroupOption {
 	return func(r *weftv1.CreateGroupRequest) { r.Settings.Filter = &filter }
@@ -160,7 +183,11 @@ func (c *Client) CreateGroup(ctx context.Context, topic, group string, options .
 	for _, option := range options {
 		option(request)
 	}
-	return weftv1.NewTopicsClient(c.atMostOnce()).CreateGroup(ctx, request)
+	created, err := weftv1.NewTopicsClient(c.atMostOnce()).CreateGroup(ctx, request)
+	if err == nil {
+		c.warnOfIgnoredLimits(topic, request.Settings, created)
+	}
+	return created, err
 }
 
 // ConfigureGroup changes the given settings of a consumer group, whose consumers stay connected. It fails with
@@ -171,7 +198,23 @@ func (c *Client) ConfigureGroup(ctx context.Context, topic, group string, option
 		option(declared)
 	}
 	request := &weftv1.ConfigureGroupRequest{Topic: topic, Namespace: c.config.namespace, Group: group, Settings: declared.Settings}
-	return weftv1.NewTopicsClient(c.idempotent()).ConfigureGroup(ctx, request)
+	changed, err := weftv1.NewTopicsClient(c.idempotent()).ConfigureGroup(ctx, request)
+	if err == nil {
+		c.warnOfIgnoredLimits(topic, request.Settings, changed)
+	}
+	return changed, err
+}
+
+// warnOfIgnoredLimits reports each declared limit that a group lacks, because an older node drops unknown fields.
+func (c *Client) warnOfIgnoredLimits(topic string, declared *weftv1.GroupSettings, group *weftv1.Group) {
+	wanted, actual := declared.ProtoReflect(), group.GetSettings().ProtoReflect()
+	for _, name := range []protoreflect.Name{"max_concurrent", "rate_limit", "rate_period_ms", "fair_header"} {
+		field := wanted.Descriptor().Fields().ByName(name)
+		if wanted.Has(field) && !wanted.Get(field).Equal(actual.Get(field)) {
+			c.config.logger.Warn("weft: the group lacks a declared setting; configure it once all nodes run release 0.6 or later",
+				"topic", topic, "group", group.GetName(), "setting", name, "declared", wanted.Get(field).String(), "actual", actual.Get(field).String())
+		}
+	}
 }
 
 // DescribeGroup returns a consumer group with its progress and members, or [ErrUnknownGroup].

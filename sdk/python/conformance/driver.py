@@ -109,6 +109,15 @@ class Driver:
         starts = await self.client(command).truncate_topic(command["topic"], before, partition=command.get("partition"))
         return {"starts": starts}
 
+    async def cancel_delayed(self, command: Json) -> Json:
+        client = self.client(command)
+        event = command["event"]
+        return {"cancelled": await client.cancel_delayed(command["topic"], event["id"], **present(event, "source"))}
+
+    async def list_delayed(self, command: Json) -> Json:
+        page = await self.client(command).list_delayed(command["topic"], **present(command, "page_token"))
+        return {"ids": [event.id for event in page.events], "next_page_token": page.next_page_token}
+
     async def create_group(self, command: Json) -> None:
         options = present(command, "max_deliveries")
         if command.get("ack_deadline_ms"):

@@ -46,6 +46,7 @@ def _attributes(event: Json) -> weft.EventOptions:
             for header in event.get("raw_headers", [])
         ],
         delay=event.get("delay_ms", 0) / 1000,
+        replace=event.get("replace", False),
     )
 
 

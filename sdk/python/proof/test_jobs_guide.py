@@ -42,8 +42,7 @@ def code_blocks(language: str, heading: str | None = None) -> list[str]:
 
 
 def run_commands(heading: str) -> None:
-    [commands] = code_blocks("sh", heading)
-    for line in commands.splitlines():
+    for line in "".join(code_blocks("sh", heading)).splitlines():
         program, *arguments = shlex.split(line)
         assert program == "weft"
         subprocess.run([os.environ.get("WEFT_BIN", program), *arguments], check=True, timeout=TIMEOUT_S)
@@ -129,7 +128,7 @@ def test_worker_retries_a_failing_job_and_finishes_the_others(client: Client) ->
         wait_for(lambda: "attempt 2" in output() and lag(client, "emails", "mailer") == 1)
         worker.terminate()
         assert worker.wait(TIMEOUT_S) == -signal.SIGTERM
-    assert output().count("ada@example.com") == 1
+    assert output().count("ada@example.com") == output().count("bob@example.com") == 1
 
     with running("worker.py"):
         client.configure_group("emails", "mailer", max_deliveries=1)
@@ -139,8 +138,7 @@ def test_worker_retries_a_failing_job_and_finishes_the_others(client: Client) ->
 
 
 def test_retry_settings_last_as_long_as_stated(client: Client) -> None:
-    [commands] = code_blocks("sh", "Worker")
-    [flags] = re.findall(r"weft group create emails mailer (.*)", commands)
+    [flags] = re.findall(r"weft group create emails mailer (.*)", GUIDE.read_text())
     assert flags in code_blocks("sh", "Django")[0]
     client.create_topic("retried")
     binary = os.environ.get("WEFT_BIN", "weft")
@@ -197,16 +195,21 @@ def test_saga_ships_or_compensates(client: Client) -> None:
     assert commands("late") == ["charge", "restock", "refund"]
 
 
-def test_reminder_can_be_cancelled_until_it_is_delivered(client: Client) -> None:
+def test_reminder_can_be_rescheduled_and_cancelled_until_it_is_delivered(client: Client) -> None:
     run_commands("Reminder")
     recipe = runpy.run_path("reminder.py")
     remind, cancel = recipe["remind"], recipe["cancel"]
-    assert cancel(client, *remind(client, "cancelled", 3600))
-    due = remind(client, "due", 1)
-    wait_for(lambda: stored(client, "reminders"))
-    assert not cancel(client, *due)
-    assert not cancel(client, *remind(client, "immediate", 0))
-    assert sorted(reminder.text for reminder in stored(client, "reminders")) == ["due", "immediate"]
+    for booking in ["cancelled", "earlier", "immediate", "later", "renewed"]:
+        remind(client, booking, 3600)
+    assert cancel(client, "cancelled")
+    assert cancel(client, "renewed")
+    for booking, delay in [("earlier", 1), ("immediate", 0), ("later", 7200), ("renewed", 1)]:
+        remind(client, booking, delay)
+
+    wait_for(lambda: len(stored(client, "reminders")) >= 3)
+    assert not cancel(client, "earlier")
+    assert sorted(reminder.text for reminder in stored(client, "reminders")) == ["earlier", "immediate", "renewed"]
+    assert [waiting.id for waiting in client.list_delayed("reminders").events] == ["later"]
 
 
 def test_outbox_publishes_committed_rows_once_although_the_relay_is_killed(client: Client, postgres: Postgres) -> None:

@@ -120,6 +120,41 @@ def test_a_delayed_event_is_cancelled_by_its_ticket(blocking_client):
     assert raised.value.code is weft.ErrorCode.NOT_FOUND
 
 
+def test_a_delayed_event_is_replaced_and_cancelled_by_its_id(blocking_client):
+    def remind(text, delay):
+        return blocking_client.publish("carts", text, replace=True, id="cart-7", source="shop", delay=delay)
+
+    blocking_client.create_topic("carts", partitions=4, dedup_window=60)
+    remind("first", 3600)
+    second = remind("second", 7200)
+    assert [(each.id, each.ticket) for each in blocking_client.list_delayed("carts").events] == [
+        ("cart-7", second.ticket)
+    ]
+    assert not blocking_client.cancel_delayed("carts", "cart-7")
+    assert blocking_client.cancel_delayed("carts", "cart-7", source="shop")
+
+    remind("third", 3600)
+    remind("now", 0)
+    assert blocking_client.observe("carts", start="earliest").receive(30).text == "now"
+    assert not blocking_client.list_delayed("carts").events
+
+
+def test_a_groups_limits_are_set_and_one_that_differs_is_reported(blocking_client, caplog):
+    def limits(group):
+        settings = group.settings
+        return settings.max_concurrent, settings.rate_limit, settings.rate_period_ms, settings.fair_header
+
+    blocking_client.create_topic("limited", partitions=1)
+    declared = {"max_concurrent": 4, "rate_limit": 100, "rate_period": 60, "fair_header": "tenant"}
+    assert limits(blocking_client.create_group("limited", "billing", **declared)) == (4, 100, 60_000, "tenant")
+    assert limits(blocking_client.configure_group("limited", "billing", max_concurrent=0)) == (0, 100, 60_000, "tenant")
+    assert "declared" not in caplog.text
+
+    blocking_client.create_group("limited", "billing", exist_ok=True, **declared)
+    assert caplog.text.count("declared") == 1
+    assert "group billing of topic limited has max_concurrent 0, not the declared 4" in caplog.text
+
+
 def test_a_groups_backoff_is_set_and_changed(blocking_client):
     blocking_client.create_topic("backoff", partitions=1)
     settings = blocking_client.create_group("backoff", "billing", backoff=1, backoff_max=60).settings

@@ -162,6 +162,14 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
             const before = command.offset === undefined ? "now" : BigInt(command.offset);
             return { starts: await client.topics.truncate(topic, before, { partition: command.partition }) };
         }
+        case "cancel_delayed": {
+            const { id: eventId = "", source } = command.event;
+            return { cancelled: await client.cancelDelayed(topic, eventId, { source }) };
+        }
+        case "list_delayed": {
+            const page = await client.listDelayed(topic, { pageToken: command.page_token });
+            return { ids: page.events.map((event) => event.id), next_page_token: page.nextPageToken };
+        }
         case "create_group": {
             const settings = { ackDeadlineMs: command.ack_deadline_ms, maxDeliveries: command.max_deliveries };
             return void (await client.groups.create(topic, group, settings));

@@ -17,6 +17,7 @@ export interface EventJson {
     empty_key?: boolean;
     null_data?: boolean;
     delay_ms?: number;
+    replace?: boolean;
     json?: unknown;
 }
 
@@ -73,6 +74,7 @@ export interface Command {
     idempotency_key?: string;
     call_id: string;
     wait_ms?: number;
+    page_token?: string;
 }
 
 export function bytes(base64: string | undefined): Buffer {
@@ -97,6 +99,7 @@ export function optionsOf(event: EventJson): EventOptions {
         rawHeaders: event.raw_headers?.map(({ name, value }) => ({ name, value: value == null ? null : bytes(value) })),
         emptyKey: event.empty_key,
         delayMs: event.delay_ms,
+        replace: event.replace,
     };
 }
 

@@ -6,6 +6,7 @@ import { checkInteger, choose, type ErrorCode, invalidArgument, WeftError } from
 import * as pb from "./generated/weft/v1/events_pb.js";
 
 const PARTITIONERS = { weft: pb.Partitioner.UNSPECIFIED, murmur2: pb.Partitioner.MURMUR2 };
+const LIMITS = ["maxConcurrent", "rateLimit", "ratePeriodMs", "fairHeader"] as const;
 
 /** Options of {@link TopicAdmin.create}. */
 export interface TopicOptions extends CallOptions {
@@ -34,7 +35,7 @@ export interface TruncateOptions extends CallOptions {
 /** Options of {@link GroupAdmin.configure}: the settings to change, such as `filter` or `paused`. */
 export interface GroupSettingsOptions extends CallOptions, Partial<Omit<pb.GroupSettings, "$typeName" | "$unknown">> {}
 
-/** Options of {@link GroupAdmin.create}, with settings such as `ackDeadlineMs` and `maxDeliveries`. */
+/** Options of {@link GroupAdmin.create}, with settings such as `maxDeliveries`, `maxConcurrent` and `rateLimit`. */
 export interface GroupOptions extends CallOptions, Partial<Omit<pb.GroupSettings, "$typeName" | "$unknown">> {
     /** Defaults to `earliest`. */
     start?: "earliest" | "now";
@@ -134,22 +135,24 @@ export class GroupAdmin {
         };
         const callOptions = { signal, timeoutMs, idempotent: ifNotExists };
         try {
-            return await unary(this.connection, pb.Topics.method.createGroup, request, callOptions);
+            const created = await unary(this.connection, pb.Topics.method.createGroup, request, callOptions);
+            return this.warnOfIgnoredLimits(topic, options, created);
         } catch (error) {
             if (!ifNotExists || !hasCode(error, "FAILED_PRECONDITION")) throw error;
             const existing = await this.describe(topic, group, callOptions).catch(() => undefined);
-            if (existing?.group) return existing.group;
+            if (existing?.group) return this.warnOfIgnoredLimits(topic, options, existing.group);
             throw error;
         }
     }
 
     /** Changes the given settings of a consumer group. Its consumers stay connected. */
-    configure(topic: string, group: string, options: GroupSettingsOptions): Promise<pb.Group> {
+    async configure(topic: string, group: string, options: GroupSettingsOptions): Promise<pb.Group> {
         this.connection.warnOfUnknown("groups.configure", options);
         const { signal, timeoutMs, ...settings } = options;
         const request = { topic, group, namespace: this.connection.settings.namespace, settings };
         const limits = { signal, timeoutMs, idempotent: true };
-        return unary(this.connection, pb.Topics.method.configureGroup, request, limits);
+        const changed = await unary(this.connection, pb.Topics.method.configureGroup, request, limits);
+        return this.warnOfIgnoredLimits(topic, options, changed);
     }
 
     /** Returns a consumer group with its progress and members. */
@@ -162,6 +165,20 @@ export class GroupAdmin {
     async delete(topic: string, group: string, options: CallOptions = {}): Promise<void> {
         const request = { topic, group, namespace: this.connection.settings.namespace };
         await unary(this.connection, pb.Topics.method.deleteGroup, request, options);
+    }
+
+    /** Reports each declared limit that the group lacks, because it existed or the node is too old. */
+    private warnOfIgnoredLimits(topic: string, declared: GroupSettingsOptions, group: pb.Group): pb.Group {
+        for (const name of LIMITS) {
+            const wanted = declared[name];
+            const actual = group.settings?.[name] ?? (name === "fairHeader" ? "" : 0);
+            if (wanted === undefined || wanted === actual) continue;
+            this.connection.warnOnce(
+                `group ${group.name} of topic ${topic} has ${name} ${JSON.stringify(actual)}, not the declared ` +
+                    `${JSON.stringify(wanted)}; configure the group once all nodes run release 0.6 or later`,
+            );
+        }
+        return group;
     }
 }
 

@@ -9,9 +9,16 @@ import { type CallOptions, type RpcOptions, unary } from "./connection/requests.
 import { type ConsumeOptions, Consumer } from "./consumer/consumer.js";
 import { checkHandler, type Handler } from "./consumer/handlers.js";
 import { type WaitOptions, withDeadline } from "./deadline.js";
-import { checkInteger, checkName, checkOptions, closedError, invalidArgument, toWeftError, WeftError } from "./errors.js";
+import {
+    callTicket,
+    cancelDelayed,
+    type CancelDelayedOptions,
+    listDelayed,
+    type ListDelayedOptions,
+} from "./delayed.js";
+import { checkName, checkOptions, closedError, toWeftError, WeftError } from "./errors.js";
 import type { EventOptions, WeftEvent } from "./event.js";
-import { Schedules, type Ticket } from "./generated/weft/v1/schedules_pb.js";
+import type { ListDelayedEventsResponse, Ticket } from "./generated/weft/v1/schedules_pb.js";
 import { KeyValueStore } from "./key-value.js";
 import { type Closeable, type CloseOptions, closeTimeoutMs } from "./lifecycle.js";
 import { type ObserveOptions, Observer } from "./observer.js";
@@ -108,7 +115,7 @@ export class Client {
         ticket: bigint | undefined,
         options?: CallOptions,
     ): Promise<Ticket> {
-        return this.callTicket("describeTicket", topic, partition, ticket, options);
+        return callTicket(this.connection, "describeTicket", { topic, partition, ticket }, options);
     }
 
     /**
@@ -116,7 +123,20 @@ export class Client {
      * and fails like {@link describeTicket}.
      */
     cancelTicket(topic: string, partition: number, ticket: bigint | undefined, options?: CallOptions): Promise<Ticket> {
-        return this.callTicket("cancelTicket", topic, partition, ticket, options);
+        return callTicket(this.connection, "cancelTicket", { topic, partition, ticket }, options);
+    }
+
+    /**
+     * Cancels the waiting delayed events with an ID, and returns whether there were any. Rejects with
+     * `INVALID_ARGUMENT` if the topic has no deduplication window.
+     */
+    cancelDelayed(topic: string, id: string, options?: CancelDelayedOptions): Promise<boolean> {
+        return cancelDelayed(this.connection, topic, id, options);
+    }
+
+    /** Returns up to 1,000 of a topic's waiting delayed `events`, and a `nextPageToken` if there are more. */
+    listDelayed(topic: string, options?: ListDelayedOptions): Promise<ListDelayedEventsResponse> {
+        return listDelayed(this.connection, topic, options);
     }
 
     /** Opens a producer with its own settings and buffer. Rejects with `UNKNOWN_TOPIC` if the topic does not exist. */
@@ -258,23 +278,6 @@ export class Client {
         for (const result of results) {
             if (result.status === "rejected") throw result.reason;
         }
-    }
-
-    private async callTicket(
-        method: "describeTicket" | "cancelTicket",
-        topic: string,
-        partition: number,
-        ticket: bigint | undefined,
-        options: CallOptions = {},
-    ): Promise<Ticket> {
-        this.connection.warnOfUnknown("call", options);
-        // Protobuf would send a missing value as 0, which identifies another event.
-        if (typeof ticket !== "bigint") {
-            throw invalidArgument("ticket must be a bigint, from the receipt of a delayed event");
-        }
-        checkInteger("partition", partition, 0);
-        const request = { topic, namespace: this.namespace, partition, ticket };
-        return unary(this.connection, Schedules.method[method], request, { ...options, idempotent: true });
     }
 
     private whileOpen(): Connection {

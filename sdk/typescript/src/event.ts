@@ -32,6 +32,8 @@ export interface EventOptions {
     delayMs?: number;
     /** Delays the event until this Unix time in milliseconds. Overrides `delayMs`. */
     deliverAtMs?: number;
+    /** Replaces the waiting delayed events with the same `key`, `source` and `id`. The topic must deduplicate. */
+    replace?: boolean;
     /** W3C trace context, sent as the `traceparent` header. */
     traceparent?: string;
 }

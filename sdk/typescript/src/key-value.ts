@@ -19,7 +19,7 @@ export type KeyValueEntry = StoredEvent & {
 };
 
 /** The attributes and the condition of a write. With `ttlSeconds`, the key expires unless it is written again. */
-export type PutOptions = Omit<PublishOptions, "key" | "emptyKey" | "delayMs" | "deliverAtMs">;
+export type PutOptions = Omit<PublishOptions, "key" | "emptyKey" | "delayMs" | "deliverAtMs" | "replace">;
 
 /** Options of {@link KeyValueStore.watch}. */
 export interface WatchOptions {

@@ -8,6 +8,7 @@ import type { ConsumeOptions } from "./consumer/consumer.js";
 import type { NackOptions, PublishingAck } from "./consumer/delivery.js";
 import type { BatchOptions } from "./consumer/handlers.js";
 import type { Output } from "./consumer/outputs.js";
+import type { CancelDelayedOptions, ListDelayedOptions } from "./delayed.js";
 import type { EventOptions } from "./event.js";
 import { GroupSettingsSchema, RetentionSchema } from "./generated/weft/v1/events_pb.js";
 import type { WatchOptions } from "./key-value.js";
@@ -25,7 +26,7 @@ const call: Names<CallOptions> = { signal: 1, timeoutMs: 1 };
 const ack: Names<AckOptions> = { ack: 1, groups: 1, handledTimeoutMs: 1 };
 const event: Names<EventOptions> = {
     ...{ key: 1, id: 1, source: 1, type: 1, subject: 1, contentType: 1, timeMs: 1, headers: 1, rawHeaders: 1 },
-    ...{ emptyKey: 1, ttlSeconds: 1, delayMs: 1, deliverAtMs: 1, traceparent: 1 },
+    ...{ emptyKey: 1, ttlSeconds: 1, delayMs: 1, deliverAtMs: 1, replace: 1, traceparent: 1 },
 };
 const publish: Names<PublishOptions> = { ...event, ...call, ifOffset: 1, ifAbsent: 1 };
 const groupSettings: Names<GroupSettingsOptions> = { ...GroupSettingsSchema.field, ...call };
@@ -69,6 +70,8 @@ const KNOWN = {
         ...{ partitions: 1, compacted: 1, eventBytesMax: 1, dedupWindowMs: 1, partitioner: 1, retention: 1 },
         ...{ ...call, ifNotExists: 1 },
     } satisfies Names<TopicOptions>,
+    cancelDelayed: { ...call, source: 1 } satisfies Names<CancelDelayedOptions>,
+    listDelayed: { ...call, pageToken: 1 } satisfies Names<ListDelayedOptions>,
     "topics.truncate": { ...call, partition: 1 } satisfies Names<TruncateOptions>,
     "groups.create": { ...groupSettings, start: 1, ifNotExists: 1 } satisfies Names<GroupOptions>,
 };

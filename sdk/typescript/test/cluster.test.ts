@@ -221,3 +221,39 @@ test("a delayed event is cancelled by its ticket", async () => {
     assert.equal((await client.describeTicket("reminders", partition, kept.ticket)).state, TicketState.WAITING);
     await assert.rejects(client.describeTicket("reminders", partition, 1000n), { code: "NOT_FOUND" });
 });
+
+test("a delayed event is replaced and cancelled by its ID", async () => {
+    await client.topics.create("carts", { partitions: 4, dedupWindowMs: 60_000 });
+    const remind = (text: string, delayMs: number) =>
+        client.publish("carts", text, { id: "cart-7", source: "shop", delayMs, replace: true });
+    const waiting = async () => (await client.listDelayed("carts")).events.map(({ id, ticket }) => [id, ticket]);
+    await remind("first", 3_600_000);
+    const { ticket } = await remind("second", 7_200_000);
+    assert.deepEqual(await waiting(), [["cart-7", ticket]]);
+    assert.equal(await client.cancelDelayed("carts", "cart-7"), false);
+    assert.equal(await client.cancelDelayed("carts", "cart-7", { source: "shop" }), true);
+
+    await remind("third", 3_600_000);
+    await remind("now", 0);
+    for await (const event of client.observe("carts", { start: "earliest" })) {
+        assert.equal(event.text(), "now");
+        break;
+    }
+    assert.deepEqual(await waiting(), []);
+});
+
+test("a group's limits are set, and one that differs is reported", async (context) => {
+    const logged: string[] = [];
+    const admin = await cluster.connect({ timeoutMs: 60_000, logger: { warn: (text) => void logged.push(text) } });
+    context.after(() => admin.close());
+    await admin.topics.create("limited", { partitions: 1 });
+    const declared = { maxConcurrent: 4, rateLimit: 100, ratePeriodMs: 60_000, fairHeader: "tenant" };
+    const { settings } = await admin.groups.create("limited", "billing", declared);
+    assert.deepEqual({ ...settings, ...declared }, { ...settings });
+    await admin.groups.configure("limited", "billing", { maxConcurrent: 0 });
+    assert.equal(logged.length, 0);
+
+    await admin.groups.create("limited", "billing", { ...declared, ifNotExists: true });
+    assert.equal(logged.length, 1);
+    assert.match(logged.join(), /group billing of topic limited has maxConcurrent 0, not the declared 4/);
+});

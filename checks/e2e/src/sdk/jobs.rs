@@ -1,4 +1,4 @@
-//! Jobs that take seconds: the prefetch window, pauses of a group, attempts and changed settings.
+//! Jobs that take seconds: the prefetch window, pauses of a group, attempts, changed settings and reminders.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -162,4 +162,36 @@ pub(super) async fn priorities(_: &Suite, client: &DriverClient<'_>) -> Result<(
     // The second topic may answer first, and gets a turn whenever a busy node takes over 100 ms.
     ensure!(overtaking < jobs.len() / 2, "{overtaking} other jobs ran between the urgent ones");
     client.stop(worker).await
+}
+
+/// Reminders are rescheduled, listed over several pages, and cancelled by their IDs.
+pub(super) async fn delayed_ids(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
+    let topic = client.create_topic(json!({ "partitions": 4, "dedup_window_ms": 60_000 })).await?;
+    let reminder =
+        |id: usize| json!({ "id": id.to_string(), "source": "shop", "delay_ms": 3_600_000, "replace": true });
+    // A page has 1,000 events.
+    let reminders: Vec<Value> = (0..1_004).chain([0, 1, 2]).map(reminder).collect();
+    let receipts = client.publish(topic, &reminders).await?;
+    ensure!(receipts.iter().all(|receipt| receipt["duplicate"] != true), "a replacement counts as a duplicate");
+
+    for (source, expected) in [("", false), ("shop", true), ("shop", false)] {
+        let cancel = json!({ "topic": topic, "event": { "id": "1", "source": source } });
+        let result = client.call("cancel_delayed", cancel).await?;
+        ensure!(result["cancelled"] == expected, "cancelling with the source {source:?} returned {result}");
+    }
+
+    let mut observer = client.start("observe", json!({ "topic": topic, "start": "earliest" }));
+    client.publish(topic, &[json!({ "id": "2", "source": "shop", "replace": true })]).await?;
+    let delivered = observer.next("event").await.context("a replacement without a delay is not delivered")?;
+    ensure!(delivered["id"] == "2", "unexpected event {delivered}");
+    client.stop(observer).await?;
+
+    let first = client.call("list_delayed", json!({ "topic": topic })).await?;
+    let last = client.call("list_delayed", json!({ "topic": topic, "page_token": first["next_page_token"] })).await?;
+    ensure!(last["next_page_token"] == "", "the second page is not the last: {}", last["next_page_token"]);
+    let pages = [&first, &last].into_iter().filter_map(|page| page["ids"].as_array());
+    let mut listed: Vec<usize> = pages.flatten().filter_map(|id| id.as_str()?.parse().ok()).collect();
+    listed.sort_unstable();
+    ensure!(listed.iter().copied().eq([0].into_iter().chain(3..1_004)), "the waiting events are {listed:?}");
+    Ok(())
 }

@@ -248,6 +248,7 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
         suite.each("abandoned", report, jobs::abandoned_loop).await;
         suite.each("updated", report, jobs::updated_group).await;
         suite.each("priorities", report, jobs::priorities).await;
+        suite.each("delayed-ids", report, jobs::delayed_ids).await;
     }
     if args.runs(Part::Outputs) {
         suite.each("outputs", report, outputs::exactly_once).await;

@@ -62,5 +62,6 @@ pub(super) struct Command {
     pub(super) address: Option<String>,
     pub(super) idempotency_key: String,
     pub(super) call_id: String,
+    pub(super) page_token: String,
     pub(super) wait_ms: u64,
 }

@@ -24,6 +24,7 @@ pub(super) struct EventInput {
     content_type: String,
     time_ms: i64,
     delay_ms: i64,
+    replace: bool,
     headers: BTreeMap<String, String>,
     raw_headers: Vec<RawHeaderInput>,
     empty_key: bool,
@@ -44,7 +45,7 @@ impl EventInput {
         if let Some(value) = &self.json {
             return Ok(Json.event(decode(&self.key)?, value)?);
         }
-        Ok(Event {
+        let event = Event {
             key: decode(&self.key)?,
             data: decode(&self.data)?,
             id: self.id,
@@ -55,11 +56,12 @@ impl EventInput {
             time_ms: self.time_ms,
             headers: self.headers,
             ttl_s: 0,
-            deliver_at_ms: if self.delay_ms > 0 { now_ms + self.delay_ms } else { 0 },
+            deliver_at_ms: if self.delay_ms > 0 || self.replace { now_ms + self.delay_ms } else { 0 },
             empty_key: self.empty_key,
             null_data: self.null_data,
             raw_headers: self.raw_headers.into_iter().map(raw_header).collect::<Result<_>>()?,
-        })
+        };
+        Ok(if self.replace { weft_sdk::replacing(event) } else { event })
     }
 }
 

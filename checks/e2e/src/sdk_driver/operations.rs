@@ -42,6 +42,15 @@ pub(super) async fn run(client: Client, command: Command, stop: Signal) -> Resul
             let starts: Value = truncated.iter().map(|it| (it.partition.to_string(), it.start_offset)).collect();
             return Ok(json!({ "starts": starts }));
         }
+        "cancel_delayed" => {
+            let event = command.event.into_event()?;
+            return Ok(json!({ "cancelled": client.schedules().cancel_id(topic, &event.source, &event.id).await? }));
+        }
+        "list_delayed" => {
+            let page = client.schedules().delayed(topic, &command.page_token).await?;
+            let ids: Vec<&str> = page.events.iter().map(|event| event.id.as_str()).collect();
+            return Ok(json!({ "ids": ids, "next_page_token": page.next_page_token }));
+        }
         "create_group" => {
             let Command { ack_deadline_ms, max_deliveries, .. } = command;
             let settings = GroupSettings { ack_deadline_ms, max_deliveries, ..GroupSettings::default() };

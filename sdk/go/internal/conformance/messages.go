@@ -69,6 +69,7 @@ type command struct {
 	IdempotencyKey string `json:"idempotency_key"`
 	CallID         string `json:"call_id"`
 	WaitMs         int64  `json:"wait_ms"`
+	PageToken      string `json:"page_token"`
 
 	running *runningCommand
 	// A publish waits for predecessor before it queues its events, and then closes submitted.
@@ -91,6 +92,7 @@ type jsonEvent struct {
 	EmptyKey    bool              `json:"empty_key,omitempty"`
 	NullData    bool              `json:"null_data,omitempty"`
 	DelayMs     int64             `json:"delay_ms,omitempty"`
+	Replace     bool              `json:"replace,omitempty"`
 	Topic       string            `json:"topic,omitempty"`
 	Partition   int               `json:"partition"`
 	Offset      uint64            `json:"offset"`
@@ -105,7 +107,7 @@ type jsonRawHeader struct {
 func (j jsonEvent) event() weft.Event {
 	event := weft.Event{
 		Key: j.Key, Data: j.Data, ID: j.ID, Source: j.Source, Type: j.Type, Subject: j.Subject, ContentType: j.ContentType,
-		Headers: j.Headers, EmptyKey: j.EmptyKey, NullData: j.NullData, Delay: millis(j.DelayMs),
+		Headers: j.Headers, EmptyKey: j.EmptyKey, NullData: j.NullData, Delay: millis(j.DelayMs), Replace: j.Replace,
 	}
 	if j.TimeMs != 0 {
 		event.Time = time.UnixMilli(j.TimeMs)

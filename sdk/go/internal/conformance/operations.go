@@ -34,6 +34,16 @@ func (d *driver) executeWith(ctx context.Context, named *namedClient, cmd *comma
 		}
 		starts, err := client.TruncateTopic(ctx, cmd.Topic, bound)
 		return object{"starts": starts}, err
+	case "cancel_delayed":
+		cancelled, err := client.CancelDelayed(ctx, cmd.Topic, cmd.Event.Source, cmd.Event.ID)
+		return object{"cancelled": cancelled}, err
+	case "list_delayed":
+		page, err := client.ListDelayed(ctx, cmd.Topic, cmd.PageToken)
+		ids := []string{}
+		for _, event := range page.GetEvents() {
+			ids = append(ids, event.Id)
+		}
+		return object{"ids": ids, "next_page_token": page.GetNextPageToken()}, err
 	case "create_group":
 		options := []weft.GroupOption{weft.WithMaxDeliveries(cmd.MaxDeliveries)}
 		if cmd.AckDeadlineMs != 0 {

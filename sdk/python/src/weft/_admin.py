@@ -12,6 +12,17 @@ from ._errors import ErrorCode, WeftError
 from .v1 import events_pb2
 
 _PARTITIONERS = {"weft": events_pb2.PARTITIONER_UNSPECIFIED, "murmur2": events_pb2.PARTITIONER_MURMUR2}
+_LIMITS = ("max_concurrent", "rate_limit", "rate_period_ms", "fair_header")
+
+
+def _ignored_limits(topic: str, declared: events_pb2.GroupSettings, group: events_pb2.Group) -> list[str]:
+    """Returns a warning for each declared limit that the group lacks, because it existed or the node is too old."""
+    return [
+        f"group {group.name} of topic {topic} has {field.name} {getattr(group.settings, field.name)!r}, not the "
+        f"declared {value!r}; configure the group once all nodes run release 0.6 or later"
+        for field, value in declared.ListFields()
+        if field.name in _LIMITS and getattr(group.settings, field.name) != value
+    ]
 
 
 class TopicAdmin:
@@ -144,6 +155,10 @@ class TopicAdmin:
         max_deliveries: int = 0,
         backoff: float | None = None,
         backoff_max: float | None = None,
+        max_concurrent: int | None = None,
+        rate_limit: int | None = None,
+        rate_period: float | None = None,
+        fair_header: str | None = None,
         filter: str = "",
         exist_ok: bool = False,
         timeout: float | None = None,
@@ -156,6 +171,10 @@ class TopicAdmin:
             max_deliveries: The number of failed deliveries after which an event is dead-lettered; 0 for no limit.
             backoff: Seconds until a nacked event is redelivered, which double with each failure. Defaults to 0.1.
             backoff_max: The limit of that delay in seconds, at least `backoff`. Defaults to 30.
+            max_concurrent: The maximum number of unacked events of the whole group; 0 for no limit.
+            rate_limit: The maximum number of deliveries of the whole group per `rate_period`; 0 for no limit.
+            rate_period: From 1 to 86,400 seconds. Defaults to 1.
+            fair_header: The name of a header, such as "tenant", whose values take turns.
             filter: Skips events that do not match, for example `type = order.placed`.
             exist_ok: Returns an existing group unchanged, instead of raising FAILED_PRECONDITION.
         """
@@ -169,17 +188,23 @@ class TopicAdmin:
                 max_deliveries=in_range("max_deliveries", max_deliveries),
                 backoff_first_ms=None if backoff is None else to_millis("backoff", backoff),
                 backoff_max_ms=None if backoff_max is None else to_millis("backoff_max", backoff_max),
+                max_concurrent=None if max_concurrent is None else in_range("max_concurrent", max_concurrent),
+                rate_limit=None if rate_limit is None else in_range("rate_limit", rate_limit),
+                rate_period_ms=None if rate_period is None else to_millis("rate_period", rate_period),
+                fair_header=fair_header,
                 filter=filter or None,
             ),
         )
         try:
-            return await self._connection.call(
+            created = await self._connection.call(
                 "Topics/CreateGroup", request, events_pb2.Group, idempotent=exist_ok, timeout=timeout
             )
         except WeftError as error:
             if not (exist_ok and error.code is ErrorCode.FAILED_PRECONDITION):
                 raise
-        return (await self.describe_group(topic, group, timeout=timeout)).group
+            created = (await self.describe_group(topic, group, timeout=timeout)).group
+        self._connection.log_warnings(_ignored_limits(topic, request.settings, created))
+        return created
 
     async def configure_group(
         self,
@@ -190,6 +215,10 @@ class TopicAdmin:
         max_deliveries: int | None = None,
         backoff: float | None = None,
         backoff_max: float | None = None,
+        max_concurrent: int | None = None,
+        rate_limit: int | None = None,
+        rate_period: float | None = None,
+        fair_header: str | None = None,
         filter: str | None = None,
         paused: bool | None = None,
         timeout: float | None = None,
@@ -200,13 +229,19 @@ class TopicAdmin:
             max_deliveries=None if max_deliveries is None else in_range("max_deliveries", max_deliveries),
             backoff_first_ms=None if backoff is None else to_millis("backoff", backoff),
             backoff_max_ms=None if backoff_max is None else to_millis("backoff_max", backoff_max),
+            max_concurrent=None if max_concurrent is None else in_range("max_concurrent", max_concurrent),
+            rate_limit=None if rate_limit is None else in_range("rate_limit", rate_limit),
+            rate_period_ms=None if rate_period is None else to_millis("rate_period", rate_period),
+            fair_header=fair_header,
             filter=filter,
             paused=paused,
         )
         request = events_pb2.ConfigureGroupRequest(
             topic=topic, namespace=self.namespace, group=group, settings=settings
         )
-        return await self._connection.call("Topics/ConfigureGroup", request, events_pb2.Group, timeout=timeout)
+        changed = await self._connection.call("Topics/ConfigureGroup", request, events_pb2.Group, timeout=timeout)
+        self._connection.log_warnings(_ignored_limits(topic, settings, changed))
+        return changed
 
     async def describe_group(
         self, topic: str, group: str, *, timeout: float | None = None

@@ -142,6 +142,26 @@ class Client(TopicAdmin):
         request = self._ticket_request(topic, partition, ticket)
         return await self._connection.call("Schedules/CancelTicket", request, schedules_pb2.Ticket, timeout=timeout)
 
+    async def cancel_delayed(self, topic: str, id: str, *, source: str = "", timeout: float | None = None) -> bool:
+        """Cancels the waiting delayed events with this `id` and `source`, and returns whether there were any.
+
+        Raises INVALID_ARGUMENT if the topic has no deduplication window.
+        """
+        request = schedules_pb2.CancelDelayedEventRequest(topic=topic, namespace=self.namespace, id=id, source=source)
+        response = await self._connection.call(
+            "Schedules/CancelDelayedEvent", request, schedules_pb2.CancelDelayedEventResponse, timeout=timeout
+        )
+        return response.cancelled
+
+    async def list_delayed(
+        self, topic: str, *, page_token: str = "", timeout: float | None = None
+    ) -> schedules_pb2.ListDelayedEventsResponse:
+        """Returns up to 1,000 of a topic's waiting delayed `events`. To continue, pass the page's `next_page_token`."""
+        request = schedules_pb2.ListDelayedEventsRequest(topic=topic, namespace=self.namespace, page_token=page_token)
+        return await self._connection.call(
+            "Schedules/ListDelayedEvents", request, schedules_pb2.ListDelayedEventsResponse, timeout=timeout
+        )
+
     def producer(self, topic: str, **options: Unpack[ProducerOptions]) -> Producer:
         """Returns a producer with its own buffer and settings. See `ProducerOptions`."""
         if not self._accepts_events:

@@ -122,7 +122,7 @@ class Connection:
             await asyncio.sleep(delay)
 
     def log_warnings(self, warnings: Iterable[str]) -> None:
-        """Logs a node's warnings about a subscription. Each reconnection repeats them, so each is logged once."""
+        """Logs warnings about a group or a subscription. Reconnections repeat them, so each is logged once."""
         for warning in warnings:
             if warning not in self._warnings:
                 if len(self._warnings) == REMEMBERED_WARNINGS_MAX:

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 TOMBSTONE = "weft.tombstone"
+REPLACE_HEADER = "weft-replace"
 DELAY_MS_MAX = 400 * 86_400_000
 
 
@@ -45,6 +46,8 @@ class EventOptions(TypedDict, total=False):
     """Seconds until the event is delivered."""
     deliver_at_ms: int
     """When to deliver the event, as Unix time in milliseconds."""
+    replace: bool
+    """Replaces the waiting delayed events with the same `key`, `source` and `id`. The topic must deduplicate."""
     ttl: float
     """Seconds after which consumer groups skip the event. On a compacted topic, its key is then deleted."""
 
@@ -73,11 +76,15 @@ def _apply(event: events_pb2.Event, options: EventOptions) -> None:
                 event.deliver_at_ms = delay_ms and time.time_ns() // 1_000_000 + delay_ms
             elif name == "ttl":
                 event.ttl_s = -(-to_millis(name, value, 1000 * (2**32 - 1)) // 1000)
-            else:
+            elif name != "replace":
                 break
         except TypeError as error:
             raise TypeError(f"{name} has the wrong type (see weft.EventOptions): {error}") from None
     else:
+        if options.get("replace"):
+            event.headers[REPLACE_HEADER] = "true"
+            # Nodes ignore the header of an event that has no delivery time.
+            event.deliver_at_ms = event.deliver_at_ms or time.time_ns() // 1_000_000
         return
     check_options(options, EventOptions)
 

@@ -28,7 +28,9 @@ function checkString(name: string, value: string): string {
 export function dueTimeMs(options: EventOptions): number {
     const deliverAtMs = checkInteger("deliverAtMs", options.deliverAtMs ?? 0, 0, TIME_MS_MAX);
     const delayMs = checkInteger("delayMs", options.delayMs ?? 0, 0, 2 ** 48);
-    return deliverAtMs || (delayMs && Date.now() + delayMs);
+    if (deliverAtMs) return deliverAtMs;
+    // Only an event with a delivery time replaces others.
+    return delayMs || options.replace ? Date.now() + delayMs : 0;
 }
 
 function headersOf(options: EventOptions, tracing: OpenTelemetryApi | undefined): EventOptions["headers"] {
@@ -36,7 +38,8 @@ function headersOf(options: EventOptions, tracing: OpenTelemetryApi | undefined)
     if (headers && (typeof headers !== "object" || Symbol.iterator in headers)) {
         throw invalidArgument("headers must be a plain object; convert a Map or Headers with Object.fromEntries");
     }
-    const own = traceparent ? { ...headers, traceparent } : headers;
+    let own = traceparent ? { ...headers, traceparent } : headers;
+    if (options.replace) own = { ...own, "weft-replace": "true" };
     return tracing ? withActiveContext(tracing, own, options.rawHeaders) : own;
 }
 

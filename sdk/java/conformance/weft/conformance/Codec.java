@@ -47,6 +47,9 @@ final class Codec {
     if (json.number("delay_ms") > 0) {
       event.delay(Duration.ofMillis(json.number("delay_ms")));
     }
+    if (json.flag("replace")) {
+      event.replace();
+    }
     return event.build();
   }
 

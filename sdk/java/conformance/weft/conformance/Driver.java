@@ -159,6 +159,17 @@ public final class Driver {
                       .topics()
                       .truncate(topic, command.integer("partition"), command.number("offset"))
                   : client.topics().truncate(topic));
+      case "cancel_delayed" -> {
+        Json event = command.child("event");
+        yield Map.of(
+            "cancelled",
+            client.cancelDelayed(topic, event.text("source"), event.text("id")).join());
+      }
+      case "list_delayed" -> {
+        var page = client.listDelayed(topic, command.text("page_token")).join();
+        List<String> ids = page.getEventsList().stream().map(event -> event.getId()).toList();
+        yield Map.of("ids", ids, "next_page_token", page.getNextPageToken());
+      }
       case "describe_group" ->
           Map.of(
               "ack_deadline_ms",

@@ -186,6 +186,8 @@ class Client:
     flush = blocking(_client.Client.flush)
     describe_ticket = blocking(_client.Client.describe_ticket)
     cancel_ticket = blocking(_client.Client.cancel_ticket)
+    cancel_delayed = blocking(_client.Client.cancel_delayed)
+    list_delayed = blocking(_client.Client.list_delayed)
     request = blocking(_client.Client.request)
     request_many = blocking(_client.Client.request_many)
     reply = blocking(_client.Client.reply)

@@ -1,7 +1,10 @@
 package weft;
 
+import com.google.protobuf.Descriptors.FieldDescriptor;
+import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.List;
 import java.util.Map;
 import java.util.function.Consumer;
 import java.util.stream.Collectors;
@@ -160,10 +163,13 @@ public final class TopicAdmin {
     CreateGroupRequest.Builder request =
         CreateGroupRequest.newBuilder().setTopic(topic).setGroup(group).setNamespace(namespace);
     options.accept(request);
-    return EventLoop.await(
-        UnaryCall.atMostOnce(
-                connections, TopicsGrpc.getCreateGroupMethod(), request.build(), timeoutMs)
-            .start());
+    Group created =
+        EventLoop.await(
+            UnaryCall.atMostOnce(
+                    connections, TopicsGrpc.getCreateGroupMethod(), request.build(), timeoutMs)
+                .start());
+    warnOfIgnoredLimits(topic, request.getSettings(), created);
+    return created;
   }
 
   /**
@@ -174,10 +180,29 @@ public final class TopicAdmin {
     ConfigureGroupRequest.Builder request =
         ConfigureGroupRequest.newBuilder().setTopic(topic).setGroup(group).setNamespace(namespace);
     changes.accept(request.getSettingsBuilder());
-    return EventLoop.await(
-        UnaryCall.idempotent(
-                connections, TopicsGrpc.getConfigureGroupMethod(), request.build(), timeoutMs)
-            .start());
+    Group changed =
+        EventLoop.await(
+            UnaryCall.idempotent(
+                    connections, TopicsGrpc.getConfigureGroupMethod(), request.build(), timeoutMs)
+                .start());
+    warnOfIgnoredLimits(topic, request.getSettings(), changed);
+    return changed;
+  }
+
+  /** Reports each declared limit that a group lacks, because an older node drops unknown fields. */
+  static void warnOfIgnoredLimits(String topic, GroupSettings declared, Group group) {
+    for (String name : List.of("max_concurrent", "rate_limit", "rate_period_ms", "fair_header")) {
+      FieldDescriptor field = GroupSettings.getDescriptor().findFieldByName(name);
+      Object actual = group.getSettings().getField(field);
+      if (declared.hasField(field) && !declared.getField(field).equals(actual)) {
+        String problem =
+            "group %s of topic %s has %s \"%s\", not the declared \"%s\""
+                .formatted(group.getName(), topic, name, actual, declared.getField(field));
+        EventLoop.LOG.log(
+            Level.WARNING,
+            problem + "; configure the group once all nodes run release 0.6 or later");
+      }
+    }
   }
 
   /** Returns a consumer group with its progress and members. Fails with {@code UNKNOWN_GROUP}. */

@@ -14,8 +14,12 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import weft.v1.Condition;
+import weft.v1.CancelDelayedEventRequest;
+import weft.v1.CancelDelayedEventResponse;
 import weft.v1.Event;
 import weft.v1.EventsGrpc;
+import weft.v1.ListDelayedEventsRequest;
+import weft.v1.ListDelayedEventsResponse;
 import weft.v1.ReplyEvent;
 import weft.v1.RequestEvent;
 import weft.v1.SchedulesGrpc;
@@ -160,6 +164,39 @@ public final class WeftClient implements AutoCloseable {
     return callTicket(SchedulesGrpc.getCancelTicketMethod(), topic, partition, ticket);
   }
 
+  /**
+   * Cancels the waiting delayed events with this source, which can be empty, and ID. The result is
+   * whether there were any. The future fails with {@code INVALID_ARGUMENT} if the topic has no
+   * deduplication window.
+   */
+  public CompletableFuture<Boolean> cancelDelayed(String topic, String source, String id) {
+    CancelDelayedEventRequest request =
+        CancelDelayedEventRequest.newBuilder()
+            .setTopic(topic)
+            .setNamespace(namespace())
+            .setSource(source)
+            .setId(id)
+            .build();
+    return connections.loop.expose(
+        call(SchedulesGrpc.getCancelDelayedEventMethod(), request)
+            .thenApply(CancelDelayedEventResponse::getCancelled));
+  }
+
+  /**
+   * Returns up to 1,000 of a topic's waiting delayed events.
+   *
+   * @param pageToken empty, or the next page token of the previous page
+   */
+  public CompletableFuture<ListDelayedEventsResponse> listDelayed(String topic, String pageToken) {
+    ListDelayedEventsRequest request =
+        ListDelayedEventsRequest.newBuilder()
+            .setTopic(topic)
+            .setNamespace(namespace())
+            .setPageToken(pageToken)
+            .build();
+    return connections.loop.expose(call(SchedulesGrpc.getListDelayedEventsMethod(), request));
+  }
+
   private CompletableFuture<Ticket> callTicket(
       MethodDescriptor<TicketRequest, Ticket> method, String topic, int partition, long ticket) {
     TicketRequest request =
@@ -169,8 +206,11 @@ public final class WeftClient implements AutoCloseable {
             .setPartition(partition)
             .setTicket(ticket)
             .build();
-    return connections.loop.expose(
-        UnaryCall.idempotent(connections, method, request, requestTimeoutMs()).start());
+    return connections.loop.expose(call(method, request));
+  }
+
+  private <Q, R> CompletableFuture<R> call(MethodDescriptor<Q, R> method, Q request) {
+    return UnaryCall.idempotent(connections, method, request, requestTimeoutMs()).start();
   }
 
   /** Returns a builder for a producer with its own settings. */

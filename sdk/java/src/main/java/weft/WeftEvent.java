@@ -279,6 +279,16 @@ public record WeftEvent(Event proto) {
       return deliverAt(Instant.now().plus(delay));
     }
 
+    /**
+     * Makes the event replace the waiting delayed events with its key, source and ID, instead of
+     * being their duplicate. The topic must deduplicate.
+     */
+    public Builder replace() {
+      header("weft-replace", "true");
+      // Only an event with a delivery time replaces others.
+      return proto.getDeliverAtMs() == 0 ? deliverAt(Instant.now()) : this;
+    }
+
     /** Returns the event. */
     public WeftEvent build() {
       return new WeftEvent(proto.build());

@@ -9,7 +9,10 @@ import static weft.ScriptedNode.failure;
 import io.opentelemetry.api.trace.Span;
 import java.time.Duration;
 import java.util.Iterator;
+import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.logging.Logger;
 import org.junit.AfterClass;
 import org.junit.BeforeClass;
 import org.junit.Rule;
@@ -17,6 +20,9 @@ import org.junit.Test;
 import org.junit.rules.Timeout;
 import weft.WeftException.Code;
 import weft.testing.DevCluster;
+import weft.v1.DelayedEvent;
+import weft.v1.Group;
+import weft.v1.GroupSettings;
 import weft.v1.ListTopicsRequest;
 import weft.v1.TicketState;
 import weft.v1.TopicsGrpc;
@@ -133,6 +139,44 @@ public class DevClusterTest {
         client.describeTicket("reminders", partition, kept).join().getState());
     assertEquals(
         Code.NOT_FOUND, failure(client.describeTicket("reminders", partition, 1000)).code());
+  }
+
+  @Test
+  public void aDelayedEventIsReplacedAndCancelledByItsId() {
+    client.topics().create("carts", topic -> topic.setPartitions(4).setDedupWindowMs(60_000));
+    WeftEvent reminder =
+        WeftEvent.builder().id("cart-7").source("shop").replace().delay(Duration.ofDays(1)).build();
+    client.publish("carts", reminder).join();
+    long second = client.publish("carts", reminder).join().ticket().getAsLong();
+
+    var waiting = client.listDelayed("carts", "").join().getEventsList();
+    assertEquals(List.of(second), waiting.stream().map(DelayedEvent::getTicket).toList());
+    assertEquals(false, client.cancelDelayed("carts", "", "cart-7").join());
+    assertEquals(true, client.cancelDelayed("carts", "shop", "cart-7").join());
+    assertEquals(Code.INVALID_ARGUMENT, failure(client.cancelDelayed("carts", "", "")).code());
+  }
+
+  @Test
+  public void aLimitThatTheGroupLacksIsReported() {
+    List<String> warnings = new CopyOnWriteArrayList<>();
+    Logger logger = Logger.getLogger(EventLoop.LOG.getName());
+    logger.setFilter(
+        entry -> !entry.getMessage().contains("declared") || warnings.add(entry.getMessage()));
+    try {
+      client.topics().create("limited", topic -> topic.setPartitions(1));
+      GroupSettings limits =
+          GroupSettings.newBuilder().setMaxConcurrent(4).setFairHeader("tenant").build();
+      Group group =
+          client.topics().createGroup("limited", "billing", request -> request.setSettings(limits));
+      assertEquals(4, group.getSettings().getMaxConcurrent());
+      assertEquals(List.of(), warnings);
+
+      // An older node returns the group without the fields that it does not know.
+      TopicAdmin.warnOfIgnoredLimits("limited", limits, group.toBuilder().clearSettings().build());
+      assertEquals(2, warnings.size());
+    } finally {
+      logger.setFilter(null);
+    }
   }
 
   @Test

@@ -26,6 +26,21 @@ func (c *Client) CancelTicket(ctx context.Context, topic string, receipt Receipt
 	return weftv1.NewSchedulesClient(c.idempotent()).CancelTicket(ctx, request)
 }
 
+// CancelDelayed cancels the waiting delayed events with this Source, which can be empty, and ID. It reports whether
+// there were any, and fails with [ErrInvalidArgument] if the topic has no deduplication window.
+func (c *Client) CancelDelayed(ctx context.Context, topic, source, id string) (bool, error) {
+	request := &weftv1.CancelDelayedEventRequest{Topic: topic, Namespace: c.config.namespace, Source: source, Id: id}
+	response, err := weftv1.NewSchedulesClient(c.idempotent()).CancelDelayedEvent(ctx, request)
+	return response.GetCancelled(), err
+}
+
+// ListDelayed returns up to 1,000 of a topic's waiting delayed events. pageToken is empty, or the NextPageToken of the
+// previous page.
+func (c *Client) ListDelayed(ctx context.Context, topic, pageToken string) (*weftv1.ListDelayedEventsResponse, error) {
+	request := &weftv1.ListDelayedEventsRequest{Topic: topic, Namespace: c.config.namespace, PageToken: pageToken}
+	return weftv1.NewSchedulesClient(c.idempotent()).ListDelayedEvents(ctx, request)
+}
+
 func (c *Client) ticketRequest(topic string, receipt Receipt) (*weftv1.TicketRequest, error) {
 	// The zero value of Ticket is the ID of another event.
 	if !receipt.Delayed {
