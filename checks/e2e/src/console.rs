@@ -20,6 +20,8 @@ pub(crate) const PACKAGES: [&str; 2] = ["playwright-core@1.66.1", "axe-core@4.14
 const CASES: usize = 20 * 4 + 7 + 2;
 /// Cases of `console_incident.js`: fifteen pages with long names, and nine tasks.
 const INCIDENT_CASES: usize = 15 + 9;
+/// Cases of `console_jobs.js`.
+const JOB_CASES: usize = 8;
 const EVENTS: usize = 60;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -73,6 +75,7 @@ async fn check(
         let binary = binary()?;
         let arguments = [chromium, text(&binary)?, admin, node, pictures];
         report.cases(python.node_with(&PACKAGES, "console_incident.js", &arguments)?.lines()?, INCIDENT_CASES);
+        report.cases(python.node_with(&PACKAGES, "console_jobs.js", &arguments)?.lines()?, JOB_CASES);
     }
     Ok(())
 }

@@ -10,8 +10,9 @@ use crate::python::Python;
 use crate::python_harness;
 use crate::report::{Case, Report};
 
-/// Cases of `http_client.py`, `http_client.js`, `webhooks.py`, `webhook_pauses.py`, `tus_client.js` and `uploads.py`.
-const CASES: usize = 7 + 2 + 9 + 2 + 5 + 1;
+/// Cases of `http_client.py`, `http_client.js`, `webhooks.py`, `webhook_pauses.py`, `http_handlers.py`, `tus_client.js` and
+/// `uploads.py`.
+const CASES: usize = 7 + 2 + 9 + 2 + 2 + 5 + 1;
 /// The packages that `http_client.js` and `tus_client.js` import.
 pub(crate) const PACKAGES: [&str; 2] = ["cloudevents@10.0.0", "tus-js-client@4.3.1"];
 /// How long a killed node may take to exit.
@@ -66,6 +67,7 @@ async fn check(
     let to_hook: Vec<&str> = std::iter::once(&fault_flag).chain(&nodes).map(String::as_str).collect();
     cases.extend(python.program("webhooks.py", &to_hook)?.lines::<Case>()?);
     cases.extend(python.program("webhook_pauses.py", &[&nodes[0]])?.lines::<Case>()?);
+    cases.extend(python.program("http_handlers.py", &[&nodes[0]])?.lines::<Case>()?);
     cases.extend(python.node_with(&PACKAGES, "tus_client.js", &[&nodes[1]])?.lines::<Case>()?);
     // `uploads.py` kills the first node.
     let pid = cluster.pids().first().context("the first node runs")?.to_string();

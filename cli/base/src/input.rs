@@ -11,7 +11,7 @@ mod json_lines;
 mod members;
 
 use std::fs::File;
-use std::io::{self, BufRead, Seek, SeekFrom};
+use std::io::{self, BufRead, Cursor, Read, Seek, SeekFrom};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
@@ -183,11 +183,14 @@ impl Source {
         let text = text_reader(file, self.encoding)?;
         let rows = match &self.format {
             Format::Csv(options) => csv_rows::scan(text, options, self, warns, sink)?,
-            Format::JsonLines => self.scan_lines(text, sink, |line| json_lines::parse(line, &self.defaults))?,
-            Format::Lines { key } => self.scan_lines(text, sink, |line| {
-                let key = key.clone().unwrap_or_default().into();
-                Ok(Event { key, data: line.to_owned().into(), ..self.defaults.event() })
-            })?,
+            Format::JsonLines => self.scan_lines(text, b'\n', sink, |line| json_lines::parse(line, &self.defaults))?,
+            Format::Lines { key } => {
+                let (text, line_end) = detect_line_end(text)?;
+                self.scan_lines(text, line_end, sink, |line| {
+                    let key = key.clone().unwrap_or_default().into();
+                    Ok(Event { key, data: line.to_owned().into(), ..self.defaults.event() })
+                })?
+            }
         };
         // An input that was published in full resumes one row past its end.
         if self.from_row > rows + 1 {
@@ -201,6 +204,7 @@ impl Source {
     fn scan_lines(
         &self,
         mut text: impl BufRead,
+        line_end: u8,
         sink: RowSink<'_>,
         parse: impl Fn(&str) -> Result<Event, Failure>,
     ) -> Result<u64, InputError> {
@@ -213,7 +217,7 @@ impl Source {
                 failure: failure.context(&format!("line {number}")),
             };
             bytes.clear();
-            if text.read_until(b'\n', &mut bytes).map_err(|error| at_line(error.into()))? == 0 {
+            if text.read_until(line_end, &mut bytes).map_err(|error| at_line(error.into()))? == 0 {
                 return Ok(number - 1);
             }
             if number < self.from_row {
@@ -228,6 +232,15 @@ impl Source {
             }
         }
     }
+}
+
+/// Returns the unread text, and the byte that ends its lines. That is a carriage return only if the text has no line feed, because
+/// a carriage return can otherwise be part of a line's data.
+fn detect_line_end(mut text: impl BufRead) -> io::Result<(impl BufRead, u8)> {
+    let mut first = Vec::new();
+    text.read_until(b'\n', &mut first)?;
+    let line_end = if first.ends_with(b"\n") { b'\n' } else { b'\r' };
+    Ok((Cursor::new(first).chain(text), line_end))
 }
 
 #[cfg(test)]

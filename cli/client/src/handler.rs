@@ -18,14 +18,16 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             crate::filter::warn(&crate::filter::warnings(&bind.filter), output);
             let secrets = bind.secret_file.as_deref().map(read_secrets).transpose()?.unwrap_or_default();
             let binding = Binding { start: bind.from, filter: bind.filter, structured: bind.structured };
-            let handler = client.handlers().bind_signed(&bind.topic, &bind.group, &bind.handler, binding, secrets).await?;
+            let handler =
+                client.handlers().bind_signed(&bind.topic, &bind.group, &bind.handler, binding, secrets).await?;
             let topic = &bind.topic;
             let group = &bind.group;
             let signing = match handler.secret_count {
                 0 => String::new(),
                 count => format!(", signed with {}", plural(count, "secret")),
             };
-            let sentence = format_args!("pushing events of topic {topic} for group {group} to {}{signing}", bind.handler);
+            let sentence =
+                format_args!("pushing events of topic {topic} for group {group} to {}{signing}", bind.handler);
             output.print_result(&handler_json(&handler), sentence)
         }
         Command::Unbind { topic, group } => {

@@ -32,6 +32,7 @@ pub mod mirror;
 pub mod namespace;
 mod offsets;
 mod owners;
+mod proto_source;
 pub mod publish;
 pub mod request;
 mod retention;

@@ -14,6 +14,7 @@ use weft_cli_base::failure::Failure;
 use weft_cli_base::input::{self, CsvOptions, Defaults, Format, InputError, Row, Source};
 use weft_cli_base::output::{IDLE_FLUSH_DELAY, Output, format_time, plural};
 use weft_cli_base::server::Target;
+use weft_cluster_events::shard::DELAY_MS_MAX;
 use weft_sdk::key_value::Expected;
 use weft_sdk::schema_definition::Kind;
 use weft_sdk::{Ack, Client, Event, EventReceipt, Handled, HandledAs, Pending, Producer, Published};
@@ -41,6 +42,7 @@ pub async fn run(publish: Publish, target: &Target, output: &mut Output) -> Resu
     if let Some((flag, _)) = csv_flags.iter().find(|(_, is_set)| *is_set && publish.csv.is_none()) {
         return Err(Failure::invalid(format!("{flag} requires --csv")));
     }
+    check_delay(&publish)?;
     let delayed =
         publish.delay.map(|delay| SystemTime::now() + delay).and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     let delayed = delayed.map(|at| i64::try_from(at.as_millis()).unwrap_or(i64::MAX));
@@ -111,6 +113,25 @@ pub async fn run(publish: Publish, target: &Target, output: &mut Output) -> Resu
         done = owners.wait(publishing) => done?,
         () = report_retries(&producer, timeout, json) => Ok(()),
     }
+}
+
+/// Rejects a delay that the cluster would reject, because its error is in terms of Unix milliseconds.
+fn check_delay(publish: &Publish) -> Result<(), Failure> {
+    let (flag, delay) = match (publish.delay, publish.deliver_at) {
+        (Some(delay), _) => ("--delay", delay),
+        (None, Some(at_ms)) => {
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+            ("--deliver-at", Duration::from_millis(at_ms.unsigned_abs()).saturating_sub(now))
+        }
+        (None, None) => return Ok(()),
+    };
+    if delay > Duration::from_millis(DELAY_MS_MAX.unsigned_abs()) {
+        let days = DELAY_MS_MAX / 86_400_000;
+        return Err(Failure::invalid(format!(
+            "{flag} is more than {days} days ahead; choose an earlier time, or use `weft schedule create --at`"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the topic's JSON Schema, if it has one. Should the request fail, the node rejects rows that need the schema's types.

@@ -1,11 +1,10 @@
 //! `weft schema`.
 
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use prost::Message;
 use prost_reflect::DescriptorPool;
-use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver, IncludeFileResolver};
 use serde_json::{Value, json};
 use weft_cli_base::args::{CompatibilityRule, Schema as Command, SchemaFile, SchemaType};
 use weft_cli_base::encode;
@@ -15,7 +14,7 @@ use weft_cli_base::server::Target;
 use weft_sdk::schema_definition::Kind;
 use weft_sdk::{Compatibility, Event, ProtobufSchema, Schema, SchemaDefinition, ThriftSchema};
 
-use super::thrift;
+use super::{proto_source, thrift};
 
 const BYTE_ORDER_MARK: char = '\u{FEFF}';
 
@@ -76,9 +75,11 @@ fn read(file: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 fn read_text(file: &Path) -> Result<String, Failure> {
-    let text = String::from_utf8(read(file)?)
-        .map_err(|_| Failure::invalid(format!("{} is not valid UTF-8", file.display())))?;
-    Ok(text.trim_start_matches(BYTE_ORDER_MARK).to_owned())
+    weft_common::text::decode(&read(file)?).map_err(|error| Failure::invalid(format!("{}: {error}", file.display())))
+}
+
+fn has_extension(file: &Path, wanted: &str) -> bool {
+    file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case(wanted))
 }
 
 /// Reads a schema from its file.
@@ -102,7 +103,7 @@ pub(super) fn definition(schema: &SchemaFile) -> Result<SchemaDefinition, Failur
             Kind::Protobuf(ProtobufSchema { descriptors, message: name })
         }
         SchemaType::Thrift => {
-            let is_source = file.extension().is_some_and(|extension| extension == "thrift");
+            let is_source = has_extension(file, "thrift");
             let description = if is_source { thrift::description(file, &name)? } else { read_text(file)? };
             Kind::Thrift(ThriftSchema { description, name })
         }
@@ -114,43 +115,16 @@ pub(super) fn definition(schema: &SchemaFile) -> Result<SchemaDefinition, Failur
 fn is_proto(file: &Path, text: &str) -> bool {
     let is_syntax_line = |line: &str| line.trim_start().starts_with("syntax") && line.contains("proto");
     let is_json = text.trim_start().starts_with('{');
-    !is_json && (file.extension().is_some_and(|extension| extension == "proto") || text.lines().any(is_syntax_line))
+    !is_json && (has_extension(file, "proto") || text.lines().any(is_syntax_line))
 }
 
 /// Compiles a .proto file to descriptors. Any other file is read as an encoded descriptor set.
 pub(super) fn descriptors(file: &Path) -> Result<Vec<u8>, Failure> {
-    let is_source = file.extension().is_some_and(|extension| extension == "proto");
-    if is_source { compile(file) } else { read(file) }
-}
-
-/// Compiles a .proto file, resolving imports relative to its directory.
-fn compile(file: &Path) -> Result<Vec<u8>, Failure> {
-    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut resolver = ChainFileResolver::new();
-    resolver.add(SourceDirectory(directory.to_owned()));
-    resolver.add(GoogleFileResolver::new());
-    let mut compiler = protox::Compiler::with_file_resolver(resolver);
-    compiler.include_imports(true).include_source_info(false);
-    let compiled = compiler.open_file(file).map(|compiler| compiler.file_descriptor_set());
-    let compiled = compiled.map_err(|error| Failure::invalid(format!("{}: {error}", file.display())))?;
-    Ok(compiled.encode_to_vec())
-}
-
-/// Resolves .proto files in a directory. Unlike protox, and like protoc, it accepts a byte order mark.
-struct SourceDirectory(PathBuf);
-
-impl FileResolver for SourceDirectory {
-    fn resolve_path(&self, path: &Path) -> Option<String> {
-        IncludeFileResolver::new(self.0.clone()).resolve_path(path)
+    if !has_extension(file, "proto") {
+        return read(file);
     }
-
-    fn open_file(&self, name: &str) -> Result<File, protox::Error> {
-        let path = self.0.join(name);
-        match std::fs::read_to_string(&path).unwrap_or_default().strip_prefix(BYTE_ORDER_MARK) {
-            Some(source) => File::from_source(name, source),
-            None => File::open(name, &path),
-        }
-    }
+    let compiled = proto_source::compile(file, &[]);
+    Ok(compiled.map_err(|error| Failure::invalid(format!("{}: {error}", file.display())))?.encode_to_vec())
 }
 
 fn compatibility(schema: &Schema) -> &'static str {
@@ -252,13 +226,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn reads_sources_in_utf16_and_with_upper_case_extensions() {
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            let file = directory.path().join(name);
+            let text = format!("\u{FEFF}{text}");
+            std::fs::write(&file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()).unwrap();
+            file
+        };
+        let proto = descriptors(&write("ITEM.PROTO", "syntax = \"proto3\"; message Item {}")).unwrap();
+        assert!(DescriptorPool::decode(&proto[..]).unwrap().get_message_by_name("Item").is_some());
+
+        let file = write("ITEM.THRIFT", "struct Item { 1: string colour }");
+        let schema = SchemaFile { file, kind: SchemaType::Thrift, message: Some("Item".into()), compatibility: None };
+        let Some(Kind::Thrift(thrift)) = definition(&schema).unwrap().kind else { panic!("it is not Thrift") };
+        assert!(serde_json::from_str::<Value>(&thrift.description).unwrap().to_string().contains("colour"));
+    }
+
+    #[test]
     fn compiles_proto_files_with_a_byte_order_mark() {
         let directory = tempfile::tempdir().unwrap();
         let imports = "import \"item.proto\"; import \"google/protobuf/empty.proto\";";
         for (name, body) in [("item.proto", "message Item {}"), ("order.proto", imports)] {
             std::fs::write(directory.path().join(name), format!("\u{FEFF}syntax = \"proto3\"; {body}")).unwrap();
         }
-        let Ok(descriptors) = compile(&directory.path().join("order.proto")) else { panic!("it does not compile") };
+        let Ok(descriptors) = descriptors(&directory.path().join("order.proto")) else { panic!("it does not compile") };
         assert!(DescriptorPool::decode(&descriptors[..]).unwrap().get_message_by_name("Item").is_some());
     }
 

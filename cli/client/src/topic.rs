@@ -139,7 +139,7 @@ fn differs(topic: &Topic, request: &CreateTopicRequest) -> String {
 }
 
 async fn truncate(client: &Client, arguments: TruncateTopic, output: &mut Output) -> Result<(), Failure> {
-    let TruncateTopic { name, before_offset, kafka_offset, before_time, partition, yes, .. } = arguments;
+    let TruncateTopic { name, before_offset, kafka_offset, before_time, all, partition, yes } = arguments;
     let (before, events) = match (before_offset, before_time) {
         (Some(offset), _) if kafka_offset => {
             let translated = offsets::from_kafka(client, &name, partition, offset).await?;
@@ -165,7 +165,23 @@ async fn truncate(client: &Client, arguments: TruncateTopic, output: &mut Output
     }
     output.line(format_args!("truncated topic {name}:\n"))?;
     let row = |it: &TruncatedPartition| vec![it.partition.to_string(), it.start_offset.to_string()];
-    output.table(&["partition", "start"], truncated.iter().map(row).collect())
+    output.table(&["partition", "start"], truncated.iter().map(row).collect())?;
+    if all {
+        warn_of_delayed_events(client, &name, partition).await;
+    }
+    Ok(())
+}
+
+/// Truncation keeps delayed events, so a topic that looks empty can still deliver some.
+async fn warn_of_delayed_events(client: &Client, name: &str, partition: Option<u32>) {
+    // The truncation has succeeded, so a failure here must not fail the command.
+    let Ok(description) = client.topics().describe(name).await else { return };
+    let truncated = description.partitions.iter().filter(|it| partition.is_none_or(|index| index == it.partition));
+    let delayed: u64 = truncated.filter_map(|it| it.delayed).sum();
+    if delayed > 0 {
+        let events = plural(delayed, "delayed event");
+        eprintln!("weft: warning: {events} will still be delivered; see `weft event list {name}`");
+    }
 }
 
 /// There is no prompt with `--json` or without a terminal, so that scripts do not block.

@@ -1,6 +1,7 @@
 //! `weft dev`: a whole cluster in this process.
 
 mod admin;
+mod environment;
 mod kafka;
 mod tls;
 
@@ -54,6 +55,7 @@ pub async fn run(dev: Dev) -> Result<(), Failure> {
     let mut stops = ShutdownSignals::for_interactive()?;
     let log = LogConfig { filter: dev.log.clone(), ..LogConfig::default() };
     weft_node::start_log(&log).map_err(Failure::invalid)?;
+    let telemetry = environment::telemetry()?;
     let started = Instant::now();
     eprintln!("starting {} ...", plural(dev.nodes, "node"));
     let directory = DevDirectory::open(dev.dir.clone())?;
@@ -61,6 +63,7 @@ pub async fn run(dev: Dev) -> Result<(), Failure> {
     let ports = dev.tls.then(|| PortFiles::prepare(&directory.path, &*host)).transpose()?;
     let admin = dev.access.then(|| Admin::prepare(&directory.path, &*host)).transpose()?;
     let mut configs = prepare(&dev, &directory.path, &*host, ports.as_ref())?;
+    configs.iter_mut().for_each(|config| config.telemetry = telemetry.clone());
     admin.iter().for_each(|admin| configs.iter_mut().for_each(|config| admin.configure(config)));
     let builder = Client::builder().tls(ports.as_ref().map(PortFiles::client).unwrap_or_default());
     let builder = admin.iter().fold(builder, |builder, admin| builder.token(admin.token.clone()));

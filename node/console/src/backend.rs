@@ -20,6 +20,9 @@ pub type BackendFuture<'a, T> = BoxFuture<'a, Result<T, Error>>;
 /// The batches of a tap. Dropping the stream ends the tap.
 pub type TapStream = BoxStream<'static, Result<v1::TapBatch, Error>>;
 
+/// A queued call with its caller, path and idempotency key. The API has this form only for failed calls.
+pub type CallSummary = v1::FailedCall;
+
 /// The body of a JSON API response.
 pub type JsonBody = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -67,6 +70,9 @@ pub trait Backend: Send + Sync + 'static {
     fn scan<'a>(&'a self, scan: ScanRequest<'a>) -> BackendFuture<'a, ScanResult>;
     /// Converts an event as for a consumer that accepts this media type.
     fn convert(&self, namespace: &str, topic: &str, event: Event, accept: &str) -> Event;
+    /// One page of a topic's delayed events.
+    fn delayed_events(&self, request: v1::ListDelayedEventsRequest)
+    -> BackendFuture<'_, v1::ListDelayedEventsResponse>;
     /// Publishes one event.
     fn publish<'a>(&'a self, namespace: &'a str, topic: &'a str, event: Event) -> BackendFuture<'a, v1::Receipt>;
 
@@ -85,7 +91,10 @@ pub trait Backend: Send + Sync + 'static {
     fn configure_group(&self, change: v1::ConfigureGroupRequest) -> BackendFuture<'_, ()>;
     /// Moves a group, and returns its new positions.
     fn seek_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, Vec<v1::GroupPosition>>;
-    /// Skips or redelivers events of a group, and returns how many were affected.
+    /// One page of a group's running and retrying events.
+    fn pending_events(&self, request: v1::ListPendingEventsRequest)
+    -> BackendFuture<'_, v1::ListPendingEventsResponse>;
+    /// Skips, retries, dead-letters or redelivers events of a group, and returns how many were affected.
     fn settle(&self, settle: v1::SettleEventsRequest) -> BackendFuture<'_, u64>;
 
     /// The Kafka groups of a namespace that the viewer may see, by name.
@@ -105,6 +114,13 @@ pub trait Backend: Send + Sync + 'static {
     fn services<'a>(&'a self, namespace: &'a str) -> BackendFuture<'a, Vec<v1::Service>>;
     /// One service with its instances.
     fn service<'a>(&'a self, namespace: &'a str, service: &'a str) -> BackendFuture<'a, v1::ServiceDescription>;
+    /// The call whose request is `data`, an event's data in the service's queue; `None` if the call has ended.
+    fn waiting_call<'a>(
+        &'a self,
+        namespace: &'a str,
+        service: &'a str,
+        data: Bytes,
+    ) -> BackendFuture<'a, Option<CallSummary>>;
     /// Call statistics, summed over the cluster.
     fn traffic(&self, request: v1::GetTrafficRequest) -> BackendFuture<'_, v1::TrafficReport>;
     /// Checks that the viewer may tap a service.

@@ -2,7 +2,7 @@
 
 use maud::Markup;
 use weft_cluster_routing::call_stats::{failing_routes, format_encryption};
-use weft_proto::v1::{Encryption, Instance, InstanceTraffic, NamedTraffic, Service, ServiceTraffic};
+use weft_proto::v1::{Encryption, FailingEvent, Instance, InstanceTraffic, NamedTraffic, Service, ServiceTraffic};
 
 use crate::history::{GroupProgress, Point};
 use crate::show::{self, State};
@@ -97,6 +97,8 @@ pub(crate) enum GroupState {
     Paused,
     /// A partition's owner did not respond.
     Unknown,
+    /// The oldest retrying event of a partition keeps failing.
+    Failing(FailingEvent),
     /// No consumers, and events are waiting.
     Unattended {
         is_growing: bool,
@@ -113,7 +115,10 @@ impl GroupState {
         if is_paused {
             return GroupState::Paused;
         }
-        let Some(GroupProgress { lag, has_consumers, .. }) = progress else { return GroupState::Unknown };
+        let Some(GroupProgress { lag, has_consumers, failing, .. }) = progress else { return GroupState::Unknown };
+        if let Some(event) = failing {
+            return GroupState::Failing(event);
+        }
         if lag == 0 {
             return if has_consumers { GroupState::Running } else { GroupState::Idle };
         }
@@ -140,6 +145,7 @@ impl GroupState {
             GroupState::Unknown => Health::new(State::Warning, "unknown"),
             GroupState::Unattended { is_growing: false } => Health::new(State::Warning, "no consumers"),
             GroupState::Unattended { is_growing: true } => Health::new(State::Bad, "no consumers, lag growing"),
+            GroupState::Failing(_) => Health::new(State::Bad, "failing"),
             GroupState::Stalled => Health::new(State::Bad, "stalled"),
             GroupState::FallingBehind => Health::new(State::Warning, "falling behind"),
         }
@@ -170,7 +176,7 @@ mod tests {
         ];
         for (lag, has_consumers, rate, lags, expected) in cases {
             let recent: Vec<Point> = lags.iter().map(|lag| Point { rate, lag: *lag, ..Point::default() }).collect();
-            let progress = Some(GroupProgress { lag, has_consumers, handled: 0 });
+            let progress = Some(GroupProgress { lag, has_consumers, ..GroupProgress::default() });
             assert_eq!(GroupState::of(false, progress, &recent), expected, "lag {lag} after {lags:?}");
             assert_eq!(GroupState::of(true, progress, &recent), GroupState::Paused);
             assert_eq!(GroupState::of(false, None, &recent), GroupState::Unknown);

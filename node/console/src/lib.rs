@@ -58,8 +58,8 @@ use tokio_util::sync::CancellationToken;
 use weft_proto::v1::Error;
 
 pub use backend::{
-    Backend, BackendFuture, BrowseRequest, BrowseStart, JsonBody, MethodInfo, StoredEvent, TapStream, TopicTotals,
-    Viewer,
+    Backend, BackendFuture, BrowseRequest, BrowseStart, CallSummary, JsonBody, MethodInfo, StoredEvent, TapStream,
+    TopicTotals, Viewer,
 };
 pub use history::{DeadLetterSample, GroupProgress, GroupSample, KafkaGroupSample, SAMPLE_INTERVAL, Sample};
 pub use search::{EventPredicate, ScanRequest, ScanResult};

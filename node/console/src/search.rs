@@ -13,9 +13,9 @@ use crate::table::ROWS_MAX;
 use crate::{Backend, StoredEvent};
 
 /// A search stops after the round in which it reaches one of these limits.
-const EVENTS_MAX: u64 = 100_000;
-const BYTES_MAX: usize = 64 << 20;
-const DURATION_MAX: Duration = Duration::from_secs(3);
+pub(crate) const EVENTS_MAX: u64 = 100_000;
+pub(crate) const BYTES_MAX: usize = 64 << 20;
+pub(crate) const DURATION_MAX: Duration = Duration::from_secs(3);
 /// Number of partitions that one round reads concurrently.
 const PARTITIONS_PER_ROUND: usize = 4;
 /// Number of offsets in a partition's first chunk, and in its largest.

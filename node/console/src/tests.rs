@@ -3,6 +3,7 @@
 mod diagnosis;
 mod fake;
 mod forms;
+mod pending;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};

@@ -188,7 +188,13 @@ impl DurableCalls {
     }
 
     /// These operations concern the calls of all callers, so they need the same permission as their topic.
-    fn check_administrator(&self, caller: &Caller, action: &str, namespace: &str, service: &str) -> Result<(), Error> {
+    pub(crate) fn check_administrator(
+        &self,
+        caller: &Caller,
+        action: &str,
+        namespace: &str,
+        service: &str,
+    ) -> Result<(), Error> {
         let topic = call_keys_topic(service);
         let checked = access::check(&self.view(), caller, Permission::Admin, Resource::Topic(namespace, &topic));
         if let Err(denial) = &checked {

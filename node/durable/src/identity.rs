@@ -131,6 +131,19 @@ impl<'a> CallerIdentity<'a> {
         hasher.finish()
     }
 
+    /// Returns a digest of what selects the call's record apart from its opaque token, if another such token selects another record.
+    pub(crate) fn tokenless_key_digest(self, key: &str, host: Option<&str>) -> Option<Bytes> {
+        let is_opaque = |value| token_in(value).and_then(claimed_subject).is_none();
+        if self.is_configured() || !self.call.header_values(AUTHORIZATION).any(is_opaque) || has_random_id(key) {
+            return None;
+        }
+        let mut hasher = FieldHasher::default();
+        hasher.add(self.call.caller.principal.as_bytes());
+        hasher.add(key);
+        hasher.add(host.unwrap_or_default());
+        Some(hasher.finish())
+    }
+
     /// Returns the digests that are compared with a record. `verifies` checks a bearer token.
     pub(crate) fn digests(self, host: &RequestHost, verifies: &dyn Fn(&str) -> bool) -> RequestDigests {
         let CallerIdentity { settings, call } = self;

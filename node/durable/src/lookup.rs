@@ -3,6 +3,7 @@
 //! A record's key depends on the feature level and on the service's routes. Both can change between a call and its retry, so a request
 //! also looks where its record would have been stored otherwise.
 
+use bytes::Bytes;
 use tokio::time::Instant;
 use weft_cluster_base::Feature;
 use weft_cluster_routing::durable::{self, RequestDigests};
@@ -23,6 +24,8 @@ pub(crate) struct KeyLookup {
     pub(crate) moved: Option<StoredRecord>,
     /// The fields that a new record has in every state.
     pub(crate) new: KeyedCallRecord,
+    /// What selects the record apart from the request's opaque token, if the token is part of `key`.
+    pub(crate) tokenless_key: Option<Bytes>,
     /// The key that a node on the other side of feature level 5 uses, if it differs.
     other_level: Option<RecordKey>,
 }
@@ -39,6 +42,7 @@ impl DurableCalls {
             |digest| RecordKey { namespace: plan.namespace.clone(), service: plan.service.clone(), digest };
         let key_if = |is_routed: bool| record_key(identity.key_digest(key, host.name.as_deref().filter(|_| is_routed)));
         let ownerless = record_key(identity.ownerless_key_digest(key));
+        let tokenless_key = identity.tokenless_key_digest(key, host.public_name.as_deref());
         let mut new = KeyedCallRecord { window_ms: plan.settings.idempotency_window_ms, ..KeyedCallRecord::default() };
         let (key, other_level, other_route) = if view.registry.supports(Feature::DurableCallRules) {
             new.fingerprint = digests.fingerprint.clone();
@@ -51,7 +55,7 @@ impl DurableCalls {
         let other_route = other_route.filter(|other| *other != key && *other != other_level);
         let other_level = Some(other_level).filter(|other| *other != key);
 
-        let lookup = KeyLookup { key, digests, moved: None, new, other_level: other_level.clone() };
+        let lookup = KeyLookup { key, digests, moved: None, new, tokenless_key, other_level: other_level.clone() };
         for key in other_level.into_iter().chain(other_route) {
             if let Some(found) = self.read_other(&lookup, &key).await? {
                 return Ok(KeyLookup { key, moved: Some(found), other_level: None, ..lookup });

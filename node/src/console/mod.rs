@@ -29,8 +29,8 @@ use weft_cluster_registry::operate;
 use weft_cluster_registry::registry::names::{ALL_NAMESPACES, namespace_or_default};
 use weft_cluster_routing::ownership;
 use weft_console::{
-    Backend, BackendFuture, BrowseRequest, JsonBody, MethodInfo, SAMPLE_INTERVAL, Sample, ScanRequest, ScanResult,
-    StoredEvent, TapStream, TopicTotals, Viewer,
+    Backend, BackendFuture, BrowseRequest, CallSummary, JsonBody, MethodInfo, SAMPLE_INTERVAL, Sample, ScanRequest,
+    ScanResult, StoredEvent, TapStream, TopicTotals, Viewer,
 };
 use weft_control::metadata::cluster::ClusterAdmin;
 use weft_control::metadata::handlers::HandlerAdmin;
@@ -39,6 +39,7 @@ use weft_control::metadata::schedules::ScheduleAdmin;
 use weft_control::metadata::services::ServiceAdmin;
 use weft_control::metadata::topics::TopicAdmin;
 use weft_control::metadata::traffic::TrafficAdmin;
+use weft_durable::DurableCalls;
 use weft_formats::convert::Accept;
 use weft_host::{BoxFuture, Host, Tasks};
 use weft_proto::v1::{self, Error, ErrorCode, Event, publish_result};
@@ -62,6 +63,7 @@ pub(crate) struct ConsoleBackend {
     pub(crate) replicas: ReplicaManager,
     pub(crate) sessions: SessionManager,
     pub(crate) forward: Forwarder,
+    pub(crate) durable: DurableCalls,
     pub(crate) cluster: ClusterAdmin,
     pub(crate) traffic: TrafficAdmin,
     pub(crate) topics: TopicAdmin,
@@ -268,6 +270,29 @@ impl Backend for ConsoleBackend {
 
     fn seek_group(&self, seek: v1::SeekGroupRequest) -> BackendFuture<'_, Vec<v1::GroupPosition>> {
         Box::pin(self.topics.seek_group(&self.caller, seek))
+    }
+
+    fn pending_events(
+        &self,
+        request: v1::ListPendingEventsRequest,
+    ) -> BackendFuture<'_, v1::ListPendingEventsResponse> {
+        self.topics.pending_events(&self.caller, request)
+    }
+
+    fn delayed_events(
+        &self,
+        request: v1::ListDelayedEventsRequest,
+    ) -> BackendFuture<'_, v1::ListDelayedEventsResponse> {
+        self.schedules.list_delayed(&self.caller, request)
+    }
+
+    fn waiting_call<'a>(
+        &'a self,
+        namespace: &'a str,
+        service: &'a str,
+        data: Bytes,
+    ) -> BackendFuture<'a, Option<CallSummary>> {
+        self.durable.describe_waiting(&self.caller, namespace, service, data)
     }
 
     fn settle(&self, settle: v1::SettleEventsRequest) -> BackendFuture<'_, u64> {

@@ -159,6 +159,7 @@ fn progress(group: u32, stats: &[PartitionStat]) -> Option<GroupProgress> {
         progress.handled += handled;
         progress.lag += stat.end_offset - handled;
         progress.has_consumers |= !cursor.members.is_empty();
+        progress.failing = progress.failing.into_iter().chain(cursor.failing).max_by_key(|event| event.failures);
     }
     Some(progress)
 }

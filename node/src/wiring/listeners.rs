@@ -183,6 +183,7 @@ fn open_console(
         replicas: peers.replicas.clone(),
         sessions: planes.sessions.clone(),
         forward: planes.forward.clone(),
+        durable: planes.durable.clone(),
         cluster: api.cluster.clone(),
         traffic: api.traffic.clone(),
         topics: api.topics.clone(),

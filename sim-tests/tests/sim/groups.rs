@@ -2,6 +2,8 @@
 //! check its latency.
 
 mod handovers;
+mod limits;
+mod pending;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

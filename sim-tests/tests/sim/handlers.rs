@@ -1,12 +1,13 @@
 //! Events are pushed to a service or a webhook while shard leaders and the receiver crash.
 
+mod signatures;
+
 use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::future::ready;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderValue, Method, Request, Response};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
@@ -21,6 +22,7 @@ use weft_sim::history::History;
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::{Phase, WorkloadContext};
 
+use self::signatures::{NEW_SECRET, OLD_SECRET, SignatureLog};
 use super::host::seeded;
 use super::scenarios::{ms, random, seeds};
 
@@ -28,6 +30,8 @@ use super::scenarios::{ms, random, seeds};
 const BILLING: &str = "billing";
 const PORT: u16 = 9100;
 const SERVICE: &str = "shop.Billing";
+const HTTP_SERVICE: &str = "http:billing";
+const HTTP_HOST: &str = "billing.example";
 const TOPIC: &str = "orders";
 const PARTITIONS: u32 = 4;
 const EVENTS: u64 = 1_500;
@@ -86,14 +90,26 @@ fn note(seen: &HandledEvents, key: Bytes, number: u64) {
     }
 }
 
-/// Serves a webhook.
-async fn serve_webhook(seen: HandledEvents) -> turmoil::Result {
+/// Serves a webhook or an HTTP service.
+async fn serve_http(seen: HandledEvents, signatures: SignatureLog, target: Target) -> turmoil::Result {
     let listener = turmoil::net::TcpListener::bind(("0.0.0.0", PORT)).await?;
     loop {
         let (stream, _) = listener.accept().await?;
         let seen = seen.clone();
+        let signatures = signatures.clone();
         let service = tower::service_fn(move |request: Request<Incoming>| {
-            ready(Ok::<_, Infallible>(webhook_response(&seen, request.headers()).expect("a response")))
+            let seen = seen.clone();
+            let signatures = signatures.clone();
+            async move {
+                let (head, body) = request.into_parts();
+                let body = body.collect().await?.to_bytes();
+                if head.method == Method::POST {
+                    assert_eq!(head.uri.path(), "/events");
+                    assert_eq!(head.headers["host"] == HTTP_HOST, target == Target::HttpService);
+                    signatures.verify(&head.headers, &body);
+                }
+                Ok::<_, hyper::Error>(webhook_response(&seen, &head.headers).expect("a response"))
+            }
         });
         tokio::spawn(async move {
             let server = auto::Builder::new(TokioExecutor::new());
@@ -121,6 +137,9 @@ fn webhook_response(seen: &HandledEvents, headers: &HeaderMap) -> http::Result<R
 enum Target {
     Service,
     Webhook,
+    /// A webhook whose secret is rotated during the run.
+    SignedWebhook,
+    HttpService,
 }
 
 fn event(number: u64) -> Event {
@@ -131,6 +150,13 @@ fn is_done(group: &GroupDescription) -> bool {
     group.cursors.len() == PARTITIONS as usize && group.cursors.iter().all(|cursor| cursor.lag == 0)
 }
 
+async fn set_secrets(client: &Client, handler: &str, secrets: &[&str]) {
+    let secrets: Vec<String> = secrets.iter().map(|secret| secret.to_string()).collect();
+    while client.handlers().bind_signed(TOPIC, "billing", handler, Binding::default(), secrets.clone()).await.is_err() {
+        sleep(ms(100)).await;
+    }
+}
+
 async fn client(shared: WorkloadContext, seen: HandledEvents, target: Target) -> turmoil::Result {
     let client: Client = shared.connect_with_retry(0).await;
     while client.topics().create(TOPIC, 1).await.is_err() {
@@ -139,16 +165,25 @@ async fn client(shared: WorkloadContext, seen: HandledEvents, target: Target) ->
     let address = format!("{}:{PORT}", turmoil::lookup(BILLING));
     let handler = match target {
         Target::Service => format!("{SERVICE}/HandleBatch"),
-        Target::Webhook => format!("http://{address}/events"),
+        Target::Webhook | Target::SignedWebhook => format!("http://{address}/events"),
+        Target::HttpService => format!("{HTTP_SERVICE}/events"),
     };
-    client.handlers().bind(TOPIC, "billing", &handler, Binding::default()).await?;
+    let secrets = if target == Target::SignedWebhook { vec![OLD_SECRET.to_owned()] } else { Vec::new() };
+    client.handlers().bind_signed(TOPIC, "billing", &handler, Binding::default(), secrets).await?;
     // A delivery that is lost with a leader or an instance counts as a failure, but must not cause dead-lettering.
     let settings = GroupSettings { ack_deadline_ms: Some(2_000), ..GroupSettings::default() };
     client.groups().configure(TOPIC, "billing", settings).await?;
-    while target == Target::Service
-        && client.services().instance(SERVICE, &address).ttl(ms(0)).register_once().await.is_err()
-    {
-        sleep(ms(100)).await;
+    let instance = match target {
+        Target::Service => Some(client.services().instance(SERVICE, &address)),
+        Target::HttpService => {
+            Some(client.services().instance(HTTP_SERVICE, &address).grpc_services([format!("http://{HTTP_HOST}")]))
+        }
+        Target::Webhook | Target::SignedWebhook => None,
+    };
+    if let Some(instance) = instance.map(|instance| instance.ttl(ms(0))) {
+        while instance.register_once().await.is_err() {
+            sleep(ms(100)).await;
+        }
     }
     // The handler follows partitions that are added after it has started.
     sleep(ms(200)).await;
@@ -156,6 +191,12 @@ async fn client(shared: WorkloadContext, seen: HandledEvents, target: Target) ->
     let producer = client.producer(TOPIC).linger(ms(1)).open().await?;
     shared.phase.send_replace(Phase::Storm);
     for number in 0..EVENTS {
+        if target == Target::SignedWebhook && number == EVENTS / 3 {
+            set_secrets(&client, &handler, &[NEW_SECRET, OLD_SECRET]).await;
+        }
+        if target == Target::SignedWebhook && number == 2 * EVENTS / 3 {
+            set_secrets(&client, &handler, &[NEW_SECRET]).await;
+        }
         producer.push(event(number)).await?;
         sleep(ms(6)).await;
     }
@@ -187,9 +228,11 @@ fn pushed_through(plan: Plan, target: Target) {
     let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
     let seen = HandledEvents::default();
     let noted = seen.clone();
+    let signatures = SignatureLog::default();
+    let log = signatures.clone();
     match target {
         Target::Service => cluster.sim.host(BILLING, move || serve(noted.clone())),
-        Target::Webhook => cluster.sim.host(BILLING, move || serve_webhook(noted.clone())),
+        _ => cluster.sim.host(BILLING, move || serve_http(noted.clone(), log.clone(), target)),
     }
     let shared = WorkloadContext::new(&plan, cluster.client_addresses(), Vec::new(), history);
     cluster.sim.client(CLIENTS, client(shared.clone(), seen, target));
@@ -206,6 +249,10 @@ fn pushed_through(plan: Plan, target: Target) {
         }
     }
     assert!(bounced, "the receiver restarted during the run");
+    match target {
+        Target::SignedWebhook => signatures.assert_rotated(EVENTS),
+        _ => signatures.assert_unsigned(),
+    }
 }
 
 #[test]
@@ -223,10 +270,31 @@ fn new_leader_retries_failed_webhook_deliveries() {
 }
 
 #[test]
+fn an_http_service_gets_its_events_in_order_through_crashes() {
+    for seed in seeds([65]) {
+        seeded(seed, move || pushed_through(failovers(seed), Target::HttpService));
+    }
+}
+
+#[test]
+fn every_delivery_is_signed_through_a_rotation_and_crashes() {
+    for seed in seeds([66]) {
+        seeded(seed, move || pushed_through(failovers(seed), Target::SignedWebhook));
+    }
+}
+
+#[test]
 fn pushed_events_are_all_handled_in_order_under_random_faults() {
     let service = Target::Service;
     let webhook = Target::Webhook;
-    for (seed, target) in seeds([(1320, service), (1321, webhook), (1322, service), (1323, webhook), (1324, service)]) {
+    for (seed, target) in seeds([
+        (1320, service),
+        (1321, webhook),
+        (1322, service),
+        (1323, webhook),
+        (1324, service),
+        (1325, Target::HttpService),
+    ]) {
         seeded(seed, move || pushed_through(random(seed), target));
     }
 }

@@ -100,7 +100,8 @@ pub struct Publish {
     /// Delay delivery by this long, such as 10m. Prints a ticket for `weft event ticket`. Default: no delay.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with = "deliver_at")]
     pub delay: Option<Duration>,
-    /// Delay delivery until this time, such as 2035-03-01T08:00:00Z or 2035-03-01T10:00:00+02:00. Default: no delay.
+    /// Delay delivery until this time, at most 400 days ahead, as YYYY-MM-DDTHH:MM:SSZ or with an offset such as +02:00.
+    /// Default: no delay.
     #[arg(long, value_name = "DATE", value_parser = parse_date)]
     pub deliver_at: Option<i64>,
     /// With --delay or --deliver-at: replace the waiting event with the same key and ID. The topic needs a --dedup-window.

@@ -149,6 +149,13 @@ fn other_encodings_are_converted() {
 }
 
 #[test]
+fn a_carriage_return_ends_lines_only_without_line_feeds() {
+    let lines = |text| data_of(text, Format::Lines { key: None });
+    assert_eq!(lines("a\r\rb\rc"), ["a", "b", "c"]);
+    assert_eq!(lines("10%\r100%\ndone\r\n"), ["10%\r100%", "done"]);
+}
+
+#[test]
 fn json_lines_become_events() {
     let defaults =
         Defaults { event_type: Some("t".into()), headers: vec![("a".into(), "1".into())], ..Defaults::default() };

@@ -117,8 +117,9 @@ impl Resource for HandlerEntry {
         let topic = context.topic(&self.topic)?.id;
         let group = context.registry.group(TopicId(topic), &self.group);
         let target = self.resolved_target(context, group.and_then(|group| group.handler.as_ref()))?;
-        let (service, method) = service_and_method(&target)
-            .ok_or_else(|| invalid("target: use SERVICE/Handle, SERVICE/HandleBatch, thrift:NAME/handle, http:NAME/PATH or a URL"))?;
+        let (service, method) = service_and_method(&target).ok_or_else(|| {
+            invalid("target: use SERVICE/Handle, SERVICE/HandleBatch, thrift:NAME/handle, http:NAME/PATH or a URL")
+        })?;
         let handler = handler_record(service.to_owned(), method.to_owned(), self.structured)?;
 
         let mut commands = Vec::new();

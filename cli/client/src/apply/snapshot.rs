@@ -184,7 +184,14 @@ impl Loader<'_> {
     async fn groups(&mut self, client: &Client, topics: &TopicIds) -> Result<(), Failure> {
         let mut handlers = BTreeMap::new();
         if self.reads(HANDLERS) {
-            for v1::Handler { topic, group, service, method, structured, .. } in client.handlers().list(None).await? {
+            for handler in client.handlers().list(None).await? {
+                let v1::Handler { topic, group, service, method, structured, secret_count, .. } = handler;
+                if secret_count > 0 {
+                    self.omissions.push(format!(
+                        "the secrets of handler {topic}/{group} are omitted; in another cluster, set them with \
+                         `weft handler bind --secret-file`"
+                    ));
+                }
                 // A URL whose query is hidden from the caller is not valid, so only the rest is converted.
                 let base = service.split('?').next().unwrap_or_default().to_owned();
                 let mut record =

@@ -8,10 +8,8 @@ use weft_cli_base::failure::Failure;
 /// Compiles `file` and returns the descriptor of `service`. Imports are resolved in `include_dirs`, then in the file's
 /// own directory.
 pub(super) fn read(file: &Path, include_dirs: &[PathBuf], service: &str) -> Result<ServiceDescriptor, Failure> {
-    let beside = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let include_dirs = include_dirs.iter().map(PathBuf::as_path).chain([beside]);
     let invalid = |error: &dyn std::fmt::Display| Failure::invalid(format!("--proto {}: {error}", file.display()));
-    let files = protox::compile([file], include_dirs).map_err(|error| invalid(&error))?;
+    let files = crate::proto_source::compile(file, include_dirs).map_err(|error| invalid(&error))?;
     let mut pool = DescriptorPool::new();
     pool.add_file_descriptor_set(files).map_err(|error| invalid(&error))?;
     pool.get_service_by_name(service).ok_or_else(|| {

@@ -84,7 +84,8 @@ impl Idl {
         }
         let bytes = std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         // Apache Thrift accepts any encoding in comments and strings.
-        let document = weft_thrift_idl::parse(&String::from_utf8_lossy(&bytes));
+        let text = weft_common::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+        let document = weft_thrift_idl::parse(&text);
         let document = document.map_err(|error| format!("{}:{error}", path.display()))?;
         let included = document.includes.clone();
         let index = self.sources.len();

@@ -60,7 +60,9 @@ fn conditions_must_all_hold() {
 #[test]
 fn filters_without_the_newer_operators_keep_their_meaning() {
     let odd = event("(a,b)", "order.*", "a.b.c", &[("in", "#"), ("matches", "in")]);
-    for filter in ["key = (a,b)", "type = order.*", "subject = a.*", "header.in = #", "header.in and header.matches = in"] {
+    for filter in
+        ["key = (a,b)", "type = order.*", "subject = a.*", "header.in = #", "header.in and header.matches = in"]
+    {
         let read = Filter::parse(filter).expect(filter);
         assert!(read.matches(&odd), "{filter}");
         assert_eq!((read.to_string().as_str(), read.feature()), (filter, Feature::Filters));
@@ -113,7 +115,10 @@ fn the_order_of_a_list_does_not_matter() {
 #[test]
 fn warns_of_wildcards_that_are_compared_literally() {
     for (filter, expected) in [
-        ("type = order.*", Some("`type = order.*` compares `*` literally; for wildcards, write `type matches PATTERN`")),
+        (
+            "type = order.*",
+            Some("`type = order.*` compares `*` literally; for wildcards, write `type matches PATTERN`"),
+        ),
         ("header.to in (a, b*)", Some("`header.to matches PATTERN`")),
         ("subject = eu.#", Some("compares `#` literally")),
         ("subject in (eu/*) and type matches order.* and key = order#7 and header.to", None),
@@ -261,7 +266,11 @@ proptest! {
 
 #[test]
 fn fuzz_filters() {
-    let seeds = ["type = a and subject = eu/* and header.\"a b\" = \"\\\"\"", "header.x and key=\"é\"", "type in (a, \"b,\") and key matches (a.*, #.b) and header.x matches #"];
+    let seeds = [
+        "type = a and subject = eu/* and header.\"a b\" = \"\\\"\"",
+        "header.x and key=\"é\"",
+        "type in (a, \"b,\") and key matches (a.*, #.b) and header.x matches #",
+    ];
     weft_fuzz::run(&seeds.map(|seed| seed.as_bytes().to_vec()), |input| {
         if let Ok(filter) = Filter::parse(&String::from_utf8_lossy(input)) {
             filter.matches(&event("a.b", "a", "", &[("x", "a..b")]));

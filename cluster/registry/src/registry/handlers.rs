@@ -96,7 +96,9 @@ fn receives_cloudevents(handler: &HandlerRecord) -> bool {
 pub fn check_signing_keys(handler: &HandlerRecord, SigningKeys { keys }: &SigningKeys) -> Result<(), HandlerError> {
     if !receives_cloudevents(handler) {
         let service = names::shown(&handler.service);
-        return Err(HandlerError(format!("secrets apply only to webhooks and HTTP services, not to {service}: omit them")));
+        return Err(HandlerError(format!(
+            "secrets apply only to webhooks and HTTP services, not to {service}: omit them"
+        )));
     }
     if !(1..=SIGNING_KEYS_MAX).contains(&keys.len()) {
         return Err(HandlerError(format!("there are {} secrets: use one, or two during a rotation", keys.len())));
@@ -111,7 +113,10 @@ pub fn check_signing_keys(handler: &HandlerRecord, SigningKeys { keys }: &Signin
 /// Validates the path of a handler on an HTTP service, which is given without its leading slash.
 fn check_path(path: &str) -> Result<(), HandlerError> {
     if path.len() > WEBHOOK_BYTES_MAX {
-        return Err(HandlerError(format!("the handler's path has {} bytes: use at most {WEBHOOK_BYTES_MAX}", path.len())));
+        return Err(HandlerError(format!(
+            "the handler's path has {} bytes: use at most {WEBHOOK_BYTES_MAX}",
+            path.len()
+        )));
     }
     // The characters of RFC 3986 §3.3. A query is not allowed, because it could hold a secret, and the path is shown to everyone.
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-._~:/@!$&'()*+,;=%".contains(c);
@@ -139,7 +144,9 @@ pub fn check_handler(handler: &HandlerRecord) -> Result<(), HandlerError> {
     }
     if handler.structured && !is_http_service(handler) {
         let service = names::shown(&handler.service);
-        return Err(HandlerError(format!("structured applies only to webhooks and HTTP services, not to {service}: omit it")));
+        return Err(HandlerError(format!(
+            "structured applies only to webhooks and HTTP services, not to {service}: omit it"
+        )));
     }
     names::check_service("service", &handler.service).map_err(|wrong| match handler.service.contains(':') {
         true => HandlerError(format!("{wrong}; a webhook begins with http:// or https://")),

@@ -82,7 +82,9 @@ mod tests {
         }
         assert_eq!(signing_keys(&handler, &[]), Ok(None));
 
-        for secret in [encoded.clone(), format!("whsk_{encoded}"), format!("whsec_{encoded}!"), format!("whsec_{encoded:.8}")] {
+        for secret in
+            [encoded.clone(), format!("whsk_{encoded}"), format!("whsec_{encoded}!"), format!("whsec_{encoded:.8}")]
+        {
             let refused = decode(&secret).expect_err("it is invalid");
             assert_eq!(refused.code(), ErrorCode::InvalidArgument);
             assert!(!refused.message.contains(&encoded[..8]), "{}", refused.message);

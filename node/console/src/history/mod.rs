@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_cluster_base::history::GAP_OFFSETS_MIN;
-use weft_proto::v1::{TrafficReport, TrafficStats};
+use weft_proto::v1::{FailingEvent, TrafficReport, TrafficStats};
 
 use crate::health::{GroupState, TREND_SAMPLES};
 use dead_letters::DeadLetterGrowth;
@@ -82,6 +82,8 @@ pub struct GroupProgress {
     /// Events ever acked or skipped.
     pub handled: u64,
     pub has_consumers: bool,
+    /// The event that keeps failing, if there is one.
+    pub failing: Option<FailingEvent>,
 }
 
 /// The subject of a series.

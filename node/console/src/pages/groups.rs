@@ -41,6 +41,7 @@ impl GroupStatus {
             lag: group.cursors.iter().map(|cursor| cursor.lag).sum(),
             handled: group.cursors.iter().map(|cursor| cursor.end_offset.saturating_sub(cursor.lag)).sum(),
             has_consumers: !group.members.is_empty(),
+            failing: group.failing,
         });
         let is_paused = record.and_then(|record| record.settings.as_ref()).is_some_and(|settings| settings.paused());
         let state = GroupState::of(is_paused, progress, &console.history().latest(&key, TREND_SAMPLES));

@@ -1,6 +1,7 @@
 //! Routing, the page frame, and markup that pages share.
 
 mod cluster;
+mod delayed;
 mod events;
 mod flow;
 mod group;
@@ -136,6 +137,7 @@ async fn route(console: &Console, query: &Query) -> Result<Page, PageError> {
         [] => cluster::page(console, query).await,
         ["topics"] => topics::page(console, query).await,
         ["topics", topic] => topic::page(console, query, topic).await,
+        ["topics", topic, "delayed"] => delayed::page(console, query, topic).await,
         ["topics", topic, "events"] => events::page(console, query, topic).await,
         ["topics", topic, "events", partition, offset] => events::one(console, query, topic, partition, offset).await,
         ["groups"] => groups::page(console, query).await,
@@ -145,6 +147,7 @@ async fn route(console: &Console, query: &Query) -> Result<Page, PageError> {
         ["flow", topic, group] => flow::one(console, query, topic, group).await,
         ["services"] => services::page(console, query).await,
         ["services", service] => services::one(console, query, service).await,
+        ["services", service, "queue"] => services::queued_calls::page(console, query, service).await,
         ["services", service, "tap"] => services::tap::page(console, query, service).await,
         &["services", service, "call", grpc_service, method] => {
             methods::page(console, query, methods::MethodPath { service, grpc_service, method }).await
@@ -197,6 +200,7 @@ async fn change(console: &Console, query: &Query, form: &Form) -> Result<FormOut
         ["groups", "kafka", "delete"] => kafka_groups::delete(console, query, form).await,
         ["groups", topic, group, "pause"] => group::pause(console, query, topic, group, form).await,
         ["groups", topic, group, "seek"] => group::seek(console, query, topic, group, form).await,
+        ["groups", topic, group, "pending"] => group::pending::settle(console, query, topic, group, form).await,
         ["groups", topic, group, "parked"] => parked::settle(console, query, topic, group, form).await,
         ["schedules", schedule, "pause"] => schedules::pause(console, query, schedule, form).await,
         ["schedules", schedule, "fire"] => schedules::fire(console, query, schedule).await,

@@ -84,7 +84,7 @@ async fn dead_letters(console: &Console, query: &Query, topic: &str, group: &str
     Ok(settings.dead_letter_topic().to_owned())
 }
 
-fn is_acked(cursor: &GroupCursor, offset: u64) -> bool {
+pub(super) fn is_acked(cursor: &GroupCursor, offset: u64) -> bool {
     offset < cursor.acked_below || cursor.acked.iter().any(|range| (range.first..=range.last).contains(&offset))
 }
 

@@ -4,7 +4,9 @@ use maud::{Markup, html};
 use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_cluster_routing::call_stats;
 use weft_common::text::escape;
-use weft_proto::v1::{ClusterStatus, KafkaTransaction, ReachedLimit, Service, ServiceTraffic, TrafficReport};
+use weft_proto::v1::{
+    ClusterStatus, FailingEvent, KafkaTransaction, ReachedLimit, Service, ServiceTraffic, TrafficReport,
+};
 
 use crate::Backend;
 use crate::health::{self, GroupState};
@@ -90,7 +92,7 @@ pub(super) fn of_groups(history: &History) -> Vec<Problem> {
     for group in &history.groups {
         let segments = ["groups", group.topic.as_str(), group.name.as_str()];
         let mut add = |state, text| problems.push(Problem::new(state, "Group", &group.namespace, &segments, text));
-        if let Some(progress) = group.progress.filter(|progress| progress.lag > 0) {
+        if let Some(progress) = group.progress.filter(|progress| progress.lag > 0 || progress.failing.is_some()) {
             let state = history.state_of(group);
             if let Some(text) = group_problem(state, progress.lag, group.has_handler) {
                 add(state.health().state, text);
@@ -165,6 +167,9 @@ pub(super) fn group_problem(state: GroupState, lag: u64, has_handler: bool) -> O
         GroupState::Paused => format!("Paused with a lag of {lag}."),
         GroupState::Unattended { is_growing: false } => format!("{absent}, and the lag is {lag}."),
         GroupState::Unattended { is_growing: true } => format!("{absent}, and the lag has grown to {lag}."),
+        GroupState::Failing(FailingEvent { partition, offset, failures }) => {
+            format!("Event {partition}/{offset} has failed {failures} times, and the lag is {lag}.")
+        }
         GroupState::Stalled => format!("Nothing was acked in the last minute, with a lag of {lag}."),
         GroupState::FallingBehind => format!("Events arrive faster than they are handled. The lag has grown to {lag}."),
     })

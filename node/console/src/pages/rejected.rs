@@ -23,7 +23,7 @@ pub(super) async fn after_post(
         ["services", _, "call", _, _] => (&segments[..], "call"),
         ["topics", _, name @ "publish"]
         | ["groups", "kafka", name @ ("seek" | "delete")]
-        | ["groups", _, _, name @ ("pause" | "parked" | "seek")]
+        | ["groups", _, _, name @ ("pause" | "parked" | "pending" | "seek")]
         | ["schedules", _, name @ ("pause" | "fire")] => (&segments[..segments.len() - 1], *name),
         _ => return Err(refusal),
     };

@@ -3,6 +3,7 @@
 pub(super) mod calls;
 mod detail;
 mod queue;
+pub(super) mod queued_calls;
 mod settings;
 pub(super) mod tap;
 mod this_node;

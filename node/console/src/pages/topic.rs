@@ -58,6 +58,7 @@ pub(super) async fn page(console: &Console, query: &Query, name: &str) -> Result
         (chart::row(&[("Events/s", chart::RATE, &points)]))
         h2 { "Latest events" }
         (newest(query, name, found, silent > 0, now))
+        @if partitions.iter().any(|it| it.delayed() > 0) { p { (to(query, &["topics", name, "delayed"], "List the delayed events")) } }
         @if let Some(transactions) = transactions { (transactions) }
         h2 { "Partitions" }
         (partitions_table(query, name, partitions))

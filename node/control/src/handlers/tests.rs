@@ -104,7 +104,8 @@ impl World {
 
     async fn bind(&self, group: &str, service: &str, method: &str) {
         let handler = HandlerRecord { service: service.into(), method: method.into(), structured: false };
-        let bind = BindHandler { topic: self.topic.0, group: group.into(), handler: Some(handler), ..BindHandler::default() };
+        let bind =
+            BindHandler { topic: self.topic.0, group: group.into(), handler: Some(handler), ..BindHandler::default() };
         self.node.propose(Command::BindHandler(bind)).await;
     }
 

@@ -182,7 +182,12 @@ impl HandlerAdmin {
 
 /// Checks that the caller may post to the handler's path, if it is an HTTP service. Nodes post under their own identity, so the
 /// administrator of a topic could otherwise reach every path of every service in its namespace.
-fn check_may_call(view: &ClusterView, caller: &Caller, namespace: &str, handler: &HandlerRecord) -> Result<(), v1::Error> {
+fn check_may_call(
+    view: &ClusterView,
+    caller: &Caller,
+    namespace: &str,
+    handler: &HandlerRecord,
+) -> Result<(), v1::Error> {
     let Some(path) = http_path(handler) else { return Ok(()) };
     let service = &handler.service;
     access::check_call(view, caller, namespace, service, &CallTarget { service, method: "POST", path: &path })

@@ -158,3 +158,19 @@ fn fuzz_credentials() {
         assert!(second(&settings, "k", &[(COOKIE, "sid=ann")], &headers) != Replayed || text.contains("sid=ann"));
     });
 }
+
+#[test]
+fn only_an_opaque_token_that_selects_the_record_is_left_out() {
+    let digest = |settings: &DurableCalls, key, authorization: &str| {
+        CallerIdentity { settings, call: &http(&[("authorization", authorization)]) }.tokenless_key_digest(key, None)
+    };
+    let default = &DurableCalls::default();
+    let first = digest(default, "order-7", "Bearer one").expect("a digest");
+    assert_eq!(digest(default, "order-7", "Bearer two"), Some(first.clone()));
+    assert_ne!(digest(default, "order-8", "Bearer one"), Some(first));
+
+    let by_header = &DurableCalls { caller_headers: vec!["x-user".into()], ..DurableCalls::default() };
+    assert_eq!(digest(by_header, "order-7", "Bearer one"), None);
+    assert_eq!(digest(default, UUID, "Bearer one"), None);
+    assert_eq!(digest(default, "order-7", &token("ann", "good")), None);
+}

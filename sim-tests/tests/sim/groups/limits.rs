@@ -95,8 +95,10 @@ async fn publish(client: &Client, tenant: &str, count: usize) -> turmoil::Result
         let headers = [("tenant".to_owned(), tenant.to_owned())].into();
         Event { headers, id: id.clone(), ..event(id, "") }
     };
-    for receipt in client.publish(TOPIC, (0..count).map(job).collect(), Ack::Committed).await? {
-        receipt?;
+    for jobs in Vec::from_iter((0..count).map(job)).chunks(500) {
+        for receipt in client.publish(TOPIC, jobs.to_vec(), Ack::Committed).await? {
+            receipt?;
+        }
     }
     Ok(())
 }

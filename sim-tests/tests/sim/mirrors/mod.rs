@@ -5,6 +5,7 @@ mod backups;
 mod calls;
 mod faults;
 mod files;
+mod handlers;
 mod losses;
 mod mistakes;
 mod reminders;

@@ -42,9 +42,13 @@ fn a_backup_has_each_event_that_is_replaced_meanwhile() {
             }
         };
         let copy = async {
+            let mut backups = Vec::new();
             for number in 0..3 {
                 let location = BackupLocation::in_memory();
                 let id = back_up(&source.client, &location).await.expect("a backup").head.id;
+                backups.push((number, location, id));
+            }
+            for (number, location, id) in backups {
                 let copy = restore(&source.client, &location, &id, number).await;
                 assert_eq!(waiting_ids(&copy).await, IDS);
             }

@@ -41,8 +41,16 @@ for reason in 'no such customer' 'no stock'; do
   curl $group/nack -d "{\"tokens\": [\"$token\"], \"park\": true, \"reason\": \"$reason\"}"
 done
 until weft group parked list orders billing | grep 'no stock' > parked; do meanwhile; done
-parked=$(grep -oE '[0-9]+/[0-9]+' parked | sed 1q)"#,
-        placeholders: &[("3/17", "$parked")],
+parked=$(grep -oE '[0-9]+/[0-9]+' parked | sed 1q)
+for key in bob carol; do
+  weft publish orders --key $key --data tea
+  token=$(curl "$group/next?wait=60s&max=1" | field token)
+  curl $group/nack -d "{\"tokens\": [\"$token\"], \"delay\": \"1h\", \"reason\": \"no card\"}"
+done
+until test "$(weft group pending list orders billing --failed | tee pending | grep -c 'no card')" = 2; do meanwhile; done
+first=$(grep -oE '^[0-9]+/[0-9]+' pending | sed -n 1p)
+second=$(grep -oE '^[0-9]+/[0-9]+' pending | sed -n 2p)"#,
+        placeholders: &[("3/17", "$parked"), ("2/40", "$first"), ("2/41", "$second")],
         ..PLAIN
     },
     Page {

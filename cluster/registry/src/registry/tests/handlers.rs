@@ -26,7 +26,13 @@ fn rebind(handler: Option<HandlerRecord>, instead_of: Option<HandlerRecord>) -> 
 
 fn signed(handler: HandlerRecord, keys: &[&[u8]]) -> Command {
     let signing_keys = Some(SigningKeys { keys: keys.iter().map(|key| key.to_vec().into()).collect() });
-    Command::BindHandler(BindHandler { topic: 1, group: "g".into(), handler: Some(handler), instead_of: None, signing_keys })
+    Command::BindHandler(BindHandler {
+        topic: 1,
+        group: "g".into(),
+        handler: Some(handler),
+        instead_of: None,
+        signing_keys,
+    })
 }
 
 fn configure(filter: &str) -> Command {

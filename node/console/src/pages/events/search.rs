@@ -11,7 +11,7 @@ use weft_proto::v1::{Event, PartitionDescription};
 use super::{events, previewed};
 use crate::backend::BrowseStart;
 use crate::query::Query;
-use crate::search::{PartitionSearch, Search};
+use crate::search::{BYTES_MAX, DURATION_MAX, EVENTS_MAX, PartitionSearch, Search};
 use crate::table::Table;
 use crate::{Console, PageError, show};
 
@@ -55,6 +55,10 @@ pub(super) async fn results(
     Ok(html! {
         (summary(query, matches.len(), &search.partitions, only))
         @if !matches.is_empty() { (events(query, topic, matches, console.backend().now_ms())) }
+        p.faint {
+            "A search stops after about " (show::counted(EVENTS_MAX, "event")) ", " (BYTES_MAX >> 20) " MiB or "
+            (DURATION_MAX.as_secs()) " seconds, or when its page is full."
+        }
         details {
             summary { "Offsets searched" }
             (ranges(query, search.partitions))

@@ -1,5 +1,6 @@
-//! One consumer group: its state, history, dead letters, consumers and position.
+//! One consumer group: its state, history, pending events, dead letters, consumers and position.
 
+pub(super) mod pending;
 pub(super) mod seek;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,8 @@ pub(super) use seek::seek;
 
 /// Maximum number of lagging partitions that are read to find the oldest unacked event.
 const OLDEST_OF_MAX: usize = 16;
+/// The period of a rate limit that states none.
+const RATE_PERIOD_MS_DEFAULT: u32 = 1_000;
 
 pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &str) -> Result<Page, PageError> {
     let described = console.backend().topic(query.namespace(), topic).await?;
@@ -31,7 +34,9 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &s
     };
     let record = group.group.clone().unwrap_or_default();
     let group_settings = record.settings.unwrap_or_default();
-    let (oldest, parked) = tokio::join!(
+    let has_failed = group.cursors.iter().any(|cursor| cursor.retrying > 0);
+    let (pending, oldest, parked) = tokio::join!(
+        pending::list(console, query, topic, name, has_failed),
         oldest(console, query, topic, &group.cursors),
         parked::list(console, query, topic, name, group_settings.dead_letter_topic()),
     );
@@ -66,6 +71,8 @@ pub(super) async fn page(console: &Console, query: &Query, topic: &str, name: &s
         (problem_note(show::State::Warning, &dead_letters))
         (chart::row(&[("Lag", chart::LAG, &points), ("Handled/s", chart::RATE, &points)]))
         (pause_form(query, topic, name, group_settings.paused()))
+        h2 { "Running and retrying events" }
+        (pending::table(query, topic, name, now, pending))
         h2 { "Parked events (dead letters)" }
         (parked::table(query, topic, name, now, parked))
         h2 { "Consumers" }
@@ -136,6 +143,7 @@ fn consumers(query: &Query, topic: &str, group: &GroupDescription, handler: &str
     }
     Table::new("Consumers")
         .text("address", |it: &GroupMember| it.address.clone(), |it| plain(&it.address))
+        .text("name", |it| it.name.clone(), |it| plain(&it.name))
         .text("node", |it| it.node.clone(), |it| plain(&it.node))
         .text("principal", |it| it.principal.clone(), |it| plain(&it.principal))
         .render(query, group.members.clone())
@@ -155,12 +163,23 @@ fn cursors(query: &Query, cursors: Vec<GroupCursor>) -> Markup {
 fn settings(settings: &GroupSettings) -> Markup {
     let time = |ms: u32| show::seconds(f64::from(ms) / 1e3);
     let or_none = |limit: u32| if limit == 0 { "no limit".into() } else { show::count(limit.into()) };
+    let rate_limit = match settings.rate_limit() {
+        0 => or_none(0),
+        limit => format!(
+            "{} per {}",
+            show::count(limit.into()),
+            time(settings.rate_period_ms.unwrap_or(RATE_PERIOD_MS_DEFAULT))
+        ),
+    };
     facts(&[
         ("Ack deadline", plain(time(settings.ack_deadline_ms()))),
         ("Max deliveries", plain(or_none(settings.max_deliveries()))),
         ("Initial backoff", plain(time(settings.backoff_first_ms()))),
         ("Max backoff", plain(time(settings.backoff_max_ms()))),
         ("Max in flight", plain(or_none(settings.max_in_flight()))),
+        ("Max concurrent", plain(or_none(settings.max_concurrent()))),
+        ("Rate limit", plain(rate_limit)),
+        ("Fair by header", plain(if settings.fair_header().is_empty() { "none" } else { settings.fair_header() })),
         ("Filter", plain(if settings.filter().is_empty() { "none" } else { settings.filter() })),
     ])
 }

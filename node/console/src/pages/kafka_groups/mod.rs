@@ -129,8 +129,12 @@ fn status(console: &Console, group: &KafkaGroup) -> GroupStatus {
     let key = series_key(group);
     let positions = group.offsets.iter().filter_map(|offset| offset.end_offset?.checked_sub(offset.lag?));
     let has_consumers = !group.members.is_empty();
-    let progress =
-        total_lag(&group.offsets, None).map(|lag| GroupProgress { lag, handled: positions.sum(), has_consumers });
+    let progress = total_lag(&group.offsets, None).map(|lag| GroupProgress {
+        lag,
+        handled: positions.sum(),
+        has_consumers,
+        failing: None,
+    });
     let recent = console.history().latest(&key, TREND_SAMPLES);
     // Clients commit every few seconds, so a rate between two renderings would alternate between 0 and a spike.
     let rate = recent.last().map(|point| f64::from(point.rate)).filter(|rate| !rate.is_nan());

@@ -31,6 +31,7 @@ pub(super) async fn section(console: &Console, query: &Query, service: &Service)
             ("Waiting", total(|cursor| cursor.lag.saturating_sub(cursor.in_flight))),
             ("In progress", total(|cursor| cursor.in_flight)),
         ]))
+        p { (to(query, &["services", &service.name, "queue"], "List the queued calls")) }
         p { (to(query, &["groups", &topic, CALL_QUEUE_GROUP], "Backlog and rates of the queue")) }
     })
 }

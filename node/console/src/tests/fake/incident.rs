@@ -124,7 +124,8 @@ pub(super) fn sample(tick: u32) -> Sample {
         v1::ServiceTraffic { stats: stats(400.0 * wave, error_share, (p99_us * wave) as u64), ..Default::default() };
     let stored = |tick: u32| u64::from(tick) * 14 + u64::from(tick * 7 % 5);
     let handled = stored(tick.min(SAMPLES - 8));
-    let progress = GroupProgress { lag: stored(tick) - handled, handled, has_consumers: tick < SAMPLES - 8 };
+    let progress =
+        GroupProgress { lag: stored(tick) - handled, handled, has_consumers: tick < SAMPLES - 8, failing: None };
     let search = GroupSample {
         id: 3,
         namespace: "default".into(),
@@ -135,7 +136,7 @@ pub(super) fn sample(tick: u32) -> Sample {
         ..GroupSample::default()
     };
     let kafka = super::kafka::summary();
-    let progress = Some(GroupProgress { lag: 977, handled: 300, has_consumers: true });
+    let progress = Some(GroupProgress { lag: 977, handled: 300, has_consumers: true, failing: None });
     let kafka = KafkaGroupSample { namespace: kafka.namespace, name: kafka.name, topics: kafka.topics, progress };
     let topics = [(1, Some(stored(tick))), (9, Some(u64::from(tick)))].into();
     Sample {

@@ -2,6 +2,7 @@
 
 pub(crate) mod incident;
 mod kafka;
+mod pending;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,8 +19,8 @@ use weft_cluster_events::shard::parked;
 use weft_proto::v1::{self, Error, ErrorCode, Event};
 
 use crate::{
-    Backend, BackendFuture, BrowseRequest, BrowseStart, JsonBody, MethodInfo, Sample, ScanRequest, ScanResult,
-    StoredEvent, TapStream, TopicTotals, Viewer,
+    Backend, BackendFuture, BrowseRequest, BrowseStart, CallSummary, JsonBody, MethodInfo, Sample, ScanRequest,
+    ScanResult, StoredEvent, TapStream, TopicTotals, Viewer,
 };
 
 /// The fake's fixed clock: Sunday, 20 December 2026.
@@ -48,6 +49,8 @@ pub(crate) struct FakeBackend {
     pub(crate) browsed: Mutex<usize>,
     /// Whether the group billing is paused.
     pub(crate) paused: AtomicBool,
+    /// Whether an event of the group billing keeps failing.
+    pub(crate) has_failing_event: bool,
     /// Whether the viewer may neither tap services nor see Kafka groups.
     pub(crate) is_restricted: AtomicBool,
     /// Each open tap holds a clone.
@@ -145,12 +148,14 @@ fn described(topic: &str, name: &str, handler: &str) -> v1::GroupDescription {
         node: "weft-2".into(),
         address: "10.0.3.4:51234".into(),
         principal: "anonymous".into(),
+        name: String::new(),
     };
     v1::GroupDescription {
         name: name.into(),
         cursors: (0..4).map(cursor).collect(),
         group: Some(group(topic, name, handler)),
         members: if name == "billing" { vec![member] } else { Vec::new() },
+        failing: None,
     }
 }
 
@@ -372,6 +377,7 @@ impl Backend for FakeBackend {
         ];
         let settings = groups[0].group.as_mut().and_then(|group| group.settings.as_mut());
         settings.expect("it has settings").paused = Some(self.paused.load(Ordering::Relaxed));
+        groups[0].failing = self.has_failing_event.then_some(pending::FAILING);
         groups.iter_mut().for_each(|group| group.cursors.retain(|_| responds));
         ready(v1::TopicDescription {
             topic: Some(topic(1, name)),
@@ -502,6 +508,25 @@ impl Backend for FakeBackend {
         let change =
             format!("seek {} {:?} {:?} {} {}", seek.group, seek.to(), seek.partition, seek.offset, seek.time_ms);
         self.changed(change, vec![v1::GroupPosition::default()])
+    }
+
+    fn pending_events(
+        &self,
+        request: v1::ListPendingEventsRequest,
+    ) -> BackendFuture<'_, v1::ListPendingEventsResponse> {
+        let events = self.some(pending::events(request.failed_only));
+        ready(v1::ListPendingEventsResponse { events, ..Default::default() })
+    }
+
+    fn delayed_events(
+        &self,
+        request: v1::ListDelayedEventsRequest,
+    ) -> BackendFuture<'_, v1::ListDelayedEventsResponse> {
+        ready(pending::delayed(&request.page_token))
+    }
+
+    fn waiting_call<'a>(&'a self, _: &'a str, _: &'a str, _: Bytes) -> BackendFuture<'a, Option<CallSummary>> {
+        ready(Some(pending::call()))
     }
 
     fn settle(&self, settle: v1::SettleEventsRequest) -> BackendFuture<'_, u64> {

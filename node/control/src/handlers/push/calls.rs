@@ -12,7 +12,7 @@ use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{Balance, Delivery, HandlerState};
 use weft_telemetry::GaugeGuard;
 
-use super::{CallLimits, CallTarget, HeldEvent, PushSession, TICKS_PER_DEADLINE, range_of, renewed};
+use super::{CallLimits, CallTarget, HeldEvent, PushSession, PushTask, TICKS_PER_DEADLINE, range_of, renewed};
 use crate::handlers::outputs::DeadlineExtender;
 use crate::handlers::{DispatcherState, PushSpec, call};
 

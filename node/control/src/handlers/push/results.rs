@@ -34,8 +34,11 @@ impl PushSession<'_> {
             }
             Err(InvokeError { sent: false, reason }) => {
                 self.push.health.set(&shared, HandlerState::Waiting, reason);
-                self.backoff_until = Some(Instant::now() + BACKOFF.pause(self.backoffs, shared.jitter()));
-                self.backoffs = self.backoffs.saturating_add(1);
+                // Calls that a service's limit rejects together are one step, or the pause would be at its maximum at once.
+                if self.backoff_until.is_none() {
+                    self.backoff_until = Some(Instant::now() + BACKOFF.pause(self.backoffs, shared.jitter()));
+                    self.backoffs = self.backoffs.saturating_add(1);
+                }
                 events.into_iter().rev().for_each(|held| self.waiting.push_front(held));
             }
             Err(InvokeError { sent: true, reason }) => {

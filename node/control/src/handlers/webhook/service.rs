@@ -1,14 +1,15 @@
 //! Handlers on HTTP services, which receive a webhook's requests through the mesh.
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::header::HOST;
+use http::{HeaderValue, Request, Response};
 use http_body_util::Full;
 use tokio::time::timeout_at;
+use weft_cluster_base::caller::Caller;
 use weft_mesh::{CallError, CallProxy, CallSpec, Http1Pool, HttpBodySource, HttpRequest, PendingResponse};
 use weft_net::http2::hops;
-use weft_proto::v1::HandleResponse;
 use weft_proto::internal::v1::SigningKeys;
-use weft_cluster_base::caller::Caller;
+use weft_proto::v1::HandleResponse;
 
 use super::WebhookClient;
 use crate::handlers::call::{Invocation, InvokeError, from_call_error};
@@ -26,12 +27,25 @@ impl WebhookClient {
         invocation: Invocation,
         signing_keys: Option<&SigningKeys>,
     ) -> Result<HandleResponse, InvokeError> {
-        let post = self.post(&invocation, &caller.trace, signing_keys)?;
         let service = invocation.handler.service.clone();
+        let mut post = self.post(&invocation, &caller.trace, signing_keys)?;
+        if let Some(host) = self.host_of(&invocation.namespace, &service) {
+            post.headers_mut().insert(HOST, host);
+        }
+
         let response = timeout_at(invocation.deadline, call(calls, caller, key, &invocation, post)).await;
         let response = response.unwrap_or_else(|_| Err(CallError::deadline_exceeded()));
         let response = response.map_err(|failure| from_call_error(failure, &service))?;
         self.read_response(&service, invocation, response).await
+    }
+
+    /// Returns the first host name in a service's routes. Without one, the mesh sends the instance's address, which frameworks
+    /// that check the host reject.
+    fn host_of(&self, namespace: &str, service: &str) -> Option<HeaderValue> {
+        let view = self.registry.view().borrow().clone();
+        let routes = view.registry.service(namespace, service)?.http_routes();
+        let mut hosts = routes.iter().filter_map(|route| route.strip_prefix("http://")?.split('/').next());
+        HeaderValue::from_str(hosts.find(|host| !host.contains('*'))?).ok()
     }
 }
 

@@ -58,7 +58,10 @@ mod tests {
         let headers = request.headers();
         assert_eq!(headers[ID], "msg_7");
         assert_eq!(headers[TIMESTAMP], "1800000000");
-        assert_eq!(headers[SIGNATURE], "v1,/ji0LAx70AJ/o4+O8hugM4xAq+4eHEMkYEJw15ePhhg= v1,WLHda4UvR62x76bsFsbE3qLaAYUWgx4G+lUuCYOpp6Q=");
+        assert_eq!(
+            headers[SIGNATURE],
+            "v1,/ji0LAx70AJ/o4+O8hugM4xAq+4eHEMkYEJw15ePhhg= v1,WLHda4UvR62x76bsFsbE3qLaAYUWgx4G+lUuCYOpp6Q="
+        );
     }
 
     #[test]
