@@ -332,6 +332,19 @@ mod tests {
     }
 
     #[test]
+    fn permit_messages_do_not_change() {
+        use weft_proto::internal::v1::{DeliverReply, PermitRequest, PermitResponse};
+
+        let request = PermitRequest { topic: 1, group: 2, shard: 3, epoch: 4, sequence: 5, in_flight: 6, wanted: 7 };
+        let response = Response::Permits(PermitResponse { granted: 8, retry_after_ms: 9 });
+        let messages = [
+            DeliverReply { permits: Some(request), ..DeliverReply::default() }.encode_to_vec(),
+            ControlResponse { response: Some(response) }.encode_to_vec(),
+        ];
+        weft_fuzz::golden("group-permits", &messages.concat());
+    }
+
+    #[test]
     fn truncations_do_not_change() {
         use weft_proto::internal::v1::TruncatePartition;
         use weft_proto::internal::v1::truncate_partition::Before;

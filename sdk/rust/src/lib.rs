@@ -137,12 +137,12 @@ pub use weft_proto::v1::{
     Topic, TopicDescription, Version,
 };
 pub use weft_proto::v1::{CheckNodeStopResponse, MoveProgress, NodeScrub, PlacementSettings, ScrubPass};
-pub use weft_proto::v1::{FailingEvent, ListPendingEventsRequest, ListPendingEventsResponse, PendingEvent};
 pub use weft_proto::v1::{
     CircuitBreaker, ConcurrencyLimit, ConfigureServiceRequest, DurableCalls, FaultInjection, HeaderRoute, KeyOwnership,
     Mirror, OutlierDetection, Policy, RateLimit, RetryPolicy, SplitTarget, Subset, ZonePreference,
 };
 pub use weft_proto::v1::{CreateTopicRequest, DelayedEvent, Output, Partitioner, RawHeader, TruncatedPartition};
+pub use weft_proto::v1::{FailingEvent, ListPendingEventsRequest, ListPendingEventsResponse, PendingEvent};
 pub use weft_proto::v1::{ListDecisionsResponse as Decisions, health_check, schedule, schema_definition};
 
 /// Creates an event with a key and data, leaving all other attributes empty.

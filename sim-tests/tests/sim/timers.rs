@@ -129,7 +129,11 @@ async fn rescheduling_client(shared: WorkloadContext) -> turmoil::Result {
 
     let now_ms = || turmoil::since_epoch().unwrap_or_default().as_millis() as i64;
     let schedule = async |id: u32, version: u32, delay_ms: i64| {
-        let event = Event { id: id.to_string(), deliver_at_ms: now_ms() + delay_ms, ..weft_sdk::event("", version.to_string()) };
+        let event = Event {
+            id: id.to_string(),
+            deliver_at_ms: now_ms() + delay_ms,
+            ..weft_sdk::event("", version.to_string())
+        };
         producer.send(weft_sdk::replacing(event)).await
     };
     for version in 1..VERSIONS {
@@ -151,7 +155,8 @@ async fn rescheduling_client(shared: WorkloadContext) -> turmoil::Result {
     producer.flush().await?;
 
     sleep(ms(30_000)).await;
-    let mut delivered: Vec<_> = stored(&client, DELAYED).await?.into_iter().map(|event| (event.id, event.data)).collect();
+    let mut delivered: Vec<_> =
+        stored(&client, DELAYED).await?.into_iter().map(|event| (event.id, event.data)).collect();
     delivered.sort_by_key(|(id, _)| id.parse::<u32>().expect("a number"));
     let expected = (0..IDS).filter(|id| id % 3 > 0).map(|id| (id.to_string(), VERSIONS.to_string().into()));
     assert_eq!(delivered, Vec::from_iter(expected));

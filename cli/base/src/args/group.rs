@@ -282,3 +282,20 @@ pub(super) fn parse_events(text: &str) -> Result<(u32, u64, u64), String> {
         None => Err("expected PARTITION/OFFSET or PARTITION/FIRST-LAST, such as 3/17 or 3/17-20".into()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_is_a_count_per_period() {
+        for (text, events, period_ms) in
+            [("0", 0, 1_000), ("10/s", 10, 1_000), ("100/m", 100, 60_000), ("5/15m", 5, 900_000)]
+        {
+            assert_eq!(parse_rate_limit(text), Ok(RateLimit { events, period_ms }), "{text}");
+        }
+        for text in ["", "/s", "10/", "0.5/s", "-1", "10/ms", "10/0s", "1/2d", "10/s/s", "4294967296"] {
+            assert!(parse_rate_limit(text).is_err(), "{text}");
+        }
+    }
+}

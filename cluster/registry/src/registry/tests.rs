@@ -4,6 +4,7 @@ mod access;
 mod answered;
 mod features;
 mod formats;
+mod group_limits;
 mod grow;
 mod handlers;
 mod history;

@@ -26,8 +26,8 @@ use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
-    ConfigureTopic, CreateTopic, DeleteTopic, ObserverRecord, ObserverStat, PartitionStat, PendingQuery, Settle, TopicRecord,
-    TruncatePartition,
+    ConfigureTopic, CreateTopic, DeleteTopic, ObserverRecord, ObserverStat, PartitionStat, PendingQuery, Settle,
+    TopicRecord, TruncatePartition,
 };
 use weft_proto::v1::{self, ErrorCode};
 
