@@ -241,7 +241,7 @@ pub(super) enum DecodeOutcome {
     Corrupt {
         /// The frame's LSN.
         lsn: u64,
-        /// The groups that have records in the frame, if its directory is intact.
+        /// The groups whose payloads are damaged, if the frame's directory is intact.
         groups: Option<Vec<u64>>,
         /// The frame's size on disk, if its header is intact.
         bytes: Option<u64>,
@@ -290,10 +290,9 @@ pub(super) fn decode(file: &[u8], start: u64) -> DecodeOutcome {
     match (decode_records(&whole, start, bytes), is_torn) {
         (records, true) => DecodeOutcome::Torn { lsn, remains: records.map(|(frame, _)| frame) },
         (None, false) => DecodeOutcome::Corrupt { lsn, groups: None, bytes: Some(bytes), remains: None },
-        (Some((frame, true)), false) => DecodeOutcome::Complete(frame),
-        (Some((frame, false)), false) => {
-            let groups = frame.records.iter().map(|(record, _)| record.group).collect();
-            DecodeOutcome::Corrupt { lsn, groups: Some(groups), bytes: Some(bytes), remains: Some(frame) }
+        (Some((frame, damaged)), false) if damaged.is_empty() => DecodeOutcome::Complete(frame),
+        (Some((frame, damaged)), false) => {
+            DecodeOutcome::Corrupt { lsn, groups: Some(damaged), bytes: Some(bytes), remains: Some(frame) }
         }
     }
 }
@@ -304,9 +303,9 @@ fn without_stamps(sectors: &[u8], bytes: usize) -> Bytes {
     Bytes::from(stripes.concat()).slice(..bytes)
 }
 
-/// Decodes a frame whose header is verified, omitting damaged payloads. Also returns whether all are intact.
+/// Decodes a frame whose header is verified, omitting damaged payloads. Also returns the groups of those.
 /// Returns `None` if the directory is damaged.
-fn decode_records(whole: &Bytes, start: u64, bytes: u64) -> Option<(Frame, bool)> {
+fn decode_records(whole: &Bytes, start: u64, bytes: u64) -> Option<(Frame, Vec<u64>)> {
     let header = &whole[..HEADER_BYTES];
     let count = u32_at(header, 8) as usize;
     let directory = &whole[HEADER_BYTES..HEADER_BYTES + count * RECORD_BYTES];
@@ -323,7 +322,7 @@ fn decode_records(whole: &Bytes, start: u64, bytes: u64) -> Option<(Frame, bool)
         payloads: Vec::new(),
     };
     let mut at = HEADER_BYTES + count * RECORD_BYTES;
-    let mut intact = true;
+    let mut damaged = Vec::new();
     for entry in directory.chunks_exact(RECORD_BYTES) {
         let length = u32_at(entry, 0);
         let crc = u32_at(entry, 4);
@@ -339,7 +338,9 @@ fn decode_records(whole: &Bytes, start: u64, bytes: u64) -> Option<(Frame, bool)
             bytes: length,
             crc,
         };
-        intact &= is_intact;
+        if !is_intact {
+            damaged.push(record.group);
+        }
         let payload = match kind {
             _ if !is_intact => None,
             Kind::Entry => None,
@@ -352,7 +353,7 @@ fn decode_records(whole: &Bytes, start: u64, bytes: u64) -> Option<(Frame, bool)
         frame.records.push((record, at as u32));
         at = end;
     }
-    Some((frame, intact))
+    Some((frame, damaged))
 }
 
 impl Record {

@@ -111,6 +111,7 @@ impl LoadedDirectory {
     /// Applies the journal's frames in order. Corruption fences the affected groups.
     fn replay(&mut self) {
         let events = std::mem::take(&mut self.scan.events);
+        let remains = std::mem::take(&mut self.scan.remains);
         let mut corrupt = 0;
         let mut corrupt_groups_known = true;
         let mut last_corrupt = 0;
@@ -120,6 +121,13 @@ impl LoadedDirectory {
                     (corrupt, last_corrupt) = (corrupt + 1, lsn);
                     corrupt_groups_known &= groups.is_some();
                     self.damage(&format!("journal frame {lsn} does not match its CRC"), groups.as_deref());
+                    if let Some(damaged) = groups
+                        && let Some((slot, frame)) = remains.iter().find(|(_, frame)| frame.lsn == lsn)
+                    {
+                        let (last_lsn, last_crc) = self.last;
+                        let follows = frame.prev_crc == last_crc || corrupt_groups_known && lsn - last_lsn == corrupt;
+                        self.replay_intact_groups(*slot, frame, &damaged, follows);
+                    }
                 }
                 ScannedFrame::Frame(slot, frame) => {
                     let (last_lsn, last_crc) = self.last;
@@ -136,10 +144,26 @@ impl LoadedDirectory {
                 }
             }
         }
+        self.scan.remains = remains;
+
         let end = self.last.0.max(last_corrupt);
         let durable = self.manifest.durable_lsn;
         if end < durable && durable >= self.manifest.floor_lsn {
             self.damage(&format!("the journal ends at frame {end}, but was durable up to {durable}"), None);
+        }
+    }
+
+    /// Applies the records of the groups that only share a frame with the `damaged` ones. Each record has its own CRC. If the frame
+    /// is not known to follow the previous one, fences those groups instead.
+    fn replay_intact_groups(&mut self, slot: u32, frame: &Frame, damaged: &[u64], follows: bool) {
+        if !follows {
+            let groups: Vec<u64> = frame.records.iter().map(|(record, _)| record.group).collect();
+            return self.damage(&format!("journal frames before {} may be missing", frame.lsn), Some(&groups));
+        }
+        for (record, position, payload) in records_of(slot, frame) {
+            if !damaged.contains(&record.group) {
+                self.record(record, position, payload);
+            }
         }
     }
 

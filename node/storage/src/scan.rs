@@ -17,7 +17,7 @@ const MARGIN_BYTES: u64 = 2 << 20;
 pub(super) enum ScannedFrame {
     /// A complete frame, with the ID of its journal file.
     Frame(u32, Frame),
-    /// A corrupt frame, with the groups in it if they are known.
+    /// A corrupt frame, with the groups whose payloads are damaged if they are known.
     Corrupt(Option<Vec<u64>>),
 }
 

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::*;
+use crate::frame;
 
 fn journal_files(disk: &MemoryDisk) -> Vec<PathBuf> {
     disk.files().into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "wal")).collect()
@@ -138,6 +139,39 @@ fn a_flipped_payload_bit_fences_its_group_only() {
             append(&two, vec![entry(1, 0, b"new")]).await.unwrap();
         });
         assert!(fenced(&disk).iter().all(|(_, reason)| reason.is_none()));
+    }
+}
+
+#[test]
+fn a_flipped_payload_bit_spares_the_other_groups_of_its_frame() {
+    for is_last_frame in [false, true] {
+        let disk = MemoryDisk::default();
+        write_two(&disk);
+        run_process(&disk, &small(), async |storage, _, _| {
+            let records = [(1, "shared one"), (2, "shared two")]
+                .map(|(group, payload)| frame::Record::with(frame::Kind::Entry, group, 3, 1, payload.into()));
+            storage.inner.journal.write(None, records.into()).await.unwrap();
+        });
+        if !is_last_frame {
+            run_process(&disk, &small(), async |storage, _, _| {
+                append(&storage.log(RaftGroup(2)).unwrap(), vec![entry(1, 4, b"later")]).await.unwrap();
+            });
+        }
+        let (path, position) = find(&disk, b"shared two");
+        disk.flip_bit(&path, position, 0);
+
+        // The entry survives restarts, before and after a checkpoint.
+        for round in 0..4 {
+            run_process(&disk, &small(), async |storage, recovered, _| {
+                assert_eq!(Vec::from_iter(recovered.iter().map(|group| group.fenced.is_some())), [false, true]);
+                let one = storage.log(RaftGroup(1)).unwrap();
+                assert_eq!(one.read(3..4, 99).await.unwrap(), [entry(1, 3, b"shared one")]);
+                append(&one, vec![entry(1, 4 + round, b"goes on")]).await.unwrap();
+                if round == 1 {
+                    storage.checkpoint().await.unwrap();
+                }
+            });
+        }
     }
 }
 
