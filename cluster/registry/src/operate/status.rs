@@ -123,11 +123,13 @@ pub fn summary(
     let nodes = view.registry.nodes().filter(|node| holds_replicas(node)).count();
     let shards_total = view.registry.shards_total();
     let shards = || (0..shards_total).map(ShardId);
+    let redundancies: Vec<_> = shards().map(|shard| Redundancy::of_shard(view, shard)).collect();
     // A leader without a quorum may still consider itself the leader, but cannot commit. The last announced leader may
     // also have transferred the shard to a node that has since died, which the local replica learns sooner.
     let is_led = |shard: ShardId| match leader_of(shard) {
         Leader::NotHere => true,
-        Leader::Unknown => false,
+        // A replica knows no leader during a transfer, or while it joins or leaves. A voter for which that lasts is not in sync.
+        Leader::Unknown => redundancies[shard.0 as usize].ineffective().next().is_none(),
         Leader::Known(leader) => view.usable(leader),
     };
     let is_owned = |shard: &ShardId| {
@@ -135,7 +137,6 @@ pub fn summary(
     };
     let owned = count(shards().filter(is_owned).count());
     let wanted = (view.registry.replication() as usize).min(nodes);
-    let redundancies: Vec<_> = shards().map(|shard| Redundancy::of_shard(view, shard)).collect();
     let underreplicated = count(redundancies.iter().filter(|shard| shard.effective() < wanted).count());
     let voters: Vec<NodeId> = view.registry.registry_voters().collect();
     let leads = |leader: &NodeId| view.usable(*leader) && has_majority(alive(view, voters.iter().copied()));

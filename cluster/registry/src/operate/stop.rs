@@ -15,7 +15,8 @@ pub fn check_stop(view: &ClusterView, node: NodeId) -> CheckNodeStopResponse {
     // A node that is only suspect may still be acknowledging writes.
     if view.present(node) || view.members.get(&node).is_some_and(|it| it.state == MemberState::Suspect) {
         let registry = Some(Redundancy::of_registry(view)).filter(|group| group.needs(node));
-        let shards = (0..view.registry.shards_total()).map(|shard| Redundancy::of_shard(view, ShardId(shard)));
+        let shards = (0..view.registry.shards_total()).map(ShardId);
+        let shards = shards.map(|shard| Redundancy::of_shard_despite_losses(view, shard));
         let shards: Vec<Redundancy> = shards.filter(|group| group.needs(node)).collect();
 
         if registry.is_some() {
@@ -38,6 +39,8 @@ fn cause(view: &ClusterView, node: NodeId, groups: &[Redundancy]) -> String {
     if others.is_empty() {
         return "there are too few other replicas".to_owned();
     }
+    let is_damaged = |other: &NodeId| view.report_of(*other).is_some_and(|report| !report.damaged.is_empty());
+    let state = if others.iter().any(is_damaged) { "down, damaged or not in sync" } else { "down or not in sync" };
     let others = names(others.into_iter().map(|other| view.name_of(other)));
-    format!("replicas on {others} are down or not in sync")
+    format!("replicas on {others} are {state}")
 }

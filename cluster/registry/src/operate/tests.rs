@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use weft_cluster_base::ids::{Epoch, Generation, NodeId, ShardId};
 use weft_proto::internal::v1::{
-    DamagedReplica, LagCause, LaggingReplica, LimitReport, NodeHealth, NodeRecord, RegistryState, ReplicaRecord,
-    ShardRecord,
+    DamagedReplica, LagCause, LaggingReplica, LimitReport, NodeHealth, NodeRecord, RegistryState, RepairState,
+    ReplicaRecord, ShardRecord,
 };
 use weft_proto::v1::{ClusterStatus, MoveProgress};
 
@@ -281,6 +281,35 @@ fn a_node_is_safe_to_stop_if_every_group_keeps_a_quorum() {
             assert_eq!(check.is_temporary, is_temporary && !check.safe, "case {number}, n{node}");
             assert!(check.safe || check.reasons[0].starts_with(reason), "case {number}: {check:?}");
         }
+    }
+}
+
+#[test]
+fn a_local_replica_without_a_leader_matters_only_if_a_voter_is_missing() {
+    let mut cluster = Cluster::new(4);
+    cluster.start_move();
+    assert!(summary(&cluster.view(), &[], &|_| Leader::Unknown).healthy);
+    cluster.lag(1, 1, LagCause::NoLeader);
+    assert_eq!(summary(&cluster.view(), &[], &|_| Leader::Unknown).shards_owned, 1);
+    cluster.stop(3);
+    assert_eq!(summary(&cluster.view(), &[], &|_| Leader::Unknown).shards_owned, 0);
+}
+
+#[test]
+fn damage_prevents_a_stop_only_while_a_repair_is_possible() {
+    for (state, is_safe) in [(RepairState::Pending, false), (RepairState::Blocked, false), (RepairState::Lost, true)] {
+        let mut cluster = Cluster::new(3);
+        for node in 1..=3 {
+            let damage = DamagedReplica { group: 2, segments: 1, state: state.into(), ..DamagedReplica::default() };
+            cluster.report(node).damaged.push(damage);
+        }
+        let check = check_stop(&cluster.view(), NodeId(1));
+        assert_eq!(check.safe, is_safe, "{check:?}");
+        assert!(is_safe || check.reasons[0].ends_with("n2, n3 are down, damaged or not in sync"), "{check:?}");
+        assert!(!cluster.status().healthy);
+
+        cluster.lag(3, 2, LagCause::Behind);
+        assert!(!check_stop(&cluster.view(), NodeId(1)).safe);
     }
 }
 

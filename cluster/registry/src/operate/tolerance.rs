@@ -3,6 +3,7 @@
 //! This is the only source of those numbers. The status, `weft check`, the console, the metrics and the alerts all show them.
 
 use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
+use weft_proto::internal::v1::RepairState;
 
 use super::status::count;
 use crate::view::ClusterView;
@@ -36,15 +37,25 @@ impl Redundancy {
     pub(super) fn of_registry(view: &ClusterView) -> Redundancy {
         let voters: Vec<NodeId> = view.registry.registry_voters().collect();
         // A node with a full disk still stores the registry's entries.
-        let effective = voters.iter().copied().filter(|node| is_effective(view, RaftGroup::REGISTRY, *node, &voters));
-        let effective = effective.collect();
+        let group = RaftGroup::REGISTRY;
+        let effective = voters.iter().copied().filter(|node| !view.is_damaged(group, *node));
+        let effective = effective.filter(|node| is_effective(view, group, *node, &voters)).collect();
         Redundancy::new(VoterSet { all: voters, effective }, view.registry_voters().collect())
     }
 
     pub(super) fn of_shard(view: &ClusterView, shard: ShardId) -> Redundancy {
+        Redundancy::of_replicas(view, shard, |node| !view.is_damaged(RaftGroup::of(shard), node))
+    }
+
+    /// Like `of_shard`, but counts a replica that lacks events of which no replica has a copy. It votes, and no wait repairs it.
+    pub(super) fn of_shard_despite_losses(view: &ClusterView, shard: ShardId) -> Redundancy {
+        Redundancy::of_replicas(view, shard, |node| !awaits_repair(view, RaftGroup::of(shard), node))
+    }
+
+    fn of_replicas(view: &ClusterView, shard: ShardId, is_intact: impl Fn(NodeId) -> bool) -> Redundancy {
         let voters: Vec<NodeId> = view.replicas_of(shard).collect();
         let rebuilding = view.rebuilding_node(shard);
-        let stores_events = |node: &NodeId| view.has_disk_space(*node) && Some(*node) != rebuilding;
+        let stores_events = |node: &NodeId| view.has_disk_space(*node) && Some(*node) != rebuilding && is_intact(*node);
         let group = RaftGroup::of(shard);
         let effective = voters.iter().copied().filter(stores_events);
         let effective = effective.filter(|node| is_effective(view, group, *node, &voters)).collect();
@@ -103,9 +114,15 @@ pub(super) fn votes(view: &ClusterView, group: RaftGroup, node: NodeId) -> bool 
     }
 }
 
-/// Whether a voter is alive, in sync and undamaged, and reaches the other live `voters`, any of which may be the next leader.
+/// Whether a replica has damage that another replica may repair.
+fn awaits_repair(view: &ClusterView, group: RaftGroup, node: NodeId) -> bool {
+    let mut damaged = view.report_of(node).into_iter().flat_map(|report| &report.damaged);
+    damaged.any(|replica| replica.group == group.0 && replica.state() != RepairState::Lost)
+}
+
+/// Whether a voter is alive and in sync, and reaches the other live `voters`, any of which may be the next leader.
 fn is_effective(view: &ClusterView, group: RaftGroup, node: NodeId, voters: &[NodeId]) -> bool {
     let unreachable = view.report_of(node).map_or(&[][..], |report| &report.unreachable);
     let is_cut_off = voters.iter().any(|other| view.usable(*other) && unreachable.contains(&other.0));
-    view.usable(node) && view.is_in_sync(group, node) && !is_cut_off && !view.is_damaged(group, node)
+    view.usable(node) && view.is_in_sync(group, node) && !is_cut_off
 }
