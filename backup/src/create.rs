@@ -16,7 +16,7 @@ use crate::definitions::{self, TopicSnapshot};
 use crate::error::Error;
 use crate::export::Pending;
 use crate::lock::{LocationLock, LockKind};
-use crate::manifest::{BackupSummary, Manifest, Partition};
+use crate::manifest::{BackupSummary, Manifest, Partition, Topic};
 use crate::partition::PartitionBackup;
 use crate::reader::PartitionReader;
 use crate::retention_hold::RetentionHold;
@@ -258,14 +258,6 @@ impl BackupRun<'_> {
                 Ok(copied) => {
                     manifest.topics[topic].partitions[partition] = copied.partition;
                     self.written += copied.written;
-                    let name = &manifest.topics[topic].name;
-                    self.warnings.extend(copied.lost.iter().map(|(start, end)| {
-                        format!(
-                            "the backup lacks offsets {start} to {} of partition {partition} of topic {name}, of which no replica \
-                             has an intact copy; see `weft cluster status`",
-                            end - 1
-                        )
-                    }));
                     trimmed.extend(copied.lacks_unconsumed.then(|| manifest.topics[topic].name.clone()));
                 }
                 // A full backup omits a topic that is deleted while it runs.
@@ -277,6 +269,8 @@ impl BackupRun<'_> {
         }
         let mut numbers = 0..;
         manifest.topics.retain(|_| numbers.next().is_some_and(|number| !deleted.contains(&number)));
+        let losses = manifest.topics.iter().flat_map(Topic::losses);
+        self.warnings.extend(losses.map(|loss| format!("the backup lacks {loss}; see `weft cluster status`")));
 
         // The next cut has little left to copy. If a group is so far behind that retention overtakes it each time, this is the best there is.
         for topic in trimmed {

@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::location;
 use crate::manifest::Partition;
 use crate::object::ObjectWriter;
-use crate::partition::PartitionBackup;
+use crate::partition::{PartitionBackup, lost_range};
 use crate::reader::PartitionReader;
 
 const DELIVERED: &str = "delayed events were delivered before they were copied";
@@ -65,8 +65,10 @@ impl PartitionBackup {
         let mut export = DelayedExport::new(self.reader.clone(), self.cut.as_ref().and_then(|cut| cut.delayed));
         let mut writer = ObjectWriter::default();
         let mut delayed = Vec::new();
-        let is_needed = self.has_delayed() || self.cut.is_none() && self.pending.retries;
-        while is_needed && let Some(page) = export.next_page().await? {
+        let needs_redeliveries = self.cut.is_none() && self.pending.retries;
+        let is_needed = self.has_delayed() || needs_redeliveries;
+        let mut lost_tickets = BTreeMap::new();
+        while is_needed && let Some(page) = export.next_intact_page(&mut lost_tickets, needs_redeliveries).await? {
             for batch in page {
                 if !writer.takes(&batch, false) {
                     delayed.extend(self.write(&mut writer, location::delayed(&self.directory)).await?);
@@ -82,7 +84,7 @@ impl PartitionBackup {
             self.end = self.end.max(export.end_offset);
         }
         let redeliveries = self.cut.as_ref().map_or(export.redeliveries, |cut| cut.redeliveries.clone());
-        Ok(Partition { delayed, redeliveries, ..Partition::default() })
+        Ok(Partition { delayed, redeliveries, lost_tickets, ..Partition::default() })
     }
 }
 
@@ -114,6 +116,31 @@ impl DelayedExport {
             Err(error) if error.code() == Some(ErrorCode::OffsetTrimmed) => Err(self.reader.overtaken(DELIVERED)),
             ended => ended.map(Some),
         }
+    }
+
+    /// Like `next_page`, but skips lost events, and adds the start and end of their tickets to `lost`.
+    async fn next_intact_page(
+        &mut self,
+        lost: &mut BTreeMap<u64, u64>,
+        needs_redeliveries: bool,
+    ) -> Result<Option<Vec<Batch>>, Error> {
+        // Without a cut, only the first page has the redeliveries.
+        let is_required = needs_redeliveries && self.next_ticket == Some(0);
+        let tickets = match self.next_page().await {
+            Err(Error::Cluster(error)) if !is_required => {
+                lost_range(&error, "tickets ").ok_or(Error::Cluster(error))?
+            }
+            page => return page,
+        };
+        let needed_below = match self.at_cut {
+            Some(at_cut) if !self.reads_replacements => at_cut.next,
+            _ => u64::MAX,
+        };
+        if tickets.start < needed_below {
+            lost.insert(tickets.start, tickets.end.min(needed_below));
+        }
+        self.next_ticket = Some(tickets.end).filter(|ticket| *ticket < needed_below);
+        Ok(Some(Vec::new()))
     }
 
     async fn waiting(&mut self, from_ticket: u64) -> Result<Vec<Batch>, Error> {

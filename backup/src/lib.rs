@@ -54,7 +54,7 @@ pub use manifest::BackupSummary;
 pub use prune::{PruneOptions, PruneReport, prune};
 pub use reader::WaitNotice;
 pub use restore::{RestoreOptions, RestoreReport, restore};
-pub use verify::{CorruptObject, VerifyReport, verify};
+pub use verify::{CorruptObject, VerifyReport, loss_warnings, verify};
 
 /// A callback that receives the number of event bytes processed since its last call.
 pub type Progress = Arc<dyn Fn(u64) + Send + Sync>;

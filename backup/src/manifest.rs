@@ -38,6 +38,9 @@ pub struct BackupSummary {
     pub events: u64,
     /// The size of the events, including objects that are shared with earlier backups.
     pub bytes: u64,
+    /// Whether it lacks events of which the cluster had no intact copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_losses: bool,
     /// The SHA-256 of the manifest's second line.
     pub(crate) sha256: String,
 }
@@ -123,6 +126,12 @@ pub(crate) struct Partition {
     /// The offsets of acked events that await redelivery, by the ID of their group.
     #[serde(default)]
     pub(crate) redeliveries: BTreeMap<u32, Vec<u64>>,
+    /// The start and end of each range of offsets that was omitted because no replica had an intact copy.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) lost: BTreeMap<u64, u64>,
+    /// Like `lost`, for the tickets of delayed events.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) lost_tickets: BTreeMap<u64, u64>,
 }
 
 /// The offsets that Kafka groups have committed for one topic, by group ID.
@@ -176,6 +185,25 @@ impl Topic {
         format!("{}/{}", self.namespace, self.name)
     }
 
+    /// Describes each range of events that the backup omits because they were lost.
+    pub(crate) fn losses(&self) -> Vec<String> {
+        let mut losses = Vec::new();
+        for (index, partition) in self.partitions.iter().enumerate() {
+            for (kind, ranges) in
+                [("offsets", &partition.lost), ("the delayed events with tickets", &partition.lost_tickets)]
+            {
+                losses.extend(ranges.iter().map(|(start, end)| {
+                    format!(
+                        "{kind} {start} to {} of partition {index} of topic {}, of which no replica had an intact copy",
+                        end.saturating_sub(1),
+                        self.name
+                    )
+                }));
+            }
+        }
+        losses
+    }
+
     pub(crate) fn objects(&self) -> impl Iterator<Item = (usize, &Object)> {
         let each = self.partitions.iter().enumerate();
         each.flat_map(|(index, partition)| partition.objects.iter().map(move |object| (index, object)))
@@ -201,6 +229,7 @@ impl Manifest {
             topics: self.topics.len(),
             events: objects().map(Object::events).sum(),
             bytes: objects().map(|object| object.bytes).sum(),
+            has_losses: self.topics.iter().any(|topic| !topic.losses().is_empty()),
             sha256: sha256(body.as_bytes()),
         };
         let line = serde_json::to_string(&head).expect("it has a JSON form");
@@ -330,6 +359,19 @@ mod tests {
         let (head, text) = manifest.write("b1", 5, "c0ffee");
         assert_eq!((head.format, head.events), (3, 18));
         assert_eq!(String::from_utf8_lossy(&text).matches(r#""missing":"#).count(), 1);
+    }
+
+    #[test]
+    fn losses_are_optional_and_have_a_fixed_form() {
+        let mut manifest = manifest();
+        assert!(!String::from_utf8_lossy(&manifest.write("b1", 5, "c0ffee").1).contains("los"));
+        manifest.topics[0].partitions[1].lost.insert(1, 3);
+        manifest.topics[0].partitions[1].lost_tickets.insert(7, 8);
+        let (head, text) = manifest.write("b1", 5, "c0ffee");
+        let json = String::from_utf8_lossy(&text);
+        assert!(json.contains(r#""has_losses":true"#) && json.contains(r#""lost":{"1":3},"lost_tickets":{"7":8}"#));
+        assert_eq!(head.format, 1);
+        assert_eq!(Manifest::read("b1", &text).expect("it is whole"), (head, manifest));
     }
 
     #[test]

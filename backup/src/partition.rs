@@ -55,8 +55,6 @@ pub(crate) struct CopiedPartition {
     pub(crate) written: u64,
     /// Events that a group had not consumed at the cut were deleted before they were copied.
     pub(crate) lacks_unconsumed: bool,
-    /// See [`PartitionBackup::lost`].
-    pub(crate) lost: BTreeMap<u64, u64>,
 }
 
 impl PartitionBackup {
@@ -87,10 +85,9 @@ impl PartitionBackup {
         let end = if self.is_transactional { copied_end } else { copied_end.min(self.end) };
         let log_end = (end < self.end).then_some(self.end);
         Ok(CopiedPartition {
-            partition: Partition { start: Some(self.start), end, log_end, objects, ..exported },
+            partition: Partition { start: Some(self.start), end, log_end, objects, lost: self.lost, ..exported },
             written: self.written,
             lacks_unconsumed: self.cut.is_some_and(|cut| self.start > cut.unconsumed_from.max(first_start)),
-            lost: self.lost,
         })
     }
 
@@ -140,7 +137,7 @@ impl PartitionBackup {
                 Ok(next) => next,
                 Err(error) => {
                     let Some(lost) =
-                        lost_offsets(&error).filter(|it| self.allows_gaps && (it.end > at || last.is_some()))
+                        lost_range(&error, "offsets ").filter(|it| self.allows_gaps && (it.end > at || last.is_some()))
                     else {
                         return Err(error.into());
                     };
@@ -262,13 +259,13 @@ impl PartitionBackup {
     }
 }
 
-/// Returns the offsets that a read has found to be lost. Nodes name them only in the error's message.
-fn lost_offsets(error: &weft_sdk::Error) -> Option<OffsetGap> {
+/// Returns the offsets or tickets that a read has found to be lost. Nodes name them only in the error's message, after `label`.
+pub(crate) fn lost_range(error: &weft_sdk::Error, label: &str) -> Option<OffsetGap> {
     if error.code() != ErrorCode::Corrupt || error.retry() != Retry::Never {
         return None;
     }
     let message = error.to_string();
-    let (first, rest) = message.split_once("offsets ")?.1.split_once(" to ")?;
+    let (first, rest) = message.split_once(label)?.1.split_once(" to ")?;
     let last: u64 = rest.split_once(' ')?.0.parse().ok()?;
     Some(OffsetGap { start: first.parse().ok()?, end: last.checked_add(1)? })
 }

@@ -7,7 +7,7 @@ use object_store::path::Path;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::error::Error;
-use crate::manifest::Topic;
+use crate::manifest::{Manifest, Topic};
 use crate::object::Object;
 use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, location};
 
@@ -33,6 +33,8 @@ pub struct VerifyReport {
     pub objects: usize,
     /// The corrupt manifests, then the corrupt or missing objects in order of their paths.
     pub damaged: Vec<CorruptObject>,
+    /// Warnings about events that a backup lacks because the cluster had lost them.
+    pub warnings: Vec<String>,
 }
 
 /// An object to check, and the backups that need it.
@@ -71,10 +73,23 @@ pub async fn verify(
         for topic in &manifest.topics {
             objects.add(topic, &location::topic(&head.cluster, topic.id), &id);
         }
+        verified.warnings.extend(describe_losses(&id, &manifest));
     }
     verified.objects = objects.0.len();
     verified.damaged.extend(objects.damaged(location, &progress).await?);
     Ok(verified)
+}
+
+/// Returns a warning for each range of events that a backup lacks because the cluster had lost them.
+///
+/// # Errors
+/// The backup's manifest cannot be read.
+pub async fn loss_warnings(location: &BackupLocation, backup: &str) -> Result<Vec<String>, Error> {
+    Ok(describe_losses(backup, &location.manifest(backup).await?.1))
+}
+
+fn describe_losses(backup: &str, manifest: &Manifest) -> Vec<String> {
+    manifest.topics.iter().flat_map(Topic::losses).map(|loss| format!("backup {backup} lacks {loss}")).collect()
 }
 
 /// The objects to check. One that several backups share is read once.

@@ -76,7 +76,9 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 no_credentials,
             };
             let work = async |on_progress| weft_backup::restore(&client, &location, &options, on_progress).await;
-            restored(&with_progress(output, work).await?, output)
+            let mut report = with_progress(output, work).await?;
+            report.warnings.extend(weft_backup::loss_warnings(&location, &report.backup).await?);
+            restored(&report, output)
         }
     }
 }
@@ -103,7 +105,7 @@ fn warn(warnings: &[String], output: &Output) {
 fn head_json(head: &BackupSummary) -> Value {
     json!({
         "id": head.id, "created_ms": head.created_ms, "version": head.version, "cluster": head.cluster,
-        "topics": head.topics, "events": head.events, "bytes": head.bytes,
+        "topics": head.topics, "events": head.events, "bytes": head.bytes, "has_losses": head.has_losses,
     })
 }
 
@@ -150,6 +152,12 @@ fn list(heads: &[BackupSummary], output: &mut Output) -> Result<(), Failure> {
     if output.json {
         return output.line(Value::from_iter(heads.iter().map(head_json)));
     }
+    for head in heads.iter().filter(|head| head.has_losses) {
+        warn(
+            &[format!("backup {} lacks events that the cluster had lost; `weft backup verify` names them", head.id)],
+            output,
+        );
+    }
     let row = |head: &BackupSummary| {
         let created = format_time(i64::try_from(head.created_ms).unwrap_or(i64::MAX));
         let counts = [head.topics as u64, head.events].map(|count| count.to_string());
@@ -159,14 +167,15 @@ fn list(heads: &[BackupSummary], output: &mut Output) -> Result<(), Failure> {
 }
 
 fn verified(verified: &VerifyReport, output: &mut Output) -> Result<(), Failure> {
-    let VerifyReport { backups, objects, damaged } = verified;
+    let VerifyReport { backups, objects, damaged, warnings } = verified;
+    warn(warnings, output);
     let damage = |damage: &CorruptObject| {
         let CorruptObject { path, why, events, backups } = damage;
         json!({"path": path, "why": why, "events": events, "backups": backups})
     };
     if output.json {
         let damaged = Value::from_iter(damaged.iter().map(damage));
-        output.line(json!({"backups": backups, "objects": objects, "damaged": damaged}))?;
+        output.line(json!({"backups": backups, "objects": objects, "damaged": damaged, "warnings": warnings}))?;
     } else {
         for CorruptObject { path, why, events, backups } in damaged {
             let lost = if events.is_empty() { String::new() } else { format!("; contains {events}") };

@@ -1,5 +1,6 @@
 //! Exports the parts of a partition that subscribers cannot read: its delayed events and its pending redeliveries.
 
+use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -8,10 +9,12 @@ use weft_cluster_base::ids::{Millis, Offset, PartitionId, TopicId};
 use weft_cluster_events::cut::partition_export;
 use weft_cluster_events::rejections;
 use weft_cluster_events::shard::DelayedEvents;
+use weft_cluster_membership::range_repair::MissingCause;
 use weft_proto::internal::v1::ExportQuery;
 use weft_proto::v1::{Error, PartitionExport};
 
 use crate::ShardManager;
+use crate::repair::missing_range;
 use crate::replica::ShardReplica;
 
 /// A page ends with the batch that reaches this size.
@@ -27,7 +30,8 @@ impl ShardManager {
     ///
     /// # Errors
     ///
-    /// `NOT_OWNER`, `NOT_READY`, or `CORRUPT` if a delay log cannot be read.
+    /// `NOT_OWNER`, `NOT_READY`, or `CORRUPT` if a delay log cannot be read. A page ends before lost events, and the error
+    /// of the next page names their tickets.
     pub async fn export(&self, query: ExportQuery) -> Result<PartitionExport, Error> {
         let id = PartitionId { topic: TopicId(query.topic), index: query.partition };
         let replica = self.replica_of(id)?;
@@ -51,17 +55,23 @@ impl ShardManager {
 async fn read_page(
     replica: &ShardReplica,
     id: PartitionId,
-    mut next: u64,
+    first: u64,
 ) -> Result<(Vec<DelayedBatch>, Option<u64>), Error> {
     let first_waiting = |from| replica.state().shard.delayed().waiting_in(id, from..u64::MAX).next();
     let mut batches = Vec::new();
     let mut bytes = 0;
+    let mut next = first;
     while let Some(due) = first_waiting(next) {
         if bytes >= PAGE_BYTES || batches.len() == PAGE_BATCHES {
             return Ok((batches, Some(due.ticket)));
         }
-        let read = replica.segments.read(due.bucket, Offset(due.ticket), 1).await;
-        let packed = read.map_err(|error| unreadable(id, error))?.into_iter().next();
+        let packed = match replica.read_stored(due.bucket, Offset(due.ticket), 1).await {
+            Ok(read) => read.into_iter().next(),
+            // Even an empty page is useful: the first one has the redeliveries.
+            Err(_) if due.ticket > first => return Ok((batches, Some(due.ticket))),
+            Err(_) if first_waiting(next) != Some(due) => continue,
+            Err(error) => return Err(read_failure(replica, id, due.ticket, &error)),
+        };
         match packed.map(Batch::parse).transpose().map_err(|error| unreadable(id, error))? {
             Some(batch) => {
                 next = batch.header().end_offset();
@@ -74,6 +84,23 @@ async fn read_page(
         }
     }
     Ok((batches, None))
+}
+
+/// Converts the failure to read ticket `first` to the error for a client. Backups parse the lost tickets from its message.
+fn read_failure(replica: &ShardReplica, id: PartitionId, first: u64, error: &io::Error) -> Error {
+    match missing_range(error) {
+        Some(missing) if missing.cause == MissingCause::Lost && missing.offsets.contains(&first) => {
+            let last = replica.state().shard.delayed().waiting_in(id, first..missing.offsets.end).last();
+            rejections::lost(format!(
+                "the delayed events with tickets {first} to {} of partition {} are damaged, and no replica has an intact copy; \
+                 see `weft cluster status`",
+                last.map_or(first, |due| due.ticket),
+                id.index
+            ))
+        }
+        Some(_) => unreadable(id, format_args!("ticket {first} is damaged, and not repaired yet")),
+        None => unreadable(id, error),
+    }
 }
 
 /// Returns the ranges of a batch's events that are still waiting.
