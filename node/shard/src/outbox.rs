@@ -61,7 +61,7 @@ impl ShardManager {
     }
 
     /// Returns an encoded event of a partition that this node leads, and the epoch that stored it. Returns `None` if retention deleted
-    /// it.
+    /// it, or its loss was accepted.
     ///
     /// # Errors
     ///
@@ -70,6 +70,9 @@ impl ShardManager {
         let not_there =
             || io::Error::new(io::ErrorKind::NotFound, format!("no event at offset {offset} of {partition}"));
         let replica = self.replica(shard).ok_or_else(not_there)?;
+        if replica.state().shard.deleted_end(partition, offset).is_some() {
+            return Ok(None);
+        }
         let batch = replica.read(partition, offset, 1).await?.into_iter().next().ok_or_else(not_there)?;
         let damaged = |error: BatchError| io::Error::new(io::ErrorKind::InvalidData, error);
         let batch = Batch::parse(batch).map_err(damaged)?;

@@ -344,10 +344,10 @@ impl ShardReplica {
             return Ok(found.0.min(high).max(start));
         }
 
-        // Other replicas can supply the batches of a damaged segment.
+        // Other replicas can supply the batches of a damaged segment. Lost events that may be late enough are not skipped.
         while low < high {
             let middle = low + (high - low) / 2;
-            let Some(batch) = self.read(partition, middle, 1).await?.into_iter().next() else {
+            let Some(batch) = self.next_intact_batch(partition, middle).await? else {
                 high = middle;
                 continue;
             };

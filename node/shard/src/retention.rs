@@ -149,8 +149,8 @@ async fn fill_in_ages(
             Some(newest) => *newest,
             None if let Some(newest) = replica.segments.last_log_time(id, segment.end).await => newest,
             // Another replica can supply the last batch of a damaged segment.
-            None => match replica.read(id, segment.end.0.saturating_sub(1), 1).await?.first() {
-                Some(last) => Millis(Header::read(last).map_err(io::Error::other)?.log_time_ms),
+            None => match replica.next_intact_batch(id, segment.end.0.saturating_sub(1)).await? {
+                Some(last) => Millis(Header::read(&last).map_err(io::Error::other)?.log_time_ms),
                 // The segment's last batch is not yet visible to readers.
                 None => return Ok(()),
             },

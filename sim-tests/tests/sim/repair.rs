@@ -1,6 +1,7 @@
 //! A committed event stays readable, and is repaired, while any replica has an intact copy of it.
 
 mod losses;
+mod lost_keys;
 mod scrubs;
 mod shrinking;
 mod single_copy;

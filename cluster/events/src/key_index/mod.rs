@@ -10,6 +10,7 @@ mod tests;
 mod unstable;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use weft_batch::{Batch, BatchError};
 use weft_cluster_base::ids::{Millis, Offset};
@@ -49,12 +50,20 @@ pub struct KeyChanges {
     expiries: Vec<(Offset, Millis)>,
     end: Offset,
     unstable: UnstableChanges,
+    /// Offsets before `changes` that could not be read.
+    unreadable: Option<Range<Offset>>,
 }
 
 impl KeyChanges {
     /// Starts at `from` with no changes. Applied as it is, it skips the offsets below `from`.
     pub fn starting_at(from: Offset) -> KeyChanges {
-        KeyChanges { changes: Vec::new(), expiries: Vec::new(), end: from, unstable: UnstableChanges::default() }
+        let unstable = UnstableChanges::default();
+        KeyChanges { changes: Vec::new(), expiries: Vec::new(), end: from, unstable, unreadable: None }
+    }
+
+    /// Covers damaged offsets, whose events may have changed any key.
+    pub fn unreadable(offsets: Range<Offset>) -> KeyChanges {
+        KeyChanges { unreadable: Some(offsets.clone()), ..KeyChanges::starting_at(offsets.end) }
     }
 
     /// Adds the events that follow [`KeyIndex::unstable_end`].
@@ -90,6 +99,8 @@ impl KeyChanges {
 }
 
 /// The offset of the latest event of each key that has a value, among the events below [`KeyIndex::end`].
+///
+/// After [`KeyIndex::unreadable`] offsets, it has only the keys that were written since.
 #[derive(Debug, Default)]
 pub struct KeyIndex {
     offsets: BTreeMap<KeyDigest, Offset>,
@@ -98,6 +109,9 @@ pub struct KeyIndex {
     by_expiry: BTreeSet<(Millis, Offset)>,
     end: Offset,
     unstable: UnstableWrites,
+    unreadable: Option<Range<Offset>>,
+    /// The keys whose latest event is a tombstone after `unreadable`.
+    deleted: BTreeSet<KeyDigest>,
 }
 
 impl KeyIndex {
@@ -116,6 +130,17 @@ impl KeyIndex {
         self.unstable.of(key)
     }
 
+    /// Returns the last offsets that could not be read.
+    pub fn unreadable(&self) -> Option<Range<Offset>> {
+        self.unreadable.clone()
+    }
+
+    /// Returns the unreadable offsets if they may have a key's latest event. [`KeyIndex::latest`] then has no meaning.
+    pub fn unreadable_for(&self, key: KeyDigest) -> Option<Range<Offset>> {
+        let offsets = self.unreadable()?;
+        if self.offsets.contains_key(&key) || self.deleted.contains(&key) { None } else { Some(offsets) }
+    }
+
     /// Returns the number of keys that have a value.
     pub fn key_count(&self) -> usize {
         self.offsets.len()
@@ -123,7 +148,7 @@ impl KeyIndex {
 
     /// Returns the memory in use, in bytes.
     pub fn bytes(&self) -> usize {
-        (self.offsets.len() + self.expiries.len()) * KEY_BYTES + self.unstable.bytes()
+        (self.offsets.len() + self.expiries.len() + self.deleted.len()) * KEY_BYTES + self.unstable.bytes()
     }
 
     /// Returns the offset of a key's latest event, unless it is a tombstone or below `start`, the first retained offset.
@@ -151,11 +176,20 @@ impl KeyIndex {
     /// Applies the changes that follow [`KeyIndex::end`].
     pub fn extend(&mut self, changes: KeyChanges) {
         assert!(changes.end >= self.end, "an index never moves backwards");
+        if changes.unreadable.is_some() {
+            let unstable = std::mem::take(&mut self.unstable);
+            *self = KeyIndex { unstable, unreadable: changes.unreadable, ..KeyIndex::default() };
+        }
         for (offset, at) in changes.expiries {
             self.expiries.insert(offset, at);
             self.by_expiry.insert((at, offset));
         }
         for (key, offset) in changes.changes {
+            if offset.is_some() {
+                self.deleted.remove(&key);
+            } else if self.unreadable.is_some() {
+                self.deleted.insert(key);
+            }
             let superseded = match offset {
                 Some(offset) => self.offsets.insert(key, offset),
                 None => self.offsets.remove(&key),

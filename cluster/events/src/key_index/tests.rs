@@ -43,6 +43,26 @@ fn tombstones_free_memory_and_retention_hides_keys() {
 }
 
 #[test]
+fn only_keys_that_were_written_after_unreadable_offsets_are_known() {
+    let mut index = KeyIndex::default();
+    let unknown = |index: &KeyIndex| -> Vec<u8> {
+        (1..=5).filter(|number| index.unreadable_for(KeyDigest::of(&key(*number))).is_some()).collect()
+    };
+    extend(&mut index, &stored_batch(0, &[(1, false), (2, false), (3, false), (4, true)]));
+    assert!(unknown(&index).is_empty());
+
+    index.extend(KeyChanges::unreadable(Offset(4)..Offset(6)));
+    extend(&mut index, &stored_batch(6, &[(2, true), (2, false), (3, true)]));
+    assert_eq!(unknown(&index), [1, 4, 5]);
+    assert_eq!([2, 3].map(|number| index.latest(KeyDigest::of(&key(number)), Offset(0))), [Some(Offset(7)), None]);
+    assert_eq!(index.bytes(), 2 * KEY_BYTES);
+
+    index.extend(KeyChanges::unreadable(Offset(9)..Offset(10)));
+    assert_eq!(unknown(&index), [1, 2, 3, 4, 5]);
+    assert_eq!((index.unreadable(), index.end()), (Some(Offset(9)..Offset(10)), Offset(10)));
+}
+
+#[test]
 fn skips_the_part_of_a_batch_below_the_start() {
     let mut index = KeyIndex::default();
     index.extend(KeyChanges::starting_at(Offset(11)));

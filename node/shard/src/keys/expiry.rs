@@ -123,7 +123,7 @@ impl ShardReplica {
         self: &Arc<Self>,
         partition: PartitionId,
         offsets: Range<Offset>,
-    ) -> Result<(Vec<StoredKey>, Offset), Error> {
+    ) -> io::Result<(Vec<StoredKey>, Offset)> {
         self.read_selected_keys(partition, offsets, stored_keys).await
     }
 
@@ -132,9 +132,8 @@ impl ShardReplica {
         partition: PartitionId,
         offsets: Range<Offset>,
         select: impl Fn(&Batch, &Range<Offset>) -> Result<Vec<StoredKey>, BatchError> + Send + 'static,
-    ) -> Result<(Vec<StoredKey>, Offset), Error> {
-        let batches = self.read(partition, offsets.start.0, READ_BYTES_MAX).await;
-        let batches = batches.map_err(|error| unreadable(partition, &error))?;
+    ) -> io::Result<(Vec<StoredKey>, Offset)> {
+        let batches = self.read(partition, offsets.start.0, READ_BYTES_MAX).await?;
         let decode = move || -> Result<(Vec<StoredKey>, Offset), BatchError> {
             let mut keys = Vec::new();
             let mut end = offsets.end;
@@ -148,7 +147,7 @@ impl ShardReplica {
             }
             Ok((keys, end))
         };
-        self.shared.host.run_blocking(decode).await.map_err(|error| damaged(partition, error))
+        self.shared.host.run_blocking(decode).await.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 }
 
@@ -171,7 +170,8 @@ pub(crate) async fn first_held_lock(
     let mut next = Offset(replica.start(id));
     while next < end {
         let select = move |batch: &Batch, offsets: &Range<Offset>| unexpired_locks(batch, offsets, now);
-        let (locks, read_to) = replica.read_selected_keys(id, next..end, select).await?;
+        let read = replica.read_selected_keys(id, next..end, select).await;
+        let (locks, read_to) = read.map_err(|error| unreadable(id, &error))?;
         // Without an answer from the index, each value counts as held until it expires.
         let held = replica.unchanged_keys(id, &locks).await.unwrap_or(locks);
         if let Some(first) = held.first() {
@@ -206,7 +206,7 @@ pub(crate) async fn delete_keys_below(
     let deleted = async {
         let mut next = Offset(replica.start(id));
         while next < start && !replica.shared.storage.full() {
-            let (keys, end) = replica.read_keys(id, next..start).await?;
+            let (keys, end) = replica.read_keys(id, next..start).await.map_err(|error| unreadable(id, &error))?;
             for chunk in keys.chunks(TOMBSTONES_MAX) {
                 let live = replica.unchanged_keys(id, chunk).await?;
                 replica.delete_keys(id, live, ExpiryCause::Retention).await?;

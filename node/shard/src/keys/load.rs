@@ -20,13 +20,14 @@ use weft_cluster_base::ids::{Offset, PartitionId};
 use weft_cluster_events::key_index::{KEY_BYTES, KeyChanges, KeyIndex};
 use weft_proto::v1::{Error, ErrorCode};
 
+use super::damage::changes_past;
+use super::expiry::READ_BYTES_MAX;
 use super::table::{Extension, IndexLoad, IndexSlot, IndexTable, LoadResult, RetainedEvents};
 use super::{PartitionBounds, unreadable};
+use crate::repair::missing_range;
 use crate::replica::ShardReplica;
 use crate::stable::StableRead;
 
-/// Bytes of batches that a load reads at a time.
-const READ_BYTES_MAX: usize = 256 << 10;
 /// Reads for loads and lookups that a node runs at once. Each holds up to one batch of the maximum size.
 const READS_MAX: usize = 16;
 /// How long a shard leader holds back proposals for a load.
@@ -56,6 +57,15 @@ impl KeyIndexes {
     /// Drops a partition's index.
     pub(crate) fn forget(&self, partition: PartitionId) {
         self.with(|table| table.remove(partition));
+    }
+
+    /// Drops a partition's index if it could not read these offsets.
+    pub(super) fn forget_if_lacking(&self, partition: PartitionId, offsets: &Range<Offset>) {
+        self.with(|table| {
+            if table.touch(partition).0.index.unreadable().as_ref() == Some(offsets) {
+                table.remove(partition);
+            }
+        });
     }
 
     /// Stops tracking the expiry of values that no longer exist.
@@ -191,7 +201,12 @@ impl ShardReplica {
         let stable = self.state().shard.partition(partition).map_or(from, |it| it.stable_offset());
         let mut batches = match self.segments.read_keys(partition, from, READ_BYTES_MAX).await {
             Some(batches) => batches,
-            None => self.read_stored(partition, from, READ_BYTES_MAX).await?,
+            None => match self.read_stored(partition, from, READ_BYTES_MAX).await {
+                Err(ref error) if let Some(missing) = missing_range(error) => {
+                    return Ok(changes_past(missing, stable.max(from)));
+                }
+                read => read?,
+            },
         };
         if batches.is_empty() {
             let state = self.state();

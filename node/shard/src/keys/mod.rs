@@ -1,5 +1,6 @@
 //! Key lookups in compacted partitions, and the expiry of keys.
 
+mod damage;
 pub(super) mod expiry;
 mod load;
 mod stored;
@@ -25,8 +26,8 @@ pub(super) use load::{KeyIndexes, LOAD_WAIT_MAX, still_loading};
 pub(super) use stored::store_key_files;
 pub(super) use undecided::held_back;
 
-use super::ShardManager;
 use super::replica::ShardReplica;
+use super::{ShardManager, repair};
 use table::RetainedEvents;
 
 /// How long a lookup waits for its index before the forwarder has to retry.
@@ -61,7 +62,8 @@ impl ShardManager {
     ///
     /// # Errors
     ///
-    /// `NOT_OWNER`, `NOT_READY` while the index loads, or `TOO_LARGE` if it exceeds `shards.key_index_bytes_max`.
+    /// `NOT_OWNER`, `NOT_READY` while the index loads, or `TOO_LARGE` if it exceeds `shards.key_index_bytes_max`. `CORRUPT` if
+    /// the key's latest event may be damaged.
     pub async fn get_key(&self, query: KeyQuery) -> Result<GetKeyResponse, Error> {
         let partition = PartitionId { topic: TopicId(query.topic), index: query.partition };
         let replica = self.replica_of(partition)?;
@@ -178,6 +180,9 @@ impl ShardReplica {
 }
 
 fn unreadable(partition: PartitionId, cause: &io::Error) -> Error {
+    if repair::missing_range(cause).is_some() {
+        return repair::unreadable(partition, cause);
+    }
     let message = format!("cannot read partition {partition}: {cause}");
     match cause.kind() {
         io::ErrorKind::InvalidData => rejections::corrupt(message),

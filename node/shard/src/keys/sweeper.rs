@@ -4,6 +4,7 @@
 //! partition's key index only when a value is due. Lookups and conditions do not depend on it: they delete an expired key themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +17,10 @@ use weft_cluster_events::key_index::{ExpiryCause, KeyIndex, StoredKey, earliest_
 use weft_proto::internal::v1::{TopicRecord, TrimPartition};
 use weft_proto::v1::{Error, ErrorCode};
 
+use super::damage::offsets_of;
 use super::expiry::{KEY_BYTES_MAX, TOMBSTONES_MAX, damaged};
 use super::{LOAD_WAIT_MAX, held_back, unreadable};
+use crate::repair::missing_range;
 use crate::replica::ShardReplica;
 use crate::stable::StableRead;
 use crate::{ShardManager, retention};
@@ -42,6 +45,10 @@ struct PartitionSweep {
     is_misplaced: bool,
     /// Set after a failure.
     retry_at: Option<Instant>,
+    /// Damaged offsets that were skipped. The sweep starts over once any of them is repaired or deleted.
+    damaged: Vec<Range<Offset>>,
+    /// When `damaged` is read again.
+    recheck_at: Option<Instant>,
 }
 
 impl ShardManager {
@@ -100,9 +107,12 @@ async fn sweep_all(
     let mut checked = Vec::new();
     for (id, checked_below, end) in compacted {
         let sweep = sweeps.entry(id).or_insert_with(|| earlier.remove(&id).unwrap_or_default());
+        sweep.restart_after_repair(replica, id).await;
         sweep.scanned = sweep.scanned.max(checked_below);
         waits.extend(sweep.try_step(replica, id, end).await);
-        if sweep.due.is_none() && !sweep.is_misplaced && sweep.scanned.0 - checked_below.0 >= CHECKED_OFFSETS_MIN {
+        waits.extend((!sweep.damaged.is_empty()).then_some(RETRY_AFTER));
+        let is_checked = sweep.due.is_none() && !sweep.is_misplaced && sweep.damaged.is_empty();
+        if is_checked && sweep.scanned.0 - checked_below.0 >= CHECKED_OFFSETS_MIN {
             let keys_checked_below = sweep.scanned.0;
             checked.push(TrimPartition {
                 topic: id.topic.0,
@@ -120,6 +130,26 @@ async fn sweep_all(
 }
 
 impl PartitionSweep {
+    fn skip_damage(&mut self, offsets: Range<Offset>) {
+        if !self.damaged.contains(&offsets) {
+            self.damaged.push(offsets);
+        }
+    }
+
+    /// Damage keeps the values before it from expiring, because it may hide their renewals.
+    async fn restart_after_repair(&mut self, replica: &ShardReplica, id: PartitionId) {
+        if self.damaged.is_empty() || self.recheck_at.is_some_and(|at| Instant::now() < at) {
+            return;
+        }
+        self.recheck_at = Some(Instant::now() + RETRY_AFTER);
+        for offsets in &self.damaged {
+            if replica.recheck_damage(id, offsets).await.is_ok() {
+                *self = PartitionSweep { retry_at: self.retry_at, ..PartitionSweep::default() };
+                return;
+            }
+        }
+    }
+
     /// Makes a step, unless a recent one has failed. Returns the time until the next is needed.
     async fn try_step(&mut self, replica: &Arc<ShardReplica>, id: PartitionId, end: Offset) -> Option<Duration> {
         if self.retry_at.is_some_and(|at| Instant::now() < at) {
@@ -179,8 +209,14 @@ impl PartitionSweep {
         let Some(topic) = view.registry.topic_by_id(id.topic).cloned() else { return Ok(false) };
         // The index ends at the stable offset, so it would not know a later value when that is due.
         let end = Offset(replica.stable_end(id));
-        let read = replica.read_stable_keys(id, self.scanned.0).await;
-        let read = read.map_err(|error| unreadable(id, &error))?;
+        let read = match replica.read_stable_keys(id, self.scanned.0).await {
+            Err(ref error) if let Some(offsets) = missing_range(error).map(offsets_of) => {
+                self.scanned = offsets.end;
+                self.skip_damage(offsets);
+                return Ok(self.scanned < end);
+            }
+            read => read.map_err(|error| unreadable(id, &error))?,
+        };
         if read.batches.is_empty() {
             self.scanned = self.scanned.max(Offset(read.stable_offset.unwrap_or(0)));
             return Ok(false);
@@ -198,16 +234,20 @@ impl PartitionSweep {
         let now = replica.now();
         let bounds = replica.bounds(id)?;
         let select = |index: &KeyIndex| {
-            let due = index.expiring().take_while(|(at, _)| *at <= now).take(TOMBSTONES_MAX);
+            let readable = || index.expiring().filter(|(_, offset)| !self.damaged.iter().any(|it| it.contains(offset)));
+            let due = readable().take_while(|(at, _)| *at <= now).take(TOMBSTONES_MAX);
             let due: BTreeSet<Offset> = due.map(|(_, offset)| offset).collect();
-            let next = index.expiring().nth(due.len()).map(|(at, _)| at);
-            (due, next)
+            let next = readable().nth(due.len()).map(|(at, _)| at);
+            (due, next, index.unreadable())
         };
         // A long load continues in its own task, and must not delay the shard's other partitions.
         let Ok(selected) = timeout(LOAD_WAIT_MAX, replica.with_index(id, &bounds, select)).await else {
             return Ok(false);
         };
-        let (mut due, next) = selected?;
+        let (mut due, next, unindexed) = selected?;
+        if let Some(offsets) = unindexed {
+            self.skip_damage(offsets);
+        }
 
         if due.last().is_some_and(|last| last.0 >= replica.end(id)) {
             // Readers cannot see that value yet, so it would be taken for missing.
@@ -218,7 +258,17 @@ impl PartitionSweep {
         while let (Some(first), Some(last)) = (due.first().copied(), due.last().copied())
             && keys.iter().map(|stored| stored.key.len()).sum::<usize>() < KEY_BYTES_MAX
         {
-            let (read, end) = replica.read_keys(id, first..Offset(last.0 + 1)).await?;
+            let (read, end) = match replica.read_keys(id, first..Offset(last.0 + 1)).await {
+                // The index was loaded before the damage.
+                Err(ref error)
+                    if let Some(offsets) = missing_range(error).map(offsets_of)
+                        && offsets.contains(&first) =>
+                {
+                    self.skip_damage(offsets);
+                    return Ok(true);
+                }
+                read => read.map_err(|error| unreadable(id, &error))?,
+            };
             keys.extend(read.into_iter().filter(|stored| due.remove(&stored.offset)));
             let later = due.split_off(&end.max(Offset(first.0 + 1)));
             missing.extend(std::mem::replace(&mut due, later));

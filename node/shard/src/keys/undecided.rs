@@ -27,11 +27,16 @@ impl ShardReplica {
                 let latest = index.latest(key, bounds.retained.start);
                 let expires = latest.and_then(|offset| index.expiry(offset));
                 let stable = KeyPosition { latest, expires, end: index.end(), is_undecided: false };
-                (stable, index.unstable_writes(key).collect::<Vec<_>>())
+                (stable, index.unstable_writes(key).collect::<Vec<_>>(), index.unreadable_for(key))
             };
-            let (stable, writes) = self.with_index(partition, bounds, look_up).await?;
+            let (stable, writes, unreadable) = self.with_index(partition, bounds, look_up).await?;
+            let stable_end = stable.end;
             if let Some(position) = self.resolve(partition, stable, &writes) {
-                return Ok(position);
+                match unreadable {
+                    // A committed write beyond the stable offset supersedes the damaged events.
+                    Some(offsets) if position.end <= stable_end => self.recheck_damage(partition, &offsets).await?,
+                    _ => return Ok(position),
+                }
             }
             *bounds = self.bounds(partition)?;
         }
@@ -62,7 +67,7 @@ impl ShardReplica {
     pub(super) async fn read_unstable(&self, id: PartitionId, from: Offset) -> io::Result<Option<UnstableChanges>> {
         let damaged = |error: BatchError| io::Error::new(io::ErrorKind::InvalidData, error);
         let _permit = self.shared.keys.reads.acquire().await;
-        let stored = self.segments.read(id, from, READ_BYTES_MAX).await?;
+        let stored = self.read_stored(id, from, READ_BYTES_MAX).await?;
         self.check_gaps(id, from.0, &stored)?;
         let batches: Vec<Batch> = stored.into_iter().map(Batch::parse).collect::<Result<_, _>>().map_err(damaged)?;
         let end = batches.last().map(|batch| Offset(batch.header().end_offset()));

@@ -1,5 +1,6 @@
 //! Serves the readers of a damaged segment from any intact copy, and names the offsets that have none.
 
+use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -49,6 +50,20 @@ impl ShardReplica {
                 Box::pin(self.read_any_copy(partition, from.0, bytes_max)).await
             }
             read => read,
+        }
+    }
+
+    /// Returns the first batch from `from` on that any replica supplies. Its log time is an upper bound for the damaged events before it.
+    pub(crate) async fn next_intact_batch(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        mut from: u64,
+    ) -> io::Result<Option<Bytes>> {
+        loop {
+            match self.read(partition, from, 1).await {
+                Err(ref error) if let Some(missing) = missing_range(error) => from = missing.offsets.end,
+                read => return Ok(read?.into_iter().next()),
+            }
         }
     }
 

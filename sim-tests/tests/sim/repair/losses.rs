@@ -10,7 +10,7 @@ use crate::backups::{back_up, restore};
 use crate::http::request_events;
 
 impl Bench {
-    fn lose(&self, offset: u64) {
+    pub(super) fn lose(&self, offset: u64) {
         (0..3).for_each(|node| self.corrupt(node, offset));
     }
 
@@ -26,7 +26,7 @@ impl Bench {
         assert!(flipped > 0);
     }
 
-    async fn accept(&self, first: u64, last: u64) {
+    pub(super) async fn accept(&self, first: u64, last: u64) {
         self.expect_problem(&format!("--partition 0 --first {first} --last {last}")).await;
         eventually("the loss is accepted", async || {
             self.client.topics().accept_loss(TOPIC, 0, first..=last).await.ok()
@@ -156,6 +156,94 @@ fn lost_delayed_events_do_not_hold_up_the_others() {
 }
 
 #[test]
+fn a_backup_records_its_losses_and_has_all_other_events() {
+    run(scrubbed(7411), |bench| async move {
+        let deliver_at_ms = (SystemTime::now().duration_since(UNIX_EPOCH)? + ms(3_600_000)).as_millis() as i64;
+        let producer = bench.client.producer(TOPIC).open().await?;
+        for number in [900, 903, 906, 909, 912] {
+            producer
+                .send(Event { deliver_at_ms, ..weft_sdk::event(number.to_string(), payload(number)) })
+                .await?
+                .await?;
+        }
+        sleep(ms(7_000)).await;
+        [40, 900, 906].into_iter().for_each(|number| bench.lose(number));
+        // Only a follower has this one.
+        transfer_leadership(&bench.client, TOPIC, "n1").await;
+        (0..2).for_each(|node| bench.corrupt(node, 912));
+
+        let location = BackupLocation::in_memory();
+        let report = back_up(&bench.client, &location).await?;
+        let verified = weft_backup::verify(&location, None, Arc::new(|_| ())).await?;
+        assert!(report.head.has_losses && verified.damaged.is_empty());
+        for warnings in [&report.warnings, &verified.warnings] {
+            assert_eq!(warnings.len(), 3, "{warnings:?}");
+            for (warning, range) in warnings.iter().zip(["offsets 40 to 40", "tickets 0 to 0", "tickets 2 to 2"]) {
+                assert!(warning.contains(range), "{warning}");
+            }
+        }
+
+        let copy = restore(&bench.client, &location, &report.head.id, 0).await;
+        assert_eq!(weft_sim::workload::queries::read_all(&copy, TOPIC).await.len() as u64, EVENTS - 1);
+        let delayed = copy.schedules().delayed(TOPIC, "").await?.events;
+        assert_eq!(Vec::from_iter(delayed.into_iter().map(|event| event.key)), ["903", "909", "912"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_loss_prevents_neither_a_stop_nor_a_search_by_time_nor_retention() {
+    run(scrubbed(7412), |bench| async move {
+        let since_ms = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as i64 - 1_000;
+        bench.publish(EVENTS..EVENTS + 3).await;
+        // This includes the last batch of a segment.
+        (30..100).for_each(|offset| bench.lose(offset));
+        bench.kill(&[0, 1, 2]).await;
+        bench.expect_problem("have no intact copy").await;
+        for node in ["n1", "n2", "n3"] {
+            let is_safe = async || bench.client.cluster().check_stop(node).await.ok().filter(|it| it.safe);
+            eventually("the node is safe to stop", is_safe).await;
+        }
+
+        let mut observer = bench.client.subscriber(TOPIC).start(StartAt::Time(since_ms)).observe().await?;
+        assert_eq!(timeout(ms(20_000), observer.next()).await??.map(|it| it.offset), Some(EVENTS));
+
+        bench.client.topics().retention(TOPIC, Retention { age_ms: Some(1_000), ..Retention::default() }).await?;
+        let is_trimmed = async || {
+            let start = bench.client.topics().describe(TOPIC).await.ok()?.partitions.first()?.start_offset();
+            (start >= 100).then_some(())
+        };
+        eventually("retention passes the loss", is_trimmed).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_dead_letter_whose_loss_is_accepted_leaves_the_outbox() {
+    run(scrubbed(7413), |bench| async move {
+        bench.client.groups().create(TOPIC, "all", StartAt::Earliest, GroupSettings::default()).await?;
+        let mut consumer = bench.client.subscriber(TOPIC).group("all").await?;
+        for _ in 1..EVENTS {
+            timeout(ms(20_000), consumer.next()).await??.handle.ack();
+        }
+        let last = timeout(ms(20_000), consumer.next()).await??;
+        let offset = last.offset;
+        (offset..EVENTS).for_each(|offset| bench.lose(offset));
+        last.handle.park("invalid");
+        let unsent = async || {
+            let export = bench.client.backups().export_partition(TOPIC, 0, u64::MAX).await.ok()?;
+            Some(export.unsent_dead_letters.len())
+        };
+        sleep(ms(3_000)).await;
+        assert_eq!(unsent().await, Some(1));
+
+        bench.accept(offset, EVENTS - 1).await;
+        eventually("the outbox is empty", async || unsent().await.filter(|count| *count == 0)).await;
+        Ok(())
+    });
+}
+
+#[test]
 fn a_page_fails_while_the_only_intact_copy_is_down() {
     run(scrubbed(7395), |bench| async move {
         bench.inject(Fault::Kill { node: 2, away: ms(14_000) });
@@ -185,7 +273,6 @@ fn journals_that_rot_on_all_running_nodes_do_not_fence_them_at_the_next_start() 
 fn recovery_continues_from_the_checkpoint_of_a_fenced_survivor() {
     run(scrubbed(7399), |mut bench| async move {
         bench.kill(&[0, 1, 2]).await;
-        // Recovery needs an intact registry, which has a record in the frame of a later event.
         bench.corrupt_journal(0, 1);
         bench.nodes[0].recovers.store(true, std::sync::atomic::Ordering::Relaxed);
         bench.nodes[1..].iter().for_each(|node| node.disk.clear("/data".as_ref()));
