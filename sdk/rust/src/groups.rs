@@ -148,10 +148,25 @@ impl Groups {
     /// - `InvalidArgument` if a setting is invalid.
     /// - `UnknownTopic` or `UnknownGroup` if either does not exist.
     pub async fn configure(&self, topic: &str, group: &str, settings: GroupSettings) -> Result<Group, Error> {
+        self.change(topic, group, settings, false).await
+    }
+
+    /// Like `configure`, but keeps a wider filter and a longer ack deadline.
+    pub(crate) async fn widen(&self, topic: &str, group: &str, settings: GroupSettings) -> Result<Group, Error> {
+        self.change(topic, group, settings, true).await
+    }
+
+    async fn change(
+        &self,
+        topic: &str,
+        group: &str,
+        settings: GroupSettings,
+        widen_only: bool,
+    ) -> Result<Group, Error> {
         let topic = topic.to_owned();
         let namespace = self.client.namespace().to_owned();
         let group = group.to_owned();
-        let request = ConfigureGroupRequest { topic, namespace, group, settings: Some(settings) };
+        let request = ConfigureGroupRequest { topic, namespace, group, settings: Some(settings), widen_only };
         self.client
             .rpc("configure a group", request, |channel, request| async move {
                 TopicsClient::new(channel).configure_group(request).await

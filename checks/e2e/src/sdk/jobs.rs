@@ -112,11 +112,11 @@ pub(super) async fn abandoned_loop(_: &Suite, client: &DriverClient<'_>) -> Resu
     client.stop(consumer).await
 }
 
-/// A new release of an application changes its group's filter.
+/// A new release of an application widens its group's filter, and the old release does not narrow it again.
 pub(super) async fn updated_group(_: &Suite, client: &DriverClient<'_>) -> Result<()> {
     let topic = client.create_topic(json!({ "partitions": 1 })).await?;
-    for key in ["placed", "paid"] {
-        let filter = format!("key = {key}");
+    for (filter, key) in [("key = placed", "placed"), ("key in (placed, paid, sent)", "paid"), ("key = placed", "sent")]
+    {
         let consume =
             json!({ "topics": [topic], "group": "g", "mode": "handler", "filter": filter, "update_group": true });
         let mut consumer = client.start("consume", consume);

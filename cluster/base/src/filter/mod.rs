@@ -114,6 +114,47 @@ impl Condition {
             Test::Present | Test::Matches(_) => None,
         }
     }
+
+    /// Returns a character that looks like syntax, but begins the header's name or the value of `=`. The other operators reject
+    /// such values unless they are quoted.
+    fn literal_syntax(&self) -> Option<char> {
+        let name = match &self.field {
+            Field::Header(name) => parse::foreign_syntax(name),
+            _ => None,
+        };
+        match &self.test {
+            Test::Equals(value) => name.or(parse::foreign_syntax(value)),
+            _ => name,
+        }
+    }
+
+    /// True only if this condition holds whenever `other` does.
+    fn follows_from(&self, other: &Condition) -> bool {
+        if self.field != other.field {
+            return false;
+        }
+        match (&self.test, &other.test) {
+            (Test::Present, _) => true,
+            (_, Test::Equals(value)) => self.covers_value(value),
+            (_, Test::In(values)) => values.iter().all(|value| self.covers_value(value)),
+            (Test::Matches(own), Test::Matches(patterns)) => own.is_superset(patterns),
+            (_, Test::Present | Test::Matches(_)) => false,
+        }
+    }
+
+    /// True only if this condition holds whenever `FIELD = value` does.
+    fn covers_value(&self, value: &str) -> bool {
+        let is_subject = self.field == Field::Subject;
+        // A `*` in `value` can only be matched by a `*`, which then also matches the text that it stands for.
+        let covers = |own: &String| own == value || (is_subject && glob::matches(own, value));
+        match &self.test {
+            Test::Present => true,
+            Test::Equals(own) => covers(own),
+            Test::In(own) => own.iter().any(covers),
+            Test::Matches(_) if is_subject && value.contains('*') => false,
+            Test::Matches(patterns) => patterns.iter().any(|pattern| pattern.matches(value)),
+        }
+    }
 }
 
 impl Filter {
@@ -139,14 +180,20 @@ impl Filter {
             && other.conditions.iter().all(|condition| self.conditions.contains(condition))
     }
 
+    /// True only if this filter matches every event that `other` matches. Patterns of `matches` are compared by their text, so
+    /// `order.#` does not cover `order.*`, but `(order.*, order.#)` does.
+    pub fn covers(&self, other: &Filter) -> bool {
+        self.conditions.iter().all(|own| other.conditions.iter().any(|condition| own.follows_from(condition)))
+    }
+
     /// Returns the feature that all nodes need in order to read this filter.
     pub fn feature(&self) -> Feature {
         let is_basic = |condition: &Condition| matches!(condition.test, Test::Present | Test::Equals(_));
         if self.conditions.iter().all(is_basic) { Feature::Filters } else { Feature::FilterOperators }
     }
 
-    /// Returns a warning for each condition with a `*` or `#` that is not a wildcard. Such filters are valid, because a value can
-    /// contain one.
+    /// Returns a warning for each condition with a `*` or `#` that is not a wildcard, or with syntax that filters lack,
+    /// such as single quotes. Such filters are valid, because a value can contain any character.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for condition in &self.conditions {
@@ -154,6 +201,12 @@ impl Filter {
                 warnings.push(format!(
                     "the filter condition `{condition}` compares `{wildcard}` literally; for wildcards, write `{} matches PATTERN`",
                     condition.field
+                ));
+            }
+            if let Some(symbol) = condition.literal_syntax() {
+                warnings.push(format!(
+                    "the filter condition `{condition}` compares the character {symbol} literally; {}",
+                    parse::SYNTAX_REMEDY
                 ));
             }
         }

@@ -8,6 +8,9 @@ use super::{Condition, FILTER_BYTES_MAX, FILTER_CONDITIONS_MAX, FILTER_WORDS_MAX
 /// The attributes that a filter can test.
 const ATTRIBUTES: &str = "type, key, subject or header.NAME";
 
+/// The remedy for a value that begins with [`foreign_syntax`].
+pub(super) const SYNTAX_REMEDY: &str = "write `type = a`, `type = \"a b\"` or `type in (a, \"b c\")`";
+
 /// A syntax error in a filter, with its position and a remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid filter at character {at}: {message}")]
@@ -43,7 +46,7 @@ impl Filter {
             let remedy = match reader.word(char::is_whitespace) {
                 "and" => continue,
                 "or" => "join conditions with `and`, and list alternatives as in `type in (a, b)`",
-                _ => "join conditions with `and`, and quote values that contain spaces",
+                _ => "join conditions with `and`, and put values that contain spaces in double quotes",
             };
             reader.at = before;
             return Err(reader.error(remedy));
@@ -62,8 +65,16 @@ pub(super) fn written(value: &str) -> String {
 
 /// Formats the values of `in` or `matches`.
 pub(super) fn written_list(values: impl Iterator<Item = String>) -> String {
-    let item = |value: String| if value.contains(ends_item) { quoted(&value) } else { written(&value) };
+    let item = |value: String| {
+        let needs_quotes = value.contains(ends_item) || foreign_syntax(&value).is_some();
+        if needs_quotes { quoted(&value) } else { written(&value) }
+    };
     format!("({})", values.map(item).collect::<Vec<_>>().join(", "))
+}
+
+/// Returns the first character of a value if other languages would read it as a quote, a list or the rest of `==`.
+pub(super) fn foreign_syntax(value: &str) -> Option<char> {
+    value.chars().next().filter(|c| matches!(c, '\'' | '`' | '‘' | '’' | '“' | '”' | '„' | '[' | '{' | '(' | '='))
 }
 
 fn quoted(value: &str) -> String {
@@ -173,14 +184,23 @@ impl<'a> Reader<'a> {
     }
 
     fn value(&mut self) -> Result<String, FilterError> {
+        self.item("a value")
+    }
+
+    /// Consumes a value of `in` or `matches`.
+    fn item(&mut self, expected: &str) -> Result<String, FilterError> {
         self.skip_space();
-        self.text("a value", ends_item)
+        // Taken literally, the value would match nothing, and a group would skip all its events.
+        if let Some(symbol) = foreign_syntax(self.rest()) {
+            return Err(self.error(format!("a value that begins with {symbol} needs double quotes; {SYNTAX_REMEDY}")));
+        }
+        self.text(expected, ends_item)
     }
 
     fn pattern(&mut self) -> Result<WordPattern, FilterError> {
         self.skip_space();
         let began = self.at;
-        let text = self.text("a pattern", ends_item)?;
+        let text = self.item("a pattern")?;
         WordPattern::parse(&text, &mut self.words_left).map_err(|problem| {
             self.at = began;
             self.error(problem)

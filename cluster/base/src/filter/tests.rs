@@ -113,19 +113,47 @@ fn the_order_of_a_list_does_not_matter() {
 }
 
 #[test]
-fn warns_of_wildcards_that_are_compared_literally() {
+fn warns_of_wildcards_and_quotes_that_are_compared_literally() {
     for (filter, expected) in [
         (
             "type = order.*",
             Some("`type = order.*` compares `*` literally; for wildcards, write `type matches PATTERN`"),
         ),
         ("header.to in (a, b*)", Some("`header.to matches PATTERN`")),
+        ("type = 'error'", Some("`type = 'error'` compares the character ' literally")),
+        ("type = “error”", Some("the character “ literally")),
+        ("type==error", Some("the character = literally")),
+        ("header.'to'", Some("the character ' literally")),
+        ("key = o'brien and type in (\"'a'\", o'brien)", None),
         ("subject = eu.#", Some("compares `#` literally")),
         ("subject in (eu/*) and type matches order.* and key = order#7 and header.to", None),
     ] {
         let warnings = Filter::parse(filter).expect(filter).warnings();
         assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
         assert!(warnings.iter().zip(expected).all(|(warning, part)| warning.contains(part)), "{warnings:?}");
+    }
+}
+
+#[test]
+fn single_quotes_after_equals_are_part_of_the_value() {
+    let filter = Filter::parse("type = 'a'").expect("valid in every release");
+    assert!(filter.matches(&event("", "'a'", "", &[])) && !filter.matches(&event("", "a", "", &[])));
+}
+
+#[test]
+fn a_filter_covers_those_with_fewer_values_or_more_conditions() {
+    for (wide, narrow) in [
+        ("type in (a, b)", "type = a"),
+        ("type in (a, b, c)", "type in (c, a)"),
+        ("type = a", "type = a and header.urgent"),
+        ("header.to", "header.to matches a.*"),
+        ("type matches order.*", "type in (order.paid, order.sent)"),
+        ("type matches (a.*, b.#)", "type matches a.*"),
+        ("subject = eu/*", "subject = eu/de/*"),
+    ] {
+        let wide = Filter::parse(wide).expect(wide);
+        let narrow = Filter::parse(narrow).expect(narrow);
+        assert!(wide.covers(&narrow) && wide.covers(&wide) && !narrow.covers(&wide), "{wide} and {narrow}");
     }
 }
 
@@ -151,6 +179,10 @@ fn errors_name_the_problem_and_its_position() {
         ("type in (a,)", 12, "a value is missing"),
         ("type in (a b)", 12, "`,` or `)` is missing"),
         ("type in (a", 11, "`,` or `)` is missing"),
+        ("type in ('warning', 'error')", 10, "a value that begins with ' needs double quotes"),
+        ("type matches 'order.*'", 14, "a value that begins with '"),
+        ("type matches lazy.>", 14, "`>` is not a wildcard"),
+        ("type in [a]", 9, "a value that begins with ["),
         ("type in a, b", 11, "a list needs parentheses"),
         ("header.a matches", 17, "a pattern is missing"),
         ("type matches (a, eu/#)", 18, "`#` must be a whole word"),
@@ -186,11 +218,11 @@ fn has_words(pattern: &[&str], text: &[&str]) -> bool {
 }
 
 fn value() -> impl Strategy<Value = String> {
-    prop_oneof!["[ab]{1,2}", "[ab =\"\\\\*é.,()#]{0,3}"]
+    prop_oneof!["[ab]{1,2}", "[ab =\"\\\\*é.,()#']{0,3}"]
 }
 
 fn pattern() -> impl Strategy<Value = WordPattern> {
-    let word = prop_oneof!["[ab*#]", "[ab =\"\\\\*é,()]{0,3}"];
+    let word = prop_oneof!["[ab*#]", "[ab =\"\\\\*é,()']{0,3}"];
     vec(word, 0..4).prop_map(|words| {
         let mut words_left = FILTER_WORDS_MAX;
         WordPattern::parse(&words.join("."), &mut words_left).expect("a valid pattern")
@@ -231,6 +263,22 @@ proptest! {
         let event = event(&found, &found, &found, &[("h", &found)]);
         let holds = |test| Condition { field: field.clone(), test }.matches(&event);
         prop_assert_eq!(holds(Test::In(values.clone())), values.into_iter().any(|value| holds(Test::Equals(value))));
+    }
+
+    #[test]
+    fn a_covering_filter_loses_no_event(
+        field in prop_oneof![Just("type"), Just("subject"), Just("header.h")],
+        tests in vec("= [ab.*]{1,2}|(in|matches) \\([ab.*]{1,3}(, [ab#*])?\\)", 8),
+        texts in vec("[ab.*]{0,4}", 16),
+    ) {
+        let parse = |test| Filter::parse(&format!("{field} {test}")).expect("valid");
+        let filters: Vec<Filter> = tests.iter().map(parse).collect();
+        for text in &texts {
+            let event = event("", text, text, &[("h", text)]);
+            for narrow in filters.iter().filter(|filter| filter.matches(&event)) {
+                prop_assert!(filters.iter().all(|wide| !wide.covers(narrow) || wide.matches(&event)));
+            }
+        }
     }
 
     #[test]

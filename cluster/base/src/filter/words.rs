@@ -29,6 +29,9 @@ impl WordPattern {
         if words.iter().any(|word| word != ANY_WORDS && word.contains(ANY_WORDS)) {
             return Err("`#` must be a whole word between dots, as in `order.#`; within a word, use `*`".to_owned());
         }
+        if words.iter().any(|word| word == ">") {
+            return Err("`>` is not a wildcard; for one or more words, write `*.#`".to_owned());
+        }
         let Some(left) = words_left.checked_sub(words.len()) else {
             return Err(format!("its patterns have more than {FILTER_WORDS_MAX} words; list exact values with `in`"));
         };

@@ -211,6 +211,9 @@ fn check_settings(settings: &GroupSettings, topic: &TopicRecord) -> Result<(), E
         let bytes = settings.fair_header().len();
         return Err(invalid(format!("fair_header has {bytes} bytes: use at most {FAIR_HEADER_BYTES_MAX}")));
     }
+    if let Some(name) = settings.fair_header().strip_prefix("header.") {
+        return Err(invalid(format!("fair_header is the name of a header, without a filter's prefix: use {name:?}")));
+    }
     Filter::of(settings).map_err(|wrong| invalid(wrong.to_string()))?;
     match settings.dead_letter_topic.as_deref() {
         None | Some("") => Ok(()),

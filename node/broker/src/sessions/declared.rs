@@ -6,7 +6,8 @@ use weft_proto::v1::{Group, StartAt, SubscribeOpen};
 
 use super::SessionManager;
 
-const REMEDY: &str = "to change it, set the consumer's option to update the group, or run `weft group configure`";
+const REMEDY: &str =
+    "to change it, run `weft group configure`; the consumer's option to update the group only widens it";
 
 /// The settings that a subscriber has asked for.
 pub(super) struct DeclaredSettings {

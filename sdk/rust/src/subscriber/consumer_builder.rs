@@ -121,7 +121,7 @@ impl ConsumerBuilder {
         ConsumerBuilder { template: self.template.filter(filter), ..self }
     }
 
-    /// Applies the filter and the ack deadline to an existing group. See [`SubscriberBuilder::update_group`].
+    /// Applies a wider filter and a longer ack deadline to an existing group. See [`SubscriberBuilder::update_group`].
     pub fn update_group(self) -> Self {
         ConsumerBuilder { template: self.template.update_group(), ..self }
     }

@@ -165,9 +165,10 @@ impl SubscriberBuilder {
         self
     }
 
-    /// Applies the filter and the ack deadline, if they are set, to an existing group before the consumer joins it.
+    /// Applies a wider filter and a longer ack deadline to an existing group before the consumer joins it.
     ///
-    /// This happens once and not on reconnects, so during a rolling deployment the consumers that started last decide.
+    /// Any other difference is a [warning](Consumer::warnings), so an older release of the application that restarts during a
+    /// deployment cannot make the group skip the newer one's events. To narrow a filter, configure the group.
     pub fn update_group(mut self) -> Self {
         self.updates_group = true;
         self
@@ -220,7 +221,7 @@ impl SubscriberBuilder {
             ack_deadline_ms: (open.ack_deadline_ms != 0).then_some(open.ack_deadline_ms),
             ..GroupSettings::default()
         };
-        match self.client.groups().configure(&open.topic, &open.group, settings).await {
+        match self.client.groups().widen(&open.topic, &open.group, settings).await {
             // Joining creates a missing group with these settings.
             Err(error) if error.code() != ErrorCode::UnknownGroup => Err(error),
             _ => Ok(()),

@@ -53,4 +53,5 @@ fn rejects_values_out_of_range() {
     log.refused_with(configure(|it| it.rate_limit = Some(1_000_001)), invalid, "rate_limit");
     log.refused_with(configure(|it| it.rate_period_ms = Some(0)), invalid, "rate_period_ms");
     log.refused_with(configure(|it| it.fair_header = Some("a".repeat(257))), invalid, "use at most 256");
+    log.refused_with(configure(|it| it.fair_header = Some("header.tenant".into())), invalid, "use \"tenant\"");
 }

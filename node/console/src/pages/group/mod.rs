@@ -128,9 +128,24 @@ pub(super) async fn pause(
         namespace: query.namespace().to_owned(),
         group: group.to_owned(),
         settings: Some(settings),
+        widen_only: false,
     };
     console.backend().configure_group(change).await?;
     Ok(query.link(&["groups", topic, group]))
+}
+
+/// Returns a text and a command. Consuming with the group that tracks a list of dead letters would empty that list.
+fn advice_without_consumers(topic: &str, group: &str) -> (&'static str, String) {
+    match topic.strip_suffix(&format!(".{group}.parked")) {
+        Some(source) => (
+            "This group's lag counts the dead letters that were not retried or dropped, so it needs no consumer. To list them:",
+            format!("weft group parked list {source} {group}"),
+        ),
+        None => (
+            "No consumers are connected. To consume this group's events:",
+            format!("weft subscribe {topic} --group {group}"),
+        ),
+    }
 }
 
 fn consumers(query: &Query, topic: &str, group: &GroupDescription, handler: &str) -> Markup {
@@ -138,8 +153,8 @@ fn consumers(query: &Query, topic: &str, group: &GroupDescription, handler: &str
         return html! { p { "Events are pushed to " (handler) ". " (super::to(query, &["handlers"], "Handler status")) } };
     }
     if group.members.is_empty() {
-        let command = format!("weft subscribe {topic} --group {}", group.name);
-        return super::empty("No consumers are connected. To consume this group's events:", &command);
+        let (text, command) = advice_without_consumers(topic, &group.name);
+        return super::empty(text, &command);
     }
     Table::new("Consumers")
         .text("address", |it: &GroupMember| it.address.clone(), |it| plain(&it.address))
@@ -182,4 +197,16 @@ fn settings(settings: &GroupSettings) -> Markup {
         ("Fair by header", plain(if settings.fair_header().is_empty() { "none" } else { settings.fair_header() })),
         ("Filter", plain(if settings.filter().is_empty() { "none" } else { settings.filter() })),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::advice_without_consumers;
+
+    #[test]
+    fn does_not_advise_consuming_the_list_of_dead_letters() {
+        let command = |group| advice_without_consumers("orders.billing.parked", group).1;
+        assert_eq!(command("billing"), "weft group parked list orders billing");
+        assert_eq!(command("alerts"), "weft subscribe orders.billing.parked --group alerts");
+    }
 }

@@ -6,10 +6,12 @@ use weft_api::records::group;
 use weft_api::{checks, error};
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
+use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
 use weft_cluster_events::flow;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::access::check_topic_metadata;
+use weft_cluster_registry::group_config::Config;
 use weft_cluster_registry::registry::{State, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
@@ -177,11 +179,16 @@ impl TopicAdmin {
     ) -> BoxFuture<'a, Result<v1::Group, v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
-            let v1::ConfigureGroupRequest { topic, namespace, group: name, settings } = request;
+            let v1::ConfigureGroupRequest { topic, namespace, group: name, mut settings, widen_only } = request;
             check(&namespace, &topic, &name)?;
             checks::check_accept(settings.as_ref())?;
-            let registry = self.store.with(|registry| find(registry, &namespace, &topic, &name).is_ok()).await?;
-            let (record, _) = find(&registry, &namespace, &topic, &name)?;
+            // This node's view may lack a newer release's change, so a comparison needs the current registry.
+            let is_usable = |registry: &State| !widen_only && find(registry, &namespace, &topic, &name).is_ok();
+            let registry = self.store.with(is_usable).await?;
+            let (record, stored) = find(&registry, &namespace, &topic, &name)?;
+            if widen_only && let Some(changes) = &mut settings {
+                drop_narrowing(changes, &stored.settings.clone().unwrap_or_default());
+            }
             let command = ConfigureGroup { topic: record.id, name, settings };
             match self.store.change(caller, Command::ConfigureGroup(command)).await? {
                 Outcome::Group(changed) => Ok(group(&changed, record)),
@@ -304,5 +311,21 @@ pub(super) fn described_group(
         group: Some(group(record, topic)),
         members: members.collect(),
         failing,
+    }
+}
+
+/// Removes the changes that would make a group skip more events, or redeliver them sooner. An invalid filter stays, so
+/// that the registry rejects it.
+fn drop_narrowing(changes: &mut v1::GroupSettings, stored: &v1::GroupSettings) {
+    let is_narrowing = match (Filter::of(changes), Filter::of(stored).unwrap_or_default()) {
+        (Ok(Some(declared)), Some(stored)) => !declared.covers(&stored),
+        (Ok(Some(_)), None) => true,
+        (Ok(None) | Err(_), _) => false,
+    };
+    if is_narrowing {
+        changes.filter = None;
+    }
+    if Config::of(changes).ack_deadline < Config::of(stored).ack_deadline {
+        changes.ack_deadline_ms = None;
     }
 }

@@ -259,7 +259,8 @@ impl Weft for ApiSession {
     ) -> Result<v1::Group, Error> {
         let qualified = self.names.read(&topic);
         let QualifiedName { namespace, name: topic } = qualified.clone();
-        let request = v1::ConfigureGroupRequest { topic, namespace, group, settings: Some(settings) };
+        let request =
+            v1::ConfigureGroupRequest { topic, namespace, group, settings: Some(settings), widen_only: false };
         self.api.topics.configure_group(&self.caller, request).await.map(|group| self.names.group(&qualified, group))
     }
 
