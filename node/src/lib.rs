@@ -151,7 +151,7 @@ impl Node {
         self.stopping.draining.cancel();
         // Transfer leadership before clients are sent to other nodes.
         self.replicas.drain(timeout / 2).await;
-        self.handlers.stop();
+        self.handlers.stop(deadline);
         // Move this node's instances to other home nodes. In-flight calls continue.
         if tokio::time::timeout_at(deadline, self.instances.leave()).await.is_err() {
             tracing::warn!(

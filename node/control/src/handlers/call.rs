@@ -1,6 +1,7 @@
 //! One handler call: sends events and reads their results.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
@@ -25,6 +26,8 @@ use super::{PushSpec, ReplySender, WebhookClient, thrift};
 
 /// The service that handlers serve.
 const SERVICE: &str = "weft.v1.EventHandler";
+/// The longest call to an HTTP service. The SDKs hold a delivery for as long by default.
+const HTTP_CALL_MAX: Duration = Duration::from_secs(3_600);
 
 /// A protocol-independent handler call.
 pub struct Invocation {
@@ -172,6 +175,30 @@ pub(super) fn from_call_error(failure: CallError, service: &str) -> InvokeError 
     }
 }
 
+/// Returns the deadline of a call that starts `now`.
+pub(super) fn deadline(spec: &PushSpec, now: Instant, ack_deadline: Duration) -> Instant {
+    now + if outlasts_ack_deadline(spec) { HTTP_CALL_MAX } else { ack_deadline.mul_f64(0.9) }
+}
+
+/// Whether the node extends the ack deadline for as long as a call is open, as an SDK does for a running job. A web
+/// application does not stop when its request is cancelled, so a timeout would run the job twice at once. For the other
+/// handlers, the ack deadline is the documented timeout.
+fn outlasts_ack_deadline(spec: &PushSpec) -> bool {
+    spec.handler.service.starts_with(HTTP) && !is_webhook(&spec.handler.service)
+}
+
+/// Adds the consequence and the remedy to the error of a call that has run until its deadline.
+pub(super) fn explain_timeout(mut error: InvokeError, deadline: Instant, remedy: &str) -> InvokeError {
+    if error.sent && Instant::now() >= deadline {
+        error.reason = format!(
+            "{}; the event is delivered again although its job may still be running: {remedy}, or accept the event and \
+             report its result later",
+            error.reason
+        );
+    }
+    error
+}
+
 /// Calls a handler, routes its outputs, delivers its replies to their requesters, and returns its response for each event.
 ///
 /// # Errors
@@ -183,12 +210,17 @@ pub(super) async fn handle(
     invoke: &HandlerInvoker,
     (reply, route): (&ReplySender, &OutputRouter),
     pauses: Arc<WebhookPauses>,
-    mut extender: DeadlineExtender,
+    extender: &mut DeadlineExtender,
 ) -> Result<Vec<RoutedResponse>, InvokeError> {
     let request = request(spec, events);
     let namespace = spec.namespace.clone();
     let handler = spec.handler.clone();
-    let encoded = invoke(Invocation { namespace, handler, request, deadline, pauses }).await?;
+    let call = invoke(Invocation { namespace, handler, request, deadline, pauses });
+    let encoded = if outlasts_ack_deadline(spec) {
+        extender.during(events, call).await?
+    } else {
+        call.await.map_err(|error| explain_timeout(error, deadline, "raise the group's ack deadline"))?
+    };
     let responses = parse_responses(spec, encoded, events.len())?;
     let mut all = Vec::with_capacity(responses.len());
     for (delivery, response) in events.iter().zip(responses) {
@@ -308,8 +340,7 @@ mod tests {
         let route: OutputRouter = Arc::new(|_, _, _| Box::pin(std::future::ready(Ok(Vec::new()))));
         let events = [Delivery { event, ..Delivery::default() }];
         let extensions = tokio::sync::mpsc::channel(1).0;
-        let extender =
-            DeadlineExtender { extensions, period: std::time::Duration::from_secs(10), extended: Instant::now() };
+        let extender = &mut DeadlineExtender { extensions, period: Duration::from_secs(10), extended: Instant::now() };
         let responses =
             handle(&spec(HANDLE), &events, Instant::now(), &invoke, (&refuse, &route), Arc::default(), extender)
                 .await
@@ -318,6 +349,28 @@ mod tests {
             (responses[0].response.verdict(), &*responses[0].response.reason),
             (Verdict::Retry, "cannot deliver the reply: over quota")
         );
+    }
+
+    #[test]
+    fn only_calls_to_http_services_outlast_the_ack_deadline() {
+        let now = Instant::now();
+        for (service, timeout_s) in [("http:shop", 3_600), ("http://shop/a", 27), ("thrift:Shop", 27), ("a.Shop", 27)] {
+            let mut spec = spec(HANDLE);
+            spec.handler.service = service.into();
+            assert_eq!(
+                deadline(&spec, now, Duration::from_secs(30)) - now,
+                Duration::from_secs(timeout_s),
+                "{service}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_timeout_names_its_remedy() {
+        let reason =
+            |deadline| explain_timeout(InvokeError { sent: true, reason: "no".into() }, deadline, "wait").reason;
+        assert!(reason(Instant::now()).contains("may still be running: wait"));
+        assert_eq!(reason(Instant::now() + HTTP_CALL_MAX), "no");
     }
 
     /// The internal `PushRequest` must be wire-compatible with the public requests that handlers decode.

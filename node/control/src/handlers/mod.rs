@@ -100,6 +100,7 @@ struct DispatcherState {
     host: Arc<dyn Host>,
     forward: Forwarder,
     stopping: CancellationToken,
+    interrupt_at: Arc<OnceLock<Instant>>,
     view: watch::Receiver<Arc<ClusterView>>,
     invoke: HandlerInvoker,
     validations: WebhookValidations,
@@ -163,6 +164,8 @@ pub struct HandlerDispatcher {
     route: Arc<OnceLock<OutputRouter>>,
     /// Cancelled when the node stops.
     stopping: CancellationToken,
+    /// When a stopping node gives up its running calls. Set before `stopping` is cancelled.
+    interrupt_at: Arc<OnceLock<Instant>>,
     pushes: TaskTracker,
 }
 
@@ -175,12 +178,16 @@ impl HandlerDispatcher {
             running: Arc::default(),
             route: Arc::default(),
             stopping: CancellationToken::new(),
+            interrupt_at: Arc::default(),
             pushes: TaskTracker::new(),
         }
     }
 
-    /// Starts no further calls, because the node is stopping.
-    pub fn stop(&self) {
+    /// Starts no further calls, because the node is stopping. Calls that still run shortly before `deadline` fail, which leaves
+    /// time to tell their groups.
+    pub fn stop(&self, deadline: Instant) {
+        let margin = deadline.saturating_duration_since(Instant::now()) / 20;
+        self.interrupt_at.get_or_init(|| deadline - margin);
         self.stopping.cancel();
         self.pushes.close();
     }
@@ -202,6 +209,7 @@ impl HandlerDispatcher {
             host,
             forward,
             stopping: self.stopping.clone(),
+            interrupt_at: self.interrupt_at.clone(),
             view: self.view.clone(),
             invoke,
             validations: WebhookValidations::new(validator),

@@ -46,7 +46,7 @@ impl OutputRejection {
     }
 }
 
-/// Restarts the ack deadlines of a call's events while their outputs wait for a rate quota.
+/// Restarts the ack deadlines of a call's events while an HTTP service works on them, or their outputs wait for a rate quota.
 pub(super) struct DeadlineExtender {
     pub(super) extensions: mpsc::Sender<Vec<OffsetRange>>,
     pub(super) period: Duration,
@@ -54,14 +54,14 @@ pub(super) struct DeadlineExtender {
 }
 
 impl DeadlineExtender {
-    pub(super) async fn during<T>(&mut self, events: &[Delivery], routing: impl Future<Output = T>) -> T {
-        let mut routing = pin!(routing);
+    pub(super) async fn during<T>(&mut self, events: &[Delivery], work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
         loop {
             let due = self.extended + self.period;
             tokio::select! {
                 biased;
-                routed = &mut routing => return routed,
-                // The block creates no timer unless the routing waits.
+                output = &mut work => return output,
+                // The block creates no timer unless the work waits.
                 () = async { sleep_until(due).await } => self.extended = Instant::now(),
             }
             // The session owns the receiver and this future.

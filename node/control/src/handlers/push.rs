@@ -276,6 +276,8 @@ struct PushSession<'a> {
     backoff_until: Option<Instant>,
     backoffs: u32,
     tick_at: Instant,
+    /// Whether the calls were cancelled because the node must stop.
+    is_interrupted: bool,
     left: bool,
 }
 
@@ -314,6 +316,7 @@ impl<'a> PushSession<'a> {
             backoff_until: None,
             backoffs: 0,
             tick_at: Instant::now(),
+            is_interrupted: false,
             left: false,
         }
     }
@@ -328,6 +331,7 @@ impl<'a> PushSession<'a> {
             if stopping && leave_by.is_none() && !self.has_successor() {
                 leave_by = Some(Instant::now() + LEAVE_TIMEOUT);
             }
+            let interrupt_at = self.interrupt_calls_if_due();
             if !self.left {
                 if stopping || self.group_config().paused {
                     self.release_waiting();
@@ -345,7 +349,10 @@ impl<'a> PushSession<'a> {
 
             // Ignore deadlines that have stopped mattering, because one in the past would wake the loop continuously.
             let backoff_until = self.backoff_until.filter(|_| !stopping && !self.left);
-            let wake = [Some(self.tick_at), backoff_until, confirmed_by.or(leave_by)].into_iter().flatten().min();
+            let wake = [Some(self.tick_at), backoff_until, confirmed_by.or(leave_by), interrupt_at]
+                .into_iter()
+                .flatten()
+                .min();
             tokio::select! {
                 biased;
                 () = streams.request_capacity(), if !self.pending.is_empty() => {}

@@ -220,6 +220,38 @@ fn a_stopping_node_finishes_its_calls_to_a_webhook() {
     run_scenario(plan(4303, ms(30_000), vec![(ms(100), Fault::Stop { node: 0 })]), running_call);
 }
 
+async fn interrupted_call(shared: WorkloadContext) -> turmoil::Result {
+    let client = prepare(&shared, &[]).await?;
+    transfer_leadership(&client, TOPIC, "n1").await;
+    let settings = GroupSettings { ack_deadline_ms: Some(600_000), ..Default::default() };
+    client.groups().create(TOPIC, "calls", StartAt::Earliest, settings).await?;
+    let starts = Starts::default();
+    let started = starts.clone();
+    bind_webhook(&client, "calls", move |headers| {
+        started.record("calls", header(&headers, "ce-id"), header(&headers, "ce-weftattempt"));
+        std::future::pending()
+    })
+    .await?;
+    until("the call runs", async || !starts.of("calls").is_empty()).await;
+
+    shared.phase.send_replace(Phase::Storm);
+    let request =
+        weft_sdk::ListPendingEventsRequest { topic: TOPIC.into(), group: "calls".into(), ..Default::default() };
+    let has_failed = async || {
+        let pending = client.groups().pending(request.clone()).await.unwrap_or_default().events;
+        pending.iter().any(|event| !event.running && event.last_error.contains("node.stop_timeout"))
+    };
+    until("the event is listed with the reason", has_failed).await;
+    sleep(ms(5_000)).await;
+    assert_eq!(starts.of("calls"), ["long#1"]);
+    Ok(())
+}
+
+#[test]
+fn a_call_that_outlasts_a_stopping_node_is_listed_as_failed() {
+    run_scenario(plan(4306, ms(40_000), vec![(ms(100), Fault::Stop { node: 0 })]), interrupted_call);
+}
+
 async fn crashed_leader(shared: WorkloadContext) -> turmoil::Result {
     let client = prepare(&shared, &["sdk"]).await?;
     let mut consumer = shared.connect_pinned(2).await.subscriber(TOPIC).group("sdk").await?;
@@ -250,14 +282,21 @@ async fn changed_filter(shared: WorkloadContext) -> turmoil::Result {
     let ignored = release("type = paid").open().await?;
     assert_eq!((old.warnings().len(), ignored.warnings().len()), (0, 1));
 
-    let _new = release("type = paid").update_group().open().await?;
+    let both = "type in (paid, placed)";
+    let _new = release(both).ack_deadline(ms(60_000)).update_group().open().await?;
     until("the old release is warned", async || old.warnings().len() == 1).await;
+    let restarted = release("type = placed").ack_deadline(ms(30_000)).update_group().open().await?;
+    assert_eq!(restarted.warnings().len(), 2);
     let group = client.groups().describe(TOPIC, "shipping").await?.group.unwrap_or_default();
-    assert_eq!(group.settings.unwrap_or_default().filter(), "type = paid");
+    assert_eq!((group.settings.unwrap_or_default().filter(), group.ack_deadline_ms), (both, 60_000));
+
+    let rollback = GroupSettings { filter: Some("type = placed".into()), ..Default::default() };
+    let group = client.groups().configure(TOPIC, "shipping", rollback).await?;
+    assert_eq!(group.settings.unwrap_or_default().filter(), "type = placed");
     Ok(())
 }
 
 #[test]
-fn a_deployment_changes_the_filter_and_warns_those_who_differ() {
+fn a_deployment_widens_the_filter_and_an_old_worker_does_not_undo_it() {
     run_scenario(Plan::calm(4305), changed_filter);
 }

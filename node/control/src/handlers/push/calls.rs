@@ -77,14 +77,14 @@ impl PushSession<'_> {
                 }
                 break;
             };
-            let events = self.take(now, instance, limits);
+            let mut events = self.take(now, instance, limits);
             permit.hold(events.iter().map(|held| held.delivery.event.len()).sum());
             let cancel = CancellationToken::new();
             self.targets.push(CallTarget { instance, first: range_of(&events[0].delivery), cancel: cancel.clone() });
             let ack_deadline = self.ack_deadline();
-            let deadline = now + ack_deadline.mul_f64(0.9);
+            let deadline = call::deadline(&spec, now, ack_deadline);
             let period = ack_deadline / TICKS_PER_DEADLINE;
-            let extender = DeadlineExtender { extensions: self.extension_sender.clone(), period, extended: now };
+            let mut extender = DeadlineExtender { extensions: self.extension_sender.clone(), period, extended: now };
             shared.metrics.calls.inc();
             self.calls.push(Box::pin(async move {
                 let _permit = permit;
@@ -92,8 +92,12 @@ impl PushSession<'_> {
                 let deliveries: Vec<Delivery> = events.iter().map(|held| held.delivery.clone()).collect();
                 let pauses = shared.pauses.clone();
                 let senders = (&shared.reply, &shared.route);
-                let call = call::handle(&spec, &deliveries, deadline, &shared.invoke, senders, pauses, extender);
-                (events, cancel.run_until_cancelled(call).await)
+                let call = call::handle(&spec, &deliveries, deadline, &shared.invoke, senders, pauses, &mut extender);
+                let outcome = cancel.run_until_cancelled(call).await;
+                if extender.extended > now {
+                    events.iter_mut().for_each(|held| held.since = extender.extended);
+                }
+                (events, outcome)
             }));
         }
     }

@@ -28,6 +28,17 @@ impl PushSession<'_> {
         self.has_claims && (has_moved || self.push.shared.stopping.is_cancelled())
     }
 
+    /// Cancels the calls if the node is about to stop. Returns that time while it is still ahead.
+    pub(super) fn interrupt_calls_if_due(&mut self) -> Option<Instant> {
+        let due = *self.push.shared.interrupt_at.get()?;
+        if Instant::now() < due {
+            return Some(due);
+        }
+        self.is_interrupted = true;
+        self.targets.iter().for_each(|call| call.cancel.cancel());
+        None
+    }
+
     /// Returns the session's last frame to the group.
     pub(super) fn farewell(&self) -> Frame {
         let is_idle = self.calls.is_empty() && self.accepted.is_empty();

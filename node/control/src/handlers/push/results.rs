@@ -4,6 +4,7 @@ use tokio::time::Instant;
 use weft_proto::v1::{HandleResponse, HandlerState, NackFrame, OffsetRange, Verdict};
 
 use super::{BACKOFF, FinishRequest, FinishedCall, HeldEvent, PushSession, acks, cost_of, not_assigned, range_of};
+use crate::handlers::PushSpec;
 use crate::handlers::call::InvokeError;
 use crate::handlers::outputs::{OutputRejection, RoutedResponse};
 
@@ -15,6 +16,9 @@ impl PushSession<'_> {
         let at = self.targets.iter().position(|call| call.first == first);
         let is_cancelled = at.is_some_and(|at| self.targets.swap_remove(at).cancel.is_cancelled());
         let (Some(outcome), false) = (outcome, is_cancelled) else {
+            if self.is_interrupted {
+                return self.fail_interrupted(&events);
+            }
             for held in &events {
                 self.in_calls.remove(&(held.delivery.partition, held.delivery.offset));
                 self.refund(held);
@@ -48,6 +52,18 @@ impl PushSession<'_> {
                 events.iter().for_each(|held| self.settle(held, again.clone()));
             }
         }
+    }
+
+    /// Nacks the events of a call that this node cannot wait for. Otherwise they would be listed as running until their deadline.
+    fn fail_interrupted(&mut self, events: &[HeldEvent]) {
+        let reason = "the node stopped before the handler responded, so the job may run twice; raise node.stop_timeout above \
+                      the longest job, or drain the node first";
+        let PushSpec { namespace, topic_name: topic, group_name: group, .. } = &*self.push.spec;
+        tracing::warn!(namespace, topic, group, events = events.len(), "{reason}");
+        let mut again = RoutedResponse::retry(reason.to_owned());
+        // The handler may still be working, so it gets as much time as a lost consumer would.
+        again.response.delay_ms = u32::try_from(self.ack_deadline().as_millis()).unwrap_or(u32::MAX);
+        events.iter().for_each(|held| self.settle(held, again.clone()));
     }
 
     /// Settles an event according to the handler's response.

@@ -6,13 +6,14 @@ use http::{HeaderValue, Request, Response};
 use http_body_util::Full;
 use tokio::time::timeout_at;
 use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::policy::CallTarget;
 use weft_mesh::{CallError, CallProxy, CallSpec, Http1Pool, HttpBodySource, HttpRequest, PendingResponse};
 use weft_net::http2::hops;
 use weft_proto::internal::v1::SigningKeys;
 use weft_proto::v1::HandleResponse;
 
 use super::WebhookClient;
-use crate::handlers::call::{Invocation, InvokeError, from_call_error};
+use crate::handlers::call::{Invocation, InvokeError, explain_timeout, from_call_error};
 
 impl WebhookClient {
     /// Posts the invocation's event to an instance of its service, as `caller`. `key` is the event's routing key.
@@ -24,7 +25,7 @@ impl WebhookClient {
         calls: CallProxy<Http1Pool>,
         caller: Caller,
         key: Option<u64>,
-        invocation: Invocation,
+        mut invocation: Invocation,
         signing_keys: Option<&SigningKeys>,
     ) -> Result<HandleResponse, InvokeError> {
         let service = invocation.handler.service.clone();
@@ -32,10 +33,17 @@ impl WebhookClient {
         if let Some(host) = self.host_of(&invocation.namespace, &service) {
             post.headers_mut().insert(HOST, host);
         }
+        let target = CallTarget { service: &service, method: post.method().as_str(), path: post.uri().path() };
+        if let Some(deadline) = calls.default_deadline(&invocation.namespace, &target) {
+            invocation.deadline = invocation.deadline.min(deadline);
+        }
 
         let response = timeout_at(invocation.deadline, call(calls, caller, key, &invocation, post)).await;
         let response = response.unwrap_or_else(|_| Err(CallError::deadline_exceeded()));
-        let response = response.map_err(|failure| from_call_error(failure, &service))?;
+        let response = response.map_err(|failure| {
+            let remedy = "raise the service's timeout (a job gets at most 1 hour)";
+            explain_timeout(from_call_error(failure, &service), invocation.deadline, remedy)
+        })?;
         self.read_response(&service, invocation, response).await
     }
 
