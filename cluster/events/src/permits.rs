@@ -2,7 +2,8 @@
 //!
 //! The leader of the shard that has the topic's partition 0 is the coordinator. Each shard reports its deliveries in flight to it,
 //! and requests a permit for each further one. The coordinator's [`Ledger`] is not replicated: a new one grants nothing during
-//! [`WARM_UP`], in which the shards report again.
+//! [`WARM_UP`], in which the shards report again. That pause does not cover a rate whose interval is longer, so such permits are
+//! committed to the shard's log.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -54,6 +55,11 @@ impl Ledger {
     /// Creates the ledger of a coordinator that has led its shard since `since`.
     pub fn new(since: Instant) -> Ledger {
         Ledger { opens: since + WARM_UP, shards: BTreeMap::new(), used: None }
+    }
+
+    /// Continues after an earlier coordinator, whose last permit under `rate` was `elapsed` ago.
+    pub fn resume(&mut self, now: Instant, rate: Rate, elapsed: Duration) {
+        self.used = Some((rate, now + rate.interval().saturating_sub(elapsed)));
     }
 
     /// Records a shard's report, and grants as many permits as the limits in `config` allow. `now` must never decrease.

@@ -333,13 +333,18 @@ mod tests {
 
     #[test]
     fn permit_messages_do_not_change() {
-        use weft_proto::internal::v1::{DeliverReply, PermitRequest, PermitResponse};
+        use weft_proto::internal::v1::{
+            CursorState, DeliverReply, PermitRequest, PermitResponse, RatePermit, TimedCommands,
+        };
 
         let request = PermitRequest { topic: 1, group: 2, shard: 3, epoch: 4, sequence: 5, in_flight: 6, wanted: 7 };
         let response = Response::Permits(PermitResponse { granted: 8, retry_after_ms: 9 });
         let messages = [
             DeliverReply { permits: Some(request), ..DeliverReply::default() }.encode_to_vec(),
             ControlResponse { response: Some(response) }.encode_to_vec(),
+            TimedCommands { rate_permits: vec![RatePermit { topic: 1, group: 2 }], ..Default::default() }
+                .encode_to_vec(),
+            CursorState { permitted_ms: 10, ..CursorState::default() }.encode_to_vec(),
         ];
         weft_fuzz::golden("group-permits", &messages.concat());
     }

@@ -97,7 +97,7 @@ impl PeerDispatcher {
             return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
         }
         if let Some(request) = reply.permits {
-            let response = self.shards.grant_permits(&request);
+            let response = Box::pin(self.shards.grant_permits(&request)).await;
             let response = response.map_or_else(control_response::Response::Error, control_response::Response::Permits);
             return Ok(vec![ControlResponse { response: Some(response) }.encode_to_vec().into()]);
         }

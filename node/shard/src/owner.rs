@@ -487,6 +487,7 @@ impl TimerWork {
         all.cancel_tickets.extend(more.cancel_tickets);
         all.fires.extend(more.fires);
         all.ticks.extend(more.ticks);
+        all.rate_permits.extend(more.rate_permits);
     }
 
     fn answer(self, result: Result<(), Error>) {

@@ -174,7 +174,7 @@ pub struct GroupFlags {
     /// group.
     #[arg(long, value_name = "RATE", value_parser = parse_rate_limit)]
     pub rate_limit: Option<RateLimit>,
-    /// Let the values of this event header, such as tenants, take turns. '' delivers the oldest events first, the default
+    /// Let the values of this event header, such as tenants, take turns. '' keeps each partition's order, the default
     /// for a new group.
     #[arg(long, value_name = "NAME")]
     pub fair_header: Option<String>,

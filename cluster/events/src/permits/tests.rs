@@ -96,8 +96,9 @@ fn a_new_coordinator_learns_of_running_jobs_before_it_grants() {
 
 #[test]
 fn deliveries_count_until_a_later_report_or_their_expiry() {
-    let now = testing::origin() + WARM_UP;
-    let mut ledger = Ledger::new(testing::origin());
+    let origin = testing::origin();
+    let now = origin + WARM_UP;
+    let mut ledger = Ledger::new(origin);
     let config = concurrency(2);
     assert_eq!(ledger.request(now, &config, &request(0, 5, 0, 2)).granted, 2);
     // A delayed request does not undo the grant.
@@ -112,8 +113,9 @@ fn deliveries_count_until_a_later_report_or_their_expiry() {
 
 #[test]
 fn a_raised_rate_applies_at_once() {
-    let now = testing::origin() + WARM_UP;
-    let mut ledger = Ledger::new(testing::origin());
+    let origin = testing::origin();
+    let now = origin + WARM_UP;
+    let mut ledger = Ledger::new(origin);
     let rate = |events| Config { rate: Some(Rate { events, period: ms(3_600_000) }), ..Config::default() };
     assert_eq!(ledger.request(now, &rate(1), &request(0, 1, 0, 9)).granted, 1);
     assert_eq!(ledger.request(now + ms(60_000), &rate(1), &request(0, 2, 0, 9)).granted, 0);

@@ -69,6 +69,8 @@ pub struct Group {
     pub missed: u64,
     /// The deliveries that were in flight when a leadership transfer began, by offset. Some may have been acked since.
     pub handover: BTreeMap<u64, HeldDelivery>,
+    /// In partition 0: the log time at which a low rate limit last permitted a delivery, or 0.
+    pub permitted: Millis,
 }
 
 /// The retry state of an event.

@@ -114,6 +114,7 @@ fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&R
         expired: group.expired,
         missed: group.missed,
         handover: group.handover.iter().map(HeldDelivery::to_proto).collect(),
+        permitted_ms: group.permitted.0,
     });
     PartitionState {
         topic: id.topic.0,
@@ -251,5 +252,6 @@ fn group_from_proto(state: CursorState, end: u64) -> Result<Group, &'static str>
         expired: state.expired,
         missed: state.missed,
         handover: state.handover.iter().map(HeldDelivery::from_proto).collect(),
+        permitted: Millis(state.permitted_ms),
     })
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use weft_batch::Batch;
-use weft_cluster_base::ids::{LogPosition, Offset, PartitionId, ScheduleId, TopicId};
+use weft_cluster_base::ids::{GroupId, LogPosition, Offset, PartitionId, ScheduleId, TopicId};
 use weft_proto::internal::v1::{Fire, Tick, TimedCommands};
 
 use super::append::read;
@@ -54,6 +54,12 @@ impl State {
         }
         for id in &commands.drop_schedules {
             self.schedules.forget(ScheduleId(*id));
+        }
+        for permit in &commands.rate_permits {
+            let partition = self.partitions.get_mut(&PartitionId { topic: TopicId(permit.topic), index: 0 });
+            if let Some(group) = partition.and_then(|partition| partition.groups.get_mut(&GroupId(permit.group))) {
+                group.permitted = self.log_time;
+            }
         }
     }
 

@@ -8,14 +8,16 @@ use tokio::time::Instant;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{GroupId, NodeId, PartitionId, TopicId};
 use weft_cluster_events::delivery::Config;
-use weft_cluster_events::permits::Ledger;
+use weft_cluster_events::permits::{Ledger, WARM_UP};
 use weft_link::Lane;
 use weft_proto::internal::v1::control_response::Response;
-use weft_proto::internal::v1::{ControlResponse, DeliverReply, PermitRequest, PermitResponse};
+use weft_proto::internal::v1::{
+    ControlResponse, DeliverReply, PermitRequest, PermitResponse, RatePermit, TimedCommands,
+};
 use weft_proto::v1::{Error, ErrorCode};
 
-use crate::ShardManager;
 use crate::replica::ShardReplica;
+use crate::{ShardManager, timer};
 
 /// Shorter than the warm-up, so that a former coordinator's permits are never used after the next one has begun to grant.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,26 +32,45 @@ impl ShardManager {
     ///
     /// # Errors
     ///
-    /// `NOT_OWNER` if this node is not the group's coordinator, and `NOT_READY` if its shard does not have the group.
-    pub fn grant_permits(&self, request: &PermitRequest) -> Result<PermitResponse, Error> {
-        let id = coordinating_partition(request);
-        let replica = self.replica_of(id)?;
-        let epoch = replica.acting()?.epoch;
-        replica.record_acting(epoch);
-        let now = Instant::now().into_std();
-        let since = now.checked_sub(Duration::from_millis(replica.acting_ms())).unwrap_or(now);
-
-        let state = replica.state();
-        let group_of = |topic, group| state.shard.partition(PartitionId { topic, index: 0 })?.group(group);
-        let key = (id.topic, GroupId(request.group));
-        let group = group_of(key.0, key.1).ok_or_else(|| error(ErrorCode::NotReady, "its shard lacks the group"))?;
-        let mut ledgers = replica.dispatchers.ledgers.lock();
-        if ledgers.get(&key).is_none_or(|(of, _)| *of != epoch) {
-            ledgers.retain(|(topic, group), (of, _)| *of == epoch && group_of(*topic, *group).is_some());
+    /// `NOT_OWNER` if this node is not the group's coordinator, `NOT_READY` if its shard does not have the group, or
+    /// `OUTCOME_UNKNOWN`.
+    pub async fn grant_permits(&self, request: &PermitRequest) -> Result<PermitResponse, Error> {
+        let replica = self.replica_of(coordinating_partition(request))?;
+        let (response, config) = consult_ledger(&replica, request)?;
+        // The next coordinator's warm-up covers only a shorter interval.
+        if response.granted > 0 && config.rate.is_some_and(|rate| rate.interval() > WARM_UP) {
+            let rate_permits = vec![RatePermit { topic: request.topic, group: request.group }];
+            timer::commit(&replica, TimedCommands { rate_permits, ..TimedCommands::default() }).await?;
         }
-        let (_, ledger) = ledgers.entry(key).or_insert_with(|| (epoch, Ledger::new(since)));
-        Ok(ledger.request(now, &Config::of(&group.settings), request))
+        Ok(response)
     }
+}
+
+/// Returns the response of the group's ledger, and the limits that it applied.
+fn consult_ledger(replica: &ShardReplica, request: &PermitRequest) -> Result<(PermitResponse, Config), Error> {
+    let epoch = replica.acting()?.epoch;
+    replica.record_acting(epoch);
+    let now = Instant::now().into_std();
+    let since = now.checked_sub(Duration::from_millis(replica.acting_ms())).unwrap_or(now);
+
+    let state = replica.state();
+    let group_of = |topic, group| state.shard.partition(PartitionId { topic, index: 0 })?.group(group);
+    let key = (TopicId(request.topic), GroupId(request.group));
+    let group = group_of(key.0, key.1).ok_or_else(|| error(ErrorCode::NotReady, "its shard lacks the group"))?;
+    let config = Config::of(&group.settings);
+    let log_time = replica.log_time(state.shard.log_time());
+    let mut ledgers = replica.dispatchers.ledgers.lock();
+    if ledgers.get(&key).is_none_or(|(of, _)| *of != epoch) {
+        ledgers.retain(|(topic, group), (of, _)| *of == epoch && group_of(*topic, *group).is_some());
+    }
+    let (_, ledger) = ledgers.entry(key).or_insert_with(|| {
+        let mut ledger = Ledger::new(since);
+        if let Some(rate) = config.rate.filter(|_| group.permitted.0 > 0) {
+            ledger.resume(now, rate, Duration::from_millis(log_time.0.abs_diff(group.permitted.0)));
+        }
+        (epoch, ledger)
+    });
+    Ok((ledger.request(now, &config, request), config))
 }
 
 /// Sends one request to the group's coordinator. Fails as soon as another node takes that role.
@@ -71,7 +92,7 @@ async fn request_node(replica: &ShardReplica, node: NodeId, request: PermitReque
     let shared = &replica.shared;
     if node == shared.me() {
         let manager = shared.manager().ok_or("the node is stopping")?;
-        return manager.grant_permits(&request).map_err(|error| error.message);
+        return manager.grant_permits(&request).await.map_err(|error| error.message);
     }
     let body = DeliverReply { permits: Some(request), ..DeliverReply::default() }.encode_to_vec();
     let response = shared.links.request(node, Lane::Deliver, vec![body.into()], REQUEST_TIMEOUT).await;

@@ -165,6 +165,28 @@ fn a_rate_limit_holds_when_its_coordinator_crashes() {
     }
 }
 
+async fn low_rate(shared: WorkloadContext) -> turmoil::Result {
+    let settings = GroupSettings { rate_limit: Some(1), rate_period_ms: Some(20_000), ..GroupSettings::default() };
+    let client = prepare(&shared, settings).await?;
+    publish(&client, "acme", 8).await?;
+    transfer_leadership(&client, TOPIC, "n1").await;
+    let workers = Workers::start(&shared, 8, ms(5)).await;
+    workers.until(|log| log.finished.len() == 1).await;
+    shared.phase.send_replace(Phase::Storm);
+    workers.until(|log| log.starts.len() == 2).await;
+
+    let interval = workers.with(|log| log.starts[1].0 - log.starts[0].0);
+    assert!((ms(19_000)..ms(24_000)).contains(&interval), "{interval:?}");
+    Ok(())
+}
+
+#[test]
+fn a_new_coordinator_waits_for_the_rest_of_a_long_interval() {
+    for seed in seeds([4409]) {
+        run_scenario(plan(seed, ms(40_000), crash()), low_rate);
+    }
+}
+
 async fn two_tenants(shared: WorkloadContext) -> turmoil::Result {
     let settings = GroupSettings { fair_header: Some("tenant".into()), ..GroupSettings::default() };
     let client = prepare(&shared, settings).await?;

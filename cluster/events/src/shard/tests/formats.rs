@@ -107,6 +107,7 @@ fn snapshot_manifests_do_not_change() {
         expired: 0,
         missed: 0,
         handover: Vec::new(),
+        permitted_ms: 0,
     };
     let partition = PartitionState {
         topic: 1,

@@ -33,6 +33,7 @@ pub(super) fn entry() -> ShardEntry {
         put_schedules: vec![PutSchedule { schedule: 7, topic: 1, partition: 0 }],
         ticks: vec![tick(1, 5_000)],
         drop_schedules: vec![9],
+        rate_permits: Vec::new(),
     };
     ShardEntry { timed: Some(timed), ..ShardEntry::default() }
 }
