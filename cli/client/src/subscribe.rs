@@ -76,7 +76,7 @@ pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> 
     };
     match &subscribe.group {
         None => {
-            let observer = owners.wait(subscriber.observe()).await??;
+            let observer = owners.wait(Box::pin(subscriber.observe())).await??;
             crate::filter::warn(&crate::filter::warnings(&subscribe.filter), output);
             announce_wait();
             observe(observer, &mut owners, count, &form, output).await
@@ -88,7 +88,7 @@ pub async fn run(subscribe: Subscribe, target: &Target, output: &mut Output) -> 
                     .list(Some(&subscribe.topic))
                     .await
                     .is_ok_and(|all| all.iter().all(|it| it.name != *group));
-            let consumer = owners.wait(subscriber.credit(CREDIT.min(count)).group(group)).await??;
+            let consumer = owners.wait(Box::pin(subscriber.credit(CREDIT.min(count)).group(group))).await??;
             crate::filter::warn(&consumer.warnings(), output);
             if is_new {
                 eprintln!(

@@ -56,7 +56,18 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 retention,
                 ..ConfigureTopicRequest::default()
             };
+            let untracked = match dedup_window {
+                Some(1..) => untracked_delayed_events(&client, &name).await,
+                _ => 0,
+            };
             let topic = client.topics().change(request).await?;
+            if untracked > 0 {
+                let events = plural(untracked, "delayed event");
+                eprintln!(
+                    "weft: warning: --replace does not find the {events} published before; to reschedule one, first run \
+                     `weft event cancel {name} ID`"
+                );
+            }
             let mut changes = Vec::new();
             if partitions.is_some() {
                 changes.push(format!("has {}", plural(topic.partitions, "partition")));
@@ -182,6 +193,13 @@ async fn warn_of_delayed_events(client: &Client, name: &str, partition: Option<u
         let events = plural(delayed, "delayed event");
         eprintln!("weft: warning: {events} will still be delivered; see `weft event list {name}`");
     }
+}
+
+/// Returns the number of waiting delayed events of a topic that does not track IDs, or 0 if it is unknown.
+async fn untracked_delayed_events(client: &Client, name: &str) -> u64 {
+    let Ok(description) = client.topics().describe(name).await else { return 0 };
+    let is_tracked = description.topic.is_some_and(|topic| topic.dedup_window_ms > 0);
+    if is_tracked { 0 } else { description.partitions.iter().filter_map(|it| it.delayed).sum() }
 }
 
 /// There is no prompt with `--json` or without a terminal, so that scripts do not block.
@@ -364,7 +382,7 @@ async fn dump(client: &Client, name: &str, partition: Option<u32>, output: &mut 
     for partition in partitions {
         let subscriber = client.subscriber(name).partition(partition).start(StartAt::Earliest).until_end();
         let mut owners = OwnerMonitor::new(client, name, Some(partition), true);
-        let mut observer = owners.wait(subscriber.observe()).await??;
+        let mut observer = owners.wait(Box::pin(subscriber.observe())).await??;
         while let Some(observed) = owners.wait(observer.next()).await?? {
             let event = observed.event()?;
             let sha256 = encode::sha256(&event.data);

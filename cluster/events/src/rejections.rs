@@ -126,17 +126,13 @@ pub fn check_replacement(registry: &State, topic: &TopicRecord, event: &Event) -
         )));
     }
     if topic.dedup_window_ms == 0 {
-        return Err(needs_deduplication(&topic.name));
+        let topic = &topic.name;
+        return Err(invalid(format!(
+            "topic {topic} does not track event IDs, so its delayed events cannot be replaced; cancel the ID and publish \
+             again, or run `weft topic configure {topic} --dedup-window 1m` for the events published from then on"
+        )));
     }
     registry.require(Feature::DelayedEventIds)
-}
-
-/// Returns the error for using the ID of a delayed event on a topic that does not track IDs.
-pub fn needs_deduplication(topic: &str) -> Error {
-    invalid(format!(
-        "topic {topic} does not track event IDs, so its delayed events cannot be replaced or cancelled by ID; run \
-         `weft topic configure {topic} --dedup-window 1m`"
-    ))
 }
 
 /// Returns `CORRUPT`: data on this node's disk failed an integrity check or could not be read.

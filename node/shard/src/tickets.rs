@@ -1,14 +1,20 @@
 //! Looks up and cancels delayed events by ticket or by ID.
 
+use prost::Message as _;
+use weft_batch::Batch;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
-use weft_cluster_base::ids::{PartitionId, TopicId};
+use weft_cluster_base::ids::{Offset, PartitionId, TopicId};
 use weft_cluster_events::rejections;
-use weft_cluster_events::shard::{Ticket, TicketEnd};
+use weft_cluster_events::shard::{Ticket, TicketEnd, deduplication_key};
 use weft_proto::internal::v1::{AskTicket, TimedCommands};
 use weft_proto::v1::{self, Error, ErrorCode, TicketState};
 
+use super::replica::ShardReplica;
 use super::{ShardManager, timer};
+
+/// Bytes read at a time to find an ID that is not indexed.
+const SCAN_BYTES: usize = 64 << 10;
 
 impl ShardManager {
     /// Returns the status of a delayed event as its shard leader. If requested, cancels it unless it is already published.
@@ -22,7 +28,7 @@ impl ShardManager {
         let replica = shard.and_then(|shard| self.replica(shard)).ok_or_else(|| rejections::elsewhere(None))?;
         replica.confirm().await?;
         let tickets = match <[u8; 16]>::try_from(&request.id_key[..]) {
-            Ok(key) => replica.state().shard.delayed().tickets_with_id(id, u128::from_le_bytes(key)),
+            Ok(key) => Box::pin(tickets_with_id(&replica, id, u128::from_le_bytes(key))).await?,
             Err(_) => vec![request.ticket],
         };
         let Some(&newest) = tickets.last() else {
@@ -47,6 +53,37 @@ impl ShardManager {
             ended => Ok(ticket_to_proto(ended)),
         }
     }
+}
+
+/// Returns the tickets of a partition's waiting events whose IDs have this key, in order. Reads the events that are not indexed.
+async fn tickets_with_id(replica: &ShardReplica, id: PartitionId, key: u128) -> Result<Vec<u64>, Error> {
+    let unreadable = |error: &dyn std::error::Error| {
+        rejections::corrupt(format!("cannot read the delayed events of partition {id}: {error}"))
+    };
+    let unindexed = replica.state().shard.delayed().unindexed(id);
+    let mut tickets = Vec::new();
+    let mut read_below = 0;
+    for due in &unindexed {
+        if due.ticket < read_below {
+            continue;
+        }
+        let read = replica.read_stored(due.bucket, Offset(due.ticket), SCAN_BYTES).await;
+        for packed in read.map_err(|error| unreadable(&error))? {
+            let batch = Batch::parse(packed).map_err(|error| unreadable(&error))?;
+            read_below = batch.header().end_offset();
+            for (index, record) in batch.records().map_err(|error| unreadable(&error))? {
+                let ticket = batch.header().base_offset + u64::from(index);
+                if unindexed.binary_search_by_key(&ticket, |due| due.ticket).is_ok()
+                    && v1::Event::decode(record).is_ok_and(|event| deduplication_key(&event.source, &event.id) == key)
+                {
+                    tickets.push(ticket);
+                }
+            }
+        }
+    }
+    tickets.extend(replica.state().shard.delayed().tickets_with_id(id, key));
+    tickets.sort_unstable();
+    Ok(tickets)
 }
 
 fn ticket_to_proto(ticket: Ticket) -> v1::Ticket {

@@ -156,6 +156,14 @@ impl DelayedEvents {
         self.ids.tickets(partition, key)
     }
 
+    /// Returns a partition's waiting events that [`DelayedEvents::tickets_with_id`] cannot find: those without an ID, and those
+    /// that were published while the topic did not track IDs.
+    pub fn unindexed(&self, partition: PartitionId) -> Vec<DueEvent> {
+        let count = self.count_of(partition) - self.ids.count_of(partition);
+        let unindexed = self.waiting_in(partition, 0..u64::MAX).filter(|due| self.ids.key(due.ticket).is_none());
+        unindexed.take(count as usize).collect()
+    }
+
     /// Returns the partition and the deduplication key of a waiting event that can be found by ID.
     pub(super) fn id_of(&self, ticket: u64) -> Option<(PartitionId, u128)> {
         Some((self.waiting.get(&ticket)?.partition, self.ids.key(ticket)?))

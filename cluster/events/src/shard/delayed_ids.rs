@@ -34,6 +34,10 @@ impl DelayedIds {
         range.map(|(.., ticket)| *ticket).collect()
     }
 
+    pub(super) fn count_of(&self, partition: PartitionId) -> u64 {
+        self.tickets.range((partition, 0, 0)..=(partition, u128::MAX, u64::MAX)).count() as u64
+    }
+
     /// Returns the tickets in order, and their keys as 16 bytes each.
     pub(super) fn to_columns(&self) -> (Vec<u64>, Vec<u8>) {
         (self.keys.keys().copied().collect(), self.keys.values().flat_map(|key| key.to_le_bytes()).collect())

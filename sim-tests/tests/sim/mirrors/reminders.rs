@@ -62,6 +62,26 @@ fn a_backup_has_each_event_that_is_replaced_meanwhile() {
 }
 
 #[test]
+fn a_cancellation_finds_the_events_from_before_the_topic_tracked_ids() {
+    run(2063, 1, |sites| async move {
+        let source = &sites.source;
+        source.client.topics().create(TOPIC, 2).await?;
+        for id in IDS {
+            let early = Event { headers: Default::default(), ..reminder(id, "early", HOUR_MS) };
+            source.send(TOPIC, early).await?;
+        }
+        assert!(source.client.schedules().cancel_id(TOPIC, "", "a").await?);
+
+        source.client.topics().dedup_window(TOPIC, ms(1_000)).await?;
+        sleep(ms(1_000)).await;
+        source.send(TOPIC, reminder("b", "late", HOUR_MS)).await?;
+        assert!(source.client.schedules().cancel_id(TOPIC, "", "b").await?);
+        assert_eq!(waiting_ids(&source.client).await, ["c", "d"]);
+        Ok(())
+    });
+}
+
+#[test]
 fn ids_survive_a_switch() {
     run(2062, 1, |sites| async move {
         let Sites { source, standby, .. } = &sites;

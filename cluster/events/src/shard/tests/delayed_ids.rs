@@ -66,7 +66,7 @@ fn a_replacement_ends_the_events_with_its_id_also_after_their_window_and_a_snaps
     for id in ["a", "b"] {
         publish(&mut bench, named(id, DUE, None));
     }
-    bench.apply(ShardEntry { log_time_ms: 1_000_000, ..ShardEntry::default() });
+    bench.now = 1_000_000;
     assert_eq!(publish(&mut bench, named("a", DUE, None)), (false, Some(2)), "the window has passed");
     bench.state = State::from_proto(bench.state.to_proto()).expect("a valid snapshot");
 

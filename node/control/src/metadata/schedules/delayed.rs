@@ -7,7 +7,7 @@ use weft_api::{checks, error};
 use weft_batch::{Batch, BatchError};
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_events::rejections::{corrupt, invalid, needs_deduplication};
+use weft_cluster_events::rejections::{corrupt, invalid};
 use weft_cluster_events::shard::deduplication_key;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::State;
@@ -87,16 +87,12 @@ impl ScheduleAdmin {
                 return Err(invalid("the event ID is empty; pass the ID with which the event was published"));
             }
             let is_ready = |registry: &State| {
-                registry.supports(Feature::DelayedEventIds)
-                    && registry.topic(&namespace, &name).is_some_and(|topic| topic.dedup_window_ms > 0)
+                registry.supports(Feature::DelayedEventIds) && registry.topic(&namespace, &name).is_some()
             };
             let registry = self.store.with(is_ready).await?;
             registry.require(Feature::DelayedEventIds)?;
             let unknown = || error(ErrorCode::UnknownTopic, format!("there is no topic named {name:?}"));
             let topic = registry.topic(&namespace, &name).ok_or_else(unknown)?;
-            if topic.dedup_window_ms == 0 {
-                return Err(needs_deduplication(&name));
-            }
 
             let id_key = Bytes::copy_from_slice(&deduplication_key(&source, &id).to_le_bytes());
             let query = AskTicket { topic: topic.id, cancel: true, id_key, ..AskTicket::default() };
