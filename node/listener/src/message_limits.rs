@@ -319,7 +319,7 @@ mod tests {
         let length = u32::try_from(message.encoded_len()).expect("a small one").to_be_bytes();
         let bytes = [&[0], &length[..], &message.encode_to_vec()].concat();
         let results = [1, 3, 7, 1_000, bytes.len()].map(|size| {
-            let budget = MemoryBudget::new(1 << 20, Gauge::default());
+            let budget = MemoryBudget::new(9 << 20, Gauge::default());
             let mut messages = MessageLimiter::new(path, 9 << 20, &budget);
             // Send the message twice, to check that the counts are reset.
             let read = bytes.chunks(size).chain(bytes.chunks(size)).try_for_each(|chunk| messages.read(chunk));

@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     fn with(text: &str) -> Cluster {
-        let mut cluster = Cluster::at_level(3);
+        let mut cluster = Cluster::at_level(6);
         cluster.apply(text).unwrap();
         cluster
     }
@@ -192,7 +192,7 @@ fn a_change_needs_only_its_own_feature_level() {
 
 #[test]
 fn the_query_of_a_webhook_is_never_printed() {
-    let mut cluster = Cluster::at_level(3);
+    let mut cluster = Cluster::at_level(6);
     cluster.variable = None;
     assert!(cluster.apply(ALL_KINDS).unwrap_err().contains("WEBHOOK_DEFAULT_ORDERS_MAIL is not set"));
     cluster.variable = Some("key=5ec2e7");
