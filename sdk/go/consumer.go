@@ -95,19 +95,18 @@ func (c *Client) NewConsumer(ctx context.Context, topic, group string, options .
 	}
 }
 
-// applyGroupSettings runs only before the first stream. Later, it would undo the change of a newer release of the
-// application.
+// applyGroupSettings runs only before the first stream. Later, it would undo an operator's change.
 func (c *Client) applyGroupSettings(ctx context.Context, group string, config *consumerConfig) error {
 	if len(config.groupSettings) == 0 {
 		return nil
 	}
 	for _, topic := range config.topics {
-		_, err := c.ConfigureGroup(ctx, topic, group, config.groupSettings...)
+		_, err := c.widenGroup(ctx, topic, group, config.groupSettings)
 		if errors.Is(err, ErrUnknownGroup) {
 			start := func(r *weftv1.CreateGroupRequest) { r.Start = config.start }
 			if _, err = c.CreateGroup(ctx, topic, group, append([]GroupOption{start}, config.groupSettings...)...); err != nil {
 				// Another consumer may have created the group meanwhile.
-				if _, again := c.ConfigureGroup(ctx, topic, group, config.groupSettings...); again == nil {
+				if _, again := c.widenGroup(ctx, topic, group, config.groupSettings); again == nil {
 					err = nil
 				}
 			}
@@ -296,7 +295,10 @@ func (c *Consumer) shutDown(ctx context.Context) error {
 	c.stop(closedError("consumer"))
 	finishing, stopFinishing := c.client.withCloseTimeout(ctx)
 	defer stopFinishing()
-	c.awaitHandlers(finishing)
+	if running := c.awaitHandlers(finishing); running > 0 {
+		c.client.config.logger.Warn("weft: cancelling running handlers, whose events will be delivered again; "+
+			"to let them finish, raise WithCloseTimeout or the deadline of Shutdown", "group", c.group, "handlers", running)
+	}
 
 	c.mu.Lock()
 	for _, subscription := range c.subscriptions {
@@ -322,18 +324,19 @@ func (c *Consumer) shutDown(ctx context.Context) error {
 	return nil
 }
 
-func (c *Consumer) awaitHandlers(ctx context.Context) {
+// awaitHandlers returns how many handlers are still running when ctx ends.
+func (c *Consumer) awaitHandlers(ctx context.Context) int {
 	for {
 		c.mu.Lock()
 		running := c.handlers
 		c.mu.Unlock()
 		if running == 0 {
-			return
+			return 0
 		}
 		select {
 		case <-c.handlersIdle:
 		case <-ctx.Done():
-			return
+			return running
 		}
 	}
 }

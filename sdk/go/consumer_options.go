@@ -57,7 +57,8 @@ func WithNewEventsOnly() ConsumerOption {
 }
 
 // WithGroupUpdate creates the group with these settings, or applies them to the existing group, once, before the
-// consumer joins. A new release of an application can thus change its group's filter.
+// consumer joins. A filter applies only if it is wider than the group's, and an ack deadline only if it is longer, so an
+// older release of the application cannot make the group skip a newer one's events.
 func WithGroupUpdate(settings ...GroupOption) ConsumerOption {
 	return func(c *consumerConfig) { c.groupSettings = append(c.groupSettings, settings...) }
 }

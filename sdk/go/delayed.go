@@ -27,7 +27,7 @@ func (c *Client) CancelTicket(ctx context.Context, topic string, receipt Receipt
 }
 
 // CancelDelayed cancels the waiting delayed events with this Source, which can be empty, and ID. It reports whether
-// there were any, and fails with [ErrInvalidArgument] if the topic has no deduplication window.
+// there were any.
 func (c *Client) CancelDelayed(ctx context.Context, topic, source, id string) (bool, error) {
 	request := &weftv1.CancelDelayedEventRequest{Topic: topic, Namespace: c.config.namespace, Source: source, Id: id}
 	response, err := weftv1.NewSchedulesClient(c.idempotent()).CancelDelayedEvent(ctx, request)

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"regexp"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -162,5 +164,19 @@ func TestFakeDeliveryRecordsItsFirstSettlement(t *testing.T) {
 	order, settled = NewFakeDelivery(Event{})
 	if err := order.Nack(time.Second, "sold out"); err != nil || !settled.Nacked || settled.Delay != time.Second || settled.Reason != "sold out" {
 		t.Errorf("got %+v, %v", settled, err)
+	}
+}
+
+func TestWarnsOfHandlersThatClosingCancels(t *testing.T) {
+	s := newWorker(t)
+	var logged strings.Builder
+	s.consumer.client.config.logger = slog.New(slog.NewTextHandler(&logged, nil))
+	s.deliver("a", 1, 7, 1)
+	s.start(1)
+	s.consumer.cancel = func() {}
+	expired, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+	if err := s.consumer.shutDown(expired); err != nil || !strings.Contains(logged.String(), "raise WithCloseTimeout") {
+		t.Fatalf("got %v, and the log %q", err, logged.String())
 	}
 }

@@ -121,7 +121,11 @@ func (s *subscription) open(ctx context.Context, topicID uint32) (*subscribeStre
 	window := uint32(s.window)
 	claims := s.claims()
 	consumer.mu.Unlock()
+	// The node warns if the group has another filter or ack deadline.
+	declared := declaredSettings(consumer.config.groupSettings)
 	stream, failure := consumer.client.subscribe(ctx, &weftv1.SubscribeOpen{
+		Filter:        declared.GetFilter(),
+		AckDeadlineMs: declared.GetAckDeadlineMs(),
 		Topic:         s.topic,
 		Namespace:     consumer.client.config.namespace,
 		Group:         consumer.group,

@@ -193,16 +193,29 @@ func (c *Client) CreateGroup(ctx context.Context, topic, group string, options .
 // ConfigureGroup changes the given settings of a consumer group, whose consumers stay connected. It fails with
 // [ErrUnknownGroup] if the group does not exist.
 func (c *Client) ConfigureGroup(ctx context.Context, topic, group string, options ...GroupOption) (*weftv1.Group, error) {
+	return c.configureGroup(ctx, &weftv1.ConfigureGroupRequest{Topic: topic, Group: group}, options)
+}
+
+// widenGroup is like ConfigureGroup, but keeps a wider filter and a longer ack deadline.
+func (c *Client) widenGroup(ctx context.Context, topic, group string, options []GroupOption) (*weftv1.Group, error) {
+	return c.configureGroup(ctx, &weftv1.ConfigureGroupRequest{Topic: topic, Group: group, WidenOnly: true}, options)
+}
+
+func (c *Client) configureGroup(ctx context.Context, request *weftv1.ConfigureGroupRequest, options []GroupOption) (*weftv1.Group, error) {
+	request.Namespace, request.Settings = c.config.namespace, declaredSettings(options)
+	changed, err := weftv1.NewTopicsClient(c.idempotent()).ConfigureGroup(ctx, request)
+	if err == nil {
+		c.warnOfIgnoredLimits(request.Topic, request.Settings, changed)
+	}
+	return changed, err
+}
+
+func declaredSettings(options []GroupOption) *weftv1.GroupSettings {
 	declared := &weftv1.CreateGroupRequest{Settings: &weftv1.GroupSettings{}}
 	for _, option := range options {
 		option(declared)
 	}
-	request := &weftv1.ConfigureGroupRequest{Topic: topic, Namespace: c.config.namespace, Group: group, Settings: declared.Settings}
-	changed, err := weftv1.NewTopicsClient(c.idempotent()).ConfigureGroup(ctx, request)
-	if err == nil {
-		c.warnOfIgnoredLimits(topic, request.Settings, changed)
-	}
-	return changed, err
+	return declared.Settings
 }
 
 // warnOfIgnoredLimits reports each declared limit that a group lacks, because an older node drops unknown fields.

@@ -2079,11 +2079,15 @@ func (x *CreateGroupRequest) GetSettings() *GroupSettings {
 }
 
 type ConfigureGroupRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Topic         string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	Namespace     string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
-	Group         string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
-	Settings      *GroupSettings         `protobuf:"bytes,4,opt,name=settings,proto3" json:"settings,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Group     string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	Settings  *GroupSettings         `protobuf:"bytes,4,opt,name=settings,proto3" json:"settings,omitempty"`
+	// Applies `filter` only if it keeps every event that the group's filter matches, and `ack_deadline_ms` only if it is
+	// longer than the group's. Otherwise the group keeps that setting. A worker that declares its settings at startup
+	// sets this, so that an older release of it cannot make the group skip a newer one's events.
+	WidenOnly     bool `protobuf:"varint,5,opt,name=widen_only,json=widenOnly,proto3" json:"widen_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2144,6 +2148,13 @@ func (x *ConfigureGroupRequest) GetSettings() *GroupSettings {
 		return x.Settings
 	}
 	return nil
+}
+
+func (x *ConfigureGroupRequest) GetWidenOnly() bool {
+	if x != nil {
+		return x.WidenOnly
+	}
+	return false
 }
 
 type ListPendingEventsRequest struct {
@@ -8117,12 +8128,14 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x12&\n" +
 	"\x05start\x18\x04 \x01(\x0e2\x10.weft.v1.StartAtR\x05start\x122\n" +
-	"\bsettings\x18\x05 \x01(\v2\x16.weft.v1.GroupSettingsR\bsettings\"\x95\x01\n" +
+	"\bsettings\x18\x05 \x01(\v2\x16.weft.v1.GroupSettingsR\bsettings\"\xb4\x01\n" +
 	"\x15ConfigureGroupRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
 	"\x05group\x18\x03 \x01(\tR\x05group\x122\n" +
-	"\bsettings\x18\x04 \x01(\v2\x16.weft.v1.GroupSettingsR\bsettings\"\xc1\x01\n" +
+	"\bsettings\x18\x04 \x01(\v2\x16.weft.v1.GroupSettingsR\bsettings\x12\x1d\n" +
+	"\n" +
+	"widen_only\x18\x05 \x01(\bR\twidenOnly\"\xc1\x01\n" +
 	"\x18ListPendingEventsRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +

@@ -58,7 +58,7 @@ type SchedulesClient interface {
 	CancelTicket(ctx context.Context, in *TicketRequest, opts ...grpc.CallOption) (*Ticket, error)
 	// Lists a topic's waiting delayed events, sorted by partition and ticket. Requires permission to subscribe.
 	ListDelayedEvents(ctx context.Context, in *ListDelayedEventsRequest, opts ...grpc.CallOption) (*ListDelayedEventsResponse, error)
-	// Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate.
+	// Cancels the waiting delayed events with an ID, which can then be published again.
 	CancelDelayedEvent(ctx context.Context, in *CancelDelayedEventRequest, opts ...grpc.CallOption) (*CancelDelayedEventResponse, error)
 }
 
@@ -197,7 +197,7 @@ type SchedulesServer interface {
 	CancelTicket(context.Context, *TicketRequest) (*Ticket, error)
 	// Lists a topic's waiting delayed events, sorted by partition and ticket. Requires permission to subscribe.
 	ListDelayedEvents(context.Context, *ListDelayedEventsRequest) (*ListDelayedEventsResponse, error)
-	// Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate.
+	// Cancels the waiting delayed events with an ID, which can then be published again.
 	CancelDelayedEvent(context.Context, *CancelDelayedEventRequest) (*CancelDelayedEventResponse, error)
 	mustEmbedUnimplementedSchedulesServer()
 }

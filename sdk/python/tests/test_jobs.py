@@ -5,13 +5,18 @@ import signal
 import subprocess
 import sys
 import textwrap
+import time
+from types import SimpleNamespace
 
 import pytest
 
 import weft
+from weft._consumer_state import ConsumerState
 from weft._delivery import describe_failure
 from weft._prefetch import TURN_S, Prefetch
+from weft.blocking._subscribers import _HandlerThreads
 from weft.testing import FakeDelivery
+from weft.v1.events_pb2 import DeliveryFrame
 from weft.v1.schedules_pb2 import TICKET_STATE_CANCELLED, TICKET_STATE_WAITING
 
 
@@ -201,12 +206,36 @@ async def test_a_filter_that_differs_is_reported_or_applied(cluster, caplog):
             async with client.consume("filtered", "shipping", filter="type = paid"):
                 pass
         assert sum("filter" in message for message in caplog.messages) == 1
-        async with client.consume("filtered", "shipping", filter="type = paid", update_group=True):
-            assert (await client.describe_group("filtered", "shipping")).group.settings.filter == "type = paid"
+        both = "type in (paid, placed)"
+        for declared in (both, "type = placed"):
+            async with client.consume("filtered", "shipping", filter=declared, update_group=True):
+                assert (await client.describe_group("filtered", "shipping")).group.settings.filter == both
+
+
+@pytest.mark.parametrize("is_replayed", [False, True])
+def test_the_ack_of_a_job_that_blocked_the_loop_applies_to_its_redelivery(is_replayed, caplog):
+    def deliver(attempt, dispatch):
+        frame = DeliveryFrame(deliveries=[{"epoch": 1, "dispatch": dispatch, "attempt": attempt}])
+        return state.on_deliveries(frame, 0.0)
+
+    state = ConsumerState("jobs", lambda: None, lambda _: None)
+    (job,) = deliver(1, 1)
+    job._started_at = time.monotonic() - 45
+    state.late_acks.tick(job._started_at)
+    job.ack("done")
+    state.take_frames()
+    assert "holds the GIL" in caplog.text
+
+    if not is_replayed:
+        # The group's delivery also restarts when its only consumer is lost.
+        state.on_stream_lost()
+        state.take_frames()
+    assert len(deliver(2, 2)) == is_replayed
+    assert [frame.ack.result for frame in state.take_frames()] == ([] if is_replayed else [b"done"])
 
 
 WORKER = """
-import asyncio, os, signal, sys, time, weft, weft.blocking
+import asyncio, os, signal, sys, threading, time, weft, weft.blocking
 topic = sys.argv[1]
 
 def work(job):
@@ -218,9 +247,15 @@ async def run_in_background():
     async with weft.connect(timeout=60) as client:
         worker = asyncio.create_task(client.consume(topic, "work").run(lambda job: asyncio.to_thread(work, job)))
         await asyncio.sleep(120)
+
+def run_on_thread(run):
+    thread = threading.Thread(target=run, args=[work])
+    thread.start()
+    thread.join()
 """
 WORKERS = {
     "handler": "weft.blocking.connect(timeout=60).consume(topic, 'work').run(work)",
+    "thread": "run_on_thread(weft.blocking.connect(timeout=60).consume(topic, 'work').run)",
     "task": "asyncio.run(run_in_background())",
     "loop": "for job in weft.blocking.connect(timeout=60).consume(topic, 'work'): work(job); job.ack()",
 }
@@ -239,6 +274,52 @@ def test_sigterm_ends_a_worker_after_its_job(blocking_client, kind):
     with blocking_client.consume(topic, "work") as consumer:
         delivery = consumer.receive(60)
         assert (delivery.text, delivery.attempt) == ("second", 1)
+
+
+def run_worker(client, topic, program):
+    client.create_topic(topic, partitions=1)
+    client.publish(topic, "first")
+    command = [sys.executable, "-c", WORKER + "client = weft.blocking.connect(timeout=60)\n" + program, topic]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+
+
+@pytest.mark.parametrize(("timeout", "finishes"), [("weft._sigterm.DefaultTimeout(0)", True), ("0", False)])
+def test_after_sigterm_only_an_explicit_close_timeout_interrupts_a_job(blocking_client, timeout, finishes):
+    assert isinstance(weft.blocking.Client.close.__defaults__[0], weft._sigterm.DefaultTimeout)
+    program = f"""
+signal.signal(signal.SIGTERM, lambda *_: client.close({timeout}))
+client.consume(topic, "work").run(lambda job: (work(job), {finishes} or time.sleep(120)))"""
+    ended = run_worker(blocking_client, f"closed-{finishes}", program)
+    assert (ended.returncode, "will run again" in ended.stderr) == (0, not finishes), ended.stderr
+    (cursor,) = blocking_client.describe_group(f"closed-{finishes}", "work").cursors
+    assert cursor.lag == (0 if finishes else 1)
+
+
+@pytest.mark.parametrize("checks_staleness", [False, True])
+async def test_a_stale_job_on_a_thread_counts_as_finished_unless_it_may_have_given_up(checks_staleness):
+    def deliver(attempt):
+        return state.on_deliveries(DeliveryFrame(deliveries=[{"epoch": 1, "attempt": attempt}]), 0.0)
+
+    def work(delivery):
+        assert not checks_staleness or delivery.stale
+
+    state = ConsumerState("jobs", lambda: None, lambda _: None)
+    (job,) = deliver(1)
+    job._started_at = time.monotonic() - 45
+    state.late_acks.tick(job._started_at)
+    state.abandon()
+    pool = _HandlerThreads(SimpleNamespace(post=asyncio.get_running_loop().call_soon_threadsafe), work, 1)
+    handling = asyncio.create_task(pool.handle(job))
+    await asyncio.sleep(0)
+    handling.cancel()
+    await asyncio.wait([handling])
+    pool.stop()
+    assert len(deliver(2)) == checks_staleness
+
+
+def test_a_consumer_that_cannot_handle_sigterm_warns(blocking_client):
+    program = "run_on_thread(lambda work: client.consume(topic, 'work').run(work))"
+    assert "SIGTERM will interrupt running jobs" in run_worker(blocking_client, "unprotected", program).stderr
 
 
 def test_the_applications_sigterm_handler_stays_in_place(blocking_client):

@@ -183,7 +183,7 @@ impl Schedules {
     ///
     /// # Errors
     ///
-    /// `InvalidArgument` if the topic has no deduplication window.
+    /// `UnknownTopic` if the topic does not exist.
     pub async fn cancel_id(&self, topic: &str, source: &str, id: &str) -> Result<bool, Error> {
         let request = CancelDelayedEventRequest {
             topic: topic.to_owned(),

@@ -126,10 +126,7 @@ export class Client {
         return callTicket(this.connection, "cancelTicket", { topic, partition, ticket }, options);
     }
 
-    /**
-     * Cancels the waiting delayed events with an ID, and returns whether there were any. Rejects with
-     * `INVALID_ARGUMENT` if the topic has no deduplication window.
-     */
+    /** Cancels the waiting delayed events with an ID, and returns whether there were any. */
     cancelDelayed(topic: string, id: string, options?: CancelDelayedOptions): Promise<boolean> {
         return cancelDelayed(this.connection, topic, id, options);
     }
@@ -253,7 +250,8 @@ export class Client {
      */
     async close(options: CloseOptions = {}): Promise<void> {
         this.connection.warnOfUnknown("close", options);
-        const closing = (this.closing ??= this.shutDown({ timeoutMs: closeTimeoutMs(options) }));
+        const timeout = options.timeoutMs === undefined ? {} : { timeoutMs: closeTimeoutMs(options) };
+        const closing = (this.closing ??= this.shutDown(timeout));
         const consumers = [...this.resources].filter((resource) => resource instanceof Consumer);
         await Promise.race([closing, ...consumers.map((consumer) => consumer.unlessAwaitedByHandler(closing))]);
     }

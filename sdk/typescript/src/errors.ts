@@ -147,5 +147,11 @@ export function fromStatus(status: StatusObject): WeftError {
     if (status.code === GrpcStatus.DEADLINE_EXCEEDED) {
         return new WeftError("DEADLINE", status.details, { retry: "IF_IDEMPOTENT" });
     }
+    // grpc-js describes HTTP/2's ENHANCE_YOUR_CALM like this, which a node also sends if its pings get no response.
+    if (status.details.startsWith("Bandwidth exhausted")) {
+        return connectionLost(
+            "the node closed the connection, because this process did not respond in time or exceeded a limit",
+        );
+    }
     return connectionLost(status.details);
 }

@@ -2,7 +2,10 @@ import { checkInteger } from "./errors.js";
 
 /** Options of a graceful shutdown. */
 export interface CloseOptions {
-    /** How long to wait for running handlers, and for receipts, in milliseconds. Defaults to 10,000 for each. */
+    /**
+     * How long to wait for running handlers, and for receipts, in milliseconds. Defaults to 10,000 for each. After
+     * SIGTERM, the default does not apply to handlers.
+     */
     timeoutMs?: number;
 }
 

@@ -1,13 +1,16 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { text } from "node:stream/consumers";
 import { test } from "node:test";
 
-import type { PublishOptions } from "weft-mesh-sdk";
+import { connect, type Delivery, type PublishOptions } from "weft-mesh-sdk";
 import { fakeDelivery } from "weft-mesh-sdk/testing";
 
+import { type DeliverySource, HeldDelivery } from "#internal/consumer/delivery";
 import { describeFailure } from "#internal/consumer/handlers";
 import { Prefetch } from "#internal/consumer/prefetch";
+import { WireReader } from "#internal/wire/primitives";
 
 import { acceptSubscriber, controlledHandler, FakeNode } from "./fake-node.js";
 
@@ -167,4 +170,63 @@ test("SIGTERM ends a worker after its job", async (context) => {
     worker.stdin.write("finish");
     assert.equal(await stream.read(), "ack 0-0@1.1");
     assert.deepEqual(await exited, [null, "SIGTERM"]);
+});
+
+test("after SIGTERM, only an explicit close timeout interrupts a job", async (context) => {
+    for (const isExplicit of [false, true]) {
+        const node = await FakeNode.start(context);
+        // The default timeout elapses at once.
+        const program = `
+            const { setTimeout } = globalThis;
+            const client = await (await import("weft-mesh-sdk")).connect({ servers: "${node.address}", timeoutMs: 60000 });
+            process.on("SIGTERM", () => {
+                globalThis.setTimeout = (run, ms) => setTimeout(run, ms === 10000 ? 0 : ms);
+                client.close(${isExplicit ? "{ timeoutMs: 0 }" : ""}).then(() => process.exit(0));
+                globalThis.setTimeout = setTimeout;
+            });
+            await client.consume("orders", { group: "billing" }, async () => {
+                process.kill(process.pid, "SIGTERM");
+                await new Promise((resolve) => ${isExplicit} || setTimeout(resolve, 300));
+            });`;
+        const worker = spawn(process.execPath, ["--input-type=module", "--eval", program]);
+        context.after(() => worker.kill("SIGKILL"));
+        const errors = text(worker.stderr);
+        const stream = await acceptSubscriber(node);
+        stream.deliver(["a"]);
+        assert.match(await stream.read(), isExplicit ? /^nack/ : /^ack/);
+        assert.equal((await errors).includes("will run again"), isExplicit);
+    }
+});
+
+test("the ack of a job that blocked the event loop applies to its redelivery, but not after a seek", async (context) => {
+    const node = await FakeNode.start(context);
+    const warnings: string[] = [];
+    const client = await connect({ servers: node.address, logger: { warn: (line) => void warnings.push(line) } });
+    context.after(() => client.close({ timeoutMs: 0 }));
+    const attempts: number[] = [];
+    void client.consume("orders", { group: "billing" }, ({ attempt }) => {
+        attempts.push(attempt);
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 100);
+    });
+    const stream = await acceptSubscriber(node, {}, { ackDeadlineMs: 50 });
+    for (const delivery of [{ attempt: 1 }, { attempt: 2 }, { attempt: 3 }, { attempt: 4, dispatch: 2 }]) {
+        stream.deliver(["a"], delivery);
+        while (!(await stream.read()).startsWith("ack"));
+    }
+    assert.deepEqual(attempts, [1, 4]);
+    assert.match(warnings.join(), /the event loop was blocked/);
+});
+
+test("the ack of a stale delivery is kept only if its job cannot have given up", () => {
+    const giveUps = [undefined, (job: Delivery) => job.signal, (job: Delivery) => job.nack()];
+    const kept = giveUps.map((giveUp) => {
+        let isKept = false;
+        const source = { warnOfUnknown: () => undefined, ackStale: () => (isKept = true) };
+        const job = new HeldDelivery(source as unknown as DeliverySource, new WireReader(Buffer.of(0)));
+        job.markStale();
+        giveUp?.(job);
+        job.ack();
+        return isKept;
+    });
+    assert.deepEqual(kept, [true, false, false]);
 });

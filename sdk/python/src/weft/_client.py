@@ -143,10 +143,7 @@ class Client(TopicAdmin):
         return await self._connection.call("Schedules/CancelTicket", request, schedules_pb2.Ticket, timeout=timeout)
 
     async def cancel_delayed(self, topic: str, id: str, *, source: str = "", timeout: float | None = None) -> bool:
-        """Cancels the waiting delayed events with this `id` and `source`, and returns whether there were any.
-
-        Raises INVALID_ARGUMENT if the topic has no deduplication window.
-        """
+        """Cancels the waiting delayed events with this `id` and `source`, and returns whether there were any."""
         request = schedules_pb2.CancelDelayedEventRequest(topic=topic, namespace=self.namespace, id=id, source=source)
         response = await self._connection.call(
             "Schedules/CancelDelayedEvent", request, schedules_pb2.CancelDelayedEventResponse, timeout=timeout
@@ -261,7 +258,8 @@ class Client(TopicAdmin):
         """Drains registrations, closes consumers, flushes producers and disconnects.
 
         Running handlers, and then buffered events, each get `timeout` seconds to finish. A handler would wait for
-        itself here, so it should close its consumer instead.
+        itself here, so it should close its consumer instead. After SIGTERM, the default timeout does not apply to
+        handlers.
         """
         check_seconds("timeout", timeout)
         self._closing = self._closing or spawn(self._close(timeout))

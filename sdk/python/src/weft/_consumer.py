@@ -55,7 +55,7 @@ class ConsumerOptions(TypedDict, total=False):
     filter: str
     """A filter such as `type = order.placed`, if this consumer creates the group."""
     update_group: bool
-    """Also applies `filter` and `ack_deadline` to an existing group, once, on joining. Defaults to False."""
+    """Applies a wider `filter` and a longer `ack_deadline` to an existing group, on joining. Defaults to False."""
 
 
 class Consumer:
@@ -184,7 +184,8 @@ class Consumer:
     async def close(self, timeout: float = CLOSE_TIMEOUT_S) -> None:
         """Leaves the group: returns prefetched events, gives handlers `timeout` seconds, and flushes the acks.
 
-        Deliveries that the application got and has not settled by then are nacked.
+        Deliveries that the application got and has not settled by then are nacked. After SIGTERM, the default timeout
+        does not apply to handlers.
 
         In a handler of this consumer, it returns immediately, and `run` returns when the consumer has left.
         """
@@ -334,6 +335,14 @@ class Consumer:
         try:
             if workers:
                 await asyncio.wait(workers, timeout=None if timeout == math.inf else timeout)
+            if workers and isinstance(timeout, _sigterm.DefaultTimeout) and _sigterm.is_received():
+                await asyncio.wait(workers, timeout=self._context.hold_max)
+            if (workers or _sigterm.is_received()) and self._has_started_delivery():
+                log.warning(
+                    "the consumer of group %r closed before its running jobs finished, so they will run again; to let "
+                    "a handler finish, call close() with a longer timeout",
+                    self._group,
+                )
             await self._leave_group(min(max(timeout, 1.0), LEAVE_TIMEOUT_S))
         finally:
             for task in (*workers, *(subscription.task for subscription in self._subscriptions)):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Iterator
 from itertools import filterfalse
 
@@ -9,6 +10,7 @@ from google.protobuf.message import DecodeError
 
 from ._delivery import Delivery, clean_reason
 from ._errors import WeftError
+from ._late_acks import LateAcks
 from ._outputs import Output, OutputAcks, refusal_of
 from ._tasks import log
 from .v1 import events_pb2
@@ -56,6 +58,7 @@ class ConsumerState:
         self.wait_max = WAIT_MAX_S
         self.max_deliveries = 0
         self.output_acks = OutputAcks(self._nack_rejected)
+        self.late_acks = LateAcks(topic)
         self._on_sendable = on_sendable
         self._on_stale = on_stale
         # The deliveries that are neither settled nor stale, by partition and offset.
@@ -99,6 +102,9 @@ class ConsumerState:
             self._held[partition, offset] = delivery
             if event is None:
                 self.nack(delivery, 0, False, "the stored record is not an event")
+            elif late := self.late_acks.take(delivery):
+                delivery._result, outputs = late
+                self.ack(delivery, outputs)
             else:
                 deliveries.append(delivery)
         if superseded:
@@ -109,7 +115,7 @@ class ConsumerState:
         """Applies a partition's epoch and dispatch number. Returns False if newer ones are known."""
         if generation < self._generations.get(partition, (0, 0)):
             return False
-        self._generations[partition] = generation
+        self._set_generation(partition, generation)
         self._invalidate(lambda held: held.partition == partition and held._generation < generation)
         return True
 
@@ -117,7 +123,7 @@ class ConsumerState:
         """Invalidates a partition's deliveries, except those that its leader has kept for this consumer."""
         partition = frame.partition
         kept = list(frame.kept)
-        self._generations[partition] = (frame.epoch, frame.dispatch)
+        self._set_generation(partition, (frame.epoch, frame.dispatch))
 
         def is_lost(delivery: Delivery) -> bool:
             return delivery.partition == partition and not any(_covers(span, delivery) for span in kept)
@@ -165,6 +171,7 @@ class ConsumerState:
     def ack(self, delivery: Delivery, outputs: list[Output] | None) -> bool:
         if not self._settle(delivery):
             return False
+        self.late_acks.on_ack(delivery, outputs, time.monotonic())
         if outputs:
             self.output_acks.add(delivery, outputs)
         else:
@@ -231,6 +238,11 @@ class ConsumerState:
                 )
                 frames.append(events_pb2.SubscribeRequest(nack=nack))
         return frames
+
+    def _set_generation(self, partition: int, generation: tuple[int, int]) -> None:
+        if self._generations.get(partition, generation) != generation:
+            self.late_acks.forget(partition)
+        self._generations[partition] = generation
 
     def _next_request_id(self) -> int:
         self._last_request_id += 1

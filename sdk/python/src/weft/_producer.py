@@ -16,14 +16,15 @@ from ._errors import Retry, WeftError, closed
 from ._events import EventOptions, Payload, build
 from ._producer_session import ProducerSession, SessionSettings
 from ._receipts import ACK_LEVELS, AckLevel, Receipt
+from ._sigterm import DefaultTimeout
 from ._tasks import within
 from .v1 import events_pb2
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
-CLOSE_TIMEOUT_S = 30.0
-INTERRUPTED_CLOSE_TIMEOUT_S = 3.0
+CLOSE_TIMEOUT_S: float = DefaultTimeout(30.0)
+INTERRUPTED_CLOSE_TIMEOUT_S: float = DefaultTimeout(3.0)
 # Each turn of the event loop sends a batch to every idle partition, so more turns would make the batches smaller.
 YIELD_INTERVAL_S = 0.005
 

@@ -45,9 +45,10 @@ class Subscription:
         self._request = request
         self._request.claims.consumer_id = secrets.randbits(63) + 1
         self._queue = queue = context.queue
-        # A later update would undo that of a newer release of the application.
+        # A later update would undo an operator's change.
         self._group_update = None if group_id else context.group_update
         self._abandon_timer: asyncio.TimerHandle | None = None
+        self._tick_timer: asyncio.TimerHandle | None = None
         self._sendable = queue.changed
         self._settings_changed = Signal()
         self._group_id = group_id
@@ -97,6 +98,8 @@ class Subscription:
                     await asyncio.sleep(backoff(self._failures, error))
         finally:
             self._cancel_abandon_timer()
+            if self._tick_timer:
+                self._tick_timer.cancel()
             message = "the consumer ended before the ack was confirmed"
             self.state.fail_acks(WeftError(ErrorCode.OUTCOME_UNKNOWN, message, Retry.IF_IDEMPOTENT))
 
@@ -111,12 +114,28 @@ class Subscription:
             self._abandon_timer.cancel()
             self._abandon_timer = None
 
+    def _set_ack_deadline(self, seconds: float) -> None:
+        self._ack_deadline = seconds
+        self.state.late_acks.set_ack_deadline(seconds)
+        self._tick()
+
+    def _tick(self) -> None:
+        if self._tick_timer:
+            self._tick_timer.cancel()
+        late_acks = self.state.late_acks
+        late_acks.tick(time.monotonic())
+        self._tick_timer = asyncio.get_running_loop().call_later(late_acks.limit / 3, self._tick)
+
     def _remove_waiting(self) -> None:
         self._queue.remove(lambda delivery: delivery._state is self.state)
 
     async def _update_group(self, settings: events_pb2.GroupSettings) -> None:
         request = events_pb2.ConfigureGroupRequest(
-            topic=self._request.topic, namespace=self._request.namespace, group=self._request.group, settings=settings
+            topic=self._request.topic,
+            namespace=self._request.namespace,
+            group=self._request.group,
+            settings=settings,
+            widen_only=True,
         )
         try:
             await self._connection.call("Topics/ConfigureGroup", request, events_pb2.Group)
@@ -148,7 +167,7 @@ class Subscription:
                 raise WeftError(ErrorCode.UNKNOWN_GROUP, f"the group {self._request.group!r} was deleted")
             self._group_id = opened.group.id
             self._request.topic_id = opened.topic.id
-            self._ack_deadline = opened.ack_deadline_ms / 1000
+            self._set_ack_deadline(opened.ack_deadline_ms / 1000)
             self.state.max_deliveries = opened.group.settings.max_deliveries
             self._is_group_paused = opened.group.settings.paused
             self._window = self._request.window if opened.accepts_window else None
@@ -186,7 +205,7 @@ class Subscription:
         elif kind == "epoch":
             self.state.on_epoch(response.epoch)
         elif kind == "settings" and response.settings.group.ack_deadline_ms:
-            self._ack_deadline = response.settings.group.ack_deadline_ms / 1000
+            self._set_ack_deadline(response.settings.group.ack_deadline_ms / 1000)
             self.state.max_deliveries = response.settings.group.settings.max_deliveries
             self._connection.log_warnings(response.settings.warnings)
             self._is_group_paused = response.settings.group.settings.paused
@@ -251,16 +270,8 @@ class Subscription:
 
     async def _extend_deadlines(self) -> None:
         while True:
-            missed_at = time.monotonic() + self._ack_deadline
             await self._settings_changed.wait(self._ack_deadline / 3)
-            now = time.monotonic()
-            if now > missed_at:
-                log.warning(
-                    "the event loop was blocked beyond the ack deadline of %r, so events may be redelivered: "
-                    "run blocking code with asyncio.to_thread, or use weft.blocking",
-                    self._request.topic,
-                )
-            self.state.extend(started_after=now - self._context.hold_max)
+            self.state.extend(started_after=time.monotonic() - self._context.hold_max)
 
 
 def _release(deliveries: list[Delivery]) -> None:

@@ -29,10 +29,11 @@ import {
 } from "./handlers.js";
 import { Inbox } from "./inbox.js";
 import { Prefetch } from "./prefetch.js";
-import { addWorker, removeWorker, type RunningWorker, waitIfTerminating } from "./sigterm.js";
+import { addWorker, isSigtermReceived, removeWorker, type RunningWorker, waitIfTerminating } from "./sigterm.js";
 import { type DeliverySink, Subscription, type SubscriptionSettings } from "./subscription.js";
 
 const PREFETCH_MAX = 10_000;
+const TIMEOUT_MS_MAX = 2 ** 31 - 1;
 /** Handlers that never wait for I/O would starve acks and extensions, so the event loop runs at least this often. */
 const TIME_SLICE_MS = 10;
 /** After a slice this long, the event loop gets several turns, because each write takes more than one. */
@@ -58,7 +59,7 @@ export interface ConsumeOptions {
     ackDeadlineMs?: number;
     /** The filter of a new group, such as `type = order.placed`. */
     filter?: string;
-    /** Also applies `filter` and `ackDeadlineMs` to an existing group, once, on joining. Defaults to false. */
+    /** Applies a wider `filter` and a longer `ackDeadlineMs` to an existing group, on joining. Defaults to false. */
     updateGroup?: boolean;
     /** Milliseconds for which the application can hold a delivery before it becomes stale. Defaults to one hour. */
     extendMsMax?: number;
@@ -133,7 +134,7 @@ export class Consumer implements AsyncIterable<Delivery> {
         const priorities = options.prioritize ? names : undefined;
         this.inbox = new Inbox(priorities);
         this.prefetch = new Prefetch(this.settings.prefetch, priorities);
-        this.worker = { finishJobs: () => this.leave({ timeoutMs: 2 ** 31 - 1 }), closeClient };
+        this.worker = { finishJobs: () => this.leave({ timeoutMs: TIMEOUT_MS_MAX }), closeClient };
         const sink: DeliverySink = {
             spare: (topic) => {
                 const spare = this.prefetch.spare(topic, this.free(), performance.now());
@@ -268,7 +269,7 @@ export class Consumer implements AsyncIterable<Delivery> {
 
     /** @internal */
     leave(options: CloseOptions): Promise<void> {
-        if (!this.isClosing) void this.shutDown(closeTimeoutMs(options));
+        if (!this.isClosing) void this.shutDown(closeTimeoutMs(options), options.timeoutMs === undefined);
         return this.closed.promise;
     }
 
@@ -315,13 +316,17 @@ export class Consumer implements AsyncIterable<Delivery> {
         this.suspension = undefined;
     }
 
-    private async shutDown(timeoutMs: number): Promise<void> {
+    private async shutDown(timeoutMs: number, isDefaultTimeout: boolean): Promise<void> {
         this.isClosing = true;
         this.removeAbortListener();
         clearTimeout(this.batchTimer);
         this.becameIdle = new Deferred();
         this.dispatch();
         await waitAtMost(timeoutMs, this.becameIdle.promise);
+        if (isDefaultTimeout && isSigtermReceived()) {
+            await waitAtMost(Math.min(this.settings.extendMsMax, TIMEOUT_MS_MAX), this.becameIdle.promise);
+        }
+        if (this.runningHandlers > 0 || this.iterated?.state === "held") this.warnOfInterruptedJobs();
         await Promise.all(this.subscriptions.map((subscription) => subscription.close()));
         for (const { opened } of this.subscriptions) opened.reject(this.failure ?? closedError("consumer"));
         clearTimeout(this.adjustTimer);
@@ -329,6 +334,14 @@ export class Consumer implements AsyncIterable<Delivery> {
         this.owner.delete(this);
         this.closed.resolve();
         for (const reader of this.readers.splice(0)) this.finish().then(reader.resolve, reader.reject);
+    }
+
+    private warnOfInterruptedJobs(): void {
+        if (!this.subscriptions.some((subscription) => subscription.hasStartedDelivery)) return;
+        this.connection.warn(
+            `the consumer of group ${this.settings.group} closed before its running jobs finished, so they will run ` +
+                "again; to let them finish, call close() with a longer timeoutMs",
+        );
     }
 
     private async finish(): Promise<IteratorReturnResult<undefined>> {

@@ -58,6 +58,8 @@ export interface DeliverySource {
     readonly maxDeliveries: number;
     warnOfUnknown(kind: OptionsKind, options: unknown): void;
     ack(delivery: HeldDelivery, content: AckContent): void;
+    /** Receives the ack of a stale delivery whose job has finished without knowing that. */
+    ackStale?(delivery: HeldDelivery, content: AckContent): void;
     ackConfirmed(delivery: HeldDelivery, content: AckContent): Promise<void>;
     nack(delivery: HeldDelivery, frame: NackOptions & { park?: boolean }): void;
     reply(request: WeftEvent, data: Payload, options?: EventOptions, limits?: CallOptions): Promise<void>;
@@ -76,6 +78,7 @@ export class HeldDelivery extends StoredEvent implements Delivery {
     readonly #source: DeliverySource;
     /** Created on first use, because an `AbortController` costs more than decoding the event. */
     #controller: AbortController | undefined;
+    #hasOutcome = false;
 
     /** Reads a length-delimited `weft.v1.Delivery`. */
     constructor(source: DeliverySource, reader: WireReader) {
@@ -107,9 +110,13 @@ export class HeldDelivery extends StoredEvent implements Delivery {
 
     ack(result?: Bytes | PublishingAck): void {
         if (this.state === "held") this.#source.ack(this, contentOf(result, this.#source));
+        // A job that has the signal may have returned early.
+        else if (!this.#hasOutcome && !this.#controller) this.#source.ackStale?.(this, contentOf(result, this.#source));
+        this.#hasOutcome = true;
     }
 
     async ackConfirmed(result?: Bytes | PublishingAck, options: WaitOptions = {}): Promise<void> {
+        this.#hasOutcome = true;
         if (this.state === "stale") throw staleError();
         if (this.state === "settled") throw new WeftError("FAILED_PRECONDITION", "the delivery is already settled");
         await withDeadline("the ack", options, () => this.#source.ackConfirmed(this, contentOf(result, this.#source)));
@@ -119,10 +126,12 @@ export class HeldDelivery extends StoredEvent implements Delivery {
         if (typeof options !== "object") throw invalidArgument("nack takes options, such as { delayMs: 1000 }");
         this.#source.warnOfUnknown("nack", options);
         const delayMs = checkInteger("delayMs", options.delayMs ?? 0, 0);
+        this.#hasOutcome = true;
         if (this.state === "held") this.#source.nack(this, { delayMs, reason: options.reason });
     }
 
     park(reason?: string): void {
+        this.#hasOutcome = true;
         if (this.state === "held") this.#source.nack(this, { park: true, reason });
     }
 

@@ -8,6 +8,12 @@ export interface RunningWorker {
 
 const workers = new Set<RunningWorker>();
 let terminating: Promise<void> | undefined;
+let isReceived = false;
+
+/** Whether a SIGTERM has arrived while a consumer ran, even if the application handled it. */
+export function isSigtermReceived(): boolean {
+    return isReceived;
+}
 
 export function addWorker(worker: RunningWorker): void {
     if (workers.size === 0 && !terminating) process.prependOnceListener("SIGTERM", onSignal);
@@ -25,6 +31,7 @@ export async function waitIfTerminating(): Promise<void> {
 
 /** Runs first, and is already removed, so that libraries which also defer to other listeners do not see it. */
 function onSignal(): void {
+    isReceived = true;
     if (process.listenerCount("SIGTERM") === 0) terminating = terminate([...workers]);
 }
 

@@ -16,6 +16,7 @@ import type { Payload } from "../serializer.js";
 import { readFrameItems } from "../wire/events.js";
 import { AckTracker, covers, firstRanges, type OffsetRange, rangeOf, type RequestFrame, toRangeLists } from "./acks.js";
 import { type AckContent, type DeliverySource, HeldDelivery, type NackOptions } from "./delivery.js";
+import { LateAcks } from "./late-acks.js";
 import { encodeOutputs, OutputAcks } from "./outputs.js";
 
 const DELIVERIES_FIELD = 2;
@@ -71,6 +72,7 @@ export class Subscription implements DeliverySource {
     private readonly partitions = new Map<number, PartitionState>();
     private readonly outputAcks = new OutputAcks((range, error) => this.nackRejected(range, error));
     private readonly acks = new AckTracker(this.outputAcks);
+    private readonly lateAcks = new LateAcks((limitMs) => this.warnOfBlockedLoop(limitMs));
     private readonly running: Promise<void>;
     private call: NodeCall | undefined;
     private isOpen = false;
@@ -137,6 +139,7 @@ export class Subscription implements DeliverySource {
         } else {
             this.acks.add(delivery, result, confirmation);
         }
+        this.lateAcks.onAck(delivery, { result, publish });
         this.settle(delivery);
         if (this.isFlushScheduled) return;
         this.isFlushScheduled = true;
@@ -144,6 +147,10 @@ export class Subscription implements DeliverySource {
             this.isFlushScheduled = false;
             this.flushAcks();
         });
+    }
+
+    ackStale(delivery: HeldDelivery, content: AckContent): void {
+        this.lateAcks.onAck(delivery, content);
     }
 
     ackConfirmed(delivery: HeldDelivery, content: AckContent): Promise<void> {
@@ -185,7 +192,7 @@ export class Subscription implements DeliverySource {
     }
 
     private async run(): Promise<void> {
-        // A later update would undo that of a newer release of the application.
+        // A later update would undo an operator's change.
         let error = this.settings.groupUpdate && this.topicId === 0 ? await this.updateGroup() : undefined;
         error ??= await keepStreaming(this.connection, {
             description: `consumer of topic ${this.topic}`,
@@ -195,6 +202,7 @@ export class Subscription implements DeliverySource {
             awaitsCredentials: () => this.topicId !== 0,
         });
         clearTimeout(this.abandonTimer);
+        this.lateAcks.stop();
         this.abandon();
         const message = "the consumer was closed before the node confirmed the request";
         const reason = error ?? new WeftError("OUTCOME_UNKNOWN", message, { retry: "IF_IDEMPOTENT" });
@@ -205,7 +213,8 @@ export class Subscription implements DeliverySource {
     /** Returns the error if the group cannot be updated. */
     private async updateGroup(): Promise<WeftError | undefined> {
         const { group, groupUpdate: settings } = this.settings;
-        const request = { topic: this.topic, namespace: this.connection.settings.namespace, group, settings };
+        const { namespace } = this.connection.settings;
+        const request = { topic: this.topic, namespace, group, settings, widenOnly: true };
         const options = { signal: this.stopping.signal, timeoutMs: 2 ** 31 - 1, idempotent: true };
         const configured = unary(this.connection, pb.Topics.method.configureGroup, request, options);
         const error = await configured.then(() => undefined, toWeftError);
@@ -293,12 +302,24 @@ export class Subscription implements DeliverySource {
         delivery.receivedAt = now;
         delivery.releaseAt = now + (this.isResizable ? WAIT_MS_MAX : FIXED_WINDOW_WAIT_MS_MAX);
         held.set(delivery.offset, delivery);
-        this.sink.onDelivery(delivery);
+        const lateAck = this.lateAcks.take(delivery);
+        if (lateAck) this.ack(delivery, lateAck);
+        else this.sink.onDelivery(delivery);
+    }
+
+    private warnOfBlockedLoop(limitMs: number): void {
+        this.connection.warn(
+            `the event loop was blocked for over ${limitMs} ms, so running jobs of topic ${this.topic} are delivered ` +
+                "again; move blocking code to a worker thread or a child process",
+        );
     }
 
     /** Discards a partition's deliveries, except those that its leader has kept for this consumer. */
     private onEpoch({ partition, epoch, dispatch, kept }: pb.EpochFrame): void {
-        const held = this.partitions.get(partition)?.held ?? new Map<bigint, HeldDelivery>();
+        const known = this.partitions.get(partition);
+        const hasRestarted = known?.epoch && (known.epoch !== Number(epoch) || known.dispatch !== dispatch);
+        if (hasRestarted) this.lateAcks.forget(partition);
+        const held = known?.held ?? new Map<bigint, HeldDelivery>();
         this.partitions.set(partition, { epoch: Number(epoch), dispatch, held });
         const isKept = (claimed: OffsetRange) => kept.some((range) => covers(range, claimed));
         for (const nack of this.unsentNacks.splice(0)) {
@@ -313,6 +334,7 @@ export class Subscription implements DeliverySource {
     private advance(partition: number, epoch: number, dispatch: number): PartitionState {
         const known = this.partitions.get(partition);
         if (known && (epoch < known.epoch || (epoch === known.epoch && dispatch <= known.dispatch))) return known;
+        if (known?.epoch) this.lateAcks.forget(partition);
         for (const delivery of known?.held.values() ?? []) this.discard(delivery);
         const state = { epoch, dispatch, held: new Map<bigint, HeldDelivery>() };
         this.partitions.set(partition, state);
@@ -340,6 +362,7 @@ export class Subscription implements DeliverySource {
     private scheduleExtensions(ackDeadlineMs: number): void {
         clearInterval(this.extendTimer);
         this.extendTimer = setInterval(() => this.extend(), (ackDeadlineMs || 30_000) / 3);
+        this.lateAcks.watch(ackDeadlineMs || 30_000);
     }
 
     private extend(): void {

@@ -18,7 +18,7 @@ from .call import RECEIVE_WINDOW_BYTES, Call
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
 END_STREAM, ACK, END_HEADERS, PADDED, PRIORITY = 0x1, 0x1, 0x4, 0x8, 0x20
 HEADER_TABLE_SIZE, ENABLE_PUSH, MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE = 1, 2, 3, 4, 5
-REFUSED_STREAM, CANCEL, INADEQUATE_SECURITY = 0x7, 0x8, 0xC
+REFUSED_STREAM, CANCEL, ENHANCE_YOUR_CALM, INADEQUATE_SECURITY = 0x7, 0x8, 0xB, 0xC
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DEFAULT_WINDOW_BYTES = 65_535
@@ -54,6 +54,9 @@ def _not_accepted() -> WeftError:
 def _reset_error(code: int) -> WeftError:
     if code == INADEQUATE_SECURITY:
         return WeftError(ErrorCode.PERMISSION_DENIED, "the node requires TLS: use https://, tls_ca or WEFT_TLS_CA")
+    if code == ENHANCE_YOUR_CALM:
+        message = "the node closed the connection, because this process did not respond in time or exceeded a limit"
+        return WeftError(ErrorCode.UNREACHABLE, message, Retry.IF_IDEMPOTENT)
     retry = Retry.SAME if code == REFUSED_STREAM else Retry.IF_IDEMPOTENT
     return WeftError(ErrorCode.UNREACHABLE, f"the node ended the call with HTTP/2 error {code}", retry)
 

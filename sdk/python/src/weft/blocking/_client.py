@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import grpc
 
-from .. import _calls, _client, _key_value, _registration
+from .. import _calls, _client, _key_value, _registration, _sigterm
 from .._arguments import check_seconds
 from .._config import ConnectOptions
 from .._connection import Connection
@@ -157,7 +157,10 @@ class Client:
 
     def consume(self, topics: str | Iterable[str], group: str, **options: Unpack[ConsumerOptions]) -> Consumer:
         """Returns a consumer of one or more topics. The group is created if necessary. See `weft.ConsumerOptions`."""
-        return Consumer(self._thread, self._thread.call(lambda: self._inner.consume(topics, group, **options)))
+        consumer = Consumer(self._thread, self._thread.call(lambda: self._inner.consume(topics, group, **options)))
+        # The consumer may run on another thread, which cannot do this.
+        _sigterm.install_handler()
+        return consumer
 
     def observe(self, topic: str, **options: Unpack[ObserverOptions]) -> Observer:
         """Returns an observer, which reads a topic without a group and without acks. See `weft.ObserverOptions`."""
@@ -205,13 +208,15 @@ class Client:
         """Drains registrations, closes consumers, flushes producers and disconnects.
 
         Running handlers, and then buffered events, each get `timeout` seconds to finish. A handler would wait for
-        itself here, so it should close its consumer instead.
+        itself here, so it should close its consumer instead. After SIGTERM, the default timeout does not apply to
+        handlers.
         """
         check_seconds("timeout", timeout)
         if self._is_closed_in_parent():
             return
         _exit.forget(self._session.get().close_at_exit)
         self._thread.run(lambda: self._inner.close(timeout))
+        _sigterm.remove_unused_handler()
 
     def __enter__(self) -> Self:
         return self

@@ -39,12 +39,14 @@ class Delivery(StoredEvent):
     Only the first of `ack`, `nack` and `park` has an effect, and none has if the delivery is stale.
     """
 
-    __slots__ = ("_inner", "_thread")
+    __slots__ = ("_inner", "_is_untouched", "_thread")
 
     def __init__(self, thread: LoopThread, inner: _delivery.Delivery) -> None:
         super().__init__(inner.proto, inner.topic, inner.partition, inner.offset)
         self._thread = thread
         self._inner = inner
+        # Whether the handler has neither settled the delivery nor seen it stale, so that returning means success.
+        self._is_untouched = True
 
     @property
     def attempt(self) -> int:
@@ -54,7 +56,10 @@ class Delivery(StoredEvent):
     @property
     def stale(self) -> bool:
         """Whether the delivery has become invalid. A thread cannot be cancelled, so long handlers should check this."""
-        return self._inner.stale
+        is_stale = self._inner.stale
+        if is_stale:
+            self._is_untouched = False
+        return is_stale
 
     def wait_stale(self, timeout: float) -> bool:
         """Sleeps for `timeout` seconds, or until the delivery is stale. Returns `stale`."""
@@ -77,6 +82,7 @@ class Delivery(StoredEvent):
 
         With `wait`, blocks until the ack is committed, and raises WeftError if it is not or after `timeout` seconds.
         """
+        self._is_untouched = False
         action = partial(self._inner.ack, _delivery.check_result(result), publish=publish and check_outputs(publish))
         if wait:
             check_timeout(timeout)
@@ -87,10 +93,12 @@ class Delivery(StoredEvent):
     def nack(self, delay: float = 0, reason: str = "") -> None:
         """Has the event delivered again after `delay` seconds; 0 selects the group's backoff."""
         to_millis("delay", delay)
+        self._is_untouched = False
         self._thread.post(partial(self._inner.nack, delay, reason))
 
     def park(self, reason: str = "") -> None:
         """Moves the event to the group's dead-letter topic."""
+        self._is_untouched = False
         self._thread.post(partial(self._inner.park, reason))
 
     def _on_replied(self) -> None:
@@ -124,7 +132,8 @@ class _HandlerThreads:
         except asyncio.CancelledError:
             # The thread still runs, so its key and its place in the pool stay occupied.
             with suppress(Exception):
-                await outcome
+                if await outcome is None:
+                    _keep_late_acks(argument if isinstance(argument, list) else [argument])
             raise
 
     def stop(self) -> None:
@@ -141,6 +150,12 @@ class _HandlerThreads:
                 if isinstance(error, StopIteration) or not isinstance(error, Exception):
                     error = RuntimeError(f"the handler raised {error!r}")
                 self._thread.post(partial(_complete, outcome, None, error))
+
+
+def _keep_late_acks(finished: list[Delivery]) -> None:
+    for delivery in finished:
+        if delivery._is_untouched:
+            delivery._inner._state.late_acks.on_ack(delivery._inner, None, time.monotonic())
 
 
 def _complete(outcome: asyncio.Future[object], result: object, error: BaseException | None) -> None:
@@ -175,8 +190,8 @@ class Consumer:
         Returning acks the event; returned bytes or text become the result for publishers that wait with
         `ack="handled"`, and the reply to a request that the handler has not replied to. Raising nacks the event.
 
-        On the main thread, and unless the application handles SIGTERM, that signal ends the process only after the
-        running handlers finish.
+        Unless the application handles SIGTERM, that signal ends the process only after the running handlers finish.
+        For that, create or run the consumer on the main thread.
         """
         self._run(handler, None)
 

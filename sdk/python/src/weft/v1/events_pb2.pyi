@@ -1097,9 +1097,15 @@ class ConfigureGroupRequest(google.protobuf.message.Message):
     NAMESPACE_FIELD_NUMBER: builtins.int
     GROUP_FIELD_NUMBER: builtins.int
     SETTINGS_FIELD_NUMBER: builtins.int
+    WIDEN_ONLY_FIELD_NUMBER: builtins.int
     topic: builtins.str
     namespace: builtins.str
     group: builtins.str
+    widen_only: builtins.bool
+    """Applies `filter` only if it keeps every event that the group's filter matches, and `ack_deadline_ms` only if it is
+    longer than the group's. Otherwise the group keeps that setting. A worker that declares its settings at startup
+    sets this, so that an older release of it cannot make the group skip a newer one's events.
+    """
     @property
     def settings(self) -> global___GroupSettings: ...
     def __init__(
@@ -1109,9 +1115,10 @@ class ConfigureGroupRequest(google.protobuf.message.Message):
         namespace: builtins.str = ...,
         group: builtins.str = ...,
         settings: global___GroupSettings | None = ...,
+        widen_only: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["group", b"group", "namespace", b"namespace", "settings", b"settings", "topic", b"topic"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["group", b"group", "namespace", b"namespace", "settings", b"settings", "topic", b"topic", "widen_only", b"widen_only"]) -> None: ...
 
 global___ConfigureGroupRequest = ConfigureGroupRequest
 

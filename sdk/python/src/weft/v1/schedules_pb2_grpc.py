@@ -140,7 +140,7 @@ class SchedulesServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def CancelDelayedEvent(self, request, context):
-        """Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate.
+        """Cancels the waiting delayed events with an ID, which can then be published again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

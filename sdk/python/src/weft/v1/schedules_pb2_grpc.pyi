@@ -86,7 +86,7 @@ class SchedulesStub:
         weft.v1.schedules_pb2.CancelDelayedEventRequest,
         weft.v1.schedules_pb2.CancelDelayedEventResponse,
     ]
-    """Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate."""
+    """Cancels the waiting delayed events with an ID, which can then be published again."""
 
 class SchedulesAsyncStub:
     """Manages schedules, which publish an event at set times, and delayed events, which were published with
@@ -155,7 +155,7 @@ class SchedulesAsyncStub:
         weft.v1.schedules_pb2.CancelDelayedEventRequest,
         weft.v1.schedules_pb2.CancelDelayedEventResponse,
     ]
-    """Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate."""
+    """Cancels the waiting delayed events with an ID, which can then be published again."""
 
 class SchedulesServicer(metaclass=abc.ABCMeta):
     """Manages schedules, which publish an event at set times, and delayed events, which were published with
@@ -244,6 +244,6 @@ class SchedulesServicer(metaclass=abc.ABCMeta):
         request: weft.v1.schedules_pb2.CancelDelayedEventRequest,
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.schedules_pb2.CancelDelayedEventResponse, collections.abc.Awaitable[weft.v1.schedules_pb2.CancelDelayedEventResponse]]:
-        """Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate."""
+        """Cancels the waiting delayed events with an ID, which can then be published again."""
 
 def add_SchedulesServicer_to_server(servicer: SchedulesServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

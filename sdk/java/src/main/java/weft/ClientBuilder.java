@@ -29,6 +29,7 @@ public final class ClientBuilder {
   private Path keyFile;
   private int requestTimeoutMs = 10_000;
   private int closeTimeoutMs = 10_000;
+  private boolean isCloseTimeoutDefault = true;
   private BiConsumer<ConnectionState, WeftException> stateListener = (state, cause) -> {};
 
   ClientBuilder(Map<String, String> environment) {
@@ -121,9 +122,13 @@ public final class ClientBuilder {
     return this;
   }
 
-  /** Limits each wait of closing: for handlers, acks and pending events. Defaults to 10 s. */
+  /**
+   * Limits each wait of closing: for handlers, acks and pending events. Defaults to 10 s. After
+   * SIGTERM, the default does not apply to handlers.
+   */
   public ClientBuilder closeTimeout(Duration timeout) {
     closeTimeoutMs = Errors.millis("closeTimeout", timeout, 0, Integer.MAX_VALUE);
+    isCloseTimeoutDefault = false;
     return this;
   }
 
@@ -182,6 +187,7 @@ public final class ClientBuilder {
         namespace,
         requestTimeoutMs,
         closeTimeoutMs,
+        isCloseTimeoutDefault,
         stateListener);
   }
 

@@ -17,6 +17,7 @@ record ClientSettings(
     String namespace,
     int requestTimeoutMs,
     int closeTimeoutMs,
+    boolean isCloseTimeoutDefault,
     BiConsumer<ConnectionState, WeftException> stateListener) {
   @Override
   public String toString() {

@@ -14,25 +14,35 @@ final class CloseTimeout {
 
   private final EventLoop loop;
   private final LongSupplier nextWaitMs;
+  private final boolean isDefault;
   private volatile boolean hasExpired;
 
-  private CloseTimeout(EventLoop loop, LongSupplier nextWaitMs) {
+  private CloseTimeout(EventLoop loop, LongSupplier nextWaitMs, boolean isDefault) {
     this.loop = loop;
     this.nextWaitMs = nextWaitMs;
+    this.isDefault = isDefault;
   }
 
   /** Gives each wait the client's close timeout. */
   static CloseTimeout perWait(ConnectionManager connections) {
-    return new CloseTimeout(connections.loop, connections.settings::closeTimeoutMs);
+    ClientSettings settings = connections.settings;
+    return new CloseTimeout(
+        connections.loop, settings::closeTimeoutMs, settings.isCloseTimeoutDefault());
   }
 
   static CloseTimeout total(EventLoop loop, Duration timeout) {
     Deadline deadline = Deadline.after(Errors.timeoutMs(timeout), TimeUnit.MILLISECONDS);
-    return new CloseTimeout(loop, () -> Math.max(0, deadline.timeRemaining(TimeUnit.MILLISECONDS)));
+    return new CloseTimeout(
+        loop, () -> Math.max(0, deadline.timeRemaining(TimeUnit.MILLISECONDS)), false);
   }
 
   long nextWaitMs() {
     return nextWaitMs.getAsLong();
+  }
+
+  /** Returns whether the application has not chosen this timeout. */
+  boolean isDefault() {
+    return isDefault;
   }
 
   void markExpired() {

@@ -116,8 +116,9 @@ public final class ConsumerBuilder {
   }
 
   /**
-   * Also applies {@link #filter} and {@link #ackDeadline} to an existing group, once, before
-   * joining it. A new release of an application can thus change its group's settings.
+   * Applies a wider {@link #filter} and a longer {@link #ackDeadline} to an existing group before
+   * joining it. Any other difference is logged, so an older release of the application cannot make
+   * the group skip a newer one's events.
    */
   public ConsumerBuilder updateGroup() {
     updatesGroup = true;
@@ -219,7 +220,7 @@ public final class ConsumerBuilder {
 
   private void update(String topic) {
     try {
-      client.topics().configureGroup(topic, open.getGroup(), it -> it.mergeFrom(declared.build()));
+      client.topics().changeGroup(topic, open.getGroup(), true, it -> it.mergeFrom(declared.build()));
     } catch (WeftException error) {
       // Joining creates a missing group with these settings.
       if (error.code() != Code.UNKNOWN_GROUP) {

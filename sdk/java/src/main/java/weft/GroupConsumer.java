@@ -207,13 +207,7 @@ public final class GroupConsumer implements AutoCloseable {
   CompletableFuture<Void> closeAsync(Thread closer, CloseTimeout timeout) {
     if (isClosing.compareAndSet(false, true)) {
       table.stop();
-      Runnable awaitHandlers =
-          () -> {
-            if (!table.awaitIdle(closer, timeout.nextWaitMs())) {
-              timeout.markExpired();
-            }
-          };
-      CompletableFuture.runAsync(awaitHandlers, loop.workers)
+      CompletableFuture.runAsync(() -> awaitJobs(closer, timeout), loop.workers)
           .thenRunAsync(() -> streams.forEach(GroupStream::leave), loop)
           .thenCompose(left -> timeout.bound(all(stream -> stream.ended)))
           .whenCompleteAsync(
@@ -226,6 +220,20 @@ public final class GroupConsumer implements AutoCloseable {
               loop);
     }
     return closed;
+  }
+
+  private void awaitJobs(Thread closer, CloseTimeout timeout) {
+    boolean isIdle = table.awaitIdle(closer, timeout.nextWaitMs());
+    if (!isIdle && timeout.isDefault() && SigtermHook.isSigtermReceived()) {
+      isIdle = table.awaitIdle(closer, Long.MAX_VALUE);
+    }
+    if (!isIdle) {
+      timeout.markExpired();
+      EventLoop.LOG.log(
+          Level.WARNING,
+          "a consumer closed before its running jobs finished, so they will run again; to let them"
+              + " finish, raise the close timeout");
+    }
   }
 
   private CompletableFuture<Void> all(Function<GroupStream, CompletableFuture<Void>> step) {

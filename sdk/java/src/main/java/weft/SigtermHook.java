@@ -39,11 +39,15 @@ final class SigtermHook {
     }
   }
 
+  static boolean isSigtermReceived() {
+    // The JVM runs a signal's exit on a thread of this name.
+    return Thread.getAllStackTraces().keySet().stream()
+        .anyMatch(thread -> thread.getName().equals("SIGTERM handler"));
+  }
+
   private static void run() {
-    // Hooks also run for System.exit, which a handler may have called. The JVM runs a signal's exit
-    // on a thread of this name.
-    if (Thread.getAllStackTraces().keySet().stream()
-        .noneMatch(thread -> thread.getName().equals("SIGTERM handler"))) {
+    // Hooks also run for System.exit, which a handler may have called.
+    if (!isSigtermReceived()) {
       return;
     }
     List<GroupConsumer> consumers = List.copyOf(CONSUMERS);

@@ -177,8 +177,15 @@ public final class TopicAdmin {
    * settings.setPaused(true)}. Fails with {@code UNKNOWN_GROUP}.
    */
   public Group configureGroup(String topic, String group, Consumer<GroupSettings.Builder> changes) {
+    return changeGroup(topic, group, false, changes);
+  }
+
+  /** With {@code widenOnly}, the group keeps a wider filter and a longer ack deadline. */
+  Group changeGroup(
+      String topic, String group, boolean widenOnly, Consumer<GroupSettings.Builder> changes) {
     ConfigureGroupRequest.Builder request =
         ConfigureGroupRequest.newBuilder().setTopic(topic).setGroup(group).setNamespace(namespace);
+    request.setWidenOnly(widenOnly);
     changes.accept(request.getSettingsBuilder());
     Group changed =
         EventLoop.await(

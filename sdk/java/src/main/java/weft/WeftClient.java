@@ -166,8 +166,7 @@ public final class WeftClient implements AutoCloseable {
 
   /**
    * Cancels the waiting delayed events with this source, which can be empty, and ID. The result is
-   * whether there were any. The future fails with {@code INVALID_ARGUMENT} if the topic has no
-   * deduplication window.
+   * whether there were any.
    */
   public CompletableFuture<Boolean> cancelDelayed(String topic, String source, String id) {
     CancelDelayedEventRequest request =

@@ -17,6 +17,7 @@ import java.util.Optional;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
 import java.util.function.Supplier;
 import org.junit.After;
 import org.junit.Before;
@@ -254,11 +255,21 @@ public class SubscriberTest {
   public static final class Worker {
     private Worker() {}
 
-    public static void main(String[] arguments) {
-      new ClientBuilder(Map.of())
-          .servers(arguments[0])
-          .requestTimeout(Duration.ofSeconds(60))
-          .connect()
+    public static void main(String[] arguments) throws ReflectiveOperationException {
+      ClientBuilder builder =
+          new ClientBuilder(Map.of()).servers(arguments[0]).requestTimeout(Duration.ofSeconds(60));
+      boolean hasOwnHook = Boolean.parseBoolean(arguments[1]);
+      if (hasOwnHook) {
+        // Shortens the default timeout.
+        var timeout = ClientBuilder.class.getDeclaredField("closeTimeoutMs");
+        timeout.setAccessible(true);
+        timeout.setInt(builder, 500);
+      }
+      WeftClient client = builder.connect();
+      if (hasOwnHook) {
+        Runtime.getRuntime().addShutdownHook(new Thread(client::close));
+      }
+      client
           .consumer("orders", "billing")
           .start(
               delivery -> {
@@ -270,11 +281,27 @@ public class SubscriberTest {
 
   @Test
   public void sigtermEndsAWorkerAfterItsJob() throws Exception {
+    terminateWorker(false);
+  }
+
+  @Test
+  public void closingAfterSigtermWaitsBeyondTheDefaultTimeout() throws Exception {
+    terminateWorker(true);
+  }
+
+  private void terminateWorker(boolean hasOwnHook) throws Exception {
     String java = System.getProperty("java.home") + "/bin/java";
     String classPath = System.getProperty("java.class.path");
     String main = Worker.class.getName();
     Process worker =
-        new ProcessBuilder(java, "-XX:TieredStopAtLevel=1", "-cp", classPath, main, node.address())
+        new ProcessBuilder(
+                java,
+                "-XX:TieredStopAtLevel=1",
+                "-cp",
+                classPath,
+                main,
+                node.address(),
+                String.valueOf(hasOwnHook))
             .start();
     try {
       acceptsWindow = true;
@@ -284,6 +311,9 @@ public class SubscriberTest {
       worker.getInputStream().read();
       worker.toHandle().destroy();
       assertEquals(SubscribeRequest.newBuilder().setWindow(0).build(), stream.next());
+      if (hasOwnHook) {
+        assertFalse(worker.waitFor(2, TimeUnit.SECONDS));
+      }
       worker.getOutputStream().close();
       assertEquals(range(1, 0, 0), stream.next().getAck().getRangesList());
       assertEquals(143, worker.waitFor());

@@ -736,7 +736,7 @@ export const Schedules: GenService<{
     output: typeof ListDelayedEventsResponseSchema;
   },
   /**
-   * Cancels the waiting delayed events with an ID, which can then be published again. The topic must deduplicate.
+   * Cancels the waiting delayed events with an ID, which can then be published again.
    *
    * @generated from rpc weft.v1.Schedules.CancelDelayedEvent
    */
