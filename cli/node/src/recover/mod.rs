@@ -225,6 +225,18 @@ fn print_plan(
                        changes, such as revocations. Topics that are missing remain only in the saved previous state";
         output.line(format_args!("{:<12} {warning}", "warning"))?;
     }
+    let fenced = surveys.iter().flat_map(|survey| &survey.checkpoints);
+    let continuing = fenced.filter(|it| plan.fates.get(&it.group) == Some(&GroupRecovery::Alone(it.replica, it.node)));
+    for survivor in continuing {
+        let Some(shard) = survivor.group.shard() else { continue };
+        output.line(format_args!(
+            "{:<12} shard {} continues from its corrupt replica on {}. Events in damaged log entries are lost, even if another \
+             node has them, and later events get new offsets",
+            "warning",
+            shard.0,
+            name(&survivor.node)
+        ))?;
+    }
     if plan.offset_floor == 0 {
         let remedy = "below feature level 4, the offsets of lost events are assigned again; restart all clients";
         output.line(format_args!("{:<12} {remedy}", "warning"))?;
