@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::server::{Connection, SendResponse};
 use h2::{Reason, RecvStream};
-use http::header::{CONTENT_TYPE, USER_AGENT};
+use http::header::{CONTENT_TYPE, RETRY_AFTER, USER_AGENT};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -29,6 +29,8 @@ const OPEN_TIME: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Bounds the memory of a rejected connection, which no budget covers.
 const STREAMS_MAX: u32 = 16;
+/// The `Retry-After` of a node at a limit.
+const RETRY_AFTER_SECONDS: &str = "1";
 
 /// The user agents of the gRPC libraries in Weft's Java and Rust SDKs. These SDKs recognize a port that requires TLS only by the HTTP/2
 /// error `INADEQUATE_SECURITY`. Other SDKs mistake that error for denied access, and stop waiting for their other nodes.
@@ -89,6 +91,9 @@ impl Rejection {
         let mut response = Response::new(format!("{}\n", self.message()).into());
         *response.status_mut() = self.http_status();
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+        if matches!(self, Rejection::Limit { .. }) {
+            response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static(RETRY_AFTER_SECONDS));
+        }
         response
     }
 }
@@ -137,9 +142,12 @@ async fn respond_until_closed(
 /// library then reports that the server does not use TLS.
 pub(super) async fn send_http1_error(io: Box<dyn Io>, status: StatusCode, message: &str) {
     let bytes = message.len() + 1;
-    let head = format!(
+    let mut head = format!(
         "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-type: text/plain; charset=utf-8\r\ncontent-length: {bytes}\r\n"
     );
+    if status == StatusCode::SERVICE_UNAVAILABLE {
+        head.extend(["retry-after: ", RETRY_AFTER_SECONDS, "\r\n"]);
+    }
     send_and_close(io, format!("{head}\r\n{message}\n").as_bytes()).await;
 }
 

@@ -39,6 +39,6 @@ async fn event_source_retries_at_connection_limit() {
     assert!(stream.starts_with("HTTP/1.1 200") && stream.ends_with("\r\n\r\nretry: 1000\n\n"), "{stream}");
     for request in [get("/v1/topics/t/events", ""), get("/shop/updates", ACCEPTS_STREAM)] {
         let other = exchange(&server, &request).await;
-        assert!(other.starts_with("HTTP/1.1 503"), "{other}");
+        assert!(other.starts_with("HTTP/1.1 503") && other.contains("\r\nretry-after: 1\r\n"), "{other}");
     }
 }

@@ -74,6 +74,7 @@ async fn http_requests_get_503_and_event_sources_retry() {
         let (head, mut body) = response.await.expect("a response").into_parts();
         let body = body.data().await.expect("a body").expect("the stream is not reset");
         assert_eq!(head.status, status);
+        assert_eq!(head.headers.contains_key("retry-after"), status == StatusCode::SERVICE_UNAVAILABLE);
         assert!(String::from_utf8_lossy(&body).contains(text), "{body:?}");
     }
     server.assert_released().await;
