@@ -3,8 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::time::{Instant, sleep};
-use weft_proto::v1::PublishRequest;
+use weft_proto::v1::access_client::AccessClient;
 use weft_proto::v1::events_client::EventsClient;
+use weft_proto::v1::{ListTokensRequest, PublishRequest};
 use weft_sdk::{Ack, Client, ErrorCode, PlacementSettings};
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::{Phase, WorkloadContext};
@@ -164,6 +165,33 @@ fn the_cluster_stays_healthy_while_a_new_node_receives_its_share() {
 }
 
 #[test]
+fn every_shard_has_an_owner_while_replicas_and_leaders_move() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        connect(&shared).await;
+        let mut clusters = Vec::new();
+        for node in 0..3 {
+            clusters.push(shared.connect_pinned(node).await.cluster());
+        }
+        sleep(ms(5_000)).await;
+        shared.phase.send_replace(Phase::Storm);
+
+        let mut has_moved = false;
+        for _ in 0..1_000 {
+            for cluster in &clusters {
+                let status = cluster.status().await?;
+                assert_eq!(status.shards_owned, status.shards_total, "{status:?}");
+                has_moved |= status.moves.is_some();
+            }
+        }
+        let shards = clusters[0].shards().await?;
+        assert!(has_moved && shards.iter().any(|shard| shard.owner == "n4"), "{shards:?}");
+        Ok(())
+    }
+    let faults = vec![(ms(0), Fault::Join { node: 3 })];
+    run_scenario(Plan { nodes: 4, late: 1, shards: 8, ..with_short_logs(7408, faults) }, client);
+}
+
+#[test]
 fn a_rebuilt_cluster_is_unhealthy_until_its_zone_has_replicas_again() {
     async fn client(shared: WorkloadContext) -> turmoil::Result {
         connect(&shared).await;
@@ -242,6 +270,40 @@ fn a_node_with_a_stale_registry_sends_clients_away_until_it_has_caught_up() {
     faults.extend((0..3).map(|voter| (ms(5_000), Fault::Cut { nodes: [voter, 6], lasts: ms(35_000) })));
     let settings = settings(&[("raft.registry_voters_max", "3")]);
     run_scenario(Plan { nodes: 7, late: 4, shards: 1, settings, ..plan(7404, ms(60_000), faults) }, client);
+}
+
+/// Like the previous scenario. The last node never learns of the revocation.
+#[test]
+fn a_node_with_a_stale_registry_rejects_a_revoked_token() {
+    async fn client(shared: WorkloadContext) -> turmoil::Result {
+        let admin = shared.connect_with_retry(0).await;
+        eventually("the role is granted", async || admin.access().grant("admin", "bob").await.ok()).await;
+        let made = admin.access().create_token("bob", Vec::new(), None).await?;
+        shared.phase.send_replace(Phase::Storm);
+        sleep(ms(4_000)).await;
+        let access = AccessClient::new(channel(&shared.servers[6]).await?);
+        let list = async || {
+            let mut request = tonic::Request::new(ListTokensRequest::default());
+            let bearer = format!("Bearer {}", made.text).parse().expect("a token is ASCII");
+            request.metadata_mut().insert("authorization", bearer);
+            access.clone().list_tokens(request).await
+        };
+        list().await?;
+
+        sleep(ms(2_000)).await;
+        admin.access().revoke_token(&made.token.clone().unwrap_or_default().id, false).await?;
+        sleep(ms(20_000)).await;
+        let error = list().await.expect_err("n7 is stale");
+        assert!(error.message().contains("registry is stale"), "{error}");
+        let is_revoked = async || list().await.err().filter(|error| error.code() == tonic::Code::Unauthenticated);
+        eventually("n7 learns of the revocation", is_revoked).await;
+        Ok(())
+    }
+    let mut faults: Vec<_> = (3..7).map(|node| (ms(0), Fault::Join { node })).collect();
+    faults.extend((0..3).map(|voter| (ms(5_000), Fault::Cut { nodes: [voter, 6], lasts: ms(35_000) })));
+    let settings = settings(&[("raft.registry_voters_max", "3")]);
+    let plan = Plan { enforces_access: true, ..plan(7409, ms(60_000), faults) };
+    run_scenario(Plan { nodes: 7, late: 4, shards: 1, settings, ..plan }, client);
 }
 
 /// n4 is too old for the cluster. It is restarted while the registry has no quorum to reject it.

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use super::*;
-use crate::frame;
 
 fn journal_files(disk: &MemoryDisk) -> Vec<PathBuf> {
     disk.files().into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "wal")).collect()
@@ -148,9 +147,9 @@ fn a_flipped_payload_bit_spares_the_other_groups_of_its_frame() {
         let disk = MemoryDisk::default();
         write_two(&disk);
         run_process(&disk, &small(), async |storage, _, _| {
-            let records = [(1, "shared one"), (2, "shared two")]
-                .map(|(group, payload)| frame::Record::with(frame::Kind::Entry, group, 3, 1, payload.into()));
-            storage.inner.journal.write(None, records.into()).await.unwrap();
+            let [one, two] = [1, 2].map(|group| storage.log(RaftGroup(group)).unwrap());
+            let first = append(&one, vec![entry(1, 3, b"shared one")]);
+            tokio::try_join!(first, append(&two, vec![entry(1, 3, b"shared two")])).unwrap();
         });
         if !is_last_frame {
             run_process(&disk, &small(), async |storage, _, _| {
@@ -158,6 +157,7 @@ fn a_flipped_payload_bit_spares_the_other_groups_of_its_frame() {
             });
         }
         let (path, position) = find(&disk, b"shared two");
+        assert_eq!(find(&disk, b"shared one"), (path.clone(), position - 10), "both are in one frame");
         disk.flip_bit(&path, position, 0);
 
         // The entry survives restarts, before and after a checkpoint.
