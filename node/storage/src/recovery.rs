@@ -115,11 +115,14 @@ impl LoadedDirectory {
         let mut corrupt = 0;
         let mut corrupt_groups_known = true;
         let mut last_corrupt = 0;
+        // The header CRC of the previous frame, if only its payloads are damaged. The next frame may be from a later start.
+        let mut corrupt_crc = None;
         for (lsn, event) in events {
             match event {
                 ScannedFrame::Corrupt(groups) => {
                     (corrupt, last_corrupt) = (corrupt + 1, lsn);
                     corrupt_groups_known &= groups.is_some();
+                    corrupt_crc = None;
                     self.damage(&format!("journal frame {lsn} does not match its CRC"), groups.as_deref());
                     if let Some(damaged) = groups
                         && let Some((slot, frame)) = remains.iter().find(|(_, frame)| frame.lsn == lsn)
@@ -127,11 +130,12 @@ impl LoadedDirectory {
                         let (last_lsn, last_crc) = self.last;
                         let follows = frame.prev_crc == last_crc || corrupt_groups_known && lsn - last_lsn == corrupt;
                         self.replay_intact_groups(*slot, frame, &damaged, follows);
+                        corrupt_crc = follows.then_some(frame.crc);
                     }
                 }
                 ScannedFrame::Frame(slot, frame) => {
                     let (last_lsn, last_crc) = self.last;
-                    let chained = frame.prev_crc == last_crc;
+                    let chained = [corrupt_crc.take(), Some(last_crc)].contains(&Some(frame.prev_crc));
                     let explained = corrupt > 0 && corrupt_groups_known && frame.lsn - last_lsn == corrupt + 1;
                     if !chained && !explained {
                         self.damage(&format!("journal frames between {last_lsn} and {lsn} are missing"), None);
