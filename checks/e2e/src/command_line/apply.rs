@@ -38,8 +38,6 @@ pub(super) async fn round_trip() -> Result<()> {
     let run = |words: &[&str]| weft(&[&["--server", node], words].concat());
     let mut file = String::new();
     repository_file("cli/client/src/apply/all_kinds.toml")?.read_to_string(&mut file)?;
-    // The fixture also serves feature level 3. From level 4 on, an export states that a split falls back.
-    let file = file.replace("\nheader_routes = ", "\nsplit_fallback = true\nheader_routes = ");
     let objects = file.lines().filter(|line| line.starts_with("[[")).count();
 
     ensure!(change_count(&apply(node, &file, &["--dry-run"])?)? == objects, "a dry run does not list every object");
