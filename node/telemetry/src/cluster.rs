@@ -22,6 +22,7 @@ pub struct ClusterMetrics {
     moves_blocked: Gauge,
     replicas_behind: Gauge,
     reached_limits: Gauge,
+    last_backup_seconds: Gauge,
     read_only: Gauge,
     mirrors: Gauge,
     mirrors_stopped: Gauge,
@@ -79,6 +80,11 @@ impl ClusterMetrics {
             "Number of capacity limits that any node has reached in the last 10 minutes",
             &self.reached_limits,
         );
+        gauge(
+            "weft_cluster_last_backup_timestamp_seconds",
+            "Unix time at which the last full backup was completed, or 0 if there has been none",
+            &self.last_backup_seconds,
+        );
         gauge("weft_cluster_read_only", "1 if a switch to a standby restricts writes, otherwise 0", &self.read_only);
         gauge("weft_cluster_mirrors", "Number of mirrors into the cluster that are not promoted", &self.mirrors);
         gauge(
@@ -111,6 +117,7 @@ impl ClusterMetrics {
         self.moves_blocked.set(moves.blocked.into());
         self.replicas_behind.set(status.replicas_behind.into());
         self.reached_limits.set(i64::try_from(status.limits_reached.len()).unwrap_or(i64::MAX));
+        self.last_backup_seconds.set(status.last_backup_ms / 1_000);
 
         let mirrors = || status.mirrors.iter().filter(|mirror| mirror.phase() != MirrorPhase::Promoted);
         self.read_only.set((status.write_mode() != WriteMode::Unspecified).into());

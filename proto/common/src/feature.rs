@@ -194,4 +194,6 @@ features! {
     GroupLimits = 6,
     /// A group's running and retrying events can be listed, retried at once and dead-lettered.
     PendingEvents = 6,
+    /// The registry records the time of the last full backup.
+    BackupTimes = 6,
 }

@@ -129,6 +129,7 @@ pub const UNROUTED_METHODS: &[(&str, &str)] = &[
     ("Backups/ReadCut", "a step of a backup: use `weft backup`"),
     ("Backups/HoldRetention", "a step of a backup: use `weft backup`"),
     ("Backups/ExportTokens", "a step of a backup: use `weft backup`"),
+    ("Backups/RecordBackup", "a step of a backup: use `weft backup`"),
     ("Backups/RestoreTokens", "a step of a restore: use `weft backup`"),
     ("Backups/RestoreHistories", "a step of a restore: use `weft backup`"),
     ("Backups/RestoreTopic", "a step of a restore: use `weft backup`"),

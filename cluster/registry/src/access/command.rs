@@ -57,6 +57,7 @@ pub fn required_permission<'a>(registry: &'a State, command: &'a Command) -> Opt
         | Command::ObserversSeen(_)
         | Command::MarkTopic(_)
         | Command::RestoreTokens(_)
+        | Command::RecordBackup(_)
         | Command::ChangeMirror(_)
         | Command::SetWriteMode(_)
         | Command::BytesStored(_)
@@ -132,6 +133,7 @@ pub fn audit_action(command: &Command) -> &'static str {
         Command::GrantRole(it) if it.undo => "take role",
         Command::GrantRole(_) => "grant role",
         Command::RestoreTokens(_) => "restore tokens",
+        Command::RecordBackup(_) => "record backup",
         Command::ChangeMirror(it) if matches!(it.change, Some(Change::Promote(_))) => "promote mirror",
         Command::ChangeMirror(it) if matches!(it.change, Some(Change::Delete(_))) => "delete mirror",
         Command::ChangeMirror(_) => "change mirror",

@@ -239,6 +239,7 @@ pub fn summary(
         placement: Some(view.registry.placement_settings()),
         warnings,
         shards_zone_dependent: zones.dependent_shards,
+        last_backup_ms: view.registry.last_backup().0,
     }
 }
 

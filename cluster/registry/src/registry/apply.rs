@@ -133,6 +133,10 @@ impl State {
             Command::ConfigureTopic(command) => self.configure_topic(command),
             Command::MarkTopic(command) => self.mark_topic(command),
             Command::RestoreTokens(command) => self.restore_tokens(command),
+            Command::RecordBackup(_) => {
+                self.last_backup = self.log_time;
+                DONE
+            }
             Command::ChangeMirror(command) => self.change_mirror(command),
             Command::SetWriteMode(command) => self.set_write_mode(command.mode(), command.switch_id.as_ref()),
             Command::DeleteTopic(command) => self.delete_topic(command),

@@ -135,6 +135,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::SetWriteMode(set) if set.switch_id.is_some() => Feature::WriteModeOwner.level(),
         Command::ChangeMirror(_) | Command::SetWriteMode(_) => Feature::Mirrors.level(),
         Command::RestoreTokens(_) => Feature::ConsistentCuts.level(),
+        Command::RecordBackup(_) => Feature::BackupTimes.level(),
         Command::MarkTopic(mark) if mark.histories.is_some() => Feature::ConsistentCuts.level(),
         Command::MarkTopic(_) => Feature::TopicRules.level(),
         Command::DeclareService(_) => Feature::DeclaredServices.level(),

@@ -133,6 +133,7 @@ pub struct State {
     kafka_brokers: OrdMap<String, Arc<KafkaBrokerRecord>>,
     recent_outcomes: recent_outcomes::RecentOutcomes,
     history: history::History,
+    last_backup: Millis,
     mirrors: OrdMap<String, Arc<weft_proto::v1::MirrorStatus>>,
     write_mode: weft_proto::internal::v1::WriteModeRecord,
     write_mode_owner: Option<weft_proto::v1::SwitchId>,
@@ -158,6 +159,11 @@ impl State {
     /// The cluster's ID, or 0 before bootstrap.
     pub fn cluster_id(&self) -> u64 {
         self.cluster_id
+    }
+
+    /// When the last full backup was completed, or 0 if none has been recorded.
+    pub fn last_backup(&self) -> Millis {
+        self.last_backup
     }
 
     /// The cluster's feature level, or 0 before bootstrap.

@@ -2,6 +2,7 @@
 
 mod access;
 mod answered;
+mod backups;
 mod features;
 mod formats;
 mod group_limits;

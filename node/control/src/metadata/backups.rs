@@ -157,6 +157,21 @@ impl BackupAdmin {
         })
     }
 
+    /// Records that a full backup has just been completed.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` or `FEATURE_LEVEL`.
+    pub fn record_backup<'a>(
+        &'a self,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Result<v1::RecordBackupResponse, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            let record = Command::RecordBackup(v1::RecordBackupRequest {});
+            self.store.change(caller, record).await.map(|_| v1::RecordBackupResponse {})
+        })
+    }
+
     async fn check_level_5_admin(&self, caller: &Caller) -> Result<(), v1::Error> {
         self.store.settled()?;
         self.store.check(caller, Permission::Admin, Resource::Cluster)?;

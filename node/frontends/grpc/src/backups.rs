@@ -57,6 +57,10 @@ impl backups_server::Backups for BackupsService {
         self.0.restore_tokens(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
+    async fn record_backup(&self, request: Request<v1::RecordBackupRequest>) -> RpcResult<v1::RecordBackupResponse> {
+        self.0.record_backup(&caller(&request)).await.map(Response::new).map_err(status)
+    }
+
     async fn change_mirror(&self, request: Request<v1::ChangeMirrorRequest>) -> RpcResult<v1::ChangeMirrorResponse> {
         self.0.change_mirror(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
