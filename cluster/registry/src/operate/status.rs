@@ -240,6 +240,7 @@ pub fn summary(
         warnings,
         shards_zone_dependent: zones.dependent_shards,
         last_backup_ms: view.registry.last_backup().0,
+        audit_topic: view.audit_topic.to_string(),
     }
 }
 
