@@ -75,6 +75,16 @@ pub(crate) async fn restore_tokens(client: &Client, request: v1::SavedTokens) ->
         .map(drop)
 }
 
+/// Records that a full backup has just been completed. Requires feature level 6.
+pub(crate) async fn record_backup(client: &Client) -> Result<(), Error> {
+    let request = v1::RecordBackupRequest {};
+    client
+        .backups()
+        .call("record a backup", request, |mut rpc, request| async move { rpc.record_backup(request).await })
+        .await
+        .map(drop)
+}
+
 /// Changes or reads a mirror.
 pub(crate) async fn change_mirror(
     client: &Client,

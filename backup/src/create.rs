@@ -20,7 +20,7 @@ use crate::manifest::{BackupSummary, Manifest, Partition, Topic};
 use crate::partition::PartitionBackup;
 use crate::reader::PartitionReader;
 use crate::retention_hold::RetentionHold;
-use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, WaitNotice, location};
+use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, WaitNotice, api, location};
 
 /// The result of [`create`].
 #[derive(Clone, Debug)]
@@ -74,12 +74,21 @@ pub async fn create(
         level: status.feature_level,
         overtaken: Vec::new(),
         warnings: Vec::new(),
+        snapshot_ms: 0,
         written: 0,
     };
     let report = Box::pin(run.complete(&lock)).await;
     lock.release().await;
 
     let mut report = report?;
+    if options.topics.is_empty()
+        && status.feature_level >= Feature::BackupTimes.level()
+        && let Err(error) = api::record_backup(client).await
+    {
+        report
+            .warnings
+            .push(format!("the cluster has not recorded this backup, so WeftBackupTooOld may fire: {error}"));
+    }
     for mirror in status.mirrors.iter().filter(|mirror| mirror.phase() != MirrorPhase::Promoted) {
         report.warnings.push(format!(
             "the cluster is a standby, so the backup lacks the groups, delayed events, schedules, handlers and services that \
@@ -101,6 +110,8 @@ struct BackupRun<'a> {
     /// The topic at which each earlier cut failed. These are copied first.
     overtaken: Vec<String>,
     warnings: Vec<String>,
+    /// See `BackupSummary::snapshot_ms`.
+    snapshot_ms: u64,
     written: u64,
 }
 
@@ -116,9 +127,8 @@ impl BackupRun<'_> {
             None => self.copy(None, None).await?,
         };
 
-        let (head, text) = manifest.write(&id, created_ms, &self.cluster);
-        lock.check()?;
-        self.location.finish(&id, text).await?;
+        let (head, text) = manifest.write(&id, created_ms, self.snapshot_ms, &self.cluster);
+        lock.while_held(self.location.finish(&id, text)).await?;
         Ok(BackupReport { head, written: self.written, warnings: self.warnings })
     }
 
@@ -169,6 +179,7 @@ impl BackupRun<'_> {
         if let Some(mut cut) = cut {
             described.iter_mut().try_for_each(|snapshot| cut.rewind(snapshot))?;
         }
+        self.snapshot_ms = unix_ms(SystemTime::now());
         let delayed: u64 = described.iter().flat_map(|topic| &topic.pending).map(|pending| pending.delayed).sum();
         self.warnings.extend((!exports && delayed > 0).then(|| {
             format!(
@@ -301,10 +312,15 @@ pub(crate) fn is_id(name: &str) -> bool {
 /// Returns a new ID, made of the current time and a random suffix, and that time as Unix time in milliseconds.
 pub(crate) fn new_id() -> (String, u64) {
     let now = SystemTime::now();
-    let since = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let date = humantime::format_rfc3339_seconds(now).to_string().replace([':', '-'], "");
     let chance = random() & 0xffff;
-    (format!("{date}-{chance:04x}"), u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    (format!("{date}-{chance:04x}"), unix_ms(now))
+}
+
+/// Converts a time to Unix time in milliseconds.
+pub(crate) fn unix_ms(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns a random number that is not suitable for secrets.

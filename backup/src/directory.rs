@@ -22,7 +22,7 @@ pub(crate) fn open(path: PathBuf, make: bool) -> Result<Stores, Error> {
     }
     let store = LocalFileSystem::new_with_prefix(&path).map_err(|error| unusable(explained(&error)))?;
     let store = Arc::new(store.with_fsync(true));
-    Ok(Stores { reader: store.clone(), writer: store, encoded: None, directory: Some(path) })
+    Ok(Stores { reader: store.clone(), writer: store, encoded: None, directory: Some(path), retries: None })
 }
 
 /// Creates the directories of a location. Restricting them also protects temporary files, and the backups of earlier releases.

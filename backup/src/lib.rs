@@ -35,6 +35,7 @@ mod manifest;
 mod message;
 pub mod mirror;
 mod object;
+mod outage;
 mod outputs;
 mod partition;
 mod prune;
@@ -53,6 +54,7 @@ pub use location::BackupLocation;
 pub use manifest::BackupSummary;
 pub use prune::{PruneOptions, PruneReport, prune};
 pub use reader::WaitNotice;
+pub use restore::pause::PausedWork;
 pub use restore::{RestoreOptions, RestoreReport, restore};
 pub use verify::{CorruptObject, VerifyReport, loss_warnings, verify};
 

@@ -1,6 +1,7 @@
 //! A backup location: a directory, or a prefix in an S3 bucket.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -14,7 +15,8 @@ use crate::create::is_id;
 use crate::error::Error;
 use crate::manifest::{BackupSummary, HEAD_BYTES_MAX, Manifest};
 use crate::object::Object;
-use crate::{directory, run_blocking, s3};
+use crate::outage::{OutageRetries, is_full};
+use crate::{WaitNotice, directory, run_blocking, s3};
 
 /// The directory of the manifests.
 const BACKUPS: &str = "backups";
@@ -26,10 +28,17 @@ pub(crate) const LOCKS: &str = "locks";
 const MANIFEST: &str = ".json";
 
 /// A backup location. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct BackupLocation {
     stores: Stores,
     url: Arc<str>,
+    on_wait: Option<WaitNotice>,
+}
+
+impl fmt::Debug for BackupLocation {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_tuple("BackupLocation").field(&self.url).finish()
+    }
 }
 
 /// The object stores through which a location is accessed.
@@ -41,6 +50,15 @@ pub(crate) struct Stores {
     pub(crate) encoded: Option<Arc<dyn ObjectStore>>,
     /// The path of a local directory, which is listed directly.
     pub(crate) directory: Option<PathBuf>,
+    /// Set for a store that is reached over the network.
+    pub(crate) retries: Option<Arc<OutageRetries>>,
+}
+
+/// The result of a write that the store has answered.
+pub(crate) enum PutOutcome {
+    Stored,
+    /// A quota or the disk has no space left.
+    Full(Error),
 }
 
 /// The path of a file below the listed directory, with `/` as the separator, and its size in bytes.
@@ -67,21 +85,37 @@ impl BackupLocation {
             // A new backup must not depend on objects under another prefix.
             stores.encoded = None;
         }
-        Ok(BackupLocation { stores, url: url.into() })
+        Ok(BackupLocation { stores, url: url.into(), on_wait: None })
+    }
+
+    /// Sets the receiver of notices about an outage of the store. An operation on S3 is retried for two minutes.
+    pub fn with_notices(self, on_wait: WaitNotice) -> BackupLocation {
+        BackupLocation { on_wait: Some(on_wait), ..self }
     }
 
     /// Returns an empty location in this process's memory, for tests.
     pub fn in_memory() -> BackupLocation {
         let store = Arc::new(object_store::memory::InMemory::new());
         BackupLocation {
-            stores: Stores { reader: store.clone(), writer: store, encoded: None, directory: None },
+            stores: Stores { reader: store.clone(), writer: store, encoded: None, directory: None, retries: None },
             url: "memory".into(),
+            on_wait: None,
         }
     }
 
     /// Returns the location without the backups that can only be read.
     pub(crate) fn writable(&self) -> BackupLocation {
-        BackupLocation { stores: Stores { encoded: None, ..self.stores.clone() }, url: self.url.clone() }
+        BackupLocation { stores: Stores { encoded: None, ..self.stores.clone() }, ..self.clone() }
+    }
+
+    async fn retried<T, F>(&self, operation: impl Fn() -> F) -> object_store::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>>,
+    {
+        match &self.stores.retries {
+            Some(retries) => retries.run(self.on_wait.as_ref(), operation).await,
+            None => operation().await,
+        }
     }
 
     fn failed(&self, doing: &str, error: &dyn std::error::Error) -> Error {
@@ -108,7 +142,7 @@ impl BackupLocation {
     /// Returns the summary of a backup.
     pub(crate) async fn head(&self, id: &str) -> Result<BackupSummary, Error> {
         let path = manifest(id);
-        match self.stores.reader.get_range(&path, 0..HEAD_BYTES_MAX).await {
+        match self.retried(|| self.stores.reader.get_range(&path, 0..HEAD_BYTES_MAX)).await {
             Ok(begin) => BackupSummary::read(id, &begin),
             // It may be under the encoded prefix.
             Err(object_store::Error::NotFound { .. }) => self.manifest(id).await.map(|(head, _)| head),
@@ -158,9 +192,10 @@ impl BackupLocation {
             let path = root.join(prefix);
             return run_blocking(move || directory::list(&path)).await.map_err(|error| self.failed(&doing, &error));
         }
-        let mut files = list(&*self.stores.reader, prefix).await.map_err(|error| self.failed(&doing, &error))?;
+        let files = self.retried(|| list(&*self.stores.reader, prefix)).await;
+        let mut files = files.map_err(|error| self.failed(&doing, &error))?;
         if let Some(encoded) = &self.stores.encoded {
-            match list(&**encoded, prefix).await {
+            match self.retried(|| list(&**encoded, prefix)).await {
                 Ok(older) => files.extend(older),
                 // The credentials may be limited to the prefix as it is written.
                 Err(_) if !files.is_empty() => {}
@@ -195,7 +230,7 @@ impl BackupLocation {
 
     /// Returns when a file was last written, as Unix time in milliseconds by the store's clock, or `None` if it does not exist.
     pub(crate) async fn modified_ms(&self, path: &Path) -> Result<Option<i64>, Error> {
-        match self.stores.reader.head(path).await {
+        match self.retried(|| self.stores.reader.head(path)).await {
             Ok(file) => Ok(Some(file.last_modified.timestamp_millis())),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(self.failed(&format!("read {path}"), &error)),
@@ -204,7 +239,7 @@ impl BackupLocation {
 
     /// Deletes a file if it exists.
     pub(crate) async fn delete(&self, path: &Path) -> Result<(), Error> {
-        match self.stores.writer.delete(path).await {
+        match self.retried(|| self.stores.writer.delete(path)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.failed(&format!("delete {path}"), &error)),
         }
@@ -212,22 +247,32 @@ impl BackupLocation {
 
     /// Returns an object's content, or `None` if it does not exist.
     pub(crate) async fn get(&self, path: &Path) -> Result<Option<Bytes>, Error> {
-        let mut content = get(&*self.stores.reader, path).await;
+        let mut content = self.retried(|| get(&*self.stores.reader, path)).await;
         if let (Ok(None), Some(encoded)) = (&content, &self.stores.encoded) {
-            content = get(&**encoded, path).await;
+            content = self.retried(|| get(&**encoded, path)).await;
         }
         content.map_err(|error| self.failed(&format!("read {path}"), &error))
     }
 
     /// Writes an object atomically. On a disk, it is synced.
     pub(crate) async fn put(&self, path: &Path, bytes: Bytes) -> Result<(), Error> {
-        let put = self.stores.writer.put(path, bytes.into()).await;
-        put.map_err(|error| self.failed(&format!("write {path}"), &error))?;
+        match self.put_unless_full(path, bytes).await? {
+            PutOutcome::Stored => Ok(()),
+            PutOutcome::Full(error) => Err(error),
+        }
+    }
+
+    /// Like [`Self::put`], for a caller that can continue in a full store.
+    pub(crate) async fn put_unless_full(&self, path: &Path, bytes: Bytes) -> Result<PutOutcome, Error> {
+        if let Err(error) = self.retried(|| self.stores.writer.put(path, bytes.clone().into())).await {
+            let failure = self.failed(&format!("write {path}"), &error);
+            return if is_full(&error) { Ok(PutOutcome::Full(failure)) } else { Err(failure) };
+        }
         if let Some(root) = &self.stores.directory {
             let file = root.join(path.as_ref());
             run_blocking(move || directory::deny_others(&file)).await;
         }
-        Ok(())
+        Ok(PutOutcome::Stored)
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Each writes a lock file and then looks for the other's, so at least one of them sees the other. The prune then stops, and the backup
 //! waits for that. A file that is not rewritten expires by the store's clock, so a killed process needs no cleanup.
+//! A held lock is empty. An owner that may not delete its file releases the lock by writing to it.
 
 use std::time::{Duration, SystemTime};
 
@@ -11,13 +12,17 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::create::{new_id, random};
+use crate::create::{new_id, random, unix_ms};
 use crate::error::Error;
-use crate::location::LOCKS;
+use crate::location::{LOCKS, PutOutcome};
 use crate::{BackupLocation, WaitNotice};
 
 const POLL_PAUSE: Duration = Duration::from_secs(1);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The content of a released lock that could not be deleted.
+const RELEASED: &[u8] = b"released\n";
+/// S3 rejects the requests of a client whose clock differs from its own by more than this.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Clone, Copy)]
 pub(crate) enum LockKind {
@@ -56,39 +61,55 @@ pub(crate) struct LocationLock {
     renewals: AbortOnDropHandle<()>,
 }
 
+/// The result of an attempt to write a lock file.
+pub(crate) enum LockOutcome {
+    Held(LocationLock),
+    /// The store has no space even for an empty file.
+    Full(Error),
+}
+
 impl LocationLock {
     pub(crate) async fn acquire(location: &BackupLocation, kind: LockKind) -> Result<LocationLock, Error> {
+        match LocationLock::acquire_unless_full(location, kind).await? {
+            LockOutcome::Held(lock) => Ok(lock),
+            LockOutcome::Full(error) => Err(error),
+        }
+    }
+
+    pub(crate) async fn acquire_unless_full(location: &BackupLocation, kind: LockKind) -> Result<LockOutcome, Error> {
         let path = Path::from(format!("{LOCKS}/{}{:016x}{}", new_id().0, random(), kind.extension()));
         let (validity, valid_until) = watch::channel(SystemTime::now() + kind.validity());
-        location.put(&path, Bytes::new()).await?;
+        if let PutOutcome::Full(error) = location.put_unless_full(&path, Bytes::new()).await? {
+            return Ok(LockOutcome::Full(error));
+        }
         let renewals = AbortOnDropHandle::new(tokio::spawn(renew(location.clone(), path.clone(), kind, validity)));
-        Ok(LocationLock { location: location.clone(), path, valid_until, renewals })
+        Ok(LockOutcome::Held(LocationLock { location: location.clone(), path, valid_until, renewals }))
     }
 
     /// Checks that the lock has been held without interruption.
-    pub(crate) fn check(&self) -> Result<(), Error> {
+    fn check(&self) -> Result<(), Error> {
         if SystemTime::now() < *self.valid_until.borrow() { Ok(()) } else { Err(self.lost()) }
     }
 
-    /// Deletes a file. No attempt is made after the lock may have been lost.
-    pub(crate) async fn delete(&self, path: &Path) -> Result<(), Error> {
-        let left = self.valid_until.borrow().duration_since(SystemTime::now()).map_err(|_| self.lost())?;
-        let timed_out = |_| Error::Location(format!("deleting {path} timed out; run the command again"));
-        timeout(left, self.location.delete(path)).await.map_err(timed_out)?
+    /// Runs an operation on the location. No attempt is made after the lock may have been lost.
+    pub(crate) async fn while_held(&self, operation: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+        let mut operation = std::pin::pin!(operation);
+        loop {
+            let left = self.valid_until.borrow().duration_since(SystemTime::now()).map_err(|_| self.lost())?;
+            if let Ok(outcome) = timeout(left.max(Duration::from_millis(1)), &mut operation).await {
+                return outcome;
+            }
+        }
     }
 
-    /// Whether a lock of the other kind is held. Deletes expired ones.
+    /// Whether a lock of the other kind is held. Deletes expired and released ones.
     pub(crate) async fn sees(&self, kind: LockKind) -> Result<bool, Error> {
-        for (name, _) in self.location.list(LOCKS).await?.iter().filter(|(name, _)| name.ends_with(kind.extension())) {
-            let now_ms = self.location.modified_ms(&self.path).await?.ok_or_else(|| self.lost())?;
-            let path = Path::from(format!("{LOCKS}/{name}"));
-            if self
-                .location
-                .modified_ms(&path)
-                .await?
-                .is_some_and(|renewed_ms| now_ms - renewed_ms < kind.expiry().as_millis() as i64)
-            {
-                return Ok(true);
+        for (path, bytes) in lock_files(&self.location, kind).await? {
+            if bytes == 0 {
+                let now_ms = self.location.modified_ms(&self.path).await?.ok_or_else(|| self.lost())?;
+                if is_renewed_since(&self.location, &path, now_ms - kind.expiry().as_millis() as i64).await? {
+                    return Ok(true);
+                }
             }
             // A backup's credentials need not allow deletions.
             let _ = self.location.delete(&path).await;
@@ -111,10 +132,12 @@ impl LocationLock {
         Ok(())
     }
 
-    /// Deletes the file. If that fails, it expires.
+    /// Deletes the file, or else marks it as released. If both fail, it expires.
     pub(crate) async fn release(self) {
         drop(self.renewals);
-        let _ = timeout(RELEASE_TIMEOUT, self.location.delete(&self.path)).await;
+        if let Ok(Err(_)) = timeout(RELEASE_TIMEOUT, self.location.delete(&self.path)).await {
+            let _ = timeout(RELEASE_TIMEOUT, self.location.put(&self.path, Bytes::from_static(RELEASED))).await;
+        }
     }
 
     fn lost(&self) -> Error {
@@ -123,6 +146,27 @@ impl LocationLock {
             self.path
         ))
     }
+}
+
+/// Whether a backup may hold a lock. Without a file of its own, the caller cannot read the store's clock, and has to use its own.
+pub(crate) async fn backup_may_be_running(location: &BackupLocation) -> Result<bool, Error> {
+    let since_ms = unix_ms(SystemTime::now() - LockKind::Backup.expiry() - CLOCK_SKEW_MAX).cast_signed();
+    for (path, bytes) in lock_files(location, LockKind::Backup).await? {
+        if bytes == 0 && is_renewed_since(location, &path, since_ms).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the path and the size of each lock file of a kind.
+async fn lock_files(location: &BackupLocation, kind: LockKind) -> Result<Vec<(Path, u64)>, Error> {
+    let files = location.list(LOCKS).await?.into_iter().filter(|(name, _)| name.ends_with(kind.extension()));
+    Ok(files.map(|(name, bytes)| (Path::from(format!("{LOCKS}/{name}")), bytes)).collect())
+}
+
+async fn is_renewed_since(location: &BackupLocation, path: &Path, since_ms: i64) -> Result<bool, Error> {
+    Ok(location.modified_ms(path).await?.is_some_and(|renewed_ms| renewed_ms > since_ms))
 }
 
 async fn renew(location: BackupLocation, path: Path, kind: LockKind, valid_until: watch::Sender<SystemTime>) {

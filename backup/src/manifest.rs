@@ -1,6 +1,6 @@
 //! The manifest of a backup: two lines of JSON, a summary and the full contents.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -28,6 +28,9 @@ pub struct BackupSummary {
     pub id: String,
     /// The creation time, as Unix time in milliseconds.
     pub created_ms: u64,
+    /// When its positions and definitions had been read, as Unix time in milliseconds. Release 5 did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) snapshot_ms: Option<u64>,
     /// The Weft version that created it.
     pub version: String,
     /// The source cluster's ID, in hex.
@@ -123,6 +126,9 @@ pub(crate) struct Partition {
     /// Its delayed events.
     #[serde(default)]
     pub(crate) delayed: Vec<Object>,
+    /// The numbers of the delayed events that a restore omits, because it has added their deliveries from a later backup.
+    #[serde(skip)]
+    pub(crate) delivered: BTreeSet<u64>,
     /// The offsets of acked events that await redelivery, by the ID of their group.
     #[serde(default)]
     pub(crate) redeliveries: BTreeMap<u32, Vec<u64>>,
@@ -217,13 +223,14 @@ impl Topic {
 
 impl Manifest {
     /// Returns the summary and the encoded manifest.
-    pub(crate) fn write(&self, id: &str, created_ms: u64, cluster: &str) -> (BackupSummary, Vec<u8>) {
+    pub(crate) fn write(&self, id: &str, created_ms: u64, snapshot_ms: u64, cluster: &str) -> (BackupSummary, Vec<u8>) {
         let body = serde_json::to_string(self).expect("it has a JSON form");
         let objects = || self.topics.iter().flat_map(Topic::objects).map(|(_, object)| object);
         let head = BackupSummary {
             format: self.format(),
             id: id.to_owned(),
             created_ms,
+            snapshot_ms: Some(snapshot_ms),
             version: weft_common::version().to_owned(),
             cluster: cluster.to_owned(),
             topics: self.topics.len(),
@@ -296,8 +303,15 @@ mod tests {
     use super::*;
 
     fn manifest() -> Manifest {
-        let object =
-            |first, end| Object { first, end, missing: 0, term: 1, index: end, bytes: 100, sha256: "ab".into() };
+        let object = |first, end| Object {
+            first,
+            end,
+            term: 1,
+            index: end,
+            bytes: 100,
+            sha256: "ab".into(),
+            ..Object::default()
+        };
         let partitions = vec![
             Partition { end: 20, objects: vec![object(0, 10), object(10, 20)], ..Partition::default() },
             Partition { end: 5, objects: vec![object(3, 5)], ..Partition::default() },
@@ -308,7 +322,7 @@ mod tests {
 
     #[test]
     fn manifest_round_trips_and_detects_corruption() {
-        let (head, text) = manifest().write("b1", 5, "c0ffee");
+        let (head, text) = manifest().write("b1", 5, 6, "c0ffee");
         assert_eq!((head.topics, head.events, head.bytes), (1, 22, 300));
         let first = text.iter().position(|byte| *byte == b'\n').expect("two lines");
         assert!((first as u64) < HEAD_BYTES_MAX);
@@ -345,7 +359,7 @@ mod tests {
             let roles = vec![write(&Role { methods, ..Role::default() })];
             let services = vec![write(&Service { policies, ..Service::default() })];
             let cluster = Some(Cluster { roles, services, ..Cluster::default() });
-            Manifest { cluster, ..manifest() }.write("b1", 5, "c0ffee").0.format
+            Manifest { cluster, ..manifest() }.write("b1", 5, 6, "c0ffee").0.format
         };
         assert_eq!(format(Vec::new(), Vec::new()), 1);
         assert_eq!(format(vec!["Get".into()], Vec::new()), 2);
@@ -356,7 +370,7 @@ mod tests {
     fn an_object_with_gaps_raises_the_format() {
         let mut manifest = manifest();
         manifest.topics[0].partitions[0].objects[0].missing = 4;
-        let (head, text) = manifest.write("b1", 5, "c0ffee");
+        let (head, text) = manifest.write("b1", 5, 6, "c0ffee");
         assert_eq!((head.format, head.events), (3, 18));
         assert_eq!(String::from_utf8_lossy(&text).matches(r#""missing":"#).count(), 1);
     }
@@ -382,6 +396,16 @@ mod tests {
         let read: Topic = serde_json::from_value(topic.clone()).expect("a topic");
         assert_eq!(read.kafka_groups["a \"b\""][1], KafkaOffset { partition: 1, offset: 4, metadata: "m".into() });
         assert_eq!(serde_json::to_value(&read).expect("it has a JSON form"), topic);
+    }
+
+    #[test]
+    fn the_snapshot_time_is_optional_and_has_a_fixed_form() {
+        let line = r#"{"format":1,"id":"b1","created_ms":5,"snapshot_ms":6,"version":"0.6.0","cluster":"c0ffee","topics":0,"events":0,"bytes":0,"sha256":""}"#;
+        let head = BackupSummary::read("b1", line.as_bytes()).expect("a summary");
+        assert_eq!(head.snapshot_ms, Some(6));
+        assert_eq!(serde_json::to_string(&head).expect("it has a JSON form"), line);
+        let release_5 = line.replace(r#""snapshot_ms":6,"#, "");
+        assert_eq!(BackupSummary::read("b1", release_5.as_bytes()).expect("a summary").snapshot_ms, None);
     }
 
     #[test]

@@ -22,6 +22,9 @@ pub(crate) struct Object {
     pub(crate) index: u64,
     pub(crate) bytes: u64,
     pub(crate) sha256: String,
+    /// Set if a restore uses only a part of a stored object. The offsets above then describe that part.
+    #[serde(skip)]
+    pub(crate) part_of: Option<Box<Object>>,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -34,6 +37,20 @@ impl Object {
         self.index > 0
     }
 
+    /// Returns the object that the location holds.
+    pub(crate) fn stored(&self) -> &Object {
+        self.part_of.as_deref().unwrap_or(self)
+    }
+
+    /// Returns the part of the object that has `batches`, which follow each other in it. `None` if there are none.
+    pub(crate) fn part(&self, batches: &[Batch]) -> Option<Object> {
+        let first = batches.first()?.header().base_offset;
+        let end = batches.last()?.header().end_offset();
+        let events: u64 = batches.iter().map(|batch| u64::from(batch.count())).sum();
+        let stored = self.stored().clone();
+        Some(Object { first, end, missing: end - first - events, part_of: Some(Box::new(stored.clone())), ..stored })
+    }
+
     pub(crate) fn events(&self) -> u64 {
         (self.end - self.first).saturating_sub(self.missing)
     }
@@ -41,7 +58,7 @@ impl Object {
     /// Returns the object's name in its partition's directory. It depends only on the content, so concurrent backups
     /// agree on it.
     pub(crate) fn name(&self) -> String {
-        let Object { first, end, missing, term, index, bytes, sha256 } = self;
+        let Object { first, end, missing, term, index, bytes, sha256, .. } = self.stored();
         // Earlier releases ignore a name with this number, so they never take the object for one without gaps.
         let missing = if *missing > 0 { format!("-{missing}") } else { String::new() };
         format!("{first:020}-{end:020}-{term}-{index}-{bytes}{missing}-{sha256}")
@@ -55,7 +72,7 @@ impl Object {
         let numbers = numbers.ok()?;
         let [first, end, term, index, ..] = numbers[..] else { return None };
         let missing = numbers.get(5).copied().unwrap_or(0);
-        let object = Object { first, end, missing, term, index, bytes, sha256: sha256.to_owned() };
+        let object = Object { first, end, missing, term, index, bytes, sha256: sha256.to_owned(), part_of: None };
         // An editor's copy of an object, such as `NAME~`, has the same size.
         let is_hash = sha256.len() == 64 && sha256.bytes().all(|byte| byte.is_ascii_hexdigit());
         (is_hash && first < end && object.name() == name).then_some(object)
@@ -120,7 +137,7 @@ impl ObjectWriter {
         let end = last.end_offset();
         let len = bytes.len() as u64;
         let missing = end - first - std::mem::take(&mut self.events);
-        Some((Object { first, end, missing, term, index, bytes: len, sha256 }, bytes))
+        Some((Object { first, end, missing, term, index, bytes: len, sha256, part_of: None }, bytes))
     }
 }
 
@@ -167,7 +184,7 @@ mod tests {
     use super::*;
 
     fn object(first: u64, end: u64, term: u64) -> Object {
-        Object { first, end, missing: 0, term, index: end, bytes: 9, sha256: sha256(&first.to_le_bytes()) }
+        Object { first, end, term, index: end, bytes: 9, sha256: sha256(&first.to_le_bytes()), ..Object::default() }
     }
 
     fn batch(base_offset: u64, events: usize) -> Batch {

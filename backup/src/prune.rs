@@ -1,5 +1,7 @@
 //! Deletes old backups, and the objects that no remaining backup needs.
 
+mod full;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::time::{Duration, SystemTime};
@@ -8,7 +10,7 @@ use object_store::path::Path;
 
 use crate::concurrent::try_all;
 use crate::error::Error;
-use crate::lock::{LocationLock, LockKind};
+use crate::lock::{LocationLock, LockKind, LockOutcome};
 use crate::manifest::Topic;
 use crate::{BackupLocation, list, location};
 
@@ -53,29 +55,57 @@ pub async fn prune(location: &BackupLocation, options: &PruneOptions) -> Result<
         let (report, unused) = plan(location, options).await?;
         return Ok(PruneReport { objects: unused.len(), bytes: unused.values().sum(), ..report });
     }
-    let lock = LocationLock::acquire(location, LockKind::Prune).await?;
-    let report = delete(location, options, &lock).await;
+
+    let mut report = PruneReport::default();
+    let lock = match LocationLock::acquire_unless_full(location, LockKind::Prune).await? {
+        LockOutcome::Held(lock) => Some(lock),
+        LockOutcome::Full(_) => full::delete_until_locked(location, options, &mut report).await?,
+    };
+    let Some(lock) = lock else { return Ok(report) };
+    let outcome = delete(location, options, &lock, &mut report).await;
     lock.release().await;
-    report
+    outcome.map(|()| report)
 }
 
-async fn delete(location: &BackupLocation, options: &PruneOptions, lock: &LocationLock) -> Result<PruneReport, Error> {
+impl PruneReport {
+    fn count(&mut self, deleted: &[(Path, u64)]) {
+        self.objects += deleted.len();
+        self.bytes += deleted.iter().map(|(_, bytes)| bytes).sum::<u64>();
+    }
+}
+
+async fn delete(
+    location: &BackupLocation,
+    options: &PruneOptions,
+    lock: &LocationLock,
+    report: &mut PruneReport,
+) -> Result<(), Error> {
     // Checked before the manifests are listed, because a running backup could add one and release its lock in between.
     let was_running = lock.sees(LockKind::Backup).await?;
-    let (mut report, unused) = plan(location, options).await?;
-    for id in report.deleted.iter().rev() {
+    for round in delete_manifests(location, options, report).await?.chunks(OBJECTS_PER_ROUND) {
+        if was_running || lock.sees(LockKind::Backup).await? {
+            report.is_deferred = true;
+            break;
+        }
+        try_all(round.iter().map(|(path, _)| lock.while_held(location.delete(path)))).await?;
+        report.count(round);
+    }
+    Ok(())
+}
+
+/// Deletes the backups that no rule keeps, which needs no lock. Returns the size of each object that the others do not need.
+async fn delete_manifests(
+    location: &BackupLocation,
+    options: &PruneOptions,
+    report: &mut PruneReport,
+) -> Result<Vec<(Path, u64)>, Error> {
+    let (planned, unused) = plan(location, options).await?;
+    for id in planned.deleted.iter().rev() {
         location.delete(&location::manifest(id)).await?;
     }
-
-    for round in Vec::from_iter(unused).chunks(OBJECTS_PER_ROUND) {
-        if was_running || lock.sees(LockKind::Backup).await? {
-            return Ok(PruneReport { is_deferred: true, ..report });
-        }
-        try_all(round.iter().map(|(path, _)| lock.delete(path))).await?;
-        report.objects += round.len();
-        report.bytes += round.iter().map(|(_, bytes)| bytes).sum::<u64>();
-    }
-    Ok(report)
+    report.kept = planned.kept;
+    report.deleted.splice(..0, planned.deleted);
+    Ok(Vec::from_iter(unused))
 }
 
 /// Selects the backups to delete. Also returns the size of each object that the others do not need.

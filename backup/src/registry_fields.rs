@@ -74,6 +74,7 @@ const EXCLUDED: &[(&str, &str, &str)] = &[
     ("RegistryState", "slot_tables slot_epoch", "slots are assigned again, with epochs that follow the clock"),
     ("RegistryState", "observers", "named observers are listed again when they connect"),
     ("RegistryState", "bootstrap_level mirrors write_mode write_mode_owner", OF_THE_CLUSTER),
+    ("RegistryState", "last_backup_ms", OF_THE_CLUSTER),
     ("TopicRecord", "mirror first_epoch", "a restored topic is writable, and begins a new history"),
     ("SavedUsers", "replaces", "only a request sets it"),
     ("TokenRecord", "created_ms", CREATION_TIME),

@@ -7,15 +7,19 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
+use weft_common::address::redact_url;
 
 use crate::error::Error;
 use crate::location::{Stores, explained};
+use crate::outage::OutageRetries;
 
-/// A failed request is not retried after this time.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often `object_store` repeats a request at once. That resumes a download or a listing, whereas [`OutageRetries`] restarts it.
+const REQUEST_RETRIES: usize = 3;
+/// No request is repeated at once after this time.
+const REQUEST_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// If `false`, credentials come from the instance metadata service.
 const MACHINE_DISABLED: &str = "AWS_EC2_METADATA_DISABLED";
-/// The number of attempts per request, including the first.
+/// The number of attempts per operation, including the first.
 const MAX_ATTEMPTS: &str = "AWS_MAX_ATTEMPTS";
 
 /// A setting of the HTTP client: the variable that overrides it, and its default.
@@ -33,7 +37,10 @@ pub(crate) fn open(location: &str) -> Result<Stores, Error> {
     if bucket.is_empty() {
         return Err(Error::Refused("the bucket is missing: write s3://BUCKET/PREFIX".to_owned()));
     }
-    let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_allow_http(true).with_retry(retry()?);
+    let attempts_max = attempts_max()?;
+    let max_retries = if attempts_max.is_some() { 0 } else { REQUEST_RETRIES };
+    let retry = RetryConfig { max_retries, retry_timeout: REQUEST_RETRY_TIMEOUT, ..RetryConfig::default() };
+    let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_allow_http(true).with_retry(retry);
     // Objects are deleted one at a time, and not all stores have the bulk operation.
     let builder = builder.with_disable_bulk_delete(true);
     let machine = std::env::var(MACHINE_DISABLED).is_ok_and(|disabled| disabled.eq_ignore_ascii_case("false"));
@@ -43,6 +50,7 @@ pub(crate) fn open(location: &str) -> Result<Stores, Error> {
              machine's credentials, as on EC2"
         )));
     }
+    check_endpoints(&builder)?;
     let builder = with_tls(builder);
     let build = |defaults: &[ClientDefault]| {
         let unset = defaults.iter().filter(|(variable, ..)| std::env::var_os(variable).is_none());
@@ -61,6 +69,7 @@ pub(crate) fn open(location: &str) -> Result<Stores, Error> {
         reader: under(&reader, prefix.clone()),
         writer: under(&writer, prefix),
         directory: None,
+        retries: Some(Arc::new(OutageRetries::new(attempts_max.unwrap_or(u32::MAX)))),
     })
 }
 
@@ -75,14 +84,26 @@ fn prefixes(prefix: &str) -> (Path, Option<Path>) {
     }
 }
 
-fn retry() -> Result<RetryConfig, Error> {
-    let mut retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-    if let Ok(text) = std::env::var(MAX_ATTEMPTS) {
-        let retries = text.parse::<usize>().ok().and_then(|attempts| attempts.checked_sub(1));
-        let invalid = || Error::Refused(format!("{MAX_ATTEMPTS} is {text:?}: use a number of at least 1"));
-        retry.max_retries = retries.ok_or_else(invalid)?;
+fn attempts_max() -> Result<Option<u32>, Error> {
+    let Ok(text) = std::env::var(MAX_ATTEMPTS) else { return Ok(None) };
+    match text.parse() {
+        Ok(attempts @ 1..) => Ok(Some(attempts)),
+        _ => Err(Error::Refused(format!("{MAX_ATTEMPTS} is {text:?}: use a number of at least 1"))),
     }
-    Ok(retry)
+}
+
+/// `object_store` panics at the first request to an endpoint that is not a URL.
+fn check_endpoints(store: &AmazonS3Builder) -> Result<(), Error> {
+    for endpoint in [Key::Endpoint, Key::S3Endpoint].iter().filter_map(|key| store.get_config_value(key)) {
+        let is_http = reqwest::Url::parse(&endpoint).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
+        if !is_http || !endpoint.contains("://") || !endpoint.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(Error::Refused(format!(
+                "the S3 endpoint {:?} is not a URL: set AWS_ENDPOINT_URL to one such as https://minio.example:9000",
+                redact_url(&endpoint)
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn with_tls(builder: AmazonS3Builder) -> AmazonS3Builder {
@@ -131,6 +152,13 @@ mod tests {
             assert_eq!(prefix.to_string(), literal);
             assert_eq!(fallback.map(|path| path.to_string()).as_deref(), encoded);
         }
+    }
+
+    #[test]
+    fn rejects_an_endpoint_that_is_not_a_url() {
+        let is_valid = |endpoint: &str| check_endpoints(&AmazonS3Builder::new().with_endpoint(endpoint)).is_ok();
+        assert!(["http://127.0.0.1:9000", "https://minio.example/"].into_iter().all(is_valid));
+        assert!(!["127.0.0.1:9000", "minio:9000", "http:minio", "http://minio ", ""].into_iter().any(is_valid));
     }
 
     #[test]

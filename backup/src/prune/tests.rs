@@ -29,7 +29,7 @@ async fn back_up(location: &BackupLocation, cluster: &str, day: u64, is_full: bo
         topics: vec![Topic { id: 7, partitions, ..Topic::default() }],
         cluster: is_full.then(Cluster::default),
     };
-    location.finish(&id(day), manifest.write(&id(day), day, cluster).1).await.expect("written");
+    location.finish(&id(day), manifest.write(&id(day), day, day, cluster).1).await.expect("written");
 }
 
 async fn two_backups() -> (tempfile::TempDir, BackupLocation) {
@@ -95,7 +95,9 @@ async fn a_prune_yields_to_a_backup_that_waits_for_it() {
     let waiting = tokio::spawn(async move { backup.wait_for_prune(&on_wait).await });
 
     noticed.recv().await.expect("the backup waits");
-    assert!(delete(&location, &KEEP_ONE, &pruning).await.expect("pruned").is_deferred);
+    let mut report = PruneReport::default();
+    delete(&location, &KEEP_ONE, &pruning, &mut report).await.expect("pruned");
+    assert!(report.is_deferred);
     assert!(!waiting.is_finished());
     pruning.release().await;
     waiting.await.expect("no panic").expect("the backup continues");

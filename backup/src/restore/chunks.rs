@@ -21,8 +21,11 @@ pub(super) async fn read_object(
     let damaged =
         |why: String| Error::Damaged(format!("{path}: {why}; `weft backup verify` lists all corrupt objects"));
     let bytes = location.get(&path).await?.ok_or_else(|| damaged("it is missing".to_owned()))?;
-    let object = object.clone();
-    run_hashing(bytes.len(), move || object.check(&bytes).and_then(|()| batches(bytes))).await.map_err(damaged)
+    let stored = object.stored().clone();
+    let checked = run_hashing(bytes.len(), move || stored.check(&bytes).and_then(|()| batches(bytes))).await;
+    let mut batches = checked.map_err(damaged)?;
+    batches.retain(|batch| (object.first..object.end).contains(&batch.header().base_offset));
+    Ok(batches)
 }
 
 /// Returns the batches of an object without the events below `start`. After a truncation, that can be within a batch.

@@ -12,6 +12,7 @@ use weft_sdk::{Client, ErrorCode, TopicDescription};
 
 use super::chunks::{Chunker, read_object, read_retained};
 use super::plan::{Method, TopicRestore};
+use super::until::delayed::without_delivered;
 use super::{CopyStats, retry_unknown_outcome};
 use crate::api;
 use crate::definitions::describe_fully;
@@ -196,8 +197,13 @@ impl PartitionRestore<'_> {
         let directory = location::delayed(&self.target.directory);
         let send = |delayed| self.send(RestoreChunk { delayed, ..RestoreChunk::default() });
         let mut chunker = Chunker::default();
+        let mut count = 0;
         for object in &self.saved.delayed {
-            for batch in read_object(self.location, &directory, self.index, object).await? {
+            let batches = read_object(self.location, &directory, self.index, object).await?;
+            let waiting = without_delivered(batches, &self.saved.delivered, &mut count);
+            for batch in
+                waiting.map_err(|error| Error::Damaged(format!("{directory}, partition {}: {error}", self.index)))?
+            {
                 if let Some(full) = chunker.push(&batch) {
                     send(full).await?;
                 }

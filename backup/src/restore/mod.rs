@@ -7,10 +7,13 @@ mod events;
 mod exact;
 mod illegal;
 pub(crate) mod kafka_groups;
+pub(crate) mod pause;
 pub(crate) mod plan;
 pub(crate) mod positions;
 mod schedules;
+mod selection;
 mod services;
+mod until;
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -21,9 +24,11 @@ use weft_common::Feature;
 use weft_sdk::{Client, Retry};
 
 use crate::concurrent::try_all;
+use crate::create::unix_ms;
 use crate::error::Error;
 use crate::manifest::Partition;
 use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress};
+use pause::PausedWork;
 use plan::{Method, RestorePlan, TopicRestore};
 
 /// Maximum number of topics that are restored concurrently. One topic with few partitions would not keep a cluster busy.
@@ -34,8 +39,10 @@ const REPUBLISHED_TOPICS_MAX: usize = 4;
 /// The options of a restore.
 #[derive(Clone, Debug, Default)]
 pub struct RestoreOptions {
-    /// The backup's ID, or `None` for the newest.
+    /// The backup's ID, or `None` for the newest. With `until_ms`, `None` is the newest before that time.
     pub backup: Option<String>,
+    /// Adds the events from later backups that were stored up to this time, which is Unix time in milliseconds.
+    pub until_ms: Option<i64>,
     /// The topics to restore, in the client's namespace. If empty, everything is restored.
     pub topics: Vec<String>,
     /// Topics of the client's namespace to omit.
@@ -54,6 +61,8 @@ pub struct RestoreOptions {
     pub no_retention: bool,
     /// Omits the backup's tokens and other credentials.
     pub no_credentials: bool,
+    /// Leaves handlers, schedules and queued calls paused. Has no effect on copies, which get none of them.
+    pub paused: bool,
 }
 
 impl RestoreOptions {
@@ -81,6 +90,8 @@ pub struct RestoreReport {
     pub refused: Vec<String>,
     /// Warnings for the operator about differences from the backup.
     pub warnings: Vec<String>,
+    /// The groups and schedules that [`RestoreOptions::paused`] has kept from running.
+    pub paused: Vec<PausedWork>,
 }
 
 /// Restores a backup. The plan is validated first, so a restore that cannot succeed changes nothing. An interrupted
@@ -105,6 +116,8 @@ pub async fn restore(
         warnings: plan.warnings.clone(),
         ..RestoreReport::default()
     };
+    // A group that exists already would deliver the events as they arrive.
+    pause::in_cluster(client, &plan.paused).await?;
     exact::create_topics(client, &plan.targets).await?;
     if plan.level >= Feature::ConsistentCuts.level() {
         let targets = plan.targets.iter().filter(|target| target.method == Method::Exact);
@@ -113,7 +126,7 @@ pub async fn restore(
 
     let permits = Arc::new(Semaphore::new(CONCURRENT_PARTITIONS_MAX));
     let copies = plan.targets.iter().map(|target| {
-        let backup = &plan.backup;
+        let backup = &plan.identity;
         let progress = &progress;
         let permits = &permits;
         async move {
@@ -166,6 +179,7 @@ pub async fn restore(
     if let Some(cluster) = &plan.cluster {
         restored.refused.extend(definitions::cluster(client, cluster).await?);
     }
+    restored.paused = pause::in_cluster(client, &plan.paused).await?;
     Ok(restored)
 }
 
@@ -233,8 +247,7 @@ fn expiry_warning(target: &TopicRestore, oldest_ms: Option<i64>) -> Option<Strin
 }
 
 fn now_ms() -> i64 {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+    i64::try_from(unix_ms(SystemTime::now())).unwrap_or(i64::MAX)
 }
 
 /// Maximum number of attempts of a change whose outcome is unknown.

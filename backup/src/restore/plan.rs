@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 
 use weft_common::Feature;
-use weft_common::call_topics::holds_calls;
 use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
-use super::default_backup::default_backup;
+use super::pause::{self, PausedWork};
+use super::selection::Selection;
 use super::{RestoreOptions, events, exact};
 use crate::concurrent::try_all;
 use crate::definitions::describe_fully;
 use crate::error::Error;
-use crate::manifest::{Cluster, Manifest, Topic};
+use crate::manifest::{Cluster, Topic};
 use crate::message::read;
 use crate::object::sha256;
 use crate::verify::Objects;
-use crate::{BackupLocation, CorruptObject, Progress, list, location};
+use crate::{BackupLocation, CorruptObject, Progress, location};
 
 /// The warning for a topic that is restored by republishing.
 const NOT_KEPT: &str = "was restored without its original log times, and without the gaps in its offsets";
@@ -24,11 +24,14 @@ const NOT_KEPT: &str = "was restored without its original log times, and without
 /// The topics and metadata to restore.
 pub(super) struct RestorePlan {
     pub(super) backup: String,
+    /// The backup's ID, with the time of `--until`. Only a restore with the same identity can resume this one.
+    pub(super) identity: String,
     /// The cluster's feature level.
     pub(super) level: u32,
     pub(super) targets: Vec<TopicRestore>,
     /// The metadata that belongs to no topic, if it is to be restored.
     pub(super) cluster: Option<Cluster>,
+    pub(super) paused: Vec<PausedWork>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -80,15 +83,15 @@ impl RestorePlan {
     ) -> Result<RestorePlan, Error> {
         let status = client.cluster().status().await?;
         let mut warnings = Vec::new();
-        let backup = match &options.backup {
-            Some(id) => id.clone(),
-            None => default_backup(&list(location).await?, status.cluster_id, options, &mut warnings)?,
-        };
-        let (head, manifest) = location.manifest(&backup).await?;
-        let Manifest { topics, cluster } = manifest;
-        let mut cluster = cluster.filter(|_| options.topics.is_empty() && !options.append && !options.is_copy());
-        let topics = without(topics, client.namespace(), &options.exclude, &backup)?;
-        let topics = by_target_name(wanted(topics, client.namespace(), &options.topics, &backup)?, options)?;
+        let Selection { head, mut topics, mut cluster } =
+            Selection::read(client, location, options, &status, &mut warnings).await?;
+        let backup = head.id.clone();
+        let identity = options.until_ms.map_or(backup.clone(), |until_ms| format!("{backup}.{until_ms}"));
+        let mut paused = Vec::new();
+        if options.paused && !options.is_copy() {
+            paused = pause::in_definitions(topics.values_mut())?;
+        }
+
         // Only administrators of the cluster may list quotas. Others learn of them when a topic is rejected.
         let quotas = match client.access().quotas().await {
             Err(error) if error.code() == ErrorCode::PermissionDenied => None,
@@ -119,11 +122,11 @@ impl RestorePlan {
             settings.retention = settings.retention.filter(|_| !options.no_retention);
             // Events can be larger than a lowered limit, so that is restored after them.
             settings.event_bytes_max = settings.event_bytes_max.max(settings.event_bytes_peak);
-            let source_id = source_id(&head.id, &directory);
+            let source_id = source_id(&identity, &directory);
             let client = client.in_namespace(&namespace);
             targets.push(TopicRestore { client, name, source, directory, settings, source_id, method });
         }
-        let checks = targets.iter().map(|target| check_target(target, location, &backup, options.append));
+        let checks = targets.iter().map(|target| check_target(target, location, &identity, options.append));
         let existing = try_all(checks).await?;
         let mut new = BTreeMap::<String, usize>::new();
         for (target, existing) in targets.iter_mut().zip(existing) {
@@ -138,7 +141,7 @@ impl RestorePlan {
             }
         }
         within_quotas(client, quotas.unwrap_or_default(), &new).await?;
-        Ok(RestorePlan { backup, level, targets, cluster, warnings })
+        Ok(RestorePlan { backup, identity, level, targets, cluster, paused, warnings })
     }
 
     /// Reads and checks every object that will be restored.
@@ -157,35 +160,6 @@ impl RestorePlan {
         );
         Err(Error::Damaged(message))
     }
-}
-
-/// Selects the named topics, or all if `names` is empty.
-fn wanted(topics: Vec<Topic>, namespace: &str, names: &[String], backup: &str) -> Result<Vec<Topic>, Error> {
-    if names.is_empty() { Ok(topics) } else { named(topics, namespace, names, backup).map(|(named, _)| named) }
-}
-
-/// Removes the named topics.
-fn without(topics: Vec<Topic>, namespace: &str, names: &[String], backup: &str) -> Result<Vec<Topic>, Error> {
-    named(topics, namespace, names, backup).map(|(_, others)| others)
-}
-
-/// Partitions the topics into the named ones and the others. A name can be `NAMESPACE/NAME`. Fails if one is not in the backup.
-fn named(
-    topics: Vec<Topic>,
-    namespace: &str,
-    names: &[String],
-    backup: &str,
-) -> Result<(Vec<Topic>, Vec<Topic>), Error> {
-    let is_it = |topic: &Topic, name: &String| {
-        name.split_once('/').unwrap_or((namespace, name)) == (&topic.namespace, &topic.name)
-    };
-    if let Some(missing) = names.iter().find(|name| !topics.iter().any(|topic| is_it(topic, name))) {
-        let has: Vec<String> = topics.iter().map(Topic::full_name).collect();
-        let (namespace, missing) = missing.split_once('/').unwrap_or((namespace, missing));
-        let message = format!("backup {backup} has no topic {namespace}/{missing}; it has {}", has.join(", "));
-        return Err(Error::Missing(message));
-    }
-    Ok(topics.into_iter().partition(|topic| names.iter().any(|name| is_it(topic, name))))
 }
 
 /// Returns the best method that the cluster and the caller's permissions allow, and warns if offsets cannot be kept.
@@ -229,58 +203,32 @@ async fn within_quotas(client: &Client, quotas: Vec<v1::Quota>, new: &BTreeMap<S
     Ok(())
 }
 
-/// Keys the topics by their target namespace and name. Fails if two would collide.
-fn by_target_name(topics: Vec<Topic>, options: &RestoreOptions) -> Result<BTreeMap<(String, String), Topic>, Error> {
-    let mut placed = BTreeMap::<_, Topic>::new();
-    for topic in topics {
-        let namespace = options.into.as_ref().unwrap_or(&topic.namespace).clone();
-        let name = format!("{}{}", options.prefix, options.name.as_ref().unwrap_or(&topic.name));
-        if holds_calls(&topic.name) && !holds_calls(&name) {
-            return Err(Error::Refused(format!(
-                "topic {} holds callers' credentials, which subscribers could read under the name {name}: use --prefix or --into",
-                topic.full_name()
-            )));
-        }
-        if let Some(other) = placed.get(&(namespace.clone(), name.clone())) {
-            let message = format!(
-                "topics {} and {} would both become {namespace}/{name}: restore those of one namespace with --topic and \
-                 a --prefix of their own",
-                other.full_name(),
-                topic.full_name()
-            );
-            return Err(Error::Refused(message));
-        }
-        placed.insert((namespace, name), topic);
-    }
-    Ok(placed)
-}
-
 /// Checks that a topic can be restored. If it exists already, returns the method with which to continue.
 async fn check_target(
     target: &TopicRestore,
     location: &BackupLocation,
-    backup: &str,
+    identity: &str,
     append: bool,
 ) -> Result<Option<Method>, Error> {
-    check_objects_exist(target, location, backup).await?;
+    check_objects_exist(target, location).await?;
     match describe_fully(&target.client, &target.name).await {
-        Ok(described) => check_existing_topic(target, &described, backup, append).await.map(Some),
+        Ok(described) => check_existing_topic(target, &described, identity, append).await.map(Some),
         Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 /// Checks that the location has all of a topic's event objects, with the right sizes.
-async fn check_objects_exist(target: &TopicRestore, location: &BackupLocation, backup: &str) -> Result<(), Error> {
+async fn check_objects_exist(target: &TopicRestore, location: &BackupLocation) -> Result<(), Error> {
     let held = location.list_objects(&target.directory).await?;
     let is_missing = |(partition, object): &(usize, &crate::object::Object)| {
         let held = u32::try_from(*partition).ok().and_then(|partition| held.get(&partition));
-        !held.is_some_and(|held| held.contains(object))
+        !held.is_some_and(|held| held.contains(object.stored()))
     };
     let mut missing = target.source.objects().filter(is_missing);
     let Some((partition, object)) = missing.next() else { return Ok(()) };
     let message = format!(
-        "{} is missing or too short, and {} more of topic {} in backup {backup}: `weft backup verify` lists them; restore another \
+        "{} is missing or too short, and {} more of topic {}: `weft backup verify` lists them; restore another \
          backup, or other topics with --topic",
         location::object(&target.directory, partition, object),
         missing.count(),
@@ -293,14 +241,14 @@ async fn check_objects_exist(target: &TopicRestore, location: &BackupLocation, b
 async fn check_existing_topic(
     target: &TopicRestore,
     described: &TopicDescription,
-    backup: &str,
+    identity: &str,
     append: bool,
 ) -> Result<Method, Error> {
     let name = target.full_name();
     let partitions = target.source.partitions.len();
     if described.partitions.len() != partitions {
         let message = format!(
-            "the partition count of topic {name} is {}, but {partitions} in backup {backup}, so keys would be in the \
+            "the partition count of topic {name} is {}, but {partitions} in the backup, so keys would be in the \
              wrong partitions; delete the topic, or restore it under another name with --as or --prefix",
             described.partitions.len()
         );
@@ -330,57 +278,7 @@ async fn check_existing_topic(
     if target.method == Method::Exact && exact::can_resume(target, described).await? {
         return Ok(Method::Exact);
     }
-    let producer = events::producer(target, backup).await?;
+    let producer = events::producer(target, identity).await?;
     events::stored(target, described, producer.id(), append).await?;
     Ok(Method::Republish)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn topic(namespace: &str, name: &str) -> Topic {
-        Topic { id: 1, namespace: namespace.into(), name: name.into(), ..Topic::default() }
-    }
-
-    #[test]
-    fn topics_get_the_requested_names() {
-        let names = |topics: &[(&str, &str)], options: RestoreOptions| {
-            let topics = topics.iter().map(|(namespace, name)| topic(namespace, name)).collect();
-            let placed = by_target_name(topics, &options).map_err(|error| error.to_string())?;
-            let written = placed.into_keys().map(|(namespace, name)| format!("{namespace}/{name}"));
-            Ok::<_, String>(written.collect::<Vec<_>>())
-        };
-        let prefix = || "old.".to_owned();
-        let into = || Some("copies".to_owned());
-        let two = [("default", "a"), ("shop", "a")];
-        assert_eq!(names(&two, RestoreOptions::default()).expect("as they were"), ["default/a", "shop/a"]);
-        let prefixed = RestoreOptions { prefix: prefix(), ..RestoreOptions::default() };
-        assert_eq!(names(&two, prefixed).expect("beside them"), ["default/old.a", "shop/old.a"]);
-        let one = RestoreOptions { name: Some("b".into()), into: into(), ..RestoreOptions::default() };
-        assert_eq!(names(&two[..1], one).expect("one"), ["copies/b"]);
-        let renamed = RestoreOptions { name: Some("b".into()), ..RestoreOptions::default() };
-        assert!(
-            names(&[("default", "_weft.queue.http.bank")], renamed).is_err_and(|error| error.contains("credentials"))
-        );
-        let refused =
-            names(&two, RestoreOptions { into: into(), ..RestoreOptions::default() }).expect_err("the names collide");
-        assert!(refused.contains("default/a and shop/a would both become copies/a"), "{refused}");
-    }
-
-    #[test]
-    fn a_topic_that_a_backup_lacks_is_named() {
-        let topics = || vec![topic("default", "a"), topic("shop", "a"), topic("shop", "b")];
-        let names = |names: &[&str]| {
-            let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-            let wanted = wanted(topics(), "shop", &names, "b1");
-            wanted.map(|topics| topics.iter().map(Topic::full_name).collect::<Vec<_>>())
-        };
-        assert_eq!(names(&[]).expect("all").len(), 3);
-        assert_eq!(names(&["a"]).expect("it is there"), ["shop/a"]);
-        let missing = names(&["a", "c"]).expect_err("there is no c").to_string();
-        let left = without(topics(), "shop", &["a".to_owned()], "b1").expect("it is there");
-        assert_eq!(left.iter().map(Topic::full_name).collect::<Vec<_>>(), ["default/a", "shop/b"]);
-        assert!(missing.contains("no topic shop/c") && missing.contains("shop/b"), "{missing}");
-    }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use weft_backup::{
-    BackupLocation, BackupOptions, BackupReport, BackupSummary, CorruptObject, Progress, PruneOptions, PruneReport,
-    RestoreOptions, RestoreReport, VerifyReport,
+    BackupLocation, BackupOptions, BackupReport, BackupSummary, CorruptObject, PausedWork, Progress, PruneOptions,
+    PruneReport, RestoreOptions, RestoreReport, VerifyReport, WaitNotice,
 };
 use weft_cli_base::args::Backup as Command;
 use weft_cli_base::failure::Failure;
@@ -16,17 +16,19 @@ use weft_cli_base::server::Target;
 use super::file::{progress, size};
 
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
+    let is_json = output.json;
+    let on_wait: WaitNotice = Arc::new(move |notice| {
+        if !is_json {
+            eprintln!("weft: {notice}");
+        }
+    });
+    let open = |url: &str, make| BackupLocation::open(url, make).map(|location| location.with_notices(on_wait.clone()));
+
     match command {
         Command::Create { to, topics, no_credentials } => {
             let options = BackupOptions { topics, no_credentials };
             let client = target.connect().await?;
-            let location = BackupLocation::open(&to, true)?;
-            let is_json = output.json;
-            let on_wait = Arc::new(move |notice: &str| {
-                if !is_json {
-                    eprintln!("weft: {notice}");
-                }
-            });
+            let location = open(&to, true)?;
             let work =
                 async |on_progress| weft_backup::create(&client, &location, &options, on_progress, on_wait).await;
             created(&with_progress(output, work).await?, output)
@@ -37,17 +39,19 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 keep_within: keep_within.unwrap_or_default(),
                 dry_run,
             };
-            pruned(&weft_backup::prune(&BackupLocation::open(&from, false)?, &options).await?, dry_run, output)
+            pruned(&weft_backup::prune(&open(&from, false)?, &options).await?, dry_run, output)
         }
-        Command::List { from } => list(&weft_backup::list(&BackupLocation::open(&from, false)?).await?, output),
+        Command::List { from } => list(&weft_backup::list(&open(&from, false)?).await?, output),
         Command::Verify { from, backup } => {
-            let location = BackupLocation::open(&from, false)?;
+            let location = open(&from, false)?;
             let work = async |on_progress| weft_backup::verify(&location, backup.as_deref(), on_progress).await;
             verified(&with_progress(output, work).await?, output)
         }
         Command::Restore {
             from,
             backup,
+            until,
+            paused,
             topics,
             exclude,
             name,
@@ -61,10 +65,11 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             if name.is_some() && topics.len() > 1 {
                 return Err(Failure::invalid("--as requires exactly one --topic"));
             }
-            let location = BackupLocation::open(&from, false)?;
+            let location = open(&from, false)?;
             let client = target.connect().await?;
             let options = RestoreOptions {
                 backup,
+                until_ms: until,
                 topics,
                 exclude,
                 name,
@@ -74,11 +79,12 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
                 no_verify,
                 no_retention,
                 no_credentials,
+                paused,
             };
             let work = async |on_progress| weft_backup::restore(&client, &location, &options, on_progress).await;
             let mut report = with_progress(output, work).await?;
             report.warnings.extend(weft_backup::loss_warnings(&location, &report.backup).await?);
-            restored(&report, output)
+            restored(&report, until, output)
         }
     }
 }
@@ -199,13 +205,13 @@ fn verified(verified: &VerifyReport, output: &mut Output) -> Result<(), Failure>
     output.line(format_args!("verified {} with {}: no errors", plural(backups, "backup"), plural(objects, "object")))
 }
 
-fn restored(restored: &RestoreReport, output: &mut Output) -> Result<(), Failure> {
-    let RestoreReport { backup, topics, events, before, moved, refused, warnings } = restored;
+fn restored(restored: &RestoreReport, until_ms: Option<i64>, output: &mut Output) -> Result<(), Failure> {
+    let RestoreReport { backup, topics, events, before, moved, refused, warnings, paused } = restored;
     warn(warnings, output);
     if output.json {
         output.line(json!({
             "backup": backup, "topics": topics, "events": events, "before": before, "moved": moved, "refused": refused,
-            "warnings": warnings,
+            "warnings": warnings, "until_ms": until_ms, "paused": paused_json(paused),
         }))?;
     } else {
         let there =
@@ -213,11 +219,20 @@ fn restored(restored: &RestoreReport, output: &mut Output) -> Result<(), Failure
         let topics = plural(topics, "topic");
         let events = plural(events, "event");
         output.line(format_args!("restored {topics} with {events} from backup {backup}{there}"))?;
+        if let Some(until_ms) = until_ms {
+            output.line(format_args!(
+                "later backups supplied the events up to {}; consumer groups process those again, and can repeat their outputs",
+                format_time(until_ms)
+            ))?;
+        }
         for topic in moved {
             output.line(format_args!(
                 "topic {topic} has new offsets, because events were deleted \
                  before the backup; its consumer groups resume at the same events"
             ))?;
+        }
+        for line in paused_lines(paused) {
+            output.line(line)?;
         }
     }
     if refused.is_empty() {
@@ -228,4 +243,35 @@ fn restored(restored: &RestoreReport, output: &mut Output) -> Result<(), Failure
         "the events were restored, but some definitions were rejected: {}",
         refused.join("; ")
     )))
+}
+
+/// Returns the groups and schedules that `--paused` has kept from running, as a JSON array.
+pub(crate) fn paused_json(paused: &[PausedWork]) -> Value {
+    let object = |work: &PausedWork| match work {
+        PausedWork::Group { namespace, topic, group } => {
+            json!({"namespace": namespace, "topic": topic, "group": group})
+        }
+        PausedWork::Schedule { namespace, name } => json!({"namespace": namespace, "schedule": name}),
+    };
+    paused.iter().map(object).collect()
+}
+
+/// Returns the commands that undo `--paused`, after a heading. Empty if nothing was paused.
+pub(crate) fn paused_lines(paused: &[PausedWork]) -> Vec<String> {
+    if paused.is_empty() {
+        return Vec::new();
+    }
+    let mut lines =
+        vec!["handlers, schedules and queued calls are paused; to resume them, run on that cluster:".to_owned()];
+    for work in paused {
+        lines.push(match work {
+            PausedWork::Group { namespace, topic, group } => {
+                format!("  weft group configure {topic} {group} --resume --namespace {namespace}")
+            }
+            PausedWork::Schedule { namespace, name } => {
+                format!("  weft schedule resume {name} --namespace {namespace}")
+            }
+        });
+    }
+    lines
 }

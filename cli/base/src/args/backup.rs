@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
+use super::time::parse_date;
+
 /// Explains backup locations in the help of each command.
 const LOCATIONS: &str = "A backup location is a directory or s3://BUCKET/PREFIX. S3 is configured with the environment \
  variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL. Set \
@@ -82,19 +84,27 @@ Examples:
 Examples:
   weft backup restore --from /backup/weft
   weft backup restore --from /backup/weft --backup 20261220T020000Z-3f9a
+  weft backup restore --from /backup/weft --until 2026-12-20T14:29:00Z --paused
   weft backup restore --from /backup/weft --topic orders --as orders-monday
   weft backup restore --from /backup/weft --prefix monday."))]
     Restore {
         /// Backup location.
         #[arg(long, value_name = "LOCATION")]
         from: String,
-        /// ID of the backup to restore. Default: the newest.
+        /// ID of the backup to restore. Default: the newest, or with --until the newest before that time.
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
+        /// Restore the events that were stored up to this time, such as 2026-12-20T14:29:00Z. It needs a backup before and
+        /// one after that time. Definitions, group positions and compacted topics come from the earlier one.
+        #[arg(long, value_name = "DATE", value_parser = parse_date)]
+        until: Option<i64>,
+        /// Leave handlers, schedules and queued calls paused, as for a rehearsal, and print the commands that resume them.
+        #[arg(long, conflicts_with = "append")]
+        paused: bool,
         /// Restore only this topic, given as NAME or NAMESPACE/NAME. Repeatable. Default: everything in the backup.
         #[arg(long = "topic", value_name = "TOPIC")]
         topics: Vec<String>,
-        /// Do not restore this topic, for example the audit topic. Repeatable.
+        /// Do not restore this topic. Repeatable.
         #[arg(long, value_name = "TOPIC", conflicts_with = "topics")]
         exclude: Vec<String>,
         /// Restore the single --topic under this name, without its handlers and schedules. Default: its original name.
