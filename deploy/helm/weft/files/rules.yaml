@@ -40,6 +40,12 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "{{ $value }} replicas are not in sync with their leaders. Run `weft cluster status`."}
+      - alert: WeftBackupTooOld
+        # For daily backups. A cluster that has never been backed up reports 0.
+        expr: time() - max(weft_cluster_last_backup_timestamp_seconds{job="weft"} > 0) > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "The last full backup ended {{ $value | humanizeDuration }} ago. Check the job that runs `weft backup create`."}
       - alert: WeftMirrorStopped
         expr: max(weft_cluster_mirrors_stopped{job="weft"}) > 0
         for: 2m
