@@ -46,6 +46,11 @@ jobs:
           apt-get install --yes --no-install-recommends haproxy nftables postgresql redis-server tcpdump
       - if: matrix.name == 'end-to-end'
         uses: ./.github/actions/sdk-toolchains
+      # The check of backups installs MinIO from conda-forge.
+      - if: matrix.name == 'end-to-end'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - if: matrix.name == 'artifacts'
         run: cargo install --locked mdbook
       - if: matrix.name == 'system'

@@ -111,6 +111,8 @@ enum Check {
     BackupRoundTrip(backup::round_trip::Args),
     /// Backups to an S3 store whose responses stall, through proxies, and under unusual prefixes.
     BackupS3,
+    /// Backups to MinIO through a minute's outage, without the permission to delete, and into a full bucket. Needs micromamba.
+    BackupMinio,
     /// A standby follows its source's access rules, and stops if the source's disk is rolled back.
     Mirror,
     /// The programs in `examples`: Thrift programs in three languages, and the guarantees that they rely on.
@@ -177,6 +179,7 @@ async fn main() -> ExitCode {
         Check::BackupRoundTrip(args) => backup::round_trip::run(args).await.print(),
         Check::Mirror => backup::mirror::run().await.print(),
         Check::BackupS3 => backup::s3::run().await.print(),
+        Check::BackupMinio => backup::minio::run().await.print(),
         Check::Stories(args) => examples::run(args).print(),
         Check::Console(args) => console::run(args).await.print(),
         Check::Observe(args) => observe::run(args).await.print(),

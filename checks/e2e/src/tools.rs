@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use crate::kubernetes::programs;
 use crate::report::Report;
-use crate::{console, examples, harness, http, json, observe, python_harness};
+use crate::{backup, console, examples, harness, http, json, observe, python_harness};
 
 /// Installs each missing tool of `checks`, or of all checks if that is empty. One failure does not prevent the other installations.
 pub(crate) fn run(checks: &[String]) -> Report {
@@ -13,6 +13,7 @@ pub(crate) fn run(checks: &[String]) -> Report {
     let results = [
         is_wanted("console").then(|| console::chromium(&mut report).map(drop)),
         is_wanted("observe").then(|| observe::prometheus::find(&mut report).map(drop)),
+        is_wanted("backup-minio").then(|| backup::minio::server::install().map(drop)),
         Some(install_packages(&mut report, is_wanted)),
     ];
     for error in results.into_iter().flatten().filter_map(Result::err) {

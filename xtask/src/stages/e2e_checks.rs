@@ -42,7 +42,7 @@ const CALLS_FAILED: &str = "calls failed: ";
 const WRONG_ROW_COUNT: &str = "the log holds ";
 
 /// The checks that need only the dev build. Long ones come first, so that short ones fill the gaps at the end.
-pub(super) const CHECKS: [Check; 26] = [
+pub(super) const CHECKS: [Check; 27] = [
     Check::new(
         "stories",
         Light,
@@ -129,6 +129,7 @@ pub(super) const CHECKS: [Check; 26] = [
     Check::new("backup", Heavy, &[("flip", "weft backup verify")]),
     Check::new("backup-round-trip", Heavy, &[("retention", "settings: was ")]).in_module("backup"),
     Check::new("backup-s3", Light, &[]).in_module("backup"),
+    Check::new("backup-minio", Light, &[]).in_module("backup"),
     Check::new("mirror", Heavy, &[]).in_module("backup"),
     Check::new("grpc", Heavy, &[("twice", RAN_TWICE), ("metadata", "case metadata"), ("data", "case unary")]),
     Check::new("web", Heavy, &[("twice", RAN_TWICE), ("data", "case carries_bodies")]),

@@ -126,7 +126,6 @@ fn end_to_end() -> Vec<Stage> {
     stages.extend([
         variant("large upload", "http --upload-mib 1024"),
         variant("mirror round trip", "backup-round-trip --mirror --seeds 6"),
-        variant("backup to moto", "backup --moto"),
         variant("mirror maker", "kafka --only mirror-maker"),
         variant("franz-go tests", "kafka --only franz-go"),
         variant("connect pipeline", "kafka --only connect"),

@@ -1,5 +1,5 @@
 //! Only an administrator of the cluster may choose offsets and topic IDs. Others restore with a warning. Tokens survive a restore, unless
-//! they were revoked.
+//! they were revoked. The audit topic is restored only as a copy.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -61,12 +61,16 @@ fn restore_tokens(source: &str, target: &str, admin: &Token, location: &str) -> 
     let manifest = std::fs::read_to_string(format!("{location}/backups/{id}.json"))?;
     ensure!(!manifest.contains(kept.trim().rsplit('_').next().context("a secret")?), "the backup has a token's secret");
 
-    let restore = ["backup", "restore", "--from", location, "--backup", id, "--exclude", AUDIT];
+    let restore = ["backup", "restore", "--from", location, "--backup", id, "--json"];
     for (flags, expected) in [(&["--no-credentials"][..], [false, false]), (&[], [true, false])] {
-        run(target, admin.text(), &[&restore, flags].concat())?;
+        let restored = run(target, admin.text(), &[&restore, flags].concat())?;
+        ensure!(restored.contains("weft.audit was not restored"), "no warning names the audit topic: {restored}");
         let works = [&kept, &revoked].map(|token| run(target, token, &["topic", "describe", "notes"]).is_ok());
         ensure!(works == expected, "after a restore with {flags:?}, the kept and the revoked token work: {works:?}");
     }
+    let copy = ["--topic", "default/weft.audit", "--as", "old-audit"];
+    let copied: Value = serde_json::from_str(&run(target, admin.text(), &[&restore[..], &copy].concat())?)?;
+    ensure!(copied["events"].as_u64() > Some(0), "the copy of the audit topic is empty: {copied}");
     Ok(())
 }
 
@@ -103,6 +107,7 @@ async fn restore_as_both(server: &str, admin_token: Token, location: &str) -> Re
         ("a tenant holds retention", call!(tenant, hold_retention, v1::HoldRetentionRequest::default()).err()),
         ("a tenant exports tokens", call!(tenant, export_tokens, v1::ExportTokensRequest::default()).err()),
         ("a tenant restores tokens", call!(tenant, restore_tokens, v1::SavedTokens::default()).err()),
+        ("a tenant records a backup", call!(tenant, record_backup, v1::RecordBackupRequest::default()).err()),
         ("a tenant changes a mirror", call!(tenant, change_mirror, v1::ChangeMirrorRequest::default()).err()),
         ("a tenant mirrors events", call!(tenant, mirror_partition, v1::MirrorPartitionRequest::default()).err()),
         ("a tenant stops writes", call!(tenant, set_write_mode, v1::SetWriteModeRequest::default()).err()),

@@ -3,8 +3,8 @@
 
 mod access;
 mod dataset;
+pub(crate) mod minio;
 pub(crate) mod mirror;
-mod moto;
 pub(crate) mod round_trip;
 pub(crate) mod s3;
 mod store;
@@ -14,14 +14,12 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use serde::Deserialize;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use weft_e2e::cluster::{Cluster, command, weft};
 use weft_sdk::{Client, GroupSettings, Retention, StartAt};
 
 use self::dataset::{ClusterState, EVENTS, ORDERS};
-use self::moto::Moto;
 use self::store::Store;
 use crate::harness;
 use crate::report::Report;
@@ -39,17 +37,10 @@ pub(crate) enum Break {
 }
 
 /// The command-line arguments of the check.
-#[derive(clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    frame: harness::Args<Break>,
-    /// Also uses a real S3 server, moto. Installing it takes a minute.
-    #[arg(long)]
-    moto: bool,
-}
+pub(crate) type Args = harness::Args<Break>;
 
 /// An S3 store's URL and credentials.
-#[derive(Clone, Deserialize)]
+#[derive(Clone)]
 struct Endpoint {
     url: String,
     key: String,
@@ -58,7 +49,7 @@ struct Endpoint {
 
 /// Runs the check.
 pub(crate) async fn run(args: Args) -> Report {
-    let mut report = harness::report("backup", args.frame.how);
+    let mut report = harness::report("backup", args.how);
     if let Err(error) = access::check(&mut report).await {
         report.fail(format!("{error:#}"));
     }
@@ -72,35 +63,32 @@ async fn back_up_and_restore(args: &Args, report: &mut Report) -> Result<()> {
     let directory = TempDir::with_prefix("weft-e2e-backup-").context("create a directory for backups")?;
     let location = directory.path().to_str().context("the path is not UTF-8")?;
     let store = Store::start().await?;
-    let moto = args.moto.then(|| Moto::start("burnt")).transpose()?;
-    let real = moto.as_ref().map(|(_, endpoint)| endpoint);
     let mut was = None;
     let old = async |cluster: &mut Cluster, report: &mut Report| {
         was = Some(back_up(cluster, location, &store, report).await?);
-        real.map_or(Ok(()), |real| back_up_to(real, &cluster.addresses(), report))
+        Ok(())
     };
-    harness::run_on(Cluster::start(3).await?, args.frame.keep, report, old).await;
+    harness::run_on(Cluster::start(3).await?, args.keep, report, old).await;
     let Some(was) = was else { return Ok(()) };
 
     let object = largest(&directory.path().join("events"))?;
     flip(&object)?;
-    if args.frame.how.is_none() {
+    if args.how.is_none() {
         let found = weft(&["backup", "verify", "--from", location]).err().context("a flipped byte is not seen")?;
         ensure!(found.to_string().contains("files: 1 ("), "the error does not name the corruption: {found:#}");
     }
-    let s3 = real.unwrap_or(&store.endpoint);
     let new = async |cluster: &mut Cluster, report: &mut Report| {
-        if args.frame.how.is_none() {
+        if args.how.is_none() {
             restore_damaged(cluster, location).await?;
             flip(&object)?;
             weft(&["backup", "verify", "--from", location])?;
         }
-        restore(cluster, location, s3, &was, report).await?;
+        restore(cluster, location, &store.endpoint, &was, report).await?;
         restore_queue(cluster).await
     };
     harness::run_on(
         Cluster::start_with(3, &[("WEFT_SHARDS__RETENTION_INTERVAL", "100ms")]).await?,
-        args.frame.keep,
+        args.keep,
         report,
         new,
     )
@@ -155,22 +143,6 @@ async fn back_up(cluster: &mut Cluster, location: &str, store: &Store, report: &
     let stored = BackupCommand::start_with(&nodes, &to_store, Some(&store.endpoint))?.json()?;
     ensure!(stored["written"].as_u64() < stored["bytes"].as_u64(), "existing objects were uploaded again: {stored}");
     ClusterState::read(&client).await
-}
-
-/// Backs up a topic to a real store. It must be uploaded only once, and only with the right key.
-fn back_up_to(store: &Endpoint, nodes: &[String], report: &mut Report) -> Result<()> {
-    let run = |arguments: &[&str], store| BackupCommand::start_with(nodes, arguments, Some(store))?.json();
-    let create = ["backup", "create", "--to", "s3://burnt/weft", "--topic", ORDERS];
-    let wrong = Endpoint { secret: "wrong".into(), ..store.clone() };
-    let refused = run(&create, &wrong).err().context("a wrong key is accepted")?;
-    ensure!(refused.to_string().contains("SignatureDoesNotMatch"), "the store's error is not reported: {refused:#}");
-    let first = run(&create, store)?;
-    let second = run(&create, store)?;
-    ensure!(first["written"].as_u64() > Some(0) && second["written"] == 0, "written were {first}, then {second}");
-    report.figure("moto_bytes", first["written"].clone());
-    let listed = run(&["backup", "list", "--from", "s3://burnt/weft"], store)?;
-    ensure!(listed.as_array().is_some_and(|backups| backups.len() == 2), "listed is {listed}");
-    run(&["backup", "verify", "--from", "s3://burnt/weft"], store).map(drop)
 }
 
 /// A backup with a flipped bit is rejected before anything is changed.

@@ -1,4 +1,4 @@
-//! The S3 client of `weft backup` against a mock store: stalled responses, proxies and prefixes.
+//! The S3 client of `weft backup` against a mock store: outages, stalled responses, full buckets, proxies and prefixes.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use crate::report::Report;
 /// A command that runs for longer than this hangs.
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 const LOCATION: &str = "s3://bucket/weft";
+const PRUNE: [&str; 5] = ["prune", "--from", LOCATION, "--keep-last", "1"];
 
 type Variables<'a> = &'a [(&'a str, &'a str)];
 
@@ -38,6 +39,9 @@ async fn check(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let results = [
         ("a stall", retries_after_a_stall(&setup().await?).await),
         ("constant stalls", fails_if_every_response_stalls(&setup().await?).await),
+        ("an outage", retries_errors_and_truncated_listings(&setup().await?).await),
+        ("a full bucket", prunes_a_full_bucket_unless_a_backup_runs(&setup().await?).await),
+        ("no deletions", a_lock_that_cannot_be_deleted_is_released(&setup().await?).await),
         ("proxies", uses_proxies(&setup().await?).await),
         ("prefixes", keeps_prefixes_and_reads_encoded_ones(&setup().await?).await),
         ("no CA certificates", works_without_ca_certificates(&setup().await?).await),
@@ -101,6 +105,64 @@ async fn fails_if_every_response_stalls(setup: &Setup) -> Result<()> {
         let error = setup.try_backup(&command, &variables).await?.err().context("a stalled response is accepted")?;
         ensure!(error.contains("timed out"), "{command:?} does not report the timeout: {error}");
     }
+    Ok(())
+}
+
+async fn retries_errors_and_truncated_listings(setup: &Setup) -> Result<()> {
+    // More failures than `object_store` retries.
+    setup.store.fail_requests(6);
+    setup.backup(&["create", "--to", LOCATION], &[]).await?;
+    setup.store.truncate_listings(2);
+    let listed = setup.backup(&["list", "--from", LOCATION], &[]).await?;
+    ensure!(listed.as_array().is_some_and(|backups| backups.len() == 1), "listed {listed}");
+    Ok(())
+}
+
+/// Adds objects that no backup needs.
+fn add_unused_objects(store: &Store, count: u64) {
+    for first in 0..count {
+        store.insert(format!("bucket/weft/events/c0ffee-1/0/{first:020}-{:020}-1-1-1-{:064}", first + 1, 0), "x");
+    }
+}
+
+fn begin_backup(store: &Store) {
+    store.insert("bucket/weft/locks/1.backup".to_owned(), "");
+}
+
+async fn prunes_a_full_bucket_unless_a_backup_runs(setup: &Setup) -> Result<()> {
+    for _ in 0..2 {
+        setup.backup(&["create", "--to", LOCATION], &[]).await?;
+    }
+    add_unused_objects(&setup.store, 100);
+    setup.store.limit(0);
+
+    begin_backup(&setup.store);
+    let pruned = setup.backup(&PRUNE, &[]).await?;
+    ensure!(pruned["deferred"] == true && pruned["objects"] == 0 && pruned["kept"] == 1, "during a backup: {pruned}");
+    setup.store.rename("bucket/weft/locks/", "elsewhere/");
+    let pruned = setup.backup(&PRUNE, &[]).await?;
+    ensure!(pruned["deferred"] == false && pruned["objects"] == 100, "pruned {pruned}");
+
+    add_unused_objects(&setup.store, 100);
+    setup.store.after_deletion(begin_backup);
+    let error = setup.try_backup(&PRUNE, &[]).await?.err().context("a backup began unnoticed")?;
+    ensure!(error.contains("weft backup verify"), "the error has no remedy: {error}");
+    setup.store.rename("bucket/weft/locks/", "elsewhere/");
+
+    // The first round makes space for a lock, under which the prune continues.
+    setup.store.after_deletion(|store| store.limit(usize::MAX));
+    let pruned = setup.backup(&PRUNE, &[]).await?;
+    ensure!(pruned["objects"] == 68 && pruned["kept"] == 1, "pruned {pruned}");
+    setup.backup(&["verify", "--from", LOCATION], &[]).await.map(drop)
+}
+
+async fn a_lock_that_cannot_be_deleted_is_released(setup: &Setup) -> Result<()> {
+    setup.store.allow_deletions(false);
+    setup.backup(&["create", "--to", LOCATION], &[]).await?;
+    setup.store.allow_deletions(true);
+    add_unused_objects(&setup.store, 1);
+    let pruned = setup.backup(&PRUNE, &[]).await?;
+    ensure!(pruned["objects"] == 1 && setup.store.count("bucket/weft/locks/") == 0, "pruned {pruned}");
     Ok(())
 }
 

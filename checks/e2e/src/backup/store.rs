@@ -1,4 +1,4 @@
-//! A mock of the S3 operations that backups use. Unlike a real store, it can be made to reject uploads and to stall.
+//! A mock of the S3 operations that backups use. Unlike a real store, it can be made to reject requests, to stall and to cut listings off.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -18,9 +18,9 @@ use tokio::net::TcpListener;
 
 use super::Endpoint;
 
-/// The modification time of all objects.
-const MODIFIED: &str = "Thu, 01 Jan 2026 00:00:00 GMT";
-const MODIFIED_XML: &str = "2026-01-01T00:00:00.000Z";
+/// The modification time of all objects. It is in the future, so no lock expires.
+const MODIFIED: &str = "Fri, 01 Jan 2100 00:00:00 GMT";
+const MODIFIED_XML: &str = "2100-01-01T00:00:00.000Z";
 
 /// A running mock store. Cheap to clone.
 #[derive(Clone)]
@@ -35,6 +35,12 @@ struct StoreState {
     /// The number of further uploads that the store accepts.
     uploads_left: usize,
     stall: Stall,
+    allows_deletions: bool,
+    after_deletion: fn(&Store),
+    /// The next requests that get 503.
+    unavailable_for: usize,
+    /// The next listings of which only the first half is sent.
+    truncated_listings: usize,
 }
 
 /// The responses whose bodies stop halfway, while the connection stays open.
@@ -54,6 +60,10 @@ impl Store {
             objects: BTreeMap::new(),
             uploads_left: usize::MAX,
             stall: Stall::Objects(0),
+            allows_deletions: true,
+            after_deletion: |_| (),
+            unavailable_for: 0,
+            truncated_listings: 0,
         }));
         let url = format!("http://{}", listener.local_addr()?);
         let store = Store { endpoint: Endpoint { url, key: "key".into(), secret: "secret".into() }, held };
@@ -80,6 +90,28 @@ impl Store {
         self.held().stall = stall;
     }
 
+    pub(super) fn allow_deletions(&self, allows: bool) {
+        self.held().allows_deletions = allows;
+    }
+
+    /// Sets a change of the store that follows each deletion.
+    pub(super) fn after_deletion(&self, change: fn(&Store)) {
+        self.held().after_deletion = change;
+    }
+
+    pub(super) fn fail_requests(&self, requests: usize) {
+        self.held().unavailable_for = requests;
+    }
+
+    /// Cuts off the next listings. Every other one has a `content-length` that reveals it.
+    pub(super) fn truncate_listings(&self, listings: usize) {
+        self.held().truncated_listings = listings;
+    }
+
+    pub(super) fn insert(&self, key: String, content: &'static str) {
+        self.held().objects.insert(key, content.into());
+    }
+
     /// Returns the number of objects whose bucket and key start with `prefix`.
     pub(super) fn count(&self, prefix: &str) -> usize {
         self.held().objects.keys().filter(|key| key.starts_with(prefix)).count()
@@ -100,17 +132,31 @@ impl Store {
         let (head, body) = request.into_parts();
         let key = decoded(head.uri.path().trim_start_matches('/'));
         let listing = head.uri.query().filter(|query| query.contains("list-type=2"));
-        let response = match (&head.method, listing, body.collect().await) {
+        let body = body.collect().await;
+        if count_down(&mut self.held().unavailable_for) {
+            return error_response(StatusCode::SERVICE_UNAVAILABLE, "SlowDown")
+                .map(|body| Full::new(body).boxed_unsync());
+        }
+        let response = match (&head.method, listing, body) {
             (_, _, Err(_)) => error_response(StatusCode::BAD_REQUEST, "IncompleteBody"),
             (&Method::PUT, _, Ok(body)) => self.put(key, body.to_bytes()),
+            (&Method::DELETE, ..) if !self.held().allows_deletions => {
+                error_response(StatusCode::FORBIDDEN, "AccessDenied")
+            }
             (&Method::DELETE, ..) => {
                 self.held().objects.remove(&key);
+                let change = self.held().after_deletion;
+                change(self);
                 build_response(StatusCode::NO_CONTENT, &[], Bytes::new())
             }
             (&Method::GET, Some(query), _) => self.list(&key, query),
+            (&Method::HEAD, None, _) => self.get(&key, None),
             (&Method::GET, None, _) => self.get(&key, head.headers.get("range").and_then(|range| range.to_str().ok())),
             _ => error_response(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed"),
         };
+        if listing.is_some() && count_down(&mut self.held().truncated_listings) {
+            return truncated(response, self.held().truncated_listings.is_multiple_of(2));
+        }
         let stalls = match &mut self.held().stall {
             Stall::Listings => listing.is_some(),
             Stall::Objects(left) if *left > 0 && head.method == Method::GET && listing.is_none() => {
@@ -176,6 +222,22 @@ fn build_response(status: StatusCode, headers: &[(&str, &str)], body: Bytes) -> 
         response = response.header(*name, *value);
     }
     response.header("content-length", body.len()).body(body).expect("the headers are good")
+}
+
+/// Decrements a count, and returns whether it was above 0.
+fn count_down(left: &mut usize) -> bool {
+    std::mem::replace(left, left.saturating_sub(1)) > 0
+}
+
+/// Sends only the first half of a response's body, with its original length if `keeps_length` is set.
+fn truncated(mut response: Response<Bytes>, keeps_length: bool) -> Response<Body> {
+    if !keeps_length {
+        response.headers_mut().remove("content-length");
+    }
+    response.map(|content| {
+        let half = Ok(Frame::data(content.slice(..content.len() / 2)));
+        StreamBody::new(futures::stream::iter([half])).boxed_unsync()
+    })
 }
 
 /// A body that sends the first half of `content`, and never ends.
