@@ -2,7 +2,7 @@
 
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::registry::SWITCHED_MESSAGE;
-use weft_proto::v1::{ClusterStatus, MirrorPhase, MirrorStatus, WriteMode};
+use weft_proto::v1::{ClusterStatus, MirrorFence, MirrorPhase, MirrorStatus, WriteMode};
 
 /// A process reports every 5 seconds. This also covers an election and a restart.
 const SILENCE_MS_MAX: i64 = 30_000;
@@ -39,6 +39,10 @@ pub fn is_otherwise_healthy(cluster: &ClusterStatus) -> bool {
 fn problem(mirror: &MirrorStatus) -> Option<String> {
     let MirrorStatus { name, problem, .. } = mirror;
     let state = match (mirror.phase(), mirror.running, problem.is_empty()) {
+        (MirrorPhase::Promoted, ..) if mirror.fence() == MirrorFence::Pending => {
+            "has not fenced its source yet; keep `weft mirror run` running, or run `weft mirror delete` if the source is gone"
+                .into()
+        }
         (MirrorPhase::Promoted, ..) | (_, true, true) => return None,
         (MirrorPhase::Promoting, ..) => {
             "is being promoted; if that was interrupted, repeat `weft mirror promote`".into()
@@ -56,6 +60,15 @@ fn problem(mirror: &MirrorStatus) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reports_a_fence_while_it_is_pending() {
+        for (fence, is_problem) in [(MirrorFence::Pending, true), (MirrorFence::Done, false)] {
+            let mirror =
+                MirrorStatus { phase: MirrorPhase::Promoted.into(), fence: fence.into(), ..Default::default() };
+            assert_eq!(problem(&mirror).is_some_and(|problem| problem.contains("not fenced")), is_problem);
+        }
+    }
 
     #[test]
     fn reports_each_mirror_that_makes_no_progress() {

@@ -6,6 +6,8 @@ pub const KEYS_PREFIX: &str = "_weft.calls.";
 pub const QUEUE_PREFIX: &str = "_weft.queue.";
 /// The start of the name of a topic with a mirror's checkpoints, which hold credentials and the delayed events of all topics.
 pub const CHECKPOINTS_PREFIX: &str = "_weft.mirror.";
+/// The start of the name of a copy that a mirror has set aside. The topic's ID, a dot and its former name follow.
+pub const SET_ASIDE_PREFIX: &str = "_weft.deleted.";
 
 /// Returns whether a topic's name is reserved for durable calls.
 pub fn is_call_topic(name: &str) -> bool {
@@ -30,6 +32,7 @@ mod tests {
             ("last_monday._weft.calls.thrift.Cart", (false, true)),
             ("_weft.queue.orders", (false, false)),
             ("_weft.mirror.default", (false, true)),
+            ("_weft.deleted.7._weft.queue.http.bank", (false, true)),
             ("orders", (false, false)),
         ] {
             assert_eq!((is_call_topic(name), holds_calls(name)), expected, "{name}");

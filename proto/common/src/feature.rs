@@ -194,6 +194,8 @@ features! {
     GroupLimits = 6,
     /// A group's running and retrying events can be listed, retried at once and dead-lettered.
     PendingEvents = 6,
+    /// A mirror records partial cuts, gaps and the fence of its source, and sets topics aside.
+    PartialCuts = 6,
     /// The registry records the time of the last full backup.
     BackupTimes = 6,
 }

@@ -134,7 +134,9 @@ pub fn audit_action(command: &Command) -> &'static str {
         Command::GrantRole(_) => "grant role",
         Command::RestoreTokens(_) => "restore tokens",
         Command::RecordBackup(_) => "record backup",
-        Command::ChangeMirror(it) if matches!(it.change, Some(Change::Promote(_))) => "promote mirror",
+        Command::ChangeMirror(it) if matches!(it.change, Some(Change::Promote(_) | Change::PromoteWithFence(_))) => {
+            "promote mirror"
+        }
         Command::ChangeMirror(it) if matches!(it.change, Some(Change::Delete(_))) => "delete mirror",
         Command::ChangeMirror(_) => "change mirror",
         Command::SetWriteMode(_) => "set write mode",

@@ -1,7 +1,11 @@
 //! Mirrors into this cluster, and the write mode with which a planned switch stops their source.
 
+mod reports;
+mod set_aside;
+
 use std::sync::Arc;
 
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::history::{first_epoch, next_floor};
 use weft_cluster_base::ids::TopicId;
@@ -14,7 +18,7 @@ use weft_proto::internal::v1::{
 };
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{
-    AttachMirror, ChangeMirrorRequest, Error, ErrorCode, MirrorPhase, MirrorPromotion, MirrorReport, MirrorStatus,
+    AttachMirror, ChangeMirrorRequest, Error, ErrorCode, MirrorFence, MirrorPhase, MirrorPromotion, MirrorStatus,
     MirroredHistory, MirroredSchedule, MirroredTopic, SwitchId, WriteMode,
 };
 
@@ -129,6 +133,10 @@ impl State {
             }
             (Change::Report(report), _) if is_holder => self.record_report(&mut mirror, report),
             (Change::PutTopic(topic), _) if is_holder => return self.put_mirrored_topic(name, topic),
+            (Change::RecordGap(gap), _) if is_holder => self.record_gap(&mut mirror, gap),
+            (Change::RenameTopic(rename), phase) if is_holder || phase == Promoting && *holder == 0 => {
+                return self.rename_mirrored_topic(name, rename);
+            }
             (Change::CancelSwitch(_), Switching) if is_holder || *holder == 0 => {
                 self.begin_epoch(&mut mirror, 0, Following)
             }
@@ -137,6 +145,15 @@ impl State {
                 if *kind != MirrorPromotion::Planned as i32 || is_holder && phase == Switching =>
             {
                 self.begin_promotion(&mut mirror, *kind)?;
+            }
+            (Change::PromoteWithFence(kind), phase) if *kind != MirrorPromotion::Planned as i32 => {
+                if phase < Promoting {
+                    self.begin_promotion(&mut mirror, *kind)?;
+                }
+                mirror.set_fence(mirror.fence().max(MirrorFence::Pending));
+            }
+            (Change::ConfirmFence(_), _) if mirror.fence() != MirrorFence::Unspecified => {
+                mirror.set_fence(MirrorFence::Done);
             }
             (Change::BeginHistory(history), Promoting) => return self.begin_mirrored_history(name, history),
             (Change::PutSchedule(schedule), Promoting) => return self.put_mirrored_schedule(schedule),
@@ -177,17 +194,8 @@ impl State {
         mirror.epoch = self.applied_index();
         mirror.reported_ms = self.log_time.0;
         mirror.is_stopped = false;
-    }
-
-    fn record_report(&self, mirror: &mut MirrorStatus, report: &MirrorReport) {
-        mirror.reported_ms = self.log_time.0;
-        mirror.problem = report.problem[..report.problem.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
-        mirror.is_stopped = report.is_stopped;
-        // A delayed report must not replace a later checkpoint, whose events readers may have seen.
-        let end = mirror.checkpoint.unwrap_or_default().end_offset;
-        if report.epoch == mirror.epoch && report.checkpoint.is_some_and(|checkpoint| checkpoint.end_offset >= end) {
-            mirror.checkpoint = report.checkpoint;
-            mirror.cut_ms = self.log_time.0.saturating_sub_unsigned(report.age_ms);
+        if let Some(round) = &mut mirror.round {
+            round.number = 0;
         }
     }
 
@@ -236,12 +244,7 @@ impl State {
 
     fn begin_promotion(&mut self, mirror: &mut MirrorStatus, kind: i32) -> Result<(), Error> {
         mirror.promotion = kind;
-        if mirror.checkpoint.is_none() && mirror.promotion() != MirrorPromotion::AllEvents {
-            return Err(failed_precondition(format!(
-                "mirror {} has not completed its first copy, so it has no consistent cut; wait, or pass --keep-later-events",
-                mirror.name
-            )));
-        }
+        reports::choose_cut(mirror)?;
         self.begin_epoch(mirror, 0, MirrorPhase::Promoting);
         mirror.problem.clear();
         if mirror.promotion() != MirrorPromotion::Planned {
@@ -325,6 +328,18 @@ impl State {
 
     fn applied_index(&self) -> u64 {
         self.applied.map_or(0, |at| at.index)
+    }
+}
+
+/// Returns the feature that a change needs.
+pub(super) fn feature_of(request: &ChangeMirrorRequest) -> Feature {
+    match &request.change {
+        Some(Change::Report(report)) if report.round.is_some() => Feature::PartialCuts,
+        Some(Change::Promote(kind)) if *kind == MirrorPromotion::PartialCut as i32 => Feature::PartialCuts,
+        Some(Change::RenameTopic(_) | Change::RecordGap(_) | Change::PromoteWithFence(_) | Change::ConfirmFence(_)) => {
+            Feature::PartialCuts
+        }
+        _ => Feature::Mirrors,
     }
 }
 

@@ -65,7 +65,9 @@ impl SubscriptionWatch {
         let registry = &view.registry;
         let topic_id = TopicId(self.topic.id);
         let group_id = self.group.as_ref().map(|group| GroupId(group.id));
-        if registry.topic_gone(topic_id) {
+        // A mirror renames its copy of a topic that the source has deleted.
+        let is_set_aside = registry.topic_by_id(topic_id).is_some_and(|record| record.name != self.topic.name);
+        if registry.topic_gone(topic_id) || is_set_aside {
             return Err(weft_api::error(ErrorCode::UnknownTopic, format!("topic {} was deleted", self.topic.name)));
         }
         self.authorize(&view)?;

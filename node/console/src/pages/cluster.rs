@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use weft_cluster_registry::operate::describe_moves;
 use weft_cluster_registry::registry::names::ALL_NAMESPACES;
-use weft_proto::v1::{Member, MemberState, MirrorPhase, MirrorStatus};
+use weft_proto::v1::{Member, MemberState, MirrorFence, MirrorPhase, MirrorStatus};
 
 use super::{Page, facts, plain, problems, services, why};
 use crate::history::SeriesKey;
@@ -83,6 +83,7 @@ fn mirrors(query: &Query, mirrors: Vec<MirrorStatus>) -> Markup {
 
 fn mirror_state(mirror: &MirrorStatus) -> Markup {
     match mirror.phase() {
+        MirrorPhase::Promoted if mirror.fence() == MirrorFence::Pending => state(State::Warning, "fence pending"),
         MirrorPhase::Promoted => state(State::Quiet, "promoted"),
         MirrorPhase::Promoting => state(State::Warning, "promoting"),
         _ if !mirror.running => state(State::Bad, "not running"),

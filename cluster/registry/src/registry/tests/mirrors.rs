@@ -4,8 +4,8 @@ use weft_cluster_base::Feature;
 use weft_proto::internal::v1::RegistryState;
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{
-    self, AttachMirror, ChangeMirrorRequest, MirrorCheckpoint, MirrorPromotion, MirrorReport, MirroredHistory,
-    MirroredTopic,
+    self, AttachMirror, ChangeMirrorRequest, MirrorCheckpoint, MirrorFence, MirrorGap, MirrorPromotion, MirrorReport,
+    MirrorRound, MirrorStatus, MirrorTopicStatus, MirroredHistory, MirroredName, MirroredTopic,
 };
 
 use super::*;
@@ -132,4 +132,150 @@ fn only_its_own_standby_continues_or_cancels_a_switch() {
     log.ok(Command::SetWriteMode(v1::SetWriteModeRequest::default()));
     assert_eq!(log.state.write_mode().mode(), Unspecified);
     log.ok(set_mode(Sealed, 1, "dr", 7));
+}
+
+/// A mirror with the holder 1, and its epoch.
+fn attached_at_level_6() -> (Log, u64) {
+    let mut log = at_level_5();
+    log.state.level = Feature::PartialCuts.level();
+    log.ok(attach(1, false));
+    let epoch = log.index;
+    (log, epoch)
+}
+
+fn status(log: &Log) -> &MirrorStatus {
+    log.state.mirrors().next().unwrap()
+}
+
+fn partial(epoch: u64, number: u64, end_offset: u64) -> Command {
+    let round = MirrorRound {
+        number,
+        cut_ms: 900,
+        partial_checkpoint: Some(MirrorCheckpoint { first_offset: 1, end_offset }),
+        topics_current: 1,
+        topics_missing: 3,
+        topics: vec![MirrorTopicStatus { topic: "default/archive".into(), ..MirrorTopicStatus::default() }],
+    };
+    change(1, Change::Report(MirrorReport { round: Some(round), epoch, ..MirrorReport::default() }))
+}
+
+fn put_topic(id: u32, name: &str) -> Command {
+    let settings = v1::Topic { id, name: name.into(), partitions: 1, event_bytes_max: 1_000, ..Default::default() };
+    change(1, Change::PutTopic(MirroredTopic { settings: Some(settings), identity: id.into(), ..Default::default() }))
+}
+
+fn rename(holder: u64, topic: u32, name: &str) -> Command {
+    change(holder, Change::RenameTopic(MirroredName { topic, name: name.into() }))
+}
+
+fn gap(partition: u32, start_offset: u64, end_offset: u64) -> Command {
+    let gap = MirrorGap { topic: "default/logs".into(), partition, start_offset, end_offset, found_ms: 0 };
+    change(1, Change::RecordGap(gap))
+}
+
+#[test]
+fn only_a_partial_promotion_uses_a_partial_cut() {
+    use MirrorPromotion::{AllEvents, LastCut, PartialCut};
+    let (mut log, epoch) = attached_at_level_6();
+    log.ok(partial(epoch, 1, 4));
+    log.refused_with(promote(0, LastCut), ErrorCode::FailedPrecondition, "lacks default/archive and 2 more");
+    log.ok(checkpoint(epoch, 5));
+    let complete = log.state.clone();
+    // The second report is delayed, and the third is of another epoch.
+    for (epoch, number, end_offset) in [(epoch, 3, 7), (epoch, 2, 6), (epoch - 1, 4, 8)] {
+        log.ok(partial(epoch, number, end_offset));
+    }
+
+    let with_partial = log.state.clone();
+    for (state, kind, expected) in [
+        (&with_partial, LastCut, (LastCut, 5)),
+        (&with_partial, AllEvents, (AllEvents, 5)),
+        (&with_partial, PartialCut, (PartialCut, 7)),
+        (&complete, PartialCut, (LastCut, 5)),
+    ] {
+        log.state = state.clone();
+        log.ok(promote(0, kind));
+        assert_eq!((status(&log).promotion(), status(&log).checkpoint.unwrap().end_offset), expected);
+    }
+    log.state = with_partial;
+    log.ok(attach(2, true));
+    log.refused_with(promote(2, MirrorPromotion::Planned), ErrorCode::FailedPrecondition, "is partial");
+}
+
+#[test]
+fn a_copy_is_set_aside_and_gets_its_name_back() {
+    let (mut log, epoch) = attached_at_level_6();
+    let id_of = |log: &Log, name: &str| log.state.topic("default", name).map(|topic| topic.id);
+    log.ok(put_topic(7, "orders"));
+    log.ok(checkpoint(epoch, 5));
+    log.refused_with(rename(0, 7, ""), ErrorCode::ProducerFenced, "taken over");
+    for _ in 0..2 {
+        log.ok(rename(1, 7, ""));
+    }
+    log.ok(put_topic(8, "orders"));
+    assert_eq!([id_of(&log, "_weft.deleted.7.orders"), id_of(&log, "orders")], [Some(7), Some(8)]);
+
+    log.ok(put_topic(9, &"n".repeat(249)));
+    log.ok(rename(1, 9, ""));
+    assert_eq!(log.state.topic_by_id(TopicId(9)).unwrap().name.len(), 249);
+
+    log.ok(promote(0, MirrorPromotion::LastCut));
+    log.refused_with(rename(1, 8, ""), ErrorCode::ProducerFenced, "being promoted");
+    for _ in 0..2 {
+        log.ok(rename(0, 7, "orders"));
+    }
+    assert_eq!([id_of(&log, "orders"), id_of(&log, "_weft.deleted.8.orders")], [Some(7), Some(8)]);
+    assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
+    log.ok(change(0, Change::Finish(true)));
+    log.refused_with(rename(0, 7, ""), ErrorCode::ProducerFenced, "has been promoted");
+}
+
+#[test]
+fn merges_adjoining_gaps_and_keeps_the_newest() {
+    let (mut log, _) = attached_at_level_6();
+    for (start, end) in [(1, 3), (1, 3), (3, 5), (8, 9)] {
+        log.ok(gap(0, start, end));
+    }
+    assert_eq!(Vec::from_iter(status(&log).gaps.iter().map(|gap| gap.start_offset..gap.end_offset)), [1..5, 8..9]);
+    for partition in 1..=20 {
+        log.ok(gap(partition, 1, 2));
+    }
+    assert_eq!(Vec::from_iter(status(&log).gaps.iter().map(|gap| gap.partition)), Vec::from_iter(5..=20));
+}
+
+#[test]
+fn a_fence_begins_only_with_a_promotion_and_is_never_undone() {
+    let (mut log, epoch) = attached_at_level_6();
+    let fence = change(0, Change::PromoteWithFence(MirrorPromotion::LastCut.into()));
+    let confirm = change(1, Change::ConfirmFence(true));
+    log.refused_with(fence.clone(), ErrorCode::FailedPrecondition, "first copy");
+    log.refused(confirm.clone());
+    log.ok(checkpoint(epoch, 5));
+    for (command, expected) in
+        [(&fence, MirrorFence::Pending), (&confirm, MirrorFence::Done), (&fence, MirrorFence::Done)]
+    {
+        log.ok(command.clone());
+        assert_eq!(status(&log).fence(), expected);
+    }
+}
+
+#[test]
+fn partial_cuts_gaps_and_fences_need_level_6_and_do_not_change() {
+    let (mut log, epoch) = attached_at_level_6();
+    log.ok(put_topic(7, "orders"));
+    let mut encoded = Vec::new();
+    for command in [
+        partial(epoch, 1, 4),
+        gap(0, 1, 3),
+        rename(1, 7, ""),
+        promote(0, MirrorPromotion::PartialCut),
+        change(0, Change::PromoteWithFence(MirrorPromotion::LastCut.into())),
+        change(1, Change::ConfirmFence(true)),
+    ] {
+        at_level_5().refused_with(command.clone(), ErrorCode::FeatureLevel, "level 6");
+        encoded.extend(level::command(command.clone()).encode_length_delimited_to_vec());
+        log.ok(command);
+        encoded.extend(status(&log).encode_length_delimited_to_vec());
+    }
+    weft_fuzz::golden("registry-partial-cuts", &encoded);
 }
