@@ -126,8 +126,9 @@ pub(crate) fn config(plan: &Plan, node: usize, addresses: &[IpAddr]) -> Config {
     config.raft.bootstrap_expect = plan.bootstrap_nodes() as u32;
     config.raft.shards = plan.shards;
     if plan.standby_nodes > 0 {
-        let (source, standby) = addresses.split_at(plan.nodes - plan.standby_nodes);
-        let (members, shards) = if node < source.len() { (source, plan.shards) } else { (standby, plan.shards / 2) };
+        let size = plan.nodes - plan.standby_nodes;
+        let members = &addresses[node / size * size..][..size];
+        let shards = if node < size { plan.shards } else { plan.shards / 2 };
         config.node.seeds.retain(|seed| members.iter().any(|ip| seed.starts_with(&format!("{ip}:"))));
         config.raft.bootstrap_expect = members.len() as u32;
         config.raft.shards = shards;

@@ -36,7 +36,7 @@ pub struct Plan {
     /// The last `guests` nodes run on the host of the preceding node and start with it, because turmoil's work grows
     /// with the cube of its hosts. Faults must not target them.
     pub guests: usize,
-    /// The last `standby_nodes` nodes form a second cluster, with half as many shards.
+    /// The last `standby_nodes` nodes form further clusters, each with as many nodes as the first and half as many shards.
     pub standby_nodes: usize,
     /// Shards of the cluster.
     pub shards: u32,

@@ -15,6 +15,12 @@ pub(crate) enum SourceError {
     /// The copy can no longer become equal to its source.
     #[error("{0}; delete the topic on the standby to copy it again")]
     Diverged(String),
+    /// The copy may have keys that Kafka has deleted.
+    #[error("Kafka compacted the topic while its copy was more than delete.retention.ms behind")]
+    MissedTombstones,
+    /// Like `Unavailable`, but only one partition is affected, possibly for a long time.
+    #[error("{0}")]
+    Stalled(String),
     #[error(transparent)]
     Standby(#[from] weft_backup::Error),
 }
@@ -22,9 +28,8 @@ pub(crate) enum SourceError {
 impl From<SourceError> for weft_backup::Error {
     fn from(error: SourceError) -> weft_backup::Error {
         match error {
-            SourceError::Unavailable(message) | SourceError::Blocked(message) => weft_backup::Error::Refused(message),
-            SourceError::Diverged(_) => weft_backup::Error::Stopped(error.to_string()),
             SourceError::Standby(error) => error,
+            error => weft_backup::Error::Refused(error.to_string()),
         }
     }
 }

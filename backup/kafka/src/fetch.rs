@@ -8,6 +8,7 @@ use futures::StreamExt;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use weft_backup::mirror::CopyBudget;
 use weft_kafka_wire::Uuid;
 use weft_kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 
@@ -28,11 +29,13 @@ const WAIT_MS: i32 = 500;
 /// How long a leader may return nothing below its stable offset, in addition to the delays of its quotas.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Copies partitions, which are grouped by their leader's address, up to their goals. Returns them in any order.
+/// Copies partitions, which are grouped by their leader's address, towards their goals. Returns them in any order.
 pub(crate) async fn copy_all(
     pool: &Arc<BrokerPool>,
     leaders: BTreeMap<String, Vec<PartitionCopy>>,
+    budget: CopyBudget,
 ) -> Result<Vec<PartitionCopy>, SourceError> {
+    let budget = Arc::new(budget);
     let permits = Arc::new(Semaphore::new(FETCHES_MAX));
     let mut tasks = JoinSet::new();
     for (address, partitions) in leaders {
@@ -42,7 +45,7 @@ pub(crate) async fn copy_all(
         }
         for partitions in shares {
             let fetcher = LeaderFetcher { pool: pool.clone(), address: address.clone(), partitions };
-            tasks.spawn(fetcher.run(permits.clone()));
+            tasks.spawn(fetcher.run(permits.clone(), budget.clone()));
         }
     }
 
@@ -69,26 +72,41 @@ struct LeaderFetcher {
 }
 
 impl LeaderFetcher {
-    async fn run(mut self, permits: Arc<Semaphore>) -> Result<Vec<PartitionCopy>, SourceError> {
+    async fn run(
+        mut self,
+        permits: Arc<Semaphore>,
+        budget: Arc<CopyBudget>,
+    ) -> Result<Vec<PartitionCopy>, SourceError> {
         for partition in &mut self.partitions {
             partition.resume(&self.pool, &self.address).await?;
         }
+        // The first response then has the partitions that keep up.
+        self.partitions.sort_by_key(PartitionCopy::backlog);
 
-        let mut complete = Vec::new();
+        let mut ended = Vec::new();
+        let mut has_advanced = false;
         let mut stalled_for = Duration::ZERO;
         loop {
-            complete.extend(self.partitions.extract_if(.., |partition| partition.is_complete()));
-            let Some(first) = self.partitions.first() else { return Ok(complete) };
             if stalled_for > STALL_TIMEOUT {
-                let message = format!("Kafka returns no records at offset {} of {}", first.position, first.id);
-                return Err(SourceError::Unavailable(message));
+                for copy in &mut self.partitions {
+                    let message = format!("Kafka returns no records at offset {} of {}", copy.position, copy.id);
+                    copy.failure.get_or_insert(SourceError::Stalled(message));
+                }
+            }
+            ended.extend(self.partitions.extract_if(.., |partition| partition.has_ended()));
+            // The next round would begin an unfinished verification again.
+            let is_verified = self.partitions.iter().all(|partition| partition.position >= partition.copied_below);
+            if self.partitions.is_empty() || has_advanced && is_verified && budget.is_spent() {
+                ended.append(&mut self.partitions);
+                return Ok(ended);
             }
 
-            let Ok(permit) = permits.acquire().await else { return Ok(complete) };
+            budget.start();
+            let Ok(permit) = permits.acquire().await else { return Ok(ended) };
             let started = Instant::now();
             let response = self.fetch().await?;
             let throttle = Duration::from_millis(u64::try_from(response.throttle_time_ms).unwrap_or(0));
-            let has_advanced = self.store(response).await?;
+            has_advanced = self.store(response).await?;
             drop(permit);
 
             stalled_for = if has_advanced { Duration::ZERO } else { stalled_for + started.elapsed() };

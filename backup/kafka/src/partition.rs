@@ -20,6 +20,8 @@ pub(crate) struct TopicCopy {
     pub(crate) target: StandbyTopic,
     /// Kafka Streams deletes the records as soon as it has processed them, and nothing else reads them.
     pub(crate) is_repartition: bool,
+    /// No cut has had the topic, so its copy can still begin at a later offset.
+    pub(crate) is_first_copy: bool,
     /// The time from which compaction can have removed tombstones that are not copied yet.
     pub(crate) tombstones_expire_ms: Option<i64>,
 }
@@ -28,41 +30,49 @@ pub(crate) struct PartitionCopy {
     pub(crate) id: TopicPartition,
     pub(crate) topic: Arc<TopicCopy>,
     pub(crate) leader_epoch: i32,
-    /// The leader epoch of this process's last complete round.
+    /// The leader epoch of the last round in which this process has copied the partition.
     pub(crate) verified_epoch: Option<i32>,
-    /// No reader has seen the copy, so it can still begin at a later offset.
-    pub(crate) is_first_copy: bool,
     /// Kafka's first offset, stable offset and end at the beginning of the round.
     pub(crate) start: u64,
     pub(crate) goal: u64,
     pub(crate) source_end: u64,
     /// The next offset to fetch.
     pub(crate) position: u64,
+    /// The copy's end at the beginning of the round. Records below it are fetched only to verify the copy.
+    pub(crate) copied_below: u64,
+    /// Why the partition cannot be copied in this round.
+    pub(crate) failure: Option<SourceError>,
 }
 
 impl PartitionCopy {
     /// Finds the position at which the copy continues.
     pub(crate) async fn resume(&mut self, pool: &BrokerPool, leader: &str) -> Result<(), SourceError> {
+        if self.failure.is_some() {
+            return Ok(());
+        }
+        let outcome = self.try_resume(pool, leader).await;
+        self.keep_failure(outcome)
+    }
+
+    async fn try_resume(&mut self, pool: &BrokerPool, leader: &str) -> Result<(), SourceError> {
         let id = &self.id;
         let writer = self.topic.standby.writer(&self.topic.target, id.index.cast_unsigned()).await?;
         let copied = writer.end();
         let last = writer.last_event();
         let last_epoch = last.and_then(|last| leader_epoch_of(last.epoch));
         if self.leader_epoch >= 0 && Some(self.leader_epoch) < last_epoch.max(self.verified_epoch) {
-            return Err(SourceError::Unavailable(format!(
+            return Err(SourceError::Stalled(format!(
                 "the leader epoch of {id} has decreased in Kafka; if Kafka was restored, delete the topic on the standby"
             )));
         }
         if self.source_end < copied {
             return Err(self.lost_from(self.source_end));
         }
-        if self.start > copied && !self.is_first_copy && !self.topic.is_repartition {
-            let last = self.start - 1;
-            return Err(SourceError::Diverged(format!(
-                "Kafka deleted offsets {copied} to {last} of {id} before they were copied"
-            )));
+        if self.start > copied && !self.topic.is_first_copy && !self.topic.is_repartition {
+            self.topic.standby.record_gap(&self.topic.target, id.index.cast_unsigned(), copied..self.start).await?;
         }
 
+        self.copied_below = copied;
         self.position = copied.max(self.start);
         self.goal = self.goal.max(self.position);
         writer.finish(self.position).await?;
@@ -82,12 +92,33 @@ impl PartitionCopy {
         Ok(())
     }
 
-    pub(crate) fn is_complete(&self) -> bool {
-        self.position >= self.goal
+    /// Returns the number of offsets that are left to fetch.
+    pub(crate) fn backlog(&self) -> u64 {
+        self.goal.saturating_sub(self.position)
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.backlog() == 0 || self.failure.is_some()
+    }
+
+    /// Keeps an error that concerns only this partition, and returns any other.
+    fn keep_failure<T: Default>(&mut self, outcome: Result<T, SourceError>) -> Result<T, SourceError> {
+        match outcome {
+            Ok(_) | Err(SourceError::Unavailable(_) | SourceError::Standby(_)) => outcome,
+            Err(failure) => {
+                self.failure = Some(failure);
+                Ok(T::default())
+            }
+        }
     }
 
     /// Writes fetched records to the standby. Returns whether the position has advanced.
     pub(crate) async fn store(&mut self, data: PartitionData) -> Result<bool, SourceError> {
+        let outcome = self.try_store(data).await;
+        self.keep_failure(outcome)
+    }
+
+    async fn try_store(&mut self, data: PartitionData) -> Result<bool, SourceError> {
         // If the position is out of range, the next attempt's `resume` finds out why.
         check(data.error_code, &self.id)?;
         let bytes = data.records.unwrap_or_default();
@@ -112,11 +143,9 @@ impl PartitionCopy {
             ))
         })?;
 
-        let is_late = !self.is_first_copy && self.topic.tombstones_expire_ms.is_some_and(|ms| ms < now_ms());
+        let is_late = self.topic.tombstones_expire_ms.is_some_and(|ms| ms < now_ms());
         if is_late && records.last_removed >= Some(copied) {
-            return Err(SourceError::Diverged(format!(
-                "Kafka compacted {id} while the mirror was more than delete.retention.ms behind, so the copy may have deleted keys"
-            )));
+            return Err(SourceError::MissedTombstones);
         }
         match batch {
             Some(batch) if batch.header().base_offset < copied => Err(self.lost_from(batch.header().base_offset)),

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use weft_backup::Error;
-use weft_backup::mirror::{Checkpoint, KafkaOffset, KafkaOffsets, MirrorSource, SourceState, SourceTopic, Standby};
-use weft_kafka_mapping::topic_config::TopicConfig;
-use weft_proto::v1::{SwitchId, Topic};
+use weft_backup::mirror::{
+    CopiedCut, KafkaOffset, KafkaOffsets, MirrorSource, SourceState, SourceTopic, Standby, StandbyTopic,
+};
+use weft_proto::v1::{MirrorTopicState, SwitchId, Topic};
 
 use crate::brokers::BrokerPool;
 use crate::connection::KafkaAccess;
@@ -18,7 +19,7 @@ use crate::groups::{GroupOffsets, GroupReader};
 use crate::offsets::{Boundary, PartitionOffsets, list_offsets};
 use crate::partition::{PartitionCopy, TopicCopy};
 use crate::snapshot::{KafkaSnapshot, SnapshotQueue};
-use crate::topics::{ClusterLayout, MetadataReader, TopicPartition, TopicSelection, read_settings};
+use crate::topics::{ClusterLayout, MetadataReader, TopicPartition, TopicSelection, TopicSettings, read_settings};
 
 /// Retries before an error is reported, so that an ordinary leader change is not a problem in the status.
 const QUIET_RETRIES: u32 = 4;
@@ -38,11 +39,13 @@ pub struct KafkaSource {
     snapshots: SnapshotQueue,
     /// The topics that the standby had at the last round.
     mirrored: BTreeSet<String>,
-    settings: BTreeMap<String, TopicConfig>,
+    settings: BTreeMap<String, TopicSettings>,
     settings_expire_at: Instant,
     verified_epochs: BTreeMap<TopicPartition, i32>,
-    /// The partitions that this process found empty, until a round completes.
-    first_copies: BTreeSet<TopicPartition>,
+    /// Remembered, because Kafka can hide a divergence by reusing the offsets in the same leader epoch.
+    diverged: BTreeMap<TopicPartition, String>,
+    /// The last copy of each topic, by its name in Kafka.
+    targets: BTreeMap<String, StandbyTopic>,
     /// The state that a switch must preserve.
     stopped: Option<KafkaSnapshot>,
 }
@@ -62,7 +65,8 @@ impl KafkaSource {
             settings: BTreeMap::new(),
             settings_expire_at: Instant::now(),
             verified_epochs: BTreeMap::new(),
-            first_copies: BTreeSet::new(),
+            diverged: BTreeMap::new(),
+            targets: BTreeMap::new(),
             stopped: None,
         }
     }
@@ -107,48 +111,83 @@ impl KafkaSource {
 
     /// Fails if a group has members, or a transaction is open.
     async fn idle_snapshot(&mut self) -> Result<KafkaSnapshot, SourceError> {
-        let layout = self.layout().await?;
+        let mut layout = self.layout().await?;
+        if let Some((_, cause)) = layout.unavailable.pop_first() {
+            return Err(SourceError::Unavailable(cause));
+        }
         let (snapshot, stable) = self.snapshot(&layout, true).await?;
         self.groups.check_empty(&self.pool).await?;
         snapshot.check_stable(&stable)?;
         Ok(snapshot)
     }
 
-    async fn round(&mut self, standby: &Standby) -> Result<Checkpoint, SourceError> {
+    fn full_name(&self, topic: &str) -> String {
+        format!("{}/{topic}", self.namespace)
+    }
+
+    async fn round(&mut self, standby: &Standby) -> Result<CopiedCut, SourceError> {
+        let mut cut = CopiedCut::default();
         self.mirrored = standby.topics().await?.into_iter().map(|topic| topic.name).collect();
         let layout = self.layout().await?;
-        let topics = self.update_topics(standby, &layout).await?;
+        let topics = self.update_topics(standby, &layout, &mut cut).await?;
+        self.forget_replaced(&topics);
         let (snapshot, stable) = self.snapshot(&layout, false).await?;
         let starts = list_offsets(&self.pool, &layout, Boundary::Start).await?;
 
         let mut leaders: BTreeMap<String, Vec<PartitionCopy>> = BTreeMap::new();
         for (address, led) in &layout.leaders {
             for (id, &leader_epoch) in led {
-                let topic = topics[&id.topic].clone();
-                let is_known = self.mirrored.contains(&id.topic) && self.verified_epochs.contains_key(id);
-                if !is_known && standby.writer(&topic.target, id.index.cast_unsigned()).await?.end() == 0 {
-                    self.verified_epochs.remove(id);
-                    self.first_copies.insert(id.clone());
-                }
+                let Some(topic) = topics.get(&id.topic) else { continue };
                 leaders.entry(address.clone()).or_default().push(PartitionCopy {
                     id: id.clone(),
-                    topic,
+                    topic: topic.clone(),
                     leader_epoch,
                     verified_epoch: self.verified_epochs.get(id).copied(),
-                    is_first_copy: self.first_copies.contains(id),
                     start: starts[id],
                     goal: stable[id],
                     source_end: snapshot.ends[id],
                     position: 0,
+                    copied_below: 0,
+                    failure: self.diverged.get(id).cloned().map(SourceError::Diverged),
                 });
             }
         }
 
-        let copies = copy_all(&self.pool, leaders).await?;
-        self.verified_epochs = copies.iter().map(|copy| (copy.id.clone(), copy.leader_epoch)).collect();
-        let groups = self.snapshots.advance(snapshot, &stable)?;
-        self.first_copies.clear();
-        Ok(checkpoint(copies, groups))
+        let mut copies = copy_all(&self.pool, leaders, standby.copy_budget()).await?;
+        copies.sort_by(|one, other| one.id.cmp(&other.id));
+        for copy in &copies {
+            if copy.failure.is_none() {
+                self.verified_epochs.insert(copy.id.clone(), copy.leader_epoch);
+            } else if let Some(SourceError::Diverged(cause)) = &copy.failure {
+                self.diverged.insert(copy.id.clone(), cause.clone());
+            }
+        }
+
+        match self.snapshots.advance(snapshot.clone(), &stable) {
+            Ok(groups) => add_topics(&mut cut, &copies, groups),
+            Err(_) => {
+                wait_for_transactions(&mut cut, &mut copies, &stable);
+                add_topics(&mut cut, &copies, &snapshot.groups);
+            }
+        }
+        for (name, cause) in &layout.unavailable {
+            cut.add_missing(&self.full_name(name), MirrorTopicState::Retrying, cause);
+            // The snapshot lacks this topic's offsets, so no later cut may use it.
+            self.snapshots = SnapshotQueue::default();
+        }
+        add_unfinished(&mut cut, &copies, standby).await?;
+        Ok(cut)
+    }
+
+    /// Forgets what is known about earlier copies of the same names.
+    fn forget_replaced(&mut self, topics: &BTreeMap<String, Arc<TopicCopy>>) {
+        for (name, topic) in topics {
+            if self.targets.insert(name.clone(), topic.target.clone()).is_some_and(|earlier| earlier != topic.target) {
+                self.verified_epochs.retain(|id, _| id.topic != *name);
+                self.diverged.retain(|id, _| id.topic != *name);
+                self.snapshots = SnapshotQueue::default();
+            }
+        }
     }
 
     /// Creates the topics on the standby, or updates their settings and partition counts.
@@ -156,6 +195,7 @@ impl KafkaSource {
         &mut self,
         standby: &Standby,
         layout: &ClusterLayout,
+        cut: &mut CopiedCut,
     ) -> Result<BTreeMap<String, Arc<TopicCopy>>, SourceError> {
         if Instant::now() >= self.settings_expire_at || !layout.topics.keys().eq(self.settings.keys()) {
             self.settings = read_settings(&self.pool, layout).await?;
@@ -164,8 +204,14 @@ impl KafkaSource {
 
         let mut topics = BTreeMap::new();
         for (name, topic) in &layout.topics {
-            let config =
-                self.settings.get(name).ok_or_else(|| omitted(format_args!("the settings of topic {name}")))?;
+            let known = self.settings.get(name).ok_or_else(|| omitted(format_args!("the settings of topic {name}")))?;
+            if !self.mirrored.contains(name)
+                && let Err(cause) = known.check_selected(&self.selection)
+            {
+                cut.add_missing(&self.full_name(name), MirrorTopicState::Failing, cause);
+                continue;
+            }
+            let config = &known.config;
             let settings = Topic {
                 namespace: self.namespace.clone(),
                 name: name.clone(),
@@ -175,13 +221,22 @@ impl KafkaSource {
             let is_repartition = name.ends_with("-repartition") && settings.retention.unwrap_or_default().age_ms() == 0;
             let id = u128::from_be_bytes(topic.id.0);
             let source = SourceTopic { settings, identity: (id ^ (id >> 64)) as u64, ..SourceTopic::default() };
+            let target = match standby.topic(&source).await {
+                Ok(target) => target,
+                Err(error) => {
+                    cut.add_error(&self.full_name(name), error)?;
+                    continue;
+                }
+            };
 
-            let lifetime = standby.checkpoint_ms().zip(config.tombstone_lifetime_ms());
+            let cut_ms = standby.cut_ms_of(&target);
+            let lifetime = cut_ms.zip(config.tombstone_lifetime_ms());
             let copy = TopicCopy {
                 id: topic.id,
                 standby: standby.clone(),
-                target: standby.topic(&source).await?,
+                target,
                 is_repartition,
+                is_first_copy: cut_ms.is_none(),
                 tombstones_expire_ms: lifetime.map(|(from_ms, lifetime_ms)| from_ms.saturating_add(lifetime_ms)),
             };
             topics.insert(name.clone(), Arc::new(copy));
@@ -190,7 +245,45 @@ impl KafkaSource {
     }
 }
 
-fn checkpoint(mut copies: Vec<PartitionCopy>, groups: &GroupOffsets) -> Checkpoint {
+/// Extends the cut over the open transactions, because no earlier group offsets are safe without the records behind them.
+fn wait_for_transactions(cut: &mut CopiedCut, copies: &mut [PartitionCopy], stable: &PartitionOffsets) {
+    for copy in copies.iter_mut().filter(|copy| stable[&copy.id] < copy.source_end) {
+        let cause = format!(
+            "partition {} has an open transaction at offset {} in Kafka; wait for it to end, or abort it",
+            copy.id.index, stable[&copy.id]
+        );
+        cut.add_missing(&copy.topic.target.full_name(), MirrorTopicState::Waiting, cause);
+        copy.goal = copy.source_end;
+    }
+}
+
+/// Records the topics that have failed, or have run out of time. `copies` is sorted.
+async fn add_unfinished(cut: &mut CopiedCut, copies: &[PartitionCopy], standby: &Standby) -> Result<(), Error> {
+    for partitions in copies.chunk_by(|one, other| one.id.topic == other.id.topic) {
+        let target = &partitions[0].topic.target;
+        let name = target.full_name();
+        let mut has_missed_tombstones = false;
+        for failure in partitions.iter().filter_map(|copy| copy.failure.as_ref()) {
+            match failure {
+                SourceError::MissedTombstones => has_missed_tombstones = true,
+                SourceError::Stalled(cause) => cut.add_missing(&name, MirrorTopicState::Retrying, cause),
+                _ => cut.add_missing(&name, MirrorTopicState::Failing, failure.to_string()),
+            }
+        }
+        if has_missed_tombstones {
+            standby.copy_again(target, &SourceError::MissedTombstones.to_string(), cut).await?;
+        }
+
+        let backlog: u64 = partitions.iter().map(PartitionCopy::backlog).sum();
+        if backlog > 0 {
+            cut.add_backlog(&name, backlog);
+        }
+    }
+    Ok(())
+}
+
+/// Adds the topics' offsets at the cut. `copies` is sorted.
+fn add_topics(cut: &mut CopiedCut, copies: &[PartitionCopy], groups: &GroupOffsets) {
     let mut by_topic: BTreeMap<&str, KafkaOffsets> = BTreeMap::new();
     for (group, offsets) in groups {
         for (id, committed) in offsets {
@@ -203,14 +296,11 @@ fn checkpoint(mut copies: Vec<PartitionCopy>, groups: &GroupOffsets) -> Checkpoi
         }
     }
 
-    let mut checkpoint = Checkpoint::default();
-    copies.sort_by(|one, other| one.id.cmp(&other.id));
     for partitions in copies.chunk_by(|one, other| one.id.topic == other.id.topic) {
         let first = &partitions[0];
-        let offsets = partitions.iter().map(|copy| copy.start..copy.position).collect();
-        checkpoint.add(&first.topic.target, offsets, by_topic.remove(first.id.topic.as_str()).unwrap_or_default());
+        let offsets = partitions.iter().map(|copy| copy.start..copy.position.max(copy.goal)).collect();
+        cut.checkpoint.add(&first.topic.target, offsets, by_topic.remove(first.id.topic.as_str()).unwrap_or_default());
     }
-    checkpoint
 }
 
 impl MirrorSource for KafkaSource {
@@ -221,11 +311,11 @@ impl MirrorSource for KafkaSource {
 
     async fn state(&mut self) -> Result<SourceState, Error> {
         let layout = self.retry(async |source| source.layout().await).await?;
-        let topics = layout.topics.keys().map(|name| format!("{}/{name}", self.namespace)).collect();
+        let topics = layout.topics.keys().chain(layout.unavailable.keys()).map(|name| self.full_name(name)).collect();
         Ok(SourceState { topics, is_read_only: None })
     }
 
-    async fn copy(&mut self, standby: &Standby) -> Result<Checkpoint, Error> {
+    async fn copy(&mut self, standby: &Standby) -> Result<CopiedCut, Error> {
         Ok(self.retry(async |source| source.round(standby).await).await?)
     }
 
@@ -240,6 +330,10 @@ impl MirrorSource for KafkaSource {
     async fn confirm_stopped(&mut self, _switch: &SwitchId) -> Result<(), Error> {
         let latest = self.retry(async |source| source.idle_snapshot().await).await?;
         Ok(latest.check_unchanged(self.stopped.as_ref().expect("a switch stops writes first"))?)
+    }
+
+    async fn fence(&mut self, _switch: &SwitchId) -> Result<(), Error> {
+        Err(Error::Refused("Kafka cannot be made read-only; revoke write access there".into()))
     }
 
     async fn resume_writes(&mut self, _switch: Option<&SwitchId>) -> Result<(), Error> {

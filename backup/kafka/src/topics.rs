@@ -5,9 +5,9 @@ use std::fmt;
 
 use weft_cluster_base::filter::glob;
 use weft_kafka_mapping::topic_config::{TopicConfig, ValueSource};
-use weft_kafka_wire::Uuid;
 use weft_kafka_wire::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
-use weft_kafka_wire::messages::metadata::{MetadataRequest, MetadataResponse};
+use weft_kafka_wire::messages::metadata::{MetadataRequest, MetadataResponse, MetadataResponsePartition};
+use weft_kafka_wire::{ErrorCode, Uuid};
 
 use crate::brokers::{BrokerPool, broker_address};
 use crate::error::{SourceError, check};
@@ -21,6 +21,8 @@ const TOPICS_PER_REQUEST: usize = 200;
 pub struct TopicSelection {
     pub include: Vec<String>,
     pub exclude: Vec<String>,
+    /// Whether to begin copying topics with tiered storage, whose remote segments then go to the standby's disks.
+    pub allows_tiered: bool,
 }
 
 impl TopicSelection {
@@ -54,6 +56,8 @@ pub(crate) struct ClusterLayout {
     pub(crate) topics: BTreeMap<String, KafkaTopic>,
     /// Every broker's address, with the partitions that it leads and their leader epochs.
     pub(crate) leaders: BTreeMap<String, BTreeMap<TopicPartition, i32>>,
+    /// The selected topics that cannot be read now, with the causes. The other fields omit them.
+    pub(crate) unavailable: BTreeMap<String, String>,
 }
 
 impl ClusterLayout {
@@ -75,17 +79,17 @@ impl ClusterLayout {
             if !is_selected && name != GROUPS_TOPIC {
                 continue;
             }
-            check(topic.error_code, format_args!("topic {name}"))?;
-            for partition in &topic.partitions {
-                let id = TopicPartition { topic: name.clone(), index: partition.partition_index };
-                let Some(led) = addresses.get(&partition.leader_id).and_then(|it| layout.leaders.get_mut(it)) else {
-                    return Err(SourceError::Unavailable(format!("{id} has no leader in Kafka")));
-                };
-                if is_selected {
-                    led.insert(id, partition.leader_epoch);
+            let leaders = match leaders_of(&name, topic.error_code, &topic.partitions, &addresses) {
+                Err(SourceError::Unavailable(cause)) if is_selected => {
+                    layout.unavailable.insert(name, cause);
+                    continue;
                 }
-            }
+                leaders => leaders?,
+            };
             if is_selected {
+                for (address, id, leader_epoch) in leaders {
+                    layout.leaders.entry(address.clone()).or_default().insert(id, leader_epoch);
+                }
                 layout
                     .topics
                     .insert(name, KafkaTopic { id: topic.topic_id, partitions: topic.partitions.len() as i32 });
@@ -94,7 +98,13 @@ impl ClusterLayout {
 
         // Kafka hides the topics that the user may not describe.
         for pattern in &selection.include {
-            if !layout.topics.keys().chain(mirrored).any(|topic| glob::matches(pattern, topic)) {
+            if !layout
+                .topics
+                .keys()
+                .chain(layout.unavailable.keys())
+                .chain(mirrored)
+                .any(|topic| glob::matches(pattern, topic))
+            {
                 return Err(SourceError::Blocked(format!(
                     "no Kafka topic matches {pattern:?}; check --topic, and the user's permissions"
                 )));
@@ -102,6 +112,25 @@ impl ClusterLayout {
         }
         Ok(layout)
     }
+}
+
+/// Returns each partition of a topic with its leader's address and epoch.
+fn leaders_of<'a>(
+    topic: &str,
+    error_code: ErrorCode,
+    partitions: &[MetadataResponsePartition],
+    addresses: &'a BTreeMap<i32, String>,
+) -> Result<Vec<(&'a String, TopicPartition, i32)>, SourceError> {
+    check(error_code, format_args!("topic {topic}"))?;
+    let mut leaders = Vec::new();
+    for partition in partitions {
+        let id = TopicPartition { topic: topic.to_owned(), index: partition.partition_index };
+        let Some(address) = addresses.get(&partition.leader_id) else {
+            return Err(SourceError::Unavailable(format!("{id} has no leader in Kafka")));
+        };
+        leaders.push((address, id, partition.leader_epoch));
+    }
+    Ok(leaders)
 }
 
 /// Reads metadata from any broker, so that the bootstrap brokers can fail.
@@ -141,11 +170,36 @@ impl MetadataReader {
     }
 }
 
+#[derive(Default)]
+pub(crate) struct TopicSettings {
+    pub(crate) config: TopicConfig,
+    /// Kafka keeps older segments in remote storage, which Weft does not have.
+    is_tiered: bool,
+}
+
+impl TopicSettings {
+    fn adopt(&mut self, name: &str, value: &str, is_override: bool) {
+        self.is_tiered |= name == "remote.storage.enable" && value.eq_ignore_ascii_case("true");
+        self.config.adopt(name, value, is_override);
+    }
+
+    /// Checks that a copy may begin.
+    pub(crate) fn check_selected(&self, selection: &TopicSelection) -> Result<(), &'static str> {
+        if self.is_tiered && !selection.allows_tiered {
+            return Err(
+                "it uses tiered storage in Kafka, and its whole retention would go to the standby's disks; pass --allow-tiered if \
+                 they have the space, or --exclude-topic",
+            );
+        }
+        Ok(())
+    }
+}
+
 /// Reads the topics' effective settings, which include the defaults of a broker that leads them.
 pub(crate) async fn read_settings(
     pool: &BrokerPool,
     layout: &ClusterLayout,
-) -> Result<BTreeMap<String, TopicConfig>, SourceError> {
+) -> Result<BTreeMap<String, TopicSettings>, SourceError> {
     let mut settings = BTreeMap::new();
     for (address, led) in &layout.leaders {
         let resources = led.keys().filter(|partition| partition.index == 0).map(|partition| DescribeConfigsResource {
@@ -157,7 +211,7 @@ pub(crate) async fn read_settings(
             let request = DescribeConfigsRequest { resources: chunk.to_vec(), ..Default::default() };
             for result in pool.call(address, 1..=4, &request).await?.results {
                 check(result.error_code, format_args!("the settings of topic {}", result.resource_name))?;
-                let mut config = TopicConfig::default();
+                let mut config = TopicSettings::default();
                 for setting in &result.configs {
                     let Some(value) = &setting.value else { continue };
                     config.adopt(&setting.name, value, setting.config_source == ValueSource::Topic as i8);
@@ -167,4 +221,46 @@ pub(crate) async fn read_settings(
         }
     }
     Ok(settings)
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_kafka_wire::messages::metadata::{MetadataResponseBroker, MetadataResponseTopic};
+
+    use super::*;
+
+    fn layout(leaders: &[(&str, i32)]) -> Result<ClusterLayout, SourceError> {
+        let topics = leaders.iter().map(|&(name, leader_id)| MetadataResponseTopic {
+            name: Some(name.to_owned()),
+            is_internal: name == GROUPS_TOPIC,
+            partitions: vec![MetadataResponsePartition { leader_id, ..Default::default() }],
+            ..Default::default()
+        });
+        let brokers =
+            vec![MetadataResponseBroker { node_id: 1, host: "kafka".into(), port: 9092, ..Default::default() }];
+        let selection = TopicSelection { include: vec!["*".into()], ..TopicSelection::default() };
+        let metadata = MetadataResponse { brokers, topics: topics.collect(), ..Default::default() };
+        ClusterLayout::new(metadata, &selection, &BTreeSet::new())
+    }
+
+    #[test]
+    fn a_topic_without_a_leader_does_not_hide_the_others() {
+        let found = layout(&[("offline", -1), ("orders", 1)]).expect("one topic is available");
+        assert_eq!(Vec::from_iter(found.topics.keys()), ["orders"]);
+        assert_eq!(Vec::from_iter(found.unavailable.keys()), ["offline"]);
+        assert_eq!(found.leaders["kafka:9092"].len(), 1);
+        assert!(layout(&[(GROUPS_TOPIC, -1), ("orders", 1)]).is_err(), "some groups are unknown");
+    }
+
+    #[test]
+    fn a_tiered_topic_needs_consent() {
+        for (value, allows_tiered, is_selected) in
+            [("false", false, true), ("true", false, false), ("true", true, true)]
+        {
+            let mut settings = TopicSettings::default();
+            settings.adopt("remote.storage.enable", value, true);
+            let selection = TopicSelection { allows_tiered, ..TopicSelection::default() };
+            assert_eq!(settings.check_selected(&selection).is_ok(), is_selected);
+        }
+    }
 }

@@ -18,16 +18,32 @@ use crate::message::write;
 const FORMAT: u32 = 1;
 
 /// The positions and definitions at a cut.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Checkpoint {
+    /// The time of the cut on the standby's clock. The registry stores it.
+    pub(super) cut_ms: i64,
     /// By their IDs in the standby.
     pub(super) topics: BTreeMap<u32, TopicCheckpoint>,
     /// Absent unless the source is Weft.
     pub(super) cluster: Option<Cluster>,
     pub(super) removed: RemovedRules,
+    /// The topics that a partial cut lacks. `topics` has their state at the last cut that had them, if any.
+    pub(super) missing: Vec<OlderTopic>,
+    /// The IDs of the copies whose topics the source no longer had.
+    pub(super) deleted: BTreeSet<u32>,
 }
 
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct OlderTopic {
+    /// As `NAMESPACE/NAME`.
+    pub(super) name: String,
+    /// Absent if the standby has no copy.
+    pub(super) id: Option<u32>,
+    /// The time of the last cut that had the topic.
+    pub(super) cut_ms: Option<i64>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct TopicCheckpoint {
     /// Without `partitions`, `ticks` and `schemas`.
     pub(super) saved: manifest::Topic,
@@ -39,7 +55,7 @@ pub(super) struct TopicCheckpoint {
     pub(super) schedules: BTreeMap<String, Value>,
 }
 
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct PartitionCheckpoint {
     /// `weft.v1.MirrorBounds`
     pub(super) bounds: Value,
@@ -50,7 +66,7 @@ pub(super) struct PartitionCheckpoint {
 }
 
 /// The access rules that the previous checkpoint had and this one lacks. The standby's own rules are never among them.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct RemovedRules {
     pub(super) roles: Vec<String>,
     /// `weft.v1.Grant`
@@ -64,6 +80,10 @@ struct CheckpointIndex {
     topics: Vec<TopicParts>,
     cluster: Extent,
     removed: Extent,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    missing: Vec<OlderTopic>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    deleted: BTreeSet<u32>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -90,41 +110,63 @@ impl Checkpoint {
             .insert(id, TopicCheckpoint { saved, partitions: partitions.collect(), ..TopicCheckpoint::default() });
     }
 
+    pub(super) fn add_missing(&mut self, name: &str, id: Option<u32>, cut_ms: Option<i64>) {
+        self.missing.push(OlderTopic { name: name.to_owned(), id, cut_ms });
+    }
+
+    pub(super) fn delayed_parts(&self) -> impl Iterator<Item = Extent> {
+        self.topics.values().flat_map(|topic| &topic.partitions).flat_map(|partition| &partition.delayed).copied()
+    }
+
     /// Writes the checkpoint. Returns its position, and all parts that it uses.
     pub(super) async fn store(&self, standby: &Standby) -> Result<(MirrorCheckpoint, BTreeSet<Extent>), Error> {
-        let mut used = BTreeSet::new();
+        let mut used = BTreeSet::from_iter(self.delayed_parts());
         let mut topics = Vec::new();
         for (id, topic) in &self.topics {
             let state = put(standby, topic, &mut used).await?;
             let schemas =
                 if topic.schemas.is_empty() { None } else { Some(put(standby, &topic.schemas, &mut used).await?) };
-            used.extend(topic.partitions.iter().flat_map(|partition| &partition.delayed));
             topics.push(TopicParts { id: *id, state, schemas });
         }
 
         let cluster = put(standby, &self.cluster, &mut used).await?;
         let removed = put(standby, &self.removed, &mut used).await?;
-        let index = put(standby, &CheckpointIndex { format: FORMAT, topics, cluster, removed }, &mut used).await?;
+        let missing = self.missing.clone();
+        let deleted = self.deleted.clone();
+        let index = CheckpointIndex { format: FORMAT, topics, cluster, removed, missing, deleted };
+        let index = put(standby, &index, &mut used).await?;
         standby.log.lock().await.flush(standby).await?;
         Ok((MirrorCheckpoint { first_offset: index.first, end_offset: index.end }, used))
     }
 
-    /// Reads a checkpoint, or returns an empty one if there is none.
-    pub(super) async fn load(standby: &Standby, position: Option<MirrorCheckpoint>) -> Result<Checkpoint, Error> {
-        let Some(position) = position else { return Ok(Checkpoint::default()) };
-        let index: CheckpointIndex =
-            get(standby, Extent { first: position.first_offset, end: position.end_offset }).await?;
+    /// Reads a checkpoint, or returns an empty one if there is none. Also returns all parts that it uses.
+    pub(super) async fn load(
+        standby: &Standby,
+        position: Option<MirrorCheckpoint>,
+        cut_ms: i64,
+    ) -> Result<(Checkpoint, BTreeSet<Extent>), Error> {
+        let Some(position) = position else { return Ok(Default::default()) };
+        let extent = Extent { first: position.first_offset, end: position.end_offset };
+        let index: CheckpointIndex = get(standby, extent).await?;
         if index.format > FORMAT {
             return Err(Error::Stopped(format!(
                 "the mirror's checkpoint has format {}; use a newer `weft`",
                 index.format
             )));
         }
-        Ok(Checkpoint {
+        let checkpoint = Checkpoint {
+            cut_ms,
             topics: try_all(index.topics.iter().map(|parts| load_topic(standby, parts))).await?.into_iter().collect(),
             cluster: get(standby, index.cluster).await?,
             removed: get(standby, index.removed).await?,
-        })
+            missing: index.missing,
+            deleted: index.deleted,
+        };
+
+        let mut used = BTreeSet::from([extent, index.cluster, index.removed]);
+        used.extend(index.topics.iter().flat_map(|parts| [parts.state].into_iter().chain(parts.schemas)));
+        used.extend(checkpoint.delayed_parts());
+        Ok((checkpoint, used))
     }
 }
 
@@ -165,6 +207,10 @@ mod tests {
         let extent = json!({"first": 1, "end": 2});
         let topics = json!([{"id": 7, "state": extent, "schemas": null}]);
         round_trip::<CheckpointIndex>(&json!({"format": 1, "topics": topics, "cluster": extent, "removed": extent}));
+        round_trip::<CheckpointIndex>(&json!({
+            "format": 1, "topics": topics, "cluster": extent, "removed": extent, "deleted": [3],
+            "missing": [{"name": "default/a", "id": 7, "cut_ms": 5}, {"name": "default/b", "id": null, "cut_ms": null}],
+        }));
         round_trip::<RemovedRules>(&json!({"roles": ["reader"], "grants": [{"role": "reader", "to": "ann"}]}));
         round_trip::<TopicCheckpoint>(&json!({
             "saved": manifest::Topic::default(),

@@ -14,15 +14,20 @@ use crate::manifest::Cluster;
 use crate::restore::definitions::{access, message, set_schemas};
 
 impl RemovedRules {
-    pub(super) fn between(before: &Cluster, after: &Cluster) -> RemovedRules {
-        let names = |cluster: &Cluster| -> BTreeSet<String> {
-            cluster.roles.iter().filter_map(|role| Some(role["name"].as_str()?.to_owned())).collect()
-        };
-        RemovedRules {
-            roles: names(before).difference(&names(after)).cloned().collect(),
-            grants: without(&before.grants, &after.grants),
+    /// Returns the rules that any checkpoint of `earlier` has, and `checkpoint` lacks.
+    pub(super) fn since(earlier: &[&Checkpoint], checkpoint: &Checkpoint) -> RemovedRules {
+        let mut removed = RemovedRules::default();
+        let Some(after) = &checkpoint.cluster else { return removed };
+        for before in earlier.iter().filter_map(|checkpoint| checkpoint.cluster.as_ref()) {
+            removed.roles.extend(role_names(before).difference(&role_names(after)).cloned());
+            removed.grants.extend(without(&before.grants, &after.grants));
         }
+        removed
     }
+}
+
+fn role_names(cluster: &Cluster) -> BTreeSet<String> {
+    cluster.roles.iter().filter_map(|role| Some(role["name"].as_str()?.to_owned())).collect()
 }
 
 fn without(all: &[Value], others: &[Value]) -> Vec<Value> {

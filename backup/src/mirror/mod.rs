@@ -2,21 +2,27 @@
 //!
 //! A mirror works in rounds. In each, its [`MirrorSource`] takes a cut and copies the events up to it into the [`Standby`], which
 //! hides them. The round then stores a [`Checkpoint`] with the groups, timers and services at the cut, and reveals its events.
-//! [`promote()`] restores the last checkpoint and makes the topics writable.
+//! A cut is partial if a topic has not reached it in time. [`promote()`] restores a checkpoint and makes the topics writable.
 //!
 //! All progress is in the standby. After any failure, a process attaches again and starts from there.
 
 mod checkpoint;
 mod checkpoint_log;
+mod copied_cut;
 mod definitions;
+mod deleted_topics;
 mod drain;
+mod fence;
 mod partition_copy;
+mod pending_cut;
 mod process;
 mod promote;
+mod round_result;
 mod running_calls;
 mod session;
 mod standby;
 mod switch_checks;
+mod topic_copies;
 mod weft_source;
 mod writer;
 
@@ -33,6 +39,7 @@ use weft_sdk::Client;
 pub use crate::manifest::{KafkaOffset, KafkaOffsets};
 use crate::{Error, WaitNotice, api};
 pub use checkpoint::Checkpoint;
+pub use copied_cut::{CopiedCut, CopyBudget};
 pub use process::{cancel, run, switch};
 pub use promote::{PromoteOptions, PromoteReport, promote};
 pub use standby::{SourceTopic, Standby, StandbyTopic};
@@ -47,14 +54,18 @@ pub trait MirrorSource {
     /// Returns the state that a switch verifies. Call [`Self::identity`] first.
     fn state(&mut self) -> impl Future<Output = Result<SourceState, Error>>;
 
-    /// Takes a cut, and copies its events. [`Error::Stopped`] ends the mirror, and other errors are retried.
-    fn copy(&mut self, standby: &Standby) -> impl Future<Output = Result<Checkpoint, Error>>;
+    /// Takes a cut, and copies its events within [`Standby::copy_budget`]. A topic's failure is part of the result.
+    /// [`Error::Stopped`] ends the mirror, and other errors are retried.
+    fn copy(&mut self, standby: &Standby) -> impl Future<Output = Result<CopiedCut, Error>>;
 
     /// Stops writes for a planned switch. Consumers and durable calls get the time `drain` to finish.
     fn stop_writes(&mut self, switch: &SwitchId, drain: Duration) -> impl Future<Output = Result<(), Error>>;
 
     /// Checks that nothing has been written since the last cut.
     fn confirm_stopped(&mut self, switch: &SwitchId) -> impl Future<Output = Result<(), Error>>;
+
+    /// Stops writes at once, after an unplanned promotion.
+    fn fence(&mut self, switch: &SwitchId) -> impl Future<Output = Result<(), Error>>;
 
     /// Undoes [`Self::stop_writes`]. Without `switch`, whichever switch has stopped them.
     fn resume_writes(&mut self, switch: Option<&SwitchId>) -> impl Future<Output = Result<(), Error>>;
@@ -73,7 +84,7 @@ pub struct SourceState {
 pub struct MirrorOptions {
     /// The mirror's name in the standby.
     pub name: String,
-    /// The minimum time between the starts of two rounds.
+    /// The minimum time between the starts of two rounds, and the least time that a round spends on backlogs.
     pub interval: Duration,
     /// How long a switch waits for consumers, and for keyed and queued calls.
     pub drain: Duration,

@@ -1,15 +1,17 @@
 //! Copies a partition of a Weft cluster up to a cut, and checks that the standby's events are a prefix of the source's.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use weft_batch::{Batch, Header};
 use weft_common::call_topics::is_call_topic;
-use weft_proto::v1::{CutPartition, MirroredEvent, Retention};
+use weft_proto::v1::{CutPartition, MirrorBounds, MirroredEvent, Retention};
 use weft_sdk::{ErrorCode, Observer};
 
 use super::checkpoint_log::Extent;
-use super::{PartitionWriter, Standby, StandbyTopic};
+use super::copied_cut::RemovedEvents;
+use super::{CopyBudget, PartitionWriter, Standby, StandbyTopic};
 use crate::Error;
 use crate::export::DelayedExport;
 use crate::reader::PartitionReader;
@@ -18,7 +20,6 @@ use crate::reader::PartitionReader;
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The bytes that are read between two checks for missed tombstones.
 const READ_BYTES: usize = 1 << 20;
-const DIVERGED: &str = "has diverged: the standby has events that the source has lost";
 
 pub(super) struct PartitionCopy {
     pub(super) reader: PartitionReader,
@@ -28,7 +29,40 @@ pub(super) struct PartitionCopy {
     pub(super) retention: Retention,
 }
 
+/// Why a round has stopped copying a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CopyOutcome {
+    Complete,
+    OutOfTime,
+    OpenTransaction,
+    /// The copy may have keys that the source has deleted.
+    MissedTombstones,
+}
+
+/// The end of one observer's reads.
+enum ReadEnd {
+    /// All events below the offset have been pushed.
+    Stopped(CopyOutcome, u64),
+    /// The partition's start has passed the reader, and is now at this offset.
+    StartMoved(u64),
+}
+
 impl PartitionCopy {
+    pub(super) fn bounds(&self) -> MirrorBounds {
+        MirrorBounds {
+            start_offset: self.cut.deleted_below,
+            end_offset: self.cut.end_offset,
+            open_transactions: self.cut.open_transactions.clone(),
+            offset_floor: Some(self.cut.offset_floor),
+        }
+    }
+
+    /// Returns the number of the cut's offsets that the standby lacks.
+    pub(super) async fn backlog(&self) -> Result<u64, Error> {
+        let copied_below = self.standby.progress(self.target.id, self.reader.partition).await?.end_offset;
+        Ok(self.cut.end_offset.saturating_sub(copied_below.max(self.cut.start_offset)))
+    }
+
     /// Adds the delayed events to the checkpoint log, unless they are the same as at the previous cut.
     pub(super) async fn copy_delayed(&self) -> Result<Vec<Extent>, Error> {
         let Some(tickets) = self.cut.delayed else { return Ok(Vec::new()) };
@@ -50,53 +84,92 @@ impl PartitionCopy {
         Ok(parts)
     }
 
+    /// Copies events towards the cut. Transactions that are open at the cut are awaited until `wait_until`.
+    ///
     /// # Errors
-    /// `Overtaken` if events of the cut were deleted meanwhile. The others have been copied.
-    pub(super) async fn copy_events(self) -> Result<(), Error> {
+    /// `Stopped` if the copy has diverged.
+    pub(super) async fn copy_events(
+        &self,
+        budget: &CopyBudget,
+        wait_until: Instant,
+    ) -> Result<(CopyOutcome, RemovedEvents), Error> {
         let end = self.cut.end_offset;
         let key = (self.target.id, self.reader.partition);
+        let mut removed = RemovedEvents::default();
         let mut writer = self.standby.writer(&self.target, self.reader.partition).await?;
         if writer.end() > end {
-            return Err(self.stopped(DIVERGED));
+            self.standby.known().verified.remove(&key);
+            return Err(self.diverged());
         }
         if writer.end() == end && (end == 0 || self.standby.known().verified.contains(&key)) {
-            return Ok(());
+            return Ok((CopyOutcome::Complete, removed));
         }
-        if !self.cut.open_transactions.is_empty() {
-            self.reader.wait_for_transactions(end).await?;
-        }
+        let goal = self.decided_end(wait_until).await?;
 
         let mut start = self.cut.deleted_below;
-        let mut is_complete = true;
-        self.check_deleted(&writer, start)?;
-        while start < end
-            && let Some(moved) = self.copy_from(&mut writer, start).await?
-        {
-            is_complete &= moved <= writer.end();
-            self.check_deleted(&writer, moved)?;
-            start = moved;
-        }
-        writer.finish(end).await?;
-        self.standby.known().verified.insert(key);
+        let (outcome, copied_below) = loop {
+            if start > writer.end() {
+                removed.deleted_below = start;
+                self.record_gap(writer.end(), start).await?;
+            }
+            if start >= goal {
+                break (self.outcome_at(goal), goal);
+            }
+            match self.copy_from(&mut writer, start..goal, budget).await? {
+                ReadEnd::Stopped(outcome, copied_below) => break (outcome, copied_below),
+                ReadEnd::StartMoved(moved) => start = moved,
+            }
+        };
+        writer.finish(copied_below).await?;
 
-        let stable = self.cut.open_transactions.values().copied().fold(end, u64::min);
-        if !is_complete || self.retention.compacted() && self.reader.export(u64::MAX).await?.compacted_below > stable {
-            return Err(self.reader.overtaken("retention or compaction removed events before they were copied"));
+        if outcome == CopyOutcome::Complete {
+            self.standby.known().verified.insert(key);
         }
-        Ok(())
+        if self.retention.compacted() {
+            removed.compacted_below = self.reader.export(u64::MAX).await?.compacted_below;
+        }
+        Ok((outcome, removed))
     }
 
-    /// Copies the rest, or returns the partition's new start if that has passed the reader.
-    async fn copy_from(&self, writer: &mut PartitionWriter, start: u64) -> Result<Option<u64>, Error> {
-        let trimmed = match self.try_copy_from(writer, start).await {
+    /// Returns the cut's end, or else the first offset of a transaction that is still open at `wait_until`. Observers stop there.
+    async fn decided_end(&self, wait_until: Instant) -> Result<u64, Error> {
+        let end = self.cut.end_offset;
+        if self.cut.open_transactions.is_empty() {
+            return Ok(end);
+        }
+        if Instant::now() < wait_until
+            && let Ok(waited) = timeout_at(wait_until, self.reader.wait_for_transactions(end)).await
+        {
+            return waited.map(|()| end);
+        }
+        let (_, stable) = self.reader.current_offsets().await?;
+        Ok(stable.min(end))
+    }
+
+    fn outcome_at(&self, goal: u64) -> CopyOutcome {
+        if goal < self.cut.end_offset { CopyOutcome::OpenTransaction } else { CopyOutcome::Complete }
+    }
+
+    async fn copy_from(
+        &self,
+        writer: &mut PartitionWriter,
+        offsets: Range<u64>,
+        budget: &CopyBudget,
+    ) -> Result<ReadEnd, Error> {
+        let trimmed = match self.try_copy_from(writer, offsets.clone(), budget).await {
             Err(error) if error.code() == Some(ErrorCode::OffsetTrimmed) => error,
             outcome => return outcome,
         };
         let (moved, _) = self.reader.current_offsets().await?;
-        if moved > start { Ok(Some(moved)) } else { Err(trimmed) }
+        if moved > offsets.start { Ok(ReadEnd::StartMoved(moved)) } else { Err(trimmed) }
     }
 
-    async fn try_copy_from(&self, writer: &mut PartitionWriter, start: u64) -> Result<Option<u64>, Error> {
+    async fn try_copy_from(
+        &self,
+        writer: &mut PartitionWriter,
+        Range { start, end: goal }: Range<u64>,
+        budget: &CopyBudget,
+    ) -> Result<ReadEnd, Error> {
         if writer.end() <= start && self.retention.compacted() {
             // The standby will have no value that these tombstones have deleted.
             writer.source_mark = self.reader.export(u64::MAX).await?.tombstones_below;
@@ -105,45 +178,50 @@ impl PartitionCopy {
         let last = writer.last_event();
         let from = last.map_or(writer.end(), |last| last.offset).max(start);
         let mut observer = self.reader.subscriber(from).until_end().observe().await?;
-        let readable_end = observer.ended().get(&self.reader.partition).copied().unwrap_or(0);
-        if observer.topic().id != self.cut.topic || readable_end < self.cut.end_offset {
-            return Err(Error::Refused(format!(
-                "a partition of topic {} has lost its leader, or the topic was recreated",
-                self.reader.topic
-            )));
+        if observer.topic().id != self.cut.topic {
+            return Err(self.reader.overtaken("it was recreated during the copy"));
+        }
+        if observer.ended().get(&self.reader.partition).is_none_or(|end| *end < self.cut.end_offset) {
+            return Err(Error::Refused(format!("a partition of topic {} has lost its leader", self.reader.topic)));
         }
 
         loop {
-            let (mut batches, is_last) = self.read(&mut observer).await?;
+            let (mut batches, is_last) = self.read(&mut observer, goal).await?;
             if last.is_some_and(|last| batches.iter().any(|batch| differs(batch.header(), last))) {
-                return Err(self.stopped(DIVERGED));
+                return Err(self.diverged());
             }
             batches.retain(|batch| batch.header().end_offset() > writer.end());
 
             let position = writer.end().max(start).max(self.cut.start_offset);
-            if let Some(gap) =
-                first_gap(position.max(writer.source_mark), &batches, is_last.then_some(self.cut.end_offset))
-            {
+            if let Some(gap) = first_gap(position.max(writer.source_mark), &batches, is_last.then_some(goal)) {
                 // A read from offset 0 skips deleted events without an error.
                 if from == 0
                     && let (moved, _) = self.reader.current_offsets().await?
                     && moved > position
                 {
-                    return Ok(Some(moved));
+                    return Ok(ReadEnd::StartMoved(moved));
                 }
-                self.check_tombstones(gap).await?;
+                if self.has_missed_tombstones(gap).await? {
+                    return Ok(ReadEnd::Stopped(CopyOutcome::MissedTombstones, writer.end()));
+                }
             }
             for batch in &batches {
                 writer.push(batch).await?;
             }
-            if is_last {
-                return Ok(None);
+
+            if is_last || writer.end() >= goal {
+                return Ok(ReadEnd::Stopped(self.outcome_at(goal), goal));
+            }
+            budget.start();
+            // The first read can hold nothing but the batch that was read again.
+            if budget.is_spent() && !batches.is_empty() {
+                return Ok(ReadEnd::Stopped(CopyOutcome::OutOfTime, writer.end()));
             }
         }
     }
 
-    /// Returns the next batches of the cut, and whether they are the last.
-    async fn read(&self, observer: &mut Observer) -> Result<(Vec<Batch>, bool), Error> {
+    /// Returns the next batches below `end`, and whether they are the last.
+    async fn read(&self, observer: &mut Observer, end: u64) -> Result<(Vec<Batch>, bool), Error> {
         let mut batches = Vec::new();
         let mut bytes = 0;
         while bytes < READ_BYTES {
@@ -153,7 +231,7 @@ impl PartitionCopy {
                     self.reader.topic
                 )));
             };
-            let Some(stored) = next?.filter(|stored| stored.batch.header().base_offset < self.cut.end_offset) else {
+            let Some(stored) = next?.filter(|stored| stored.batch.header().base_offset < end) else {
                 return Ok((batches, true));
             };
             bytes += stored.batch.bytes().len();
@@ -162,30 +240,19 @@ impl PartitionCopy {
         Ok((batches, false))
     }
 
-    fn check_deleted(&self, writer: &PartitionWriter, start: u64) -> Result<(), Error> {
-        let end = writer.end();
-        if start > end
-            && !self.expires_by_itself()
+    async fn record_gap(&self, copied_below: u64, start: u64) -> Result<(), Error> {
+        if !self.expires_by_itself()
             && self.standby.lag_of(&self.target).is_some_and(|lag| may_have_expired(&self.retention, lag))
         {
-            return Err(self.stopped(&format!(
-                "was passed by the source's retention, which deleted offsets {end} to {}",
-                start - 1
-            )));
+            self.standby.record_gap(&self.target, self.reader.partition, copied_below..start).await?;
         }
         Ok(())
     }
 
-    async fn check_tombstones(&self, gap: u64) -> Result<(), Error> {
-        if self.retention.compacted()
+    async fn has_missed_tombstones(&self, gap: u64) -> Result<bool, Error> {
+        Ok(self.retention.compacted()
             && !self.expires_by_itself()
-            && self.reader.export(u64::MAX).await?.tombstones_below > gap
-        {
-            return Err(
-                self.stopped("was passed by the source's compaction, which removed tombstones before they were copied")
-            );
-        }
-        Ok(())
+            && self.reader.export(u64::MAX).await?.tombstones_below > gap)
     }
 
     /// Whether the topic stores durable calls. It keeps tombstones for only a second, but each record has a time to live.
@@ -193,10 +260,10 @@ impl PartitionCopy {
         is_call_topic(&self.target.name)
     }
 
-    fn stopped(&self, problem: &str) -> Error {
-        let StandbyTopic { namespace, name, .. } = &self.target;
+    fn diverged(&self) -> Error {
         Error::Stopped(format!(
-            "partition {} of topic {namespace}/{name} {problem}; delete the topic on the standby to copy it again",
+            "partition {} has diverged, because the source has lost events that the standby has; promote the standby, or delete \
+             the topic there to copy it again",
             self.reader.partition
         ))
     }
@@ -216,7 +283,10 @@ fn first_gap(mut next: u64, batches: &[Batch], end: Option<u64>) -> Option<u64> 
         }
         next = next.max(header.end_offset());
     }
-    end.filter(|end| next < *end).map(|_| next)
+    match end {
+        Some(end) if next < end => Some(next),
+        _ => None,
+    }
 }
 
 /// Whether a limit of age or size can have deleted events that are younger than `lag`. Otherwise they were acked or truncated,
@@ -231,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_limits_of_age_and_size_stop_a_mirror() {
+    fn only_limits_of_age_and_size_cause_a_gap() {
         let age = Retention { age_ms: Some(60_000), ..Retention::default() };
         let size = Retention { partition_bytes: Some(1), ..Retention::default() };
         let acked = Retention { acked: Some(true), ..age };

@@ -6,13 +6,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use weft_proto::v1::change_mirror_request::Change;
-use weft_proto::v1::{AttachMirror, MirrorPhase, MirrorPromotion, MirrorReport, MirrorStatus};
+use weft_proto::v1::{AttachMirror, MirrorPhase, MirrorPromotion, MirrorReport, MirrorStatus, MirrorTopicState};
 use weft_sdk::{Client, ErrorCode, Retry};
 
+use super::round_result::{CompletedCut, RoundResult};
 use super::session::MirrorSession;
-use super::switch_checks::{check_can_begin, check_is_repetition, check_standby_is_writable};
+use super::switch_checks::{check_can_begin, check_can_promote, check_is_repetition};
 use super::weft_source::identity_of;
-use super::{MirrorHandle, MirrorOptions, MirrorSource, PromoteReport, promote};
+use super::{MirrorHandle, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, fence, promote};
 use crate::Error;
 use crate::create::random;
 
@@ -27,7 +28,7 @@ const SWITCH_FAILURES_MAX: usize = 5;
 /// A switch stops the source after a round that was this short, or hardly shorter than the previous one.
 const CAUGHT_UP: Duration = Duration::from_secs(3);
 
-/// Follows a source until the mirror is promoted or `options.stop` is cancelled. Failures of either cluster are retried.
+/// Follows a source until the mirror is promoted and any fence is done, or `options.stop` is cancelled. Failures of either cluster are retried.
 ///
 /// # Errors
 /// `Stopped` if the mirror needs an operator or another process has taken over. At the start, also any permanent error.
@@ -61,7 +62,8 @@ pub async fn switch(
             Box::pin(process.copy_all_or_cancel(source)).await?;
         }
     }
-    Box::pin(promote::complete(&process.mirror, MirrorPromotion::Planned, false)).await
+    let mirror = MirrorHandle::new(target, &options.name);
+    Box::pin(promote::complete(&mirror, MirrorPromotion::Planned, PromoteOptions::default())).await
 }
 
 /// Cancels a switch, and makes the source writable again. Idempotent.
@@ -89,6 +91,11 @@ fn is_promoted(status: &MirrorStatus) -> bool {
     status.phase() >= MirrorPhase::Promoting
 }
 
+enum Turn {
+    Ours,
+    Promoted,
+}
+
 struct MirrorProcess<'a> {
     mirror: MirrorHandle,
     options: &'a MirrorOptions,
@@ -112,26 +119,30 @@ impl<'a> MirrorProcess<'a> {
         loop {
             let began = Instant::now();
             let outcome = match self.wait_for_turn().await {
-                Ok(true) => self.round(source).await,
-                Ok(false) => return Ok(()),
+                Ok(Turn::Ours) => self.round(source).await,
+                Ok(Turn::Promoted) => break,
                 Err(error) => Err(error),
             };
             match outcome {
-                Ok(()) => sleep_until(began + self.options.interval).await,
+                Ok(result) if result.has_backlog() => {}
+                Ok(_) => sleep_until(began + self.options.interval).await,
                 Err(error) if error.code() == Some(ErrorCode::ProducerFenced) => sleep(RETRY_PAUSE).await,
                 Err(error) => self.pause_after(error).await?,
             }
         }
+        self.reports = None;
+        fence::complete(&self.mirror, source, &self.options.on_notice).await;
+        Ok(())
     }
 
-    /// Before a new session, waits for the end of another process's switch. Returns false after a promotion.
-    async fn wait_for_turn(&mut self) -> Result<bool, Error> {
+    /// Before a new session, waits for the end of another process's switch.
+    async fn wait_for_turn(&mut self) -> Result<Turn, Error> {
         let name = &self.options.name;
         while self.session.is_none() {
             match self.mirror.status().await? {
                 Some(status) if is_promoted(&status) => {
                     (self.options.on_notice)(&format!("mirror {name} has been promoted"));
-                    return Ok(false);
+                    return Ok(Turn::Promoted);
                 }
                 Some(status) if status.phase() == MirrorPhase::Switching => {
                     self.set_problem("waiting for a switch to end".into());
@@ -146,7 +157,7 @@ impl<'a> MirrorProcess<'a> {
                 None => return Err(Error::Stopped(format!("mirror {name} was deleted"))),
             }
         }
-        Ok(true)
+        Ok(Turn::Ours)
     }
 
     async fn copy_all_or_cancel(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
@@ -170,7 +181,7 @@ impl<'a> MirrorProcess<'a> {
         let mut previous = Duration::MAX;
         loop {
             let began = Instant::now();
-            self.round_with_retries(source).await?;
+            self.copy_until(CompletedCut::Earlier, source).await?;
             let took = began.elapsed();
             if took < CAUGHT_UP || took > previous / 4 * 3 {
                 break;
@@ -178,49 +189,81 @@ impl<'a> MirrorProcess<'a> {
             previous = took;
         }
 
-        let epoch = self.session.as_ref().expect("a round has succeeded").epoch();
-        let switch = self.mirror.switch_id(epoch).await?;
+        check_can_promote(&self.mirror.client, &self.open_session().revealed).await?;
+        let switch = self.mirror.switch_id(self.open_session().epoch()).await?;
         (self.options.on_notice)("stopping writes at the source");
         source.stop_writes(&switch, self.options.drain).await?;
-        self.round_with_retries(source).await?;
+        self.copy_until(CompletedCut::Own, source).await?;
         source.confirm_stopped(&switch).await?;
-        check_standby_is_writable(&self.mirror.client).await?;
+        check_can_promote(&self.mirror.client, &self.open_session().revealed).await?;
         self.mirror.change(Change::Promote(MirrorPromotion::Planned.into())).await.map(drop)
     }
 
-    async fn round_with_retries(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
-        for _ in 1..SWITCH_FAILURES_MAX {
-            match self.round(source).await {
-                Err(error) if error.code() != Some(ErrorCode::ProducerFenced) => self.pause_after(error).await?,
-                outcome => return outcome,
-            }
-        }
-        self.round(source).await
+    fn open_session(&self) -> &MirrorSession {
+        self.session.as_ref().expect("a round has succeeded")
     }
 
-    async fn round(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
+    /// Repeats rounds until one completes a cut with all topics. Backlogs and open transactions do not count as failures.
+    async fn copy_until(&mut self, needed: CompletedCut, source: &mut impl MirrorSource) -> Result<(), Error> {
+        let mut failures = 0;
+        let mut awaited = None;
+        loop {
+            let error = match self.round(source).await {
+                Ok(result) if result.completed >= needed => return Ok(()),
+                Ok(result) => match result.describe(MirrorTopicState::Retrying) {
+                    Some(failure) => Error::Refused(failure),
+                    None => {
+                        failures = 0;
+                        self.wait_for_topics(&result, &mut awaited).await;
+                        continue;
+                    }
+                },
+                Err(error) if error.code() == Some(ErrorCode::ProducerFenced) => return Err(error),
+                Err(error) => error,
+            };
+            failures += 1;
+            if failures == SWITCH_FAILURES_MAX {
+                return Err(error);
+            }
+            self.pause_after(error).await?;
+        }
+    }
+
+    /// `awaited` is the last notice.
+    async fn wait_for_topics(&self, result: &RoundResult, awaited: &mut Option<String>) {
+        let topics = result.describe(MirrorTopicState::Copying);
+        if *awaited != topics {
+            (self.options.on_notice)(&format!("the switch waits: {}", topics.as_deref().unwrap_or_default()));
+            *awaited = topics;
+        }
+        if !result.has_backlog() {
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn round(&mut self, source: &mut impl MirrorSource) -> Result<RoundResult, Error> {
         self.mirror.record_progress();
         let mut session = match self.session.take() {
             Some(session) => session,
             None => Box::pin(self.attach(source)).await?,
         };
-        for cut in 1..=CUTS_MAX {
+        let mut cuts = 0;
+        let result = loop {
+            cuts += 1;
             match Box::pin(session.round(source)).await {
-                Ok(()) => break,
-                Err(Error::Overtaken { .. }) if cut < CUTS_MAX => {}
-                Err(error) => return Err(error),
+                Err(Error::Overtaken { .. }) if cuts < CUTS_MAX => {}
+                result => break result?,
             }
-        }
+        };
 
         // The promotion would fail for the same reason, when the switch can no longer be cancelled.
-        let refused = session.refused.join("; ");
-        if self.is_switch && !refused.is_empty() {
-            return Err(Error::Refused(refused));
+        if self.is_switch && !session.refused.is_empty() {
+            return Err(Error::Refused(session.refused.join("; ")));
         }
         self.mirror.progressed_at.send_replace(None);
-        self.set_problem(refused);
+        self.set_problem(session.problem(&result));
         self.session = Some(session);
-        Ok(())
+        Ok(result)
     }
 
     async fn attach(&mut self, source: &mut impl MirrorSource) -> Result<MirrorSession, Error> {
@@ -245,7 +288,7 @@ impl<'a> MirrorProcess<'a> {
         if status.holder != self.mirror.holder {
             return Err(Error::Refused("another process has attached at the same time".into()));
         }
-        MirrorSession::open(self.mirror.clone(), status).await
+        MirrorSession::open(self.mirror.clone(), status, self.options).await
     }
 
     /// Reports a failure and waits, or returns it if it is permanent.

@@ -1,22 +1,25 @@
 //! Promotes a standby. Each step can be repeated, and nothing is delivered or published until the last.
 
+use weft_common::Feature;
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{
-    self, CutSchedule, MirrorBounds, MirrorPartitionRequest, MirrorPhase, MirrorPromotion, MirroredHistory,
-    MirroredSchedule, RestoreChunk,
+    self, CutSchedule, MirrorBounds, MirrorFence, MirrorPartitionRequest, MirrorPhase, MirrorPromotion, MirrorStatus,
+    MirroredHistory, MirroredSchedule, RestoreChunk,
 };
 use weft_sdk::{Client, ErrorCode};
 
 use super::checkpoint::TopicCheckpoint;
-use super::{Checkpoint, MirrorHandle, Standby, checkpoint_log, definitions};
+use super::standby::full_name;
+use super::weft_source::IDENTITY_PREFIX;
+use super::{Checkpoint, MirrorHandle, MirrorOptions, Standby, checkpoint_log, definitions, deleted_topics};
 use crate::concurrent::try_all;
 use crate::cursors::Numbering;
 use crate::restore::chunks::Chunker;
 use crate::restore::definitions::{cluster, groups, handlers, message};
-use crate::restore::kafka_groups;
 use crate::restore::plan::{Method, TopicRestore};
 use crate::restore::positions::Positions;
-use crate::{Error, RestoreReport, object};
+use crate::restore::{kafka_groups, pause};
+use crate::{Error, PausedWork, RestoreReport, object};
 
 /// The number of attempts of a promotion, which outlast a failover in the standby.
 const ATTEMPTS_MAX: usize = 3;
@@ -28,6 +31,12 @@ pub struct PromoteOptions {
     pub keep_later_events: bool,
     /// Finishes even if the standby rejects some definitions.
     pub force: bool,
+    /// Promotes the newest cut even if it is partial. The topics that it lacks keep all copied events, and their older groups.
+    pub partial: bool,
+    /// Has the mirror's process make the source read-only as soon as it can be reached.
+    pub fence: bool,
+    /// Leaves handlers, schedules and queued calls paused.
+    pub paused: bool,
 }
 
 /// The result of a promotion.
@@ -39,6 +48,12 @@ pub struct PromoteReport {
     pub cut_ms: Option<i64>,
     /// Differences from the source at that cut.
     pub warnings: Vec<String>,
+    /// The topics that a partial cut lacks, as `NAMESPACE/NAME`.
+    pub missing_topics: Vec<String>,
+    /// The state of [`PromoteOptions::fence`].
+    pub fence: MirrorFence,
+    /// The groups and schedules that [`PromoteOptions::paused`] has kept from running.
+    pub paused: Vec<PausedWork>,
 }
 
 /// Makes a mirror's topics writable without its source, or completes an interrupted promotion.
@@ -46,29 +61,62 @@ pub struct PromoteReport {
 /// # Errors
 /// The mirror has no checkpoint, or the standby fails or rejects a definition. The topics then stay read-only.
 pub async fn promote(target: &Client, name: &str, options: PromoteOptions) -> Result<PromoteReport, Error> {
-    let promotion = if options.keep_later_events { MirrorPromotion::AllEvents } else { MirrorPromotion::LastCut };
-    Box::pin(complete(&MirrorHandle::new(target, name), promotion, options.force)).await
+    let promotion = match (options.keep_later_events, options.partial) {
+        (true, true) => return Err(Error::Refused("pass either --partial or --keep-later-events".into())),
+        (true, false) => MirrorPromotion::AllEvents,
+        (false, true) => MirrorPromotion::PartialCut,
+        (false, false) => MirrorPromotion::LastCut,
+    };
+    let mirror = MirrorHandle::new(target, name);
+    if options.partial || options.fence {
+        check_is_supported(&mirror, options).await?;
+    }
+    Box::pin(complete(&mirror, promotion, options)).await
+}
+
+/// Older nodes would ignore a change that they do not know.
+async fn check_is_supported(mirror: &MirrorHandle, options: PromoteOptions) -> Result<(), Error> {
+    let level = mirror.client.cluster().status().await?.feature_level;
+    let needed = Feature::PartialCuts.level();
+    if level < needed {
+        return Err(Error::Refused(format!(
+            "the standby runs at feature level {level}, and --partial and --fence need {needed}; promote it without them"
+        )));
+    }
+    match mirror.status().await? {
+        Some(status) if options.fence && !status.source.starts_with(IDENTITY_PREFIX) => Err(Error::Refused(
+            "only a Weft source can be fenced; revoke write access in Kafka, and promote without --fence".into(),
+        )),
+        _ => Ok(()),
+    }
 }
 
 pub(super) async fn complete(
     mirror: &MirrorHandle,
     promotion: MirrorPromotion,
-    force: bool,
+    options: PromoteOptions,
 ) -> Result<PromoteReport, Error> {
-    let status = mirror.change(Change::Promote(promotion.into())).await?.mirror.unwrap_or_default();
-    let promotion = status.promotion();
-    let cut_ms = status.checkpoint.map(|_| status.cut_ms);
+    let begin = if options.fence { Change::PromoteWithFence } else { Change::Promote };
+    let status = mirror.change(begin(promotion.into())).await?.mirror.unwrap_or_default();
+    let mut report = PromoteReport {
+        promotion: status.promotion(),
+        cut_ms: status.checkpoint.map(|_| status.cut_ms),
+        warnings: Vec::new(),
+        missing_topics: Vec::new(),
+        fence: status.fence(),
+        paused: Vec::new(),
+    };
     if status.phase() == MirrorPhase::Promoted {
-        return Ok(PromoteReport { promotion, cut_ms, warnings: Vec::new() });
+        return Ok(report);
     }
 
     let mut attempts = 0;
-    let restored = loop {
+    let (restored, missing_topics) = loop {
         attempts += 1;
-        let standby = Standby::new(mirror.clone(), status.clone());
-        let cause = match Box::pin(restore(&standby, status.checkpoint, promotion)).await {
-            Ok(restored) if restored.refused.is_empty() || force && attempts == ATTEMPTS_MAX => break restored,
-            Ok(restored) => format!("{} (--force omits these)", restored.refused.join("; ")),
+        let standby = Standby::new(mirror.clone(), status.clone(), MirrorOptions::default());
+        let cause = match Box::pin(restore(&standby, &status, options.paused)).await {
+            Ok(done) if done.0.refused.is_empty() || options.force && attempts == ATTEMPTS_MAX => break done,
+            Ok((restored, _)) => format!("{} (--force omits these)", restored.refused.join("; ")),
             Err(error) => error.to_string(),
         };
         if attempts == ATTEMPTS_MAX {
@@ -77,39 +125,30 @@ pub(super) async fn complete(
             )));
         }
     };
-    mirror.change(Change::Finish(true)).await?;
-    Ok(PromoteReport { promotion, cut_ms, warnings: [restored.warnings, restored.refused].concat() })
+    report.fence = mirror.change(Change::Finish(true)).await?.mirror.unwrap_or_default().fence();
+    let warnings = [restored.warnings, restored.refused].concat();
+    Ok(PromoteReport { warnings, missing_topics, paused: restored.paused, ..report })
 }
 
+/// Also returns the topics that a partial cut lacks.
 async fn restore(
     standby: &Standby,
-    position: Option<v1::MirrorCheckpoint>,
-    promotion: MirrorPromotion,
-) -> Result<RestoreReport, Error> {
+    status: &MirrorStatus,
+    is_paused: bool,
+) -> Result<(RestoreReport, Vec<String>), Error> {
     let client = standby.client();
-    let mut checkpoint = Checkpoint::load(standby, position).await?;
+    let promotion = status.promotion();
+    let (mut checkpoint, _) = Checkpoint::load(standby, status.checkpoint, status.cut_ms).await?;
     let mut report = RestoreReport::default();
-    let topics = standby.topics().await?;
-    let mut missing = std::mem::take(&mut checkpoint.topics);
-    for v1::Topic { id, namespace, name, .. } in &topics {
-        match missing.remove(id) {
-            Some(saved) => drop(checkpoint.topics.insert(*id, saved)),
-            None => report
-                .warnings
-                .push(format!("topic {namespace}/{name} is not part of the last cut, so it has no groups")),
-        }
-    }
-    for (id, topic) in missing {
-        // Unlike the list, this error cannot come from a stale registry.
-        if !standby.progress(id, 0).await.is_err_and(|error| error.code() == Some(ErrorCode::UnknownTopic)) {
-            return Err(Error::Refused(format!("the standby did not list topic {}", topic.saved.full_name())));
-        }
-        report.warnings.push(format!("topic {} was deleted on the standby", topic.saved.full_name()));
-    }
+    let topics = match_topics(standby, &mut checkpoint, &mut report.warnings).await?;
 
-    try_all(topics.iter().map(|topic| settle(standby, topic, checkpoint.topics.get(&topic.id), promotion))).await?;
+    try_all(topics.iter().map(|topic| settle(standby, topic, &checkpoint, promotion))).await?;
     report.refused = definitions::apply(client, &checkpoint, &Checkpoint::default()).await?;
 
+    let mut paused = Vec::new();
+    if is_paused {
+        paused = pause::in_definitions(checkpoint.topics.values_mut().map(|topic| &mut topic.saved))?;
+    }
     let targets: Vec<TopicRestore> = checkpoint.topics.values().map(|topic| target(client, topic)).collect();
     let positions: Vec<Vec<Positions>> = checkpoint.topics.values().map(positions).collect::<Result<_, _>>()?;
     report.refused.extend(groups(&targets, &positions).await?.into_iter().flatten());
@@ -121,24 +160,73 @@ async fn restore(
     if let Some(saved) = &checkpoint.cluster {
         report.refused.extend(cluster(client, saved).await?);
     }
-    Ok(report)
+    report.paused = pause::in_cluster(client, &paused).await?;
+    Ok((report, checkpoint.missing.into_iter().map(|topic| topic.name).collect()))
+}
+
+/// Returns the mirror's topics, with their names at the cut. Removes the others from the checkpoint, and describes all differences.
+async fn match_topics(
+    standby: &Standby,
+    checkpoint: &mut Checkpoint,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<v1::Topic>, Error> {
+    standby.read_feature_level().await?;
+    deleted_topics::restore_names(standby, checkpoint).await?;
+    let topics = standby.topics().await?;
+    let mut unlisted = std::mem::take(&mut checkpoint.topics);
+    for topic in &topics {
+        let name = full_name(topic);
+        if let Some(saved) = unlisted.remove(&topic.id) {
+            if saved.saved.name != topic.name {
+                return Err(Error::Refused(format!("topic {name} does not have its name of the cut yet")));
+            }
+            checkpoint.topics.insert(topic.id, saved);
+        } else if let Some(former) = deleted_topics::former_name(topic) {
+            warnings.push(format!(
+                "topic {name} is a copy of {former} that is not part of the cut; delete it when it is no longer needed"
+            ));
+        } else if checkpoint.missing.iter().all(|missing| missing.id != Some(topic.id)) {
+            warnings.push(format!("topic {name} is not part of the last cut, so it has no groups"));
+        }
+    }
+    for (id, topic) in unlisted {
+        // Unlike the list, this error cannot come from a stale registry.
+        if !standby.progress(id, 0).await.is_err_and(|error| error.code() == Some(ErrorCode::UnknownTopic)) {
+            return Err(Error::Refused(format!("the standby did not list topic {}", topic.saved.full_name())));
+        }
+        warnings.push(format!("topic {} was deleted on the standby", topic.saved.full_name()));
+    }
+
+    for missing in &checkpoint.missing {
+        let state = match (missing.id, missing.cut_ms) {
+            (None, _) => "has not been copied".to_owned(),
+            (_, None) => "has only the events that were copied, and no groups".to_owned(),
+            (_, Some(cut_ms)) => {
+                let age_s = (checkpoint.cut_ms - cut_ms).max(0) / 1_000;
+                format!("has only the events that were copied, and its groups of {age_s} s before the cut")
+            }
+        };
+        warnings.push(format!("the cut lacks topic {}, which {state}", missing.name));
+    }
+    Ok(topics)
 }
 
 /// Decides which events a topic keeps. Unless the switch is planned, clients may hold later offsets, so a new history begins.
 async fn settle(
     standby: &Standby,
     topic: &v1::Topic,
-    saved: Option<&TopicCheckpoint>,
+    checkpoint: &Checkpoint,
     promotion: MirrorPromotion,
 ) -> Result<(), Error> {
+    let saved = checkpoint.topics.get(&topic.id);
+    let keeps_all =
+        promotion == MirrorPromotion::AllEvents || checkpoint.missing.iter().any(|it| it.id == Some(topic.id));
     let stored = try_all((0..topic.partitions).map(|partition| standby.progress(topic.id, partition))).await?;
     let mut kept = Vec::new();
     for (index, stored) in stored.iter().enumerate() {
         let visible_below = stored.mirrored.unwrap_or_default().visible_below;
         kept.push(match saved.and_then(|saved| saved.partitions.get(index)) {
-            _ if promotion == MirrorPromotion::AllEvents => {
-                MirrorBounds { end_offset: stored.end_offset, ..MirrorBounds::default() }
-            }
+            _ if keeps_all => MirrorBounds { end_offset: stored.end_offset, ..MirrorBounds::default() },
             Some(saved) => message(&saved.bounds)?,
             None => MirrorBounds { end_offset: visible_below, ..MirrorBounds::default() },
         });

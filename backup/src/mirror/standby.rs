@@ -1,17 +1,22 @@
 //! The target of a mirror, as its source uses it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_common::call_topics::CHECKPOINTS_PREFIX;
+use weft_common::Feature;
+use weft_common::call_topics::{CHECKPOINTS_PREFIX, SET_ASIDE_PREFIX};
 use weft_proto::v1::change_mirror_request::Change;
-use weft_proto::v1::{self, MirrorPartitionRequest, MirrorStatus, MirroredTopic, RestoreProgress};
+use weft_proto::v1::{
+    self, MirrorGap, MirrorPartitionRequest, MirrorStatus, MirrorTopicState, MirroredName, MirroredTopic,
+    RestoreProgress,
+};
 use weft_sdk::{Client, ErrorCode};
 
 use super::checkpoint_log::CheckpointLog;
-use super::{MirrorHandle, PartitionWriter};
+use super::{CopiedCut, CopyBudget, MirrorHandle, MirrorOptions, PartitionWriter};
 use crate::{Error, api};
 
 /// A topic at the source. See `weft.v1.MirroredTopic`.
@@ -30,11 +35,31 @@ pub struct SourceTopic {
 }
 
 /// A read-only topic in the standby.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StandbyTopic {
     pub(super) id: u32,
     pub(super) namespace: String,
     pub(super) name: String,
+}
+
+impl StandbyTopic {
+    /// Returns `NAMESPACE/NAME`.
+    pub fn full_name(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
+    }
+}
+
+pub(super) fn full_name(topic: &v1::Topic) -> String {
+    format!("{}/{}", topic.namespace, topic.name)
+}
+
+/// Whether a Weft source should suspend its compaction and its retention of acked events for the next round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RetentionNeed {
+    Hold,
+    /// As in the last round, whose cut is still being copied.
+    Keep,
+    Release,
 }
 
 /// The standby during one epoch of a mirror. Cheap to clone.
@@ -43,11 +68,11 @@ pub struct Standby {
     pub(super) mirror: MirrorHandle,
     pub(super) epoch: u64,
     pub(super) log: Arc<tokio::sync::Mutex<CheckpointLog>>,
+    options: Arc<MirrorOptions>,
     known: Arc<Mutex<KnownState>>,
 }
 
 /// The state that saves requests.
-#[derive(Default)]
 pub(super) struct KnownState {
     /// By namespace and name, with their IDs.
     topics: BTreeMap<(String, String), (SourceTopic, u32)>,
@@ -55,17 +80,33 @@ pub(super) struct KnownState {
     progress: BTreeMap<(u32, u32), RestoreProgress>,
     /// The partitions whose last event has been compared with the source's.
     pub(super) verified: BTreeSet<(u32, u32)>,
-    /// The IDs of the topics in the last checkpoint.
-    pub(super) checkpointed: BTreeSet<u32>,
-    /// The mirror's status, and when it was read.
-    pub(super) status: Option<(MirrorStatus, Instant)>,
+    /// The IDs of the mirror's topics at the start of the round, by `NAMESPACE/NAME`.
+    present: BTreeMap<String, u32>,
+    /// The time of the last committed cut that had each topic, by its ID.
+    pub(super) cut_ms: BTreeMap<u32, i64>,
+    pub(super) retention_need: RetentionNeed,
+    status: MirrorStatus,
+    status_read_at: Instant,
+    round_began: Instant,
+    supports_partial_cuts: bool,
 }
 
 impl Standby {
-    pub(super) fn new(mirror: MirrorHandle, status: MirrorStatus) -> Standby {
+    pub(super) fn new(mirror: MirrorHandle, status: MirrorStatus, options: MirrorOptions) -> Standby {
         let epoch = status.epoch;
-        let known = KnownState { status: Some((status, Instant::now())), ..KnownState::default() };
-        Standby { mirror, epoch, log: Arc::default(), known: Arc::new(Mutex::new(known)) }
+        let known = KnownState {
+            topics: BTreeMap::new(),
+            progress: BTreeMap::new(),
+            verified: BTreeSet::new(),
+            present: BTreeMap::new(),
+            cut_ms: BTreeMap::new(),
+            retention_need: RetentionNeed::Hold,
+            status,
+            status_read_at: Instant::now(),
+            round_began: Instant::now(),
+            supports_partial_cuts: false,
+        };
+        Standby { mirror, epoch, log: Arc::default(), options: Arc::new(options), known: Arc::new(Mutex::new(known)) }
     }
 
     /// Returns a client of the standby.
@@ -73,16 +114,72 @@ impl Standby {
         &self.mirror.client
     }
 
-    /// Returns the time of the last checkpoint's cut, as Unix time in milliseconds.
-    pub fn checkpoint_ms(&self) -> Option<i64> {
-        self.known().status.as_ref().and_then(|(status, _)| status.checkpoint.map(|_| status.cut_ms))
+    /// Returns a new budget for the backlogs of this round.
+    pub fn copy_budget(&self) -> CopyBudget {
+        CopyBudget::new(self.known().round_began, self.options.interval)
     }
 
-    /// Returns the age of the last checkpoint's cut, unless that lacks the topic.
+    /// Returns the time of the last cut that had a topic, as Unix time in milliseconds. `None` during its first copy.
+    pub fn cut_ms_of(&self, topic: &StandbyTopic) -> Option<i64> {
+        self.cut_ms_of_id(topic.id)
+    }
+
+    pub(super) fn cut_ms_of_id(&self, id: u32) -> Option<i64> {
+        self.known().cut_ms.get(&id).copied()
+    }
+
+    /// Returns the age of the last cut that had a topic.
     pub(super) fn lag_of(&self, topic: &StandbyTopic) -> Option<Duration> {
+        let cut_ms = self.cut_ms_of(topic)?;
+        Some(Duration::from_millis(u64::try_from(self.now_ms() - cut_ms).unwrap_or(0)))
+    }
+
+    /// Returns the time on the standby's clock.
+    pub(super) fn now_ms(&self) -> i64 {
+        let status = self.status();
+        status.cut_ms.saturating_add_unsigned(status.lag_ms)
+    }
+
+    /// Returns the mirror's last status, with its current lag.
+    pub(super) fn status(&self) -> MirrorStatus {
         let known = self.known();
-        let (status, read_at) = known.status.as_ref().filter(|_| known.checkpointed.contains(&topic.id))?;
-        Some(Duration::from_millis(status.lag_ms) + read_at.elapsed())
+        let elapsed_ms = u64::try_from(known.status_read_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        MirrorStatus { lag_ms: known.status.lag_ms.saturating_add(elapsed_ms), ..known.status.clone() }
+    }
+
+    pub(super) fn set_status(&self, status: MirrorStatus) {
+        let mut known = self.known();
+        known.status = status;
+        known.status_read_at = Instant::now();
+    }
+
+    /// Whether the standby had [`Feature::PartialCuts`] at the last [`Self::read_feature_level`].
+    pub(super) fn supports_partial_cuts(&self) -> bool {
+        self.known().supports_partial_cuts
+    }
+
+    pub(super) async fn read_feature_level(&self) -> Result<(), Error> {
+        if !self.supports_partial_cuts() {
+            let level = self.client().cluster().status().await?.feature_level;
+            self.known().supports_partial_cuts = level >= Feature::PartialCuts.level();
+        }
+        Ok(())
+    }
+
+    /// Returns the mirror's topics. Any that an operator has deleted are created again.
+    pub(super) async fn begin_round(&self) -> Result<Vec<v1::Topic>, Error> {
+        self.read_feature_level().await?;
+        let present = self.topics().await?;
+        let ids = BTreeSet::from_iter(present.iter().map(|topic| topic.id));
+        let mut known = self.known();
+        known.topics.retain(|(_, name), (_, id)| ids.contains(id) || name.starts_with(CHECKPOINTS_PREFIX));
+        known.present = present.iter().map(|topic| (full_name(topic), topic.id)).collect();
+        known.round_began = Instant::now();
+        Ok(present)
+    }
+
+    pub(super) fn notify(&self, notice: &str) {
+        (self.options.on_notice)(notice);
     }
 
     /// Lists the mirror's topics, including those that the source has deleted.
@@ -95,10 +192,11 @@ impl Standby {
         Ok(topics)
     }
 
-    /// Creates a topic, or updates its settings and partitions if they have changed.
+    /// Creates a topic, or updates its settings and partitions if they have changed. The copy of an earlier topic of that name is
+    /// set aside.
     ///
     /// # Errors
-    /// `Stopped` if the standby has another topic of that name.
+    /// `Stopped` if the standby has its own topic of that name, or no capacity for another.
     pub async fn topic(&self, source: &SourceTopic) -> Result<StandbyTopic, Error> {
         let key = (source.settings.namespace.clone(), source.settings.name.clone());
         let (namespace, name) = key.clone();
@@ -107,19 +205,84 @@ impl Standby {
             return Ok(StandbyTopic { id, namespace, name });
         }
 
-        let SourceTopic { settings, identity, former_ids, histories, offset_floor } = source.clone();
-        let topic = MirroredTopic { settings: Some(settings), identity, former_ids, histories, offset_floor };
-        let id = match self.mirror.change(Change::PutTopic(topic)).await {
+        let id = match self.put_topic(source).await {
             Err(error) if error.code() == Some(ErrorCode::TopicExists) => {
-                return Err(Error::Stopped(format!(
-                    "topic {namespace}/{name} was recreated at the source, or the standby has its own; delete the topic on the \
-                     standby to copy it again, or pass --exclude-topic"
-                )));
+                let earlier = self.known().present.get(&full_name(&source.settings)).copied();
+                let Some(id) = earlier else {
+                    return Err(Error::Stopped(
+                        "the standby has its own topic of this name; delete the topic there, or pass --exclude-topic"
+                            .into(),
+                    ));
+                };
+                let earlier = StandbyTopic { id, namespace: namespace.clone(), name: name.clone() };
+                self.set_aside(&earlier, "it was recreated at the source").await?;
+                self.put_topic(source).await?
             }
-            response => response?.topic,
+            id => id?,
         };
         self.known().topics.insert(key, (source.clone(), id));
         Ok(StandbyTopic { id, namespace, name })
+    }
+
+    async fn put_topic(&self, source: &SourceTopic) -> Result<u32, Error> {
+        let SourceTopic { settings, identity, former_ids, histories, offset_floor } = source.clone();
+        let topic = MirroredTopic { settings: Some(settings), identity, former_ids, histories, offset_floor };
+        match self.mirror.change(Change::PutTopic(topic)).await {
+            Err(error) if error.code() == Some(ErrorCode::Overloaded) => Err(Error::Stopped(error.to_string())),
+            response => Ok(response?.topic),
+        }
+    }
+
+    /// Sets a copy aside that can no longer become equal to its source, so that the next round begins a new one. `cut` then lacks it.
+    ///
+    /// # Errors
+    /// The standby does not respond.
+    pub async fn copy_again(&self, topic: &StandbyTopic, cause: &str, cut: &mut CopiedCut) -> Result<(), Error> {
+        // A copy that has also diverged may have the only events that the source has lost.
+        if cut.state_of(&topic.full_name()) == Some(MirrorTopicState::Failing) {
+            return Ok(());
+        }
+        match self.set_aside(topic, cause).await {
+            Ok(()) => cut.add_missing(&topic.full_name(), MirrorTopicState::Retrying, cause),
+            Err(error) => cut.add_error(&topic.full_name(), error)?,
+        }
+        Ok(())
+    }
+
+    async fn set_aside(&self, topic: &StandbyTopic, cause: &str) -> Result<(), Error> {
+        if !self.supports_partial_cuts() {
+            return Err(Error::Stopped(format!("{cause}; delete the topic on the standby to copy it again")));
+        }
+        self.rename(topic.id, "").await?;
+        let StandbyTopic { id, namespace, name } = topic;
+        self.known().topics.remove(&(namespace.clone(), name.clone()));
+        self.notify(&format!(
+            "topic {namespace}/{name} is copied again, because {cause}; its earlier copy is {SET_ASIDE_PREFIX}{id}.{name}"
+        ));
+        Ok(())
+    }
+
+    /// See `weft.v1.MirroredName`.
+    pub(super) async fn rename(&self, topic: u32, name: &str) -> Result<(), Error> {
+        self.mirror.change(Change::RenameTopic(MirroredName { topic, name: name.to_owned() })).await.map(drop)
+    }
+
+    /// Records offsets that the source has deleted before they were copied. Call it before the copy skips them.
+    ///
+    /// # Errors
+    /// The standby does not respond.
+    pub async fn record_gap(&self, topic: &StandbyTopic, partition: u32, missed: Range<u64>) -> Result<(), Error> {
+        let Range { start, end } = missed;
+        let topic = topic.full_name();
+        self.notify(&format!(
+            "the source deleted offsets {start} to {} of partition {partition} of topic {topic} before they were copied",
+            end - 1
+        ));
+        if self.supports_partial_cuts() {
+            let gap = MirrorGap { topic, partition, start_offset: start, end_offset: end, found_ms: 0 };
+            self.mirror.change(Change::RecordGap(gap)).await?;
+        }
+        Ok(())
     }
 
     /// Returns a writer at a partition's end. A partition can have one at a time.
@@ -159,11 +322,6 @@ impl Standby {
         self.mirror.record_progress();
         self.known().progress.insert(key, progress);
         Ok(progress)
-    }
-
-    /// Makes the next round create the topics again that are not among `ids`.
-    pub(super) fn forget_other_topics(&self, ids: &BTreeSet<u32>) {
-        self.known().topics.retain(|(_, name), (_, id)| ids.contains(id) || name.starts_with(CHECKPOINTS_PREFIX));
     }
 
     pub(super) fn known(&self) -> MutexGuard<'_, KnownState> {

@@ -6,7 +6,7 @@ use weft_common::call_topics::CHECKPOINTS_PREFIX;
 use weft_proto::v1::{MirrorPhase, MirrorPromotion, MirrorStatus, WriteMode};
 use weft_sdk::Client;
 
-use super::MirrorSource;
+use super::{Checkpoint, KafkaOffset, MirrorSource};
 use crate::Error;
 
 /// Checks both clusters before a switch changes either.
@@ -29,8 +29,33 @@ pub(super) async fn check_can_begin(
     Ok(())
 }
 
-/// A promotion cannot be cancelled, and cannot complete in a read-only cluster.
-pub(super) async fn check_standby_is_writable(standby: &Client) -> Result<(), Error> {
+/// Checks that the promotion of a checkpoint can complete, because it cannot be cancelled.
+pub(super) async fn check_can_promote(standby: &Client, checkpoint: &Checkpoint) -> Result<(), Error> {
+    check_standby_is_writable(standby).await?;
+
+    let topics = Vec::from_iter(checkpoint.topics.values().filter(|topic| !topic.saved.kafka_groups.is_empty()));
+    if topics.is_empty() {
+        return Ok(());
+    }
+    for group in standby.in_namespace("*").kafka_groups().list().await?.iter().filter(|group| group.members > 0) {
+        let current = standby.in_namespace(&group.namespace).kafka_groups().describe(&group.name).await?.offsets;
+        for topic in topics.iter().map(|topic| &topic.saved).filter(|topic| topic.namespace == group.namespace) {
+            let is_committed = |saved: &KafkaOffset| {
+                let mut offsets = current.iter().filter(|it| it.topic == topic.name && it.partition == saved.partition);
+                offsets.any(|it| it.offset >= saved.offset.cast_signed())
+            };
+            if !topic.kafka_groups.get(&group.name).is_none_or(|saved| saved.iter().all(is_committed)) {
+                return Err(Error::Refused(format!(
+                    "Kafka group {:?} has members on the standby, so it cannot get the source's offsets; stop them",
+                    group.name
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn check_standby_is_writable(standby: &Client) -> Result<(), Error> {
     if is_read_only(standby).await? {
         return Err(Error::Refused(
             "the standby is read-only, because it was the source of an earlier switch; switch to an empty cluster"

@@ -3,18 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use weft_common::Feature;
-use weft_proto::v1::{self, MirrorBounds, SwitchId, WriteMode};
+use weft_proto::v1::{self, SwitchId, WriteMode};
 use weft_sdk::{Client, ErrorCode};
 
 use super::checkpoint::{PartitionCheckpoint, TopicCheckpoint};
 use super::partition_copy::PartitionCopy;
 use super::running_calls::RunningCalls;
+use super::standby::RetentionNeed;
 use super::switch_checks::{is_read_only, topic_names};
-use super::{Checkpoint, MirrorSource, SourceState, SourceTopic, Standby, StandbyTopic, drain};
+use super::topic_copies::{CONCURRENT_PARTITIONS_MAX, copy_all};
+use super::{CopiedCut, MirrorSource, SourceState, SourceTopic, Standby, StandbyTopic, drain};
 use crate::cut::ConsistentCut;
 use crate::definitions::{self, TopicSnapshot};
 use crate::manifest::Cluster;
@@ -24,10 +26,10 @@ use crate::restore::definitions::message;
 use crate::retention_hold::RetentionHold;
 use crate::{Error, WaitNotice, api};
 
-/// Each holds up to 4 MiB of prefetched events, and a chunk.
-const CONCURRENT_PARTITIONS_MAX: usize = 16;
 /// Limits the effect of a node that has returned stale definitions.
 const DEFINITIONS_AGE_MAX: Duration = Duration::from_secs(60);
+pub(super) const IDENTITY_PREFIX: &str = "weft:";
+const STILL_WRITABLE: &str = "a shard of the source still accepts writes";
 
 /// Copies all topics and definitions of a cluster at feature level 5.
 pub struct WeftSource {
@@ -39,6 +41,10 @@ pub struct WeftSource {
     feature_level: u32,
     /// Those of the last round, if it has succeeded.
     definitions: Option<Definitions>,
+    /// The standby's IDs of the topics that ran out of time in the last round.
+    behind: BTreeSet<u32>,
+    /// Kept while further rounds copy a cut.
+    hold: Option<(RetentionHold, AbortOnDropHandle<()>)>,
     /// Whether cuts must be final.
     is_stopped: bool,
     /// Set once a switch has stopped writes.
@@ -54,7 +60,7 @@ struct Definitions {
 }
 
 pub(super) fn identity_of(cluster_id: u64) -> String {
-    format!("weft:{cluster_id:016x}")
+    format!("{IDENTITY_PREFIX}{cluster_id:016x}")
 }
 
 impl MirrorSource for WeftSource {
@@ -78,17 +84,11 @@ impl MirrorSource for WeftSource {
         Ok(SourceState { topics: Vec::from_iter(topics), is_read_only: Some(is_read_only(&self.client).await?) })
     }
 
-    async fn copy(&mut self, standby: &Standby) -> Result<Checkpoint, Error> {
-        // This request has a short timeout, so an unreachable source is reported soon.
-        self.client.cluster().status().await?;
-        if let Some(definitions) = self.definitions.take() {
-            return Box::pin(self.copy_cut(standby, Some(definitions))).await;
+    async fn copy(&mut self, standby: &Standby) -> Result<CopiedCut, Error> {
+        let copied = Box::pin(self.hold_and_copy(standby)).await;
+        if !copied.as_ref().is_ok_and(|cut| !cut.missing.is_empty()) {
+            self.release_retention().await;
         }
-        // Only the first round and those after a failure hold retention. Otherwise the source would hardly ever compact.
-        let (hold, released) = RetentionHold::begin(&self.client).await?;
-        let copied = Box::pin(self.copy_cut(standby, None)).await;
-        drop(hold);
-        released.await.expect("the task does not panic, and is not aborted elsewhere");
         copied
     }
 
@@ -115,6 +115,16 @@ impl MirrorSource for WeftSource {
         Ok(())
     }
 
+    async fn fence(&mut self, switch: &SwitchId) -> Result<(), Error> {
+        api::set_write_mode(&self.client, WriteMode::Sealed, self.if_supported(Some(switch))).await?;
+        // The pause lets the shards adopt the mode.
+        tokio::time::sleep(drain::POLL_PAUSE).await;
+        if !ConsistentCut::take(&self.client).await?.is_sealed {
+            return Err(Error::Refused(STILL_WRITABLE.into()));
+        }
+        Ok(())
+    }
+
     async fn resume_writes(&mut self, switch: Option<&SwitchId>) -> Result<(), Error> {
         self.is_stopped = false;
         Ok(api::set_write_mode(&self.client, WriteMode::Unspecified, self.if_supported(switch)).await?)
@@ -134,6 +144,8 @@ impl WeftSource {
             cluster_id: 0,
             feature_level: 0,
             definitions: None,
+            behind: BTreeSet::new(),
+            hold: None,
             is_stopped: false,
             calls: None,
         }
@@ -143,26 +155,36 @@ impl WeftSource {
         if self.feature_level >= Feature::WriteModeOwner.level() { switch } else { None }
     }
 
-    async fn copy_cut(&mut self, standby: &Standby, known: Option<Definitions>) -> Result<Checkpoint, Error> {
+    async fn hold_and_copy(&mut self, standby: &Standby) -> Result<CopiedCut, Error> {
+        // This request has a short timeout, so an unreachable source is reported soon.
+        self.client.cluster().status().await?;
+        // Only the first cut and those after a failure hold retention. Otherwise the source would hardly ever compact.
+        let definitions = self.definitions.take();
+        let need = if definitions.is_none() { RetentionNeed::Hold } else { standby.known().retention_need };
+        match need {
+            RetentionNeed::Hold if self.hold.is_none() => self.hold = Some(RetentionHold::begin(&self.client).await?),
+            RetentionNeed::Hold | RetentionNeed::Keep => {}
+            RetentionNeed::Release => self.release_retention().await,
+        }
+        Box::pin(self.copy_cut(standby, definitions)).await
+    }
+
+    async fn copy_cut(&mut self, standby: &Standby, known: Option<Definitions>) -> Result<CopiedCut, Error> {
         let mut cut = ConsistentCut::take(&self.client).await?;
         if cut.taken.cluster_id != self.cluster_id {
             return Err(Error::Refused("the source has another cluster ID".into()));
         }
         if self.is_stopped && !cut.is_sealed {
-            return Err(Error::Refused("a shard of the source still accepts writes".into()));
+            return Err(Error::Refused(STILL_WRITABLE.into()));
         }
         let definitions = self.definitions_at(cut.taken.registry_index, known).await?;
 
-        let mut checkpoint = Checkpoint { cluster: Some(definitions.cluster.clone()), ..Checkpoint::default() };
-        let mut copies = Vec::new();
+        // The standby is changed only once the definitions match the cut, because stale ones would set current copies aside.
+        let mut topics = Vec::new();
         for mut snapshot in definitions.topics.iter().cloned() {
-            let target = self.put_topic(standby, &snapshot).await?;
-            let first = copies.len();
-            copies.extend(target.iter().flat_map(|target| self.plan(standby, target, &snapshot, &cut)));
+            let partitions = partitions_at(&cut, &snapshot);
             cut.rewind(&mut snapshot)?;
-            if let Some(target) = target {
-                checkpoint.topics.insert(target.id, topic_checkpoint(snapshot, &copies[first..], &cut)?);
-            }
+            topics.push((snapshot, partitions));
         }
         if !cut.is_used_up() {
             return Err(Error::Overtaken {
@@ -171,22 +193,34 @@ impl WeftSource {
             });
         }
 
-        // Delayed events come first, because they disappear when they are due.
-        let mut overtaken = None;
-        let delayed = copies.iter().map(|copy| async move { (copy, copy.copy_delayed().await) });
-        for (copy, parts) in stream::iter(delayed).buffered(CONCURRENT_PARTITIONS_MAX).collect::<Vec<_>>().await {
-            let topic = checkpoint.topics.get_mut(&copy.target.id).expect("each copy has its topic");
-            topic.partitions[copy.reader.partition as usize].delayed = defer_overtaken(parts, &mut overtaken)?;
+        let mut copied = CopiedCut::default();
+        copied.checkpoint.cluster = Some(definitions.cluster.clone());
+        let mut copies = Vec::new();
+        for (snapshot, partitions) in topics {
+            match self.put_topic(standby, &snapshot).await {
+                Ok(Some(target)) => {
+                    let planned = self.plan(standby, &target, &snapshot, partitions);
+                    copied.checkpoint.topics.insert(target.id, topic_checkpoint(snapshot, &planned, &cut)?);
+                    copies.extend(planned);
+                }
+                Ok(None) => {}
+                Err(error) => copied.add_error(&snapshot.topic.full_name(), error)?,
+            }
         }
-        let tasks = copies.into_iter().map(|copy| AbortOnDropHandle::new(tokio::spawn(copy.copy_events())));
-        let mut running = stream::iter(tasks).buffer_unordered(CONCURRENT_PARTITIONS_MAX);
-        while let Some(copied) = running.try_next().await.expect("copies do not panic, and are not aborted elsewhere") {
-            defer_overtaken(copied, &mut overtaken)?;
-        }
+        copied.excluded = self.excluded.clone();
 
-        overtaken.map_or(Ok(()), Err)?;
+        // Delayed events come first, because they disappear when they are due.
+        copy_delayed(&copies, &mut copied).await?;
+        Box::pin(copy_all(standby, copies, &mut self.behind, &mut copied)).await?;
         self.definitions = Some(definitions);
-        Ok(checkpoint)
+        Ok(copied)
+    }
+
+    async fn release_retention(&mut self) {
+        if let Some((hold, released)) = self.hold.take() {
+            drop(hold);
+            released.await.expect("the task does not panic, and is not aborted elsewhere");
+        }
     }
 
     async fn definitions_at(&self, registry_index: u64, known: Option<Definitions>) -> Result<Definitions, Error> {
@@ -238,33 +272,48 @@ impl WeftSource {
         standby: &Standby,
         target: &StandbyTopic,
         snapshot: &TopicSnapshot,
-        cut: &ConsistentCut,
+        partitions: Vec<v1::CutPartition>,
     ) -> Vec<PartitionCopy> {
         let topic = &snapshot.topic;
-        let unused = v1::CutPartition { topic: topic.id, offset_floor: snapshot.offset_floor, ..Default::default() };
-        let copy = |described: &v1::PartitionDescription| PartitionCopy {
+        let copy = |cut: v1::CutPartition| PartitionCopy {
             reader: PartitionReader {
                 client: self.client.in_namespace(&topic.namespace),
                 topic: topic.name.clone(),
-                partition: described.partition,
+                partition: cut.partition,
                 on_wait: self.on_notice.clone(),
             },
             standby: standby.clone(),
             target: target.clone(),
-            cut: cut.partition(topic.id, described.partition).unwrap_or(&unused).clone(),
+            cut,
             retention: snapshot.retention,
         };
-        snapshot.partitions.iter().map(copy).collect()
+        partitions.into_iter().map(copy).collect()
     }
 }
 
-/// Lets the other copies finish, so that the next cut has little left to copy and the session has no open request.
-fn defer_overtaken<T: Default>(outcome: Result<T, Error>, overtaken: &mut Option<Error>) -> Result<T, Error> {
-    if let Err(error @ Error::Overtaken { .. }) = outcome {
-        *overtaken = Some(error);
-        return Ok(T::default());
+/// Returns all partitions of a topic, including the unused ones that a cut omits.
+fn partitions_at(cut: &ConsistentCut, snapshot: &TopicSnapshot) -> Vec<v1::CutPartition> {
+    let topic = snapshot.topic.id;
+    let mut partitions = Vec::new();
+    for partition in snapshot.partitions.iter().map(|described| described.partition) {
+        let unused = v1::CutPartition { topic, partition, offset_floor: snapshot.offset_floor, ..Default::default() };
+        partitions.push(cut.partition(topic, partition).cloned().unwrap_or(unused));
     }
-    outcome
+    partitions
+}
+
+async fn copy_delayed(copies: &[PartitionCopy], cut: &mut CopiedCut) -> Result<(), Error> {
+    let delayed = copies.iter().map(|copy| async move { (copy, copy.copy_delayed().await) });
+    for (copy, parts) in stream::iter(delayed).buffered(CONCURRENT_PARTITIONS_MAX).collect::<Vec<_>>().await {
+        match parts {
+            Ok(parts) => {
+                let topic = cut.checkpoint.topics.get_mut(&copy.target.id).expect("each copy has its topic");
+                topic.partitions[copy.reader.partition as usize].delayed = parts;
+            }
+            Err(error) => cut.add_error(&copy.target.full_name(), error)?,
+        }
+    }
+    Ok(())
 }
 
 fn topic_checkpoint(
@@ -281,12 +330,7 @@ fn topic_checkpoint(
     saved.ticks.clear();
 
     let partitions = copies.iter().zip(snapshot.cuts).map(|(copy, positions)| PartitionCheckpoint {
-        bounds: write(&MirrorBounds {
-            start_offset: copy.cut.deleted_below,
-            end_offset: copy.cut.end_offset,
-            open_transactions: copy.cut.open_transactions.clone(),
-            offset_floor: Some(copy.cut.offset_floor),
-        }),
+        bounds: write(&copy.bounds()),
         delayed: Vec::new(),
         redeliveries: positions.redeliveries,
     });

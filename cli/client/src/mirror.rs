@@ -1,19 +1,20 @@
 //! `weft mirror`: runs `weft_backup::mirror` and prints its results.
 
 mod kafka;
+mod status;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::json;
 use weft_backup::mirror::{self, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, WeftSource};
 use weft_cli_base::args::{Mirror as Command, MirrorSourceArgs};
 use weft_cli_base::context;
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::{Output, duration, format_time};
+use weft_cli_base::output::{Output, format_time};
 use weft_cli_base::server::Target;
 use weft_cli_base::signals::ShutdownSignals;
-use weft_proto::v1::{MirrorPhase, MirrorPromotion, MirrorStatus};
+use weft_proto::v1::{MirrorFence, MirrorPromotion};
 
 /// The timeout of most requests, including retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,9 +34,11 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         Command::Cancel { source, source_only } => {
             with_source(SourceAction::Cancel { source_only }, source, target, output).await
         }
-        Command::Status { check } => status(&target.connect().await?.cluster().status().await?.mirrors, check, output),
-        Command::Promote { name, keep_later_events, force } => {
-            let options = PromoteOptions { keep_later_events, force };
+        Command::Status { check } => {
+            status::print(&target.connect().await?.cluster().status().await?.mirrors, check, output)
+        }
+        Command::Promote { name, keep_later_events, partial, fence, paused, force } => {
+            let options = PromoteOptions { keep_later_events, force, partial, fence, paused };
             promoted(&name, &mirror::promote(&target.connect().await?, &name, options).await?, output)
         }
         Command::Delete { name, with_topics } => {
@@ -123,52 +126,23 @@ fn promoted(name: &str, report: &PromoteReport, output: &mut Output) -> Result<(
     let (kind, result) = match report.promotion {
         MirrorPromotion::Planned => ("planned", "without loss".to_owned()),
         MirrorPromotion::AllEvents => ("all_events", format!("{cut}, with all copied events")),
+        MirrorPromotion::PartialCut => ("partial_cut", format!("{cut}, which is partial")),
         MirrorPromotion::LastCut | MirrorPromotion::Unspecified => ("last_cut", cut),
     };
     let mut lines: Vec<String> = report.warnings.iter().map(|warning| format!("warning: {warning}")).collect();
+    lines.extend(crate::backup::paused_lines(&report.paused));
+    match report.fence {
+        MirrorFence::Unspecified => {}
+        MirrorFence::Pending => {
+            lines.push("the source is not fenced yet; keep `weft mirror run` running until it is".to_owned());
+        }
+        MirrorFence::Done => lines.push("the source is fenced".to_owned()),
+    }
     lines.push(format!("promoted mirror {name} {result}; connect applications to this cluster"));
-    let object = json!({"promoted": name, "promotion": kind, "cut_ms": report.cut_ms, "warnings": report.warnings});
+    let object = json!({
+        "promoted": name, "promotion": kind, "cut_ms": report.cut_ms, "warnings": report.warnings,
+        "missing_topics": report.missing_topics, "fence": status::fence(report.fence),
+        "paused": crate::backup::paused_json(&report.paused),
+    });
     output.print_result_lines(&object, &lines)
-}
-
-fn status(mirrors: &[MirrorStatus], check: bool, output: &mut Output) -> Result<(), Failure> {
-    if output.json {
-        output.line(json!({"mirrors": Value::from_iter(mirrors.iter().map(object))}))?;
-    } else {
-        output.table(
-            &["name", "source", "phase", "running", "lag", "last cut", "problem"],
-            mirrors.iter().map(row).collect(),
-        )?;
-    }
-    let is_healthy = |it: &MirrorStatus| {
-        it.phase() == MirrorPhase::Promoted || it.running && it.problem.is_empty() && it.checkpoint.is_some()
-    };
-    if check && (mirrors.is_empty() || !mirrors.iter().all(is_healthy)) {
-        output.flush()?;
-        return Err(Failure::failed("a mirror is missing, stopped, failing or still making its first copy"));
-    }
-    Ok(())
-}
-
-fn row(mirror: &MirrorStatus) -> Vec<String> {
-    vec![
-        mirror.name.clone(),
-        mirror.source.clone(),
-        phase(mirror),
-        if mirror.running { "yes" } else { "no" }.to_owned(),
-        duration(mirror.lag_ms / 1_000 * 1_000),
-        mirror.checkpoint.map_or_else(|| "none yet".to_owned(), |_| format_time(mirror.cut_ms)),
-        mirror.problem.clone(),
-    ]
-}
-
-fn object(mirror: &MirrorStatus) -> Value {
-    json!({
-        "name": mirror.name, "source": mirror.source, "phase": phase(mirror), "running": mirror.running,
-        "lag_ms": mirror.lag_ms, "cut_ms": mirror.checkpoint.map(|_| mirror.cut_ms), "problem": mirror.problem,
-    })
-}
-
-fn phase(mirror: &MirrorStatus) -> String {
-    mirror.phase().as_str_name().trim_start_matches("MIRROR_PHASE_").to_lowercase()
 }

@@ -24,9 +24,10 @@ pub enum Mirror {
         #[arg(long, value_name = "TIME", default_value = "2s", value_parser = humantime::parse_duration)]
         interval: Duration,
     },
-    /// Show the state and lag of the mirrors into a cluster.
+    /// Show the state and lag of the mirrors into a cluster, their topics that are not current, and their gaps.
     Status {
-        /// Exit with status 1 if there is no mirror, or if one is stopped, failing or still making its first copy.
+        /// Exit with status 1 if there is no mirror, or if one is stopped, failing, still making its first copy,
+        /// delayed by a topic for 30 seconds, or yet to fence its source.
         #[arg(long)]
         check: bool,
     },
@@ -54,7 +55,7 @@ pub enum Mirror {
     },
     /// Make the standby writable after the loss of its source.
     ///
-    /// The standby returns to the last consistent cut, and later events are lost. This does not stop the source.
+    /// The standby returns to the last complete cut, and later events are lost. Only --fence stops the source.
     Promote {
         /// Name of the mirror.
         #[arg(long, value_name = "NAME", default_value = "default")]
@@ -62,6 +63,16 @@ pub enum Mirror {
         /// Keep the events that were copied after the cut. Outputs can then be repeated, and transactions incomplete.
         #[arg(long)]
         keep_later_events: bool,
+        /// Use the newest cut even if it lacks some topics, and list those. They keep the events that were copied,
+        /// and the groups of the last cut that had them.
+        #[arg(long, conflicts_with = "keep_later_events")]
+        partial: bool,
+        /// Make the source read-only as soon as `weft mirror run` can reach it. Also possible after the promotion.
+        #[arg(long)]
+        fence: bool,
+        /// Leave handlers, schedules and queued calls paused, as for a rehearsal, and print the commands that resume them.
+        #[arg(long)]
+        paused: bool,
         /// Finish even if some groups or other definitions cannot be restored.
         #[arg(long)]
         force: bool,

@@ -26,7 +26,9 @@ pub(super) fn source(args: MirrorSourceArgs, namespace: &str) -> Result<KafkaSou
         None => None,
     };
     let access = KafkaAccess { bootstrap: kafka.from_kafka, connector: Connector::tcp(), tls, login };
-    Ok(KafkaSource::new(access, TopicSelection { include: kafka.topics, exclude: args.excluded_topics }, namespace))
+    let selection =
+        TopicSelection { include: kafka.topics, exclude: args.excluded_topics, allows_tiered: kafka.allow_tiered };
+    Ok(KafkaSource::new(access, selection, namespace))
 }
 
 fn mechanism(sasl: KafkaSasl) -> SaslMechanism {

@@ -49,7 +49,7 @@ async fn lose_source(sites: &Sites, keep_later_events: bool) {
     eventually("the standby is promoted", async || sites.promote(keep_later_events).await.ok()).await;
 }
 
-async fn pipeline_violations(site: &Site) -> turmoil::Result<Violations> {
+pub(super) async fn pipeline_violations(site: &Site) -> turmoil::Result<Violations> {
     // The last fault ends within this time.
     sleep(ms(1_500)).await;
     let client = connect(&site.shared).await;

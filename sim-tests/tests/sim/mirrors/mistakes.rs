@@ -1,9 +1,15 @@
 //! An operator's mistakes leave exactly one cluster writable, and are not reported as successes.
 
+use tokio::time::timeout;
 use weft_backup::mirror::{self, MirrorOptions, WeftSource};
+use weft_kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use weft_proto::v1::WriteMode;
+use weft_sdk::kafka_groups::KafkaGroupOffset;
+use weft_sim::workload::kafka::transactions::client::Broker;
+use weft_sim::workload::queries::eventually;
 
 use super::{Sites, options, run};
+use crate::scenarios::ms;
 
 async fn switch_orders(sites: &Sites) -> turmoil::Result {
     sites.source.client.topics().create("orders", 1).await?;
@@ -28,7 +34,8 @@ fn another_mirror_cannot_reopen_a_retired_source() {
         Box::pin(mirror::switch(standby, &mut source, &other)).await.expect_err("the source is retired");
         assert_only_the_standby_is_writable(&sites).await?;
 
-        Box::pin(mirror::run(standby, &mut source, &other)).await.expect_err("the topic exists");
+        let following = timeout(ms(2_000), Box::pin(mirror::run(standby, &mut source, &other))).await;
+        following.expect_err("it keeps reporting that the topic exists");
         let error = Box::pin(mirror::cancel(standby, &mut source, &other)).await.expect_err("it has no switch");
         assert!(error.to_string().contains("by mirror default"), "{error}");
         assert_only_the_standby_is_writable(&sites).await
@@ -80,6 +87,35 @@ fn a_switch_after_a_rehearsed_promotion_fails() {
         let error = sites.switch().await.expect_err("nothing is copied");
         assert!(error.to_string().contains("did not stop the source"), "{error}");
         sites.source.publish("orders", "later").await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_kafka_consumer_on_the_standby_fails_a_switch_before_it_stops_the_source() {
+    run(2085, 1, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        source.client.topics().create("orders", 1).await?;
+        source.publish("orders", "first").await?;
+        let committed = KafkaGroupOffset { topic: "orders".into(), offset: 1, ..KafkaGroupOffset::default() };
+        source.client.kafka_groups().set_offsets("billing", vec![committed]).await?;
+        sites.copy().await;
+
+        let join = JoinGroupRequest {
+            group_id: "billing".into(),
+            session_timeout_ms: 15_000,
+            rebalance_timeout_ms: 15_000,
+            protocol_type: "consumer".into(),
+            protocols: vec![JoinGroupRequestProtocol { name: "range".into(), ..Default::default() }],
+            ..JoinGroupRequest::default()
+        };
+        Broker::new(&standby.kafka).call(3, &join, |response| response.error_code).await.expect("it joins");
+        let error = sites.switch().await.expect_err("the group cannot be restored").to_string();
+        assert!(error.contains("has members on the standby") && error.contains("the source accepts writes"), "{error}");
+        source.publish("orders", "second").await?;
+
+        eventually("the member's session ends", async || sites.switch().await.ok()).await;
+        assert_eq!(standby.client.kafka_groups().describe("billing").await?.offsets[0].offset, 1);
         Ok(())
     });
 }

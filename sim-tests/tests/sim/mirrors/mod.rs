@@ -4,14 +4,17 @@ mod backlogs;
 mod backups;
 mod calls;
 mod faults;
+mod fences;
 mod files;
 mod handlers;
 mod losses;
 mod mistakes;
+mod partial_cuts;
 mod reminders;
 mod stops;
 mod switches;
 mod topics;
+mod two_standbys;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,18 +26,19 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use weft_backup::Error;
 use weft_backup::mirror::{
-    self, Checkpoint, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, SourceState, Standby, WeftSource,
+    self, CopiedCut, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, SourceState, Standby, WeftSource,
 };
-use weft_proto::v1::{MirrorStatus, SwitchId};
-use weft_sdk::{Ack, Client, Event, Receipt};
+use weft_kafka_mirror::{KafkaAccess, KafkaSource, TopicSelection};
+use weft_proto::v1::{MirrorRound, MirrorStatus, MirrorTopicState, SwitchId};
+use weft_sdk::{Ack, Client, Connector, Event, Receipt};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
 use weft_sim::host::NodeControl;
 use weft_sim::plan::{Fault, Plan};
-use weft_sim::workload::WorkloadContext;
 use weft_sim::workload::kafka::transactions::client::Broker;
 use weft_sim::workload::kafka::{KafkaWorkload, PORT};
 use weft_sim::workload::queries::{connect, eventually, read_all};
+use weft_sim::workload::{WorkloadContext, dial};
 
 use crate::host::seeded;
 use crate::scenarios::{ms, settings};
@@ -49,9 +53,19 @@ struct Site {
     kafka: Rc<KafkaWorkload>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SourceProtocol {
+    Weft,
+    Kafka,
+}
+
 struct Sites {
     source: Site,
     standby: Site,
+    /// Any further standbys.
+    others: Vec<Site>,
+    /// How the mirror reads the source.
+    protocol: SourceProtocol,
     /// The source's nodes come first.
     nodes: Vec<Arc<NodeControl>>,
     /// Injects a fault. The source's nodes come first.
@@ -64,8 +78,30 @@ fn run<F: Future<Output = turmoil::Result> + 'static>(
     nodes: usize,
     scenario: impl FnOnce(Sites) -> F + Send + 'static,
 ) {
+    run_plan(plan(seed, nodes, 1), scenario);
+}
+
+/// Runs a scenario with single nodes, once for each way to read the source.
+fn run_with_each_protocol<F: Future<Output = turmoil::Result> + 'static>(seed: u64, scenario: fn(Sites) -> F) {
+    for protocol in [SourceProtocol::Weft, SourceProtocol::Kafka] {
+        println!("the source is read as {protocol:?}");
+        run(seed, 1, move |sites| scenario(Sites { protocol, ..sites }));
+    }
+}
+
+/// Returns the plan for a source and its standbys, with `nodes` nodes each.
+fn plan(seed: u64, nodes: usize, standbys: usize) -> Plan {
     let settings = settings(&[("shards.retention_interval", "500ms"), ("events.schedule_interval_min", "1s")]);
-    let plan = Plan { nodes: 2 * nodes, standby_nodes: nodes, kafka_port: Some(PORT), settings, ..Plan::calm(seed) };
+    let standby_nodes = standbys * nodes;
+    Plan { nodes: nodes + standby_nodes, standby_nodes, kafka_port: Some(PORT), settings, ..Plan::calm(seed) }
+}
+
+fn run_plan<F: Future<Output = turmoil::Result> + 'static>(
+    plan: Plan,
+    scenario: impl FnOnce(Sites) -> F + Send + 'static,
+) {
+    let seed = plan.seed;
+    let nodes = plan.nodes - plan.standby_nodes;
     seeded(seed, move || {
         let mut cluster = Cluster::new(&plan, History::default()).expect("two clusters");
         let servers = cluster.client_addresses();
@@ -73,8 +109,13 @@ fn run<F: Future<Output = turmoil::Result> + 'static>(
         let (faults, mut requested) = mpsc::unbounded_channel();
         cluster.sim.client(CLIENTS, async move {
             let source = Site::connect(&plan, &servers[..nodes]).await;
-            let standby = Site::connect(&plan, &servers[nodes..]).await;
-            Box::pin(scenario(Sites { source, standby, nodes: controls, faults })).await
+            let standby = Site::connect(&plan, &servers[nodes..2 * nodes]).await;
+            let mut others = Vec::new();
+            for servers in servers[2 * nodes..].chunks(nodes) {
+                others.push(Site::connect(&plan, servers).await);
+            }
+            let protocol = SourceProtocol::Weft;
+            Box::pin(scenario(Sites { source, standby, others, protocol, nodes: controls, faults })).await
         });
         while !cluster.tick(true).unwrap_or_else(|error| panic!("seed {seed}: {error:#}")) {
             assert!(cluster.sim.elapsed() < RUN_MAX, "seed {seed} is stuck");
@@ -111,6 +152,14 @@ impl Site {
         events
     }
 
+    /// Returns the names of the copies that a mirror has set aside from a topic, oldest first.
+    async fn set_aside(&self, topic: &str) -> Vec<String> {
+        let mut topics = self.client.topics().list().await.expect("the topics are listed");
+        topics.retain(|it| it.name == format!("_weft.deleted.{}.{topic}", it.id));
+        topics.sort_by_key(|it| it.id);
+        topics.into_iter().map(|it| it.name).collect()
+    }
+
     async fn values(&self, topic: &str) -> Vec<Bytes> {
         self.events(topic).await.into_iter().map(|(.., event)| event.data).collect()
     }
@@ -136,11 +185,29 @@ impl Sites {
         WeftSource::new(self.source.client.clone(), &[], options().on_notice)
     }
 
+    fn kafka_source(&self) -> KafkaSource {
+        let bootstrap = self.source.kafka.addresses.clone();
+        let access = KafkaAccess { bootstrap, connector: Connector::new(dial), tls: None, login: None };
+        KafkaSource::new(access, TopicSelection { include: vec!["*".into()], ..TopicSelection::default() }, "")
+    }
+
     /// Starts a mirror's process. Aborting it is a crash.
     fn follow(&self) -> JoinHandle<Result<(), Error>> {
         let target = self.standby.client.clone();
-        let mut source = self.weft_source();
-        tokio::task::spawn_local(async move { mirror::run(&target, &mut source, &options()).await })
+        match self.protocol {
+            SourceProtocol::Weft => spawn_mirror(target, self.weft_source()),
+            SourceProtocol::Kafka => spawn_mirror(target, self.kafka_source()),
+        }
+    }
+
+    /// Waits for a round whose cut follows the call, and in which a topic has a state.
+    async fn round_with(&self, topic: &str, state: MirrorTopicState) -> MirrorRound {
+        let name = format!("default/{topic}");
+        let since_ms = now_ms() + 100;
+        let matches = |round: &MirrorRound| {
+            round.cut_ms > since_ms && round.topics.iter().any(|it| it.topic == name && it.state() == state)
+        };
+        eventually(&format!("{topic} is {state:?}"), async || self.status().await?.round.filter(matches)).await
     }
 
     async fn status(&self) -> Option<MirrorStatus> {
@@ -171,7 +238,11 @@ impl Sites {
     }
 
     async fn switch(&self) -> Result<PromoteReport, Error> {
-        Box::pin(mirror::switch(&self.standby.client, &mut self.weft_source(), &options())).await
+        let target = &self.standby.client;
+        match self.protocol {
+            SourceProtocol::Weft => Box::pin(mirror::switch(target, &mut self.weft_source(), &options())).await,
+            SourceProtocol::Kafka => Box::pin(mirror::switch(target, &mut self.kafka_source(), &options())).await,
+        }
     }
 
     async fn cancel(&self) -> Result<(), Error> {
@@ -179,12 +250,20 @@ impl Sites {
     }
 
     async fn promote(&self, keep_later_events: bool) -> Result<PromoteReport, Error> {
-        mirror::promote(&self.standby.client, NAME, PromoteOptions { keep_later_events, force: false }).await
+        self.promote_with(PromoteOptions { keep_later_events, ..PromoteOptions::default() }).await
+    }
+
+    async fn promote_with(&self, options: PromoteOptions) -> Result<PromoteReport, Error> {
+        mirror::promote(&self.standby.client, NAME, options).await
     }
 
     fn inject(&self, fault: Fault) {
         self.faults.send(fault).expect("the simulation runs");
     }
+}
+
+fn spawn_mirror(target: Client, mut source: impl MirrorSource + 'static) -> JoinHandle<Result<(), Error>> {
+    tokio::task::spawn_local(async move { mirror::run(&target, &mut source, &options()).await })
 }
 
 fn options() -> MirrorOptions {
@@ -213,7 +292,7 @@ impl MirrorSource for LostSource {
         self.source.state().await
     }
 
-    async fn copy(&mut self, standby: &Standby) -> Result<Checkpoint, Error> {
+    async fn copy(&mut self, standby: &Standby) -> Result<CopiedCut, Error> {
         self.source.copy(standby).await?;
         tokio::time::sleep(self.hangs_for).await;
         Err(Error::Stopped(LOST.into()))
@@ -225,6 +304,10 @@ impl MirrorSource for LostSource {
 
     async fn confirm_stopped(&mut self, switch: &SwitchId) -> Result<(), Error> {
         self.source.confirm_stopped(switch).await
+    }
+
+    async fn fence(&mut self, switch: &SwitchId) -> Result<(), Error> {
+        self.source.fence(switch).await
     }
 
     async fn resume_writes(&mut self, switch: Option<&SwitchId>) -> Result<(), Error> {

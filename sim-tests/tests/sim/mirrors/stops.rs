@@ -1,12 +1,13 @@
-//! The reasons for which a mirror stops, and how the standby reports them.
+//! The changes that a mirror continues through, the reasons for which it stops, and how the standby reports both.
 
 use tokio::time::sleep;
 use weft_backup::mirror;
-use weft_sdk::Retention;
-use weft_sim::plan::Fault;
+use weft_proto::v1::MirrorTopicState;
+use weft_sdk::{ErrorCode, Retention, StartAt};
+use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::queries::{create_topic, eventually};
 
-use super::{LostSource, NAME, Sites, options, run};
+use super::{LostSource, NAME, Sites, options, plan, run, run_plan, run_with_each_protocol};
 use crate::scenarios::ms;
 
 async fn wait_for_problem(sites: &Sites, text: &str) {
@@ -15,22 +16,6 @@ async fn wait_for_problem(sites: &Sites, text: &str) {
         cluster.status().await.ok().filter(|it| !it.healthy && it.problems.concat().contains(text))
     })
     .await;
-}
-
-/// Checks that a restart does not help, and that the stated remedy does.
-async fn stops_until_deleted(sites: &Sites, topic: &str, cause: &str) -> turmoil::Result {
-    let before = sites.standby.events(topic).await;
-    for _ in 0..2 {
-        let error = sites.follow().await?.expect_err("it stops").to_string();
-        assert!(error.contains(cause), "{error}");
-        wait_for_problem(sites, &format!("has stopped: {error}")).await;
-    }
-    assert_eq!(sites.standby.events(topic).await, before);
-
-    sites.standby.client.topics().delete(topic).await?;
-    sites.copy().await;
-    assert_eq!(sites.standby.events(topic).await.last(), sites.source.events(topic).await.last());
-    Ok(())
 }
 
 #[test]
@@ -47,26 +32,95 @@ fn reports_a_round_that_makes_no_progress() {
 }
 
 #[test]
-fn stops_if_retention_or_a_recreation_passes_it() {
-    run(2041, 1, |sites| async move {
-        let source = &sites.source;
+fn records_the_gap_if_retention_passes_it() {
+    run_with_each_protocol(2041, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
         create_topic(&source.client, "logs", 1, Retention { age_ms: Some(5_000), ..Retention::default() }).await;
         source.publish("logs", "copied").await?;
         sites.copy().await;
         source.publish("logs", "missed").await?;
         eventually("the events expire", async || source.values("logs").await.is_empty().then_some(())).await;
-        assert_eq!(sites.standby.values("logs").await, ["copied"], "a standby has no retention of its own");
-        stops_until_deleted(&sites, "logs", "retention").await?;
+        assert_eq!(standby.values("logs").await, ["copied"], "a standby has no retention of its own");
 
-        source.client.topics().delete("logs").await?;
-        source.client.topics().create("logs", 1).await?;
-        source.publish("logs", "new").await?;
-        stops_until_deleted(&sites, "logs", "recreated").await
+        source.publish("logs", "later").await?;
+        for _ in ["found", "kept after a restart"] {
+            sites.copy().await;
+            let gaps = sites.status().await.expect("a mirror").gaps;
+            let gaps = Vec::from_iter(gaps.iter().map(|gap| (&*gap.topic, gap.start_offset..gap.end_offset)));
+            assert_eq!(gaps, [("default/logs", 1..2)]);
+        }
+        let events = standby.events("logs").await;
+        assert_eq!(
+            Vec::from_iter(events.into_iter().map(|(_, offset, event)| (offset, event.data))),
+            [(2, "later".into())]
+        );
+        Ok(())
     });
 }
 
 #[test]
-fn stops_if_it_has_missed_a_tombstone() {
+fn sets_the_copies_of_recreated_and_deleted_topics_aside() {
+    run_with_each_protocol(2045, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        let topics = source.client.topics();
+        for topic in ["scratch", "retired"] {
+            topics.create(topic, 1).await?;
+            source.publish(topic, "0").await?;
+        }
+        let _process = sites.follow();
+        sites.caught_up().await;
+        let mut observer = standby.client.subscriber("scratch").start(StartAt::Now).observe().await?;
+
+        topics.delete("retired").await?;
+        for number in 1..=4 {
+            topics.delete("scratch").await?;
+            topics.create("scratch", 1).await?;
+            source.publish("scratch", &number.to_string()).await?;
+            sites.caught_up().await;
+            assert_eq!(standby.values("scratch").await, [number.to_string()]);
+        }
+        assert_eq!(observer.next().await.map(drop).map_err(|error| error.code()), Err(ErrorCode::UnknownTopic));
+        sites.round_with("retired", MirrorTopicState::Deleted).await;
+        assert!(standby.client.cluster().status().await?.healthy);
+
+        let warnings = sites.switch().await?.warnings;
+        assert!(warnings.concat().contains("a copy of retired"), "{warnings:?}");
+        standby.client.topics().describe("retired").await.expect_err("it does not reappear");
+        let mut kept = Vec::new();
+        for name in [standby.set_aside("retired").await, standby.set_aside("scratch").await].concat() {
+            kept.extend(standby.values(&name).await);
+        }
+        assert_eq!(kept, ["0", "1", "2", "3"], "the three newest copies of a name are kept");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_standby_at_level_5_reports_a_recreated_topic_until_its_copy_is_deleted() {
+    run_plan(Plan { feature_level: 5, ..plan(2046, 1, 1) }, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        source.client.topics().create("scratch", 1).await?;
+        source.publish("scratch", "old").await?;
+        let _process = sites.follow();
+        sites.caught_up().await;
+
+        source.client.topics().delete("scratch").await?;
+        source.client.topics().create("scratch", 1).await?;
+        source.publish("scratch", "new").await?;
+        wait_for_problem(&sites, "recreated at the source; delete the topic on the standby").await;
+        assert_eq!(standby.values("scratch").await, ["old"]);
+        let fence = mirror::PromoteOptions { fence: true, ..Default::default() };
+        assert!(sites.promote_with(fence).await.is_err_and(|error| error.to_string().contains("feature level 5")));
+
+        standby.client.topics().delete("scratch").await?;
+        sites.switch().await?;
+        assert_eq!(standby.values("scratch").await, ["new"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn copies_a_topic_again_if_it_has_missed_a_tombstone() {
     run(2042, 1, |sites| async move {
         let source = &sites.source;
         let retention = Retention {
@@ -84,7 +138,13 @@ fn stops_if_it_has_missed_a_tombstone() {
             source.events("keys").await.iter().all(|(.., event)| event.key == "other").then_some(())
         };
         eventually("the tombstone is removed", is_gone).await;
-        stops_until_deleted(&sites, "keys", "tombstones").await
+
+        sites.copy().await;
+        let standby = &sites.standby;
+        assert!(standby.client.key_value("keys").get("deleted").await?.is_none());
+        assert_eq!(standby.events("keys").await.last(), source.events("keys").await.last());
+        assert_eq!(standby.values(&standby.set_aside("keys").await.concat()).await, ["deleted"]);
+        Ok(())
     });
 }
 

@@ -17,10 +17,8 @@ use crate::report::Report;
 /// Runs the check.
 pub(crate) async fn run() -> Report {
     let mut report = harness::report("mirror", None::<()>);
-    let outcomes = [
-        Box::pin(access::check()).await.context("access"),
-        Box::pin(stops_after_a_rollback()).await.context("divergence"),
-    ];
+    let outcomes =
+        [Box::pin(access::check()).await.context("access"), Box::pin(reports_a_rollback()).await.context("divergence")];
     for error in outcomes.into_iter().filter_map(Result::err) {
         report.fail(format!("{error:#}"));
     }
@@ -60,7 +58,7 @@ async fn caught_up(process: &mut BackupCommand, standby: &Client) -> Result<()> 
 }
 
 /// The source's disk is replaced by an older copy, so it assigns an offset twice.
-async fn stops_after_a_rollback() -> Result<()> {
+async fn reports_a_rollback() -> Result<()> {
     let mut source = start(1, "2").await?;
     let standby = start(1, "2").await?;
     let client = connect(&source).await?;
@@ -75,16 +73,35 @@ async fn stops_after_a_rollback() -> Result<()> {
     caught_up(&mut mirror(&source, &standby, &["run", "--interval", "200ms"])?, &connect(&standby).await?).await?;
     copy_directory(&mut source, &snapshot, &data).await?;
 
+    let status =
+        |flags: &[&str]| BackupCommand::start(&standby.addresses(), &[&["mirror", "status"], flags].concat())?.json();
+    let standby_client = connect(&standby).await?;
+    let mirror_status = async || anyhow::Ok(standby_client.cluster().status().await?.mirrors.pop().unwrap_or_default());
+    client.topics().create("others", 1).await?;
     for case in ["behind the standby", "at the same offset", "ahead"] {
-        let mut process = mirror(&source, &standby, &["run"])?;
-        process.until("the mirror stops", async || Ok(false)).await?;
-        let error = process.json().err().context("it fails")?;
-        ensure!(error.to_string().contains("has diverged"), "with the source {case}: {error}");
+        let earlier_ms = mirror_status().await?.round.unwrap_or_default().cut_ms;
+        let mut process = mirror(&source, &standby, &["run", "--interval", "1m"])?;
+        let has_new_round = async || Ok(mirror_status().await?.round.is_some_and(|round| round.cut_ms > earlier_ms));
+        process.until("a round ends", has_new_round).await?;
+
+        let reported = &status(&[])?["mirrors"][0];
+        let has_diverged = reported["problem"].as_str().is_some_and(|problem| problem.contains("has diverged"));
+        ensure!(has_diverged && reported["topics"][0]["state"] == "failing", "with the source {case}: {reported}");
+        ensure!(
+            reported["running"] == true && reported["topics_current"] == 1,
+            "the other topic is not copied: {reported}"
+        );
+        ensure!(status(&["--check"]).is_err(), "the check passes with the source {case}");
         publish().await?;
     }
-    ensure!(standby.metric(0, "weft_cluster_mirrors_stopped").await? > 0.0, "no metric shows the stopped mirror");
-    let checked = BackupCommand::start(&standby.addresses(), &["mirror", "status", "--check"])?.json();
-    ensure!(checked.is_err(), "the status does not show the stopped mirror");
+
+    let promoted =
+        BackupCommand::start(&standby.addresses(), &["mirror", "promote", "--partial", "--fence"])?.json()?;
+    ensure!(promoted["missing_topics"][0] == "default/orders" && promoted["fence"] == "pending", "{promoted}");
+    ensure!(status(&["--check"]).is_err(), "the check passes while the fence is pending");
+    let mut process = mirror(&source, &standby, &["run"])?;
+    process.until("the mirror exits", async || Ok(false)).await?;
+    ensure!(status(&["--check"])?["mirrors"][0]["fence"] == "done", "the source is not fenced");
     Ok(())
 }
 

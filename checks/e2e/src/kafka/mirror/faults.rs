@@ -1,4 +1,4 @@
-//! A source with two brokers. The mirror follows leader changes, and stops when its copy cannot become equal to the source.
+//! A source with two brokers. The mirror follows leader changes, continues past deleted records, and reports a copy that has diverged.
 
 use std::fs;
 
@@ -11,7 +11,9 @@ use super::{BROKER_SETTINGS, COMPACTED, KafkaMirror, compact_away, delete_below,
 use crate::kafka::apache::ApacheKafka;
 use crate::kafka::endpoint::KafkaClient::Java;
 use crate::kafka::endpoint::{DEFAULT_CODEC, Endpoint, Record};
-use crate::kafka::jobs::JobRunner;
+use crate::kafka::jobs::{JobRunner, eventually};
+
+const SET_ASIDE: &str = "_weft.deleted.";
 
 pub(in crate::kafka) async fn check(weft: &Endpoint<'_>, server: &str) -> Result<()> {
     let first = ApacheKafka::start(weft.jobs, &BROKER_SETTINGS).await?;
@@ -55,9 +57,9 @@ pub(in crate::kafka) async fn check(weft: &Endpoint<'_>, server: &str) -> Result
     truncate(&second, unmarked.name, 6)?;
     let restarted = join(weft.jobs, &first, second.port).await?;
     write_ten(kafka, rewritten.name).await?;
-    rewritten.expect_stop("from offset 9 on").await.context("a lost record")?;
+    rewritten.expect_status("problem", "from offset 9 on").await.context("a lost record")?;
     write_ten(kafka, unmarked.name).await?;
-    unmarked.expect_stop("from offset 6 on").await.context("a lost marker")?;
+    unmarked.expect_status("problem", "from offset 6 on").await.context("a lost marker")?;
 
     let busy = mirror("busy");
     kafka.create_topic(busy.name, 1, &[]).await?;
@@ -118,10 +120,8 @@ async fn check_deleted_records(ordinary: &KafkaMirror<'_>, repartition: &KafkaMi
         delete_below(mirror.kafka, mirror.name, 15).await?;
     }
     copy_once(repartition).await?;
-    ordinary.expect_stop("deleted offsets 10 to 14").await?;
-
-    ordinary.weft.run_tool("topics", &["--delete", "--topic", ordinary.name]).await?;
-    copy_once(ordinary).await.context("the remedy")
+    ordinary.expect_status("gaps", r#""start_offset":10"#).await?;
+    copy_once(ordinary).await
 }
 
 async fn check_recreation(mirror: &KafkaMirror<'_>) -> Result<()> {
@@ -131,8 +131,11 @@ async fn check_recreation(mirror: &KafkaMirror<'_>) -> Result<()> {
     kafka.create_topic(name, 1, &[]).await?;
     kafka.produce(Java, name, &[DEFAULT_CODEC]).await?;
 
-    mirror.expect_stop("delete the topic").await?;
-    ensure!(weft.read(name).await?.len() == 10, "the copy of the deleted topic has changed");
+    copy_once(mirror).await?;
+    let topics = weft.run_tool("topics", &["--list"]).await?;
+    let earlier =
+        topics.lines().find(|it| it.starts_with(SET_ASIDE) && it.ends_with(name)).context("no copy is set aside")?;
+    ensure!(weft.read(earlier).await?.len() == 10, "the copy of the deleted topic has changed");
     Ok(())
 }
 
@@ -144,5 +147,12 @@ async fn check_missed_tombstone(mirror: &KafkaMirror<'_>) -> Result<()> {
 
     kafka.write(name, &[Record { value: None, ..Record::new("deleted", "") }]).await?;
     compact_away(kafka, name, 1).await?;
-    mirror.expect_stop("delete.retention.ms").await
+    mirror.expect_status("topics", SET_ASIDE).await?;
+    let _process = mirror.run()?;
+    eventually(async || {
+        let copied = mirror.weft.read(name).await?;
+        ensure!(!copied.is_empty() && copied.iter().all(|it| it.position.offset > 1), "the copy has the deleted key");
+        Ok(())
+    })
+    .await
 }

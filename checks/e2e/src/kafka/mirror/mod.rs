@@ -84,15 +84,18 @@ impl<'a> KafkaMirror<'a> {
         Ok(())
     }
 
-    /// Runs the mirror, which must exit with a reason that also appears in the status.
-    async fn expect_stop(&self, reason: &str) -> Result<()> {
-        expect_failure(self.run()?, reason).await?;
-        let status: Value =
-            serde_json::from_str(&self.weft.jobs.weft(self.server, &["mirror", "status", "--json"]).await?)?;
-        let mirror = status["mirrors"].as_array().into_iter().flatten().find(|mirror| mirror["name"] == self.name);
-        let problem = mirror.and_then(|mirror| mirror["problem"].as_str());
-        ensure!(problem.is_some_and(|problem| problem.contains(reason)), "the status lacks {reason:?}: {status}");
-        Ok(())
+    /// Runs the mirror until a field of its status contains `text`. The process must keep running.
+    async fn expect_status(&self, field: &str, text: &str) -> Result<()> {
+        let process = self.run()?;
+        eventually(async || {
+            let status: Value =
+                serde_json::from_str(&self.weft.jobs.weft(self.server, &["mirror", "status", "--json"]).await?)?;
+            let mirror = status["mirrors"].as_array().into_iter().flatten().find(|mirror| mirror["name"] == self.name);
+            ensure!(mirror.is_some_and(|it| it[field].to_string().contains(text)), "{field} lacks {text:?}: {status}");
+            Ok(())
+        })
+        .await?;
+        process.check_running()
     }
 }
 

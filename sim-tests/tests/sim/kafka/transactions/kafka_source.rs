@@ -31,7 +31,7 @@ fn source(storm: &Storm) -> KafkaSource {
         tls: None,
         login: None,
     };
-    KafkaSource::new(access, TopicSelection { include: vec![LEDGER.into()], exclude: Vec::new() }, STANDBY)
+    KafkaSource::new(access, TopicSelection { include: vec![LEDGER.into()], ..TopicSelection::default() }, STANDBY)
 }
 
 /// The ledger's events with their partitions and offsets, and each writer's committed step.

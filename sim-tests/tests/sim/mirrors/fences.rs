@@ -1,0 +1,91 @@
+//! A promotion that fences its source.
+
+use tokio::time::{sleep, timeout};
+use weft_backup::mirror::{self, PromoteOptions};
+use weft_proto::v1::{MirrorFence, WriteMode};
+use weft_sdk::{GroupSettings, StartAt};
+use weft_sim::plan::Fault;
+use weft_sim::workload::queries::eventually;
+
+use super::{NAME, Sites, run};
+use crate::scenarios::ms;
+
+fn fence() -> PromoteOptions {
+    PromoteOptions { fence: true, ..PromoteOptions::default() }
+}
+
+async fn assert_pending(sites: &Sites) -> turmoil::Result {
+    let status = sites.standby.client.cluster().status().await?;
+    assert!(!status.healthy && status.problems.concat().contains("has not fenced its source"), "{status:?}");
+    Ok(())
+}
+
+#[test]
+fn a_source_that_returns_stops_writes_and_deliveries() {
+    run(2111, 1, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        source.client.topics().create("orders", 1).await?;
+        source.client.groups().create("orders", "billing", StartAt::Earliest, GroupSettings::default()).await?;
+        source.publish("orders", "first").await?;
+        let process = sites.follow();
+        sites.caught_up().await;
+
+        sites.inject(Fault::PowerLoss { nodes: vec![0], away: ms(20_000) });
+        sleep(ms(1_000)).await;
+        assert_eq!(sites.promote_with(fence()).await?.fence, MirrorFence::Pending);
+        standby.publish("orders", "own").await?;
+        sleep(ms(15_000)).await;
+        assert_pending(&sites).await?;
+
+        timeout(ms(10_000), process).await???;
+        let status = standby.client.cluster().status().await?;
+        assert!(status.healthy && status.mirrors[0].fence() == MirrorFence::Done, "{status:?}");
+        sites.cancel().await.expect_err("the standby is writable");
+        source.publish("orders", "late").await.expect_err("the source is fenced");
+        let mut consumer = source.client.subscriber("orders").group("billing").await?;
+        assert!(timeout(ms(3_000), consumer.next()).await.is_err(), "the source delivers nothing");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_plain_promotion_leaves_the_source_alone_until_a_fence_is_added() {
+    run(2112, 1, |sites| async move {
+        let source = &sites.source;
+        source.client.topics().create("orders", 1).await?;
+        let process = sites.follow();
+        sites.caught_up().await;
+        sites.promote(false).await?;
+        process.await??;
+        source.publish("orders", "later").await?;
+
+        sites.promote_with(fence()).await?;
+        assert_pending(&sites).await?;
+        sites.follow().await??;
+        assert_eq!(source.client.cluster().status().await?.write_mode(), WriteMode::Sealed);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_replacement_of_a_source_is_not_fenced() {
+    run(2113, 1, |sites| async move {
+        let Sites { source, standby, .. } = &sites;
+        source.client.topics().create("orders", 1).await?;
+        sites.copy().await;
+        sites.inject(Fault::Replace { node: 0, away: ms(100) });
+        sleep(ms(1_000)).await;
+        sites.promote_with(fence()).await?;
+
+        let process = sites.follow();
+        eventually("the replacement runs", async || source.client.topics().create("new", 1).await.ok()).await;
+        sleep(ms(5_000)).await;
+        source.publish("new", "first").await?;
+        assert_pending(&sites).await?;
+
+        mirror::delete(&standby.client, NAME, false).await?;
+        process.await??;
+        assert!(standby.client.cluster().status().await?.healthy);
+        Ok(())
+    });
+}
