@@ -1,11 +1,37 @@
 //! Backups and restores that involve two clusters.
 
+mod rehearsals;
+mod until;
+
 use std::sync::Arc;
 
-use weft_backup::{BackupLocation, RestoreOptions};
+use weft_backup::{BackupLocation, Error, RestoreOptions, RestoreReport};
+use weft_sdk::Client;
 
-use super::run;
+use super::{now_ms, run};
 use crate::backups::back_up;
+
+async fn restore(client: &Client, location: &BackupLocation, options: &RestoreOptions) -> Result<RestoreReport, Error> {
+    Box::pin(weft_backup::restore(client, location, options, Arc::new(|_| ()))).await
+}
+
+#[test]
+fn only_a_full_backup_is_recorded_in_the_status() {
+    run(2093, 1, |sites| async move {
+        let client = &sites.source.client;
+        let location = BackupLocation::in_memory();
+        client.topics().create("orders", 1).await?;
+        let selected = weft_backup::BackupOptions { topics: vec!["orders".into()], ..Default::default() };
+        Box::pin(weft_backup::create(client, &location, &selected, Arc::new(|_| ()), Arc::new(|_| ()))).await?;
+        assert_eq!(client.cluster().status().await?.last_backup_ms, 0);
+
+        let began_ms = now_ms();
+        back_up(client, &location).await?;
+        let recorded_ms = client.cluster().status().await?.last_backup_ms;
+        assert!((began_ms..=now_ms()).contains(&recorded_ms), "{recorded_ms}");
+        Ok(())
+    });
+}
 
 #[test]
 fn a_backup_of_a_standby_warns_until_its_promotion() {
@@ -35,7 +61,7 @@ fn a_restore_does_not_choose_the_backup_of_the_replacement() {
 
         let restore = async |backup| {
             let options = RestoreOptions { backup, ..RestoreOptions::default() };
-            Box::pin(weft_backup::restore(&sites.standby.client, &location, &options, Arc::new(|_| ()))).await
+            restore(&sites.standby.client, &location, &options).await
         };
         let error = restore(None).await.expect_err("the choice is not clear");
         assert!(error.to_string().contains(&ids[0]), "{error}");
