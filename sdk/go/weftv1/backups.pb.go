@@ -1871,6 +1871,78 @@ func (*RestoreTokensResponse) Descriptor() ([]byte, []int) {
 	return file_weft_v1_backups_proto_rawDescGZIP(), []int{26}
 }
 
+type RecordBackupRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordBackupRequest) Reset() {
+	*x = RecordBackupRequest{}
+	mi := &file_weft_v1_backups_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordBackupRequest) ProtoMessage() {}
+
+func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordBackupRequest.ProtoReflect.Descriptor instead.
+func (*RecordBackupRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{27}
+}
+
+type RecordBackupResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordBackupResponse) Reset() {
+	*x = RecordBackupResponse{}
+	mi := &file_weft_v1_backups_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordBackupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordBackupResponse) ProtoMessage() {}
+
+func (x *RecordBackupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordBackupResponse.ProtoReflect.Descriptor instead.
+func (*RecordBackupResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{28}
+}
+
 type ChangeMirrorRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The mirror's name: 1 to 64 characters from `a-z A-Z 0-9 . _ -`.
@@ -1888,6 +1960,10 @@ type ChangeMirrorRequest struct {
 	//	*ChangeMirrorRequest_PutSchedule
 	//	*ChangeMirrorRequest_Finish
 	//	*ChangeMirrorRequest_Delete
+	//	*ChangeMirrorRequest_RenameTopic
+	//	*ChangeMirrorRequest_RecordGap
+	//	*ChangeMirrorRequest_PromoteWithFence
+	//	*ChangeMirrorRequest_ConfirmFence
 	Change        isChangeMirrorRequest_Change `protobuf_oneof:"change"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1895,7 +1971,7 @@ type ChangeMirrorRequest struct {
 
 func (x *ChangeMirrorRequest) Reset() {
 	*x = ChangeMirrorRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[27]
+	mi := &file_weft_v1_backups_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1907,7 +1983,7 @@ func (x *ChangeMirrorRequest) String() string {
 func (*ChangeMirrorRequest) ProtoMessage() {}
 
 func (x *ChangeMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[27]
+	mi := &file_weft_v1_backups_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1920,7 +1996,7 @@ func (x *ChangeMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMirrorRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ChangeMirrorRequest) GetName() string {
@@ -2025,6 +2101,42 @@ func (x *ChangeMirrorRequest) GetDelete() bool {
 	return false
 }
 
+func (x *ChangeMirrorRequest) GetRenameTopic() *MirroredName {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_RenameTopic); ok {
+			return x.RenameTopic
+		}
+	}
+	return nil
+}
+
+func (x *ChangeMirrorRequest) GetRecordGap() *MirrorGap {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_RecordGap); ok {
+			return x.RecordGap
+		}
+	}
+	return nil
+}
+
+func (x *ChangeMirrorRequest) GetPromoteWithFence() MirrorPromotion {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_PromoteWithFence); ok {
+			return x.PromoteWithFence
+		}
+	}
+	return MirrorPromotion_MIRROR_PROMOTION_UNSPECIFIED
+}
+
+func (x *ChangeMirrorRequest) GetConfirmFence() bool {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_ConfirmFence); ok {
+			return x.ConfirmFence
+		}
+	}
+	return false
+}
+
 type isChangeMirrorRequest_Change interface {
 	isChangeMirrorRequest_Change()
 }
@@ -2072,6 +2184,25 @@ type ChangeMirrorRequest_Delete struct {
 	Delete bool `protobuf:"varint,11,opt,name=delete,proto3,oneof"`
 }
 
+type ChangeMirrorRequest_RenameTopic struct {
+	RenameTopic *MirroredName `protobuf:"bytes,12,opt,name=rename_topic,json=renameTopic,proto3,oneof"`
+}
+
+type ChangeMirrorRequest_RecordGap struct {
+	// Adds to `MirrorStatus.gaps`. A gap that overlaps or adjoins a listed one extends it.
+	RecordGap *MirrorGap `protobuf:"bytes,13,opt,name=record_gap,json=recordGap,proto3,oneof"`
+}
+
+type ChangeMirrorRequest_PromoteWithFence struct {
+	// Like `promote`, and makes the fence pending. Also possible after a promotion.
+	PromoteWithFence MirrorPromotion `protobuf:"varint,14,opt,name=promote_with_fence,json=promoteWithFence,proto3,enum=weft.v1.MirrorPromotion,oneof"`
+}
+
+type ChangeMirrorRequest_ConfirmFence struct {
+	// Records that the source of a pending fence is read-only.
+	ConfirmFence bool `protobuf:"varint,15,opt,name=confirm_fence,json=confirmFence,proto3,oneof"`
+}
+
 func (*ChangeMirrorRequest_Attach) isChangeMirrorRequest_Change() {}
 
 func (*ChangeMirrorRequest_Report) isChangeMirrorRequest_Change() {}
@@ -2090,6 +2221,14 @@ func (*ChangeMirrorRequest_Finish) isChangeMirrorRequest_Change() {}
 
 func (*ChangeMirrorRequest_Delete) isChangeMirrorRequest_Change() {}
 
+func (*ChangeMirrorRequest_RenameTopic) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_RecordGap) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_PromoteWithFence) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_ConfirmFence) isChangeMirrorRequest_Change() {}
+
 type ChangeMirrorResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Absent after a deletion.
@@ -2103,7 +2242,7 @@ type ChangeMirrorResponse struct {
 
 func (x *ChangeMirrorResponse) Reset() {
 	*x = ChangeMirrorResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[28]
+	mi := &file_weft_v1_backups_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2115,7 +2254,7 @@ func (x *ChangeMirrorResponse) String() string {
 func (*ChangeMirrorResponse) ProtoMessage() {}
 
 func (x *ChangeMirrorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[28]
+	mi := &file_weft_v1_backups_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2128,7 +2267,7 @@ func (x *ChangeMirrorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMirrorResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMirrorResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ChangeMirrorResponse) GetMirror() *MirrorStatus {
@@ -2166,7 +2305,7 @@ type AttachMirror struct {
 
 func (x *AttachMirror) Reset() {
 	*x = AttachMirror{}
-	mi := &file_weft_v1_backups_proto_msgTypes[29]
+	mi := &file_weft_v1_backups_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2178,7 +2317,7 @@ func (x *AttachMirror) String() string {
 func (*AttachMirror) ProtoMessage() {}
 
 func (x *AttachMirror) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[29]
+	mi := &file_weft_v1_backups_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2191,7 +2330,7 @@ func (x *AttachMirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachMirror.ProtoReflect.Descriptor instead.
 func (*AttachMirror) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AttachMirror) GetSource() string {
@@ -2222,16 +2361,18 @@ type MirrorReport struct {
 	Problem   string `protobuf:"bytes,1,opt,name=problem,proto3" json:"problem,omitempty"`
 	IsStopped bool   `protobuf:"varint,2,opt,name=is_stopped,json=isStopped,proto3" json:"is_stopped,omitempty"`
 	// A new checkpoint, the epoch in which it was written, and the age of its cut in milliseconds.
-	Checkpoint    *MirrorCheckpoint `protobuf:"bytes,3,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
-	Epoch         uint64            `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	AgeMs         uint64            `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	Checkpoint *MirrorCheckpoint `protobuf:"bytes,3,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	Epoch      uint64            `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	AgeMs      uint64            `protobuf:"varint,5,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
+	// The round that has ended in that epoch. Requires feature level 6.
+	Round         *MirrorRound `protobuf:"bytes,6,opt,name=round,proto3" json:"round,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MirrorReport) Reset() {
 	*x = MirrorReport{}
-	mi := &file_weft_v1_backups_proto_msgTypes[30]
+	mi := &file_weft_v1_backups_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2243,7 +2384,7 @@ func (x *MirrorReport) String() string {
 func (*MirrorReport) ProtoMessage() {}
 
 func (x *MirrorReport) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[30]
+	mi := &file_weft_v1_backups_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2256,7 +2397,7 @@ func (x *MirrorReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorReport.ProtoReflect.Descriptor instead.
 func (*MirrorReport) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{30}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *MirrorReport) GetProblem() string {
@@ -2294,6 +2435,67 @@ func (x *MirrorReport) GetAgeMs() uint64 {
 	return 0
 }
 
+func (x *MirrorReport) GetRound() *MirrorRound {
+	if x != nil {
+		return x.Round
+	}
+	return nil
+}
+
+// Renames a mirrored topic within its namespace. A topic that is set aside has the name `_weft.deleted.ID.NAME`.
+type MirroredName struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Topic uint32                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// If empty, the topic is set aside. Otherwise, another topic of the mirror that has this name is.
+	Name          string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirroredName) Reset() {
+	*x = MirroredName{}
+	mi := &file_weft_v1_backups_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirroredName) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirroredName) ProtoMessage() {}
+
+func (x *MirroredName) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirroredName.ProtoReflect.Descriptor instead.
+func (*MirroredName) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *MirroredName) GetTopic() uint32 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *MirroredName) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
 type MirroredTopic struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The topic at the source. Its ID is kept if this cluster has not used it.
@@ -2310,7 +2512,7 @@ type MirroredTopic struct {
 
 func (x *MirroredTopic) Reset() {
 	*x = MirroredTopic{}
-	mi := &file_weft_v1_backups_proto_msgTypes[31]
+	mi := &file_weft_v1_backups_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2322,7 +2524,7 @@ func (x *MirroredTopic) String() string {
 func (*MirroredTopic) ProtoMessage() {}
 
 func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[31]
+	mi := &file_weft_v1_backups_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2335,7 +2537,7 @@ func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredTopic.ProtoReflect.Descriptor instead.
 func (*MirroredTopic) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{31}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MirroredTopic) GetSettings() *Topic {
@@ -2386,7 +2588,7 @@ type MirroredHistory struct {
 
 func (x *MirroredHistory) Reset() {
 	*x = MirroredHistory{}
-	mi := &file_weft_v1_backups_proto_msgTypes[32]
+	mi := &file_weft_v1_backups_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2398,7 +2600,7 @@ func (x *MirroredHistory) String() string {
 func (*MirroredHistory) ProtoMessage() {}
 
 func (x *MirroredHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[32]
+	mi := &file_weft_v1_backups_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2411,7 +2613,7 @@ func (x *MirroredHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredHistory.ProtoReflect.Descriptor instead.
 func (*MirroredHistory) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{32}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MirroredHistory) GetTopic() uint32 {
@@ -2447,7 +2649,7 @@ type MirroredSchedule struct {
 
 func (x *MirroredSchedule) Reset() {
 	*x = MirroredSchedule{}
-	mi := &file_weft_v1_backups_proto_msgTypes[33]
+	mi := &file_weft_v1_backups_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2459,7 +2661,7 @@ func (x *MirroredSchedule) String() string {
 func (*MirroredSchedule) ProtoMessage() {}
 
 func (x *MirroredSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[33]
+	mi := &file_weft_v1_backups_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2472,7 +2674,7 @@ func (x *MirroredSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredSchedule.ProtoReflect.Descriptor instead.
 func (*MirroredSchedule) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{33}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MirroredSchedule) GetTopic() uint32 {
@@ -2511,7 +2713,7 @@ type MirrorPartitionRequest struct {
 
 func (x *MirrorPartitionRequest) Reset() {
 	*x = MirrorPartitionRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[34]
+	mi := &file_weft_v1_backups_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2523,7 +2725,7 @@ func (x *MirrorPartitionRequest) String() string {
 func (*MirrorPartitionRequest) ProtoMessage() {}
 
 func (x *MirrorPartitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[34]
+	mi := &file_weft_v1_backups_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2536,7 +2738,7 @@ func (x *MirrorPartitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorPartitionRequest.ProtoReflect.Descriptor instead.
 func (*MirrorPartitionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{34}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MirrorPartitionRequest) GetTopic() uint32 {
@@ -2593,7 +2795,7 @@ type MirrorStep struct {
 
 func (x *MirrorStep) Reset() {
 	*x = MirrorStep{}
-	mi := &file_weft_v1_backups_proto_msgTypes[35]
+	mi := &file_weft_v1_backups_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2605,7 +2807,7 @@ func (x *MirrorStep) String() string {
 func (*MirrorStep) ProtoMessage() {}
 
 func (x *MirrorStep) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[35]
+	mi := &file_weft_v1_backups_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2618,7 +2820,7 @@ func (x *MirrorStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStep.ProtoReflect.Descriptor instead.
 func (*MirrorStep) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{35}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MirrorStep) GetEpoch() uint64 {
@@ -2678,7 +2880,7 @@ type MirrorBounds struct {
 
 func (x *MirrorBounds) Reset() {
 	*x = MirrorBounds{}
-	mi := &file_weft_v1_backups_proto_msgTypes[36]
+	mi := &file_weft_v1_backups_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2690,7 +2892,7 @@ func (x *MirrorBounds) String() string {
 func (*MirrorBounds) ProtoMessage() {}
 
 func (x *MirrorBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[36]
+	mi := &file_weft_v1_backups_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2703,7 +2905,7 @@ func (x *MirrorBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorBounds.ProtoReflect.Descriptor instead.
 func (*MirrorBounds) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{36}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MirrorBounds) GetStartOffset() uint64 {
@@ -2750,7 +2952,7 @@ type MirroredPartition struct {
 
 func (x *MirroredPartition) Reset() {
 	*x = MirroredPartition{}
-	mi := &file_weft_v1_backups_proto_msgTypes[37]
+	mi := &file_weft_v1_backups_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2762,7 +2964,7 @@ func (x *MirroredPartition) String() string {
 func (*MirroredPartition) ProtoMessage() {}
 
 func (x *MirroredPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[37]
+	mi := &file_weft_v1_backups_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2775,7 +2977,7 @@ func (x *MirroredPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredPartition.ProtoReflect.Descriptor instead.
 func (*MirroredPartition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{37}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MirroredPartition) GetEpoch() uint64 {
@@ -2825,7 +3027,7 @@ type MirroredEvent struct {
 
 func (x *MirroredEvent) Reset() {
 	*x = MirroredEvent{}
-	mi := &file_weft_v1_backups_proto_msgTypes[38]
+	mi := &file_weft_v1_backups_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2837,7 +3039,7 @@ func (x *MirroredEvent) String() string {
 func (*MirroredEvent) ProtoMessage() {}
 
 func (x *MirroredEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[38]
+	mi := &file_weft_v1_backups_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2850,7 +3052,7 @@ func (x *MirroredEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredEvent.ProtoReflect.Descriptor instead.
 func (*MirroredEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{38}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MirroredEvent) GetOffset() uint64 {
@@ -2886,7 +3088,7 @@ type SetWriteModeRequest struct {
 
 func (x *SetWriteModeRequest) Reset() {
 	*x = SetWriteModeRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[39]
+	mi := &file_weft_v1_backups_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2898,7 +3100,7 @@ func (x *SetWriteModeRequest) String() string {
 func (*SetWriteModeRequest) ProtoMessage() {}
 
 func (x *SetWriteModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[39]
+	mi := &file_weft_v1_backups_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2911,7 +3113,7 @@ func (x *SetWriteModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWriteModeRequest.ProtoReflect.Descriptor instead.
 func (*SetWriteModeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{39}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SetWriteModeRequest) GetMode() WriteMode {
@@ -2941,7 +3143,7 @@ type SwitchId struct {
 
 func (x *SwitchId) Reset() {
 	*x = SwitchId{}
-	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	mi := &file_weft_v1_backups_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2953,7 +3155,7 @@ func (x *SwitchId) String() string {
 func (*SwitchId) ProtoMessage() {}
 
 func (x *SwitchId) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	mi := &file_weft_v1_backups_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2966,7 +3168,7 @@ func (x *SwitchId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchId.ProtoReflect.Descriptor instead.
 func (*SwitchId) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{40}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SwitchId) GetStandbyClusterId() uint64 {
@@ -2998,7 +3200,7 @@ type SetWriteModeResponse struct {
 
 func (x *SetWriteModeResponse) Reset() {
 	*x = SetWriteModeResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[41]
+	mi := &file_weft_v1_backups_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3010,7 +3212,7 @@ func (x *SetWriteModeResponse) String() string {
 func (*SetWriteModeResponse) ProtoMessage() {}
 
 func (x *SetWriteModeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[41]
+	mi := &file_weft_v1_backups_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3023,7 +3225,7 @@ func (x *SetWriteModeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWriteModeResponse.ProtoReflect.Descriptor instead.
 func (*SetWriteModeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{41}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{44}
 }
 
 var File_weft_v1_backups_proto protoreflect.FileDescriptor
@@ -3183,7 +3385,9 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\rsecret_sha256\x18\x04 \x01(\fR\fsecretSha256\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\x05 \x01(\x03R\texpiresMs\"\x17\n" +
-	"\x15RestoreTokensResponse\"\xf6\x03\n" +
+	"\x15RestoreTokensResponse\"\x15\n" +
+	"\x13RecordBackupRequest\"\x16\n" +
+	"\x14RecordBackupResponse\"\xd8\x05\n" +
 	"\x13ChangeMirrorRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\x06R\x06holder\x12/\n" +
@@ -3196,7 +3400,12 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\fput_schedule\x18\t \x01(\v2\x19.weft.v1.MirroredScheduleH\x00R\vputSchedule\x12\x18\n" +
 	"\x06finish\x18\n" +
 	" \x01(\bH\x00R\x06finish\x12\x18\n" +
-	"\x06delete\x18\v \x01(\bH\x00R\x06deleteB\b\n" +
+	"\x06delete\x18\v \x01(\bH\x00R\x06delete\x12:\n" +
+	"\frename_topic\x18\f \x01(\v2\x15.weft.v1.MirroredNameH\x00R\vrenameTopic\x123\n" +
+	"\n" +
+	"record_gap\x18\r \x01(\v2\x12.weft.v1.MirrorGapH\x00R\trecordGap\x12H\n" +
+	"\x12promote_with_fence\x18\x0e \x01(\x0e2\x18.weft.v1.MirrorPromotionH\x00R\x10promoteWithFence\x12%\n" +
+	"\rconfirm_fence\x18\x0f \x01(\bH\x00R\fconfirmFenceB\b\n" +
 	"\x06change\"~\n" +
 	"\x14ChangeMirrorResponse\x12-\n" +
 	"\x06mirror\x18\x01 \x01(\v2\x15.weft.v1.MirrorStatusR\x06mirror\x12\x14\n" +
@@ -3206,7 +3415,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x1d\n" +
 	"\n" +
 	"takes_over\x18\x02 \x01(\bR\ttakesOver\x12\x1b\n" +
-	"\tis_switch\x18\x03 \x01(\bR\bisSwitch\"\xaf\x01\n" +
+	"\tis_switch\x18\x03 \x01(\bR\bisSwitch\"\xdb\x01\n" +
 	"\fMirrorReport\x12\x18\n" +
 	"\aproblem\x18\x01 \x01(\tR\aproblem\x12\x1d\n" +
 	"\n" +
@@ -3215,7 +3424,11 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"checkpoint\x18\x03 \x01(\v2\x19.weft.v1.MirrorCheckpointR\n" +
 	"checkpoint\x12\x14\n" +
 	"\x05epoch\x18\x04 \x01(\x04R\x05epoch\x12\x15\n" +
-	"\x06age_ms\x18\x05 \x01(\x04R\x05ageMs\"\xcf\x01\n" +
+	"\x06age_ms\x18\x05 \x01(\x04R\x05ageMs\x12*\n" +
+	"\x05round\x18\x06 \x01(\v2\x14.weft.v1.MirrorRoundR\x05round\"8\n" +
+	"\fMirroredName\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xcf\x01\n" +
 	"\rMirroredTopic\x12*\n" +
 	"\bsettings\x18\x01 \x01(\v2\x0e.weft.v1.TopicR\bsettings\x12\x1a\n" +
 	"\bidentity\x18\x02 \x01(\x06R\bidentity\x12\x1d\n" +
@@ -3277,7 +3490,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x12standby_cluster_id\x18\x01 \x01(\x06R\x10standbyClusterId\x12\x16\n" +
 	"\x06mirror\x18\x02 \x01(\tR\x06mirror\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"\x16\n" +
-	"\x14SetWriteModeResponse2\xf8\x06\n" +
+	"\x14SetWriteModeResponse2\xc5\a\n" +
 	"\aBackups\x12L\n" +
 	"\x0fExportPartition\x12\x1f.weft.v1.ExportPartitionRequest\x1a\x18.weft.v1.PartitionExport\x12K\n" +
 	"\fRestoreTopic\x12\x1c.weft.v1.RestoreTopicRequest\x1a\x1d.weft.v1.RestoreTopicResponse\x12N\n" +
@@ -3288,6 +3501,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x10RestoreHistories\x12 .weft.v1.RestoreHistoriesRequest\x1a!.weft.v1.RestoreHistoriesResponse\x12B\n" +
 	"\fExportTokens\x12\x1c.weft.v1.ExportTokensRequest\x1a\x14.weft.v1.SavedTokens\x12E\n" +
 	"\rRestoreTokens\x12\x14.weft.v1.SavedTokens\x1a\x1e.weft.v1.RestoreTokensResponse\x12K\n" +
+	"\fRecordBackup\x12\x1c.weft.v1.RecordBackupRequest\x1a\x1d.weft.v1.RecordBackupResponse\x12K\n" +
 	"\fChangeMirror\x12\x1c.weft.v1.ChangeMirrorRequest\x1a\x1d.weft.v1.ChangeMirrorResponse\x12L\n" +
 	"\x0fMirrorPartition\x12\x1f.weft.v1.MirrorPartitionRequest\x1a\x18.weft.v1.RestoreProgress\x12K\n" +
 	"\fSetWriteMode\x12\x1c.weft.v1.SetWriteModeRequest\x1a\x1d.weft.v1.SetWriteModeResponseB1\n" +
@@ -3305,7 +3519,7 @@ func file_weft_v1_backups_proto_rawDescGZIP() []byte {
 	return file_weft_v1_backups_proto_rawDescData
 }
 
-var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
+var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_weft_v1_backups_proto_goTypes = []any{
 	(*ExportPartitionRequest)(nil),   // 0: weft.v1.ExportPartitionRequest
 	(*PartitionExport)(nil),          // 1: weft.v1.PartitionExport
@@ -3334,103 +3548,114 @@ var file_weft_v1_backups_proto_goTypes = []any{
 	(*SavedTokens)(nil),              // 24: weft.v1.SavedTokens
 	(*SavedToken)(nil),               // 25: weft.v1.SavedToken
 	(*RestoreTokensResponse)(nil),    // 26: weft.v1.RestoreTokensResponse
-	(*ChangeMirrorRequest)(nil),      // 27: weft.v1.ChangeMirrorRequest
-	(*ChangeMirrorResponse)(nil),     // 28: weft.v1.ChangeMirrorResponse
-	(*AttachMirror)(nil),             // 29: weft.v1.AttachMirror
-	(*MirrorReport)(nil),             // 30: weft.v1.MirrorReport
-	(*MirroredTopic)(nil),            // 31: weft.v1.MirroredTopic
-	(*MirroredHistory)(nil),          // 32: weft.v1.MirroredHistory
-	(*MirroredSchedule)(nil),         // 33: weft.v1.MirroredSchedule
-	(*MirrorPartitionRequest)(nil),   // 34: weft.v1.MirrorPartitionRequest
-	(*MirrorStep)(nil),               // 35: weft.v1.MirrorStep
-	(*MirrorBounds)(nil),             // 36: weft.v1.MirrorBounds
-	(*MirroredPartition)(nil),        // 37: weft.v1.MirroredPartition
-	(*MirroredEvent)(nil),            // 38: weft.v1.MirroredEvent
-	(*SetWriteModeRequest)(nil),      // 39: weft.v1.SetWriteModeRequest
-	(*SwitchId)(nil),                 // 40: weft.v1.SwitchId
-	(*SetWriteModeResponse)(nil),     // 41: weft.v1.SetWriteModeResponse
-	nil,                              // 42: weft.v1.PartitionExport.DeliveredTicketsEntry
-	nil,                              // 43: weft.v1.CutPartition.OpenTransactionsEntry
-	nil,                              // 44: weft.v1.MirrorBounds.OpenTransactionsEntry
-	(Partitioner)(0),                 // 45: weft.v1.Partitioner
-	(*Retention)(nil),                // 46: weft.v1.Retention
-	(*GroupCursor)(nil),              // 47: weft.v1.GroupCursor
-	(MirrorPromotion)(0),             // 48: weft.v1.MirrorPromotion
-	(*MirrorStatus)(nil),             // 49: weft.v1.MirrorStatus
-	(*MirrorCheckpoint)(nil),         // 50: weft.v1.MirrorCheckpoint
-	(*Topic)(nil),                    // 51: weft.v1.Topic
-	(*Schedule)(nil),                 // 52: weft.v1.Schedule
-	(WriteMode)(0),                   // 53: weft.v1.WriteMode
+	(*RecordBackupRequest)(nil),      // 27: weft.v1.RecordBackupRequest
+	(*RecordBackupResponse)(nil),     // 28: weft.v1.RecordBackupResponse
+	(*ChangeMirrorRequest)(nil),      // 29: weft.v1.ChangeMirrorRequest
+	(*ChangeMirrorResponse)(nil),     // 30: weft.v1.ChangeMirrorResponse
+	(*AttachMirror)(nil),             // 31: weft.v1.AttachMirror
+	(*MirrorReport)(nil),             // 32: weft.v1.MirrorReport
+	(*MirroredName)(nil),             // 33: weft.v1.MirroredName
+	(*MirroredTopic)(nil),            // 34: weft.v1.MirroredTopic
+	(*MirroredHistory)(nil),          // 35: weft.v1.MirroredHistory
+	(*MirroredSchedule)(nil),         // 36: weft.v1.MirroredSchedule
+	(*MirrorPartitionRequest)(nil),   // 37: weft.v1.MirrorPartitionRequest
+	(*MirrorStep)(nil),               // 38: weft.v1.MirrorStep
+	(*MirrorBounds)(nil),             // 39: weft.v1.MirrorBounds
+	(*MirroredPartition)(nil),        // 40: weft.v1.MirroredPartition
+	(*MirroredEvent)(nil),            // 41: weft.v1.MirroredEvent
+	(*SetWriteModeRequest)(nil),      // 42: weft.v1.SetWriteModeRequest
+	(*SwitchId)(nil),                 // 43: weft.v1.SwitchId
+	(*SetWriteModeResponse)(nil),     // 44: weft.v1.SetWriteModeResponse
+	nil,                              // 45: weft.v1.PartitionExport.DeliveredTicketsEntry
+	nil,                              // 46: weft.v1.CutPartition.OpenTransactionsEntry
+	nil,                              // 47: weft.v1.MirrorBounds.OpenTransactionsEntry
+	(Partitioner)(0),                 // 48: weft.v1.Partitioner
+	(*Retention)(nil),                // 49: weft.v1.Retention
+	(*GroupCursor)(nil),              // 50: weft.v1.GroupCursor
+	(MirrorPromotion)(0),             // 51: weft.v1.MirrorPromotion
+	(*MirrorGap)(nil),                // 52: weft.v1.MirrorGap
+	(*MirrorStatus)(nil),             // 53: weft.v1.MirrorStatus
+	(*MirrorCheckpoint)(nil),         // 54: weft.v1.MirrorCheckpoint
+	(*MirrorRound)(nil),              // 55: weft.v1.MirrorRound
+	(*Topic)(nil),                    // 56: weft.v1.Topic
+	(*Schedule)(nil),                 // 57: weft.v1.Schedule
+	(WriteMode)(0),                   // 58: weft.v1.WriteMode
 }
 var file_weft_v1_backups_proto_depIdxs = []int32{
 	15, // 0: weft.v1.ExportPartitionRequest.since_cut:type_name -> weft.v1.CutTickets
 	2,  // 1: weft.v1.PartitionExport.redeliveries:type_name -> weft.v1.PendingRedeliveries
 	20, // 2: weft.v1.PartitionExport.histories:type_name -> weft.v1.OffsetHistory
 	2,  // 3: weft.v1.PartitionExport.unsent_dead_letters:type_name -> weft.v1.PendingRedeliveries
-	42, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
-	45, // 5: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
+	45, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
+	48, // 5: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
 	7,  // 6: weft.v1.RestorePartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
 	6,  // 7: weft.v1.RestorePartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	46, // 8: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
-	37, // 9: weft.v1.RestoreProgress.mirrored:type_name -> weft.v1.MirroredPartition
+	49, // 8: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
+	40, // 9: weft.v1.RestoreProgress.mirrored:type_name -> weft.v1.MirroredPartition
 	14, // 10: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
 	16, // 11: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
 	17, // 12: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
 	13, // 13: weft.v1.CutPage.schedules:type_name -> weft.v1.CutSchedule
 	6,  // 14: weft.v1.CutSchedule.ticks:type_name -> weft.v1.RestoredTicks
-	43, // 15: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
+	46, // 15: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
 	15, // 16: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
-	47, // 17: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
+	50, // 17: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
 	20, // 18: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
 	25, // 19: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
-	29, // 20: weft.v1.ChangeMirrorRequest.attach:type_name -> weft.v1.AttachMirror
-	30, // 21: weft.v1.ChangeMirrorRequest.report:type_name -> weft.v1.MirrorReport
-	31, // 22: weft.v1.ChangeMirrorRequest.put_topic:type_name -> weft.v1.MirroredTopic
-	48, // 23: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
-	32, // 24: weft.v1.ChangeMirrorRequest.begin_history:type_name -> weft.v1.MirroredHistory
-	33, // 25: weft.v1.ChangeMirrorRequest.put_schedule:type_name -> weft.v1.MirroredSchedule
-	49, // 26: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
-	50, // 27: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	51, // 28: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
-	20, // 29: weft.v1.MirroredTopic.histories:type_name -> weft.v1.OffsetHistory
-	52, // 30: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
-	7,  // 31: weft.v1.MirrorPartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
-	35, // 32: weft.v1.MirrorPartitionRequest.step:type_name -> weft.v1.MirrorStep
-	6,  // 33: weft.v1.MirrorPartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	36, // 34: weft.v1.MirrorStep.bounds:type_name -> weft.v1.MirrorBounds
-	44, // 35: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
-	38, // 36: weft.v1.MirroredPartition.last_event:type_name -> weft.v1.MirroredEvent
-	53, // 37: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
-	40, // 38: weft.v1.SetWriteModeRequest.switch_id:type_name -> weft.v1.SwitchId
-	0,  // 39: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
-	3,  // 40: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
-	5,  // 41: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
-	9,  // 42: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
-	11, // 43: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
-	18, // 44: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
-	21, // 45: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
-	23, // 46: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
-	24, // 47: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
-	27, // 48: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
-	34, // 49: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
-	39, // 50: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
-	1,  // 51: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
-	4,  // 52: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
-	8,  // 53: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
-	10, // 54: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
-	12, // 55: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
-	19, // 56: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
-	22, // 57: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
-	24, // 58: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
-	26, // 59: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
-	28, // 60: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
-	8,  // 61: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
-	41, // 62: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
-	51, // [51:63] is the sub-list for method output_type
-	39, // [39:51] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	31, // 20: weft.v1.ChangeMirrorRequest.attach:type_name -> weft.v1.AttachMirror
+	32, // 21: weft.v1.ChangeMirrorRequest.report:type_name -> weft.v1.MirrorReport
+	34, // 22: weft.v1.ChangeMirrorRequest.put_topic:type_name -> weft.v1.MirroredTopic
+	51, // 23: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
+	35, // 24: weft.v1.ChangeMirrorRequest.begin_history:type_name -> weft.v1.MirroredHistory
+	36, // 25: weft.v1.ChangeMirrorRequest.put_schedule:type_name -> weft.v1.MirroredSchedule
+	33, // 26: weft.v1.ChangeMirrorRequest.rename_topic:type_name -> weft.v1.MirroredName
+	52, // 27: weft.v1.ChangeMirrorRequest.record_gap:type_name -> weft.v1.MirrorGap
+	51, // 28: weft.v1.ChangeMirrorRequest.promote_with_fence:type_name -> weft.v1.MirrorPromotion
+	53, // 29: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
+	54, // 30: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	55, // 31: weft.v1.MirrorReport.round:type_name -> weft.v1.MirrorRound
+	56, // 32: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
+	20, // 33: weft.v1.MirroredTopic.histories:type_name -> weft.v1.OffsetHistory
+	57, // 34: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
+	7,  // 35: weft.v1.MirrorPartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
+	38, // 36: weft.v1.MirrorPartitionRequest.step:type_name -> weft.v1.MirrorStep
+	6,  // 37: weft.v1.MirrorPartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
+	39, // 38: weft.v1.MirrorStep.bounds:type_name -> weft.v1.MirrorBounds
+	47, // 39: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
+	41, // 40: weft.v1.MirroredPartition.last_event:type_name -> weft.v1.MirroredEvent
+	58, // 41: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
+	43, // 42: weft.v1.SetWriteModeRequest.switch_id:type_name -> weft.v1.SwitchId
+	0,  // 43: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
+	3,  // 44: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
+	5,  // 45: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
+	9,  // 46: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
+	11, // 47: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
+	18, // 48: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
+	21, // 49: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
+	23, // 50: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
+	24, // 51: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
+	27, // 52: weft.v1.Backups.RecordBackup:input_type -> weft.v1.RecordBackupRequest
+	29, // 53: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
+	37, // 54: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
+	42, // 55: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
+	1,  // 56: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
+	4,  // 57: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
+	8,  // 58: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
+	10, // 59: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
+	12, // 60: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
+	19, // 61: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
+	22, // 62: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
+	24, // 63: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
+	26, // 64: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
+	28, // 65: weft.v1.Backups.RecordBackup:output_type -> weft.v1.RecordBackupResponse
+	30, // 66: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
+	8,  // 67: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
+	44, // 68: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
+	56, // [56:69] is the sub-list for method output_type
+	43, // [43:56] is the sub-list for method input_type
+	43, // [43:43] is the sub-list for extension type_name
+	43, // [43:43] is the sub-list for extension extendee
+	0,  // [0:43] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_backups_proto_init() }
@@ -3443,7 +3668,7 @@ func file_weft_v1_backups_proto_init() {
 	file_weft_v1_schedules_proto_init()
 	file_weft_v1_backups_proto_msgTypes[1].OneofWrappers = []any{}
 	file_weft_v1_backups_proto_msgTypes[15].OneofWrappers = []any{}
-	file_weft_v1_backups_proto_msgTypes[27].OneofWrappers = []any{
+	file_weft_v1_backups_proto_msgTypes[29].OneofWrappers = []any{
 		(*ChangeMirrorRequest_Attach)(nil),
 		(*ChangeMirrorRequest_Report)(nil),
 		(*ChangeMirrorRequest_PutTopic)(nil),
@@ -3453,15 +3678,19 @@ func file_weft_v1_backups_proto_init() {
 		(*ChangeMirrorRequest_PutSchedule)(nil),
 		(*ChangeMirrorRequest_Finish)(nil),
 		(*ChangeMirrorRequest_Delete)(nil),
+		(*ChangeMirrorRequest_RenameTopic)(nil),
+		(*ChangeMirrorRequest_RecordGap)(nil),
+		(*ChangeMirrorRequest_PromoteWithFence)(nil),
+		(*ChangeMirrorRequest_ConfirmFence)(nil),
 	}
-	file_weft_v1_backups_proto_msgTypes[36].OneofWrappers = []any{}
+	file_weft_v1_backups_proto_msgTypes[39].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_backups_proto_rawDesc), len(file_weft_v1_backups_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   45,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -28,6 +28,7 @@ const (
 	Backups_RestoreHistories_FullMethodName = "/weft.v1.Backups/RestoreHistories"
 	Backups_ExportTokens_FullMethodName     = "/weft.v1.Backups/ExportTokens"
 	Backups_RestoreTokens_FullMethodName    = "/weft.v1.Backups/RestoreTokens"
+	Backups_RecordBackup_FullMethodName     = "/weft.v1.Backups/RecordBackup"
 	Backups_ChangeMirror_FullMethodName     = "/weft.v1.Backups/ChangeMirror"
 	Backups_MirrorPartition_FullMethodName  = "/weft.v1.Backups/MirrorPartition"
 	Backups_SetWriteMode_FullMethodName     = "/weft.v1.Backups/SetWriteMode"
@@ -66,6 +67,8 @@ type BackupsClient interface {
 	// Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
 	// most 100 of each.
 	RestoreTokens(ctx context.Context, in *SavedTokens, opts ...grpc.CallOption) (*RestoreTokensResponse, error)
+	// Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6.
+	RecordBackup(ctx context.Context, in *RecordBackupRequest, opts ...grpc.CallOption) (*RecordBackupResponse, error)
 	// Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
 	// PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
 	ChangeMirror(ctx context.Context, in *ChangeMirrorRequest, opts ...grpc.CallOption) (*ChangeMirrorResponse, error)
@@ -174,6 +177,16 @@ func (c *backupsClient) RestoreTokens(ctx context.Context, in *SavedTokens, opts
 	return out, nil
 }
 
+func (c *backupsClient) RecordBackup(ctx context.Context, in *RecordBackupRequest, opts ...grpc.CallOption) (*RecordBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RecordBackupResponse)
+	err := c.cc.Invoke(ctx, Backups_RecordBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *backupsClient) ChangeMirror(ctx context.Context, in *ChangeMirrorRequest, opts ...grpc.CallOption) (*ChangeMirrorResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ChangeMirrorResponse)
@@ -237,6 +250,8 @@ type BackupsServer interface {
 	// Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
 	// most 100 of each.
 	RestoreTokens(context.Context, *SavedTokens) (*RestoreTokensResponse, error)
+	// Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6.
+	RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupResponse, error)
 	// Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
 	// PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
 	ChangeMirror(context.Context, *ChangeMirrorRequest) (*ChangeMirrorResponse, error)
@@ -281,6 +296,9 @@ func (UnimplementedBackupsServer) ExportTokens(context.Context, *ExportTokensReq
 }
 func (UnimplementedBackupsServer) RestoreTokens(context.Context, *SavedTokens) (*RestoreTokensResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RestoreTokens not implemented")
+}
+func (UnimplementedBackupsServer) RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RecordBackup not implemented")
 }
 func (UnimplementedBackupsServer) ChangeMirror(context.Context, *ChangeMirrorRequest) (*ChangeMirrorResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ChangeMirror not implemented")
@@ -474,6 +492,24 @@ func _Backups_RestoreTokens_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Backups_RecordBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RecordBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).RecordBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_RecordBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).RecordBackup(ctx, req.(*RecordBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Backups_ChangeMirror_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ChangeMirrorRequest)
 	if err := dec(in); err != nil {
@@ -570,6 +606,10 @@ var Backups_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RestoreTokens",
 			Handler:    _Backups_RestoreTokens_Handler,
+		},
+		{
+			MethodName: "RecordBackup",
+			Handler:    _Backups_RecordBackup_Handler,
 		},
 		{
 			MethodName: "ChangeMirror",

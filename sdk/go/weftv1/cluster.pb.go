@@ -136,6 +136,123 @@ func (WriteMode) EnumDescriptor() ([]byte, []int) {
 	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{1}
 }
 
+// Why a cut lacks a topic.
+type MirrorTopicState int32
+
+const (
+	MirrorTopicState_MIRROR_TOPIC_STATE_UNSPECIFIED MirrorTopicState = 0
+	// The topic needs an operator.
+	MirrorTopicState_MIRROR_TOPIC_STATE_FAILING MirrorTopicState = 1
+	// The topic was unavailable or changed during the copy, so it needs another cut.
+	MirrorTopicState_MIRROR_TOPIC_STATE_RETRYING MirrorTopicState = 2
+	// An open Kafka transaction hides events of the cut.
+	MirrorTopicState_MIRROR_TOPIC_STATE_WAITING MirrorTopicState = 3
+	// The topic's backlog takes more than one round.
+	MirrorTopicState_MIRROR_TOPIC_STATE_COPYING MirrorTopicState = 4
+	// The source no longer has the topic. This does not make a cut partial.
+	MirrorTopicState_MIRROR_TOPIC_STATE_DELETED MirrorTopicState = 5
+)
+
+// Enum value maps for MirrorTopicState.
+var (
+	MirrorTopicState_name = map[int32]string{
+		0: "MIRROR_TOPIC_STATE_UNSPECIFIED",
+		1: "MIRROR_TOPIC_STATE_FAILING",
+		2: "MIRROR_TOPIC_STATE_RETRYING",
+		3: "MIRROR_TOPIC_STATE_WAITING",
+		4: "MIRROR_TOPIC_STATE_COPYING",
+		5: "MIRROR_TOPIC_STATE_DELETED",
+	}
+	MirrorTopicState_value = map[string]int32{
+		"MIRROR_TOPIC_STATE_UNSPECIFIED": 0,
+		"MIRROR_TOPIC_STATE_FAILING":     1,
+		"MIRROR_TOPIC_STATE_RETRYING":    2,
+		"MIRROR_TOPIC_STATE_WAITING":     3,
+		"MIRROR_TOPIC_STATE_COPYING":     4,
+		"MIRROR_TOPIC_STATE_DELETED":     5,
+	}
+)
+
+func (x MirrorTopicState) Enum() *MirrorTopicState {
+	p := new(MirrorTopicState)
+	*p = x
+	return p
+}
+
+func (x MirrorTopicState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MirrorTopicState) Descriptor() protoreflect.EnumDescriptor {
+	return file_weft_v1_cluster_proto_enumTypes[2].Descriptor()
+}
+
+func (MirrorTopicState) Type() protoreflect.EnumType {
+	return &file_weft_v1_cluster_proto_enumTypes[2]
+}
+
+func (x MirrorTopicState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MirrorTopicState.Descriptor instead.
+func (MirrorTopicState) EnumDescriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+// Whether an unplanned promotion makes its source read-only.
+type MirrorFence int32
+
+const (
+	// The promotion leaves the source alone.
+	MirrorFence_MIRROR_FENCE_UNSPECIFIED MirrorFence = 0
+	// The mirror's process has not reached the source yet.
+	MirrorFence_MIRROR_FENCE_PENDING MirrorFence = 1
+	// All shards of the source have stopped accepting writes.
+	MirrorFence_MIRROR_FENCE_DONE MirrorFence = 2
+)
+
+// Enum value maps for MirrorFence.
+var (
+	MirrorFence_name = map[int32]string{
+		0: "MIRROR_FENCE_UNSPECIFIED",
+		1: "MIRROR_FENCE_PENDING",
+		2: "MIRROR_FENCE_DONE",
+	}
+	MirrorFence_value = map[string]int32{
+		"MIRROR_FENCE_UNSPECIFIED": 0,
+		"MIRROR_FENCE_PENDING":     1,
+		"MIRROR_FENCE_DONE":        2,
+	}
+)
+
+func (x MirrorFence) Enum() *MirrorFence {
+	p := new(MirrorFence)
+	*p = x
+	return p
+}
+
+func (x MirrorFence) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (MirrorFence) Descriptor() protoreflect.EnumDescriptor {
+	return file_weft_v1_cluster_proto_enumTypes[3].Descriptor()
+}
+
+func (MirrorFence) Type() protoreflect.EnumType {
+	return &file_weft_v1_cluster_proto_enumTypes[3]
+}
+
+func (x MirrorFence) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use MirrorFence.Descriptor instead.
+func (MirrorFence) EnumDescriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
 type MirrorPhase int32
 
 const (
@@ -178,11 +295,11 @@ func (x MirrorPhase) String() string {
 }
 
 func (MirrorPhase) Descriptor() protoreflect.EnumDescriptor {
-	return file_weft_v1_cluster_proto_enumTypes[2].Descriptor()
+	return file_weft_v1_cluster_proto_enumTypes[4].Descriptor()
 }
 
 func (MirrorPhase) Type() protoreflect.EnumType {
-	return &file_weft_v1_cluster_proto_enumTypes[2]
+	return &file_weft_v1_cluster_proto_enumTypes[4]
 }
 
 func (x MirrorPhase) Number() protoreflect.EnumNumber {
@@ -191,7 +308,7 @@ func (x MirrorPhase) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MirrorPhase.Descriptor instead.
 func (MirrorPhase) EnumDescriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 type MirrorPromotion int32
@@ -204,6 +321,9 @@ const (
 	MirrorPromotion_MIRROR_PROMOTION_LAST_CUT MirrorPromotion = 2
 	// Events after the last checkpoint are kept.
 	MirrorPromotion_MIRROR_PROMOTION_ALL_EVENTS MirrorPromotion = 3
+	// The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT. Requires
+	// feature level 6.
+	MirrorPromotion_MIRROR_PROMOTION_PARTIAL_CUT MirrorPromotion = 4
 )
 
 // Enum value maps for MirrorPromotion.
@@ -213,12 +333,14 @@ var (
 		1: "MIRROR_PROMOTION_PLANNED",
 		2: "MIRROR_PROMOTION_LAST_CUT",
 		3: "MIRROR_PROMOTION_ALL_EVENTS",
+		4: "MIRROR_PROMOTION_PARTIAL_CUT",
 	}
 	MirrorPromotion_value = map[string]int32{
 		"MIRROR_PROMOTION_UNSPECIFIED": 0,
 		"MIRROR_PROMOTION_PLANNED":     1,
 		"MIRROR_PROMOTION_LAST_CUT":    2,
 		"MIRROR_PROMOTION_ALL_EVENTS":  3,
+		"MIRROR_PROMOTION_PARTIAL_CUT": 4,
 	}
 )
 
@@ -233,11 +355,11 @@ func (x MirrorPromotion) String() string {
 }
 
 func (MirrorPromotion) Descriptor() protoreflect.EnumDescriptor {
-	return file_weft_v1_cluster_proto_enumTypes[3].Descriptor()
+	return file_weft_v1_cluster_proto_enumTypes[5].Descriptor()
 }
 
 func (MirrorPromotion) Type() protoreflect.EnumType {
-	return &file_weft_v1_cluster_proto_enumTypes[3]
+	return &file_weft_v1_cluster_proto_enumTypes[5]
 }
 
 func (x MirrorPromotion) Number() protoreflect.EnumNumber {
@@ -246,7 +368,7 @@ func (x MirrorPromotion) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MirrorPromotion.Descriptor instead.
 func (MirrorPromotion) EnumDescriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 type Member struct {
@@ -590,6 +712,10 @@ type ClusterStatus struct {
 	Warnings []string `protobuf:"bytes,42,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	// Number of shards that have a majority of their replicas in one zone, although the cluster has enough zones.
 	ShardsZoneDependent uint32 `protobuf:"varint,43,opt,name=shards_zone_dependent,json=shardsZoneDependent,proto3" json:"shards_zone_dependent,omitempty"`
+	// When the last full backup was completed, as Unix time in milliseconds. 0 if none has been recorded.
+	LastBackupMs int64 `protobuf:"varint,330,opt,name=last_backup_ms,json=lastBackupMs,proto3" json:"last_backup_ms,omitempty"`
+	// The responding node's `access.audit_topic`, in the namespace "default". Empty if auditing is off.
+	AuditTopic string `protobuf:"bytes,331,opt,name=audit_topic,json=auditTopic,proto3" json:"audit_topic,omitempty"`
 	// The mirrors into this cluster.
 	Mirrors       []*MirrorStatus `protobuf:"bytes,340,rep,name=mirrors,proto3" json:"mirrors,omitempty"`
 	WriteMode     WriteMode       `protobuf:"varint,341,opt,name=write_mode,json=writeMode,proto3,enum=weft.v1.WriteMode" json:"write_mode,omitempty"`
@@ -786,6 +912,20 @@ func (x *ClusterStatus) GetShardsZoneDependent() uint32 {
 		return x.ShardsZoneDependent
 	}
 	return 0
+}
+
+func (x *ClusterStatus) GetLastBackupMs() int64 {
+	if x != nil {
+		return x.LastBackupMs
+	}
+	return 0
+}
+
+func (x *ClusterStatus) GetAuditTopic() string {
+	if x != nil {
+		return x.AuditTopic
+	}
+	return ""
 }
 
 func (x *ClusterStatus) GetMirrors() []*MirrorStatus {
@@ -1296,13 +1436,18 @@ type MirrorStatus struct {
 	ReportedMs int64 `protobuf:"varint,8,opt,name=reported_ms,json=reportedMs,proto3" json:"reported_ms,omitempty"`
 	// The time from which `lag_ms` counts.
 	CutMs int64 `protobuf:"varint,9,opt,name=cut_ms,json=cutMs,proto3" json:"cut_ms,omitempty"`
-	// Absent until the first copy is complete.
+	// The last complete cut. Absent until the first copy is complete.
 	Checkpoint *MirrorCheckpoint `protobuf:"bytes,10,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
 	// Rises whenever a process attaches, and with a promotion.
 	Epoch uint64 `protobuf:"varint,11,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// See `ChangeMirrorRequest.holder`. 0 if there is none.
-	Holder        uint64          `protobuf:"fixed64,12,opt,name=holder,proto3" json:"holder,omitempty"`
-	Promotion     MirrorPromotion `protobuf:"varint,13,opt,name=promotion,proto3,enum=weft.v1.MirrorPromotion" json:"promotion,omitempty"`
+	Holder    uint64          `protobuf:"fixed64,12,opt,name=holder,proto3" json:"holder,omitempty"`
+	Promotion MirrorPromotion `protobuf:"varint,13,opt,name=promotion,proto3,enum=weft.v1.MirrorPromotion" json:"promotion,omitempty"`
+	// The state of the topics after the last round.
+	Round *MirrorRound `protobuf:"bytes,14,opt,name=round,proto3" json:"round,omitempty"`
+	// The last 16 gaps, oldest first.
+	Gaps          []*MirrorGap `protobuf:"bytes,15,rep,name=gaps,proto3" json:"gaps,omitempty"`
+	Fence         MirrorFence  `protobuf:"varint,16,opt,name=fence,proto3,enum=weft.v1.MirrorFence" json:"fence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1428,6 +1573,268 @@ func (x *MirrorStatus) GetPromotion() MirrorPromotion {
 	return MirrorPromotion_MIRROR_PROMOTION_UNSPECIFIED
 }
 
+func (x *MirrorStatus) GetRound() *MirrorRound {
+	if x != nil {
+		return x.Round
+	}
+	return nil
+}
+
+func (x *MirrorStatus) GetGaps() []*MirrorGap {
+	if x != nil {
+		return x.Gaps
+	}
+	return nil
+}
+
+func (x *MirrorStatus) GetFence() MirrorFence {
+	if x != nil {
+		return x.Fence
+	}
+	return MirrorFence_MIRROR_FENCE_UNSPECIFIED
+}
+
+// The result of a mirror's attempt to copy one cut.
+type MirrorRound struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Rises with each round of an epoch.
+	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	// The time of the round's cut.
+	CutMs int64 `protobuf:"varint,2,opt,name=cut_ms,json=cutMs,proto3" json:"cut_ms,omitempty"`
+	// Set if that cut is partial, because some topics were not copied up to it.
+	PartialCheckpoint *MirrorCheckpoint `protobuf:"bytes,3,opt,name=partial_checkpoint,json=partialCheckpoint,proto3" json:"partial_checkpoint,omitempty"`
+	// The numbers of topics that the cut has and lacks.
+	TopicsCurrent uint32 `protobuf:"varint,4,opt,name=topics_current,json=topicsCurrent,proto3" json:"topics_current,omitempty"`
+	TopicsMissing uint32 `protobuf:"varint,5,opt,name=topics_missing,json=topicsMissing,proto3" json:"topics_missing,omitempty"`
+	// Up to 32 topics that the cut lacks or the source has deleted, the most urgent first.
+	Topics        []*MirrorTopicStatus `protobuf:"bytes,6,rep,name=topics,proto3" json:"topics,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorRound) Reset() {
+	*x = MirrorRound{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorRound) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorRound) ProtoMessage() {}
+
+func (x *MirrorRound) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorRound.ProtoReflect.Descriptor instead.
+func (*MirrorRound) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *MirrorRound) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *MirrorRound) GetCutMs() int64 {
+	if x != nil {
+		return x.CutMs
+	}
+	return 0
+}
+
+func (x *MirrorRound) GetPartialCheckpoint() *MirrorCheckpoint {
+	if x != nil {
+		return x.PartialCheckpoint
+	}
+	return nil
+}
+
+func (x *MirrorRound) GetTopicsCurrent() uint32 {
+	if x != nil {
+		return x.TopicsCurrent
+	}
+	return 0
+}
+
+func (x *MirrorRound) GetTopicsMissing() uint32 {
+	if x != nil {
+		return x.TopicsMissing
+	}
+	return 0
+}
+
+func (x *MirrorRound) GetTopics() []*MirrorTopicStatus {
+	if x != nil {
+		return x.Topics
+	}
+	return nil
+}
+
+type MirrorTopicStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As `NAMESPACE/NAME`.
+	Topic string           `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	State MirrorTopicState `protobuf:"varint,2,opt,name=state,proto3,enum=weft.v1.MirrorTopicState" json:"state,omitempty"`
+	// The cause and any remedy, as human-readable text.
+	Detail string `protobuf:"bytes,3,opt,name=detail,proto3" json:"detail,omitempty"`
+	// The time of the last cut that had the topic, or 0 if none had.
+	CutMs         int64 `protobuf:"varint,4,opt,name=cut_ms,json=cutMs,proto3" json:"cut_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorTopicStatus) Reset() {
+	*x = MirrorTopicStatus{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorTopicStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorTopicStatus) ProtoMessage() {}
+
+func (x *MirrorTopicStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorTopicStatus.ProtoReflect.Descriptor instead.
+func (*MirrorTopicStatus) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *MirrorTopicStatus) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *MirrorTopicStatus) GetState() MirrorTopicState {
+	if x != nil {
+		return x.State
+	}
+	return MirrorTopicState_MIRROR_TOPIC_STATE_UNSPECIFIED
+}
+
+func (x *MirrorTopicStatus) GetDetail() string {
+	if x != nil {
+		return x.Detail
+	}
+	return ""
+}
+
+func (x *MirrorTopicStatus) GetCutMs() int64 {
+	if x != nil {
+		return x.CutMs
+	}
+	return 0
+}
+
+// Events that the source deleted before a mirror had copied them.
+type MirrorGap struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As `NAMESPACE/NAME`.
+	Topic     string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Partition uint32 `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	// The first missed offset, and the offset after the last.
+	StartOffset uint64 `protobuf:"varint,3,opt,name=start_offset,json=startOffset,proto3" json:"start_offset,omitempty"`
+	EndOffset   uint64 `protobuf:"varint,4,opt,name=end_offset,json=endOffset,proto3" json:"end_offset,omitempty"`
+	// When the mirror found the gap.
+	FoundMs       int64 `protobuf:"varint,5,opt,name=found_ms,json=foundMs,proto3" json:"found_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MirrorGap) Reset() {
+	*x = MirrorGap{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorGap) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorGap) ProtoMessage() {}
+
+func (x *MirrorGap) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorGap.ProtoReflect.Descriptor instead.
+func (*MirrorGap) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *MirrorGap) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *MirrorGap) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *MirrorGap) GetStartOffset() uint64 {
+	if x != nil {
+		return x.StartOffset
+	}
+	return 0
+}
+
+func (x *MirrorGap) GetEndOffset() uint64 {
+	if x != nil {
+		return x.EndOffset
+	}
+	return 0
+}
+
+func (x *MirrorGap) GetFoundMs() int64 {
+	if x != nil {
+		return x.FoundMs
+	}
+	return 0
+}
+
 // The offsets of a checkpoint in the topic `_weft.mirror.NAME`.
 type MirrorCheckpoint struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1439,7 +1846,7 @@ type MirrorCheckpoint struct {
 
 func (x *MirrorCheckpoint) Reset() {
 	*x = MirrorCheckpoint{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1451,7 +1858,7 @@ func (x *MirrorCheckpoint) String() string {
 func (*MirrorCheckpoint) ProtoMessage() {}
 
 func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1464,7 +1871,7 @@ func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCheckpoint.ProtoReflect.Descriptor instead.
 func (*MirrorCheckpoint) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MirrorCheckpoint) GetFirstOffset() uint64 {
@@ -1496,7 +1903,7 @@ type PlacementSettings struct {
 
 func (x *PlacementSettings) Reset() {
 	*x = PlacementSettings{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1508,7 +1915,7 @@ func (x *PlacementSettings) String() string {
 func (*PlacementSettings) ProtoMessage() {}
 
 func (x *PlacementSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1521,7 +1928,7 @@ func (x *PlacementSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementSettings.ProtoReflect.Descriptor instead.
 func (*PlacementSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PlacementSettings) GetReplication() uint32 {
@@ -1564,7 +1971,7 @@ type MoveProgress struct {
 
 func (x *MoveProgress) Reset() {
 	*x = MoveProgress{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1576,7 +1983,7 @@ func (x *MoveProgress) String() string {
 func (*MoveProgress) ProtoMessage() {}
 
 func (x *MoveProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1589,7 +1996,7 @@ func (x *MoveProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveProgress.ProtoReflect.Descriptor instead.
 func (*MoveProgress) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MoveProgress) GetActive() uint32 {
@@ -1640,7 +2047,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1652,7 +2059,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1665,7 +2072,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MoveReplicaRequest) GetShard() uint32 {
@@ -1697,7 +2104,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1709,7 +2116,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1722,7 +2129,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 // A capacity limit that was reached.
@@ -1740,7 +2147,7 @@ type ReachedLimit struct {
 
 func (x *ReachedLimit) Reset() {
 	*x = ReachedLimit{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1752,7 +2159,7 @@ func (x *ReachedLimit) String() string {
 func (*ReachedLimit) ProtoMessage() {}
 
 func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1765,7 +2172,7 @@ func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReachedLimit.ProtoReflect.Descriptor instead.
 func (*ReachedLimit) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ReachedLimit) GetLimit() string {
@@ -1797,7 +2204,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1809,7 +2216,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1822,7 +2229,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 type ListShardsResponse struct {
@@ -1834,7 +2241,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1846,7 +2253,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1859,7 +2266,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListShardsResponse) GetShards() []*Shard {
@@ -1891,7 +2298,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1903,7 +2310,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1916,7 +2323,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Shard) GetShard() uint32 {
@@ -1993,7 +2400,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2005,7 +2412,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2018,7 +2425,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -2044,7 +2451,7 @@ type TransferShardResponse struct {
 
 func (x *TransferShardResponse) Reset() {
 	*x = TransferShardResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2056,7 +2463,7 @@ func (x *TransferShardResponse) String() string {
 func (*TransferShardResponse) ProtoMessage() {}
 
 func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2069,7 +2476,7 @@ func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardResponse.ProtoReflect.Descriptor instead.
 func (*TransferShardResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TransferShardResponse) GetEpoch() uint64 {
@@ -2093,7 +2500,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[25]
+	mi := &file_weft_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2105,7 +2512,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[25]
+	mi := &file_weft_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2118,7 +2525,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -2152,7 +2559,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[26]
+	mi := &file_weft_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2164,7 +2571,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[26]
+	mi := &file_weft_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2177,7 +2584,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DrainNodeResponse) GetWarnings() []string {
@@ -2195,7 +2602,7 @@ type RebalanceRequest struct {
 
 func (x *RebalanceRequest) Reset() {
 	*x = RebalanceRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[27]
+	mi := &file_weft_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2207,7 +2614,7 @@ func (x *RebalanceRequest) String() string {
 func (*RebalanceRequest) ProtoMessage() {}
 
 func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[27]
+	mi := &file_weft_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2220,7 +2627,7 @@ func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceRequest.ProtoReflect.Descriptor instead.
 func (*RebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 type RebalanceResponse struct {
@@ -2233,7 +2640,7 @@ type RebalanceResponse struct {
 
 func (x *RebalanceResponse) Reset() {
 	*x = RebalanceResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[28]
+	mi := &file_weft_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2245,7 +2652,7 @@ func (x *RebalanceResponse) String() string {
 func (*RebalanceResponse) ProtoMessage() {}
 
 func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[28]
+	mi := &file_weft_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2258,7 +2665,7 @@ func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceResponse.ProtoReflect.Descriptor instead.
 func (*RebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RebalanceResponse) GetLeadersMoved() uint32 {
@@ -2276,7 +2683,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[29]
+	mi := &file_weft_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2288,7 +2695,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[29]
+	mi := &file_weft_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2301,7 +2708,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -2314,7 +2721,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[30]
+	mi := &file_weft_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2326,7 +2733,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[30]
+	mi := &file_weft_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2339,7 +2746,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FinalizeUpgradeResponse) GetFeatureLevel() uint32 {
@@ -2359,7 +2766,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[31]
+	mi := &file_weft_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2371,7 +2778,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[31]
+	mi := &file_weft_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2384,7 +2791,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -2402,7 +2809,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[32]
+	mi := &file_weft_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2414,7 +2821,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[32]
+	mi := &file_weft_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2427,7 +2834,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 type WatchMembersRequest struct {
@@ -2441,7 +2848,7 @@ type WatchMembersRequest struct {
 
 func (x *WatchMembersRequest) Reset() {
 	*x = WatchMembersRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[33]
+	mi := &file_weft_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2453,7 +2860,7 @@ func (x *WatchMembersRequest) String() string {
 func (*WatchMembersRequest) ProtoMessage() {}
 
 func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[33]
+	mi := &file_weft_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2466,7 +2873,7 @@ func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersRequest.ProtoReflect.Descriptor instead.
 func (*WatchMembersRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *WatchMembersRequest) GetHeartbeatMs() uint32 {
@@ -2490,7 +2897,7 @@ type WatchMembersResponse struct {
 
 func (x *WatchMembersResponse) Reset() {
 	*x = WatchMembersResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[34]
+	mi := &file_weft_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2502,7 +2909,7 @@ func (x *WatchMembersResponse) String() string {
 func (*WatchMembersResponse) ProtoMessage() {}
 
 func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[34]
+	mi := &file_weft_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2515,7 +2922,7 @@ func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersResponse.ProtoReflect.Descriptor instead.
 func (*WatchMembersResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WatchMembersResponse) GetMembers() []*Member {
@@ -2555,7 +2962,7 @@ type ListDecisionsRequest struct {
 
 func (x *ListDecisionsRequest) Reset() {
 	*x = ListDecisionsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[35]
+	mi := &file_weft_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2567,7 +2974,7 @@ func (x *ListDecisionsRequest) String() string {
 func (*ListDecisionsRequest) ProtoMessage() {}
 
 func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[35]
+	mi := &file_weft_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2580,7 +2987,7 @@ func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListDecisionsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListDecisionsRequest) GetAbout() string {
@@ -2618,7 +3025,7 @@ type ListDecisionsResponse struct {
 
 func (x *ListDecisionsResponse) Reset() {
 	*x = ListDecisionsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[36]
+	mi := &file_weft_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2630,7 +3037,7 @@ func (x *ListDecisionsResponse) String() string {
 func (*ListDecisionsResponse) ProtoMessage() {}
 
 func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[36]
+	mi := &file_weft_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2643,7 +3050,7 @@ func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListDecisionsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListDecisionsResponse) GetNow() []string {
@@ -2692,7 +3099,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[37]
+	mi := &file_weft_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2704,7 +3111,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[37]
+	mi := &file_weft_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2717,7 +3124,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Decision) GetAtMs() int64 {
@@ -2791,7 +3198,7 @@ type GetVersionRequest struct {
 
 func (x *GetVersionRequest) Reset() {
 	*x = GetVersionRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[38]
+	mi := &file_weft_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2803,7 +3210,7 @@ func (x *GetVersionRequest) String() string {
 func (*GetVersionRequest) ProtoMessage() {}
 
 func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[38]
+	mi := &file_weft_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2816,7 +3223,7 @@ func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 type Version struct {
@@ -2831,7 +3238,7 @@ type Version struct {
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[39]
+	mi := &file_weft_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2843,7 +3250,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[39]
+	mi := &file_weft_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2856,7 +3263,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Version) GetVersion() string {
@@ -2916,7 +3323,7 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x12ListMembersRequest\"@\n" +
 	"\x13ListMembersResponse\x12)\n" +
 	"\amembers\x18\x01 \x03(\v2\x0f.weft.v1.MemberR\amembers\"\x12\n" +
-	"\x10GetStatusRequest\"\x84\b\n" +
+	"\x10GetStatusRequest\"\xcd\b\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x12\x12\n" +
@@ -2942,7 +3349,10 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x05moves\x18( \x01(\v2\x15.weft.v1.MoveProgressR\x05moves\x128\n" +
 	"\tplacement\x18) \x01(\v2\x1a.weft.v1.PlacementSettingsR\tplacement\x12\x1a\n" +
 	"\bwarnings\x18* \x03(\tR\bwarnings\x122\n" +
-	"\x15shards_zone_dependent\x18+ \x01(\rR\x13shardsZoneDependent\x120\n" +
+	"\x15shards_zone_dependent\x18+ \x01(\rR\x13shardsZoneDependent\x12%\n" +
+	"\x0elast_backup_ms\x18\xca\x02 \x01(\x03R\flastBackupMs\x12 \n" +
+	"\vaudit_topic\x18\xcb\x02 \x01(\tR\n" +
+	"auditTopic\x120\n" +
 	"\amirrors\x18\xd4\x02 \x03(\v2\x15.weft.v1.MirrorStatusR\amirrors\x122\n" +
 	"\n" +
 	"write_mode\x18\xd5\x02 \x01(\x0e2\x12.weft.v1.WriteModeR\twriteMode\"*\n" +
@@ -2978,7 +3388,7 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\vbytes_total\x18\x05 \x01(\x04R\n" +
 	"bytesTotal\x12#\n" +
 	"\rdamaged_files\x18\x06 \x01(\rR\fdamagedFiles\x12)\n" +
-	"\x10unverified_files\x18\a \x01(\rR\x0funverifiedFiles\"\xa9\x03\n" +
+	"\x10unverified_files\x18\a \x01(\rR\x0funverifiedFiles\"\xa9\x04\n" +
 	"\fMirrorStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06source\x18\x02 \x01(\tR\x06source\x12*\n" +
@@ -2997,7 +3407,29 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"checkpoint\x12\x14\n" +
 	"\x05epoch\x18\v \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06holder\x18\f \x01(\x06R\x06holder\x126\n" +
-	"\tpromotion\x18\r \x01(\x0e2\x18.weft.v1.MirrorPromotionR\tpromotion\"T\n" +
+	"\tpromotion\x18\r \x01(\x0e2\x18.weft.v1.MirrorPromotionR\tpromotion\x12*\n" +
+	"\x05round\x18\x0e \x01(\v2\x14.weft.v1.MirrorRoundR\x05round\x12&\n" +
+	"\x04gaps\x18\x0f \x03(\v2\x12.weft.v1.MirrorGapR\x04gaps\x12*\n" +
+	"\x05fence\x18\x10 \x01(\x0e2\x14.weft.v1.MirrorFenceR\x05fence\"\x88\x02\n" +
+	"\vMirrorRound\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x15\n" +
+	"\x06cut_ms\x18\x02 \x01(\x03R\x05cutMs\x12H\n" +
+	"\x12partial_checkpoint\x18\x03 \x01(\v2\x19.weft.v1.MirrorCheckpointR\x11partialCheckpoint\x12%\n" +
+	"\x0etopics_current\x18\x04 \x01(\rR\rtopicsCurrent\x12%\n" +
+	"\x0etopics_missing\x18\x05 \x01(\rR\rtopicsMissing\x122\n" +
+	"\x06topics\x18\x06 \x03(\v2\x1a.weft.v1.MirrorTopicStatusR\x06topics\"\x89\x01\n" +
+	"\x11MirrorTopicStatus\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12/\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x19.weft.v1.MirrorTopicStateR\x05state\x12\x16\n" +
+	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x15\n" +
+	"\x06cut_ms\x18\x04 \x01(\x03R\x05cutMs\"\x9c\x01\n" +
+	"\tMirrorGap\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
+	"\tpartition\x18\x02 \x01(\rR\tpartition\x12!\n" +
+	"\fstart_offset\x18\x03 \x01(\x04R\vstartOffset\x12\x1d\n" +
+	"\n" +
+	"end_offset\x18\x04 \x01(\x04R\tendOffset\x12\x19\n" +
+	"\bfound_ms\x18\x05 \x01(\x03R\afoundMs\"T\n" +
 	"\x10MirrorCheckpoint\x12!\n" +
 	"\ffirst_offset\x18\x01 \x01(\x04R\vfirstOffset\x12\x1d\n" +
 	"\n" +
@@ -3099,18 +3531,30 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x16WRITE_MODE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13WRITE_MODE_DRAINING\x10\x01\x12\x18\n" +
 	"\x14WRITE_MODE_READ_ONLY\x10\x02\x12\x15\n" +
-	"\x11WRITE_MODE_SEALED\x10\x03*\x9a\x01\n" +
+	"\x11WRITE_MODE_SEALED\x10\x03*\xd7\x01\n" +
+	"\x10MirrorTopicState\x12\"\n" +
+	"\x1eMIRROR_TOPIC_STATE_UNSPECIFIED\x10\x00\x12\x1e\n" +
+	"\x1aMIRROR_TOPIC_STATE_FAILING\x10\x01\x12\x1f\n" +
+	"\x1bMIRROR_TOPIC_STATE_RETRYING\x10\x02\x12\x1e\n" +
+	"\x1aMIRROR_TOPIC_STATE_WAITING\x10\x03\x12\x1e\n" +
+	"\x1aMIRROR_TOPIC_STATE_COPYING\x10\x04\x12\x1e\n" +
+	"\x1aMIRROR_TOPIC_STATE_DELETED\x10\x05*\\\n" +
+	"\vMirrorFence\x12\x1c\n" +
+	"\x18MIRROR_FENCE_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14MIRROR_FENCE_PENDING\x10\x01\x12\x15\n" +
+	"\x11MIRROR_FENCE_DONE\x10\x02*\x9a\x01\n" +
 	"\vMirrorPhase\x12\x1c\n" +
 	"\x18MIRROR_PHASE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16MIRROR_PHASE_FOLLOWING\x10\x01\x12\x1a\n" +
 	"\x16MIRROR_PHASE_SWITCHING\x10\x02\x12\x1a\n" +
 	"\x16MIRROR_PHASE_PROMOTING\x10\x03\x12\x19\n" +
-	"\x15MIRROR_PHASE_PROMOTED\x10\x04*\x91\x01\n" +
+	"\x15MIRROR_PHASE_PROMOTED\x10\x04*\xb3\x01\n" +
 	"\x0fMirrorPromotion\x12 \n" +
 	"\x1cMIRROR_PROMOTION_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18MIRROR_PROMOTION_PLANNED\x10\x01\x12\x1d\n" +
 	"\x19MIRROR_PROMOTION_LAST_CUT\x10\x02\x12\x1f\n" +
-	"\x1bMIRROR_PROMOTION_ALL_EVENTS\x10\x032\xa0\t\n" +
+	"\x1bMIRROR_PROMOTION_ALL_EVENTS\x10\x03\x12 \n" +
+	"\x1cMIRROR_PROMOTION_PARTIAL_CUT\x10\x042\xa0\t\n" +
 	"\aCluster\x12H\n" +
 	"\vListMembers\x12\x1b.weft.v1.ListMembersRequest\x1a\x1c.weft.v1.ListMembersResponse\x12>\n" +
 	"\tGetStatus\x12\x19.weft.v1.GetStatusRequest\x1a\x16.weft.v1.ClusterStatus\x12N\n" +
@@ -3147,109 +3591,120 @@ func file_weft_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_weft_v1_cluster_proto_rawDescData
 }
 
-var file_weft_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
+var file_weft_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
+var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
 var file_weft_v1_cluster_proto_goTypes = []any{
 	(MemberState)(0),                // 0: weft.v1.MemberState
 	(WriteMode)(0),                  // 1: weft.v1.WriteMode
-	(MirrorPhase)(0),                // 2: weft.v1.MirrorPhase
-	(MirrorPromotion)(0),            // 3: weft.v1.MirrorPromotion
-	(*Member)(nil),                  // 4: weft.v1.Member
-	(*ListMembersRequest)(nil),      // 5: weft.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),     // 6: weft.v1.ListMembersResponse
-	(*GetStatusRequest)(nil),        // 7: weft.v1.GetStatusRequest
-	(*ClusterStatus)(nil),           // 8: weft.v1.ClusterStatus
-	(*CheckNodeStopRequest)(nil),    // 9: weft.v1.CheckNodeStopRequest
-	(*CheckNodeStopResponse)(nil),   // 10: weft.v1.CheckNodeStopResponse
-	(*StartScrubRequest)(nil),       // 11: weft.v1.StartScrubRequest
-	(*StartScrubResponse)(nil),      // 12: weft.v1.StartScrubResponse
-	(*ListScrubsRequest)(nil),       // 13: weft.v1.ListScrubsRequest
-	(*ListScrubsResponse)(nil),      // 14: weft.v1.ListScrubsResponse
-	(*NodeScrub)(nil),               // 15: weft.v1.NodeScrub
-	(*ScrubPass)(nil),               // 16: weft.v1.ScrubPass
-	(*MirrorStatus)(nil),            // 17: weft.v1.MirrorStatus
-	(*MirrorCheckpoint)(nil),        // 18: weft.v1.MirrorCheckpoint
-	(*PlacementSettings)(nil),       // 19: weft.v1.PlacementSettings
-	(*MoveProgress)(nil),            // 20: weft.v1.MoveProgress
-	(*MoveReplicaRequest)(nil),      // 21: weft.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 22: weft.v1.MoveReplicaResponse
-	(*ReachedLimit)(nil),            // 23: weft.v1.ReachedLimit
-	(*ListShardsRequest)(nil),       // 24: weft.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),      // 25: weft.v1.ListShardsResponse
-	(*Shard)(nil),                   // 26: weft.v1.Shard
-	(*TransferShardRequest)(nil),    // 27: weft.v1.TransferShardRequest
-	(*TransferShardResponse)(nil),   // 28: weft.v1.TransferShardResponse
-	(*DrainNodeRequest)(nil),        // 29: weft.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),       // 30: weft.v1.DrainNodeResponse
-	(*RebalanceRequest)(nil),        // 31: weft.v1.RebalanceRequest
-	(*RebalanceResponse)(nil),       // 32: weft.v1.RebalanceResponse
-	(*FinalizeUpgradeRequest)(nil),  // 33: weft.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 34: weft.v1.FinalizeUpgradeResponse
-	(*RemoveNodeRequest)(nil),       // 35: weft.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),      // 36: weft.v1.RemoveNodeResponse
-	(*WatchMembersRequest)(nil),     // 37: weft.v1.WatchMembersRequest
-	(*WatchMembersResponse)(nil),    // 38: weft.v1.WatchMembersResponse
-	(*ListDecisionsRequest)(nil),    // 39: weft.v1.ListDecisionsRequest
-	(*ListDecisionsResponse)(nil),   // 40: weft.v1.ListDecisionsResponse
-	(*Decision)(nil),                // 41: weft.v1.Decision
-	(*GetVersionRequest)(nil),       // 42: weft.v1.GetVersionRequest
-	(*Version)(nil),                 // 43: weft.v1.Version
+	(MirrorTopicState)(0),           // 2: weft.v1.MirrorTopicState
+	(MirrorFence)(0),                // 3: weft.v1.MirrorFence
+	(MirrorPhase)(0),                // 4: weft.v1.MirrorPhase
+	(MirrorPromotion)(0),            // 5: weft.v1.MirrorPromotion
+	(*Member)(nil),                  // 6: weft.v1.Member
+	(*ListMembersRequest)(nil),      // 7: weft.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),     // 8: weft.v1.ListMembersResponse
+	(*GetStatusRequest)(nil),        // 9: weft.v1.GetStatusRequest
+	(*ClusterStatus)(nil),           // 10: weft.v1.ClusterStatus
+	(*CheckNodeStopRequest)(nil),    // 11: weft.v1.CheckNodeStopRequest
+	(*CheckNodeStopResponse)(nil),   // 12: weft.v1.CheckNodeStopResponse
+	(*StartScrubRequest)(nil),       // 13: weft.v1.StartScrubRequest
+	(*StartScrubResponse)(nil),      // 14: weft.v1.StartScrubResponse
+	(*ListScrubsRequest)(nil),       // 15: weft.v1.ListScrubsRequest
+	(*ListScrubsResponse)(nil),      // 16: weft.v1.ListScrubsResponse
+	(*NodeScrub)(nil),               // 17: weft.v1.NodeScrub
+	(*ScrubPass)(nil),               // 18: weft.v1.ScrubPass
+	(*MirrorStatus)(nil),            // 19: weft.v1.MirrorStatus
+	(*MirrorRound)(nil),             // 20: weft.v1.MirrorRound
+	(*MirrorTopicStatus)(nil),       // 21: weft.v1.MirrorTopicStatus
+	(*MirrorGap)(nil),               // 22: weft.v1.MirrorGap
+	(*MirrorCheckpoint)(nil),        // 23: weft.v1.MirrorCheckpoint
+	(*PlacementSettings)(nil),       // 24: weft.v1.PlacementSettings
+	(*MoveProgress)(nil),            // 25: weft.v1.MoveProgress
+	(*MoveReplicaRequest)(nil),      // 26: weft.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 27: weft.v1.MoveReplicaResponse
+	(*ReachedLimit)(nil),            // 28: weft.v1.ReachedLimit
+	(*ListShardsRequest)(nil),       // 29: weft.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),      // 30: weft.v1.ListShardsResponse
+	(*Shard)(nil),                   // 31: weft.v1.Shard
+	(*TransferShardRequest)(nil),    // 32: weft.v1.TransferShardRequest
+	(*TransferShardResponse)(nil),   // 33: weft.v1.TransferShardResponse
+	(*DrainNodeRequest)(nil),        // 34: weft.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),       // 35: weft.v1.DrainNodeResponse
+	(*RebalanceRequest)(nil),        // 36: weft.v1.RebalanceRequest
+	(*RebalanceResponse)(nil),       // 37: weft.v1.RebalanceResponse
+	(*FinalizeUpgradeRequest)(nil),  // 38: weft.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 39: weft.v1.FinalizeUpgradeResponse
+	(*RemoveNodeRequest)(nil),       // 40: weft.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),      // 41: weft.v1.RemoveNodeResponse
+	(*WatchMembersRequest)(nil),     // 42: weft.v1.WatchMembersRequest
+	(*WatchMembersResponse)(nil),    // 43: weft.v1.WatchMembersResponse
+	(*ListDecisionsRequest)(nil),    // 44: weft.v1.ListDecisionsRequest
+	(*ListDecisionsResponse)(nil),   // 45: weft.v1.ListDecisionsResponse
+	(*Decision)(nil),                // 46: weft.v1.Decision
+	(*GetVersionRequest)(nil),       // 47: weft.v1.GetVersionRequest
+	(*Version)(nil),                 // 48: weft.v1.Version
 }
 var file_weft_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: weft.v1.Member.state:type_name -> weft.v1.MemberState
-	4,  // 1: weft.v1.ListMembersResponse.members:type_name -> weft.v1.Member
-	23, // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
-	20, // 3: weft.v1.ClusterStatus.moves:type_name -> weft.v1.MoveProgress
-	19, // 4: weft.v1.ClusterStatus.placement:type_name -> weft.v1.PlacementSettings
-	17, // 5: weft.v1.ClusterStatus.mirrors:type_name -> weft.v1.MirrorStatus
+	6,  // 1: weft.v1.ListMembersResponse.members:type_name -> weft.v1.Member
+	28, // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
+	25, // 3: weft.v1.ClusterStatus.moves:type_name -> weft.v1.MoveProgress
+	24, // 4: weft.v1.ClusterStatus.placement:type_name -> weft.v1.PlacementSettings
+	19, // 5: weft.v1.ClusterStatus.mirrors:type_name -> weft.v1.MirrorStatus
 	1,  // 6: weft.v1.ClusterStatus.write_mode:type_name -> weft.v1.WriteMode
-	15, // 7: weft.v1.StartScrubResponse.nodes:type_name -> weft.v1.NodeScrub
-	15, // 8: weft.v1.ListScrubsResponse.nodes:type_name -> weft.v1.NodeScrub
-	16, // 9: weft.v1.NodeScrub.requested:type_name -> weft.v1.ScrubPass
-	16, // 10: weft.v1.NodeScrub.periodic:type_name -> weft.v1.ScrubPass
-	2,  // 11: weft.v1.MirrorStatus.phase:type_name -> weft.v1.MirrorPhase
-	18, // 12: weft.v1.MirrorStatus.checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	3,  // 13: weft.v1.MirrorStatus.promotion:type_name -> weft.v1.MirrorPromotion
-	26, // 14: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
-	4,  // 15: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
-	41, // 16: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
-	5,  // 17: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
-	7,  // 18: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
-	9,  // 19: weft.v1.Cluster.CheckNodeStop:input_type -> weft.v1.CheckNodeStopRequest
-	24, // 20: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
-	27, // 21: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
-	21, // 22: weft.v1.Cluster.MoveReplica:input_type -> weft.v1.MoveReplicaRequest
-	19, // 23: weft.v1.Cluster.ConfigurePlacement:input_type -> weft.v1.PlacementSettings
-	29, // 24: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
-	35, // 25: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
-	31, // 26: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
-	11, // 27: weft.v1.Cluster.StartScrub:input_type -> weft.v1.StartScrubRequest
-	13, // 28: weft.v1.Cluster.ListScrubs:input_type -> weft.v1.ListScrubsRequest
-	33, // 29: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
-	37, // 30: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
-	39, // 31: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
-	42, // 32: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
-	6,  // 33: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
-	8,  // 34: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
-	10, // 35: weft.v1.Cluster.CheckNodeStop:output_type -> weft.v1.CheckNodeStopResponse
-	25, // 36: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
-	28, // 37: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
-	22, // 38: weft.v1.Cluster.MoveReplica:output_type -> weft.v1.MoveReplicaResponse
-	19, // 39: weft.v1.Cluster.ConfigurePlacement:output_type -> weft.v1.PlacementSettings
-	30, // 40: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
-	36, // 41: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
-	32, // 42: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
-	12, // 43: weft.v1.Cluster.StartScrub:output_type -> weft.v1.StartScrubResponse
-	14, // 44: weft.v1.Cluster.ListScrubs:output_type -> weft.v1.ListScrubsResponse
-	34, // 45: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
-	38, // 46: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
-	40, // 47: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
-	43, // 48: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
-	33, // [33:49] is the sub-list for method output_type
-	17, // [17:33] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	17, // 7: weft.v1.StartScrubResponse.nodes:type_name -> weft.v1.NodeScrub
+	17, // 8: weft.v1.ListScrubsResponse.nodes:type_name -> weft.v1.NodeScrub
+	18, // 9: weft.v1.NodeScrub.requested:type_name -> weft.v1.ScrubPass
+	18, // 10: weft.v1.NodeScrub.periodic:type_name -> weft.v1.ScrubPass
+	4,  // 11: weft.v1.MirrorStatus.phase:type_name -> weft.v1.MirrorPhase
+	23, // 12: weft.v1.MirrorStatus.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	5,  // 13: weft.v1.MirrorStatus.promotion:type_name -> weft.v1.MirrorPromotion
+	20, // 14: weft.v1.MirrorStatus.round:type_name -> weft.v1.MirrorRound
+	22, // 15: weft.v1.MirrorStatus.gaps:type_name -> weft.v1.MirrorGap
+	3,  // 16: weft.v1.MirrorStatus.fence:type_name -> weft.v1.MirrorFence
+	23, // 17: weft.v1.MirrorRound.partial_checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	21, // 18: weft.v1.MirrorRound.topics:type_name -> weft.v1.MirrorTopicStatus
+	2,  // 19: weft.v1.MirrorTopicStatus.state:type_name -> weft.v1.MirrorTopicState
+	31, // 20: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
+	6,  // 21: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
+	46, // 22: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
+	7,  // 23: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
+	9,  // 24: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
+	11, // 25: weft.v1.Cluster.CheckNodeStop:input_type -> weft.v1.CheckNodeStopRequest
+	29, // 26: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
+	32, // 27: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
+	26, // 28: weft.v1.Cluster.MoveReplica:input_type -> weft.v1.MoveReplicaRequest
+	24, // 29: weft.v1.Cluster.ConfigurePlacement:input_type -> weft.v1.PlacementSettings
+	34, // 30: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
+	40, // 31: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
+	36, // 32: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
+	13, // 33: weft.v1.Cluster.StartScrub:input_type -> weft.v1.StartScrubRequest
+	15, // 34: weft.v1.Cluster.ListScrubs:input_type -> weft.v1.ListScrubsRequest
+	38, // 35: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
+	42, // 36: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
+	44, // 37: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
+	47, // 38: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
+	8,  // 39: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
+	10, // 40: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
+	12, // 41: weft.v1.Cluster.CheckNodeStop:output_type -> weft.v1.CheckNodeStopResponse
+	30, // 42: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
+	33, // 43: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
+	27, // 44: weft.v1.Cluster.MoveReplica:output_type -> weft.v1.MoveReplicaResponse
+	24, // 45: weft.v1.Cluster.ConfigurePlacement:output_type -> weft.v1.PlacementSettings
+	35, // 46: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
+	41, // 47: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
+	37, // 48: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
+	14, // 49: weft.v1.Cluster.StartScrub:output_type -> weft.v1.StartScrubResponse
+	16, // 50: weft.v1.Cluster.ListScrubs:output_type -> weft.v1.ListScrubsResponse
+	39, // 51: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
+	43, // 52: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
+	45, // 53: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
+	48, // 54: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
+	39, // [39:55] is the sub-list for method output_type
+	23, // [23:39] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_cluster_proto_init() }
@@ -3257,14 +3712,14 @@ func file_weft_v1_cluster_proto_init() {
 	if File_weft_v1_cluster_proto != nil {
 		return
 	}
-	file_weft_v1_cluster_proto_msgTypes[15].OneofWrappers = []any{}
+	file_weft_v1_cluster_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_cluster_proto_rawDesc), len(file_weft_v1_cluster_proto_rawDesc)),
-			NumEnums:      4,
-			NumMessages:   40,
+			NumEnums:      6,
+			NumMessages:   43,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

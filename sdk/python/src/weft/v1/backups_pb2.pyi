@@ -828,6 +828,26 @@ class RestoreTokensResponse(google.protobuf.message.Message):
 global___RestoreTokensResponse = RestoreTokensResponse
 
 @typing.final
+class RecordBackupRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___RecordBackupRequest = RecordBackupRequest
+
+@typing.final
+class RecordBackupResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___RecordBackupResponse = RecordBackupResponse
+
+@typing.final
 class ChangeMirrorRequest(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
@@ -842,6 +862,10 @@ class ChangeMirrorRequest(google.protobuf.message.Message):
     PUT_SCHEDULE_FIELD_NUMBER: builtins.int
     FINISH_FIELD_NUMBER: builtins.int
     DELETE_FIELD_NUMBER: builtins.int
+    RENAME_TOPIC_FIELD_NUMBER: builtins.int
+    RECORD_GAP_FIELD_NUMBER: builtins.int
+    PROMOTE_WITH_FENCE_FIELD_NUMBER: builtins.int
+    CONFIRM_FENCE_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The mirror's name: 1 to 64 characters from `a-z A-Z 0-9 . _ -`."""
     holder: builtins.int
@@ -854,6 +878,10 @@ class ChangeMirrorRequest(google.protobuf.message.Message):
     """Completes a promotion, which makes the topics writable."""
     delete: builtins.bool
     """Deletes the mirror. If the value is true, also its read-only topics. Otherwise it must not have any."""
+    promote_with_fence: weft.v1.cluster_pb2.MirrorPromotion.ValueType
+    """Like `promote`, and makes the fence pending. Also possible after a promotion."""
+    confirm_fence: builtins.bool
+    """Records that the source of a pending fence is read-only."""
     @property
     def attach(self) -> global___AttachMirror: ...
     @property
@@ -870,6 +898,14 @@ class ChangeMirrorRequest(google.protobuf.message.Message):
     def put_schedule(self) -> global___MirroredSchedule:
         """During a promotion, creates a schedule with its original times."""
 
+    @property
+    def rename_topic(self) -> global___MirroredName:
+        """The changes below require feature level 6."""
+
+    @property
+    def record_gap(self) -> weft.v1.cluster_pb2.MirrorGap:
+        """Adds to `MirrorStatus.gaps`. A gap that overlaps or adjoins a listed one extends it."""
+
     def __init__(
         self,
         *,
@@ -884,10 +920,14 @@ class ChangeMirrorRequest(google.protobuf.message.Message):
         put_schedule: global___MirroredSchedule | None = ...,
         finish: builtins.bool = ...,
         delete: builtins.bool = ...,
+        rename_topic: global___MirroredName | None = ...,
+        record_gap: weft.v1.cluster_pb2.MirrorGap | None = ...,
+        promote_with_fence: weft.v1.cluster_pb2.MirrorPromotion.ValueType = ...,
+        confirm_fence: builtins.bool = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["attach", b"attach", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "delete", b"delete", "finish", b"finish", "promote", b"promote", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "report", b"report"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["attach", b"attach", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "delete", b"delete", "finish", b"finish", "holder", b"holder", "name", b"name", "promote", b"promote", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "report", b"report"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["change", b"change"]) -> typing.Literal["attach", "report", "put_topic", "cancel_switch", "promote", "begin_history", "put_schedule", "finish", "delete"] | None: ...
+    def HasField(self, field_name: typing.Literal["attach", b"attach", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "confirm_fence", b"confirm_fence", "delete", b"delete", "finish", b"finish", "promote", b"promote", "promote_with_fence", b"promote_with_fence", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "record_gap", b"record_gap", "rename_topic", b"rename_topic", "report", b"report"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["attach", b"attach", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "confirm_fence", b"confirm_fence", "delete", b"delete", "finish", b"finish", "holder", b"holder", "name", b"name", "promote", b"promote", "promote_with_fence", b"promote_with_fence", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "record_gap", b"record_gap", "rename_topic", b"rename_topic", "report", b"report"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["change", b"change"]) -> typing.Literal["attach", "report", "put_topic", "cancel_switch", "promote", "begin_history", "put_schedule", "finish", "delete", "rename_topic", "record_gap", "promote_with_fence", "confirm_fence"] | None: ...
 
 global___ChangeMirrorRequest = ChangeMirrorRequest
 
@@ -953,6 +993,7 @@ class MirrorReport(google.protobuf.message.Message):
     CHECKPOINT_FIELD_NUMBER: builtins.int
     EPOCH_FIELD_NUMBER: builtins.int
     AGE_MS_FIELD_NUMBER: builtins.int
+    ROUND_FIELD_NUMBER: builtins.int
     problem: builtins.str
     """See `MirrorStatus`."""
     is_stopped: builtins.bool
@@ -962,6 +1003,10 @@ class MirrorReport(google.protobuf.message.Message):
     def checkpoint(self) -> weft.v1.cluster_pb2.MirrorCheckpoint:
         """A new checkpoint, the epoch in which it was written, and the age of its cut in milliseconds."""
 
+    @property
+    def round(self) -> weft.v1.cluster_pb2.MirrorRound:
+        """The round that has ended in that epoch. Requires feature level 6."""
+
     def __init__(
         self,
         *,
@@ -970,11 +1015,33 @@ class MirrorReport(google.protobuf.message.Message):
         checkpoint: weft.v1.cluster_pb2.MirrorCheckpoint | None = ...,
         epoch: builtins.int = ...,
         age_ms: builtins.int = ...,
+        round: weft.v1.cluster_pb2.MirrorRound | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["checkpoint", b"checkpoint"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["age_ms", b"age_ms", "checkpoint", b"checkpoint", "epoch", b"epoch", "is_stopped", b"is_stopped", "problem", b"problem"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["checkpoint", b"checkpoint", "round", b"round"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["age_ms", b"age_ms", "checkpoint", b"checkpoint", "epoch", b"epoch", "is_stopped", b"is_stopped", "problem", b"problem", "round", b"round"]) -> None: ...
 
 global___MirrorReport = MirrorReport
+
+@typing.final
+class MirroredName(google.protobuf.message.Message):
+    """Renames a mirrored topic within its namespace. A topic that is set aside has the name `_weft.deleted.ID.NAME`."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    NAME_FIELD_NUMBER: builtins.int
+    topic: builtins.int
+    name: builtins.str
+    """If empty, the topic is set aside. Otherwise, another topic of the mirror that has this name is."""
+    def __init__(
+        self,
+        *,
+        topic: builtins.int = ...,
+        name: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["name", b"name", "topic", b"topic"]) -> None: ...
+
+global___MirroredName = MirroredName
 
 @typing.final
 class MirroredTopic(google.protobuf.message.Message):

@@ -61,6 +61,11 @@ class BackupsStub(object):
                 request_serializer=weft_dot_v1_dot_backups__pb2.SavedTokens.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_backups__pb2.RestoreTokensResponse.FromString,
                 )
+        self.RecordBackup = channel.unary_unary(
+                '/weft.v1.Backups/RecordBackup',
+                request_serializer=weft_dot_v1_dot_backups__pb2.RecordBackupRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.RecordBackupResponse.FromString,
+                )
         self.ChangeMirror = channel.unary_unary(
                 '/weft.v1.Backups/ChangeMirror',
                 request_serializer=weft_dot_v1_dot_backups__pb2.ChangeMirrorRequest.SerializeToString,
@@ -156,6 +161,13 @@ class BackupsServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RecordBackup(self, request, context):
+        """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ChangeMirror(self, request, context):
         """Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
         PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
@@ -226,6 +238,11 @@ def add_BackupsServicer_to_server(servicer, server):
                     servicer.RestoreTokens,
                     request_deserializer=weft_dot_v1_dot_backups__pb2.SavedTokens.FromString,
                     response_serializer=weft_dot_v1_dot_backups__pb2.RestoreTokensResponse.SerializeToString,
+            ),
+            'RecordBackup': grpc.unary_unary_rpc_method_handler(
+                    servicer.RecordBackup,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.RecordBackupRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.RecordBackupResponse.SerializeToString,
             ),
             'ChangeMirror': grpc.unary_unary_rpc_method_handler(
                     servicer.ChangeMirror,
@@ -404,6 +421,23 @@ class Backups(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/RestoreTokens',
             weft_dot_v1_dot_backups__pb2.SavedTokens.SerializeToString,
             weft_dot_v1_dot_backups__pb2.RestoreTokensResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RecordBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/RecordBackup',
+            weft_dot_v1_dot_backups__pb2.RecordBackupRequest.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.RecordBackupResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

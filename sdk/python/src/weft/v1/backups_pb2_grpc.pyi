@@ -94,6 +94,12 @@ class BackupsStub:
     most 100 of each.
     """
 
+    RecordBackup: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.RecordBackupRequest,
+        weft.v1.backups_pb2.RecordBackupResponse,
+    ]
+    """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6."""
+
     ChangeMirror: grpc.UnaryUnaryMultiCallable[
         weft.v1.backups_pb2.ChangeMirrorRequest,
         weft.v1.backups_pb2.ChangeMirrorResponse,
@@ -191,6 +197,12 @@ class BackupsAsyncStub:
     """Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
     most 100 of each.
     """
+
+    RecordBackup: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.RecordBackupRequest,
+        weft.v1.backups_pb2.RecordBackupResponse,
+    ]
+    """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6."""
 
     ChangeMirror: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.backups_pb2.ChangeMirrorRequest,
@@ -307,6 +319,14 @@ class BackupsServicer(metaclass=abc.ABCMeta):
         """Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent. A request can have at
         most 100 of each.
         """
+
+    @abc.abstractmethod
+    def RecordBackup(
+        self,
+        request: weft.v1.backups_pb2.RecordBackupRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.RecordBackupResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RecordBackupResponse]]:
+        """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6."""
 
     @abc.abstractmethod
     def ChangeMirror(

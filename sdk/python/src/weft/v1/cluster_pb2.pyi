@@ -74,6 +74,64 @@ WRITE_MODE_SEALED: WriteMode.ValueType  # 3
 """Acks, commits and changes to topics, groups, schemas and schedules are rejected."""
 global___WriteMode = WriteMode
 
+class _MirrorTopicState:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _MirrorTopicStateEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_MirrorTopicState.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    MIRROR_TOPIC_STATE_UNSPECIFIED: _MirrorTopicState.ValueType  # 0
+    MIRROR_TOPIC_STATE_FAILING: _MirrorTopicState.ValueType  # 1
+    """The topic needs an operator."""
+    MIRROR_TOPIC_STATE_RETRYING: _MirrorTopicState.ValueType  # 2
+    """The topic was unavailable or changed during the copy, so it needs another cut."""
+    MIRROR_TOPIC_STATE_WAITING: _MirrorTopicState.ValueType  # 3
+    """An open Kafka transaction hides events of the cut."""
+    MIRROR_TOPIC_STATE_COPYING: _MirrorTopicState.ValueType  # 4
+    """The topic's backlog takes more than one round."""
+    MIRROR_TOPIC_STATE_DELETED: _MirrorTopicState.ValueType  # 5
+    """The source no longer has the topic. This does not make a cut partial."""
+
+class MirrorTopicState(_MirrorTopicState, metaclass=_MirrorTopicStateEnumTypeWrapper):
+    """Why a cut lacks a topic."""
+
+MIRROR_TOPIC_STATE_UNSPECIFIED: MirrorTopicState.ValueType  # 0
+MIRROR_TOPIC_STATE_FAILING: MirrorTopicState.ValueType  # 1
+"""The topic needs an operator."""
+MIRROR_TOPIC_STATE_RETRYING: MirrorTopicState.ValueType  # 2
+"""The topic was unavailable or changed during the copy, so it needs another cut."""
+MIRROR_TOPIC_STATE_WAITING: MirrorTopicState.ValueType  # 3
+"""An open Kafka transaction hides events of the cut."""
+MIRROR_TOPIC_STATE_COPYING: MirrorTopicState.ValueType  # 4
+"""The topic's backlog takes more than one round."""
+MIRROR_TOPIC_STATE_DELETED: MirrorTopicState.ValueType  # 5
+"""The source no longer has the topic. This does not make a cut partial."""
+global___MirrorTopicState = MirrorTopicState
+
+class _MirrorFence:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _MirrorFenceEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_MirrorFence.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    MIRROR_FENCE_UNSPECIFIED: _MirrorFence.ValueType  # 0
+    """The promotion leaves the source alone."""
+    MIRROR_FENCE_PENDING: _MirrorFence.ValueType  # 1
+    """The mirror's process has not reached the source yet."""
+    MIRROR_FENCE_DONE: _MirrorFence.ValueType  # 2
+    """All shards of the source have stopped accepting writes."""
+
+class MirrorFence(_MirrorFence, metaclass=_MirrorFenceEnumTypeWrapper):
+    """Whether an unplanned promotion makes its source read-only."""
+
+MIRROR_FENCE_UNSPECIFIED: MirrorFence.ValueType  # 0
+"""The promotion leaves the source alone."""
+MIRROR_FENCE_PENDING: MirrorFence.ValueType  # 1
+"""The mirror's process has not reached the source yet."""
+MIRROR_FENCE_DONE: MirrorFence.ValueType  # 2
+"""All shards of the source have stopped accepting writes."""
+global___MirrorFence = MirrorFence
+
 class _MirrorPhase:
     ValueType = typing.NewType("ValueType", builtins.int)
     V: typing_extensions.TypeAlias = ValueType
@@ -114,6 +172,10 @@ class _MirrorPromotionEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper
     """Events after the last checkpoint are discarded."""
     MIRROR_PROMOTION_ALL_EVENTS: _MirrorPromotion.ValueType  # 3
     """Events after the last checkpoint are kept."""
+    MIRROR_PROMOTION_PARTIAL_CUT: _MirrorPromotion.ValueType  # 4
+    """The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT. Requires
+    feature level 6.
+    """
 
 class MirrorPromotion(_MirrorPromotion, metaclass=_MirrorPromotionEnumTypeWrapper): ...
 
@@ -124,6 +186,10 @@ MIRROR_PROMOTION_LAST_CUT: MirrorPromotion.ValueType  # 2
 """Events after the last checkpoint are discarded."""
 MIRROR_PROMOTION_ALL_EVENTS: MirrorPromotion.ValueType  # 3
 """Events after the last checkpoint are kept."""
+MIRROR_PROMOTION_PARTIAL_CUT: MirrorPromotion.ValueType  # 4
+"""The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT. Requires
+feature level 6.
+"""
 global___MirrorPromotion = MirrorPromotion
 
 @typing.final
@@ -263,6 +329,8 @@ class ClusterStatus(google.protobuf.message.Message):
     PLACEMENT_FIELD_NUMBER: builtins.int
     WARNINGS_FIELD_NUMBER: builtins.int
     SHARDS_ZONE_DEPENDENT_FIELD_NUMBER: builtins.int
+    LAST_BACKUP_MS_FIELD_NUMBER: builtins.int
+    AUDIT_TOPIC_FIELD_NUMBER: builtins.int
     MIRRORS_FIELD_NUMBER: builtins.int
     WRITE_MODE_FIELD_NUMBER: builtins.int
     cluster_id: builtins.int
@@ -297,6 +365,10 @@ class ClusterStatus(google.protobuf.message.Message):
     """Number of voting replicas on live nodes that are not in sync with their leader."""
     shards_zone_dependent: builtins.int
     """Number of shards that have a majority of their replicas in one zone, although the cluster has enough zones."""
+    last_backup_ms: builtins.int
+    """When the last full backup was completed, as Unix time in milliseconds. 0 if none has been recorded."""
+    audit_topic: builtins.str
+    """The responding node's `access.audit_topic`, in the namespace "default". Empty if auditing is off."""
     write_mode: global___WriteMode.ValueType
     @property
     def problems(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
@@ -350,11 +422,13 @@ class ClusterStatus(google.protobuf.message.Message):
         placement: global___PlacementSettings | None = ...,
         warnings: collections.abc.Iterable[builtins.str] | None = ...,
         shards_zone_dependent: builtins.int = ...,
+        last_backup_ms: builtins.int = ...,
+        audit_topic: builtins.str = ...,
         mirrors: collections.abc.Iterable[global___MirrorStatus] | None = ...,
         write_mode: global___WriteMode.ValueType = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["moves", b"moves", "placement", b"placement"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "mirrors", b"mirrors", "moves", b"moves", "node", b"node", "placement", b"placement", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "shards_zone_dependent", b"shards_zone_dependent", "topics", b"topics", "warnings", b"warnings", "write_mode", b"write_mode"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["audit_topic", b"audit_topic", "blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "last_backup_ms", b"last_backup_ms", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "mirrors", b"mirrors", "moves", b"moves", "node", b"node", "placement", b"placement", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "shards_zone_dependent", b"shards_zone_dependent", "topics", b"topics", "warnings", b"warnings", "write_mode", b"write_mode"]) -> None: ...
 
 global___ClusterStatus = ClusterStatus
 
@@ -568,6 +642,9 @@ class MirrorStatus(google.protobuf.message.Message):
     EPOCH_FIELD_NUMBER: builtins.int
     HOLDER_FIELD_NUMBER: builtins.int
     PROMOTION_FIELD_NUMBER: builtins.int
+    ROUND_FIELD_NUMBER: builtins.int
+    GAPS_FIELD_NUMBER: builtins.int
+    FENCE_FIELD_NUMBER: builtins.int
     name: builtins.str
     source: builtins.str
     """The kind and ID of the source cluster, such as "weft:5904de866606ad00"."""
@@ -588,9 +665,21 @@ class MirrorStatus(google.protobuf.message.Message):
     holder: builtins.int
     """See `ChangeMirrorRequest.holder`. 0 if there is none."""
     promotion: global___MirrorPromotion.ValueType
+    fence: global___MirrorFence.ValueType
     @property
     def checkpoint(self) -> global___MirrorCheckpoint:
-        """Absent until the first copy is complete."""
+        """The last complete cut. Absent until the first copy is complete."""
+
+    @property
+    def round(self) -> global___MirrorRound:
+        """The fields below require feature level 6.
+
+        The state of the topics after the last round.
+        """
+
+    @property
+    def gaps(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MirrorGap]:
+        """The last 16 gaps, oldest first."""
 
     def __init__(
         self,
@@ -608,11 +697,115 @@ class MirrorStatus(google.protobuf.message.Message):
         epoch: builtins.int = ...,
         holder: builtins.int = ...,
         promotion: global___MirrorPromotion.ValueType = ...,
+        round: global___MirrorRound | None = ...,
+        gaps: collections.abc.Iterable[global___MirrorGap] | None = ...,
+        fence: global___MirrorFence.ValueType = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["checkpoint", b"checkpoint"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["checkpoint", b"checkpoint", "cut_ms", b"cut_ms", "epoch", b"epoch", "holder", b"holder", "is_stopped", b"is_stopped", "lag_ms", b"lag_ms", "name", b"name", "phase", b"phase", "problem", b"problem", "promotion", b"promotion", "reported_ms", b"reported_ms", "running", b"running", "source", b"source"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["checkpoint", b"checkpoint", "round", b"round"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["checkpoint", b"checkpoint", "cut_ms", b"cut_ms", "epoch", b"epoch", "fence", b"fence", "gaps", b"gaps", "holder", b"holder", "is_stopped", b"is_stopped", "lag_ms", b"lag_ms", "name", b"name", "phase", b"phase", "problem", b"problem", "promotion", b"promotion", "reported_ms", b"reported_ms", "round", b"round", "running", b"running", "source", b"source"]) -> None: ...
 
 global___MirrorStatus = MirrorStatus
+
+@typing.final
+class MirrorRound(google.protobuf.message.Message):
+    """The result of a mirror's attempt to copy one cut."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: builtins.int
+    CUT_MS_FIELD_NUMBER: builtins.int
+    PARTIAL_CHECKPOINT_FIELD_NUMBER: builtins.int
+    TOPICS_CURRENT_FIELD_NUMBER: builtins.int
+    TOPICS_MISSING_FIELD_NUMBER: builtins.int
+    TOPICS_FIELD_NUMBER: builtins.int
+    number: builtins.int
+    """Rises with each round of an epoch."""
+    cut_ms: builtins.int
+    """The time of the round's cut."""
+    topics_current: builtins.int
+    """The numbers of topics that the cut has and lacks."""
+    topics_missing: builtins.int
+    @property
+    def partial_checkpoint(self) -> global___MirrorCheckpoint:
+        """Set if that cut is partial, because some topics were not copied up to it."""
+
+    @property
+    def topics(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MirrorTopicStatus]:
+        """Up to 32 topics that the cut lacks or the source has deleted, the most urgent first."""
+
+    def __init__(
+        self,
+        *,
+        number: builtins.int = ...,
+        cut_ms: builtins.int = ...,
+        partial_checkpoint: global___MirrorCheckpoint | None = ...,
+        topics_current: builtins.int = ...,
+        topics_missing: builtins.int = ...,
+        topics: collections.abc.Iterable[global___MirrorTopicStatus] | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["partial_checkpoint", b"partial_checkpoint"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["cut_ms", b"cut_ms", "number", b"number", "partial_checkpoint", b"partial_checkpoint", "topics", b"topics", "topics_current", b"topics_current", "topics_missing", b"topics_missing"]) -> None: ...
+
+global___MirrorRound = MirrorRound
+
+@typing.final
+class MirrorTopicStatus(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    STATE_FIELD_NUMBER: builtins.int
+    DETAIL_FIELD_NUMBER: builtins.int
+    CUT_MS_FIELD_NUMBER: builtins.int
+    topic: builtins.str
+    """As `NAMESPACE/NAME`."""
+    state: global___MirrorTopicState.ValueType
+    detail: builtins.str
+    """The cause and any remedy, as human-readable text."""
+    cut_ms: builtins.int
+    """The time of the last cut that had the topic, or 0 if none had."""
+    def __init__(
+        self,
+        *,
+        topic: builtins.str = ...,
+        state: global___MirrorTopicState.ValueType = ...,
+        detail: builtins.str = ...,
+        cut_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cut_ms", b"cut_ms", "detail", b"detail", "state", b"state", "topic", b"topic"]) -> None: ...
+
+global___MirrorTopicStatus = MirrorTopicStatus
+
+@typing.final
+class MirrorGap(google.protobuf.message.Message):
+    """Events that the source deleted before a mirror had copied them."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    PARTITION_FIELD_NUMBER: builtins.int
+    START_OFFSET_FIELD_NUMBER: builtins.int
+    END_OFFSET_FIELD_NUMBER: builtins.int
+    FOUND_MS_FIELD_NUMBER: builtins.int
+    topic: builtins.str
+    """As `NAMESPACE/NAME`."""
+    partition: builtins.int
+    start_offset: builtins.int
+    """The first missed offset, and the offset after the last."""
+    end_offset: builtins.int
+    found_ms: builtins.int
+    """When the mirror found the gap."""
+    def __init__(
+        self,
+        *,
+        topic: builtins.str = ...,
+        partition: builtins.int = ...,
+        start_offset: builtins.int = ...,
+        end_offset: builtins.int = ...,
+        found_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["end_offset", b"end_offset", "found_ms", b"found_ms", "partition", b"partition", "start_offset", b"start_offset", "topic", b"topic"]) -> None: ...
+
+global___MirrorGap = MirrorGap
 
 @typing.final
 class MirrorCheckpoint(google.protobuf.message.Message):

@@ -4,7 +4,7 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { MirrorCheckpoint, MirrorPromotion, MirrorStatus, WriteMode } from "./cluster_pb.js";
+import type { MirrorCheckpoint, MirrorGap, MirrorPromotion, MirrorRound, MirrorStatus, WriteMode } from "./cluster_pb.js";
 import { file_weft_v1_cluster } from "./cluster_pb.js";
 import type { GroupCursor, Partitioner, Retention, Topic } from "./events_pb.js";
 import { file_weft_v1_events } from "./events_pb.js";
@@ -16,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/backups.proto.
  */
 export const file_weft_v1_backups: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL2JhY2t1cHMucHJvdG8SB3dlZnQudjEiigEKFkV4cG9ydFBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhEKCXBhcnRpdGlvbhgDIAEoDRITCgtmcm9tX3RpY2tldBgEIAEoBBImCglzaW5jZV9jdXQYBSABKAsyEy53ZWZ0LnYxLkN1dFRpY2tldHMi+wMKD1BhcnRpdGlvbkV4cG9ydBIPCgdkZWxheWVkGAEgAygMEhgKC25leHRfdGlja2V0GAIgASgESACIAQESEgoKZW5kX29mZnNldBgDIAEoBBIyCgxyZWRlbGl2ZXJpZXMYBCADKAsyHC53ZWZ0LnYxLlBlbmRpbmdSZWRlbGl2ZXJpZXMSGAoQZm9ybWVyX3RvcGljX2lkcxgFIAMoDRIpCgloaXN0b3JpZXMYBiADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSOQoTdW5zZW50X2RlYWRfbGV0dGVycxgHIAMoCzIcLndlZnQudjEuUGVuZGluZ1JlZGVsaXZlcmllcxIXCg9jb21wYWN0ZWRfYmVsb3cYCCABKAQSSQoRZGVsaXZlcmVkX3RpY2tldHMYCSADKAsyLi53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydC5EZWxpdmVyZWRUaWNrZXRzRW50cnkSGAoQdG9tYnN0b25lc19iZWxvdxgKIAEoBBIUCgxvZmZzZXRfZmxvb3IYCyABKAQSGAoQaGFzX3JlcGxhY2VtZW50cxgMIAEoCBo3ChVEZWxpdmVyZWRUaWNrZXRzRW50cnkSCwoDa2V5GAEgASgEEg0KBXZhbHVlGAIgASgEOgI4AUIOCgxfbmV4dF90aWNrZXQiNQoTUGVuZGluZ1JlZGVsaXZlcmllcxINCgVncm91cBgBIAEoDRIPCgdvZmZzZXRzGAIgAygEIr8BChNSZXN0b3JlVG9waWNSZXF1ZXN0EgwKBG5hbWUYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhIKCnBhcnRpdGlvbnMYAyABKA0SFwoPZXZlbnRfYnl0ZXNfbWF4GAQgASgNEhIKCmZvcm1lcl9pZHMYBSADKA0SKQoLcGFydGl0aW9uZXIYBiABKA4yFC53ZWZ0LnYxLlBhcnRpdGlvbmVyEhsKEmVhcmxpZXJfcGFydGl0aW9ucxi+ASADKA0iIgoUUmVzdG9yZVRvcGljUmVzcG9uc2USCgoCaWQYASABKA0imwEKF1Jlc3RvcmVQYXJ0aXRpb25SZXF1ZXN0Eg0KBXRvcGljGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIRCglwYXJ0aXRpb24YAyABKA0SJAoFY2h1bmsYBCABKAsyFS53ZWZ0LnYxLlJlc3RvcmVDaHVuaxIlCgV0aWNrcxgFIAEoCzIWLndlZnQudjEuUmVzdG9yZWRUaWNrcyJBCg1SZXN0b3JlZFRpY2tzEhAKCHNjaGVkdWxlGAEgASgJEg0KBXRpY2tzGAIgASgEEg8KB2xhc3RfbXMYAyABKAMiqgEKDFJlc3RvcmVDaHVuaxIOCgZzb3VyY2UYASABKAYSFAoMc3RhcnRfb2Zmc2V0GAIgASgEEg8KB2JhdGNoZXMYAyADKAwSDwoHZGVsYXllZBgEIAMoDBIXCg9kZWR1cF93aW5kb3dfbXMYBSABKA0SJQoJcmV0ZW50aW9uGAYgASgLMhIud2VmdC52MS5SZXRlbnRpb24SEgoKZW5kX29mZnNldBgHIAEoBCJkCg9SZXN0b3JlUHJvZ3Jlc3MSEgoKZW5kX29mZnNldBgBIAEoBBIPCgdkZWxheWVkGAIgASgEEiwKCG1pcnJvcmVkGAMgASgLMhoud2VmdC52MS5NaXJyb3JlZFBhcnRpdGlvbiIhCg5UYWtlQ3V0UmVxdWVzdBIPCgdob2xkX21zGAEgASgNImMKA0N1dBIKCgJpZBgBIAEoBhIOCgZzaGFyZHMYAiADKA0SFAoMZ3JvdXBfaWRfbWF4GAMgASgNEhYKDnJlZ2lzdHJ5X2luZGV4GAQgASgEEhIKCmNsdXN0ZXJfaWQYBSABKAYiOQoOUmVhZEN1dFJlcXVlc3QSCgoCaWQYASABKAYSDQoFc2hhcmQYAiABKA0SDAoEcGFnZRgDIAEoDSLXAQoHQ3V0UGFnZRIpCgpwYXJ0aXRpb25zGAEgAygLMhUud2VmdC52MS5DdXRQYXJ0aXRpb24SIwoHY3Vyc29ycxgCIAMoCzISLndlZnQudjEuQ3V0Q3Vyc29yEi4KDWthZmthX29mZnNldHMYAyADKAsyFy53ZWZ0LnYxLkN1dEthZmthT2Zmc2V0EhAKCGhhc19tb3JlGAQgASgIEicKCXNjaGVkdWxlcxgFIAMoCzIULndlZnQudjEuQ3V0U2NoZWR1bGUSEQoJaXNfc2VhbGVkGAYgASgIInQKC0N1dFNjaGVkdWxlEgoKAmlkGAEgASgNEg0KBXRvcGljGAIgASgNEhEKCXBhcnRpdGlvbhgDIAEoDRIlCgV0aWNrcxgEIAEoCzIWLndlZnQudjEuUmVzdG9yZWRUaWNrcxIQCghzaW5jZV9tcxgFIAEoAyKuAgoMQ3V0UGFydGl0aW9uEg0KBXRvcGljGAEgASgNEhEKCXBhcnRpdGlvbhgCIAEoDRIUCgxzdGFydF9vZmZzZXQYAyABKAQSEgoKZW5kX29mZnNldBgEIAEoBBJGChFvcGVuX3RyYW5zYWN0aW9ucxgFIAMoCzIrLndlZnQudjEuQ3V0UGFydGl0aW9uLk9wZW5UcmFuc2FjdGlvbnNFbnRyeRIkCgdkZWxheWVkGAYgASgLMhMud2VmdC52MS5DdXRUaWNrZXRzEhUKDWRlbGV0ZWRfYmVsb3cYByABKAQSFAoMb2Zmc2V0X2Zsb29yGAggASgEGjcKFU9wZW5UcmFuc2FjdGlvbnNFbnRyeRILCgNrZXkYASABKAQSDQoFdmFsdWUYAiABKAQ6AjgBIlEKCkN1dFRpY2tldHMSDQoFY291bnQYASABKAQSDAoEbmV4dBgCIAEoBBIXCgpsYXN0X2VuZGVkGAMgASgESACIAQFCDQoLX2xhc3RfZW5kZWQicwoJQ3V0Q3Vyc29yEg0KBWdyb3VwGAEgASgNEiQKBmN1cnNvchgCIAEoCzIULndlZnQudjEuR3JvdXBDdXJzb3ISFAoMcmVkZWxpdmVyaWVzGAMgAygEEhsKE3Vuc2VudF9kZWFkX2xldHRlcnMYBCADKAQiYwoOQ3V0S2Fma2FPZmZzZXQSDQoFZ3JvdXAYASABKAkSDQoFdG9waWMYAiABKA0SEQoJcGFydGl0aW9uGAMgASgNEg4KBm9mZnNldBgEIAEoBBIQCghtZXRhZGF0YRgFIAEoCSI3ChRIb2xkUmV0ZW50aW9uUmVxdWVzdBIOCgZob2xkZXIYASABKAYSDwoHcmVsZWFzZRgCIAEoCCIXChVIb2xkUmV0ZW50aW9uUmVzcG9uc2UiLAoNT2Zmc2V0SGlzdG9yeRINCgVmbG9vchgBIAEoBBIMCgRlbmRzGAIgAygEInIKF1Jlc3RvcmVIaXN0b3JpZXNSZXF1ZXN0Eg0KBXRvcGljGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRInCgdlYXJsaWVyGAMgAygLMhYud2VmdC52MS5PZmZzZXRIaXN0b3J5EgwKBGVuZHMYBCADKAQiGgoYUmVzdG9yZUhpc3Rvcmllc1Jlc3BvbnNlIhUKE0V4cG9ydFRva2Vuc1JlcXVlc3QiQwoLU2F2ZWRUb2tlbnMSIwoGdG9rZW5zGAEgAygLMhMud2VmdC52MS5TYXZlZFRva2VuEg8KB3Jldm9rZWQYAiADKAkiZgoKU2F2ZWRUb2tlbhIKCgJpZBgBIAEoCRIRCglwcmluY2lwYWwYAiABKAkSDgoGZ3JvdXBzGAMgAygJEhUKDXNlY3JldF9zaGEyNTYYBCABKAwSEgoKZXhwaXJlc19tcxgFIAEoAyIXChVSZXN0b3JlVG9rZW5zUmVzcG9uc2UijAMKE0NoYW5nZU1pcnJvclJlcXVlc3QSDAoEbmFtZRgBIAEoCRIOCgZob2xkZXIYAiABKAYSJwoGYXR0YWNoGAMgASgLMhUud2VmdC52MS5BdHRhY2hNaXJyb3JIABInCgZyZXBvcnQYBCABKAsyFS53ZWZ0LnYxLk1pcnJvclJlcG9ydEgAEisKCXB1dF90b3BpYxgFIAEoCzIWLndlZnQudjEuTWlycm9yZWRUb3BpY0gAEhcKDWNhbmNlbF9zd2l0Y2gYBiABKAhIABIrCgdwcm9tb3RlGAcgASgOMhgud2VmdC52MS5NaXJyb3JQcm9tb3Rpb25IABIxCg1iZWdpbl9oaXN0b3J5GAggASgLMhgud2VmdC52MS5NaXJyb3JlZEhpc3RvcnlIABIxCgxwdXRfc2NoZWR1bGUYCSABKAsyGS53ZWZ0LnYxLk1pcnJvcmVkU2NoZWR1bGVIABIQCgZmaW5pc2gYCiABKAhIABIQCgZkZWxldGUYCyABKAhIAEIICgZjaGFuZ2UiYgoUQ2hhbmdlTWlycm9yUmVzcG9uc2USJQoGbWlycm9yGAEgASgLMhUud2VmdC52MS5NaXJyb3JTdGF0dXMSDQoFdG9waWMYAiABKA0SFAoMb2Zmc2V0X2Zsb29yGAMgASgEIkUKDEF0dGFjaE1pcnJvchIOCgZzb3VyY2UYASABKAkSEgoKdGFrZXNfb3ZlchgCIAEoCBIRCglpc19zd2l0Y2gYAyABKAgigQEKDE1pcnJvclJlcG9ydBIPCgdwcm9ibGVtGAEgASgJEhIKCmlzX3N0b3BwZWQYAiABKAgSLQoKY2hlY2twb2ludBgDIAEoCzIZLndlZnQudjEuTWlycm9yQ2hlY2twb2ludBINCgVlcG9jaBgEIAEoBBIOCgZhZ2VfbXMYBSABKAQimAEKDU1pcnJvcmVkVG9waWMSIAoIc2V0dGluZ3MYASABKAsyDi53ZWZ0LnYxLlRvcGljEhAKCGlkZW50aXR5GAIgASgGEhIKCmZvcm1lcl9pZHMYAyADKA0SKQoJaGlzdG9yaWVzGAQgAygLMhYud2VmdC52MS5PZmZzZXRIaXN0b3J5EhQKDG9mZnNldF9mbG9vchgFIAEoBCI/Cg9NaXJyb3JlZEhpc3RvcnkSDQoFdG9waWMYASABKA0SDAoEZW5kcxgCIAMoBBIPCgdlbmRfbWF4GAMgASgEIlgKEE1pcnJvcmVkU2NoZWR1bGUSDQoFdG9waWMYASABKA0SIwoIc2NoZWR1bGUYAiABKAsyES53ZWZ0LnYxLlNjaGVkdWxlEhAKCHNpbmNlX21zGAMgASgDIqoBChZNaXJyb3JQYXJ0aXRpb25SZXF1ZXN0Eg0KBXRvcGljGAEgASgNEhEKCXBhcnRpdGlvbhgCIAEoDRIkCgVjaHVuaxgDIAEoCzIVLndlZnQudjEuUmVzdG9yZUNodW5rEiEKBHN0ZXAYBCABKAsyEy53ZWZ0LnYxLk1pcnJvclN0ZXASJQoFdGlja3MYBSABKAsyFi53ZWZ0LnYxLlJlc3RvcmVkVGlja3MikgEKCk1pcnJvclN0ZXASDQoFZXBvY2gYASABKAQSEwoLZnJvbV9vZmZzZXQYAiABKAQSEgoKZW5kX29mZnNldBgDIAEoBBITCgtzb3VyY2VfbWFyaxgEIAEoBBIlCgZib3VuZHMYBSABKAsyFS53ZWZ0LnYxLk1pcnJvckJvdW5kcxIQCghpc19maW5hbBgGIAEoCCLlAQoMTWlycm9yQm91bmRzEhQKDHN0YXJ0X29mZnNldBgBIAEoBBISCgplbmRfb2Zmc2V0GAIgASgEEkYKEW9wZW5fdHJhbnNhY3Rpb25zGAMgAygLMisud2VmdC52MS5NaXJyb3JCb3VuZHMuT3BlblRyYW5zYWN0aW9uc0VudHJ5EhkKDG9mZnNldF9mbG9vchgEIAEoBEgAiAEBGjcKFU9wZW5UcmFuc2FjdGlvbnNFbnRyeRILCgNrZXkYASABKAQSDQoFdmFsdWUYAiABKAQ6AjgBQg8KDV9vZmZzZXRfZmxvb3IijAEKEU1pcnJvcmVkUGFydGl0aW9uEg0KBWVwb2NoGAEgASgEEhUKDXZpc2libGVfYmVsb3cYAiABKAQSKgoKbGFzdF9ldmVudBgDIAEoCzIWLndlZnQudjEuTWlycm9yZWRFdmVudBITCgtzb3VyY2VfbWFyaxgEIAEoBBIQCghpc19maW5hbBgFIAEoCCJDCg1NaXJyb3JlZEV2ZW50Eg4KBm9mZnNldBgBIAEoBBINCgVlcG9jaBgCIAEoBBITCgtsb2dfdGltZV9tcxgDIAEoAyJdChNTZXRXcml0ZU1vZGVSZXF1ZXN0EiAKBG1vZGUYASABKA4yEi53ZWZ0LnYxLldyaXRlTW9kZRIkCglzd2l0Y2hfaWQYAiABKAsyES53ZWZ0LnYxLlN3aXRjaElkIkUKCFN3aXRjaElkEhoKEnN0YW5kYnlfY2x1c3Rlcl9pZBgBIAEoBhIOCgZtaXJyb3IYAiABKAkSDQoFZXBvY2gYAyABKAQiFgoUU2V0V3JpdGVNb2RlUmVzcG9uc2Uy+AYKB0JhY2t1cHMSTAoPRXhwb3J0UGFydGl0aW9uEh8ud2VmdC52MS5FeHBvcnRQYXJ0aXRpb25SZXF1ZXN0Ghgud2VmdC52MS5QYXJ0aXRpb25FeHBvcnQSSwoMUmVzdG9yZVRvcGljEhwud2VmdC52MS5SZXN0b3JlVG9waWNSZXF1ZXN0Gh0ud2VmdC52MS5SZXN0b3JlVG9waWNSZXNwb25zZRJOChBSZXN0b3JlUGFydGl0aW9uEiAud2VmdC52MS5SZXN0b3JlUGFydGl0aW9uUmVxdWVzdBoYLndlZnQudjEuUmVzdG9yZVByb2dyZXNzEjAKB1Rha2VDdXQSFy53ZWZ0LnYxLlRha2VDdXRSZXF1ZXN0Ggwud2VmdC52MS5DdXQSNAoHUmVhZEN1dBIXLndlZnQudjEuUmVhZEN1dFJlcXVlc3QaEC53ZWZ0LnYxLkN1dFBhZ2USTgoNSG9sZFJldGVudGlvbhIdLndlZnQudjEuSG9sZFJldGVudGlvblJlcXVlc3QaHi53ZWZ0LnYxLkhvbGRSZXRlbnRpb25SZXNwb25zZRJXChBSZXN0b3JlSGlzdG9yaWVzEiAud2VmdC52MS5SZXN0b3JlSGlzdG9yaWVzUmVxdWVzdBohLndlZnQudjEuUmVzdG9yZUhpc3Rvcmllc1Jlc3BvbnNlEkIKDEV4cG9ydFRva2VucxIcLndlZnQudjEuRXhwb3J0VG9rZW5zUmVxdWVzdBoULndlZnQudjEuU2F2ZWRUb2tlbnMSRQoNUmVzdG9yZVRva2VucxIULndlZnQudjEuU2F2ZWRUb2tlbnMaHi53ZWZ0LnYxLlJlc3RvcmVUb2tlbnNSZXNwb25zZRJLCgxDaGFuZ2VNaXJyb3ISHC53ZWZ0LnYxLkNoYW5nZU1pcnJvclJlcXVlc3QaHS53ZWZ0LnYxLkNoYW5nZU1pcnJvclJlc3BvbnNlEkwKD01pcnJvclBhcnRpdGlvbhIfLndlZnQudjEuTWlycm9yUGFydGl0aW9uUmVxdWVzdBoYLndlZnQudjEuUmVzdG9yZVByb2dyZXNzEksKDFNldFdyaXRlTW9kZRIcLndlZnQudjEuU2V0V3JpdGVNb2RlUmVxdWVzdBodLndlZnQudjEuU2V0V3JpdGVNb2RlUmVzcG9uc2VCMQoHd2VmdC52MUIMQmFja3Vwc1Byb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw", [file_weft_v1_cluster, file_weft_v1_events, file_weft_v1_schedules]);
+  fileDesc("ChV3ZWZ0L3YxL2JhY2t1cHMucHJvdG8SB3dlZnQudjEiigEKFkV4cG9ydFBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhEKCXBhcnRpdGlvbhgDIAEoDRITCgtmcm9tX3RpY2tldBgEIAEoBBImCglzaW5jZV9jdXQYBSABKAsyEy53ZWZ0LnYxLkN1dFRpY2tldHMi+wMKD1BhcnRpdGlvbkV4cG9ydBIPCgdkZWxheWVkGAEgAygMEhgKC25leHRfdGlja2V0GAIgASgESACIAQESEgoKZW5kX29mZnNldBgDIAEoBBIyCgxyZWRlbGl2ZXJpZXMYBCADKAsyHC53ZWZ0LnYxLlBlbmRpbmdSZWRlbGl2ZXJpZXMSGAoQZm9ybWVyX3RvcGljX2lkcxgFIAMoDRIpCgloaXN0b3JpZXMYBiADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSOQoTdW5zZW50X2RlYWRfbGV0dGVycxgHIAMoCzIcLndlZnQudjEuUGVuZGluZ1JlZGVsaXZlcmllcxIXCg9jb21wYWN0ZWRfYmVsb3cYCCABKAQSSQoRZGVsaXZlcmVkX3RpY2tldHMYCSADKAsyLi53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydC5EZWxpdmVyZWRUaWNrZXRzRW50cnkSGAoQdG9tYnN0b25lc19iZWxvdxgKIAEoBBIUCgxvZmZzZXRfZmxvb3IYCyABKAQSGAoQaGFzX3JlcGxhY2VtZW50cxgMIAEoCBo3ChVEZWxpdmVyZWRUaWNrZXRzRW50cnkSCwoDa2V5GAEgASgEEg0KBXZhbHVlGAIgASgEOgI4AUIOCgxfbmV4dF90aWNrZXQiNQoTUGVuZGluZ1JlZGVsaXZlcmllcxINCgVncm91cBgBIAEoDRIPCgdvZmZzZXRzGAIgAygEIr8BChNSZXN0b3JlVG9waWNSZXF1ZXN0EgwKBG5hbWUYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhIKCnBhcnRpdGlvbnMYAyABKA0SFwoPZXZlbnRfYnl0ZXNfbWF4GAQgASgNEhIKCmZvcm1lcl9pZHMYBSADKA0SKQoLcGFydGl0aW9uZXIYBiABKA4yFC53ZWZ0LnYxLlBhcnRpdGlvbmVyEhsKEmVhcmxpZXJfcGFydGl0aW9ucxi+ASADKA0iIgoUUmVzdG9yZVRvcGljUmVzcG9uc2USCgoCaWQYASABKA0imwEKF1Jlc3RvcmVQYXJ0aXRpb25SZXF1ZXN0Eg0KBXRvcGljGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIRCglwYXJ0aXRpb24YAyABKA0SJAoFY2h1bmsYBCABKAsyFS53ZWZ0LnYxLlJlc3RvcmVDaHVuaxIlCgV0aWNrcxgFIAEoCzIWLndlZnQudjEuUmVzdG9yZWRUaWNrcyJBCg1SZXN0b3JlZFRpY2tzEhAKCHNjaGVkdWxlGAEgASgJEg0KBXRpY2tzGAIgASgEEg8KB2xhc3RfbXMYAyABKAMiqgEKDFJlc3RvcmVDaHVuaxIOCgZzb3VyY2UYASABKAYSFAoMc3RhcnRfb2Zmc2V0GAIgASgEEg8KB2JhdGNoZXMYAyADKAwSDwoHZGVsYXllZBgEIAMoDBIXCg9kZWR1cF93aW5kb3dfbXMYBSABKA0SJQoJcmV0ZW50aW9uGAYgASgLMhIud2VmdC52MS5SZXRlbnRpb24SEgoKZW5kX29mZnNldBgHIAEoBCJkCg9SZXN0b3JlUHJvZ3Jlc3MSEgoKZW5kX29mZnNldBgBIAEoBBIPCgdkZWxheWVkGAIgASgEEiwKCG1pcnJvcmVkGAMgASgLMhoud2VmdC52MS5NaXJyb3JlZFBhcnRpdGlvbiIhCg5UYWtlQ3V0UmVxdWVzdBIPCgdob2xkX21zGAEgASgNImMKA0N1dBIKCgJpZBgBIAEoBhIOCgZzaGFyZHMYAiADKA0SFAoMZ3JvdXBfaWRfbWF4GAMgASgNEhYKDnJlZ2lzdHJ5X2luZGV4GAQgASgEEhIKCmNsdXN0ZXJfaWQYBSABKAYiOQoOUmVhZEN1dFJlcXVlc3QSCgoCaWQYASABKAYSDQoFc2hhcmQYAiABKA0SDAoEcGFnZRgDIAEoDSLXAQoHQ3V0UGFnZRIpCgpwYXJ0aXRpb25zGAEgAygLMhUud2VmdC52MS5DdXRQYXJ0aXRpb24SIwoHY3Vyc29ycxgCIAMoCzISLndlZnQudjEuQ3V0Q3Vyc29yEi4KDWthZmthX29mZnNldHMYAyADKAsyFy53ZWZ0LnYxLkN1dEthZmthT2Zmc2V0EhAKCGhhc19tb3JlGAQgASgIEicKCXNjaGVkdWxlcxgFIAMoCzIULndlZnQudjEuQ3V0U2NoZWR1bGUSEQoJaXNfc2VhbGVkGAYgASgIInQKC0N1dFNjaGVkdWxlEgoKAmlkGAEgASgNEg0KBXRvcGljGAIgASgNEhEKCXBhcnRpdGlvbhgDIAEoDRIlCgV0aWNrcxgEIAEoCzIWLndlZnQudjEuUmVzdG9yZWRUaWNrcxIQCghzaW5jZV9tcxgFIAEoAyKuAgoMQ3V0UGFydGl0aW9uEg0KBXRvcGljGAEgASgNEhEKCXBhcnRpdGlvbhgCIAEoDRIUCgxzdGFydF9vZmZzZXQYAyABKAQSEgoKZW5kX29mZnNldBgEIAEoBBJGChFvcGVuX3RyYW5zYWN0aW9ucxgFIAMoCzIrLndlZnQudjEuQ3V0UGFydGl0aW9uLk9wZW5UcmFuc2FjdGlvbnNFbnRyeRIkCgdkZWxheWVkGAYgASgLMhMud2VmdC52MS5DdXRUaWNrZXRzEhUKDWRlbGV0ZWRfYmVsb3cYByABKAQSFAoMb2Zmc2V0X2Zsb29yGAggASgEGjcKFU9wZW5UcmFuc2FjdGlvbnNFbnRyeRILCgNrZXkYASABKAQSDQoFdmFsdWUYAiABKAQ6AjgBIlEKCkN1dFRpY2tldHMSDQoFY291bnQYASABKAQSDAoEbmV4dBgCIAEoBBIXCgpsYXN0X2VuZGVkGAMgASgESACIAQFCDQoLX2xhc3RfZW5kZWQicwoJQ3V0Q3Vyc29yEg0KBWdyb3VwGAEgASgNEiQKBmN1cnNvchgCIAEoCzIULndlZnQudjEuR3JvdXBDdXJzb3ISFAoMcmVkZWxpdmVyaWVzGAMgAygEEhsKE3Vuc2VudF9kZWFkX2xldHRlcnMYBCADKAQiYwoOQ3V0S2Fma2FPZmZzZXQSDQoFZ3JvdXAYASABKAkSDQoFdG9waWMYAiABKA0SEQoJcGFydGl0aW9uGAMgASgNEg4KBm9mZnNldBgEIAEoBBIQCghtZXRhZGF0YRgFIAEoCSI3ChRIb2xkUmV0ZW50aW9uUmVxdWVzdBIOCgZob2xkZXIYASABKAYSDwoHcmVsZWFzZRgCIAEoCCIXChVIb2xkUmV0ZW50aW9uUmVzcG9uc2UiLAoNT2Zmc2V0SGlzdG9yeRINCgVmbG9vchgBIAEoBBIMCgRlbmRzGAIgAygEInIKF1Jlc3RvcmVIaXN0b3JpZXNSZXF1ZXN0Eg0KBXRvcGljGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRInCgdlYXJsaWVyGAMgAygLMhYud2VmdC52MS5PZmZzZXRIaXN0b3J5EgwKBGVuZHMYBCADKAQiGgoYUmVzdG9yZUhpc3Rvcmllc1Jlc3BvbnNlIhUKE0V4cG9ydFRva2Vuc1JlcXVlc3QiQwoLU2F2ZWRUb2tlbnMSIwoGdG9rZW5zGAEgAygLMhMud2VmdC52MS5TYXZlZFRva2VuEg8KB3Jldm9rZWQYAiADKAkiZgoKU2F2ZWRUb2tlbhIKCgJpZBgBIAEoCRIRCglwcmluY2lwYWwYAiABKAkSDgoGZ3JvdXBzGAMgAygJEhUKDXNlY3JldF9zaGEyNTYYBCABKAwSEgoKZXhwaXJlc19tcxgFIAEoAyIXChVSZXN0b3JlVG9rZW5zUmVzcG9uc2UiFQoTUmVjb3JkQmFja3VwUmVxdWVzdCIWChRSZWNvcmRCYWNrdXBSZXNwb25zZSK2BAoTQ2hhbmdlTWlycm9yUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmhvbGRlchgCIAEoBhInCgZhdHRhY2gYAyABKAsyFS53ZWZ0LnYxLkF0dGFjaE1pcnJvckgAEicKBnJlcG9ydBgEIAEoCzIVLndlZnQudjEuTWlycm9yUmVwb3J0SAASKwoJcHV0X3RvcGljGAUgASgLMhYud2VmdC52MS5NaXJyb3JlZFRvcGljSAASFwoNY2FuY2VsX3N3aXRjaBgGIAEoCEgAEisKB3Byb21vdGUYByABKA4yGC53ZWZ0LnYxLk1pcnJvclByb21vdGlvbkgAEjEKDWJlZ2luX2hpc3RvcnkYCCABKAsyGC53ZWZ0LnYxLk1pcnJvcmVkSGlzdG9yeUgAEjEKDHB1dF9zY2hlZHVsZRgJIAEoCzIZLndlZnQudjEuTWlycm9yZWRTY2hlZHVsZUgAEhAKBmZpbmlzaBgKIAEoCEgAEhAKBmRlbGV0ZRgLIAEoCEgAEi0KDHJlbmFtZV90b3BpYxgMIAEoCzIVLndlZnQudjEuTWlycm9yZWROYW1lSAASKAoKcmVjb3JkX2dhcBgNIAEoCzISLndlZnQudjEuTWlycm9yR2FwSAASNgoScHJvbW90ZV93aXRoX2ZlbmNlGA4gASgOMhgud2VmdC52MS5NaXJyb3JQcm9tb3Rpb25IABIXCg1jb25maXJtX2ZlbmNlGA8gASgISABCCAoGY2hhbmdlImIKFENoYW5nZU1pcnJvclJlc3BvbnNlEiUKBm1pcnJvchgBIAEoCzIVLndlZnQudjEuTWlycm9yU3RhdHVzEg0KBXRvcGljGAIgASgNEhQKDG9mZnNldF9mbG9vchgDIAEoBCJFCgxBdHRhY2hNaXJyb3ISDgoGc291cmNlGAEgASgJEhIKCnRha2VzX292ZXIYAiABKAgSEQoJaXNfc3dpdGNoGAMgASgIIqYBCgxNaXJyb3JSZXBvcnQSDwoHcHJvYmxlbRgBIAEoCRISCgppc19zdG9wcGVkGAIgASgIEi0KCmNoZWNrcG9pbnQYAyABKAsyGS53ZWZ0LnYxLk1pcnJvckNoZWNrcG9pbnQSDQoFZXBvY2gYBCABKAQSDgoGYWdlX21zGAUgASgEEiMKBXJvdW5kGAYgASgLMhQud2VmdC52MS5NaXJyb3JSb3VuZCIrCgxNaXJyb3JlZE5hbWUSDQoFdG9waWMYASABKA0SDAoEbmFtZRgCIAEoCSKYAQoNTWlycm9yZWRUb3BpYxIgCghzZXR0aW5ncxgBIAEoCzIOLndlZnQudjEuVG9waWMSEAoIaWRlbnRpdHkYAiABKAYSEgoKZm9ybWVyX2lkcxgDIAMoDRIpCgloaXN0b3JpZXMYBCADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSFAoMb2Zmc2V0X2Zsb29yGAUgASgEIj8KD01pcnJvcmVkSGlzdG9yeRINCgV0b3BpYxgBIAEoDRIMCgRlbmRzGAIgAygEEg8KB2VuZF9tYXgYAyABKAQiWAoQTWlycm9yZWRTY2hlZHVsZRINCgV0b3BpYxgBIAEoDRIjCghzY2hlZHVsZRgCIAEoCzIRLndlZnQudjEuU2NoZWR1bGUSEAoIc2luY2VfbXMYAyABKAMiqgEKFk1pcnJvclBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKA0SEQoJcGFydGl0aW9uGAIgASgNEiQKBWNodW5rGAMgASgLMhUud2VmdC52MS5SZXN0b3JlQ2h1bmsSIQoEc3RlcBgEIAEoCzITLndlZnQudjEuTWlycm9yU3RlcBIlCgV0aWNrcxgFIAEoCzIWLndlZnQudjEuUmVzdG9yZWRUaWNrcyKSAQoKTWlycm9yU3RlcBINCgVlcG9jaBgBIAEoBBITCgtmcm9tX29mZnNldBgCIAEoBBISCgplbmRfb2Zmc2V0GAMgASgEEhMKC3NvdXJjZV9tYXJrGAQgASgEEiUKBmJvdW5kcxgFIAEoCzIVLndlZnQudjEuTWlycm9yQm91bmRzEhAKCGlzX2ZpbmFsGAYgASgIIuUBCgxNaXJyb3JCb3VuZHMSFAoMc3RhcnRfb2Zmc2V0GAEgASgEEhIKCmVuZF9vZmZzZXQYAiABKAQSRgoRb3Blbl90cmFuc2FjdGlvbnMYAyADKAsyKy53ZWZ0LnYxLk1pcnJvckJvdW5kcy5PcGVuVHJhbnNhY3Rpb25zRW50cnkSGQoMb2Zmc2V0X2Zsb29yGAQgASgESACIAQEaNwoVT3BlblRyYW5zYWN0aW9uc0VudHJ5EgsKA2tleRgBIAEoBBINCgV2YWx1ZRgCIAEoBDoCOAFCDwoNX29mZnNldF9mbG9vciKMAQoRTWlycm9yZWRQYXJ0aXRpb24SDQoFZXBvY2gYASABKAQSFQoNdmlzaWJsZV9iZWxvdxgCIAEoBBIqCgpsYXN0X2V2ZW50GAMgASgLMhYud2VmdC52MS5NaXJyb3JlZEV2ZW50EhMKC3NvdXJjZV9tYXJrGAQgASgEEhAKCGlzX2ZpbmFsGAUgASgIIkMKDU1pcnJvcmVkRXZlbnQSDgoGb2Zmc2V0GAEgASgEEg0KBWVwb2NoGAIgASgEEhMKC2xvZ190aW1lX21zGAMgASgDIl0KE1NldFdyaXRlTW9kZVJlcXVlc3QSIAoEbW9kZRgBIAEoDjISLndlZnQudjEuV3JpdGVNb2RlEiQKCXN3aXRjaF9pZBgCIAEoCzIRLndlZnQudjEuU3dpdGNoSWQiRQoIU3dpdGNoSWQSGgoSc3RhbmRieV9jbHVzdGVyX2lkGAEgASgGEg4KBm1pcnJvchgCIAEoCRINCgVlcG9jaBgDIAEoBCIWChRTZXRXcml0ZU1vZGVSZXNwb25zZTLFBwoHQmFja3VwcxJMCg9FeHBvcnRQYXJ0aXRpb24SHy53ZWZ0LnYxLkV4cG9ydFBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydBJLCgxSZXN0b3JlVG9waWMSHC53ZWZ0LnYxLlJlc3RvcmVUb3BpY1JlcXVlc3QaHS53ZWZ0LnYxLlJlc3RvcmVUb3BpY1Jlc3BvbnNlEk4KEFJlc3RvcmVQYXJ0aXRpb24SIC53ZWZ0LnYxLlJlc3RvcmVQYXJ0aXRpb25SZXF1ZXN0Ghgud2VmdC52MS5SZXN0b3JlUHJvZ3Jlc3MSMAoHVGFrZUN1dBIXLndlZnQudjEuVGFrZUN1dFJlcXVlc3QaDC53ZWZ0LnYxLkN1dBI0CgdSZWFkQ3V0Ehcud2VmdC52MS5SZWFkQ3V0UmVxdWVzdBoQLndlZnQudjEuQ3V0UGFnZRJOCg1Ib2xkUmV0ZW50aW9uEh0ud2VmdC52MS5Ib2xkUmV0ZW50aW9uUmVxdWVzdBoeLndlZnQudjEuSG9sZFJldGVudGlvblJlc3BvbnNlElcKEFJlc3RvcmVIaXN0b3JpZXMSIC53ZWZ0LnYxLlJlc3RvcmVIaXN0b3JpZXNSZXF1ZXN0GiEud2VmdC52MS5SZXN0b3JlSGlzdG9yaWVzUmVzcG9uc2USQgoMRXhwb3J0VG9rZW5zEhwud2VmdC52MS5FeHBvcnRUb2tlbnNSZXF1ZXN0GhQud2VmdC52MS5TYXZlZFRva2VucxJFCg1SZXN0b3JlVG9rZW5zEhQud2VmdC52MS5TYXZlZFRva2VucxoeLndlZnQudjEuUmVzdG9yZVRva2Vuc1Jlc3BvbnNlEksKDFJlY29yZEJhY2t1cBIcLndlZnQudjEuUmVjb3JkQmFja3VwUmVxdWVzdBodLndlZnQudjEuUmVjb3JkQmFja3VwUmVzcG9uc2USSwoMQ2hhbmdlTWlycm9yEhwud2VmdC52MS5DaGFuZ2VNaXJyb3JSZXF1ZXN0Gh0ud2VmdC52MS5DaGFuZ2VNaXJyb3JSZXNwb25zZRJMCg9NaXJyb3JQYXJ0aXRpb24SHy53ZWZ0LnYxLk1pcnJvclBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlJlc3RvcmVQcm9ncmVzcxJLCgxTZXRXcml0ZU1vZGUSHC53ZWZ0LnYxLlNldFdyaXRlTW9kZVJlcXVlc3QaHS53ZWZ0LnYxLlNldFdyaXRlTW9kZVJlc3BvbnNlQjEKB3dlZnQudjFCDEJhY2t1cHNQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM", [file_weft_v1_cluster, file_weft_v1_events, file_weft_v1_schedules]);
 
 /**
  * @generated from message weft.v1.ExportPartitionRequest
@@ -995,6 +995,32 @@ export const RestoreTokensResponseSchema: GenMessage<RestoreTokensResponse> = /*
   messageDesc(file_weft_v1_backups, 26);
 
 /**
+ * @generated from message weft.v1.RecordBackupRequest
+ */
+export type RecordBackupRequest = Message<"weft.v1.RecordBackupRequest"> & {
+};
+
+/**
+ * Describes the message weft.v1.RecordBackupRequest.
+ * Use `create(RecordBackupRequestSchema)` to create a new message.
+ */
+export const RecordBackupRequestSchema: GenMessage<RecordBackupRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 27);
+
+/**
+ * @generated from message weft.v1.RecordBackupResponse
+ */
+export type RecordBackupResponse = Message<"weft.v1.RecordBackupResponse"> & {
+};
+
+/**
+ * Describes the message weft.v1.RecordBackupResponse.
+ * Use `create(RecordBackupResponseSchema)` to create a new message.
+ */
+export const RecordBackupResponseSchema: GenMessage<RecordBackupResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 28);
+
+/**
  * @generated from message weft.v1.ChangeMirrorRequest
  */
 export type ChangeMirrorRequest = Message<"weft.v1.ChangeMirrorRequest"> & {
@@ -1083,6 +1109,36 @@ export type ChangeMirrorRequest = Message<"weft.v1.ChangeMirrorRequest"> & {
      */
     value: boolean;
     case: "delete";
+  } | {
+    /**
+     * @generated from field: weft.v1.MirroredName rename_topic = 12;
+     */
+    value: MirroredName;
+    case: "renameTopic";
+  } | {
+    /**
+     * Adds to `MirrorStatus.gaps`. A gap that overlaps or adjoins a listed one extends it.
+     *
+     * @generated from field: weft.v1.MirrorGap record_gap = 13;
+     */
+    value: MirrorGap;
+    case: "recordGap";
+  } | {
+    /**
+     * Like `promote`, and makes the fence pending. Also possible after a promotion.
+     *
+     * @generated from field: weft.v1.MirrorPromotion promote_with_fence = 14;
+     */
+    value: MirrorPromotion;
+    case: "promoteWithFence";
+  } | {
+    /**
+     * Records that the source of a pending fence is read-only.
+     *
+     * @generated from field: bool confirm_fence = 15;
+     */
+    value: boolean;
+    case: "confirmFence";
   } | { case: undefined; value?: undefined };
 };
 
@@ -1091,7 +1147,7 @@ export type ChangeMirrorRequest = Message<"weft.v1.ChangeMirrorRequest"> & {
  * Use `create(ChangeMirrorRequestSchema)` to create a new message.
  */
 export const ChangeMirrorRequestSchema: GenMessage<ChangeMirrorRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 27);
+  messageDesc(file_weft_v1_backups, 29);
 
 /**
  * @generated from message weft.v1.ChangeMirrorResponse
@@ -1122,7 +1178,7 @@ export type ChangeMirrorResponse = Message<"weft.v1.ChangeMirrorResponse"> & {
  * Use `create(ChangeMirrorResponseSchema)` to create a new message.
  */
 export const ChangeMirrorResponseSchema: GenMessage<ChangeMirrorResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 28);
+  messageDesc(file_weft_v1_backups, 30);
 
 /**
  * Creates a mirror if necessary, and begins a new epoch, which fences earlier requests.
@@ -1155,7 +1211,7 @@ export type AttachMirror = Message<"weft.v1.AttachMirror"> & {
  * Use `create(AttachMirrorSchema)` to create a new message.
  */
 export const AttachMirrorSchema: GenMessage<AttachMirror> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 29);
+  messageDesc(file_weft_v1_backups, 31);
 
 /**
  * A heartbeat of the holder.
@@ -1191,6 +1247,13 @@ export type MirrorReport = Message<"weft.v1.MirrorReport"> & {
    * @generated from field: uint64 age_ms = 5;
    */
   ageMs: bigint;
+
+  /**
+   * The round that has ended in that epoch. Requires feature level 6.
+   *
+   * @generated from field: weft.v1.MirrorRound round = 6;
+   */
+  round?: MirrorRound | undefined;
 };
 
 /**
@@ -1198,7 +1261,33 @@ export type MirrorReport = Message<"weft.v1.MirrorReport"> & {
  * Use `create(MirrorReportSchema)` to create a new message.
  */
 export const MirrorReportSchema: GenMessage<MirrorReport> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 30);
+  messageDesc(file_weft_v1_backups, 32);
+
+/**
+ * Renames a mirrored topic within its namespace. A topic that is set aside has the name `_weft.deleted.ID.NAME`.
+ *
+ * @generated from message weft.v1.MirroredName
+ */
+export type MirroredName = Message<"weft.v1.MirroredName"> & {
+  /**
+   * @generated from field: uint32 topic = 1;
+   */
+  topic: number;
+
+  /**
+   * If empty, the topic is set aside. Otherwise, another topic of the mirror that has this name is.
+   *
+   * @generated from field: string name = 2;
+   */
+  name: string;
+};
+
+/**
+ * Describes the message weft.v1.MirroredName.
+ * Use `create(MirroredNameSchema)` to create a new message.
+ */
+export const MirroredNameSchema: GenMessage<MirroredName> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 33);
 
 /**
  * @generated from message weft.v1.MirroredTopic
@@ -1241,7 +1330,7 @@ export type MirroredTopic = Message<"weft.v1.MirroredTopic"> & {
  * Use `create(MirroredTopicSchema)` to create a new message.
  */
 export const MirroredTopicSchema: GenMessage<MirroredTopic> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 31);
+  messageDesc(file_weft_v1_backups, 34);
 
 /**
  * @generated from message weft.v1.MirroredHistory
@@ -1272,7 +1361,7 @@ export type MirroredHistory = Message<"weft.v1.MirroredHistory"> & {
  * Use `create(MirroredHistorySchema)` to create a new message.
  */
 export const MirroredHistorySchema: GenMessage<MirroredHistory> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 32);
+  messageDesc(file_weft_v1_backups, 35);
 
 /**
  * @generated from message weft.v1.MirroredSchedule
@@ -1301,7 +1390,7 @@ export type MirroredSchedule = Message<"weft.v1.MirroredSchedule"> & {
  * Use `create(MirroredScheduleSchema)` to create a new message.
  */
 export const MirroredScheduleSchema: GenMessage<MirroredSchedule> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 33);
+  messageDesc(file_weft_v1_backups, 36);
 
 /**
  * @generated from message weft.v1.MirrorPartitionRequest
@@ -1342,7 +1431,7 @@ export type MirrorPartitionRequest = Message<"weft.v1.MirrorPartitionRequest"> &
  * Use `create(MirrorPartitionRequestSchema)` to create a new message.
  */
 export const MirrorPartitionRequestSchema: GenMessage<MirrorPartitionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 34);
+  messageDesc(file_weft_v1_backups, 37);
 
 /**
  * What a mirror does to a partition besides storing batches. With only an `epoch`, it fences older ones and reads the progress.
@@ -1394,7 +1483,7 @@ export type MirrorStep = Message<"weft.v1.MirrorStep"> & {
  * Use `create(MirrorStepSchema)` to create a new message.
  */
 export const MirrorStepSchema: GenMessage<MirrorStep> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 35);
+  messageDesc(file_weft_v1_backups, 38);
 
 /**
  * The part of a partition that belongs to a checkpoint.
@@ -1432,7 +1521,7 @@ export type MirrorBounds = Message<"weft.v1.MirrorBounds"> & {
  * Use `create(MirrorBoundsSchema)` to create a new message.
  */
 export const MirrorBoundsSchema: GenMessage<MirrorBounds> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 36);
+  messageDesc(file_weft_v1_backups, 39);
 
 /**
  * The state of a partition of a mirrored topic.
@@ -1475,7 +1564,7 @@ export type MirroredPartition = Message<"weft.v1.MirroredPartition"> & {
  * Use `create(MirroredPartitionSchema)` to create a new message.
  */
 export const MirroredPartitionSchema: GenMessage<MirroredPartition> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 37);
+  messageDesc(file_weft_v1_backups, 40);
 
 /**
  * Identifies an event at a mirror's source.
@@ -1504,7 +1593,7 @@ export type MirroredEvent = Message<"weft.v1.MirroredEvent"> & {
  * Use `create(MirroredEventSchema)` to create a new message.
  */
 export const MirroredEventSchema: GenMessage<MirroredEvent> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 38);
+  messageDesc(file_weft_v1_backups, 41);
 
 /**
  * @generated from message weft.v1.SetWriteModeRequest
@@ -1529,7 +1618,7 @@ export type SetWriteModeRequest = Message<"weft.v1.SetWriteModeRequest"> & {
  * Use `create(SetWriteModeRequestSchema)` to create a new message.
  */
 export const SetWriteModeRequestSchema: GenMessage<SetWriteModeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 39);
+  messageDesc(file_weft_v1_backups, 42);
 
 /**
  * Identifies a planned switch.
@@ -1560,7 +1649,7 @@ export type SwitchId = Message<"weft.v1.SwitchId"> & {
  * Use `create(SwitchIdSchema)` to create a new message.
  */
 export const SwitchIdSchema: GenMessage<SwitchId> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 40);
+  messageDesc(file_weft_v1_backups, 43);
 
 /**
  * @generated from message weft.v1.SetWriteModeResponse
@@ -1573,7 +1662,7 @@ export type SetWriteModeResponse = Message<"weft.v1.SetWriteModeResponse"> & {
  * Use `create(SetWriteModeResponseSchema)` to create a new message.
  */
 export const SetWriteModeResponseSchema: GenMessage<SetWriteModeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 41);
+  messageDesc(file_weft_v1_backups, 44);
 
 /**
  * The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
@@ -1679,6 +1768,16 @@ export const Backups: GenService<{
     methodKind: "unary";
     input: typeof SavedTokensSchema;
     output: typeof RestoreTokensResponseSchema;
+  },
+  /**
+   * Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6.
+   *
+   * @generated from rpc weft.v1.Backups.RecordBackup
+   */
+  recordBackup: {
+    methodKind: "unary";
+    input: typeof RecordBackupRequestSchema;
+    output: typeof RecordBackupResponseSchema;
   },
   /**
    * Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/cluster.proto.
  */
 export const file_weft_v1_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3QiswUKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0EhYKDmJsb2NrZWRfcXVldWVzGCMgAygJEiQKBW1vdmVzGCggASgLMhUud2VmdC52MS5Nb3ZlUHJvZ3Jlc3MSLQoJcGxhY2VtZW50GCkgASgLMhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxIQCgh3YXJuaW5ncxgqIAMoCRIdChVzaGFyZHNfem9uZV9kZXBlbmRlbnQYKyABKA0SJwoHbWlycm9ycxjUAiADKAsyFS53ZWZ0LnYxLk1pcnJvclN0YXR1cxInCgp3cml0ZV9tb2RlGNUCIAEoDjISLndlZnQudjEuV3JpdGVNb2RlIiQKFENoZWNrTm9kZVN0b3BSZXF1ZXN0EgwKBG5vZGUYASABKAkiTAoVQ2hlY2tOb2RlU3RvcFJlc3BvbnNlEgwKBHNhZmUYASABKAgSDwoHcmVhc29ucxgCIAMoCRIUCgxpc190ZW1wb3JhcnkYAyABKAgiOwoRU3RhcnRTY3J1YlJlcXVlc3QSDAoEbm9kZRgBIAEoCRIYChBieXRlc19wZXJfc2Vjb25kGAIgASgEIjcKElN0YXJ0U2NydWJSZXNwb25zZRIhCgVub2RlcxgBIAMoCzISLndlZnQudjEuTm9kZVNjcnViIiEKEUxpc3RTY3J1YnNSZXF1ZXN0EgwKBG5vZGUYASABKAkiNwoSTGlzdFNjcnVic1Jlc3BvbnNlEiEKBW5vZGVzGAEgAygLMhIud2VmdC52MS5Ob2RlU2NydWIijwEKCU5vZGVTY3J1YhIMCgRub2RlGAEgASgJEg0KBWVycm9yGAIgASgJEiUKCXJlcXVlc3RlZBgDIAEoCzISLndlZnQudjEuU2NydWJQYXNzEiQKCHBlcmlvZGljGAQgASgLMhIud2VmdC52MS5TY3J1YlBhc3MSGAoQZGFtYWdlZF9zZWdtZW50cxgFIAEoDSKoAQoJU2NydWJQYXNzEhIKCnN0YXJ0ZWRfbXMYASABKAMSEwoLZmluaXNoZWRfbXMYAiABKAMSGAoQYnl0ZXNfcGVyX3NlY29uZBgDIAEoBBISCgpieXRlc19kb25lGAQgASgEEhMKC2J5dGVzX3RvdGFsGAUgASgEEhUKDWRhbWFnZWRfZmlsZXMYBiABKA0SGAoQdW52ZXJpZmllZF9maWxlcxgHIAEoDSK3AgoMTWlycm9yU3RhdHVzEgwKBG5hbWUYASABKAkSDgoGc291cmNlGAIgASgJEiMKBXBoYXNlGAMgASgOMhQud2VmdC52MS5NaXJyb3JQaGFzZRIPCgdydW5uaW5nGAQgASgIEg4KBmxhZ19tcxgFIAEoBBIPCgdwcm9ibGVtGAYgASgJEhIKCmlzX3N0b3BwZWQYByABKAgSEwoLcmVwb3J0ZWRfbXMYCCABKAMSDgoGY3V0X21zGAkgASgDEi0KCmNoZWNrcG9pbnQYCiABKAsyGS53ZWZ0LnYxLk1pcnJvckNoZWNrcG9pbnQSDQoFZXBvY2gYCyABKAQSDgoGaG9sZGVyGAwgASgGEisKCXByb21vdGlvbhgNIAEoDjIYLndlZnQudjEuTWlycm9yUHJvbW90aW9uIjwKEE1pcnJvckNoZWNrcG9pbnQSFAoMZmlyc3Rfb2Zmc2V0GAEgASgEEhIKCmVuZF9vZmZzZXQYAiABKAQiswEKEVBsYWNlbWVudFNldHRpbmdzEhgKC3JlcGxpY2F0aW9uGAEgASgNSACIAQESIgoVbW92ZV9ieXRlc19wZXJfc2Vjb25kGAIgASgESAGIAQESHwoSbW92ZXNfcGVyX25vZGVfbWF4GAMgASgNSAKIAQFCDgoMX3JlcGxpY2F0aW9uQhgKFl9tb3ZlX2J5dGVzX3Blcl9zZWNvbmRCFQoTX21vdmVzX3Blcl9ub2RlX21heCJqCgxNb3ZlUHJvZ3Jlc3MSDgoGYWN0aXZlGAEgASgNEg8KB3dhaXRpbmcYAiABKA0SDwoHYmxvY2tlZBgDIAEoDRISCgpieXRlc19sZWZ0GAQgASgEEhQKDHNlY29uZHNfbGVmdBgFIAEoBCJHChJNb3ZlUmVwbGljYVJlcXVlc3QSDQoFc2hhcmQYASABKA0SEQoJZnJvbV9ub2RlGAIgASgJEg8KB3RvX25vZGUYAyABKAkiFQoTTW92ZVJlcGxpY2FSZXNwb25zZSI8CgxSZWFjaGVkTGltaXQSDQoFbGltaXQYASABKAkSDgoGZGV0YWlsGAIgASgJEg0KBW5vZGVzGAMgAygJIhMKEUxpc3RTaGFyZHNSZXF1ZXN0IjQKEkxpc3RTaGFyZHNSZXNwb25zZRIeCgZzaGFyZHMYASADKAsyDi53ZWZ0LnYxLlNoYXJkIqIBCgVTaGFyZBINCgVzaGFyZBgBIAEoDRINCgVvd25lchgCIAEoCRINCgVlcG9jaBgDIAEoBBIQCghyZXBsaWNhcxgEIAMoCRIOCgZtb3ZpbmcYBSADKAkSEQoJcHJlZmVycmVkGAYgASgJEg0KBWJ5dGVzGAcgASgEEhgKEGJ5dGVzX3Blcl9zZWNvbmQYCCABKAQSDgoGcGlubmVkGAkgAygJIjMKFFRyYW5zZmVyU2hhcmRSZXF1ZXN0Eg0KBXNoYXJkGAEgASgNEgwKBG5vZGUYAiABKAkiJgoVVHJhbnNmZXJTaGFyZFJlc3BvbnNlEg0KBWVwb2NoGAEgASgEIkEKEERyYWluTm9kZVJlcXVlc3QSDAoEbm9kZRgBIAEoCRIMCgR1bmRvGAIgASgIEhEKCXN1Y2Nlc3NvchgDIAEoCSIlChFEcmFpbk5vZGVSZXNwb25zZRIQCgh3YXJuaW5ncxgBIAMoCSISChBSZWJhbGFuY2VSZXF1ZXN0IioKEVJlYmFsYW5jZVJlc3BvbnNlEhUKDWxlYWRlcnNfbW92ZWQYASABKA0iGAoWRmluYWxpemVVcGdyYWRlUmVxdWVzdCIwChdGaW5hbGl6ZVVwZ3JhZGVSZXNwb25zZRIVCg1mZWF0dXJlX2xldmVsGAEgASgNIiEKEVJlbW92ZU5vZGVSZXF1ZXN0EgwKBG5vZGUYASABKAkiFAoSUmVtb3ZlTm9kZVJlc3BvbnNlIisKE1dhdGNoTWVtYmVyc1JlcXVlc3QSFAoMaGVhcnRiZWF0X21zGAEgASgNImEKFFdhdGNoTWVtYmVyc1Jlc3BvbnNlEiAKB21lbWJlcnMYASADKAsyDy53ZWZ0LnYxLk1lbWJlchIRCgloZWFydGJlYXQYAiABKAgSFAoMaGVhcnRiZWF0X21zGAMgASgNIkoKFExpc3REZWNpc2lvbnNSZXF1ZXN0Eg0KBWFib3V0GAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIQCghzaW5jZV9tcxgDIAEoAyJaChVMaXN0RGVjaXNpb25zUmVzcG9uc2USCwoDbm93GAEgAygJEiQKCWRlY2lzaW9ucxgCIAMoCzIRLndlZnQudjEuRGVjaXNpb24SDgoGc2lsZW50GAMgAygJIpYBCghEZWNpc2lvbhINCgVhdF9tcxgBIAEoAxIMCgRub2RlGAIgASgJEgwKBHRleHQYAyABKAkSDgoGc2hhcmRzGAQgAygNEhAKCHJlZ2lzdHJ5GAUgASgIEg0KBWVwb2NoGAYgASgEEg8KB3NlcnZpY2UYByABKAkSDgoGbWV0aG9kGAggASgJEg0KBXRyYWNlGAkgASgJIhMKEUdldFZlcnNpb25SZXF1ZXN0IlMKB1ZlcnNpb24SDwoHdmVyc2lvbhgBIAEoCRIVCg1mZWF0dXJlX2xldmVsGAIgASgNEgwKBG5vZGUYAyABKAkSEgoKY2x1c3Rlcl9pZBgEIAEoBiqLAQoLTWVtYmVyU3RhdGUSHAoYTUVNQkVSX1NUQVRFX1VOU1BFQ0lGSUVEEAASFgoSTUVNQkVSX1NUQVRFX0FMSVZFEAESGAoUTUVNQkVSX1NUQVRFX1NVU1BFQ1QQAhIVChFNRU1CRVJfU1RBVEVfRE9XThADEhUKEU1FTUJFUl9TVEFURV9MRUZUEAQqcQoJV3JpdGVNb2RlEhoKFldSSVRFX01PREVfVU5TUEVDSUZJRUQQABIXChNXUklURV9NT0RFX0RSQUlOSU5HEAESGAoUV1JJVEVfTU9ERV9SRUFEX09OTFkQAhIVChFXUklURV9NT0RFX1NFQUxFRBADKpoBCgtNaXJyb3JQaGFzZRIcChhNSVJST1JfUEhBU0VfVU5TUEVDSUZJRUQQABIaChZNSVJST1JfUEhBU0VfRk9MTE9XSU5HEAESGgoWTUlSUk9SX1BIQVNFX1NXSVRDSElORxACEhoKFk1JUlJPUl9QSEFTRV9QUk9NT1RJTkcQAxIZChVNSVJST1JfUEhBU0VfUFJPTU9URUQQBCqRAQoPTWlycm9yUHJvbW90aW9uEiAKHE1JUlJPUl9QUk9NT1RJT05fVU5TUEVDSUZJRUQQABIcChhNSVJST1JfUFJPTU9USU9OX1BMQU5ORUQQARIdChlNSVJST1JfUFJPTU9USU9OX0xBU1RfQ1VUEAISHwobTUlSUk9SX1BST01PVElPTl9BTExfRVZFTlRTEAMyoAkKB0NsdXN0ZXISSAoLTGlzdE1lbWJlcnMSGy53ZWZ0LnYxLkxpc3RNZW1iZXJzUmVxdWVzdBocLndlZnQudjEuTGlzdE1lbWJlcnNSZXNwb25zZRI+CglHZXRTdGF0dXMSGS53ZWZ0LnYxLkdldFN0YXR1c1JlcXVlc3QaFi53ZWZ0LnYxLkNsdXN0ZXJTdGF0dXMSTgoNQ2hlY2tOb2RlU3RvcBIdLndlZnQudjEuQ2hlY2tOb2RlU3RvcFJlcXVlc3QaHi53ZWZ0LnYxLkNoZWNrTm9kZVN0b3BSZXNwb25zZRJFCgpMaXN0U2hhcmRzEhoud2VmdC52MS5MaXN0U2hhcmRzUmVxdWVzdBobLndlZnQudjEuTGlzdFNoYXJkc1Jlc3BvbnNlEk4KDVRyYW5zZmVyU2hhcmQSHS53ZWZ0LnYxLlRyYW5zZmVyU2hhcmRSZXF1ZXN0Gh4ud2VmdC52MS5UcmFuc2ZlclNoYXJkUmVzcG9uc2USSAoLTW92ZVJlcGxpY2ESGy53ZWZ0LnYxLk1vdmVSZXBsaWNhUmVxdWVzdBocLndlZnQudjEuTW92ZVJlcGxpY2FSZXNwb25zZRJMChJDb25maWd1cmVQbGFjZW1lbnQSGi53ZWZ0LnYxLlBsYWNlbWVudFNldHRpbmdzGhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxJCCglEcmFpbk5vZGUSGS53ZWZ0LnYxLkRyYWluTm9kZVJlcXVlc3QaGi53ZWZ0LnYxLkRyYWluTm9kZVJlc3BvbnNlEkUKClJlbW92ZU5vZGUSGi53ZWZ0LnYxLlJlbW92ZU5vZGVSZXF1ZXN0Ghsud2VmdC52MS5SZW1vdmVOb2RlUmVzcG9uc2USQgoJUmViYWxhbmNlEhkud2VmdC52MS5SZWJhbGFuY2VSZXF1ZXN0Ghoud2VmdC52MS5SZWJhbGFuY2VSZXNwb25zZRJFCgpTdGFydFNjcnViEhoud2VmdC52MS5TdGFydFNjcnViUmVxdWVzdBobLndlZnQudjEuU3RhcnRTY3J1YlJlc3BvbnNlEkUKCkxpc3RTY3J1YnMSGi53ZWZ0LnYxLkxpc3RTY3J1YnNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0U2NydWJzUmVzcG9uc2USVAoPRmluYWxpemVVcGdyYWRlEh8ud2VmdC52MS5GaW5hbGl6ZVVwZ3JhZGVSZXF1ZXN0GiAud2VmdC52MS5GaW5hbGl6ZVVwZ3JhZGVSZXNwb25zZRJNCgxXYXRjaE1lbWJlcnMSHC53ZWZ0LnYxLldhdGNoTWVtYmVyc1JlcXVlc3QaHS53ZWZ0LnYxLldhdGNoTWVtYmVyc1Jlc3BvbnNlMAESTgoNTGlzdERlY2lzaW9ucxIdLndlZnQudjEuTGlzdERlY2lzaW9uc1JlcXVlc3QaHi53ZWZ0LnYxLkxpc3REZWNpc2lvbnNSZXNwb25zZRI6CgpHZXRWZXJzaW9uEhoud2VmdC52MS5HZXRWZXJzaW9uUmVxdWVzdBoQLndlZnQudjEuVmVyc2lvbkIxCgd3ZWZ0LnYxQgxDbHVzdGVyUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z");
+  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3Qi4gUKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0EhYKDmJsb2NrZWRfcXVldWVzGCMgAygJEiQKBW1vdmVzGCggASgLMhUud2VmdC52MS5Nb3ZlUHJvZ3Jlc3MSLQoJcGxhY2VtZW50GCkgASgLMhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxIQCgh3YXJuaW5ncxgqIAMoCRIdChVzaGFyZHNfem9uZV9kZXBlbmRlbnQYKyABKA0SFwoObGFzdF9iYWNrdXBfbXMYygIgASgDEhQKC2F1ZGl0X3RvcGljGMsCIAEoCRInCgdtaXJyb3JzGNQCIAMoCzIVLndlZnQudjEuTWlycm9yU3RhdHVzEicKCndyaXRlX21vZGUY1QIgASgOMhIud2VmdC52MS5Xcml0ZU1vZGUiJAoUQ2hlY2tOb2RlU3RvcFJlcXVlc3QSDAoEbm9kZRgBIAEoCSJMChVDaGVja05vZGVTdG9wUmVzcG9uc2USDAoEc2FmZRgBIAEoCBIPCgdyZWFzb25zGAIgAygJEhQKDGlzX3RlbXBvcmFyeRgDIAEoCCI7ChFTdGFydFNjcnViUmVxdWVzdBIMCgRub2RlGAEgASgJEhgKEGJ5dGVzX3Blcl9zZWNvbmQYAiABKAQiNwoSU3RhcnRTY3J1YlJlc3BvbnNlEiEKBW5vZGVzGAEgAygLMhIud2VmdC52MS5Ob2RlU2NydWIiIQoRTGlzdFNjcnVic1JlcXVlc3QSDAoEbm9kZRgBIAEoCSI3ChJMaXN0U2NydWJzUmVzcG9uc2USIQoFbm9kZXMYASADKAsyEi53ZWZ0LnYxLk5vZGVTY3J1YiKPAQoJTm9kZVNjcnViEgwKBG5vZGUYASABKAkSDQoFZXJyb3IYAiABKAkSJQoJcmVxdWVzdGVkGAMgASgLMhIud2VmdC52MS5TY3J1YlBhc3MSJAoIcGVyaW9kaWMYBCABKAsyEi53ZWZ0LnYxLlNjcnViUGFzcxIYChBkYW1hZ2VkX3NlZ21lbnRzGAUgASgNIqgBCglTY3J1YlBhc3MSEgoKc3RhcnRlZF9tcxgBIAEoAxITCgtmaW5pc2hlZF9tcxgCIAEoAxIYChBieXRlc19wZXJfc2Vjb25kGAMgASgEEhIKCmJ5dGVzX2RvbmUYBCABKAQSEwoLYnl0ZXNfdG90YWwYBSABKAQSFQoNZGFtYWdlZF9maWxlcxgGIAEoDRIYChB1bnZlcmlmaWVkX2ZpbGVzGAcgASgNIqMDCgxNaXJyb3JTdGF0dXMSDAoEbmFtZRgBIAEoCRIOCgZzb3VyY2UYAiABKAkSIwoFcGhhc2UYAyABKA4yFC53ZWZ0LnYxLk1pcnJvclBoYXNlEg8KB3J1bm5pbmcYBCABKAgSDgoGbGFnX21zGAUgASgEEg8KB3Byb2JsZW0YBiABKAkSEgoKaXNfc3RvcHBlZBgHIAEoCBITCgtyZXBvcnRlZF9tcxgIIAEoAxIOCgZjdXRfbXMYCSABKAMSLQoKY2hlY2twb2ludBgKIAEoCzIZLndlZnQudjEuTWlycm9yQ2hlY2twb2ludBINCgVlcG9jaBgLIAEoBBIOCgZob2xkZXIYDCABKAYSKwoJcHJvbW90aW9uGA0gASgOMhgud2VmdC52MS5NaXJyb3JQcm9tb3Rpb24SIwoFcm91bmQYDiABKAsyFC53ZWZ0LnYxLk1pcnJvclJvdW5kEiAKBGdhcHMYDyADKAsyEi53ZWZ0LnYxLk1pcnJvckdhcBIjCgVmZW5jZRgQIAEoDjIULndlZnQudjEuTWlycm9yRmVuY2UiwAEKC01pcnJvclJvdW5kEg4KBm51bWJlchgBIAEoBBIOCgZjdXRfbXMYAiABKAMSNQoScGFydGlhbF9jaGVja3BvaW50GAMgASgLMhkud2VmdC52MS5NaXJyb3JDaGVja3BvaW50EhYKDnRvcGljc19jdXJyZW50GAQgASgNEhYKDnRvcGljc19taXNzaW5nGAUgASgNEioKBnRvcGljcxgGIAMoCzIaLndlZnQudjEuTWlycm9yVG9waWNTdGF0dXMibAoRTWlycm9yVG9waWNTdGF0dXMSDQoFdG9waWMYASABKAkSKAoFc3RhdGUYAiABKA4yGS53ZWZ0LnYxLk1pcnJvclRvcGljU3RhdGUSDgoGZGV0YWlsGAMgASgJEg4KBmN1dF9tcxgEIAEoAyJpCglNaXJyb3JHYXASDQoFdG9waWMYASABKAkSEQoJcGFydGl0aW9uGAIgASgNEhQKDHN0YXJ0X29mZnNldBgDIAEoBBISCgplbmRfb2Zmc2V0GAQgASgEEhAKCGZvdW5kX21zGAUgASgDIjwKEE1pcnJvckNoZWNrcG9pbnQSFAoMZmlyc3Rfb2Zmc2V0GAEgASgEEhIKCmVuZF9vZmZzZXQYAiABKAQiswEKEVBsYWNlbWVudFNldHRpbmdzEhgKC3JlcGxpY2F0aW9uGAEgASgNSACIAQESIgoVbW92ZV9ieXRlc19wZXJfc2Vjb25kGAIgASgESAGIAQESHwoSbW92ZXNfcGVyX25vZGVfbWF4GAMgASgNSAKIAQFCDgoMX3JlcGxpY2F0aW9uQhgKFl9tb3ZlX2J5dGVzX3Blcl9zZWNvbmRCFQoTX21vdmVzX3Blcl9ub2RlX21heCJqCgxNb3ZlUHJvZ3Jlc3MSDgoGYWN0aXZlGAEgASgNEg8KB3dhaXRpbmcYAiABKA0SDwoHYmxvY2tlZBgDIAEoDRISCgpieXRlc19sZWZ0GAQgASgEEhQKDHNlY29uZHNfbGVmdBgFIAEoBCJHChJNb3ZlUmVwbGljYVJlcXVlc3QSDQoFc2hhcmQYASABKA0SEQoJZnJvbV9ub2RlGAIgASgJEg8KB3RvX25vZGUYAyABKAkiFQoTTW92ZVJlcGxpY2FSZXNwb25zZSI8CgxSZWFjaGVkTGltaXQSDQoFbGltaXQYASABKAkSDgoGZGV0YWlsGAIgASgJEg0KBW5vZGVzGAMgAygJIhMKEUxpc3RTaGFyZHNSZXF1ZXN0IjQKEkxpc3RTaGFyZHNSZXNwb25zZRIeCgZzaGFyZHMYASADKAsyDi53ZWZ0LnYxLlNoYXJkIqIBCgVTaGFyZBINCgVzaGFyZBgBIAEoDRINCgVvd25lchgCIAEoCRINCgVlcG9jaBgDIAEoBBIQCghyZXBsaWNhcxgEIAMoCRIOCgZtb3ZpbmcYBSADKAkSEQoJcHJlZmVycmVkGAYgASgJEg0KBWJ5dGVzGAcgASgEEhgKEGJ5dGVzX3Blcl9zZWNvbmQYCCABKAQSDgoGcGlubmVkGAkgAygJIjMKFFRyYW5zZmVyU2hhcmRSZXF1ZXN0Eg0KBXNoYXJkGAEgASgNEgwKBG5vZGUYAiABKAkiJgoVVHJhbnNmZXJTaGFyZFJlc3BvbnNlEg0KBWVwb2NoGAEgASgEIkEKEERyYWluTm9kZVJlcXVlc3QSDAoEbm9kZRgBIAEoCRIMCgR1bmRvGAIgASgIEhEKCXN1Y2Nlc3NvchgDIAEoCSIlChFEcmFpbk5vZGVSZXNwb25zZRIQCgh3YXJuaW5ncxgBIAMoCSISChBSZWJhbGFuY2VSZXF1ZXN0IioKEVJlYmFsYW5jZVJlc3BvbnNlEhUKDWxlYWRlcnNfbW92ZWQYASABKA0iGAoWRmluYWxpemVVcGdyYWRlUmVxdWVzdCIwChdGaW5hbGl6ZVVwZ3JhZGVSZXNwb25zZRIVCg1mZWF0dXJlX2xldmVsGAEgASgNIiEKEVJlbW92ZU5vZGVSZXF1ZXN0EgwKBG5vZGUYASABKAkiFAoSUmVtb3ZlTm9kZVJlc3BvbnNlIisKE1dhdGNoTWVtYmVyc1JlcXVlc3QSFAoMaGVhcnRiZWF0X21zGAEgASgNImEKFFdhdGNoTWVtYmVyc1Jlc3BvbnNlEiAKB21lbWJlcnMYASADKAsyDy53ZWZ0LnYxLk1lbWJlchIRCgloZWFydGJlYXQYAiABKAgSFAoMaGVhcnRiZWF0X21zGAMgASgNIkoKFExpc3REZWNpc2lvbnNSZXF1ZXN0Eg0KBWFib3V0GAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIQCghzaW5jZV9tcxgDIAEoAyJaChVMaXN0RGVjaXNpb25zUmVzcG9uc2USCwoDbm93GAEgAygJEiQKCWRlY2lzaW9ucxgCIAMoCzIRLndlZnQudjEuRGVjaXNpb24SDgoGc2lsZW50GAMgAygJIpYBCghEZWNpc2lvbhINCgVhdF9tcxgBIAEoAxIMCgRub2RlGAIgASgJEgwKBHRleHQYAyABKAkSDgoGc2hhcmRzGAQgAygNEhAKCHJlZ2lzdHJ5GAUgASgIEg0KBWVwb2NoGAYgASgEEg8KB3NlcnZpY2UYByABKAkSDgoGbWV0aG9kGAggASgJEg0KBXRyYWNlGAkgASgJIhMKEUdldFZlcnNpb25SZXF1ZXN0IlMKB1ZlcnNpb24SDwoHdmVyc2lvbhgBIAEoCRIVCg1mZWF0dXJlX2xldmVsGAIgASgNEgwKBG5vZGUYAyABKAkSEgoKY2x1c3Rlcl9pZBgEIAEoBiqLAQoLTWVtYmVyU3RhdGUSHAoYTUVNQkVSX1NUQVRFX1VOU1BFQ0lGSUVEEAASFgoSTUVNQkVSX1NUQVRFX0FMSVZFEAESGAoUTUVNQkVSX1NUQVRFX1NVU1BFQ1QQAhIVChFNRU1CRVJfU1RBVEVfRE9XThADEhUKEU1FTUJFUl9TVEFURV9MRUZUEAQqcQoJV3JpdGVNb2RlEhoKFldSSVRFX01PREVfVU5TUEVDSUZJRUQQABIXChNXUklURV9NT0RFX0RSQUlOSU5HEAESGAoUV1JJVEVfTU9ERV9SRUFEX09OTFkQAhIVChFXUklURV9NT0RFX1NFQUxFRBADKtcBChBNaXJyb3JUb3BpY1N0YXRlEiIKHk1JUlJPUl9UT1BJQ19TVEFURV9VTlNQRUNJRklFRBAAEh4KGk1JUlJPUl9UT1BJQ19TVEFURV9GQUlMSU5HEAESHwobTUlSUk9SX1RPUElDX1NUQVRFX1JFVFJZSU5HEAISHgoaTUlSUk9SX1RPUElDX1NUQVRFX1dBSVRJTkcQAxIeChpNSVJST1JfVE9QSUNfU1RBVEVfQ09QWUlORxAEEh4KGk1JUlJPUl9UT1BJQ19TVEFURV9ERUxFVEVEEAUqXAoLTWlycm9yRmVuY2USHAoYTUlSUk9SX0ZFTkNFX1VOU1BFQ0lGSUVEEAASGAoUTUlSUk9SX0ZFTkNFX1BFTkRJTkcQARIVChFNSVJST1JfRkVOQ0VfRE9ORRACKpoBCgtNaXJyb3JQaGFzZRIcChhNSVJST1JfUEhBU0VfVU5TUEVDSUZJRUQQABIaChZNSVJST1JfUEhBU0VfRk9MTE9XSU5HEAESGgoWTUlSUk9SX1BIQVNFX1NXSVRDSElORxACEhoKFk1JUlJPUl9QSEFTRV9QUk9NT1RJTkcQAxIZChVNSVJST1JfUEhBU0VfUFJPTU9URUQQBCqzAQoPTWlycm9yUHJvbW90aW9uEiAKHE1JUlJPUl9QUk9NT1RJT05fVU5TUEVDSUZJRUQQABIcChhNSVJST1JfUFJPTU9USU9OX1BMQU5ORUQQARIdChlNSVJST1JfUFJPTU9USU9OX0xBU1RfQ1VUEAISHwobTUlSUk9SX1BST01PVElPTl9BTExfRVZFTlRTEAMSIAocTUlSUk9SX1BST01PVElPTl9QQVJUSUFMX0NVVBAEMqAJCgdDbHVzdGVyEkgKC0xpc3RNZW1iZXJzEhsud2VmdC52MS5MaXN0TWVtYmVyc1JlcXVlc3QaHC53ZWZ0LnYxLkxpc3RNZW1iZXJzUmVzcG9uc2USPgoJR2V0U3RhdHVzEhkud2VmdC52MS5HZXRTdGF0dXNSZXF1ZXN0GhYud2VmdC52MS5DbHVzdGVyU3RhdHVzEk4KDUNoZWNrTm9kZVN0b3ASHS53ZWZ0LnYxLkNoZWNrTm9kZVN0b3BSZXF1ZXN0Gh4ud2VmdC52MS5DaGVja05vZGVTdG9wUmVzcG9uc2USRQoKTGlzdFNoYXJkcxIaLndlZnQudjEuTGlzdFNoYXJkc1JlcXVlc3QaGy53ZWZ0LnYxLkxpc3RTaGFyZHNSZXNwb25zZRJOCg1UcmFuc2ZlclNoYXJkEh0ud2VmdC52MS5UcmFuc2ZlclNoYXJkUmVxdWVzdBoeLndlZnQudjEuVHJhbnNmZXJTaGFyZFJlc3BvbnNlEkgKC01vdmVSZXBsaWNhEhsud2VmdC52MS5Nb3ZlUmVwbGljYVJlcXVlc3QaHC53ZWZ0LnYxLk1vdmVSZXBsaWNhUmVzcG9uc2USTAoSQ29uZmlndXJlUGxhY2VtZW50Ehoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxoaLndlZnQudjEuUGxhY2VtZW50U2V0dGluZ3MSQgoJRHJhaW5Ob2RlEhkud2VmdC52MS5EcmFpbk5vZGVSZXF1ZXN0Ghoud2VmdC52MS5EcmFpbk5vZGVSZXNwb25zZRJFCgpSZW1vdmVOb2RlEhoud2VmdC52MS5SZW1vdmVOb2RlUmVxdWVzdBobLndlZnQudjEuUmVtb3ZlTm9kZVJlc3BvbnNlEkIKCVJlYmFsYW5jZRIZLndlZnQudjEuUmViYWxhbmNlUmVxdWVzdBoaLndlZnQudjEuUmViYWxhbmNlUmVzcG9uc2USRQoKU3RhcnRTY3J1YhIaLndlZnQudjEuU3RhcnRTY3J1YlJlcXVlc3QaGy53ZWZ0LnYxLlN0YXJ0U2NydWJSZXNwb25zZRJFCgpMaXN0U2NydWJzEhoud2VmdC52MS5MaXN0U2NydWJzUmVxdWVzdBobLndlZnQudjEuTGlzdFNjcnVic1Jlc3BvbnNlElQKD0ZpbmFsaXplVXBncmFkZRIfLndlZnQudjEuRmluYWxpemVVcGdyYWRlUmVxdWVzdBogLndlZnQudjEuRmluYWxpemVVcGdyYWRlUmVzcG9uc2USTQoMV2F0Y2hNZW1iZXJzEhwud2VmdC52MS5XYXRjaE1lbWJlcnNSZXF1ZXN0Gh0ud2VmdC52MS5XYXRjaE1lbWJlcnNSZXNwb25zZTABEk4KDUxpc3REZWNpc2lvbnMSHS53ZWZ0LnYxLkxpc3REZWNpc2lvbnNSZXF1ZXN0Gh4ud2VmdC52MS5MaXN0RGVjaXNpb25zUmVzcG9uc2USOgoKR2V0VmVyc2lvbhIaLndlZnQudjEuR2V0VmVyc2lvblJlcXVlc3QaEC53ZWZ0LnYxLlZlcnNpb25CMQoHd2VmdC52MUIMQ2x1c3RlclByb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw");
 
 /**
  * @generated from message weft.v1.Member
@@ -323,6 +323,20 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
    * @generated from field: uint32 shards_zone_dependent = 43;
    */
   shardsZoneDependent: number;
+
+  /**
+   * When the last full backup was completed, as Unix time in milliseconds. 0 if none has been recorded.
+   *
+   * @generated from field: int64 last_backup_ms = 330;
+   */
+  lastBackupMs: bigint;
+
+  /**
+   * The responding node's `access.audit_topic`, in the namespace "default". Empty if auditing is off.
+   *
+   * @generated from field: string audit_topic = 331;
+   */
+  auditTopic: string;
 
   /**
    * The mirrors into this cluster.
@@ -648,7 +662,7 @@ export type MirrorStatus = Message<"weft.v1.MirrorStatus"> & {
   cutMs: bigint;
 
   /**
-   * Absent until the first copy is complete.
+   * The last complete cut. Absent until the first copy is complete.
    *
    * @generated from field: weft.v1.MirrorCheckpoint checkpoint = 10;
    */
@@ -672,6 +686,25 @@ export type MirrorStatus = Message<"weft.v1.MirrorStatus"> & {
    * @generated from field: weft.v1.MirrorPromotion promotion = 13;
    */
   promotion: MirrorPromotion;
+
+  /**
+   * The state of the topics after the last round.
+   *
+   * @generated from field: weft.v1.MirrorRound round = 14;
+   */
+  round?: MirrorRound | undefined;
+
+  /**
+   * The last 16 gaps, oldest first.
+   *
+   * @generated from field: repeated weft.v1.MirrorGap gaps = 15;
+   */
+  gaps: MirrorGap[];
+
+  /**
+   * @generated from field: weft.v1.MirrorFence fence = 16;
+   */
+  fence: MirrorFence;
 };
 
 /**
@@ -680,6 +713,143 @@ export type MirrorStatus = Message<"weft.v1.MirrorStatus"> & {
  */
 export const MirrorStatusSchema: GenMessage<MirrorStatus> = /*@__PURE__*/
   messageDesc(file_weft_v1_cluster, 13);
+
+/**
+ * The result of a mirror's attempt to copy one cut.
+ *
+ * @generated from message weft.v1.MirrorRound
+ */
+export type MirrorRound = Message<"weft.v1.MirrorRound"> & {
+  /**
+   * Rises with each round of an epoch.
+   *
+   * @generated from field: uint64 number = 1;
+   */
+  number: bigint;
+
+  /**
+   * The time of the round's cut.
+   *
+   * @generated from field: int64 cut_ms = 2;
+   */
+  cutMs: bigint;
+
+  /**
+   * Set if that cut is partial, because some topics were not copied up to it.
+   *
+   * @generated from field: weft.v1.MirrorCheckpoint partial_checkpoint = 3;
+   */
+  partialCheckpoint?: MirrorCheckpoint | undefined;
+
+  /**
+   * The numbers of topics that the cut has and lacks.
+   *
+   * @generated from field: uint32 topics_current = 4;
+   */
+  topicsCurrent: number;
+
+  /**
+   * @generated from field: uint32 topics_missing = 5;
+   */
+  topicsMissing: number;
+
+  /**
+   * Up to 32 topics that the cut lacks or the source has deleted, the most urgent first.
+   *
+   * @generated from field: repeated weft.v1.MirrorTopicStatus topics = 6;
+   */
+  topics: MirrorTopicStatus[];
+};
+
+/**
+ * Describes the message weft.v1.MirrorRound.
+ * Use `create(MirrorRoundSchema)` to create a new message.
+ */
+export const MirrorRoundSchema: GenMessage<MirrorRound> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 14);
+
+/**
+ * @generated from message weft.v1.MirrorTopicStatus
+ */
+export type MirrorTopicStatus = Message<"weft.v1.MirrorTopicStatus"> & {
+  /**
+   * As `NAMESPACE/NAME`.
+   *
+   * @generated from field: string topic = 1;
+   */
+  topic: string;
+
+  /**
+   * @generated from field: weft.v1.MirrorTopicState state = 2;
+   */
+  state: MirrorTopicState;
+
+  /**
+   * The cause and any remedy, as human-readable text.
+   *
+   * @generated from field: string detail = 3;
+   */
+  detail: string;
+
+  /**
+   * The time of the last cut that had the topic, or 0 if none had.
+   *
+   * @generated from field: int64 cut_ms = 4;
+   */
+  cutMs: bigint;
+};
+
+/**
+ * Describes the message weft.v1.MirrorTopicStatus.
+ * Use `create(MirrorTopicStatusSchema)` to create a new message.
+ */
+export const MirrorTopicStatusSchema: GenMessage<MirrorTopicStatus> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 15);
+
+/**
+ * Events that the source deleted before a mirror had copied them.
+ *
+ * @generated from message weft.v1.MirrorGap
+ */
+export type MirrorGap = Message<"weft.v1.MirrorGap"> & {
+  /**
+   * As `NAMESPACE/NAME`.
+   *
+   * @generated from field: string topic = 1;
+   */
+  topic: string;
+
+  /**
+   * @generated from field: uint32 partition = 2;
+   */
+  partition: number;
+
+  /**
+   * The first missed offset, and the offset after the last.
+   *
+   * @generated from field: uint64 start_offset = 3;
+   */
+  startOffset: bigint;
+
+  /**
+   * @generated from field: uint64 end_offset = 4;
+   */
+  endOffset: bigint;
+
+  /**
+   * When the mirror found the gap.
+   *
+   * @generated from field: int64 found_ms = 5;
+   */
+  foundMs: bigint;
+};
+
+/**
+ * Describes the message weft.v1.MirrorGap.
+ * Use `create(MirrorGapSchema)` to create a new message.
+ */
+export const MirrorGapSchema: GenMessage<MirrorGap> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 16);
 
 /**
  * The offsets of a checkpoint in the topic `_weft.mirror.NAME`.
@@ -703,7 +873,7 @@ export type MirrorCheckpoint = Message<"weft.v1.MirrorCheckpoint"> & {
  * Use `create(MirrorCheckpointSchema)` to create a new message.
  */
 export const MirrorCheckpointSchema: GenMessage<MirrorCheckpoint> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 14);
+  messageDesc(file_weft_v1_cluster, 17);
 
 /**
  * The cluster-wide settings of replica placement.
@@ -738,7 +908,7 @@ export type PlacementSettings = Message<"weft.v1.PlacementSettings"> & {
  * Use `create(PlacementSettingsSchema)` to create a new message.
  */
 export const PlacementSettingsSchema: GenMessage<PlacementSettings> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 15);
+  messageDesc(file_weft_v1_cluster, 18);
 
 /**
  * The replica moves that the registry's leader has planned.
@@ -787,7 +957,7 @@ export type MoveProgress = Message<"weft.v1.MoveProgress"> & {
  * Use `create(MoveProgressSchema)` to create a new message.
  */
 export const MoveProgressSchema: GenMessage<MoveProgress> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 16);
+  messageDesc(file_weft_v1_cluster, 19);
 
 /**
  * @generated from message weft.v1.MoveReplicaRequest
@@ -818,7 +988,7 @@ export type MoveReplicaRequest = Message<"weft.v1.MoveReplicaRequest"> & {
  * Use `create(MoveReplicaRequestSchema)` to create a new message.
  */
 export const MoveReplicaRequestSchema: GenMessage<MoveReplicaRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 17);
+  messageDesc(file_weft_v1_cluster, 20);
 
 /**
  * @generated from message weft.v1.MoveReplicaResponse
@@ -831,7 +1001,7 @@ export type MoveReplicaResponse = Message<"weft.v1.MoveReplicaResponse"> & {
  * Use `create(MoveReplicaResponseSchema)` to create a new message.
  */
 export const MoveReplicaResponseSchema: GenMessage<MoveReplicaResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 18);
+  messageDesc(file_weft_v1_cluster, 21);
 
 /**
  * A capacity limit that was reached.
@@ -866,7 +1036,7 @@ export type ReachedLimit = Message<"weft.v1.ReachedLimit"> & {
  * Use `create(ReachedLimitSchema)` to create a new message.
  */
 export const ReachedLimitSchema: GenMessage<ReachedLimit> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 19);
+  messageDesc(file_weft_v1_cluster, 22);
 
 /**
  * @generated from message weft.v1.ListShardsRequest
@@ -879,7 +1049,7 @@ export type ListShardsRequest = Message<"weft.v1.ListShardsRequest"> & {
  * Use `create(ListShardsRequestSchema)` to create a new message.
  */
 export const ListShardsRequestSchema: GenMessage<ListShardsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 20);
+  messageDesc(file_weft_v1_cluster, 23);
 
 /**
  * @generated from message weft.v1.ListShardsResponse
@@ -896,7 +1066,7 @@ export type ListShardsResponse = Message<"weft.v1.ListShardsResponse"> & {
  * Use `create(ListShardsResponseSchema)` to create a new message.
  */
 export const ListShardsResponseSchema: GenMessage<ListShardsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 21);
+  messageDesc(file_weft_v1_cluster, 24);
 
 /**
  * @generated from message weft.v1.Shard
@@ -963,7 +1133,7 @@ export type Shard = Message<"weft.v1.Shard"> & {
  * Use `create(ShardSchema)` to create a new message.
  */
 export const ShardSchema: GenMessage<Shard> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 22);
+  messageDesc(file_weft_v1_cluster, 25);
 
 /**
  * @generated from message weft.v1.TransferShardRequest
@@ -987,7 +1157,7 @@ export type TransferShardRequest = Message<"weft.v1.TransferShardRequest"> & {
  * Use `create(TransferShardRequestSchema)` to create a new message.
  */
 export const TransferShardRequestSchema: GenMessage<TransferShardRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 23);
+  messageDesc(file_weft_v1_cluster, 26);
 
 /**
  * @generated from message weft.v1.TransferShardResponse
@@ -1004,7 +1174,7 @@ export type TransferShardResponse = Message<"weft.v1.TransferShardResponse"> & {
  * Use `create(TransferShardResponseSchema)` to create a new message.
  */
 export const TransferShardResponseSchema: GenMessage<TransferShardResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 24);
+  messageDesc(file_weft_v1_cluster, 27);
 
 /**
  * @generated from message weft.v1.DrainNodeRequest
@@ -1037,7 +1207,7 @@ export type DrainNodeRequest = Message<"weft.v1.DrainNodeRequest"> & {
  * Use `create(DrainNodeRequestSchema)` to create a new message.
  */
 export const DrainNodeRequestSchema: GenMessage<DrainNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 25);
+  messageDesc(file_weft_v1_cluster, 28);
 
 /**
  * @generated from message weft.v1.DrainNodeResponse
@@ -1056,7 +1226,7 @@ export type DrainNodeResponse = Message<"weft.v1.DrainNodeResponse"> & {
  * Use `create(DrainNodeResponseSchema)` to create a new message.
  */
 export const DrainNodeResponseSchema: GenMessage<DrainNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 26);
+  messageDesc(file_weft_v1_cluster, 29);
 
 /**
  * @generated from message weft.v1.RebalanceRequest
@@ -1069,7 +1239,7 @@ export type RebalanceRequest = Message<"weft.v1.RebalanceRequest"> & {
  * Use `create(RebalanceRequestSchema)` to create a new message.
  */
 export const RebalanceRequestSchema: GenMessage<RebalanceRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 27);
+  messageDesc(file_weft_v1_cluster, 30);
 
 /**
  * @generated from message weft.v1.RebalanceResponse
@@ -1088,7 +1258,7 @@ export type RebalanceResponse = Message<"weft.v1.RebalanceResponse"> & {
  * Use `create(RebalanceResponseSchema)` to create a new message.
  */
 export const RebalanceResponseSchema: GenMessage<RebalanceResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 28);
+  messageDesc(file_weft_v1_cluster, 31);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeRequest
@@ -1101,7 +1271,7 @@ export type FinalizeUpgradeRequest = Message<"weft.v1.FinalizeUpgradeRequest"> &
  * Use `create(FinalizeUpgradeRequestSchema)` to create a new message.
  */
 export const FinalizeUpgradeRequestSchema: GenMessage<FinalizeUpgradeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 29);
+  messageDesc(file_weft_v1_cluster, 32);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeResponse
@@ -1120,7 +1290,7 @@ export type FinalizeUpgradeResponse = Message<"weft.v1.FinalizeUpgradeResponse">
  * Use `create(FinalizeUpgradeResponseSchema)` to create a new message.
  */
 export const FinalizeUpgradeResponseSchema: GenMessage<FinalizeUpgradeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 30);
+  messageDesc(file_weft_v1_cluster, 33);
 
 /**
  * @generated from message weft.v1.RemoveNodeRequest
@@ -1139,7 +1309,7 @@ export type RemoveNodeRequest = Message<"weft.v1.RemoveNodeRequest"> & {
  * Use `create(RemoveNodeRequestSchema)` to create a new message.
  */
 export const RemoveNodeRequestSchema: GenMessage<RemoveNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 31);
+  messageDesc(file_weft_v1_cluster, 34);
 
 /**
  * @generated from message weft.v1.RemoveNodeResponse
@@ -1152,7 +1322,7 @@ export type RemoveNodeResponse = Message<"weft.v1.RemoveNodeResponse"> & {
  * Use `create(RemoveNodeResponseSchema)` to create a new message.
  */
 export const RemoveNodeResponseSchema: GenMessage<RemoveNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 32);
+  messageDesc(file_weft_v1_cluster, 35);
 
 /**
  * @generated from message weft.v1.WatchMembersRequest
@@ -1172,7 +1342,7 @@ export type WatchMembersRequest = Message<"weft.v1.WatchMembersRequest"> & {
  * Use `create(WatchMembersRequestSchema)` to create a new message.
  */
 export const WatchMembersRequestSchema: GenMessage<WatchMembersRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 33);
+  messageDesc(file_weft_v1_cluster, 36);
 
 /**
  * @generated from message weft.v1.WatchMembersResponse
@@ -1204,7 +1374,7 @@ export type WatchMembersResponse = Message<"weft.v1.WatchMembersResponse"> & {
  * Use `create(WatchMembersResponseSchema)` to create a new message.
  */
 export const WatchMembersResponseSchema: GenMessage<WatchMembersResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 34);
+  messageDesc(file_weft_v1_cluster, 37);
 
 /**
  * @generated from message weft.v1.ListDecisionsRequest
@@ -1239,7 +1409,7 @@ export type ListDecisionsRequest = Message<"weft.v1.ListDecisionsRequest"> & {
  * Use `create(ListDecisionsRequestSchema)` to create a new message.
  */
 export const ListDecisionsRequestSchema: GenMessage<ListDecisionsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 35);
+  messageDesc(file_weft_v1_cluster, 38);
 
 /**
  * @generated from message weft.v1.ListDecisionsResponse
@@ -1272,7 +1442,7 @@ export type ListDecisionsResponse = Message<"weft.v1.ListDecisionsResponse"> & {
  * Use `create(ListDecisionsResponseSchema)` to create a new message.
  */
 export const ListDecisionsResponseSchema: GenMessage<ListDecisionsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 36);
+  messageDesc(file_weft_v1_cluster, 39);
 
 /**
  * @generated from message weft.v1.Decision
@@ -1345,7 +1515,7 @@ export type Decision = Message<"weft.v1.Decision"> & {
  * Use `create(DecisionSchema)` to create a new message.
  */
 export const DecisionSchema: GenMessage<Decision> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 37);
+  messageDesc(file_weft_v1_cluster, 40);
 
 /**
  * @generated from message weft.v1.GetVersionRequest
@@ -1358,7 +1528,7 @@ export type GetVersionRequest = Message<"weft.v1.GetVersionRequest"> & {
  * Use `create(GetVersionRequestSchema)` to create a new message.
  */
 export const GetVersionRequestSchema: GenMessage<GetVersionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 38);
+  messageDesc(file_weft_v1_cluster, 41);
 
 /**
  * @generated from message weft.v1.Version
@@ -1390,7 +1560,7 @@ export type Version = Message<"weft.v1.Version"> & {
  * Use `create(VersionSchema)` to create a new message.
  */
 export const VersionSchema: GenMessage<Version> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 39);
+  messageDesc(file_weft_v1_cluster, 42);
 
 /**
  * @generated from enum weft.v1.MemberState
@@ -1475,6 +1645,93 @@ export const WriteModeSchema: GenEnum<WriteMode> = /*@__PURE__*/
   enumDesc(file_weft_v1_cluster, 1);
 
 /**
+ * Why a cut lacks a topic.
+ *
+ * @generated from enum weft.v1.MirrorTopicState
+ */
+export enum MirrorTopicState {
+  /**
+   * @generated from enum value: MIRROR_TOPIC_STATE_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * The topic needs an operator.
+   *
+   * @generated from enum value: MIRROR_TOPIC_STATE_FAILING = 1;
+   */
+  FAILING = 1,
+
+  /**
+   * The topic was unavailable or changed during the copy, so it needs another cut.
+   *
+   * @generated from enum value: MIRROR_TOPIC_STATE_RETRYING = 2;
+   */
+  RETRYING = 2,
+
+  /**
+   * An open Kafka transaction hides events of the cut.
+   *
+   * @generated from enum value: MIRROR_TOPIC_STATE_WAITING = 3;
+   */
+  WAITING = 3,
+
+  /**
+   * The topic's backlog takes more than one round.
+   *
+   * @generated from enum value: MIRROR_TOPIC_STATE_COPYING = 4;
+   */
+  COPYING = 4,
+
+  /**
+   * The source no longer has the topic. This does not make a cut partial.
+   *
+   * @generated from enum value: MIRROR_TOPIC_STATE_DELETED = 5;
+   */
+  DELETED = 5,
+}
+
+/**
+ * Describes the enum weft.v1.MirrorTopicState.
+ */
+export const MirrorTopicStateSchema: GenEnum<MirrorTopicState> = /*@__PURE__*/
+  enumDesc(file_weft_v1_cluster, 2);
+
+/**
+ * Whether an unplanned promotion makes its source read-only.
+ *
+ * @generated from enum weft.v1.MirrorFence
+ */
+export enum MirrorFence {
+  /**
+   * The promotion leaves the source alone.
+   *
+   * @generated from enum value: MIRROR_FENCE_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * The mirror's process has not reached the source yet.
+   *
+   * @generated from enum value: MIRROR_FENCE_PENDING = 1;
+   */
+  PENDING = 1,
+
+  /**
+   * All shards of the source have stopped accepting writes.
+   *
+   * @generated from enum value: MIRROR_FENCE_DONE = 2;
+   */
+  DONE = 2,
+}
+
+/**
+ * Describes the enum weft.v1.MirrorFence.
+ */
+export const MirrorFenceSchema: GenEnum<MirrorFence> = /*@__PURE__*/
+  enumDesc(file_weft_v1_cluster, 3);
+
+/**
  * @generated from enum weft.v1.MirrorPhase
  */
 export enum MirrorPhase {
@@ -1514,7 +1771,7 @@ export enum MirrorPhase {
  * Describes the enum weft.v1.MirrorPhase.
  */
 export const MirrorPhaseSchema: GenEnum<MirrorPhase> = /*@__PURE__*/
-  enumDesc(file_weft_v1_cluster, 2);
+  enumDesc(file_weft_v1_cluster, 4);
 
 /**
  * @generated from enum weft.v1.MirrorPromotion
@@ -1545,13 +1802,21 @@ export enum MirrorPromotion {
    * @generated from enum value: MIRROR_PROMOTION_ALL_EVENTS = 3;
    */
   ALL_EVENTS = 3,
+
+  /**
+   * The last round's partial checkpoint replaces the last complete one. Without one, this becomes LAST_CUT. Requires
+   * feature level 6.
+   *
+   * @generated from enum value: MIRROR_PROMOTION_PARTIAL_CUT = 4;
+   */
+  PARTIAL_CUT = 4,
 }
 
 /**
  * Describes the enum weft.v1.MirrorPromotion.
  */
 export const MirrorPromotionSchema: GenEnum<MirrorPromotion> = /*@__PURE__*/
-  enumDesc(file_weft_v1_cluster, 3);
+  enumDesc(file_weft_v1_cluster, 5);
 
 /**
  * Inspects and manages cluster membership, shard placement and leadership.
