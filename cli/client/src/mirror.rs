@@ -82,12 +82,13 @@ async fn perform(
     match action {
         SourceAction::Run { interval } => {
             let options = MirrorOptions { interval, ..options };
-            until_signals(&options, mirror::run(&target.lazy_client(TIMEOUT)?, &mut source, &options)).await
+            let client = target.lazy_client(TIMEOUT)?;
+            until_signals(&options, Box::pin(mirror::run(&client, &mut source, &options))).await
         }
         SourceAction::Switch { drain } => {
             let options = MirrorOptions { drain, ..options };
-            let report =
-                until_signals(&options, mirror::switch(&target.connect().await?, &mut source, &options)).await?;
+            let client = target.connect().await?;
+            let report = until_signals(&options, Box::pin(mirror::switch(&client, &mut source, &options))).await?;
             promoted(&options.name, &report, output)
         }
         SourceAction::Cancel { source_only } => {
