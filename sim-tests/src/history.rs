@@ -58,7 +58,7 @@ pub enum HistoryEvent {
     },
     /// A backup that began at `began_us` was restored. `contents` describes the copy as other entries describe the cluster at the end,
     /// with an `AckOk` for each event that the group has passed.
-    Restored { backup: usize, began_us: u64, has_warnings: bool, contents: Vec<HistoryEvent> },
+    Restored { backup: usize, began_us: u64, warnings: Vec<String>, contents: Vec<HistoryEvent> },
     /// A publish was sent for the first time.
     PublishInvoke { id: u64, key: String, idempotent: bool },
     /// The publish has a receipt.

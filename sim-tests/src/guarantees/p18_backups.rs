@@ -1,20 +1,22 @@
-//! P18: a restored backup has every event that was committed when it began. Unless it had a warning, each of its acks comes with
-//! exactly its outputs and dead letters, and each Kafka transaction is whole or absent.
+//! P18: a restored backup has every event that was committed when it began, except those that it reported as lost while files were damaged.
+//! Unless it had a warning, each of its acks comes with exactly its outputs and dead letters, and each
+//! Kafka transaction is whole or absent.
 
 use std::collections::BTreeSet;
 
-use super::{p9_no_silent_corruption, p12_outputs, p16_transactions};
+use super::{p9_no_silent_corruption, p12_outputs, p16_transactions, repair};
 use crate::history::{Entry, HistoryEvent, LogPosition, final_log};
+use crate::workload::TOPIC;
 
 /// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
     let mut broken = Vec::new();
     for entry in entries {
-        let HistoryEvent::Restored { backup, began_us, has_warnings, contents } = &entry.what else { continue };
+        let HistoryEvent::Restored { backup, began_us, warnings, contents } = &entry.what else { continue };
         let copy = history_of_copy(entries, contents);
-        let mut violations = check_events(entries, &copy, *began_us);
+        let mut violations = check_events(entries, &copy, *began_us, warnings);
         violations.extend(p9_no_silent_corruption::check(&copy));
-        if !has_warnings {
+        if warnings.is_empty() {
             violations.extend(check_dead_letters(entries, &copy));
             violations.extend(p12_outputs::check(&copy));
             violations.extend(p16_transactions::check(&copy));
@@ -37,7 +39,19 @@ fn history_of_copy(entries: &[Entry], contents: &[HistoryEvent]) -> Vec<Entry> {
     requests.chain(contents.iter().cloned()).map(|what| Entry { at_us: 0, who: "a reader".into(), what }).collect()
 }
 
-fn check_events(entries: &[Entry], copy: &[Entry], began_us: u64) -> Vec<String> {
+/// Whether a backup's warning names this event among those of which no replica had an intact copy.
+fn reports_loss(warning: &str, partition: u32, offset: u64) -> bool {
+    let place = format!(" of partition {partition} of topic {TOPIC}, of which no replica");
+    let range = || {
+        let (first, last) = warning.split_once(&place)?.0.split_once("lacks offsets ")?.1.split_once(" to ")?;
+        Some(first.parse().ok()?..=last.parse().ok()?)
+    };
+    range().is_some_and(|range| range.contains(&offset))
+}
+
+fn check_events(entries: &[Entry], copy: &[Entry], began_us: u64, warnings: &[String]) -> Vec<String> {
+    // The last intact copy of an event can be in a file that is unreadable for a while.
+    let losses = if repair::damaged_files(entries) > 0 { warnings } else { &[] };
     let original = final_log(entries);
     let restored = final_log(copy);
     let mut broken = Vec::new();
@@ -45,7 +59,9 @@ fn check_events(entries: &[Entry], copy: &[Entry], began_us: u64) -> Vec<String>
     for entry in entries {
         match entry.what {
             HistoryEvent::PublishOk { id, partition, offset, .. }
-                if entry.at_us < began_us && !restored.contains_key(&(partition, offset)) =>
+                if entry.at_us < began_us
+                    && !restored.contains_key(&(partition, offset))
+                    && !losses.iter().any(|warning| reports_loss(warning, partition, offset)) =>
             {
                 broken.push(format!("event {id} at {partition}/{offset} was committed earlier, and is missing"));
             }
@@ -101,7 +117,7 @@ pub(super) fn with_transactions(entries: &[Entry]) -> usize {
 
 fn count_with(entries: &[Entry], is_wanted: fn(&HistoryEvent) -> bool) -> usize {
     let backups = entries.iter().filter(|entry| match &entry.what {
-        HistoryEvent::Restored { has_warnings: false, contents, .. } => contents.iter().any(is_wanted),
+        HistoryEvent::Restored { warnings, contents, .. } if warnings.is_empty() => contents.iter().any(is_wanted),
         _ => false,
     });
     backups.count()
@@ -125,9 +141,25 @@ mod tests {
         ];
         change(&mut contents);
         let invoke = HistoryEvent::OutputsInvoke { ack: 1, topic: "in".into(), partition: 0, offset: 0, outputs: 2 };
-        let restored = HistoryEvent::Restored { backup: 0, began_us: 1, has_warnings: false, contents };
+        let restored = HistoryEvent::Restored { backup: 0, began_us: 1, warnings: Vec::new(), contents };
         check(&history(vec![receipt(1, 0), receipt(2, 1), invoke, stored(1, 0), stored(2, 1), parked, restored]))
             .join("\n")
+    }
+
+    #[test]
+    fn a_backup_may_lack_only_reported_events_of_damaged_files() {
+        for (offset, has_damage, expected) in [(0, true, 0), (1, true, 1), (0, false, 1)] {
+            let warnings = vec![format!(
+                "the backup lacks offsets {offset} to {offset} of partition 0 of topic {TOPIC}, of which no replica had an intact copy"
+            )];
+            let restored = HistoryEvent::Restored { backup: 0, began_us: 1, warnings, contents: Vec::new() };
+            let mut entries =
+                history(vec![receipt(1, 0), stored(1, 0), restored, HistoryEvent::Fault { text: String::new() }]);
+            if has_damage {
+                entries[3].who = crate::file_faults::AUTHOR.to_owned();
+            }
+            assert_eq!(check(&entries).len(), expected, "{offset} {has_damage}");
+        }
     }
 
     #[test]

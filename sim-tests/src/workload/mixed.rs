@@ -95,8 +95,8 @@ impl MixedWorkloads {
             if let Some(storm) = &self.transactions {
                 contents.push(HistoryEvent::Transactions { history: Arc::new(restored_history(&copy, storm).await) });
             }
-            let has_warnings = !report.warnings.is_empty();
-            shared.history.add("reader", HistoryEvent::Restored { backup, began_us, has_warnings, contents });
+            let warnings = report.warnings;
+            shared.history.add("reader", HistoryEvent::Restored { backup, began_us, warnings, contents });
         }
     }
 }
