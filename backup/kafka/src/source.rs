@@ -198,19 +198,21 @@ impl KafkaSource {
         cut: &mut CopiedCut,
     ) -> Result<BTreeMap<String, Arc<TopicCopy>>, SourceError> {
         if Instant::now() >= self.settings_expire_at || !layout.topics.keys().eq(self.settings.keys()) {
-            self.settings = read_settings(&self.pool, layout).await?;
+            let settings = read_settings(&self.pool, layout).await?;
+            for (topic, _) in settings.iter().filter(|(topic, it)| it.is_tiered && !self.settings.contains_key(*topic))
+            {
+                standby.notify(&format!(
+                    "warning: topic {topic} uses tiered storage in Kafka, and its whole retention goes to the standby's disks; pass \
+                     --exclude-topic if they lack the space"
+                ));
+            }
+            self.settings = settings;
             self.settings_expire_at = Instant::now() + SETTINGS_INTERVAL;
         }
 
         let mut topics = BTreeMap::new();
         for (name, topic) in &layout.topics {
             let known = self.settings.get(name).ok_or_else(|| omitted(format_args!("the settings of topic {name}")))?;
-            if !self.mirrored.contains(name)
-                && let Err(cause) = known.check_selected(&self.selection)
-            {
-                cut.add_missing(&self.full_name(name), MirrorTopicState::Failing, cause);
-                continue;
-            }
             let config = &known.config;
             let settings = Topic {
                 namespace: self.namespace.clone(),

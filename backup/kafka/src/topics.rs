@@ -21,8 +21,6 @@ const TOPICS_PER_REQUEST: usize = 200;
 pub struct TopicSelection {
     pub include: Vec<String>,
     pub exclude: Vec<String>,
-    /// Whether to begin copying topics with tiered storage, whose remote segments then go to the standby's disks.
-    pub allows_tiered: bool,
 }
 
 impl TopicSelection {
@@ -174,24 +172,13 @@ impl MetadataReader {
 pub(crate) struct TopicSettings {
     pub(crate) config: TopicConfig,
     /// Kafka keeps older segments in remote storage, which Weft does not have.
-    is_tiered: bool,
+    pub(crate) is_tiered: bool,
 }
 
 impl TopicSettings {
     fn adopt(&mut self, name: &str, value: &str, is_override: bool) {
         self.is_tiered |= name == "remote.storage.enable" && value.eq_ignore_ascii_case("true");
         self.config.adopt(name, value, is_override);
-    }
-
-    /// Checks that a copy may begin.
-    pub(crate) fn check_selected(&self, selection: &TopicSelection) -> Result<(), &'static str> {
-        if self.is_tiered && !selection.allows_tiered {
-            return Err(
-                "it uses tiered storage in Kafka, and its whole retention would go to the standby's disks; pass --allow-tiered if \
-                 they have the space, or --exclude-topic",
-            );
-        }
-        Ok(())
     }
 }
 
@@ -253,14 +240,11 @@ mod tests {
     }
 
     #[test]
-    fn a_tiered_topic_needs_consent() {
-        for (value, allows_tiered, is_selected) in
-            [("false", false, true), ("true", false, false), ("true", true, true)]
-        {
+    fn detects_tiered_storage() {
+        for (value, is_tiered) in [("false", false), ("true", true), ("TRUE", true)] {
             let mut settings = TopicSettings::default();
             settings.adopt("remote.storage.enable", value, true);
-            let selection = TopicSelection { allows_tiered, ..TopicSelection::default() };
-            assert_eq!(settings.check_selected(&selection).is_ok(), is_selected);
+            assert_eq!(settings.is_tiered, is_tiered);
         }
     }
 }

@@ -178,7 +178,8 @@ impl Standby {
         Ok(present)
     }
 
-    pub(super) fn notify(&self, notice: &str) {
+    /// Passes a message to the operator.
+    pub fn notify(&self, notice: &str) {
         (self.options.on_notice)(notice);
     }
 

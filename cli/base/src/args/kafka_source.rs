@@ -13,9 +13,6 @@ pub struct KafkaSourceArgs {
     /// Kafka topic to copy. Here and in --exclude-topic, * matches any text. Repeatable.
     #[arg(long = "topic", value_name = "TOPIC", requires = "from_kafka", conflicts_with_all = ["from", "from_context"])]
     pub topics: Vec<String>,
-    /// Also copy topics that use tiered storage in Kafka. The standby stores all their records on its disks.
-    #[arg(long, requires = "from_kafka", conflicts_with_all = ["from", "from_context"])]
-    pub allow_tiered: bool,
     /// Connect to Kafka with TLS. Trusts the system's CAs, unless --from-tls-ca is set.
     #[arg(long, requires = "from_kafka", conflicts_with_all = ["from", "from_context"])]
     pub from_tls: bool,

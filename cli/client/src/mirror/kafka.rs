@@ -26,8 +26,7 @@ pub(super) fn source(args: MirrorSourceArgs, namespace: &str) -> Result<KafkaSou
         None => None,
     };
     let access = KafkaAccess { bootstrap: kafka.from_kafka, connector: Connector::tcp(), tls, login };
-    let selection =
-        TopicSelection { include: kafka.topics, exclude: args.excluded_topics, allows_tiered: kafka.allow_tiered };
+    let selection = TopicSelection { include: kafka.topics, exclude: args.excluded_topics };
     Ok(KafkaSource::new(access, selection, namespace))
 }
 
