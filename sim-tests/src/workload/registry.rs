@@ -15,9 +15,12 @@ const NAMES: [&str; 3] = ["reg-a", "reg-b", "reg-c"];
 pub(super) async fn writer(shared: WorkloadContext, number: usize) {
     let who = format!("registrar-{number}");
     let mut rng = shared.rng(30 + number as u64);
+    let mut unreachable = None;
     while shared.phase() == Phase::Storm {
         // One connection to one node for each call: the SDK's own retries would hide a first try's effect.
         let node = rng.random_range(0..shared.servers.len());
+        // Random choices could hit stopped nodes for so long that the registry would seem to be down.
+        let node = unreachable.take().map_or(node, |last: usize| (last + 1) % shared.servers.len());
         let name = NAMES[rng.random_range(0..NAMES.len())];
         let create = rng.random_bool(0.5);
         if let Ok(client) = shared.connect(node, true, Duration::from_secs(3)).await {
@@ -28,6 +31,8 @@ pub(super) async fn writer(shared: WorkloadContext, number: usize) {
                 false => client.topics().delete(name).await.map(|()| 0),
             };
             shared.history.add(&who, result_entry(call, outcome));
+        } else {
+            unreachable = Some(node);
         }
         tokio::time::sleep(Duration::from_millis(rng.random_range(50..600))).await;
     }
