@@ -70,6 +70,10 @@ impl Ledger {
             return self.response(now, 0);
         }
         let waiting_since = self.shards.remove(&request.shard).and_then(|report| report.waits(now)).unwrap_or(now);
+        if let Some((rate, used)) = &mut self.used {
+            let refund = rate.interval().saturating_mul(u32::try_from(request.released).unwrap_or(u32::MAX));
+            *used = used.checked_sub(refund).unwrap_or(now);
+        }
         self.set_rate(now, config.rate);
 
         let available =

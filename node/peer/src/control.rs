@@ -337,7 +337,16 @@ mod tests {
             CursorState, DeliverReply, PermitRequest, PermitResponse, RatePermit, TimedCommands,
         };
 
-        let request = PermitRequest { topic: 1, group: 2, shard: 3, epoch: 4, sequence: 5, in_flight: 6, wanted: 7 };
+        let request = PermitRequest {
+            topic: 1,
+            group: 2,
+            shard: 3,
+            epoch: 4,
+            sequence: 5,
+            in_flight: 6,
+            wanted: 7,
+            released: 11,
+        };
         let response = Response::Permits(PermitResponse { granted: 8, retry_after_ms: 9 });
         let messages = [
             DeliverReply { permits: Some(request), ..DeliverReply::default() }.encode_to_vec(),

@@ -41,6 +41,8 @@ pub struct Dispatcher {
     /// Ready events of partitions that had reached `max_in_flight`, or all ready events of a fair group.
     queues: Queues,
     holds: KeyHolds,
+    /// The number of deliveries that were taken back unstarted.
+    released: u64,
 }
 
 impl Dispatcher {
@@ -62,6 +64,7 @@ impl Dispatcher {
             ready: VecDeque::new(),
             queues: Queues::default(),
             holds: KeyHolds::default(),
+            released: 0,
         }
     }
 
@@ -302,6 +305,7 @@ impl Dispatcher {
     /// Takes back a delivery that the application has not started, so that it counts as neither a failure nor an attempt.
     fn release(&mut self, place: EventPosition) {
         self.window(place.0).uncount_attempt(place.1);
+        self.released += 1;
         self.return_ready(place);
     }
 

@@ -121,3 +121,14 @@ fn a_raised_rate_applies_at_once() {
     assert_eq!(ledger.request(now + ms(60_000), &rate(1), &request(0, 2, 0, 9)).granted, 0);
     assert_eq!(ledger.request(now + ms(60_000), &rate(3_600), &request(0, 3, 0, 9)).granted, 1);
 }
+
+#[test]
+fn a_released_delivery_returns_its_permit_but_allows_no_burst() {
+    let origin = testing::origin();
+    let mut ledger = Ledger::new(origin);
+    let config = Config { rate: Some(Rate { events: 1, period: ms(10_000) }), ..Config::default() };
+    let granted = [(2_000, 0), (3_000, 1), (4_000, 5), (13_000, 0), (14_000, 0)].map(|(at_ms, released)| {
+        ledger.request(origin + ms(at_ms), &config, &PermitRequest { released, ..request(0, at_ms, 0, 9) }).granted
+    });
+    assert_eq!(granted, [1, 1, 1, 0, 1]);
+}

@@ -187,6 +187,37 @@ fn a_new_coordinator_waits_for_the_rest_of_a_long_interval() {
     }
 }
 
+/// Each of the limited group's deliveries arrives while the worker is busy, and most are released.
+async fn busy_worker(shared: WorkloadContext) -> turmoil::Result {
+    let settings = GroupSettings { rate_limit: Some(1), rate_period_ms: Some(5_000), ..GroupSettings::default() };
+    let client = prepare(&shared, settings).await?;
+    publish(&client, "limited", 20).await?;
+    create_topic(&client, "bulk", 1, Retention::default()).await;
+    client.groups().create("bulk", GROUP, StartAt::Earliest, GroupSettings::default()).await?;
+    client.publish("bulk", vec![event("", ""); 40], Ack::Committed).await?;
+
+    let workers = Workers::default();
+    let log = workers.clone();
+    tokio::spawn(client.consumer([TOPIC, "bulk"], GROUP).concurrency(1).prioritize().run(move |job| {
+        let running = log.begin(&job.event.id);
+        async move {
+            sleep(ms(3_000)).await;
+            drop(running);
+            Ok(())
+        }
+    }));
+    shared.phase.send_replace(Phase::Storm);
+    sleep(ms(40_000)).await;
+    let limited = workers.with(|log| log.starts.iter().filter(|(_, id)| id.starts_with("limited")).count());
+    assert!((5..=9).contains(&limited), "{limited} jobs in 40 s");
+    Ok(())
+}
+
+#[test]
+fn a_rate_is_not_used_up_by_deliveries_that_a_busy_worker_returns() {
+    run_scenario(plan(4410, ms(60_000), Vec::new()), busy_worker);
+}
+
 async fn two_tenants(shared: WorkloadContext) -> turmoil::Result {
     let settings = GroupSettings { fair_header: Some("tenant".into()), ..GroupSettings::default() };
     let client = prepare(&shared, settings).await?;

@@ -15,6 +15,11 @@ impl Dispatcher {
         if self.config.paused || self.is_suspended { 0 } else { self.ready_events().min(self.consumers.free()) }
     }
 
+    /// Returns the number of deliveries so far that consumers have returned without starting them.
+    pub fn released(&self) -> u64 {
+        self.released
+    }
+
     fn ready_events(&self) -> u64 {
         let queued = self.queues.available(capacity(&self.windows, &self.config));
         (self.redeliveries.len() + self.ready.len() + queued) as u64

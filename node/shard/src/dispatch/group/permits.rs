@@ -20,6 +20,8 @@ pub(super) struct PermitClient {
     sent: PermitRequest,
     /// The deliveries that the coordinator counts for this shard.
     counted: u64,
+    /// The dispatcher's count of released deliveries at the latest request.
+    released: u64,
     /// Whether the latest request was not granted in full.
     is_waiting: bool,
     /// Whether the latest request failed. The next one then waits until it is due, whatever changes.
@@ -43,18 +45,20 @@ impl DispatchTask {
     /// Starts a request if one is due, or if the deliveries in flight or the demand have changed.
     pub(super) fn request_permits(&mut self) {
         if !self.config.is_limited() {
-            self.permits = PermitClient::default();
+            self.permits = PermitClient { released: self.core.released(), ..PermitClient::default() };
             return;
         }
         let in_flight = if self.config.max_concurrent.is_some() { self.core.in_flight() as u64 } else { 0 };
         let wanted = self.core.wanted_permits();
         let client = &mut self.permits;
-        let has_changed = in_flight != client.counted || (wanted > 0) != client.is_waiting;
+        let released = self.core.released() - client.released;
+        let has_changed = released > 0 || in_flight != client.counted || (wanted > 0) != client.is_waiting;
         let is_due = client.due.is_some_and(|due| due <= Instant::now());
         if client.pending.is_some() || !(is_due || (has_changed && !client.has_failed)) {
             return;
         }
         client.due = None;
+        client.released += released;
         client.sent = PermitRequest {
             topic: self.topic.0,
             group: self.group.0,
@@ -63,6 +67,7 @@ impl DispatchTask {
             sequence: self.replica.dispatchers.permit_requests.fetch_add(1, Ordering::Relaxed),
             in_flight,
             wanted,
+            released,
         };
         client.pending = Some(Box::pin(coordinator::request(self.replica.clone(), client.sent)));
     }
