@@ -152,25 +152,30 @@ test("unknown options and the node's warnings are logged once", async (context) 
     ]);
 });
 
-test("SIGTERM ends a worker after its job", async (context) => {
-    const node = await FakeNode.start(context);
-    const program = `
-        const client = await (await import("weft-mesh-sdk")).connect({ servers: "${node.address}", timeoutMs: 60000 });
-        await client.consume("orders", { group: "billing" }, async () => {
-            process.kill(process.pid, "SIGTERM");
-            await new Promise((resolve) => process.stdin.once("data", resolve));
-        });
-        process.exit(1);`;
-    const worker = spawn(process.execPath, ["--input-type=module", "--eval", program]);
-    context.after(() => worker.kill("SIGKILL"));
-    const exited = once(worker, "exit");
-    const stream = await acceptSubscriber(node, {}, RESIZABLE);
-    stream.deliver(["a"]);
-    assert.equal(await stream.read(), "window 0");
-    worker.stdin.write("finish");
-    assert.equal(await stream.read(), "ack 0-0@1.1");
-    assert.deepEqual(await exited, [null, "SIGTERM"]);
-});
+for (const [library, prelude] of [
+    ["no other listener", ""],
+    ["signal-exit", `(await import("signal-exit")).onExit(() => {});`],
+]) {
+    test(`SIGTERM ends a worker after its job, with ${library}`, async (context) => {
+        const node = await FakeNode.start(context);
+        const program = `${prelude}
+            const client = await (await import("weft-mesh-sdk")).connect({ servers: "${node.address}", timeoutMs: 60000 });
+            await client.consume("orders", { group: "billing" }, async () => {
+                process.kill(process.pid, "SIGTERM");
+                await new Promise((resolve) => process.stdin.once("data", resolve));
+            });
+            process.exit(1);`;
+        const worker = spawn(process.execPath, ["--input-type=module", "--eval", program]);
+        context.after(() => worker.kill("SIGKILL"));
+        const exited = once(worker, "exit");
+        const stream = await acceptSubscriber(node, {}, RESIZABLE);
+        stream.deliver(["a"]);
+        assert.equal(await stream.read(), "window 0");
+        worker.stdin.write("finish");
+        assert.equal(await stream.read(), "ack 0-0@1.1");
+        assert.deepEqual(await exited, [null, "SIGTERM"]);
+    });
+}
 
 test("after SIGTERM, only an explicit close timeout interrupts a job", async (context) => {
     for (const isExplicit of [false, true]) {

@@ -32,7 +32,22 @@ export async function waitIfTerminating(): Promise<void> {
 /** Runs first, and is already removed, so that libraries which also defer to other listeners do not see it. */
 function onSignal(): void {
     isReceived = true;
-    if (process.listenerCount("SIGTERM") === 0) terminating = terminate([...workers]);
+    if (process.listenerCount("SIGTERM") > signalExitListeners()) return;
+    terminating = terminate([...workers]);
+    // signal-exit ends the process if it finds no other listener during this signal.
+    const placeholder = (): void => undefined;
+    process.on("SIGTERM", placeholder);
+    setImmediate(() => process.off("SIGTERM", placeholder));
+}
+
+/** Counts the listeners of the package signal-exit, in versions 3 and 4. They only run hooks, and do not handle the signal. */
+function signalExitListeners(): number {
+    const emitters: unknown[] = [
+        Reflect.get(process, "__signal_exit_emitter__"),
+        Reflect.get(globalThis, Symbol.for("signal-exit emitter")),
+    ];
+    const counts = emitters.map((emitter) => (emitter as { count?: number } | undefined)?.count ?? 0);
+    return counts.reduce((sum, count) => sum + count);
 }
 
 async function terminate(running: RunningWorker[]): Promise<void> {
