@@ -2084,8 +2084,8 @@ type ConfigureGroupRequest struct {
 	Namespace string                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
 	Group     string                 `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
 	Settings  *GroupSettings         `protobuf:"bytes,4,opt,name=settings,proto3" json:"settings,omitempty"`
-	// Applies `filter` only if it keeps every event that the group's filter matches, and `ack_deadline_ms` only if it is
-	// longer than the group's. Otherwise the group keeps that setting. A worker that declares its settings at startup
+	// Joins `filter` with the group's, or fails with INVALID_ARGUMENT if no filter expresses their union. Applies
+	// `ack_deadline_ms` only if it is longer than the group's. A worker that declares its settings at startup
 	// sets this, so that an older release of it cannot make the group skip a newer one's events.
 	WidenOnly     bool `protobuf:"varint,5,opt,name=widen_only,json=widenOnly,proto3" json:"widen_only,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -115,17 +115,44 @@ impl Condition {
         }
     }
 
-    /// Returns a character that looks like syntax, but begins the header's name or the value of `=`. The other operators reject
-    /// such values unless they are quoted.
+    /// Returns a character that looks like syntax, but is part of the header's name or of a value. `in` and `matches` reject a
+    /// value that begins with a foreign quote, unless it is quoted.
     fn literal_syntax(&self) -> Option<char> {
+        let operator_in = |text: &str| text.chars().find(|c| "!<>~&|,;^$".contains(*c));
         let name = match &self.field {
-            Field::Header(name) => parse::foreign_syntax(name),
+            Field::Header(name) => parse::foreign_syntax(name).or_else(|| operator_in(name)),
             _ => None,
         };
+        name.or_else(|| match &self.test {
+            Test::Present => None,
+            Test::Equals(value) => parse::foreign_syntax(value).or_else(|| operator_in(value)),
+            Test::In(values) => values.iter().find_map(|value| operator_in(value)),
+            Test::Matches(patterns) => patterns.iter().find_map(|pattern| operator_in(&pattern.text())),
+        })
+    }
+
+    /// True only if no event satisfies both conditions.
+    fn excludes(&self, other: &Condition) -> bool {
+        let values = self.values().filter(|_| self.field == other.field && self.field != Field::Subject);
+        values.is_some_and(|values| !values.iter().any(|value| other.covers_value(value)))
+    }
+
+    /// Returns the values of `=` or `in`.
+    fn values(&self) -> Option<BTreeSet<String>> {
         match &self.test {
-            Test::Equals(value) => name.or(parse::foreign_syntax(value)),
-            _ => name,
+            Test::Equals(value) => Some([value.clone()].into()),
+            Test::In(values) => Some(values.clone()),
+            Test::Present | Test::Matches(_) => None,
         }
+    }
+
+    /// Returns the condition that holds if either does, if both list values, or both list patterns, of one field.
+    fn union(&self, other: &Condition) -> Option<Condition> {
+        let test = match (&self.test, &other.test) {
+            (Test::Matches(own), Test::Matches(patterns)) => Test::Matches(own | patterns),
+            _ => Test::In(&self.values()? | &other.values()?),
+        };
+        (self.field == other.field).then(|| Condition { field: self.field.clone(), test })
     }
 
     /// True only if this condition holds whenever `other` does.
@@ -186,6 +213,16 @@ impl Filter {
         self.conditions.iter().all(|own| other.conditions.iter().any(|condition| own.follows_from(condition)))
     }
 
+    /// Returns the filter that matches exactly the events that either matches, if they differ only in one condition's list.
+    pub fn union(&self, other: &Filter) -> Option<Filter> {
+        let (mut conditions, own): (Vec<_>, Vec<_>) =
+            self.conditions.iter().cloned().partition(|condition| other.conditions.contains(condition));
+        let theirs: Vec<_> = other.conditions.iter().filter(|condition| !conditions.contains(condition)).collect();
+        let ([own], [theirs]) = (&own[..], &theirs[..]) else { return None };
+        conditions.push(own.union(theirs)?);
+        Some(Filter { conditions })
+    }
+
     /// Returns the feature that all nodes need in order to read this filter.
     pub fn feature(&self) -> Feature {
         let is_basic = |condition: &Condition| matches!(condition.test, Test::Present | Test::Equals(_));
@@ -193,10 +230,18 @@ impl Filter {
     }
 
     /// Returns a warning for each condition with a `*` or `#` that is not a wildcard, or with syntax that filters lack,
-    /// such as single quotes. Such filters are valid, because a value can contain any character.
+    /// such as single quotes, and for conditions that exclude each other. Such filters are valid, because a value can contain any
+    /// character.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        for condition in &self.conditions {
+        for (index, condition) in self.conditions.iter().enumerate() {
+            let conflicts = |earlier: &&Condition| earlier.excludes(condition) || condition.excludes(earlier);
+            if let Some(earlier) = self.conditions[..index].iter().find(conflicts) {
+                warnings.push(format!(
+                    "no event matches both `{earlier}` and `{condition}`; for alternatives, write `{} in (A, B)`",
+                    condition.field
+                ));
+            }
             if let Some(wildcard) = condition.literal_wildcard() {
                 warnings.push(format!(
                     "the filter condition `{condition}` compares `{wildcard}` literally; for wildcards, write `{} matches PATTERN`",

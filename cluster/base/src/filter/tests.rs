@@ -124,6 +124,13 @@ fn warns_of_wildcards_and_quotes_that_are_compared_literally() {
         ("type = “error”", Some("the character “ literally")),
         ("type==error", Some("the character = literally")),
         ("header.'to'", Some("the character ' literally")),
+        ("header.tenant!=acme", Some("the character ! literally")),
+        ("header.n>=3", Some("the character > literally")),
+        ("type=a&&header.tenant=acme", Some("the character & literally")),
+        ("type = a,b", Some("the character , literally")),
+        ("type in (a|b)", Some("the character | literally")),
+        ("type = a and key = b and type in (b, c)", Some("no event matches both `type = a` and `type in (b, c)`")),
+        ("type = a and type in (a, b) and header.to and header.to = c", None),
         ("key = o'brien and type in (\"'a'\", o'brien)", None),
         ("subject = eu.#", Some("compares `#` literally")),
         ("subject in (eu/*) and type matches order.* and key = order#7 and header.to", None),
@@ -131,6 +138,20 @@ fn warns_of_wildcards_and_quotes_that_are_compared_literally() {
         let warnings = Filter::parse(filter).expect(filter).warnings();
         assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
         assert!(warnings.iter().zip(expected).all(|(warning, part)| warning.contains(part)), "{warnings:?}");
+    }
+}
+
+#[test]
+fn a_union_joins_the_one_list_in_which_filters_differ() {
+    let read = |text| Filter::parse(text).expect("valid");
+    for (one, other, union) in [
+        ("type in (mail, sms) and key = k", "key = k and type = push", Some("key = k and type in (mail, push, sms)")),
+        ("type matches a.*", "type matches b.#", Some("type matches (a.*, b.#)")),
+        ("type matches a.*", "type = b", None),
+        ("type = a", "key = a", None),
+        ("type = a and key = a", "type = b and key = b", None),
+    ] {
+        assert_eq!(read(one).union(&read(other)), union.map(read), "{one} and {other}");
     }
 }
 

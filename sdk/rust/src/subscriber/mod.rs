@@ -167,7 +167,7 @@ impl SubscriberBuilder {
 
     /// Applies a wider filter and a longer ack deadline to an existing group before the consumer joins it.
     ///
-    /// Any other difference is a [warning](Consumer::warnings), so an older release of the application that restarts during a
+    /// Filters that differ in one list are joined, and unrelated ones are an error. A narrower one is a [warning](Consumer::warnings), so an older release of the application that restarts during a
     /// deployment cannot make the group skip the newer one's events. To narrow a filter, configure the group.
     pub fn update_group(mut self) -> Self {
         self.updates_group = true;

@@ -290,6 +290,12 @@ async fn changed_filter(shared: WorkloadContext) -> turmoil::Result {
     let group = client.groups().describe(TOPIC, "shipping").await?.group.unwrap_or_default();
     assert_eq!((group.settings.unwrap_or_default().filter(), group.ack_deadline_ms), (both, 60_000));
 
+    let _third = release("type in (paid, sent)").update_group().open().await?;
+    let group = client.groups().describe(TOPIC, "shipping").await?.group.unwrap_or_default();
+    assert_eq!(group.settings.unwrap_or_default().filter(), "type in (paid, placed, sent)");
+    let unrelated = release("key = a").update_group().open().await.err().map(|error| error.code());
+    assert_eq!(unrelated, Some(weft_sdk::ErrorCode::InvalidArgument));
+
     let rollback = GroupSettings { filter: Some("type = placed".into()), ..Default::default() };
     let group = client.groups().configure(TOPIC, "shipping", rollback).await?;
     assert_eq!(group.settings.unwrap_or_default().filter(), "type = placed");

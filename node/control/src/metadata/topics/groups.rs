@@ -187,7 +187,7 @@ impl TopicAdmin {
             let registry = self.store.with(is_usable).await?;
             let (record, stored) = find(&registry, &namespace, &topic, &name)?;
             if widen_only && let Some(changes) = &mut settings {
-                drop_narrowing(changes, &stored.settings.clone().unwrap_or_default());
+                widen(changes, &stored.settings.clone().unwrap_or_default())?;
             }
             let command = ConfigureGroup { topic: record.id, name, settings };
             match self.store.change(caller, Command::ConfigureGroup(command)).await? {
@@ -314,18 +314,26 @@ pub(super) fn described_group(
     }
 }
 
-/// Removes the changes that would make a group skip more events, or redeliver them sooner. An invalid filter stays, so
-/// that the registry rejects it.
-fn drop_narrowing(changes: &mut v1::GroupSettings, stored: &v1::GroupSettings) {
-    let is_narrowing = match (Filter::of(changes), Filter::of(stored).unwrap_or_default()) {
-        (Ok(Some(declared)), Some(stored)) => !declared.covers(&stored),
-        (Ok(Some(_)), None) => true,
-        (Ok(None) | Err(_), _) => false,
-    };
-    if is_narrowing {
-        changes.filter = None;
+/// Adjusts the changes so that the group skips no event that either filter matches, and redelivers none sooner. An invalid filter
+/// stays, so that the registry rejects it.
+fn widen(changes: &mut v1::GroupSettings, stored: &v1::GroupSettings) -> Result<(), v1::Error> {
+    match (Filter::of(changes), Filter::of(stored).unwrap_or_default()) {
+        (Ok(None) | Err(_), _) => {}
+        (Ok(Some(declared)), Some(stored)) if declared.covers(&stored) => {}
+        (Ok(Some(declared)), Some(stored)) if !stored.covers(&declared) => {
+            let union = declared.union(&stored).ok_or_else(|| {
+                let message = format!(
+                    "the filter `{declared}` cannot be combined with the group's filter `{stored}`, which would skip some of its \
+                     events; change the group's filter with `weft group configure`"
+                );
+                error(ErrorCode::InvalidArgument, message)
+            })?;
+            changes.filter = Some(union.to_string());
+        }
+        (Ok(Some(_)), _) => changes.filter = None,
     }
     if Config::of(changes).ack_deadline < Config::of(stored).ack_deadline {
         changes.ack_deadline_ms = None;
     }
+    Ok(())
 }

@@ -1023,8 +1023,8 @@ export type ConfigureGroupRequest = Message<"weft.v1.ConfigureGroupRequest"> & {
   settings?: GroupSettings | undefined;
 
   /**
-   * Applies `filter` only if it keeps every event that the group's filter matches, and `ack_deadline_ms` only if it is
-   * longer than the group's. Otherwise the group keeps that setting. A worker that declares its settings at startup
+   * Joins `filter` with the group's, or fails with INVALID_ARGUMENT if no filter expresses their union. Applies
+   * `ack_deadline_ms` only if it is longer than the group's. A worker that declares its settings at startup
    * sets this, so that an older release of it cannot make the group skip a newer one's events.
    *
    * @generated from field: bool widen_only = 5;
