@@ -53,6 +53,8 @@ function signalExitListeners(): number {
 async function terminate(running: RunningWorker[]): Promise<void> {
     await Promise.allSettled(running.map((worker) => worker.finishJobs()));
     await Promise.allSettled(running.map((worker) => worker.closeClient()));
+    // signal-exit runs its hooks and removes its listener now. It would see the real signal only after the application had resumed.
+    process.emit("SIGTERM", "SIGTERM");
     process.kill(process.pid, "SIGTERM");
     terminating = undefined;
 }
