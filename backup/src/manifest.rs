@@ -378,10 +378,10 @@ mod tests {
     #[test]
     fn losses_are_optional_and_have_a_fixed_form() {
         let mut manifest = manifest();
-        assert!(!String::from_utf8_lossy(&manifest.write("b1", 5, "c0ffee").1).contains("los"));
+        assert!(!String::from_utf8_lossy(&manifest.write("b1", 5, 5, "c0ffee").1).contains("los"));
         manifest.topics[0].partitions[1].lost.insert(1, 3);
         manifest.topics[0].partitions[1].lost_tickets.insert(7, 8);
-        let (head, text) = manifest.write("b1", 5, "c0ffee");
+        let (head, text) = manifest.write("b1", 5, 5, "c0ffee");
         let json = String::from_utf8_lossy(&text);
         assert!(json.contains(r#""has_losses":true"#) && json.contains(r#""lost":{"1":3},"lost_tickets":{"7":8}"#));
         assert_eq!(head.format, 1);

@@ -95,6 +95,11 @@ pub(super) const PAGES: &[Page] = &[
         ..PLAIN
     },
     Page {
+        name: "reference/backups",
+        skipped: &[("--context", "needs two clusters; the simulator's scenarios restore to a time")],
+        ..PLAIN
+    },
+    Page {
         name: "operations/mirrors",
         skipped: &[("--context", "needs two clusters; covered by `e2e mirror`")],
         ..PLAIN
