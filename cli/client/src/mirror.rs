@@ -35,7 +35,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
             with_source(SourceAction::Cancel { source_only }, source, target, output).await
         }
         Command::Status { check } => {
-            status::print(&target.connect().await?.cluster().status().await?.mirrors, check, output)
+            status::show(&target.connect().await?.cluster().status().await?.mirrors, check, output)
         }
         Command::Promote { name, keep_later_events, partial, fence, paused, force } => {
             let options = PromoteOptions { keep_later_events, force, partial, fence, paused };

@@ -5,7 +5,7 @@ use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, duration, format_time};
 use weft_proto::v1::{MirrorFence, MirrorGap, MirrorPhase, MirrorStatus, MirrorTopicStatus};
 
-pub(super) fn print(mirrors: &[MirrorStatus], check: bool, output: &mut Output) -> Result<(), Failure> {
+pub(super) fn show(mirrors: &[MirrorStatus], check: bool, output: &mut Output) -> Result<(), Failure> {
     if output.json {
         output.line(json!({"mirrors": Value::from_iter(mirrors.iter().map(object))}))?;
     } else {

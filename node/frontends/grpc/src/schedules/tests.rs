@@ -179,7 +179,7 @@ async fn a_ticket_is_looked_up_and_cancelled_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn delayed_events_are_listed_in_pages_and_their_ids_need_deduplication() {
+async fn delayed_events_are_listed_in_pages_and_only_replacing_needs_deduplication() {
     let mut frontend = open().await;
     let deliver_at_ms = frontend.node.host.wall().0 + HOUR_MS as i64;
     let event = |id: &str| Event { id: id.into(), key: "k".into(), deliver_at_ms, ..Event::default() };
@@ -204,6 +204,9 @@ async fn delayed_events_are_listed_in_pages_and_their_ids_need_deduplication() {
     assert_eq!(rejection(frontend.client.list_delayed_events(request).await).0, ErrorCode::InvalidArgument);
 
     let cancel = v1::CancelDelayedEventRequest { topic: "t".into(), id: "a".into(), ..Default::default() };
-    assert!(rejection(frontend.client.cancel_delayed_event(cancel).await).1.contains("--dedup-window"));
+    for was_waiting in [true, false] {
+        let response = frontend.client.cancel_delayed_event(cancel.clone()).await.expect("the topic exists");
+        assert_eq!(response.into_inner().cancelled, was_waiting);
+    }
     frontend.node.stop().await;
 }
