@@ -276,6 +276,8 @@ struct PushSession<'a> {
     backoff_until: Option<Instant>,
     backoffs: u32,
     tick_at: Instant,
+    /// The credit of released events. It is withheld while no call can start, or they would come back at once.
+    released: u64,
     /// Whether the calls were cancelled because the node must stop.
     is_interrupted: bool,
     left: bool,
@@ -316,6 +318,7 @@ impl<'a> PushSession<'a> {
             backoff_until: None,
             backoffs: 0,
             tick_at: Instant::now(),
+            released: 0,
             is_interrupted: false,
             left: false,
         }
@@ -335,6 +338,8 @@ impl<'a> PushSession<'a> {
             if !self.left {
                 if stopping || self.group_config().paused {
                     self.release_waiting();
+                } else if self.released > 0 {
+                    self.pending.credit(std::mem::take(&mut self.released));
                 }
                 self.call(stopping);
                 self.leave(stopping, leave_by);

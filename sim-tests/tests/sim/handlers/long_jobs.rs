@@ -34,7 +34,7 @@ async fn serve_slowly(starts: Starts) -> turmoil::Result {
     }
 }
 
-async fn long_jobs(shared: WorkloadContext, starts: Starts) -> turmoil::Result {
+async fn bound_client(shared: &WorkloadContext) -> turmoil::Result<Client> {
     let client: Client = shared.connect_with_retry(0).await;
     while client.topics().create(TOPIC, 1).await.is_err() {
         sleep(ms(100)).await;
@@ -44,6 +44,11 @@ async fn long_jobs(shared: WorkloadContext, starts: Starts) -> turmoil::Result {
     client.groups().configure(TOPIC, "billing", settings).await?;
     let address = format!("{}:{PORT}", turmoil::lookup(BILLING));
     client.services().instance(HTTP_SERVICE, &address).ttl(ms(0)).register_once().await?;
+    Ok(client)
+}
+
+async fn long_jobs(shared: WorkloadContext, starts: Starts) -> turmoil::Result {
+    let client = bound_client(&shared).await?;
     let producer = client.producer(TOPIC).open().await?;
     shared.phase.send_replace(Phase::Storm);
 
@@ -75,17 +80,49 @@ async fn long_jobs(shared: WorkloadContext, starts: Starts) -> turmoil::Result {
     Ok(())
 }
 
-#[test]
-fn only_the_services_timeout_limits_a_job() {
-    seeded(67, || {
-        let plan = Plan::calm(67);
+/// A node learns of a pause before its shard does. Events that it returned with their credit would come back in the same instant,
+/// and the simulation would never advance.
+async fn paused_backlog(shared: WorkloadContext, _: Starts) -> turmoil::Result {
+    let client = bound_client(&shared).await?;
+    let producer = client.producer(TOPIC).open().await?;
+    shared.phase.send_replace(Phase::Storm);
+    for round in 0..4 {
+        for number in 0..100 {
+            producer.push(Event { key: format!("{round}-{number}").into(), ..event(number) }).await?;
+        }
+        producer.flush().await?;
+        for is_paused in [true, false] {
+            let settings = GroupSettings { paused: Some(is_paused), ..GroupSettings::default() };
+            client.groups().configure(TOPIC, "billing", settings).await?;
+            sleep(ms(200)).await;
+        }
+    }
+    let before = client.groups().describe(TOPIC, "billing").await?.cursors[0].lag;
+    sleep(ms(JOB_MS + 1_000)).await;
+    assert!(client.groups().describe(TOPIC, "billing").await?.cursors[0].lag < before);
+    Ok(())
+}
+
+fn run<F: Future<Output = turmoil::Result> + 'static>(seed: u64, client: fn(WorkloadContext, Starts) -> F) {
+    seeded(seed, move || {
+        let plan = Plan::calm(seed);
         let history = History::default();
         let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
         let starts = Starts::default();
         let counted = starts.clone();
         cluster.sim.host(BILLING, move || serve_slowly(counted.clone()));
         let shared = WorkloadContext::new(&plan, cluster.client_addresses(), Vec::new(), history);
-        cluster.sim.client(CLIENTS, long_jobs(shared, starts));
+        cluster.sim.client(CLIENTS, client(shared, starts));
         while !cluster.tick(false).expect("the client passes") {}
     });
+}
+
+#[test]
+fn only_the_services_timeout_limits_a_job() {
+    run(67, long_jobs);
+}
+
+#[test]
+fn a_pause_does_not_make_waiting_events_circulate() {
+    run(68, paused_backlog);
 }

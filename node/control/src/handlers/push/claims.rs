@@ -70,7 +70,8 @@ impl PushSession<'_> {
                 release: true,
                 ..NackFrame::default()
             });
-            self.refund(&held);
+            self.released += 1;
+            self.pending.grant_bytes(cost_of(&held));
         }
     }
 
