@@ -32,9 +32,11 @@ impl CallProxy<ThriftPool> {
         route::service(&self.router.view.borrow(), namespace, service).is_ok_and(|service| service.is_oneway(method))
     }
 
-    /// Returns whether every node of the cluster can decode [`ThriftRequest::client`].
+    /// Returns whether every node of the cluster can decode [`ThriftRequest::client`]. A node that has not loaded its registry
+    /// assumes so, because a call without it could run outside its session.
     pub fn accepts_client_info(&self) -> bool {
-        self.router.view.borrow().registry.supports(Feature::ThriftClientInfo)
+        let view = self.router.view.borrow();
+        view.registry.applied().is_none() || view.registry.supports(Feature::ThriftClientInfo)
     }
 
     /// Returns a random value for [`ThriftClientInfo::connection`].
