@@ -17,7 +17,7 @@ pub(crate) async fn read_cut(client: &Client, id: u64, shard: u32, page: u32) ->
     client.backups().call("read a cut", request, |mut rpc, request| async move { rpc.read_cut(request).await }).await
 }
 
-/// Returns what has become of the events that were delayed at a cut.
+/// Returns the current state of the events that were delayed at a cut.
 pub(crate) async fn ended_since_cut(
     client: &Client,
     topic: &str,

@@ -35,7 +35,7 @@ impl OutageRetries {
         OutageRetries { attempts_max, noticed_at: Mutex::new(None) }
     }
 
-    /// Runs an operation until it succeeds, fails for good, or has failed for [`OUTAGE_MAX`].
+    /// Runs an operation until it succeeds, fails permanently, or has failed for [`OUTAGE_MAX`].
     pub(crate) async fn run<T, F>(
         &self,
         on_wait: Option<&WaitNotice>,

@@ -1,6 +1,6 @@
 //! Notices calls that run again only because their opaque token has changed.
 //!
-//! Such a call cannot be told from another caller's, so it must run, and the operator has to configure how callers are identified.
+//! Such a call is indistinguishable from another caller's, so it must run, and the operator must configure how callers are identified.
 //! A shared record would cost each call another commit, so a node compares only the latest calls that it has received itself.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -80,7 +80,7 @@ fn read_used_part(file: &dyn DiskFile, bytes: u64, floor: u64) -> io::Result<(Ve
     Ok((content, end))
 }
 
-/// A read error may be temporary, so the scan fails instead of fencing replicas for good.
+/// A read error may be temporary, so the scan fails instead of fencing replicas permanently.
 fn unreadable(path: &Path, error: &io::Error) -> io::Error {
     let message = format!(
         "journal file {} cannot be read: {error}. If it has bad sectors, replace it with a copy made by \

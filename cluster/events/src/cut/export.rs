@@ -55,7 +55,7 @@ fn by_group(groups: impl Iterator<Item = (u32, Vec<u64>)>) -> Vec<PendingRedeliv
         .collect()
 }
 
-/// Reports what has become of the events that were delayed at a cut, following each through its replacements.
+/// Reports the current state of the events that were delayed at a cut, following each through its replacements.
 fn add_ended_since(state: &State, id: PartitionId, cut: CutTickets, export: &mut PartitionExport) -> Result<(), Error> {
     let (ended, has_forgotten) = state.delayed().recently_ended();
     let mut reached_cut = false;
