@@ -113,10 +113,43 @@ pub(crate) async fn set_write_mode(
     mode: v1::WriteMode,
     switch: Option<&v1::SwitchId>,
 ) -> Result<(), Error> {
-    let request = v1::SetWriteModeRequest { mode: mode.into(), switch_id: switch.cloned() };
+    let request = v1::SetWriteModeRequest { mode: mode.into(), switch_id: switch.cloned(), redirect: None };
+    send_write_mode(client, request).await
+}
+
+/// Makes a cluster that a switch has sealed send its clients to the standby. Requires feature level 6.
+pub(crate) async fn set_redirect(client: &Client, switch: &v1::SwitchId, to: v1::ClusterRedirect) -> Result<(), Error> {
+    let mode = v1::WriteMode::Sealed.into();
+    send_write_mode(client, v1::SetWriteModeRequest { mode, switch_id: Some(switch.clone()), redirect: Some(to) }).await
+}
+
+async fn send_write_mode(client: &Client, request: v1::SetWriteModeRequest) -> Result<(), Error> {
     client
         .backups()
         .call("set the write mode", request, |mut rpc, request| async move { rpc.set_write_mode(request).await })
+        .await
+        .map(drop)
+}
+
+/// Returns the page of named producers that follows a name. Requires feature level 6.
+pub(crate) async fn export_producers(client: &Client, after_name: String) -> Result<v1::NamedProducers, Error> {
+    let request = v1::ExportProducersRequest { after_name };
+    client
+        .backups()
+        .call("export producers", request, |mut rpc, request| async move { rpc.export_producers(request).await })
+        .await
+}
+
+/// Stores Kafka's transactional IDs during the promotion of a switch. Requires feature level 6.
+pub(crate) async fn restore_transactional_ids(
+    client: &Client,
+    request: v1::RestoreTransactionalIdsRequest,
+) -> Result<(), Error> {
+    client
+        .backups()
+        .call("restore transactional IDs", request, |mut rpc, request| async move {
+            rpc.restore_transactional_ids(request).await
+        })
         .await
         .map(drop)
 }

@@ -39,6 +39,8 @@ pub(crate) struct ConsistentCut {
     pub(crate) taken: v1::Cut,
     /// Whether all shards rejected writes before the cut.
     pub(crate) is_sealed: bool,
+    /// The pages of sealed shards, with nothing but their sessions and transactional IDs.
+    pub(crate) producers: Vec<CutPage>,
 }
 
 /// What the copy of a partition needs to know about the cut, besides its offsets.
@@ -100,6 +102,10 @@ impl ConsistentCut {
     }
 
     fn add(&mut self, page: CutPage) {
+        let CutPage { sessions, transactional_ids, .. } = page;
+        if !sessions.is_empty() || !transactional_ids.is_empty() {
+            self.producers.push(CutPage { sessions, transactional_ids, ..CutPage::default() });
+        }
         self.partitions.extend(page.partitions.into_iter().map(|it| ((it.topic, it.partition), it)));
         self.schedules
             .extend(page.schedules.into_iter().filter_map(|it| Some(((it.topic, it.ticks.clone()?.schedule), it))));

@@ -31,6 +31,8 @@ pub struct Checkpoint {
     pub(super) missing: Vec<OlderTopic>,
     /// The IDs of the copies whose topics the source no longer had.
     pub(super) deleted: BTreeSet<u32>,
+    /// Parts with a `weft.v1.CutPage` of producers' state. Only the last cut of a planned switch has any.
+    pub(super) producers: Vec<Extent>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -84,6 +86,8 @@ struct CheckpointIndex {
     missing: Vec<OlderTopic>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     deleted: BTreeSet<u32>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    producers: Vec<Extent>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -114,13 +118,15 @@ impl Checkpoint {
         self.missing.push(OlderTopic { name: name.to_owned(), id, cut_ms });
     }
 
-    pub(super) fn delayed_parts(&self) -> impl Iterator<Item = Extent> {
-        self.topics.values().flat_map(|topic| &topic.partitions).flat_map(|partition| &partition.delayed).copied()
+    /// Returns the parts that the source has written before the checkpoint is stored.
+    pub(super) fn copied_parts(&self) -> impl Iterator<Item = Extent> {
+        let delayed = self.topics.values().flat_map(|topic| &topic.partitions).flat_map(|partition| &partition.delayed);
+        delayed.chain(&self.producers).copied()
     }
 
     /// Writes the checkpoint. Returns its position, and all parts that it uses.
     pub(super) async fn store(&self, standby: &Standby) -> Result<(MirrorCheckpoint, BTreeSet<Extent>), Error> {
-        let mut used = BTreeSet::from_iter(self.delayed_parts());
+        let mut used = BTreeSet::from_iter(self.copied_parts());
         let mut topics = Vec::new();
         for (id, topic) in &self.topics {
             let state = put(standby, topic, &mut used).await?;
@@ -133,7 +139,8 @@ impl Checkpoint {
         let removed = put(standby, &self.removed, &mut used).await?;
         let missing = self.missing.clone();
         let deleted = self.deleted.clone();
-        let index = CheckpointIndex { format: FORMAT, topics, cluster, removed, missing, deleted };
+        let producers = self.producers.clone();
+        let index = CheckpointIndex { format: FORMAT, topics, cluster, removed, missing, deleted, producers };
         let index = put(standby, &index, &mut used).await?;
         standby.log.lock().await.flush(standby).await?;
         Ok((MirrorCheckpoint { first_offset: index.first, end_offset: index.end }, used))
@@ -161,11 +168,12 @@ impl Checkpoint {
             removed: get(standby, index.removed).await?,
             missing: index.missing,
             deleted: index.deleted,
+            producers: index.producers,
         };
 
         let mut used = BTreeSet::from([extent, index.cluster, index.removed]);
         used.extend(index.topics.iter().flat_map(|parts| [parts.state].into_iter().chain(parts.schemas)));
-        used.extend(checkpoint.delayed_parts());
+        used.extend(checkpoint.copied_parts());
         Ok((checkpoint, used))
     }
 }
@@ -208,7 +216,7 @@ mod tests {
         let topics = json!([{"id": 7, "state": extent, "schemas": null}]);
         round_trip::<CheckpointIndex>(&json!({"format": 1, "topics": topics, "cluster": extent, "removed": extent}));
         round_trip::<CheckpointIndex>(&json!({
-            "format": 1, "topics": topics, "cluster": extent, "removed": extent, "deleted": [3],
+            "format": 1, "topics": topics, "cluster": extent, "removed": extent, "deleted": [3], "producers": [extent],
             "missing": [{"name": "default/a", "id": 7, "cut_ms": 5}, {"name": "default/b", "id": null, "cut_ms": null}],
         }));
         round_trip::<RemovedRules>(&json!({"roles": ["reader"], "grants": [{"role": "reader", "to": "ann"}]}));

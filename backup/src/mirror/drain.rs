@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use weft_proto::v1::{KafkaTransactionState, SwitchId, WriteMode};
+use weft_proto::v1::{KafkaTransaction, KafkaTransactionState, SwitchId, WriteMode};
 use weft_sdk::Client;
 
 use super::running_calls::RunningCalls;
@@ -14,10 +14,11 @@ use crate::{Error, WaitNotice, api};
 
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(200);
 
-/// Waits up to `drain` for durable calls and the acks of consumer groups, and as long for the commits of Kafka's consumers and producers.
+/// Waits up to `drain` for durable calls, open transactions and the acks of consumer groups, and as long for the commits of Kafka's
+/// consumers. Without a `switch`, the cluster is below feature level 6, and cannot hold back new transactions.
 ///
 /// # Errors
-/// A request fails, or a call would lose its response.
+/// A request fails, a call would lose its response, or a transaction its acknowledged records.
 pub(super) async fn stop_writes(
     client: &Client,
     switch: Option<&SwitchId>,
@@ -30,8 +31,12 @@ pub(super) async fn stop_writes(
         // Consumers may still publish, because their work can depend on it.
         api::set_write_mode(client, WriteMode::Draining, switch).await?;
         let acked = wait_until(drain, async || are_deliveries_acked(client).await);
-        let (is_acked, ended) = futures::join!(acked, calls.wait(drain));
+        let decided = wait_until(drain, async || Ok(switch.is_none() || undecided(client).await?.is_empty()));
+        let (is_acked, _, ended) = futures::join!(acked, decided, calls.wait(drain));
         ended?;
+        if switch.is_some() {
+            check_all_decided(client, drain).await?;
+        }
         if !is_acked {
             on_notice(&format!("some deliveries were not acked within {drain:?}; the standby will repeat them"));
         }
@@ -44,12 +49,31 @@ pub(super) async fn stop_writes(
     }
     api::set_write_mode(client, WriteMode::Sealed, switch).await?;
 
+    if switch.is_some() {
+        return check_all_decided(client, drain).await;
+    }
     // These can no longer commit. If an abort fails, the last round waits for the transaction's timeout.
-    let open = client.in_namespace("*").kafka_transactions().list_open().await.unwrap_or_default();
-    for open in open.iter().filter(|open| open.state() == KafkaTransactionState::Ongoing) {
+    for open in undecided(client).await.unwrap_or_default() {
         let _ = client.in_namespace(&open.namespace).kafka_transactions().abort(&open.transactional_id).await;
     }
     Ok(())
+}
+
+async fn undecided(client: &Client) -> Result<Vec<KafkaTransaction>, Error> {
+    let mut open = client.in_namespace("*").kafka_transactions().list_open().await?;
+    open.retain(|open| open.state() == KafkaTransactionState::Ongoing);
+    Ok(open)
+}
+
+/// An abort would fence the producer, and lose records that a Flink job may already have in a checkpoint.
+async fn check_all_decided(client: &Client, drain: Duration) -> Result<(), Error> {
+    match undecided(client).await?.first() {
+        Some(open) => Err(Error::Refused(format!(
+            "Kafka transaction {:?} is still open after {drain:?}; pass a longer --drain, or end it with `weft transaction abort`",
+            open.transactional_id
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns whether a condition came true in time. The first pause lets the shards adopt the mode.
@@ -79,7 +103,9 @@ async fn are_deliveries_acked(client: &Client) -> Result<bool, Error> {
 
 async fn has_kafka_committed(client: &Client) -> Result<bool, Error> {
     let all = client.in_namespace("*");
-    for group in all.kafka_groups().list().await?.iter().filter(|group| group.members > 0) {
+    // A group that commits in transactions cannot advance any more, and repeats nothing.
+    let groups = all.kafka_groups().list().await?;
+    for group in groups.iter().filter(|group| group.members > 0 && !group.commits_in_transactions) {
         let offsets = client.in_namespace(&group.namespace).kafka_groups().describe(&group.name).await?.offsets;
         if offsets.is_empty() || offsets.iter().any(|offset| offset.lag != Some(0)) {
             return Ok(false);

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use weft_proto::v1::MirrorFence;
 use weft_proto::v1::change_mirror_request::Change;
+use weft_proto::v1::{MirrorFence, MirrorPhase};
 
+use super::redirect::redirect_clients;
 use super::{MirrorHandle, MirrorSource};
 use crate::{Error, WaitNotice};
 
@@ -35,6 +36,10 @@ async fn attempt(mirror: &MirrorHandle, source: &mut impl MirrorSource, on_notic
         return Err(Error::Refused(format!("its address belongs to {identity}, not to {}", status.source)));
     }
     source.fence(&mirror.switch_id(status.epoch).await?).await?;
+    while mirror.status().await?.is_some_and(|status| status.phase() == MirrorPhase::Promoting) {
+        sleep(RETRY_PAUSE).await;
+    }
+    redirect_clients(mirror, source).await?;
     mirror.change(Change::ConfirmFence(true)).await?;
     on_notice("the source is fenced, and stays read-only");
     Ok(())

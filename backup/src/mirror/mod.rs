@@ -11,12 +11,17 @@ mod checkpoint_log;
 mod copied_cut;
 mod definitions;
 mod deleted_topics;
+mod described_cut;
 mod drain;
 mod fence;
+mod group_ids;
 mod partition_copy;
 mod pending_cut;
 mod process;
+mod producers;
 mod promote;
+mod redirect;
+mod reversal;
 mod round_result;
 mod running_calls;
 mod session;
@@ -69,6 +74,11 @@ pub trait MirrorSource {
 
     /// Undoes [`Self::stop_writes`]. Without `switch`, whichever switch has stopped them.
     fn resume_writes(&mut self, switch: Option<&SwitchId>) -> impl Future<Output = Result<(), Error>>;
+
+    /// Returns the source if it is a Weft cluster. Only such a one can hand over its clients, and become a standby.
+    fn as_weft(&mut self) -> Option<&mut WeftSource> {
+        None
+    }
 }
 
 /// The result of [`MirrorSource::state`].
@@ -86,7 +96,7 @@ pub struct MirrorOptions {
     pub name: String,
     /// The minimum time between the starts of two rounds, and the least time that a round spends on backlogs.
     pub interval: Duration,
-    /// How long a switch waits for consumers, and for keyed and queued calls.
+    /// How long a switch waits for consumers, for keyed and queued calls, and for open Kafka transactions.
     pub drain: Duration,
     /// Receives messages for the operator.
     pub on_notice: WaitNotice,

@@ -75,6 +75,6 @@ impl PendingCut {
 
     /// Returns the parts that are already in the checkpoint log.
     pub(super) fn parts(&self) -> BTreeSet<Extent> {
-        self.checkpoint.delayed_parts().collect()
+        self.checkpoint.copied_parts().collect()
     }
 }

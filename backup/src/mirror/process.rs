@@ -9,11 +9,13 @@ use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{AttachMirror, MirrorPhase, MirrorPromotion, MirrorReport, MirrorStatus, MirrorTopicState};
 use weft_sdk::{Client, ErrorCode, Retry};
 
+use super::redirect::redirect_clients;
+use super::reversal::reverse_if_due;
 use super::round_result::{CompletedCut, RoundResult};
 use super::session::MirrorSession;
 use super::switch_checks::{check_can_begin, check_can_promote, check_is_repetition};
 use super::weft_source::identity_of;
-use super::{MirrorHandle, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, fence, promote};
+use super::{MirrorHandle, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, fence, producers, promote};
 use crate::Error;
 use crate::create::random;
 
@@ -45,7 +47,8 @@ pub async fn run(target: &Client, source: &mut impl MirrorSource, options: &Mirr
     outcome
 }
 
-/// Catches up, stops the source's writes, copies the rest and promotes the standby. An interrupted switch can be repeated.
+/// Catches up, stops the source's writes, copies the rest, promotes the standby and redirects the source's clients. An
+/// interrupted switch can be repeated.
 ///
 /// # Errors
 /// Before the promotion, any failure cancels the switch. The error states whether the source accepts writes again.
@@ -55,6 +58,7 @@ pub async fn switch(
     options: &MirrorOptions,
 ) -> Result<PromoteReport, Error> {
     let mut process = MirrorProcess::new(target, options, true);
+    Box::pin(reverse_if_due(&process.mirror, source, options)).await?;
     match process.mirror.status().await? {
         Some(status) if is_promoted(&status) => Box::pin(check_is_repetition(target, source, &status)).await?,
         status => {
@@ -63,7 +67,14 @@ pub async fn switch(
         }
     }
     let mirror = MirrorHandle::new(target, &options.name);
-    Box::pin(promote::complete(&mirror, MirrorPromotion::Planned, PromoteOptions::default())).await
+    let mut report = Box::pin(promote::complete(&mirror, MirrorPromotion::Planned, PromoteOptions::default())).await?;
+    match Box::pin(redirect_clients(&mirror, source)).await {
+        Ok(is_redirected) => report.is_redirected = is_redirected,
+        Err(error) => {
+            report.warnings.push(format!("the source does not redirect its clients yet: {error}; repeat the switch"));
+        }
+    }
+    Ok(report)
 }
 
 /// Cancels a switch, and makes the source writable again. Idempotent.
@@ -118,7 +129,7 @@ impl<'a> MirrorProcess<'a> {
     async fn follow(&mut self, source: &mut impl MirrorSource) -> Result<(), Error> {
         loop {
             let began = Instant::now();
-            let outcome = match self.wait_for_turn().await {
+            let outcome = match Box::pin(self.wait_for_turn(source)).await {
                 Ok(Turn::Ours) => self.round(source).await,
                 Ok(Turn::Promoted) => break,
                 Err(error) => Err(error),
@@ -136,7 +147,10 @@ impl<'a> MirrorProcess<'a> {
     }
 
     /// Before a new session, waits for the end of another process's switch.
-    async fn wait_for_turn(&mut self) -> Result<Turn, Error> {
+    async fn wait_for_turn(&mut self, source: &mut impl MirrorSource) -> Result<Turn, Error> {
+        if self.reports.is_none() {
+            reverse_if_due(&self.mirror, source, self.options).await?;
+        }
         let name = &self.options.name;
         while self.session.is_none() {
             match self.mirror.status().await? {
@@ -195,6 +209,15 @@ impl<'a> MirrorProcess<'a> {
         source.stop_writes(&switch, self.options.drain).await?;
         self.copy_until(CompletedCut::Own, source).await?;
         source.confirm_stopped(&switch).await?;
+        if let Some(source) = source.as_weft() {
+            if source.supports_redirects() && self.open_session().supports_redirects() {
+                producers::copy_names(&source.client, &self.mirror).await?;
+            } else {
+                (self.options.on_notice)(
+                    "clients will not follow the switch, because a cluster is below feature level 6",
+                );
+            }
+        }
         check_can_promote(&self.mirror.client, &self.open_session().revealed).await?;
         self.mirror.change(Change::Promote(MirrorPromotion::Planned.into())).await.map(drop)
     }

@@ -11,7 +11,9 @@ use weft_sdk::{Client, ErrorCode};
 use super::checkpoint::TopicCheckpoint;
 use super::standby::full_name;
 use super::weft_source::IDENTITY_PREFIX;
-use super::{Checkpoint, MirrorHandle, MirrorOptions, Standby, checkpoint_log, definitions, deleted_topics};
+use super::{
+    Checkpoint, MirrorHandle, MirrorOptions, Standby, checkpoint_log, definitions, deleted_topics, group_ids, producers,
+};
 use crate::concurrent::try_all;
 use crate::cursors::Numbering;
 use crate::restore::chunks::Chunker;
@@ -54,6 +56,8 @@ pub struct PromoteReport {
     pub fence: MirrorFence,
     /// The groups and schedules that [`PromoteOptions::paused`] has kept from running.
     pub paused: Vec<PausedWork>,
+    /// Whether a switch has made its source send clients to the standby.
+    pub is_redirected: bool,
 }
 
 /// Makes a mirror's topics writable without its source, or completes an interrupted promotion.
@@ -105,6 +109,7 @@ pub(super) async fn complete(
         missing_topics: Vec::new(),
         fence: status.fence(),
         paused: Vec::new(),
+        is_redirected: false,
     };
     if status.phase() == MirrorPhase::Promoted {
         return Ok(report);
@@ -143,6 +148,9 @@ async fn restore(
     let topics = match_topics(standby, &mut checkpoint, &mut report.warnings).await?;
 
     try_all(topics.iter().map(|topic| settle(standby, topic, &checkpoint, promotion))).await?;
+    if promotion == MirrorPromotion::Planned {
+        producers::restore(standby, &checkpoint).await?;
+    }
     report.refused = definitions::apply(client, &checkpoint, &Checkpoint::default()).await?;
 
     let mut paused = Vec::new();
@@ -152,6 +160,9 @@ async fn restore(
     let targets: Vec<TopicRestore> = checkpoint.topics.values().map(|topic| target(client, topic)).collect();
     let positions: Vec<Vec<Positions>> = checkpoint.topics.values().map(positions).collect::<Result<_, _>>()?;
     report.refused.extend(groups(&targets, &positions).await?.into_iter().flatten());
+    if standby.supports(Feature::Redirects) {
+        try_all(checkpoint.topics.iter().map(|(id, topic)| group_ids::restore(standby, *id, &topic.saved))).await?;
+    }
     let kafka = targets.iter().zip(&positions).map(|(target, positions)| restore_kafka_groups(target, positions));
     report.refused.extend(try_all(kafka).await?.into_iter().flatten());
     let timers = checkpoint.topics.iter().map(|(id, topic)| restore_timers(standby, *id, topic));

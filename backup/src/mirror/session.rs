@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_common::Feature;
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{self, MirrorCheckpoint, MirrorReport, MirrorRound, MirrorStatus, MirrorTopicState};
 
@@ -62,6 +63,10 @@ impl MirrorSession {
 
     pub(super) fn epoch(&self) -> u64 {
         self.standby.epoch
+    }
+
+    pub(super) fn supports_redirects(&self) -> bool {
+        self.standby.supports(Feature::Redirects)
     }
 
     /// Returns the mirror's problem after a round, or an empty text.

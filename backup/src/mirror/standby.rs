@@ -88,7 +88,7 @@ pub(super) struct KnownState {
     status: MirrorStatus,
     status_read_at: Instant,
     round_began: Instant,
-    supports_partial_cuts: bool,
+    feature_level: u32,
 }
 
 impl Standby {
@@ -104,7 +104,7 @@ impl Standby {
             status,
             status_read_at: Instant::now(),
             round_began: Instant::now(),
-            supports_partial_cuts: false,
+            feature_level: 0,
         };
         Standby { mirror, epoch, log: Arc::default(), options: Arc::new(options), known: Arc::new(Mutex::new(known)) }
     }
@@ -153,15 +153,19 @@ impl Standby {
         known.status_read_at = Instant::now();
     }
 
-    /// Whether the standby had [`Feature::PartialCuts`] at the last [`Self::read_feature_level`].
+    /// Whether the standby had a feature at the last [`Self::read_feature_level`].
+    pub(super) fn supports(&self, feature: Feature) -> bool {
+        self.known().feature_level >= feature.level()
+    }
+
     pub(super) fn supports_partial_cuts(&self) -> bool {
-        self.known().supports_partial_cuts
+        self.supports(Feature::PartialCuts)
     }
 
     pub(super) async fn read_feature_level(&self) -> Result<(), Error> {
         if !self.supports_partial_cuts() {
             let level = self.client().cluster().status().await?.feature_level;
-            self.known().supports_partial_cuts = level >= Feature::PartialCuts.level();
+            self.known().feature_level = level;
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use weft_common::call_topics::CHECKPOINTS_PREFIX;
 use weft_proto::v1::{MirrorPhase, MirrorPromotion, MirrorStatus, WriteMode};
 use weft_sdk::Client;
 
+use super::standby::full_name;
 use super::{Checkpoint, KafkaOffset, MirrorSource};
 use crate::Error;
 
@@ -25,6 +26,18 @@ pub(super) async fn check_can_begin(
              `weft mirror cancel` there"
                 .into(),
         ));
+    }
+
+    let Some(source) = source.as_weft() else { return Ok(()) };
+    for topic in source.client.in_namespace("*").topics().list().await? {
+        let name = full_name(&topic);
+        if !topic.mirror.is_empty() && !topic.name.starts_with(CHECKPOINTS_PREFIX) && !source.excluded.contains(&name) {
+            return Err(Error::Refused(format!(
+                "topic {name} of the source is itself a copy by mirror {}, so two clusters would accept its events; switch from \
+                 its origin, or pass --exclude-topic",
+                topic.mirror
+            )));
+        }
     }
     Ok(())
 }
@@ -56,9 +69,9 @@ pub(super) async fn check_can_promote(standby: &Client, checkpoint: &Checkpoint)
 }
 
 async fn check_standby_is_writable(standby: &Client) -> Result<(), Error> {
-    if is_read_only(standby).await? {
+    if standby.cluster().status().await?.write_mode() != WriteMode::Unspecified {
         return Err(Error::Refused(
-            "the standby is read-only, because it was the source of an earlier switch; switch to an empty cluster"
+            "the standby is read-only, because it was the source of a switch to another cluster; switch to an empty cluster"
                 .into(),
         ));
     }
@@ -106,8 +119,10 @@ async fn find_difference(
     Ok(missing.map(|topic| format!("the standby lacks topic {topic}")))
 }
 
+/// Whether a switch has stopped a cluster's writes. It may have become a standby since.
 pub(super) async fn is_read_only(client: &Client) -> Result<bool, Error> {
-    Ok(client.cluster().status().await?.write_mode() != WriteMode::Unspecified)
+    let status = client.cluster().status().await?;
+    Ok(status.write_mode() != WriteMode::Unspecified || status.redirect.is_some())
 }
 
 /// Returns a cluster's topics as `NAMESPACE/NAME`, without the checkpoints of its mirrors.

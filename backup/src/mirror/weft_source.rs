@@ -3,39 +3,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::{StreamExt, stream};
-use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use weft_common::Feature;
-use weft_proto::v1::{self, SwitchId, WriteMode};
+use weft_proto::v1::{MirrorPhase, SwitchId, WriteMode};
 use weft_sdk::{Client, ErrorCode};
 
-use super::checkpoint::{PartitionCheckpoint, TopicCheckpoint};
-use super::partition_copy::PartitionCopy;
+use super::described_cut::{Definitions, DescribedCut, copy_delayed};
 use super::running_calls::RunningCalls;
 use super::standby::RetentionNeed;
 use super::switch_checks::{is_read_only, topic_names};
-use super::topic_copies::{CONCURRENT_PARTITIONS_MAX, copy_all};
-use super::{CopiedCut, MirrorSource, SourceState, SourceTopic, Standby, StandbyTopic, drain};
+use super::topic_copies::copy_all;
+use super::{CopiedCut, MirrorSource, SourceState, SourceTopic, Standby, StandbyTopic, drain, producers};
 use crate::cut::ConsistentCut;
-use crate::definitions::{self, TopicSnapshot};
-use crate::manifest::Cluster;
-use crate::message::write;
-use crate::reader::PartitionReader;
+use crate::definitions::TopicSnapshot;
 use crate::restore::definitions::message;
 use crate::retention_hold::RetentionHold;
 use crate::{Error, WaitNotice, api};
 
-/// Limits the effect of a node that has returned stale definitions.
-const DEFINITIONS_AGE_MAX: Duration = Duration::from_secs(60);
 pub(super) const IDENTITY_PREFIX: &str = "weft:";
 const STILL_WRITABLE: &str = "a shard of the source still accepts writes";
 
 /// Copies all topics and definitions of a cluster at feature level 5.
 pub struct WeftSource {
-    client: Client,
+    pub(super) client: Client,
     /// As `NAMESPACE/NAME`.
-    excluded: BTreeSet<String>,
+    pub(super) excluded: BTreeSet<String>,
     on_notice: WaitNotice,
     cluster_id: u64,
     feature_level: u32,
@@ -49,14 +41,6 @@ pub struct WeftSource {
     is_stopped: bool,
     /// Set once a switch has stopped writes.
     calls: Option<RunningCalls>,
-}
-
-struct Definitions {
-    registry_index: u64,
-    read_at: Instant,
-    /// By ID, so that as many as possible keep it.
-    topics: Vec<TopicSnapshot>,
-    cluster: Cluster,
 }
 
 pub(super) fn identity_of(cluster_id: u64) -> String {
@@ -129,10 +113,14 @@ impl MirrorSource for WeftSource {
         self.is_stopped = false;
         Ok(api::set_write_mode(&self.client, WriteMode::Unspecified, self.if_supported(switch)).await?)
     }
+
+    fn as_weft(&mut self) -> Option<&mut WeftSource> {
+        Some(self)
+    }
 }
 
 impl WeftSource {
-    /// Creates a source for a client with the admin role. `excluded` has topics as `NAMESPACE/NAME`, or in the client's namespace.
+    /// Creates a source for a client that has the admin role and ignores redirects. `excluded` has topics as `NAMESPACE/NAME`, or in the client's namespace.
     pub fn new(client: Client, excluded: &[String], on_notice: WaitNotice) -> WeftSource {
         let qualified =
             |name: &String| if name.contains('/') { name.clone() } else { format!("{}/{name}", client.namespace()) };
@@ -149,6 +137,19 @@ impl WeftSource {
             is_stopped: false,
             calls: None,
         }
+    }
+
+    /// Whether a mirror writes topics of this cluster.
+    ///
+    /// # Errors
+    /// The cluster does not respond.
+    pub async fn is_standby(&self) -> Result<bool, Error> {
+        Ok(self.client.cluster().status().await?.mirrors.iter().any(|mirror| mirror.phase() != MirrorPhase::Promoted))
+    }
+
+    /// Whether the source had [`Feature::Redirects`] at the last [`MirrorSource::identity`].
+    pub(super) fn supports_redirects(&self) -> bool {
+        self.feature_level >= Feature::Redirects.level()
     }
 
     fn if_supported<'a>(&self, switch: Option<&'a SwitchId>) -> Option<&'a SwitchId> {
@@ -170,42 +171,40 @@ impl WeftSource {
     }
 
     async fn copy_cut(&mut self, standby: &Standby, known: Option<Definitions>) -> Result<CopiedCut, Error> {
-        let mut cut = ConsistentCut::take(&self.client).await?;
+        let cut = ConsistentCut::take(&self.client).await?;
         if cut.taken.cluster_id != self.cluster_id {
             return Err(Error::Refused("the source has another cluster ID".into()));
         }
         if self.is_stopped && !cut.is_sealed {
             return Err(Error::Refused(STILL_WRITABLE.into()));
         }
-        let definitions = self.definitions_at(cut.taken.registry_index, known).await?;
-
         // The standby is changed only once the definitions match the cut, because stale ones would set current copies aside.
-        let mut topics = Vec::new();
-        for mut snapshot in definitions.topics.iter().cloned() {
-            let partitions = partitions_at(&cut, &snapshot);
-            cut.rewind(&mut snapshot)?;
-            topics.push((snapshot, partitions));
-        }
-        if !cut.is_used_up() {
-            return Err(Error::Overtaken {
-                topic: "list".into(),
-                cause: "a topic or group of the cut no longer exists",
-            });
+        let DescribedCut { cut, definitions, topics } = DescribedCut::new(&self.client, cut, known).await?;
+        if definitions.is_reversed {
+            return Err(Error::Refused(
+                "the source has become a standby after a switch, so it has no groups; mirror the cluster that has taken over"
+                    .into(),
+            ));
         }
 
         let mut copied = CopiedCut::default();
         copied.checkpoint.cluster = Some(definitions.cluster.clone());
         let mut copies = Vec::new();
-        for (snapshot, partitions) in topics {
-            match self.put_topic(standby, &snapshot).await {
+        let mut topic_ids = BTreeMap::new();
+        for topic in topics {
+            match self.put_topic(standby, &topic.snapshot).await {
                 Ok(Some(target)) => {
-                    let planned = self.plan(standby, &target, &snapshot, partitions);
-                    copied.checkpoint.topics.insert(target.id, topic_checkpoint(snapshot, &planned, &cut)?);
+                    topic_ids.insert(topic.snapshot.topic.id, target.id);
+                    let planned = topic.plan(&self.client, standby, &target, &self.on_notice);
+                    copied.checkpoint.topics.insert(target.id, topic.into_checkpoint(&planned, &cut)?);
                     copies.extend(planned);
                 }
                 Ok(None) => {}
-                Err(error) => copied.add_error(&snapshot.topic.full_name(), error)?,
+                Err(error) => copied.add_error(&topic.snapshot.topic.full_name(), error)?,
             }
+        }
+        if self.is_stopped && self.supports_redirects() && standby.supports(Feature::Redirects) {
+            copied.checkpoint.producers = producers::save(standby, cut.producers, &topic_ids).await?;
         }
         copied.excluded = self.excluded.clone();
 
@@ -221,21 +220,6 @@ impl WeftSource {
             drop(hold);
             released.await.expect("the task does not panic, and is not aborted elsewhere");
         }
-    }
-
-    async fn definitions_at(&self, registry_index: u64, known: Option<Definitions>) -> Result<Definitions, Error> {
-        if registry_index == 0 {
-            return Err(Error::Refused("the source's registry is not responding".into()));
-        }
-        if let Some(known) =
-            known.filter(|it| it.registry_index == registry_index && it.read_at.elapsed() < DEFINITIONS_AGE_MAX)
-        {
-            return Ok(known);
-        }
-        let cluster = definitions::cluster(&self.client, true).await?;
-        let mut topics = Box::pin(definitions::topics(&self.client, &[], true, true, &mut Vec::new())).await?;
-        topics.sort_by_key(|snapshot| snapshot.topic.id);
-        Ok(Definitions { registry_index, read_at: Instant::now(), topics, cluster })
     }
 
     /// Returns `None` for a topic that is not mirrored.
@@ -266,78 +250,4 @@ impl WeftSource {
             target => target.map(Some),
         }
     }
-
-    fn plan(
-        &self,
-        standby: &Standby,
-        target: &StandbyTopic,
-        snapshot: &TopicSnapshot,
-        partitions: Vec<v1::CutPartition>,
-    ) -> Vec<PartitionCopy> {
-        let topic = &snapshot.topic;
-        let copy = |cut: v1::CutPartition| PartitionCopy {
-            reader: PartitionReader {
-                client: self.client.in_namespace(&topic.namespace),
-                topic: topic.name.clone(),
-                partition: cut.partition,
-                on_wait: self.on_notice.clone(),
-            },
-            standby: standby.clone(),
-            target: target.clone(),
-            cut,
-            retention: snapshot.retention,
-        };
-        partitions.into_iter().map(copy).collect()
-    }
-}
-
-/// Returns all partitions of a topic, including the unused ones that a cut omits.
-fn partitions_at(cut: &ConsistentCut, snapshot: &TopicSnapshot) -> Vec<v1::CutPartition> {
-    let topic = snapshot.topic.id;
-    let mut partitions = Vec::new();
-    for partition in snapshot.partitions.iter().map(|described| described.partition) {
-        let unused = v1::CutPartition { topic, partition, offset_floor: snapshot.offset_floor, ..Default::default() };
-        partitions.push(cut.partition(topic, partition).cloned().unwrap_or(unused));
-    }
-    partitions
-}
-
-async fn copy_delayed(copies: &[PartitionCopy], cut: &mut CopiedCut) -> Result<(), Error> {
-    let delayed = copies.iter().map(|copy| async move { (copy, copy.copy_delayed().await) });
-    for (copy, parts) in stream::iter(delayed).buffered(CONCURRENT_PARTITIONS_MAX).collect::<Vec<_>>().await {
-        match parts {
-            Ok(parts) => {
-                let topic = cut.checkpoint.topics.get_mut(&copy.target.id).expect("each copy has its topic");
-                topic.partitions[copy.reader.partition as usize].delayed = parts;
-            }
-            Err(error) => cut.add_error(&copy.target.full_name(), error)?,
-        }
-    }
-    Ok(())
-}
-
-fn topic_checkpoint(
-    snapshot: TopicSnapshot,
-    copies: &[PartitionCopy],
-    cut: &ConsistentCut,
-) -> Result<TopicCheckpoint, Error> {
-    let mut saved = snapshot.topic;
-    let mut schedules = BTreeMap::new();
-    for schedule in &saved.schedules {
-        let name = message::<v1::Schedule>(schedule)?.name;
-        schedules.extend(cut.schedules.get(&(saved.id, name.clone())).map(|progress| (name, write(progress))));
-    }
-    saved.ticks.clear();
-
-    let partitions = copies.iter().zip(snapshot.cuts).map(|(copy, positions)| PartitionCheckpoint {
-        bounds: write(&copy.bounds()),
-        delayed: Vec::new(),
-        redeliveries: positions.redeliveries,
-    });
-    Ok(TopicCheckpoint {
-        schemas: std::mem::take(&mut saved.schemas),
-        saved,
-        partitions: partitions.collect(),
-        schedules,
-    })
 }

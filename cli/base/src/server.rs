@@ -102,12 +102,16 @@ impl Target {
             .tls(tls)
             .timeout(timeout)
             .refused_at_once()
+            .ignore_redirects()
             .start()?)
     }
 
     fn client(&self) -> Result<Builder, Failure> {
-        let builder =
-            Client::builder().servers(self.servers.iter().cloned()).namespace(&self.namespace).tls(self.tls()?);
+        let builder = Client::builder()
+            .servers(self.servers.iter().cloned())
+            .namespace(&self.namespace)
+            .tls(self.tls()?)
+            .ignore_redirects();
         Ok(match self.token()? {
             Some(token) => builder.token(token),
             None => builder,

@@ -96,10 +96,14 @@ async fn perform(
                 true => source.resume_writes(None).await?,
                 false => mirror::cancel(&target.connect().await?, &mut source, &options).await?,
             }
-            output.print_result(
-                &json!({"cancelled": options.name}),
-                "the switch is cancelled, and the source accepts writes",
-            )
+            let result = match source.as_weft() {
+                Some(source) if source.is_standby().await? => {
+                    "the source does not redirect its clients, but is itself a standby; `weft mirror promote` there makes its \
+                     topics writable"
+                }
+                _ => "the switch is cancelled, and the source accepts writes",
+            };
+            output.print_result(&json!({"cancelled": options.name}), result)
         }
     }
 }
@@ -139,11 +143,15 @@ fn promoted(name: &str, report: &PromoteReport, output: &mut Output) -> Result<(
         }
         MirrorFence::Done => lines.push("the source is fenced".to_owned()),
     }
-    lines.push(format!("promoted mirror {name} {result}; connect applications to this cluster"));
+    let advice = match report.is_redirected {
+        true => "SDK and Kafka clients follow; point the cluster's name here, and restart agents",
+        false => "connect applications to this cluster",
+    };
+    lines.push(format!("promoted mirror {name} {result}; {advice}"));
     let object = json!({
         "promoted": name, "promotion": kind, "cut_ms": report.cut_ms, "warnings": report.warnings,
         "missing_topics": report.missing_topics, "fence": status::fence(report.fence),
-        "paused": crate::backup::paused_json(&report.paused),
+        "paused": crate::backup::paused_json(&report.paused), "redirected": report.is_redirected,
     });
     output.print_result_lines(&object, &lines)
 }

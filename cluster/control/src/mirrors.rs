@@ -28,6 +28,10 @@ pub fn complete(cluster: &mut ClusterStatus, now: Millis) {
     if cluster.write_mode() != WriteMode::Unspecified {
         cluster.problems.push(SWITCHED_MESSAGE.to_owned());
     }
+    if let Some(redirect) = &cluster.redirect {
+        let addresses = redirect.client_addresses.join(", ");
+        cluster.warnings.push(format!("clients are redirected to cluster {:016x} at {addresses}", redirect.cluster_id));
+    }
 }
 
 /// Whether a cluster has no problems other than those that [`complete`] has added.

@@ -62,6 +62,9 @@ pub fn check_writable(
     ack: Ack,
 ) -> Result<(), Error> {
     let is_from_shard = || batch.producer.is_some_and(crate::shard::is_shard);
+    if !is_from_shard() {
+        view.registry.check_not_redirected()?;
+    }
     if let Some(mirror) = view.registry.mirror_of(topic) {
         let is_final = mirror.phase() == MirrorPhase::Following && !is_from_shard();
         return Err(mirrored_topic(if is_final { ErrorCode::PermissionDenied } else { ErrorCode::NotReady }, topic));

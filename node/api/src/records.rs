@@ -53,6 +53,7 @@ pub fn group(record: &GroupRecord, topic: &TopicRecord) -> Group {
         created_ms: record.created_ms,
         settings: Some(settings),
         handler: record.handler.as_ref().map(name_of).unwrap_or_default(),
+        original_id: record.original_id,
     }
 }
 

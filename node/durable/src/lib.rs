@@ -113,7 +113,7 @@ struct DurableState {
 
 /// Whether a planned switch has restricted writes, so that the response of a new call might not be stored.
 fn is_switching(view: &ClusterView) -> bool {
-    view.registry.write_mode().mode() >= WriteMode::Draining
+    view.registry.write_mode().mode() >= WriteMode::Draining || view.registry.redirect().is_some()
 }
 
 impl DurableCalls {

@@ -13,6 +13,7 @@ use weft_cluster_events::rejections::{
     overloaded,
 };
 use weft_cluster_events::shard::{Appended, DELAY_MS_MAX, SkippedEvents, is_output_producer, is_shard};
+use weft_cluster_registry::registry::continues_topic;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{Awaited, ForwardAppend, Sequencing, TopicRecord};
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
@@ -139,7 +140,7 @@ fn check(
         view.registry.require(Feature::Redrives)?;
     }
     let header = batch.header();
-    if header.topic != 0 && (header.topic, header.partition) != (append.topic, append.partition) {
+    if header.topic != 0 && !(continues_topic(topic, header.topic) && header.partition == append.partition) {
         return Err(invalid(format!("the batch was packed for partition t{}/{}", header.topic, header.partition)));
     }
     check_writable(view, topic, header, append.ack())?;

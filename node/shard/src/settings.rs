@@ -35,8 +35,17 @@ pub(super) fn add(
             + usize::from(entry.write_mode.is_some())
     };
     let before = count(entry);
-    entry.write_mode = Some(registry.write_mode()).filter(|mode| mode.index > state.write_mode().index);
-    let synced = synced.filter(|synced| synced.write_mode() == registry.write_mode());
+    let mode = registry.write_mode();
+    // A registry from before a mirror's reversal would end the mirroring of its partitions.
+    if mode.reversed_index < state.write_mode().reversed_index {
+        return 0;
+    }
+    entry.write_mode = Some(mode).filter(|mode| mode.index > state.write_mode().index);
+    if mode.reversed_index > state.write_mode().reversed_index {
+        let unmirrored = registry.topics_all().filter(|topic| topic.mirror.is_none());
+        entry.unmirrored_topics = unmirrored.map(|topic| topic.id).collect();
+    }
+    let synced = synced.filter(|synced| synced.write_mode() == mode);
     // A previous leader may have added a topic that was created and deleted between the two registry states. That case
     // needs a full scan.
     let topics = match synced.filter(|synced| !registry.has_forgotten_since(synced)) {

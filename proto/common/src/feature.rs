@@ -198,4 +198,6 @@ features! {
     PartialCuts = 6,
     /// The registry records the time of the last full backup.
     BackupTimes = 6,
+    /// A planned switch carries producers' sessions, its source redirects clients, and a mirror can be reversed.
+    Redirects = 6,
 }

@@ -137,6 +137,8 @@ pub const UNROUTED_METHODS: &[(&str, &str)] = &[
     ("Backups/ChangeMirror", "a step of a mirror: use `weft mirror`"),
     ("Backups/MirrorPartition", "it takes packed batches: use `weft mirror`"),
     ("Backups/SetWriteMode", "a step of a planned switch: use `weft mirror`"),
+    ("Backups/ExportProducers", "a step of a planned switch: use `weft mirror`"),
+    ("Backups/RestoreTransactionalIds", "a step of a planned switch: use `weft mirror`"),
     ("EventHandler/Handle", "it is implemented by handlers, not by nodes"),
     ("EventHandler/HandleBatch", "it is implemented by handlers, not by nodes"),
 ];

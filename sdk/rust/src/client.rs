@@ -64,6 +64,7 @@ struct Inner {
     rng: Mutex<SeededRng>,
     pending: Mutex<PendingRequests>,
     refused_at_once: bool,
+    ignores_redirects: bool,
     compression: Compression,
     producers: ProducerPool,
 }
@@ -166,6 +167,7 @@ impl Client {
             rng: Mutex::new(SeededRng::new(self.roll())),
             pending: Mutex::default(),
             refused_at_once: *refused_at_once,
+            ignores_redirects: self.inner.ignores_redirects,
             compression: self.inner.compression,
             producers: ProducerPool::default(),
         };
@@ -441,6 +443,22 @@ impl Client {
         }
     }
 
+    /// Returns the sequence number of the current connection, or 0 if there is none.
+    pub(crate) fn connection_id(&self) -> u64 {
+        match &*self.inner.link.borrow() {
+            Link::Up(connection) => connection.id,
+            _ => 0,
+        }
+    }
+
+    /// Waits for a connection whose sequence number is not `id`.
+    pub(crate) async fn reconnected_since(&self, id: u64) {
+        let mut link = self.inner.link.clone();
+        if link.wait_for(|link| matches!(link, Link::Up(connection) if connection.id != id)).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+
     /// Returns whether `error` is a credential problem that can be corrected while the client runs, so that an open producer or
     /// subscriber should wait instead of ending.
     pub(crate) fn awaits_credentials(&self, error: &Error) -> bool {
@@ -453,6 +471,10 @@ impl Client {
 
     pub(crate) fn is_interactive(&self) -> bool {
         self.inner.refused_at_once
+    }
+
+    pub(crate) fn ignores_redirects(&self) -> bool {
+        self.inner.ignores_redirects
     }
 
     pub(crate) fn metrics(&self) -> &Arc<Metrics> {

@@ -9,7 +9,7 @@ use tonic::Streaming;
 use weft_common::Backoff;
 use weft_common::rng::SeededRng;
 use weft_proto::v1::cluster_client::ClusterClient;
-use weft_proto::v1::{Member, MemberState, WatchMembersRequest, WatchMembersResponse};
+use weft_proto::v1::{Member, MemberState, OnRedirect, WatchMembersRequest, WatchMembersResponse};
 
 use crate::connect::{self, Connector, Timing};
 use crate::connection_state::StateReporter;
@@ -61,7 +61,7 @@ pub(crate) enum Link {
 /// Starts the manager's task. Sending a connection's ID on the returned channel triggers a failover. The task exits
 /// when all senders are dropped.
 pub(crate) fn spawn(
-    nodes: Nodes,
+    (nodes, on_redirect): (Nodes, OnRedirect),
     (connector, token): (Connector, Option<Token>),
     timeout: Timing,
     rng: SeededRng,
@@ -74,6 +74,7 @@ pub(crate) fn spawn(
     let refused = true;
     let manager = ConnectionManager {
         nodes,
+        on_redirect,
         connector,
         token,
         timeout,
@@ -92,6 +93,7 @@ pub(crate) fn spawn(
 
 struct ConnectionManager {
     nodes: Nodes,
+    on_redirect: OnRedirect,
     connector: Connector,
     token: Option<Token>,
     timeout: Timing,
@@ -182,11 +184,11 @@ impl ConnectionManager {
     }
 
     /// Connects and waits for the response to one request, because a hung process still accepts connections.
-    async fn connect(&self, address: &str) -> Result<(Channel, Watch), Error> {
+    async fn connect(&mut self, address: &str) -> Result<(Channel, Watch), Error> {
         let token = self.token.as_ref().map(|token| token.refreshed(Duration::ZERO));
         let channel = connect::open(&self.connector, address, token, self.timeout).await?;
         let mut cluster = ClusterClient::new(channel.clone());
-        let request = WatchMembersRequest { heartbeat_ms: self.heartbeat_ms() };
+        let request = WatchMembersRequest { heartbeat_ms: self.heartbeat_ms(), on_redirect: self.on_redirect.into() };
         let watching = async {
             match cluster.watch_members(request).await {
                 // With a window below the default, nginx refuses streams that precede the acknowledgement of its settings.
@@ -203,10 +205,15 @@ impl ConnectionManager {
                 tokio::time::timeout(self.timeout.connect, channel.greeted()).await.unwrap_or(Ok(()))?;
                 Err(Error::Unreachable(connect::explain(address, &status).into()))
             }
-            Ok(Err(status)) => Err(match Error::from(status) {
-                forbidden if connect::is_forbidden(&forbidden) => forbidden,
-                error => Error::Unreachable(format!("{address}: {error}").into()),
-            }),
+            Ok(Err(status)) => {
+                if let Some(Ok(addresses)) = status.metadata().get("weft-redirect").map(|value| value.to_str()) {
+                    self.nodes.redirect(addresses);
+                }
+                Err(match Error::from(status) {
+                    forbidden if connect::is_forbidden(&forbidden) => forbidden,
+                    error => Error::Unreachable(format!("{address}: {error}").into()),
+                })
+            }
             Err(_) => Err(Error::Unreachable(format!("{address}: timed out").into())),
         }
     }

@@ -181,6 +181,7 @@ impl WorkloadContext {
             .clock(|| turmoil::since_epoch().unwrap_or_default().as_millis() as i64)
             .timeout(timeout)
             .keep_alive(Duration::from_secs(1))
+            .ignore_redirects()
             .connect()
             .await
     }

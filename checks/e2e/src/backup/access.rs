@@ -111,6 +111,11 @@ async fn restore_as_both(server: &str, admin_token: Token, location: &str) -> Re
         ("a tenant changes a mirror", call!(tenant, change_mirror, v1::ChangeMirrorRequest::default()).err()),
         ("a tenant mirrors events", call!(tenant, mirror_partition, v1::MirrorPartitionRequest::default()).err()),
         ("a tenant stops writes", call!(tenant, set_write_mode, v1::SetWriteModeRequest::default()).err()),
+        ("a tenant exports producers", call!(tenant, export_producers, v1::ExportProducersRequest::default()).err()),
+        (
+            "a tenant restores IDs",
+            call!(tenant, restore_transactional_ids, v1::RestoreTransactionalIdsRequest::default()).err(),
+        ),
         ("a tenant sets histories", call!(tenant, restore_histories, histories.clone()).err()),
         ("a tenant chooses a topic ID", tenant.backups().restore_topic(topic).await.err()),
         ("an administrator restores the audit topic", admin.backups().restore_partition(AUDIT, 0, chunk).await.err()),

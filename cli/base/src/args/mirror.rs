@@ -12,7 +12,8 @@ pub enum Mirror {
     /// Copy a source continuously into the standby, which --server selects.
     ///
     /// The copied topics keep their offsets, and are read-only until a switch or a promotion. All progress is in the
-    /// standby, so the command resumes after a restart on any machine.
+    /// standby, so the command resumes after a restart on any machine. The source of a planned switch can become the
+    /// standby of the cluster that it has switched to, and keeps its events.
     #[command(after_help = "Examples:
   weft mirror run --server standby:7400 --from primary:7400
   weft mirror run --context standby --from-context primary
@@ -33,15 +34,15 @@ pub enum Mirror {
     },
     /// Switch to the standby without loss: stop writes at the source, copy the rest, and promote.
     ///
-    /// A Weft source stays read-only. Stop the clients of a Kafka source yourself.
+    /// A Weft source stays read-only, and redirects its clients to the standby. Stop the clients of a Kafka source yourself.
     /// If the switch fails or is interrupted with Ctrl-C, it is cancelled.
     #[command(after_help = "Examples:
   weft mirror switch --server standby:7400 --from primary:7400")]
     Switch {
         #[command(flatten)]
         source: MirrorSourceArgs,
-        /// Time to wait for keyed and queued calls and the acks of consumer groups, and then for the commits of Kafka
-        /// clients. A call that keeps running cancels the switch. With --from-kafka, the time for which Kafka must be idle.
+        /// Time to wait for keyed and queued calls, open Kafka transactions and the acks of consumer groups, and then
+        /// for the commits of Kafka consumers. A call or transaction that lasts longer cancels the switch. With --from-kafka, the time for which Kafka must be idle.
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = humantime::parse_duration)]
         drain: Duration,
     },
@@ -49,7 +50,7 @@ pub enum Mirror {
     Cancel {
         #[command(flatten)]
         source: MirrorSourceArgs,
-        /// Do not contact the standby. If it has been promoted, both clusters then accept writes.
+        /// Do not contact the standby. If it has been promoted, both clusters then accept writes. Also ends the redirect of clients.
         #[arg(long)]
         source_only: bool,
     },

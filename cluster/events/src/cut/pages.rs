@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use prost::Message;
 use weft_proto::internal::v1::OutboxRecord;
 use weft_proto::v1::{
-    AckedRange, CutCursor, CutKafkaOffset, CutPage, CutPartition, CutSchedule, CutTickets, GroupCursor, RestoredTicks,
+    AckedRange, CutCursor, CutKafkaOffset, CutPage, CutPartition, CutSchedule, CutSession, CutTickets, GroupCursor,
+    RestoredTicks,
 };
 
 use super::export::redeliveries;
@@ -97,6 +98,21 @@ impl CutPages {
                 since_ms: 0,
             };
             self.page_for(schedule.encoded_len()).schedules.push(schedule);
+        }
+        if state.is_sealed() {
+            self.add_producers(state);
+        }
+    }
+
+    fn add_producers(&mut self, state: &State) {
+        for (id, partition) in state.partitions() {
+            for state in partition.export_sessions() {
+                let session = CutSession { topic: id.topic.0, partition: id.index, state };
+                self.page_for(session.encoded_len()).sessions.push(session);
+            }
+        }
+        for record in state.transaction_coordinator().export() {
+            self.page_for(record.encoded_len()).transactional_ids.push(record.encode_to_vec().into());
         }
     }
 

@@ -2,17 +2,22 @@
 //!
 //! A mirror's events are hidden until a checkpoint covers them. A promotion discards the others like aborted records.
 
-use weft_batch::Batch;
+use bytes::Bytes;
+use prost::Message;
+use weft_batch::{Batch, Producer};
 use weft_cluster_base::history::{self, GAP_OFFSETS_MIN};
-use weft_cluster_base::ids::{LogPosition, Offset, PartitionId};
+use weft_cluster_base::ids::{LogPosition, Offset, PartitionId, ProducerId};
 use weft_cluster_registry::registry::SWITCHED_MESSAGE;
-use weft_proto::internal::v1::{RestoreState, WriteModeRecord};
+use weft_proto::internal::v1::{ProducerState, RestoreState, WriteModeRecord};
 use weft_proto::v1::{
     ErrorCode, MirrorBounds, MirrorStep, MirroredEvent, MirroredPartition, OffsetGap, RestoreProgress, WriteMode,
 };
 
+use super::outbox::is_shard;
+use super::producers::{PRODUCER_BATCHES_KEPT, Session};
 use super::restore::{CheckedRestore, OFFSET_MAX, from_offset, invalid};
-use super::{Outcome, Partition, Refusal, RestoreOutcome, State, StoredBatch};
+use super::snapshot::{session_from_proto, session_to_proto};
+use super::{Outcome, Partition, PartitionTransactions, Refusal, RestoreOutcome, State, StoredBatch};
 
 impl Partition {
     /// Whether a mirror writes the partition.
@@ -28,6 +33,12 @@ impl Partition {
     /// Returns the offset below which all readers must skip aborted batches, because a promotion has discarded them.
     pub fn discarded_below(&self) -> Offset {
         self.sparse.discarded_below
+    }
+
+    /// Returns the sessions that a planned switch carries to the standby. Those of shards stay, because its shards have the same IDs.
+    pub fn export_sessions(&self) -> impl Iterator<Item = Bytes> {
+        let of_clients = self.producers.sessions().filter(|(id, _)| !is_of_shard(*id));
+        of_clients.map(|(id, session)| session_to_proto(id, session).encode_to_vec().into())
     }
 
     /// Moves the end to that of the log which is being copied, past any offsets without events.
@@ -82,7 +93,9 @@ impl State {
         self.restored.remove(&id);
         let partition = self.partition_mut(id);
         partition.sparse.mirror = None;
-        if partition.discarded_below() == Offset(0) && !partition.ends_with_loss() {
+        // A former source still has the batches of its aborted transactions.
+        let hides_batches = partition.transactions().is_some_and(PartitionTransactions::has_hidden_batches);
+        if !hides_batches && partition.discarded_below() == Offset(0) && !partition.ends_with_loss() {
             partition.transactions = None;
         }
     }
@@ -101,6 +114,7 @@ impl State {
         let delayed = from_offset(&command.delayed, state.delayed);
         let mut mirror = self.check_step(id, step, batches)?;
         self.check_restored_delayed(id, state.delayed, delayed)?;
+        let sessions: Vec<_> = step.sessions.iter().map(decode_session).collect::<Result<_, _>>()?;
 
         mirror.epoch = step.epoch;
         let mut stored = Vec::new();
@@ -115,6 +129,9 @@ impl State {
             self.apply_bounds(id, bounds, &mut mirror, out);
         }
         self.partition_mut(id).sparse.mirror = Some(mirror);
+        for (producer, session) in sessions {
+            self.partition_mut(id).producers.replace(producer, session);
+        }
 
         let delayed = delayed.iter().map(|batch| self.delay_restored(at, batch, command, &mut state)).collect();
         if let Some(schedule) = &command.schedule {
@@ -212,6 +229,20 @@ impl State {
                 self.seen.forget_from(id, Offset(later.start));
             }
         }
+    }
+}
+
+fn is_of_shard(id: ProducerId) -> bool {
+    is_shard(Producer { id: id.0, epoch: 0, first_sequence: 0 })
+}
+
+fn decode_session(encoded: &Bytes) -> Result<(ProducerId, Session), Refusal> {
+    let session = ProducerState::decode(encoded.clone()).ok().and_then(|state| session_from_proto(state).ok());
+    match session {
+        Some((id, session)) if (1..=PRODUCER_BATCHES_KEPT).contains(&session.batches.len()) && !is_of_shard(id) => {
+            Ok((id, session))
+        }
+        _ => Err(invalid("a producer's session is not from a cut".to_owned())),
     }
 }
 

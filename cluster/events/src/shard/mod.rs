@@ -62,6 +62,7 @@ mod partition_transactions;
 mod producers;
 mod redrive;
 mod restore;
+mod reversal;
 mod schedules;
 mod seen;
 mod skipped;
@@ -158,6 +159,9 @@ impl State {
             self.begin_recovered_history(entry.recovered_offset_floor);
         }
         if let Some(mode) = entry.write_mode.filter(|mode| mode.index > self.write_mode.index) {
+            if mode.reversed_index > self.write_mode.reversed_index {
+                self.become_standby(&entry.unmirrored_topics, out);
+            }
             self.write_mode = mode;
         }
         for put in &entry.put_partitions {

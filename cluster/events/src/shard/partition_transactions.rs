@@ -35,8 +35,7 @@ pub struct AbortedRanges {
 impl AbortedRanges {
     /// Whether a stored batch is aborted.
     pub fn contains(&self, batch: &Header) -> bool {
-        let discarded = self.ends.first_key_value().filter(|((producer_id, _), _)| *producer_id == ANY_PRODUCER);
-        discarded.is_some_and(|((_, start), end)| (*start..*end).contains(&batch.base_offset))
+        self.covers(ANY_PRODUCER, Offset(batch.base_offset))
             || batch.producer.is_some_and(|producer| self.covers(producer.id, Offset(batch.base_offset)))
     }
 
@@ -94,6 +93,11 @@ impl PartitionTransactions {
 
     pub(super) fn get(&self, producer_id: u64) -> Option<&OpenTransactionState> {
         self.open.get(&producer_id)
+    }
+
+    /// Whether any transaction is open or was aborted. Unlike the ranges, this is the same on all replicas.
+    pub(super) fn has_hidden_batches(&self) -> bool {
+        !self.open.is_empty() || self.aborted_below > Offset(0)
     }
 
     /// Returns whether the next batch must begin a segment, and resets that.

@@ -220,6 +220,13 @@ impl Producers {
         self.sessions.insert(id, session);
     }
 
+    /// Continues a session of another cluster, evicting another producer if necessary.
+    pub(super) fn replace(&mut self, id: ProducerId, session: Session) {
+        self.take(id);
+        self.evict_oldest();
+        self.put(id, session);
+    }
+
     pub(super) fn sessions(&self) -> impl Iterator<Item = (ProducerId, &Session)> {
         self.sessions.iter().map(|(id, session)| (*id, session))
     }

@@ -1,6 +1,6 @@
 //! Deduplication by event ID. An ID that is repeated within its topic's window gets the original receipt.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_batch::{Batch, Compression};
 use weft_cluster_base::ids::{Epoch, Millis, Offset, PartitionId, TopicId};
@@ -88,6 +88,12 @@ impl SeenIds {
     pub(super) fn drop_topic(&mut self, topic: TopicId) {
         self.first.retain(|(id, _), _| id.topic != topic);
         self.by_age.retain(|(_, id, ..), _| id.topic != topic);
+    }
+
+    /// Forgets the IDs of the events that were published to some topics with a delay.
+    pub(super) fn forget_delayed(&mut self, topics: &BTreeSet<TopicId>) {
+        self.first.retain(|(id, _), seen| seen.ticket.is_none() || !topics.contains(&id.topic));
+        self.by_age.retain(|(_, id, _, ticket), _| ticket.is_none() || !topics.contains(&id.topic));
     }
 
     /// Forgets the IDs of a partition's events from an offset on.

@@ -98,12 +98,7 @@ impl State {
 }
 
 fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&RestoreState>) -> PartitionState {
-    let producers = partition.producers.sessions().map(|(id, session)| ProducerState {
-        id: id.0,
-        epoch: session.epoch,
-        batches: session.batches.iter().map(batch_to_proto).collect(),
-        last_ms: session.last.0,
-    });
+    let producers = partition.producers.sessions().map(|(id, session)| session_to_proto(id, session));
     let cursors = partition.groups.iter().map(|(id, group)| CursorState {
         group: id.0,
         acked_below: group.cursor.acked_below(),
@@ -147,6 +142,11 @@ fn partition_to_proto(id: PartitionId, partition: &Partition, restore: Option<&R
 
 fn failed_to_proto((offset, failed): (&u64, &PendingRetry)) -> WaitingEvent {
     WaitingEvent { offset: *offset, failures: failed.failures, due_ms: failed.due.0 }
+}
+
+pub(super) fn session_to_proto(id: ProducerId, session: &Session) -> ProducerState {
+    let batches = session.batches.iter().map(batch_to_proto).collect();
+    ProducerState { id: id.0, epoch: session.epoch, batches, last_ms: session.last.0 }
 }
 
 fn batch_to_proto(batch: &KeptBatch) -> ProducerBatch {
@@ -215,7 +215,7 @@ fn partition_from_proto(state: PartitionState) -> Result<Partition, &'static str
     })
 }
 
-fn session_from_proto(state: ProducerState) -> Result<(ProducerId, Session), &'static str> {
+pub(super) fn session_from_proto(state: ProducerState) -> Result<(ProducerId, Session), &'static str> {
     let batches = state.batches.into_iter().map(|batch| {
         batch.first_sequence.checked_add(u64::from(batch.count)).ok_or("a producer's sequence")?;
         Ok(KeptBatch {

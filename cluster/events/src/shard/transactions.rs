@@ -12,7 +12,7 @@ use weft_proto::internal::v1::{
     CloseTransaction, KafkaGroupCommand, KafkaGroupError, OpenTransaction, OpenTransactionState, TransactionCommand,
     TransactionError, TransactionParticipant, TransactionResult, TransactionsState, kafka_group_command,
 };
-use weft_proto::v1::WriteMode;
+use weft_proto::v1::{KafkaTransactionState, WriteMode};
 
 use super::partition_transactions::OPEN_TRANSACTIONS_MAX;
 use super::{AbortedRanges, Outcome, Partition, Refusal, State};
@@ -29,6 +29,12 @@ pub(super) struct ShardTransactions {
 impl ShardTransactions {
     pub(super) fn drop_topic(&mut self, topic: TopicId) {
         self.open_partitions.retain(|id| id.topic != topic);
+    }
+
+    /// Forgets the IDs, whose producers have moved to another cluster. An outdated record could confirm a commit that was lost.
+    pub(super) fn forget_ids(&mut self) {
+        self.coordinator = TransactionStore::default();
+        self.pending_offsets = PendingOffsets::default();
     }
 
     pub(super) fn to_proto(&self) -> Option<TransactionsState> {
@@ -121,12 +127,31 @@ impl State {
                 self.close_participants(command, close, out);
                 TransactionResult::default()
             }
-            Some(Command::End(end)) if end.commit && self.is_sealed() => result_with(TransactionError::NotReady),
+            Some(Command::Restore(restore)) if restore.reversed_index <= self.write_mode.reversed_index => {
+                out.evicted_transactional_ids += self.transactions.coordinator.import(now, &restore.records);
+                TransactionResult::default()
+            }
+            Some(Command::Restore(_)) => result_with(TransactionError::NotReady),
+            _ if self.is_held_by_switch(command) => result_with(TransactionError::NotReady),
             _ => {
                 let outcome = self.transactions.coordinator.apply(now, command);
                 out.evicted_transactional_ids += outcome.evicted_ids;
                 outcome.result
             }
+        }
+    }
+
+    /// A switch lets open transactions end, and then carries the records to the standby, where their producers continue.
+    fn is_held_by_switch(&self, command: &TransactionCommand) -> bool {
+        let holds = self.write_mode.holds_transactions;
+        match &command.command {
+            Some(Command::Add(_)) if holds => {
+                let record = self.transactions.coordinator.get(&command.namespace, &command.id);
+                record.is_some_and(|record| record.state() != KafkaTransactionState::Ongoing)
+            }
+            Some(Command::Init(_)) => holds && self.is_sealed(),
+            Some(Command::End(end)) => (holds || end.commit) && self.is_sealed(),
+            _ => false,
         }
     }
 
@@ -173,7 +198,7 @@ impl State {
         for participant in &close.participants {
             if !participant.group.is_empty() {
                 let groups = &mut self.kafka_groups;
-                self.transactions.pending_offsets.close(now, groups, command, &participant.group, close.commit);
+                self.transactions.pending_offsets.close(now, groups, command, &participant.group, close);
                 continue;
             }
             let id = partition_of(participant);

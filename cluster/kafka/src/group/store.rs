@@ -39,6 +39,7 @@ struct StoredGroup {
     active: Millis,
     /// The last few principals that have committed offsets, the most recent one last.
     principals: Vec<String>,
+    commits_in_transactions: bool,
 }
 
 impl StoredGroup {
@@ -75,6 +76,7 @@ impl StoredGroup {
             topics: self.offsets.topics().map(|topic| topic.0).collect(),
             offsets: Vec::new(),
             uses_consumer_protocol: self.membership.consumer.is_some(),
+            commits_in_transactions: self.commits_in_transactions,
         }
     }
 }
@@ -165,6 +167,17 @@ impl GroupStore {
         Ok(KafkaGroupError::None)
     }
 
+    /// Removes all members, and the offsets of all topics except `kept`. The coordinator must be replaced afterwards.
+    pub fn reset(&mut self, kept: &BTreeSet<TopicId>) {
+        for (key, mut group) in std::mem::take(self).groups {
+            let removed = group.offsets.topics().filter(|topic| !kept.contains(topic)).collect();
+            group.offsets.delete_topics(&removed);
+            if !group.offsets.is_empty() {
+                self.insert(key, StoredGroup { membership: Membership::default(), ..group });
+            }
+        }
+    }
+
     /// Returns the groups for a checkpoint or snapshot.
     pub fn to_proto(&self) -> Vec<KafkaGroupRecord> {
         let record = |(key, group): (&GroupKey, &StoredGroup)| KafkaGroupRecord {
@@ -178,6 +191,7 @@ impl GroupStore {
             offsets: group.offsets.to_proto(),
             active_ms: group.active.0,
             principals: group.principals.clone(),
+            commits_in_transactions: group.commits_in_transactions,
         };
         self.groups.iter().map(record).collect()
     }
@@ -191,6 +205,7 @@ impl GroupStore {
                 group.offsets = CommittedOffsets::from_proto(record.offsets);
                 group.active = Millis(record.active_ms);
                 group.principals = record.principals;
+                group.commits_in_transactions = record.commits_in_transactions;
             });
         }
         store
@@ -248,6 +263,7 @@ impl GroupStore {
         self.change(key, |group| {
             commit.offsets.into_iter().for_each(|offset| group.offsets.commit(offset, stamp));
             group.remember(commit.principal);
+            group.commits_in_transactions = false;
             group.active = now;
         });
         Ok(KafkaGroupError::None)

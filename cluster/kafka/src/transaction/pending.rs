@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
 use weft_proto::internal::v1::kafka_group_command::Command as GroupCommand;
 use weft_proto::internal::v1::{
-    KafkaGroupCommand, KafkaOffsetRecord, KafkaStamp, OpenTransaction, OpenTransactionState, PendingOffsetsState,
-    StageOffsets, TransactionCommand, TransactionError, TransactionResult,
+    CloseTransaction, KafkaGroupCommand, KafkaOffsetRecord, KafkaStamp, OpenTransaction, OpenTransactionState,
+    PendingOffsetsState, StageOffsets, TransactionCommand, TransactionError, TransactionResult,
 };
 
 use super::limits::{ITEM_OVERHEAD_BYTES, RECORD_OVERHEAD_BYTES, SHARD_PENDING_BYTES_MAX};
@@ -122,15 +122,16 @@ impl PendingOffsets {
         groups: &mut GroupStore,
         command: &TransactionCommand,
         group: &str,
-        commit: bool,
+        close: &CloseTransaction,
     ) {
         let key = key_of(command, group);
         if self.commits.get(&key).is_some_and(|pending| pending.transaction.number == command.number)
             && let Some(pending) = self.take(&key)
-            && commit
+            && close.commit
             && !pending.offsets.is_empty()
         {
-            groups.commit_pending(now, &command.namespace, group, pending.offsets.into_values().collect());
+            let offsets = pending.offsets.into_values().collect();
+            groups.commit_pending(now, &command.namespace, group, offsets, close.marks_groups);
         }
     }
 

@@ -28,6 +28,13 @@ pub fn is_overdue(record: &TransactionRecord, now: Millis) -> bool {
     record.state() == State::Ongoing && now.0.saturating_sub(record.started_ms) >= i64::from(record.timeout_ms)
 }
 
+/// Whether another cluster's record of an ID replaces this cluster's. One with the same producer is a repeated import, which must not
+/// undo what the producer has done here since.
+pub(super) fn is_superseded_by(own: &TransactionRecord, other: &TransactionRecord) -> bool {
+    let producer_id = |record: &TransactionRecord| record.producer.map(|producer| producer.id);
+    !is_active(own) && producer_id(own) != producer_id(other) && own.updated_ms < other.updated_ms
+}
+
 /// Returns the size that counts against the shard's limit.
 pub(super) fn bytes(record: &TransactionRecord) -> usize {
     let names = record.namespace.len() + record.id.len() + record.principal.len();

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_cluster_base::ids::Millis;
 use weft_proto::internal::v1::transaction_command::Command;
 use weft_proto::internal::v1::{TransactionCommand, TransactionError, TransactionRecord, TransactionResult};
+use weft_proto::v1::KafkaTransactionState;
 
 use super::limits::{IDLE_RETENTION_MS, SHARD_RECORDS_BYTES_MAX};
 use super::{record, result_with};
@@ -77,6 +78,37 @@ impl TransactionStore {
         };
         self.insert(key, record);
         CoordinatorOutcome { result, evicted_ids }
+    }
+
+    /// Returns the records that a planned switch carries to the standby, each with its last transaction complete.
+    ///
+    /// An undecided transaction cannot continue there, so its ID is omitted.
+    pub fn export(&self) -> impl Iterator<Item = TransactionRecord> {
+        let decided = self.records().filter(|record| record.state() != KafkaTransactionState::Ongoing);
+        decided.cloned().map(|mut record| {
+            let number = record.number;
+            record::complete(&mut record, number);
+            record
+        })
+    }
+
+    /// Stores the records that another cluster has exported. Returns the number of IDs that were evicted, or did not fit.
+    pub fn import(&mut self, now: Millis, records: &[TransactionRecord]) -> u64 {
+        let mut evicted_ids = 0;
+        for record in records.iter().filter(|record| !record::is_active(record)) {
+            let key = (record.namespace.clone(), record.id.clone());
+            if self.records.get(&key).is_some_and(|own| !record::is_superseded_by(own, record)) {
+                continue;
+            }
+            self.take(&key);
+            match self.reserve(now, record::bytes(record), &mut evicted_ids) {
+                Ok(()) => {
+                    self.insert(key, TransactionRecord { updated_ms: record.updated_ms.min(now.0), ..record.clone() })
+                }
+                Err(_) => evicted_ids += 1,
+            }
+        }
+        evicted_ids
     }
 
     /// Restores the records that [`TransactionStore::records`] returned.

@@ -260,3 +260,24 @@ fn a_transaction_has_a_limited_number_of_participants() {
     assert_eq!(coordinator.run(producer, add(1..max + 1)), Err(Error::TooLarge));
     assert_eq!(coordinator.run(producer, add(1..max)), Ok(producer));
 }
+
+#[test]
+fn an_imported_id_confirms_its_last_commit_and_a_repeated_import_undoes_nothing() {
+    let mut source = Coordinator { now: 5_000, ..Coordinator::default() };
+    let producer = source.begin();
+    assert_eq!(source.store.export().count(), 0, "an undecided transaction is not carried");
+    source.run(producer, COMMIT).unwrap();
+    let records = Vec::from_iter(source.store.export());
+
+    // The standby's clock is behind, and it has an idle record of the same ID.
+    let mut standby = Coordinator { now: 1_000, commands: 50, ..Coordinator::default() };
+    standby.init().unwrap();
+    standby.store.import(Millis(2_000), &records);
+    assert_eq!(standby.run(producer, COMMIT), Ok(producer));
+
+    standby.run(producer, add(0..1)).unwrap();
+    standby.run(producer, ABORT).unwrap();
+    standby.complete();
+    standby.store.import(Millis(3_000), &records);
+    assert_eq!(standby.run(producer, COMMIT), Err(InvalidState));
+}

@@ -13,6 +13,8 @@ use crate::view::ClusterView;
 
 /// The number of nodes whose problems are described. The status must stay small in a large cluster.
 const NODES_LISTED_MAX: usize = 16;
+/// The number of lost ranges that are listed in addition to each node's worst damage.
+const LOSSES_LISTED_MAX: usize = 32;
 
 /// Returns the reports of the live nodes.
 fn live_reports(view: &ClusterView) -> impl Iterator<Item = (NodeId, &NodeHealth)> {
@@ -40,7 +42,24 @@ pub(super) fn problems(view: &ClusterView) -> Vec<String> {
     let nodes = view.registry.nodes().map(|node| NodeId(node.id));
     let live = nodes.filter(|node| view.usable(*node) && !view.registry.is_outside_gossip(*node));
     let affected = live.map(|node| problems_of(view, node)).filter(|problems| !problems.is_empty());
-    affected.take(NODES_LISTED_MAX).flatten().collect()
+    let mut problems: Vec<String> = affected.take(NODES_LISTED_MAX).flatten().collect();
+    problems.extend(other_losses(view, &problems));
+    problems
+}
+
+/// Describes the lost ranges that `listed` does not name, each once.
+fn other_losses(view: &ClusterView, listed: &[String]) -> Vec<String> {
+    let damaged = live_reports(view).flat_map(|(_, report)| &report.damaged);
+    let lost = damaged.filter(|damage| damage.state() == RepairState::Lost);
+    let ranges: BTreeMap<_, _> =
+        lost.map(|it| ((it.topic, it.partition, it.first_offset, it.last_offset), it)).collect();
+    let mut losses: Vec<String> = ranges.into_values().map(|damage| describe_damage(view, damage)).collect();
+    losses.retain(|loss| !listed.iter().any(|problem| problem.ends_with(loss)));
+    if losses.len() > LOSSES_LISTED_MAX {
+        let omitted = count(losses.split_off(LOSSES_LISTED_MAX).len());
+        losses.push(format!("{} will be listed once these are resolved", counted(omitted, "more lost range")));
+    }
+    losses
 }
 
 fn problems_of(view: &ClusterView, node: NodeId) -> Vec<String> {

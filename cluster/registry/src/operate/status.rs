@@ -235,6 +235,7 @@ pub fn summary(
         blocked_queues: Vec::new(),
         mirrors: view.registry.mirrors().cloned().collect(),
         write_mode: view.registry.write_mode().mode,
+        redirect: view.registry.redirect().cloned(),
         moves: view.move_progress(),
         placement: Some(view.registry.placement_settings()),
         warnings,

@@ -138,7 +138,7 @@ impl State {
                 DONE
             }
             Command::ChangeMirror(command) => self.change_mirror(command),
-            Command::SetWriteMode(command) => self.set_write_mode(command.mode(), command.switch_id.as_ref()),
+            Command::SetWriteMode(command) => self.set_write_mode(command),
             Command::DeleteTopic(command) => self.delete_topic(command),
             Command::OpenProducer(command) => self.open_producer(command),
             Command::CreateGroup(command) => self.create_group(command),

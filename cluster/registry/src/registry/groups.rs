@@ -12,7 +12,7 @@ use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
     ConfigureGroup, CreateGroup, DeleteGroup, GroupRecord, OpenProducer, ProducerRecord, TopicRecord,
 };
-use weft_proto::v1::{Error, ErrorCode, GroupOrder, GroupSettings, StartAt};
+use weft_proto::v1::{Error, ErrorCode, GroupOrder, GroupSettings, OriginalGroupIds, StartAt};
 
 use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
 use super::limits::{
@@ -72,6 +72,19 @@ impl State {
         let group = GroupRecord { settings: Some(settings), ..group.clone() };
         self.check_parking(record, &group)?;
         Ok(Outcome::Group(self.put_group(group)))
+    }
+
+    /// Records the IDs by which clients know the groups that a promotion has restored.
+    pub(super) fn put_original_group_ids(&mut self, original: &OriginalGroupIds) -> CommandResult {
+        if original.names.len() != original.ids.len() {
+            return Err(invalid("each group needs one original ID"));
+        }
+        for (name, id) in original.names.iter().zip(&original.ids) {
+            if let Some(group) = self.group(TopicId(original.topic), name) {
+                self.put_group(GroupRecord { original_id: *id, ..group.clone() });
+            }
+        }
+        DONE
     }
 
     /// Rejects a group whose parked events could return to its topic through the groups of dead-letter topics.

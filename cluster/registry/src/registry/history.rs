@@ -11,17 +11,17 @@ use weft_cluster_base::ids::TopicId;
 use weft_proto::internal::v1::{
     CreateTopic, DeletedTopic, HistoryRecord, ProducerRecord, RestoredHistories, TopicRecord,
 };
-use weft_proto::v1::{Error, OffsetHistory};
+use weft_proto::v1::{Error, NamedProducer, OffsetHistory};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::State;
-use super::apply::{full, invalid};
-use super::limits::DELETED_TOPICS_MAX;
+use super::apply::{CommandResult, DONE, full, invalid};
+use super::limits::{DELETED_TOPICS_MAX, PRODUCERS_MAX};
 use super::recover::IDS_SKIPPED;
+use super::{State, names};
 
 /// The highest ID that a restored topic may take, so that a restore cannot use up the IDs.
 const RESTORED_ID_MAX: u32 = u32::MAX / 2;
-/// The epochs of each named producer that a recovery skips, because the lost entries may have assigned them.
+/// The epochs of each named producer that a recovery or a switch skips, because lost entries or the source may assign them.
 const PRODUCER_EPOCHS_SKIPPED: u32 = 1 << 20;
 /// The number of histories whose gaps a topic can hide from Kafka clients.
 pub(super) const HISTORIES_MAX: usize = 64;
@@ -130,6 +130,21 @@ impl State {
     pub(super) fn begin_restored_history(&mut self) -> u64 {
         self.history.offset_floor = self.history.offset_floor.max(next_floor(0, self.log_time));
         self.history.offset_floor
+    }
+
+    /// Gives named producers the IDs that they have at a mirror's source, and later epochs.
+    pub(super) fn continue_producers(&mut self, producers: &[NamedProducer]) -> CommandResult {
+        producers.iter().try_for_each(|producer| names::check("producer", &producer.name)).map_err(invalid)?;
+        let added = producers.iter().filter(|producer| self.producer(&producer.name).is_none()).count();
+        if self.producers.len() + added > PRODUCERS_MAX {
+            return Err(full("named producers", PRODUCERS_MAX));
+        }
+        for NamedProducer { name, id, epoch } in producers {
+            let own_epoch = self.producer(name).filter(|own| own.id == *id).map_or(0, |own| own.epoch);
+            let epoch = epoch.saturating_add(PRODUCER_EPOCHS_SKIPPED).max(own_epoch);
+            self.producers.insert(name.clone(), Arc::new(ProducerRecord { name: name.clone(), id: *id, epoch }));
+        }
+        DONE
     }
 
     /// Raises the floors of all present and future topics, and the epochs of named producers.

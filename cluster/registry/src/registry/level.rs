@@ -132,6 +132,7 @@ pub(super) fn level_of(command: &Command) -> u32 {
         Command::AlterUser(_) | Command::DeleteUser(_) | Command::RestoreUsers(_) => Feature::ScramUsers.level(),
         Command::MarkTopic(mark) if mark.has_key_lookups => Feature::CompactedGrowth.level(),
         Command::AnnounceKafkaBroker(_) => Feature::Kafka.level(),
+        Command::SetWriteMode(set) if set.redirect.is_some() => Feature::Redirects.level(),
         Command::SetWriteMode(set) if set.switch_id.is_some() => Feature::WriteModeOwner.level(),
         Command::SetWriteMode(_) => Feature::Mirrors.level(),
         Command::ChangeMirror(request) => super::mirrors::feature_of(request).level(),

@@ -1,6 +1,7 @@
-//! Mirrors into this cluster, and the write mode with which a planned switch stops their source.
+//! Mirrors into this cluster.
 
 mod reports;
+mod reversal;
 mod set_aside;
 
 use std::sync::Arc;
@@ -14,26 +15,21 @@ use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
 use weft_proto::internal::v1::{
     ConfigureTopic, CreateSchedule, CreateTopic, DeleteTopic, RestoredHistories, TopicMirror, TopicRecord,
-    WriteModeRecord,
 };
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{
     AttachMirror, ChangeMirrorRequest, Error, ErrorCode, MirrorFence, MirrorPhase, MirrorPromotion, MirrorStatus,
-    MirroredHistory, MirroredSchedule, MirroredTopic, SwitchId, WriteMode,
+    MirroredHistory, MirroredSchedule, MirroredTopic, WriteMode,
 };
 
 use super::apply::{CommandResult, DONE, failed_precondition, full, invalid};
 use super::history::{HISTORIES_MAX, check_histories, restore_histories};
-use super::{State, names};
+use super::{SWITCHED_MESSAGE, State, names};
 
 const MIRRORS_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 64;
 /// The limit of a source's identity, and of a reported problem.
 const TEXT_BYTES_MAX: usize = 1_024;
-
-/// The message with which the source of a planned switch rejects a write.
-pub const SWITCHED_MESSAGE: &str =
-    "the cluster is read-only because of a switch to its standby; connect to the standby, or run `weft mirror cancel`";
 
 impl State {
     /// Returns the mirrors into this cluster by name, without `running` and `lag_ms`.
@@ -44,39 +40,6 @@ impl State {
     /// Returns the mirror that writes a topic.
     pub fn mirror_of(&self, topic: &TopicRecord) -> Option<&MirrorStatus> {
         self.mirrors.get(&topic.mirror.as_ref()?.name).map(Arc::as_ref)
-    }
-
-    /// Returns the cluster's write mode.
-    pub fn write_mode(&self) -> WriteModeRecord {
-        self.write_mode
-    }
-
-    pub(super) fn set_write_mode(&mut self, mode: WriteMode, switch: Option<&SwitchId>) -> CommandResult {
-        if let Some(switch) = switch {
-            self.check_write_mode_owner(switch)?;
-            self.write_mode_owner = Some(switch.clone());
-        }
-        if mode == WriteMode::Unspecified {
-            self.write_mode_owner = None;
-        }
-        // A delayed or repeated step of a switch must not make a sealed cluster writable.
-        if mode > self.write_mode.mode() || mode == WriteMode::Unspecified {
-            self.write_mode = WriteModeRecord { mode: mode.into(), index: self.applied_index() };
-        }
-        DONE
-    }
-
-    /// Only the standby that has restricted writes knows whether it has been promoted, so no other may continue or cancel.
-    fn check_write_mode_owner(&self, switch: &SwitchId) -> Result<(), Error> {
-        names::check("mirror", &switch.mirror).map_err(invalid)?;
-        let Some(SwitchId { standby_cluster_id, mirror, epoch }) = &self.write_mode_owner else { return Ok(()) };
-        if *standby_cluster_id == switch.standby_cluster_id && *mirror == switch.mirror && *epoch <= switch.epoch {
-            return Ok(());
-        }
-        Err(failed_precondition(format!(
-            "the source is read-only because of another switch, by mirror {mirror} of cluster {standby_cluster_id:016x}; \
-             run `weft mirror status` there"
-        )))
     }
 
     /// Rejects the definitions that a switch would leave behind, and those that a promotion has yet to restore.
@@ -133,6 +96,8 @@ impl State {
             }
             (Change::Report(report), _) if is_holder => self.record_report(&mut mirror, report),
             (Change::PutTopic(topic), _) if is_holder => return self.put_mirrored_topic(name, topic),
+            (Change::PutProducers(named), Switching) if is_holder => return self.continue_producers(&named.producers),
+            (Change::Reverse(reversal), _) if is_holder => self.reverse_mirror(&mut mirror, reversal)?,
             (Change::RecordGap(gap), _) if is_holder => self.record_gap(&mut mirror, gap),
             (Change::RenameTopic(rename), phase) if is_holder || phase == Promoting && *holder == 0 => {
                 return self.rename_mirrored_topic(name, rename);
@@ -140,7 +105,9 @@ impl State {
             (Change::CancelSwitch(_), Switching) if is_holder || *holder == 0 => {
                 self.begin_epoch(&mut mirror, 0, Following)
             }
-            (Change::CancelSwitch(_), Following) | (Change::Promote(_), Promoting | Promoted) => {}
+            (Change::CancelSwitch(_), Following)
+            | (Change::Promote(_), Promoting | Promoted)
+            | (Change::Finish(_), Promoted) => {}
             (Change::Promote(kind), phase)
                 if *kind != MirrorPromotion::Planned as i32 || is_holder && phase == Switching =>
             {
@@ -156,9 +123,11 @@ impl State {
                 mirror.set_fence(MirrorFence::Done);
             }
             (Change::BeginHistory(history), Promoting) => return self.begin_mirrored_history(name, history),
+            (Change::PutGroupIds(original), Promoting) => return self.put_original_group_ids(original),
             (Change::PutSchedule(schedule), Promoting) => return self.put_mirrored_schedule(schedule),
-            (Change::Finish(_), Promoting | Promoted) => {
+            (Change::Finish(_), Promoting) => {
                 self.release_topics(name, false)?;
+                self.end_redirect();
                 mirror.set_phase(Promoted);
             }
             (Change::Delete(with_topics), _) => return self.delete_mirror(name, *with_topics),
@@ -326,7 +295,7 @@ impl State {
         Outcome::Topic(topic)
     }
 
-    fn applied_index(&self) -> u64 {
+    pub(super) fn applied_index(&self) -> u64 {
         self.applied.map_or(0, |at| at.index)
     }
 }
@@ -339,8 +308,15 @@ pub(super) fn feature_of(request: &ChangeMirrorRequest) -> Feature {
         Some(Change::RenameTopic(_) | Change::RecordGap(_) | Change::PromoteWithFence(_) | Change::ConfirmFence(_)) => {
             Feature::PartialCuts
         }
+        Some(Change::PutProducers(_) | Change::Reverse(_) | Change::PutGroupIds(_)) => Feature::Redirects,
         _ => Feature::Mirrors,
     }
+}
+
+/// Whether a client that knows a topic by `id` can continue with this one. A standby cannot always keep its source's IDs.
+pub fn continues_topic(topic: &TopicRecord, id: u32) -> bool {
+    let was_promoted = topic.first_epoch > 0;
+    topic.id == id || was_promoted && topic.former_ids.contains(&id)
 }
 
 /// Returns the error for a write to a mirrored topic.

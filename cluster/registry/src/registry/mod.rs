@@ -48,6 +48,7 @@ mod thrift_sessions;
 mod topics;
 mod users;
 mod webhook;
+mod write_mode;
 
 use std::sync::Arc;
 
@@ -68,7 +69,7 @@ pub use features::TopicFeature;
 pub use groups::dead_letter_topic;
 pub use handlers::{HANDLE, HANDLE_BATCH, HandlerError, check_handler, check_signing_keys, http_path, takes_batches};
 pub use level::command;
-pub use mirrors::{SWITCHED_MESSAGE, mirrored_topic};
+pub use mirrors::{continues_topic, mirrored_topic};
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
 pub use release_1::{effective_ack_deadline_ms, migrate_group, stored_group_settings};
 pub use schedules::schedule_partition;
@@ -81,6 +82,7 @@ pub use shards::{involved_replicas, wanted_replicas};
 pub use slots::{DRAIN_TIMEOUT_DEFAULT, SlotSettings, current_epoch};
 pub use thrift_sessions::ThriftConnections;
 pub use webhook::{Webhook, WebhookError};
+pub use write_mode::{REDIRECT_ADDRESSES_MAX, REDIRECT_DELAY, SWITCHED_MESSAGE};
 
 /// The registry's whole state.
 ///
@@ -137,6 +139,7 @@ pub struct State {
     mirrors: OrdMap<String, Arc<weft_proto::v1::MirrorStatus>>,
     write_mode: weft_proto::internal::v1::WriteModeRecord,
     write_mode_owner: Option<weft_proto::v1::SwitchId>,
+    redirect: Option<Arc<weft_proto::v1::ClusterRedirect>>,
     // Derived from the tables above, and rebuilt with them.
     node_names: OrdMap<String, NodeId>,
     topic_names: OrdMap<String, OrdMap<String, TopicId>>,
@@ -303,6 +306,12 @@ impl State {
     /// A named producer's last session.
     pub fn producer(&self, name: &str) -> Option<&ProducerRecord> {
         self.producers.get(name).map(Arc::as_ref)
+    }
+
+    /// Returns the named producers that follow a name, in order.
+    pub fn producers_after(&self, name: &str) -> impl Iterator<Item = &ProducerRecord> + use<'_> {
+        let range = (std::ops::Bound::Excluded(name.to_owned()), std::ops::Bound::Unbounded);
+        self.producers.range::<_, String>(range).map(|(_, producer)| producer.as_ref())
     }
 
     /// A row of the shard table; `None` until the first plan names it.

@@ -181,6 +181,20 @@ impl State {
         DONE
     }
 
+    /// Takes the clients back. Their servers reject the epochs from before the redirect, because they have seen them end.
+    pub(super) fn end_redirect(&mut self) {
+        if self.redirect.take().is_none() {
+            return;
+        }
+        for mut table in Vec::from_iter(self.slot_tables().cloned()) {
+            let epoch = self.next_slot_epoch();
+            for record in table.slots.iter_mut().filter(|record| record.epoch != 0) {
+                record.renewed_epoch = epoch;
+            }
+            self.store_slot_table(table);
+        }
+    }
+
     /// The counter alone orders the epochs of one cluster, whatever its clocks do. The log time carries that order over to a
     /// cluster that has lost the counter's last value, after `weft recover` or a restore.
     fn next_slot_epoch(&self) -> u64 {

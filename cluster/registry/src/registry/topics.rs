@@ -18,7 +18,7 @@ use super::limits::{KAFKA_SETTINGS_BYTES_MAX, PARTITIONS_TOTAL_MAX, POOL_DEFAULT
 use super::{State, names};
 
 /// The number of former IDs that a topic keeps.
-const FORMER_IDS_MAX: usize = 16;
+pub(super) const FORMER_IDS_MAX: usize = 16;
 
 impl State {
     /// Returns the topics that were created, changed or deleted since `older`, or whose groups or schedules were. The

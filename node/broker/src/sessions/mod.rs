@@ -51,6 +51,7 @@ use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::health::isolation_error;
+use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::shared_limits::SharedLimits;
 use weft_host::{BoxFuture, Host, Stage};
 use weft_proto::internal::v1::{self as internal, TopicRecord, registry_command, registry_outcome};
@@ -203,13 +204,16 @@ impl SessionManager {
         weft_api::error(ErrorCode::NotReady, "this node is shutting down; reconnect to another node")
     }
 
-    /// Resolves with the error for a publish stream once the node shuts down or is isolated.
+    /// Resolves with the error for a publish stream once the node shuts down or is isolated, or the cluster redirects its clients.
     async fn unavailable(&self) -> Error {
         let mut views = self.inner.registry.view();
+        let is_unavailable = |view: &Arc<ClusterView>| view.health.is_isolated || view.registry.redirect().is_some();
         tokio::select! {
             biased;
             () = self.inner.stop.cancelled() => self.shutdown_error(),
-            Ok(_) = views.wait_for(|view| view.health.is_isolated) => isolation_error(),
+            Ok(view) = views.wait_for(is_unavailable) => {
+                view.registry.check_not_redirected().err().unwrap_or_else(isolation_error)
+            }
         }
     }
 
@@ -391,7 +395,9 @@ impl SessionManager {
                 checks::name("producer", &name)?;
             }
             self.inner.registry.check_caught_up()?;
-            self.inner.forward.view().check_not_isolated()?;
+            let view = self.inner.forward.view();
+            view.check_not_isolated()?;
+            view.registry.check_not_redirected()?;
             self.check(caller, Permission::Publish, Resource::Anything)?;
             let command = registry_command::Command::OpenProducer(internal::OpenProducer { name });
             match self.propose(caller, command).await? {

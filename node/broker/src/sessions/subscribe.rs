@@ -18,6 +18,7 @@ use weft_cluster_events::delivery::{ClientEpochs, Config};
 use weft_cluster_events::observer_start::{start_offset, watch_of};
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::State;
+use weft_cluster_registry::registry::continues_topic;
 use weft_proto::internal::v1::{
     CreateGroup, DeliveryHolder, GroupRecord, PartitionStat, TopicRecord, registry_command, registry_outcome,
 };
@@ -96,12 +97,20 @@ pub(super) async fn serve<E: ProtocolError>(
     let heartbeat = HeartbeatTimer::new(open.heartbeat_ms).map_err(E::from_api_error)?;
     let watch_settings = open.watch_settings;
     let declared = DeclaredSettings::of(&open);
+    let ignores_redirect = open.group.is_empty() && (open.ignores_redirect || open.until_end);
     let is_shared = prepared.as_ref().is_some_and(|channel| channel.is_shared);
     let _tracked = is_shared.then(|| sessions.inner.shared_consumers.token());
-    let (mut subscription, opened) =
+    let (mut subscription, mut opened) =
         open_boxed(sessions, caller.clone(), open, is_shared).await.map_err(E::from_api_error)?;
     subscription.announces_settings = watch_settings;
-    let watch = SubscriptionWatch::new(sessions.inner.registry.view(), caller.clone(), &opened, declared);
+    let watch =
+        SubscriptionWatch::new(sessions.inner.registry.view(), caller.clone(), &opened, declared, ignores_redirect);
+    // The Python and Java SDKs take another ID for a deleted group.
+    if let Some(group) = &mut opened.group
+        && group.original_id != 0
+    {
+        group.id = group.original_id;
+    }
     let outcome =
         relay(sessions, caller, &mut subscription, (opened, watch), heartbeat, (requests, prepared), responses).await;
     // Leaders of earlier releases would treat `abandon` as a clean leave. They detect the crash when the streams are
@@ -353,6 +362,9 @@ async fn open_subscription(
         let filter = Filter::parse_any(&open.filter).unwrap_or_default();
         sessions.inner.forward.view().registry.require(filter.map_or(Feature::Filters, |filter| filter.feature()))?;
     }
+    if !open.group.is_empty() {
+        sessions.inner.forward.view().registry.check_not_redirected()?;
+    }
     let topic = find_topic(sessions, &caller, &open).await?;
     let consumer = sessions.inner.host.random_id();
     let metrics = sessions.inner.metrics.clone();
@@ -437,7 +449,7 @@ async fn find_topic(sessions: &SessionManager, caller: &Caller, open: &Subscribe
         let registry = sessions.inner.registry.read(sessions.inner.config.open_timeout).await?;
         topic = registry.topic(&open.namespace, &open.topic).cloned().unwrap_or(topic);
     }
-    if open.topic_id != 0 && open.topic_id != topic.id {
+    if open.topic_id != 0 && !continues_topic(&topic, open.topic_id) {
         let message = format!(
             "topic {} has the ID {}, not {}, so it was deleted and created again; subscribe without topic_id to read the new topic",
             topic.name, topic.id, open.topic_id

@@ -1,12 +1,15 @@
-//! Follows the registry for one subscription: changed settings, a deleted topic or group, revoked access, and isolation.
+//! Follows the registry for one subscription: changed settings, a deleted topic or group, revoked access, isolation and
+//! redirects.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 use weft_api::records;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_cluster_registry::access::{self, Resource};
+use weft_cluster_registry::registry::REDIRECT_DELAY;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::v1::{Error, ErrorCode, Group, Permission, SubscribeOpened, SubscribeSettings, Topic};
 
@@ -23,6 +26,9 @@ pub(super) struct SubscriptionWatch {
     declared: DeclaredSettings,
     /// The warnings that the client got when it subscribed.
     warnings: Vec<String>,
+    ignores_redirect: bool,
+    /// When a redirect ends an observer's stream.
+    redirected_at: Option<Instant>,
 }
 
 impl SubscriptionWatch {
@@ -31,6 +37,7 @@ impl SubscriptionWatch {
         caller: Caller,
         opened: &SubscribeOpened,
         declared: DeclaredSettings,
+        ignores_redirect: bool,
     ) -> Self {
         let topic = opened.topic.clone().unwrap_or_default();
         SubscriptionWatch {
@@ -41,12 +48,18 @@ impl SubscriptionWatch {
             group: opened.group.clone(),
             declared,
             warnings: opened.warnings.clone(),
+            ignores_redirect,
+            redirected_at: None,
         }
     }
 
     /// Waits until `check` has something to do. Cancel-safe.
     pub(super) async fn changed(&mut self) {
-        if self.views.changed().await.is_err() {
+        let changed = match self.redirected_at {
+            Some(deadline) => timeout_at(deadline, self.views.changed()).await.unwrap_or(Ok(())),
+            None => self.views.changed().await,
+        };
+        if changed.is_err() {
             std::future::pending::<()>().await;
         }
         self.is_due = true;
@@ -55,13 +68,15 @@ impl SubscriptionWatch {
     /// Returns the settings if they have changed since the last call.
     ///
     /// # Errors
-    /// The error that ends the subscription: its topic or group was deleted, its caller lost access, or the node is isolated.
+    /// The error that ends the subscription: its topic or group was deleted, its caller lost access, the node is isolated, or
+    /// the cluster redirects its clients.
     pub(super) fn check(&mut self) -> Result<Option<SubscribeSettings>, Error> {
         if !std::mem::take(&mut self.is_due) && !self.views.has_changed().unwrap_or(false) {
             return Ok(None);
         }
         let view = self.views.borrow_and_update().clone();
         view.check_not_isolated()?;
+        self.check_redirect(&view)?;
         let registry = &view.registry;
         let topic_id = TopicId(self.topic.id);
         let group_id = self.group.as_ref().map(|group| GroupId(group.id));
@@ -88,6 +103,18 @@ impl SubscriptionWatch {
         let mut warnings = self.declared.warnings(group.as_ref());
         warnings.retain(|warning| !self.warnings.contains(warning));
         Ok(Some(SubscribeSettings { topic: Some(topic), group, warnings }))
+    }
+
+    /// An observer first gets some time to read, so that one whose client cannot follow still makes progress.
+    fn check_redirect(&mut self, view: &ClusterView) -> Result<(), Error> {
+        let redirect = if self.ignores_redirect { Ok(()) } else { view.registry.check_not_redirected() };
+        if redirect.is_ok() {
+            self.redirected_at = None;
+            return redirect;
+        }
+        let now = Instant::now();
+        let deadline = *self.redirected_at.get_or_insert(now + REDIRECT_DELAY);
+        if self.group.is_none() && now < deadline { Ok(()) } else { redirect }
     }
 
     /// Checks that the caller may still subscribe to the topic.

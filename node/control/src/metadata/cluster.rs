@@ -9,7 +9,7 @@ use weft_cluster_base::ids::{Epoch, Millis, NodeId, RaftGroup, ShardId};
 use weft_cluster_control::decisions::{DecisionQuery, EventAddress};
 pub use weft_cluster_control::health::ClusterLoad;
 use weft_cluster_control::planner;
-use weft_cluster_registry::access::Resource;
+use weft_cluster_registry::access::{self, MetadataScope, Resource};
 use weft_cluster_registry::operate::{self, Leader};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::durable::BLOCKED_QUEUE_PREFIX;
@@ -245,9 +245,20 @@ impl ClusterAdmin {
     pub fn live_members(
         &self,
         caller: Caller,
-        fails_over: bool,
+        request: v1::WatchMembersRequest,
     ) -> impl Stream<Item = Result<Vec<v1::Member>, v1::Error>> + Send + use<> {
-        MemberWatch::new(self.store.clone(), caller, fails_over).into_stream()
+        MemberWatch::new(self.store.clone(), caller, request).into_stream()
+    }
+
+    /// Returns the addresses of the cluster to which this one redirects its clients, if the caller may know nodes' addresses.
+    pub fn redirect_addresses(&self, caller: &Caller) -> Vec<String> {
+        let view = self.store.view();
+        match (view.registry.redirect(), access::metadata_scope(&view, caller)) {
+            (Some(redirect), Ok(MetadataScope::OwnTopics | MetadataScope::Everything)) => {
+                redirect.client_addresses.clone()
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// Transfers a shard's leadership to a node that has a replica, and makes that node the preferred leader.

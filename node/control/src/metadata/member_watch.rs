@@ -1,4 +1,5 @@
-//! The member lists of `WatchMembers`, which also move clients away from a node that is cut off from its cluster.
+//! The member lists of `WatchMembers`, which also move clients away from a node that is cut off from its cluster, and from a
+//! cluster that has a redirect.
 
 use std::sync::Arc;
 
@@ -8,9 +9,10 @@ use tokio::time::{Instant, timeout_at};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::MetadataScope;
 use weft_cluster_registry::health::{ISOLATED_AFTER, isolation_error};
+use weft_cluster_registry::registry::REDIRECT_DELAY;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_registry::{access, operate};
-use weft_proto::v1::{Error, Member, MemberState};
+use weft_proto::v1::{Error, Member, MemberState, OnRedirect, WatchMembersRequest};
 
 use super::MetadataStore;
 
@@ -20,16 +22,19 @@ pub(super) struct MemberWatch {
     views: watch::Receiver<Arc<ClusterView>>,
     caller: Caller,
     fails_over: bool,
+    on_redirect: OnRedirect,
     reported: Option<Vec<Member>>,
-    /// When the stream ends unless the majority returns.
+    /// When the stream ends unless the majority returns, or the redirect ends.
     deadline: Option<Instant>,
 }
 
 impl MemberWatch {
-    pub(super) fn new(store: MetadataStore, caller: Caller, fails_over: bool) -> MemberWatch {
+    pub(super) fn new(store: MetadataStore, caller: Caller, request: WatchMembersRequest) -> MemberWatch {
         let mut views = store.views();
         views.mark_changed();
-        MemberWatch { store, views, caller, fails_over, reported: None, deadline: None }
+        let fails_over = request.heartbeat_ms > 0;
+        let on_redirect = request.on_redirect();
+        MemberWatch { store, views, caller, fails_over, on_redirect, reported: None, deadline: None }
     }
 
     pub(super) fn into_stream(self) -> impl Stream<Item = Result<Vec<Member>, Error>> + Send {
@@ -42,7 +47,7 @@ impl MemberWatch {
     async fn next(&mut self) -> Result<Option<Vec<Member>>, Error> {
         loop {
             let changed = match self.deadline {
-                Some(deadline) => timeout_at(deadline, self.views.changed()).await.map_err(|_| isolation_error())?,
+                Some(deadline) => timeout_at(deadline, self.views.changed()).await.map_err(|_| self.end_error())?,
                 None => self.views.changed().await,
             };
             if changed.is_err() {
@@ -53,7 +58,15 @@ impl MemberWatch {
             if self.store.settled().is_err() {
                 continue;
             }
-            let members = if view.has_majority() {
+            let members = if self.on_redirect != OnRedirect::Stay && view.registry.redirect().is_some() {
+                if self.on_redirect == OnRedirect::Follow {
+                    return Err(self.end_error());
+                }
+                // The client keeps only its seeds. It is not given the other cluster's nodes, because it may be a tool that
+                // administers this one.
+                self.deadline.get_or_insert_with(|| Instant::now() + REDIRECT_DELAY);
+                Vec::new()
+            } else if view.has_majority() {
                 self.deadline = None;
                 operate::live(&view)
             } else {
@@ -71,6 +84,10 @@ impl MemberWatch {
                 return Ok(Some(members));
             }
         }
+    }
+
+    fn end_error(&self) -> Error {
+        self.store.view().registry.check_not_redirected().err().unwrap_or_else(isolation_error)
     }
 }
 

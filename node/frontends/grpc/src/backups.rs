@@ -73,6 +73,18 @@ impl backups_server::Backups for BackupsService {
         self.0.set_write_mode(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }
 
+    async fn export_producers(&self, request: Request<v1::ExportProducersRequest>) -> RpcResult<v1::NamedProducers> {
+        self.0.export_producers(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
+    async fn restore_transactional_ids(
+        &self,
+        request: Request<v1::RestoreTransactionalIdsRequest>,
+    ) -> RpcResult<v1::RestoreTransactionalIdsResponse> {
+        let caller = caller(&request);
+        self.0.restore_transactional_ids(&caller, request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
     async fn restore_topic(&self, request: Request<v1::RestoreTopicRequest>) -> RpcResult<v1::RestoreTopicResponse> {
         self.0.restore_topic(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }

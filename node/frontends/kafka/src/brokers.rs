@@ -11,6 +11,7 @@ use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::{KafkaBroker, KafkaBrokers, KafkaReplicas};
 use weft_proto::internal::v1::AnnounceKafkaBroker;
 use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::v1::RedirectedBroker;
 
 use crate::context::{Frontend, KafkaBackends, RequestContext};
 
@@ -48,13 +49,17 @@ pub(crate) enum BrokerDirectory<'a> {
     /// One broker at this address leads everything.
     LoadBalancer(&'a str),
     Nodes(KafkaBrokers<'a>),
+    /// Brokers of the cluster that has taken over. No partition has a leader, so the client asks them for metadata at once.
+    Redirect(&'a [RedirectedBroker]),
 }
 
 impl<'a> BrokerDirectory<'a> {
     pub(crate) fn new(context: &'a RequestContext, view: &'a ClusterView) -> BrokerDirectory<'a> {
+        let redirect = view.registry.redirect().map_or(&[][..], |redirect| &redirect.kafka_brokers);
         match &context.load_balancer {
             Some(address) => BrokerDirectory::LoadBalancer(address),
-            None => BrokerDirectory::Nodes(KafkaBrokers::of(view)),
+            None if redirect.is_empty() => BrokerDirectory::Nodes(KafkaBrokers::of(view)),
+            None => BrokerDirectory::Redirect(redirect),
         }
     }
 
@@ -63,6 +68,9 @@ impl<'a> BrokerDirectory<'a> {
         let mut brokers: Vec<Broker> = match self {
             BrokerDirectory::LoadBalancer(address) => Broker::new(LOAD_BALANCER_ID, address, "").into_iter().collect(),
             BrokerDirectory::Nodes(nodes) => nodes.iter().filter_map(Broker::of_node).collect(),
+            BrokerDirectory::Redirect(brokers) => {
+                brokers.iter().filter_map(|broker| Broker::new(broker.id, &broker.address, "")).collect()
+            }
         };
         brokers.sort_by_key(|broker| broker.id);
         brokers
@@ -73,6 +81,7 @@ impl<'a> BrokerDirectory<'a> {
         match self {
             BrokerDirectory::LoadBalancer(_) => Some(LOAD_BALANCER_ID.cast_signed()),
             BrokerDirectory::Nodes(nodes) => Some(nodes.controller()?.id.cast_signed()),
+            BrokerDirectory::Redirect(brokers) => Some(brokers.first()?.id.cast_signed()),
         }
     }
 
@@ -86,13 +95,14 @@ impl<'a> BrokerDirectory<'a> {
                 offline: Vec::new(),
             }),
             BrokerDirectory::Nodes(nodes) => nodes.replicas(shard),
+            BrokerDirectory::Redirect(_) => None,
         }
     }
 
     /// Returns the number of replicas that the client sees for a fully replicated partition.
     pub(crate) fn replication_factor(&self) -> u32 {
         match self {
-            BrokerDirectory::LoadBalancer(_) => 1,
+            BrokerDirectory::LoadBalancer(_) | BrokerDirectory::Redirect(_) => 1,
             BrokerDirectory::Nodes(nodes) => nodes.replication_factor(),
         }
     }
@@ -104,6 +114,7 @@ pub(crate) fn broker_for_shard(context: &RequestContext, view: &ClusterView, sha
     match BrokerDirectory::new(context, view) {
         BrokerDirectory::LoadBalancer(address) => Broker::new(LOAD_BALANCER_ID, address, ""),
         BrokerDirectory::Nodes(nodes) => Broker::of_node(nodes.leader(shard)?),
+        BrokerDirectory::Redirect(_) => None,
     }
 }
 

@@ -60,6 +60,8 @@ struct Driver<'a> {
     replica: &'a ShardReplica,
     epoch: Epoch,
     coordinator: Coordinator,
+    /// The shard's last reversal when the coordinator was created. A reversal removes all members.
+    reversed_index: u64,
     /// The requests of this round, and at most one waiting join or sync per member.
     replies: BTreeMap<RequestId, Reply>,
     next_request: u64,
@@ -70,10 +72,12 @@ struct Driver<'a> {
 impl<'a> Driver<'a> {
     fn new(replica: &'a ShardReplica, epoch: Epoch) -> Self {
         let now = Instant::now();
+        let state = replica.state();
         Driver {
             replica,
             epoch,
-            coordinator: Coordinator::new(now.into_std(), epoch, replica.state().shard.kafka_groups()),
+            coordinator: Coordinator::new(now.into_std(), epoch, state.shard.kafka_groups()),
+            reversed_index: state.shard.write_mode().reversed_index,
             replies: BTreeMap::new(),
             next_request: 0,
             next_expiry: now + EXPIRY_INTERVAL,
@@ -105,6 +109,9 @@ impl<'a> Driver<'a> {
                     std::future::pending::<()>().await;
                 },
                 () = sleep => {}
+            }
+            if self.replica.state().shard.write_mode().reversed_index != self.reversed_index {
+                *self = Driver::new(self.replica, self.epoch);
             }
             if let Err(error) = self.round(requests).await {
                 return error;

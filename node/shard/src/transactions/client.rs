@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::{BoxFuture, join_all};
+use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Millis, ShardId};
 use weft_cluster_kafka::group;
@@ -12,9 +13,9 @@ use weft_cluster_kafka::transaction::{coordinator_shard, decision, result_with};
 use weft_proto::internal::v1::transaction_command::Command;
 use weft_proto::internal::v1::transaction_request::Request;
 use weft_proto::internal::v1::{
-    CloseTransaction, CompleteTransaction, OpenTransaction, PartitionProducer, PendingOffsetsQuery, TransactionCommand,
-    TransactionError, TransactionParticipant, TransactionQuery, TransactionRecord, TransactionResult,
-    TransactionalProducer,
+    CloseTransaction, CompleteTransaction, OpenTransaction, PartitionProducer, PendingOffsetsQuery,
+    RestoreTransactionalIds, TransactionCommand, TransactionError, TransactionParticipant, TransactionQuery,
+    TransactionRecord, TransactionResult, TransactionalProducer,
 };
 use weft_proto::v1::{Error, ErrorCode};
 
@@ -134,6 +135,24 @@ impl TransactionClient {
         })
     }
 
+    /// Stores the records of a planned switch's source at their coordinators. See [`RestoreTransactionalIds`].
+    pub fn restore(&self, records: Vec<TransactionRecord>, reversed_index: u64) -> Operation<'_, ()> {
+        limited(async move {
+            let mut shards = BTreeMap::<ShardId, Vec<TransactionRecord>>::new();
+            for record in records {
+                shards.entry(self.coordinator(&record.namespace, &record.id)?).or_default().push(record);
+            }
+            let restores = shards.into_iter().map(|(shard, records)| {
+                let command = Some(Command::Restore(RestoreTransactionalIds { records, reversed_index }));
+                self.send(shard, TransactionCommand { command, ..TransactionCommand::default() })
+            });
+            if join_all(restores).await.iter().any(|result| result.error() != TransactionError::None) {
+                return Err(error(ErrorCode::NotReady, "a shard has not learned of the mirror's reversal yet"));
+            }
+            Ok(())
+        })
+    }
+
     /// Applies a decided transaction at its participants, and completes it.
     pub(super) fn finish<'a>(&'a self, shard: ShardId, record: &'a TransactionRecord) -> Operation<'a, ()> {
         limited(async move {
@@ -163,8 +182,10 @@ impl TransactionClient {
 
     async fn close(&self, record: &TransactionRecord) {
         let Some(commit) = decision(record) else { return };
+        let marks_groups = self.shards.inner.shared.view().registry.supports(Feature::Redirects);
         let closes = by_shard(&record.participants).into_iter().map(|(shard, participants)| {
-            self.send(shard, command_for(record, Command::Close(CloseTransaction { participants, commit })))
+            let close = CloseTransaction { participants, commit, marks_groups };
+            self.send(shard, command_for(record, Command::Close(close)))
         });
         join_all(closes).await;
     }

@@ -160,7 +160,7 @@ async fn abort_if_orphan(
         id: open.id,
         producer: open.producer,
         number: open.number,
-        command: Some(Command::Close(CloseTransaction { participants, commit: false })),
+        command: Some(Command::Close(CloseTransaction { participants, ..CloseTransaction::default() })),
         ..TransactionCommand::default()
     };
     client.commit(shard, command).await.map(drop)

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use weft_common::rng::SeededRng;
 use weft_proto::v1::Compression;
+use weft_proto::v1::OnRedirect;
 
 use super::{Client, Clock, Inner};
 use crate::connect::{Connector, Timing, resolve_transport};
@@ -24,6 +25,7 @@ use crate::transport::Nodes;
 pub struct Builder {
     servers: Vec<String>,
     seeds_only: bool,
+    on_redirect: OnRedirect,
     shuffle: bool,
     zone: String,
     namespace: String,
@@ -45,6 +47,7 @@ impl Builder {
         Builder {
             servers: Vec::new(),
             seeds_only: false,
+            on_redirect: OnRedirect::Follow,
             shuffle: false,
             zone: String::new(),
             namespace: "default".into(),
@@ -80,6 +83,13 @@ impl Builder {
     /// Connects only to the given servers, never to discovered nodes. Use it behind a load balancer or port forwarding.
     pub fn seeds_only(mut self) -> Self {
         self.seeds_only = true;
+        self
+    }
+
+    /// Stays with this cluster after a switch to its standby, as a tool that administers it must. By default, the client moves to
+    /// the standby.
+    pub fn ignore_redirects(mut self) -> Self {
+        self.on_redirect = OnRedirect::Stay;
         self
     }
 
@@ -220,7 +230,8 @@ impl Builder {
         let reporter = StateReporter::new(self.on_state_change, metrics.clone());
         let state = reporter.subscribe();
         let rng = SeededRng::new(seed.wrapping_add(1));
-        let (link, failed) = manager::spawn(nodes.in_zone(self.zone), (connector, self.token), timeout, rng, reporter);
+        let nodes = (nodes.in_zone(self.zone), self.on_redirect);
+        let (link, failed) = manager::spawn(nodes, (connector, self.token), timeout, rng, reporter);
         let inner = Inner {
             namespace: self.namespace,
             timeout: self.timeout,
@@ -233,6 +244,7 @@ impl Builder {
             rng: Mutex::new(SeededRng::new(seed)),
             pending: Mutex::default(),
             refused_at_once: self.refused_at_once,
+            ignores_redirects: self.on_redirect == OnRedirect::Stay,
             compression: self.compression,
             producers: ProducerPool::default(),
         };

@@ -255,6 +255,7 @@ impl SubscriberBuilder {
             filter: self.filter.clone(),
             name: self.name.clone(),
             heartbeat_ms: HEARTBEAT_MS,
+            ignores_redirect: self.client.ignores_redirects(),
             ..SubscribeOpen::default()
         }
     }

@@ -98,6 +98,14 @@ impl Nodes {
         self.tried = 0;
     }
 
+    /// Replaces the learned addresses with those of the cluster that has taken over, which commas separate.
+    pub(crate) fn redirect(&mut self, addresses: &str) {
+        let addresses = BTreeSet::from_iter(addresses.split(',').map(str::to_owned));
+        self.learn(addresses.iter());
+        self.preference = ZonePreference::default();
+        self.first_choices.clear();
+    }
+
     /// Replaces the learned addresses.
     pub(crate) fn learn<'a>(&mut self, learned: impl Iterator<Item = &'a String>) {
         if self.seeds_only {

@@ -17,7 +17,7 @@ use crate::outputs::backups::{GROUP, TOPICS, Violations, check, start_pipeline};
 use crate::scenarios::{ms, seeds};
 
 /// Injects a random fault into the cluster whose nodes begin at `first`.
-fn strike(sites: &Sites, first: usize) {
+pub(super) fn strike(sites: &Sites, first: usize) {
     let node = first + sites.source.kafka.random(0..3) as usize;
     sites.inject(match sites.source.kafka.random(0..4) {
         0 => Fault::PowerLoss { nodes: (first..first + 3).collect(), away: ms(300) },

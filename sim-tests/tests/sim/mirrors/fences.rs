@@ -3,7 +3,7 @@
 use tokio::time::{sleep, timeout};
 use weft_backup::mirror::{self, PromoteOptions};
 use weft_proto::v1::{MirrorFence, WriteMode};
-use weft_sdk::{GroupSettings, StartAt};
+use weft_sdk::{Ack, GroupSettings, StartAt};
 use weft_sim::plan::Fault;
 use weft_sim::workload::queries::eventually;
 
@@ -42,8 +42,10 @@ fn a_source_that_returns_stops_writes_and_deliveries() {
         assert!(status.healthy && status.mirrors[0].fence() == MirrorFence::Done, "{status:?}");
         sites.cancel().await.expect_err("the standby is writable");
         source.publish("orders", "late").await.expect_err("the source is fenced");
-        let mut consumer = source.client.subscriber("orders").group("billing").await?;
-        assert!(timeout(ms(3_000), consumer.next()).await.is_err(), "the source delivers nothing");
+        assert!(source.client.subscriber("orders").group("billing").await.is_err(), "the source delivers nothing");
+        assert_eq!(source.values("orders").await, ["first"]);
+        source.application().await?.publish("orders", vec![weft_sdk::event("", "moved")], Ack::Committed).await?;
+        assert_eq!(standby.values("orders").await, ["first", "own", "moved"]);
         Ok(())
     });
 }

@@ -8,7 +8,7 @@ use weft_sdk::kafka_groups::KafkaGroupOffset;
 use weft_sim::workload::kafka::transactions::client::Broker;
 use weft_sim::workload::queries::eventually;
 
-use super::{Sites, options, run};
+use super::{Sites, options, plan, run, run_plan};
 use crate::scenarios::ms;
 
 async fn switch_orders(sites: &Sites) -> turmoil::Result {
@@ -43,15 +43,28 @@ fn another_mirror_cannot_reopen_a_retired_source() {
 }
 
 #[test]
-fn a_switch_into_the_retired_source_stops_nothing() {
-    run(2082, 1, |sites| async move {
+fn a_switch_into_the_source_of_another_switch_stops_nothing() {
+    run_plan(plan(2082, 1, 2), |sites| async move {
         switch_orders(&sites).await?;
-        sites.source.client.topics().delete("orders").await?;
-        let mut back = WeftSource::new(sites.standby.client.clone(), &[], options().on_notice);
+        let mut other = WeftSource::new(sites.others[0].client.clone(), &[], options().on_notice);
         let error =
-            Box::pin(mirror::switch(&sites.source.client, &mut back, &options())).await.expect_err("it is sealed");
+            Box::pin(mirror::switch(&sites.source.client, &mut other, &options())).await.expect_err("it is sealed");
         assert!(error.to_string().contains("the standby is read-only"), "{error}");
+        assert_eq!(sites.others[0].client.cluster().status().await?.write_mode(), WriteMode::Unspecified);
         assert_only_the_standby_is_writable(&sites).await
+    });
+}
+
+#[test]
+fn a_standby_is_not_the_source_of_a_switch() {
+    run_plan(plan(2086, 1, 2), |sites| async move {
+        sites.source.client.topics().create("orders", 1).await?;
+        sites.copy().await;
+        let mut copy = WeftSource::new(sites.standby.client.clone(), &[], options().on_notice);
+        let outcome = Box::pin(mirror::switch(&sites.others[0].client, &mut copy, &options())).await;
+        let error = outcome.expect_err("the origin is writable").to_string();
+        assert!(error.contains("is itself a copy"), "{error}");
+        Ok(())
     });
 }
 

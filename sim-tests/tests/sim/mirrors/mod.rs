@@ -6,11 +6,13 @@ mod calls;
 mod faults;
 mod fences;
 mod files;
+mod followers;
 mod handlers;
 mod losses;
 mod mistakes;
 mod partial_cuts;
 mod reminders;
+mod reversals;
 mod stops;
 mod switches;
 mod topics;
@@ -30,7 +32,7 @@ use weft_backup::mirror::{
 };
 use weft_kafka_mirror::{KafkaAccess, KafkaSource, TopicSelection};
 use weft_proto::v1::{MirrorRound, MirrorStatus, MirrorTopicState, SwitchId};
-use weft_sdk::{Ack, Client, Connector, Event, Receipt};
+use weft_sdk::{Ack, Builder, Client, Connector, Event, Receipt};
 use weft_sim::cluster::{CLIENTS, Cluster};
 use weft_sim::history::History;
 use weft_sim::host::NodeControl;
@@ -137,6 +139,16 @@ impl Site {
         }
     }
 
+    /// Returns the builder of a client that follows redirects, and knows only this cluster's nodes.
+    fn builder(&self) -> Builder {
+        let builder = Client::builder().servers(self.shared.servers.clone()).connector(Connector::new(dial));
+        builder.seed(1).clock(now_ms).timeout(RUN_MAX)
+    }
+
+    async fn application(&self) -> Result<Client, weft_sdk::Error> {
+        self.builder().connect().await
+    }
+
     async fn send(&self, topic: &str, event: Event) -> Result<Receipt, weft_sdk::Error> {
         self.client.publish(topic, vec![event], Ack::Committed).await?.remove(0)
     }
@@ -181,6 +193,11 @@ impl Site {
 }
 
 impl Sites {
+    /// Exchanges the source and the standby. `nodes` and `faults` keep their order.
+    fn reversed(self) -> Sites {
+        Sites { source: self.standby, standby: self.source, ..self }
+    }
+
     fn weft_source(&self) -> WeftSource {
         WeftSource::new(self.source.client.clone(), &[], options().on_notice)
     }
@@ -312,5 +329,9 @@ impl MirrorSource for LostSource {
 
     async fn resume_writes(&mut self, switch: Option<&SwitchId>) -> Result<(), Error> {
         self.source.resume_writes(switch).await
+    }
+
+    fn as_weft(&mut self) -> Option<&mut WeftSource> {
+        Some(&mut self.source)
     }
 }

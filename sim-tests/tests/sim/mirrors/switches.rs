@@ -2,11 +2,9 @@
 
 use tokio::time::{sleep, timeout};
 use weft_backup::mirror;
-use weft_kafka_wire::ErrorCode;
 use weft_proto::v1::schedule::When;
 use weft_proto::v1::{CatchUp, Schedule, WriteMode};
 use weft_sdk::{Ack, Event, GroupSettings, StartAt};
-use weft_sim::workload::kafka::transactions::client::{Broker, Producer, Protocol};
 use weft_sim::workload::queries::eventually;
 
 use super::{Sites, now_ms, options, run};
@@ -132,30 +130,6 @@ fn clients_and_the_mirror_continue_after_a_cancelled_switch() {
         sites.caught_up().await;
         assert_eq!(standby.values("orders").await, ["slow", "waiting", "last"]);
         standby.publish("orders", "own").await.expect_err("it is still a standby");
-        Ok(())
-    });
-}
-
-#[test]
-fn a_commit_that_is_repeated_at_the_standby_fails_with_a_code_that_flink_survives() {
-    run(2053, 1, |sites| async move {
-        let Sites { source, standby, .. } = &sites;
-        source.client.topics().create("totals", 1).await?;
-        let mut commits = Vec::new();
-        for (id, protocol) in [("classic", Protocol::Classic), ("kip-890", Protocol::Kip890)] {
-            let mut sink = Producer::init(&source.kafka, id, protocol, 60_000).await.expect("a session");
-            sink.produce(("totals", 0), b"k", b"42").await.expect("a record");
-            sink.end(true).await.expect("a commit");
-            commits.extend(sink.last_end);
-        }
-        sites.switch().await?;
-
-        let mut broker = Broker::new(&standby.kafka);
-        for (version, commit) in commits {
-            let repeated = broker.call(version, &commit, |response| response.error_code).await;
-            assert_eq!(repeated.err(), Some(ErrorCode::UNKNOWN_PRODUCER_ID), "version {version}");
-        }
-        assert_eq!(standby.values("totals").await, ["42", "42"]);
         Ok(())
     });
 }

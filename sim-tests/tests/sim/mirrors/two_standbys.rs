@@ -1,4 +1,4 @@
-//! Random commands for two standbys, which overlap, are repeated and are killed at any point.
+//! Random commands for two standbys and in both directions, which overlap, are repeated and are killed at any point.
 //!
 //! At most one cluster is ever writable. The runbook then leads to exactly one, which has every acknowledged event.
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 use weft_backup::Error;
 use weft_backup::mirror::{self, MirrorOptions, PromoteOptions, WeftSource};
-use weft_proto::v1::{MirrorPhase, WriteMode};
+use weft_proto::v1::MirrorPhase;
 
 use super::{NAME, Site, Sites, options, plan, run_plan};
 use crate::scenarios::{ms, seeds};
@@ -21,8 +21,6 @@ enum Command {
     Run,
     Switch,
     Cancel,
-    /// A switch with the two clusters exchanged.
-    SwitchBack,
 }
 
 async fn perform(command: Command, source: &Site, standby: &Site, options: &MirrorOptions) -> Result<(), Error> {
@@ -31,7 +29,6 @@ async fn perform(command: Command, source: &Site, standby: &Site, options: &Mirr
         Command::Run => Box::pin(mirror::run(&standby.client, &mut reader(source), options)).await,
         Command::Switch => Box::pin(mirror::switch(&standby.client, &mut reader(source), options)).await.map(drop),
         Command::Cancel => Box::pin(mirror::cancel(&standby.client, &mut reader(source), options)).await,
-        Command::SwitchBack => Box::pin(mirror::switch(&source.client, &mut reader(standby), options)).await.map(drop),
     }
 }
 
@@ -41,11 +38,13 @@ async fn operate(source: &Site, standbys: [&Site; 2]) {
     for _ in 0..COMMANDS_PER_OPERATOR {
         let standby = random(0..2) as usize;
         let command = match random(0..8) {
-            0 => Command::Run,
-            1 => Command::SwitchBack,
+            0 | 1 => Command::Run,
             2 | 3 => Command::Cancel,
             _ => Command::Switch,
         };
+        let is_reversed = random(0..3) == 0;
+        let (from, to) = if is_reversed { (standbys[standby], source) } else { (source, standbys[standby]) };
+        let step = format!("{command:?} {} standby {standby}", if is_reversed { "from" } else { "to" });
         let options = options();
         let lifetime = ms(random(0..1_400));
         let is_killed = random(0..2) == 0;
@@ -58,32 +57,17 @@ async fn operate(source: &Site, standbys: [&Site; 2]) {
         };
         tokio::select! {
             biased;
-            outcome = perform(command, source, standbys[standby], &options) => println!("{command:?} {standby}: {outcome:?}"),
-            () = end => println!("{command:?} {standby} is killed after {lifetime:?}"),
+            outcome = perform(command, from, to, &options) => println!("{step}: {outcome:?}"),
+            () = end => println!("{step} is killed after {lifetime:?}"),
         }
     }
 }
 
-async fn phase(standby: &Site) -> MirrorPhase {
-    standby.client.cluster().status().await.expect("it responds").mirrors.pop().unwrap_or_default().phase()
-}
-
-async fn is_writable(source: &Site) -> bool {
-    source.client.cluster().status().await.expect("it responds").write_mode() != WriteMode::Sealed
-}
-
-/// Publishes to the source, and checks the invariant between publishes. A promotion cannot be undone, so it is read first.
-async fn publish_and_check(source: &Site, standbys: [&Site; 2], acknowledged: &RefCell<Vec<Bytes>>) {
+/// Publishes to a cluster for ever. If two accept events at the same time, the final one lacks some.
+async fn publish(site: &Site, prefix: usize, acknowledged: &RefCell<Vec<Bytes>>) {
     for number in 0.. {
-        let mut promoted = 0;
-        for standby in standbys {
-            promoted += usize::from(phase(standby).await >= MirrorPhase::Promoting);
-        }
-        assert!(promoted + usize::from(is_writable(source).await) <= 1, "{promoted} standbys are promoted");
-
-        let text = number.to_string();
-        if let Ok(Ok(_)) = timeout(ms(100), source.publish(TOPIC, &text)).await {
-            assert_eq!(promoted, 0, "the source has accepted a write after a promotion");
+        let text = format!("{prefix}-{number}");
+        if let Ok(Ok(_)) = timeout(ms(100), site.publish(TOPIC, &text)).await {
             acknowledged.borrow_mut().push(text.into());
         }
         sleep(ms(20)).await;
@@ -92,19 +76,31 @@ async fn publish_and_check(source: &Site, standbys: [&Site; 2], acknowledged: &R
 
 /// Follows the table of phases in `docs/operations/disaster-recovery.md`. Returns the writable cluster.
 async fn follow_runbook<'a>(source: &'a Site, standbys: [&'a Site; 2]) -> turmoil::Result<&'a Site> {
-    for standby in standbys {
-        if phase(standby).await >= MirrorPhase::Promoting {
-            mirror::promote(&standby.client, NAME, PromoteOptions::default()).await?;
-            return Ok(standby);
+    let sites = [source, standbys[0], standbys[1]];
+    for site in sites {
+        let mirrors = site.client.cluster().status().await?.mirrors;
+        if mirrors.iter().any(|mirror| mirror.phase() == MirrorPhase::Promoting) {
+            mirror::promote(&site.client, NAME, PromoteOptions::default()).await?;
         }
     }
-    // Only the standby that has stopped the source can cancel.
+    // Only the standby that has stopped a source can cancel.
     for standby in standbys {
         let _ = perform(Command::Cancel, source, standby, &options()).await;
+        let _ = perform(Command::Cancel, standby, source, &options()).await;
     }
-    assert_eq!(source.client.cluster().status().await?.write_mode(), WriteMode::Unspecified);
-    perform(Command::Switch, source, standbys[0], &options()).await?;
-    Ok(standbys[0])
+
+    let mut writable = Vec::new();
+    for site in sites {
+        if let Ok(Ok(_)) = timeout(ms(1_000), site.publish(TOPIC, "probe")).await {
+            writable.push(site);
+        }
+    }
+    assert_eq!(writable.len(), 1, "exactly one cluster is writable");
+    let next = if std::ptr::eq(writable[0], source) { standbys[0] } else { source };
+    // This repeats a switch that was killed before its redirect.
+    let _ = perform(Command::Switch, next, writable[0], &options()).await;
+    perform(Command::Switch, writable[0], next, &options()).await?;
+    Ok(next)
 }
 
 async fn scenario(sites: Sites) -> turmoil::Result {
@@ -125,9 +121,16 @@ async fn scenario(sites: Sites) -> turmoil::Result {
         sleep(ms(500)).await;
         writable
     };
+    let publishers = async {
+        tokio::join!(
+            publish(source, 0, &acknowledged),
+            publish(standbys[0], 1, &acknowledged),
+            publish(standbys[1], 2, &acknowledged)
+        )
+    };
     let writable = tokio::select! {
         biased;
-        () = Box::pin(publish_and_check(source, standbys, &acknowledged)) => unreachable!("it does not end"),
+        _ = Box::pin(publishers) => unreachable!("it does not end"),
         writable = Box::pin(commands) => writable?,
     };
 

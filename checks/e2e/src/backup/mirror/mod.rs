@@ -30,7 +30,7 @@ async fn start(nodes: usize, shards: &str) -> Result<Cluster> {
 }
 
 async fn connect(cluster: &Cluster) -> Result<Client> {
-    Ok(Client::builder().servers(cluster.addresses()).timeout(TIMEOUT).connect().await?)
+    Ok(Client::builder().servers(cluster.addresses()).timeout(TIMEOUT).ignore_redirects().connect().await?)
 }
 
 /// Starts a `weft mirror` command that has a source.

@@ -37,7 +37,10 @@ fn reveal(end_offset: u64, open_from: Option<u64>, is_final: bool) -> RestoreCom
 }
 
 fn mode(mode: WriteMode, index: u64) -> ShardEntry {
-    ShardEntry { write_mode: Some(WriteModeRecord { mode: mode.into(), index }), ..ShardEntry::default() }
+    ShardEntry {
+        write_mode: Some(WriteModeRecord { mode: mode.into(), index, ..Default::default() }),
+        ..ShardEntry::default()
+    }
 }
 
 #[test]
@@ -108,4 +111,55 @@ fn formats_do_not_change() {
         &[entry.encode_length_delimited_to_vec(), bench.state.to_proto().encode_to_vec()].concat(),
     );
     assert_eq!(State::from_proto(bench.state.to_proto()).as_ref(), Ok(&bench.state));
+}
+
+#[test]
+fn a_standby_continues_the_sessions_of_a_sealed_source() {
+    let mut source = Bench::new();
+    source.append(from(3, 1, 0, 2));
+    let sessions = Vec::from_iter(source.home().export_sessions());
+    let step = |sessions| RestoreCommand {
+        mirror: Some(MirrorStep { epoch: 2, sessions, ..Default::default() }),
+        ..command(chunk(0, &[]))
+    };
+
+    let mut bench = standby();
+    run(&mut bench, copy(2, 0..2, &[0, 1])).unwrap();
+    // Bytes that are not a session, and a session without a batch.
+    for damaged in [&b"\xff"[..], b"\x08\x03"] {
+        assert_eq!(run(&mut bench, step(vec![damaged.into()])).map(drop), Err(ErrorCode::InvalidArgument));
+    }
+    run(&mut bench, step(sessions.clone())).unwrap();
+    weft_fuzz::golden("shard-sessions", &step(sessions).encode_to_vec());
+
+    bench.apply(put(false));
+    assert_eq!(bench.short(from(3, 1, 0, 2)), Ok((false, 0, 1)));
+    assert_eq!(bench.short(from(3, 1, 3, 1)), Err(ErrorCode::SequenceGap));
+    assert_eq!(bench.short(from(3, 1, 2, 1)), Ok((true, 2, 1)));
+}
+
+#[test]
+fn a_reversal_keeps_events_and_drops_groups_and_sessions() {
+    let mut bench = Bench::new();
+    bench.apply(ShardEntry { put_partitions: vec![put_partition(2)], ..ShardEntry::default() });
+    bench.put_group(1);
+    bench.append(from(3, 1, 0, 2));
+    let write_mode = Some(WriteModeRecord { mode: 0, index: 7, holds_transactions: true, reversed_index: 7 });
+    let entry = ShardEntry { write_mode, unmirrored_topics: vec![2], ..ShardEntry::default() };
+    bench.apply(entry.clone());
+    weft_fuzz::golden(
+        "shard-reversal",
+        &[entry.encode_length_delimited_to_vec(), bench.state.to_proto().encode_to_vec()].concat(),
+    );
+
+    assert_eq!(Vec::from_iter(bench.state.partitions().map(|(_, it)| it.is_mirrored())), [true, false]);
+    assert_eq!((bench.home().visible_end(), bench.home().groups().count()), (Offset(2), 0));
+    assert_eq!(bench.short(from(3, 1, 0, 2)), Err(ErrorCode::NotReady));
+    assert_eq!(run(&mut bench, copy(1, 0..3, &[0, 1, 2])).unwrap().stored.len(), 1);
+
+    // A later change of the mode repeats the reversal's index.
+    bench.apply(put(false));
+    let write_mode = write_mode.map(|mode| WriteModeRecord { index: 9, ..mode });
+    bench.apply(ShardEntry { write_mode, ..ShardEntry::default() });
+    assert!(!bench.home().is_mirrored());
 }

@@ -43,7 +43,11 @@ fn open(producer: u64, number: u64) -> TransactionCommand {
 }
 
 fn close(producer: u64, number: u64, commit: bool) -> TransactionCommand {
-    command(producer, number, Command::Close(CloseTransaction { participants: participants(), commit }))
+    command(
+        producer,
+        number,
+        Command::Close(CloseTransaction { participants: participants(), commit, marks_groups: true }),
+    )
 }
 
 fn stage(producer: u64, sequence: u64, offset: i64, member: Option<KafkaMemberRef>) -> TransactionCommand {

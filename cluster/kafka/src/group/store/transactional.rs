@@ -63,11 +63,13 @@ impl GroupStore {
         namespace: &str,
         group: &str,
         offsets: Vec<KafkaOffsetRecord>,
+        marks_group: bool,
     ) {
         self.change(key(namespace, group), |group| {
             for record in offsets {
                 group.offsets.commit(record.offset.unwrap_or_default(), record.stamp.unwrap_or_default());
             }
+            group.commits_in_transactions |= marks_group;
             group.active = now;
         });
     }

@@ -65,7 +65,7 @@ fn only_a_cancellation_lowers_the_write_mode() {
     use v1::WriteMode::{Draining, Sealed, Unspecified};
     let mut log = at_level_5();
     for (mode, expected) in [(Draining, Draining), (Sealed, Sealed), (Draining, Sealed), (Unspecified, Unspecified)] {
-        log.ok(Command::SetWriteMode(v1::SetWriteModeRequest { mode: mode.into(), switch_id: None }));
+        log.ok(Command::SetWriteMode(v1::SetWriteModeRequest { mode: mode.into(), ..Default::default() }));
         assert_eq!(log.state.write_mode().mode(), expected);
     }
 }
@@ -84,7 +84,7 @@ fn commands_and_state_need_level_5_and_do_not_change() {
         promote(0, MirrorPromotion::LastCut),
         history.clone(),
         history,
-        Command::SetWriteMode(v1::SetWriteModeRequest { mode: v1::WriteMode::Sealed.into(), switch_id: None }),
+        Command::SetWriteMode(v1::SetWriteModeRequest { mode: v1::WriteMode::Sealed.into(), ..Default::default() }),
     ] {
         Log::bootstrapped().refused_with(command.clone(), ErrorCode::FeatureLevel, "level 5");
         encoded.extend(level::command(command.clone()).encode_length_delimited_to_vec());
@@ -100,7 +100,7 @@ fn commands_and_state_need_level_5_and_do_not_change() {
 
 fn set_mode(mode: v1::WriteMode, standby_cluster_id: u64, mirror: &str, epoch: u64) -> Command {
     let switch_id = Some(v1::SwitchId { standby_cluster_id, mirror: mirror.into(), epoch });
-    Command::SetWriteMode(v1::SetWriteModeRequest { mode: mode.into(), switch_id })
+    Command::SetWriteMode(v1::SetWriteModeRequest { mode: mode.into(), switch_id, redirect: None })
 }
 
 #[test]
@@ -278,4 +278,96 @@ fn partial_cuts_gaps_and_fences_need_level_6_and_do_not_change() {
         encoded.extend(status(&log).encode_length_delimited_to_vec());
     }
     weft_fuzz::golden("registry-partial-cuts", &encoded);
+}
+
+fn redirect(cluster_id: u64, address: &str, is_planned: bool) -> Command {
+    let kafka_brokers = vec![v1::RedirectedBroker { id: 1, address: "b:9092".into() }];
+    let redirect =
+        v1::ClusterRedirect { cluster_id, client_addresses: vec![address.into()], kafka_brokers, is_planned };
+    let switch_id = Some(v1::SwitchId { standby_cluster_id: cluster_id, mirror: "dr".into(), epoch: 5 });
+    Command::SetWriteMode(v1::SetWriteModeRequest { mode: 0, switch_id, redirect: Some(redirect) })
+}
+
+#[test]
+fn only_the_switch_that_has_sealed_a_cluster_redirects_its_clients() {
+    use v1::WriteMode::{ReadOnly, Sealed, Unspecified};
+    let mut log = at_level_5();
+    log.refused_with(redirect(1, "b:7400", true), ErrorCode::FeatureLevel, "level 6");
+    log.state.level = Feature::Redirects.level();
+    log.ok(set_mode(ReadOnly, 1, "dr", 5));
+    log.refused_with(redirect(1, "b:7400", true), ErrorCode::FailedPrecondition, "has sealed");
+    log.ok(set_mode(Sealed, 1, "dr", 5));
+    log.refused_with(redirect(2, "b:7400", true), ErrorCode::FailedPrecondition, "another switch");
+    log.refused_with(redirect(1, "b,c", true), ErrorCode::InvalidArgument, "host:port");
+
+    log.ok(redirect(1, "b:7400", false));
+    log.ok(redirect(1, "c:7400", true));
+    assert!(!log.state.redirect().unwrap().is_planned, "a fence stays one");
+    assert!(log.state.check_not_redirected().unwrap_err().message.contains("c:7400"));
+    log.refused_with(set_mode(Unspecified, 1, "dr", 6), ErrorCode::FailedPrecondition, "has taken over");
+    log.ok(Command::SetWriteMode(v1::SetWriteModeRequest::default()));
+    assert_eq!(log.state.redirect(), None);
+}
+
+#[test]
+fn a_reversal_and_continued_producers_need_level_6_and_do_not_change() {
+    let mut log = at_level_5();
+    log.state.level = Feature::Redirects.level();
+    let create = CreateTopic { name: "orders".into(), partitions: 1, event_bytes_max: 1_000, ..Default::default() };
+    let Outcome::Topic(topic) = log.ok(Command::CreateTopic(create)) else { panic!("a topic") };
+    log.ok(set_mode(v1::WriteMode::Sealed, 1, "dr", 5));
+    let attach = AttachMirror { source: "weft:0000000000000001".into(), takes_over: true, is_switch: true };
+    log.ok(change(1, Change::Attach(attach)));
+
+    let checkpoint = Some(MirrorCheckpoint { first_offset: 1, end_offset: 2 });
+    let reversal = v1::ReverseMirror { topics: vec![topic.id], source_topics: vec![77], checkpoint };
+    let reverse = change(1, Change::Reverse(reversal));
+    log.refused_with(reverse.clone(), ErrorCode::FailedPrecondition, "no planned switch");
+    let producers = vec![v1::NamedProducer { name: "checkout".into(), id: 9, epoch: 3 }];
+    let put_producers = change(1, Change::PutProducers(v1::NamedProducers { producers }));
+
+    let mut encoded = Vec::new();
+    for command in [redirect(1, "b:7400", true), reverse, put_producers] {
+        at_level_5().refused_with(command.clone(), ErrorCode::FeatureLevel, "level 6");
+        encoded.extend(level::command(command.clone()).encode_length_delimited_to_vec());
+        log.ok(command.clone());
+        log.ok(command);
+    }
+    let RegistryState { write_mode, redirect, topics, producers, .. } = log.state.to_proto();
+    assert_eq!((&topics[0].former_ids[..], topics[0].mirror.as_ref().unwrap().identity), (&[77][..], 77));
+    assert!(producers[0].id == 9 && producers[0].epoch > 3);
+    encoded.extend(RegistryState { write_mode, redirect, topics, producers, ..Default::default() }.encode_to_vec());
+    weft_fuzz::golden("registry-reversal", &encoded);
+    assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
+
+    // Another standby of this cluster can no longer seal it, or end its redirect.
+    log.refused_with(set_mode(v1::WriteMode::Sealed, 2, "dr", 9), ErrorCode::FailedPrecondition, "has taken over");
+    log.ok(set_mode(v1::WriteMode::Unspecified, 2, "dr", 9));
+    assert!(log.state.redirect().is_some());
+}
+
+#[test]
+fn original_group_ids_need_level_6_and_do_not_change() {
+    let mut log = at_level_5();
+    let create = CreateTopic { name: "orders".into(), partitions: 1, event_bytes_max: 1_000, ..Default::default() };
+    let Outcome::Topic(topic) = log.ok(Command::CreateTopic(create)) else { panic!("a topic") };
+    log.ok(Command::CreateGroup(CreateGroup { topic: topic.id, name: "billing".into(), ..Default::default() }));
+    let put = |ids| {
+        let names = vec!["billing".into(), "omitted".into()];
+        change(0, Change::PutGroupIds(v1::OriginalGroupIds { topic: topic.id, names, ids }))
+    };
+    log.refused_with(put(vec![7, 8]), ErrorCode::FeatureLevel, "level 6");
+
+    log.state.level = Feature::Redirects.level();
+    log.ok(attach(1, true));
+    log.ok(checkpoint(log.index, 5));
+    log.ok(promote(1, MirrorPromotion::Planned));
+    log.refused_with(put(vec![7]), ErrorCode::InvalidArgument, "one original ID");
+    log.ok(put(vec![7, 8]));
+    let groups = log.state.to_proto().groups;
+    assert_eq!(Vec::from_iter(groups.iter().map(|group| group.original_id)), [7]);
+
+    let mut encoded = level::command(put(vec![7, 8])).encode_length_delimited_to_vec();
+    encoded.extend(RegistryState { groups, ..Default::default() }.encode_to_vec());
+    weft_fuzz::golden("registry-group-ids", &encoded);
 }

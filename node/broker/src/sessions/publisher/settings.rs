@@ -6,6 +6,7 @@ use tokio::sync::watch;
 use weft_cluster_base::hashing::original_partitions;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::access::Resource;
+use weft_cluster_registry::registry::continues_topic;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission, PublishOpen, PublishOpened, PublishStreamResponse, Topic};
@@ -40,6 +41,7 @@ impl SettingsWatch {
 
 /// Looks up the topic of an `open` frame.
 pub(super) async fn find_topic(sessions: &SessionManager, open: &PublishOpen) -> Result<TopicRecord, Error> {
+    sessions.inner.forward.view().registry.check_not_redirected()?;
     let topic = sessions.topic(&open.namespace, &open.topic).await?;
     if topic.id >= open.topic_id && topic.partitions >= open.known_partitions {
         return Ok(topic);
@@ -51,7 +53,7 @@ pub(super) async fn find_topic(sessions: &SessionManager, open: &PublishOpen) ->
 
 /// Checks that the topic is the one that a reconnecting client expects. `topic_id` 0 matches any.
 pub(super) fn check_topic_id(topic: &TopicRecord, topic_id: u32) -> Result<(), Error> {
-    if topic_id == 0 || topic_id == topic.id {
+    if topic_id == 0 || continues_topic(topic, topic_id) {
         return Ok(());
     }
     let message = format!(

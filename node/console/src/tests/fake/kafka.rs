@@ -9,6 +9,7 @@ use super::HOSTILE;
 
 pub(super) fn summary() -> KafkaGroupSummary {
     KafkaGroupSummary {
+        commits_in_transactions: false,
         name: HOSTILE.into(),
         namespace: "default".into(),
         state: KafkaGroupState::Stable.into(),

@@ -1,20 +1,28 @@
 //! The admin API for mirrors. `backups.proto` describes the requests.
 
+use prost::Message;
 use weft_api::error;
+use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_base::retention;
 use weft_cluster_control::mirrors;
 use weft_cluster_registry::access::Resource;
-use weft_cluster_registry::registry::{State, names};
+use weft_cluster_registry::operate;
+use weft_cluster_registry::registry::{REDIRECT_ADDRESSES_MAX, State, names};
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route::KafkaBrokers;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
-use weft_proto::internal::v1::{RestoreCommand, TopicRecord};
+use weft_proto::internal::v1::{ProducerRecord, RestoreCommand, TopicRecord, TransactionRecord};
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{self, ErrorCode, Permission};
 
 use super::{BackupAdmin, CHANGE_TIMEOUT, inspect};
+use crate::metadata::kafka_transactions::TransactionalId;
+
+const PRODUCERS_PER_PAGE: usize = 1_000;
 
 impl BackupAdmin {
     /// Changes or reads a mirror. Idempotent.
@@ -47,7 +55,58 @@ impl BackupAdmin {
             let topic = if let Some(Outcome::Topic(topic)) = outcome { topic } else { TopicRecord::default() };
             let registry = self.store.read().await?;
             let mirror = registry.mirrors().find(|it| it.name == name).map(|it| mirrors::status(it, self.host.wall()));
-            Ok(v1::ChangeMirrorResponse { mirror, topic: topic.id, offset_floor: topic.offset_floor })
+            let redirect = registry.supports(Feature::Redirects).then(|| redirect_to(&self.store.view()));
+            Ok(v1::ChangeMirrorResponse { mirror, topic: topic.id, offset_floor: topic.offset_floor, redirect })
+        })
+    }
+
+    /// Returns one page of the named producers.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` or `FEATURE_LEVEL`.
+    pub fn export_producers<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::ExportProducersRequest,
+    ) -> BoxFuture<'a, Result<v1::NamedProducers, v1::Error>> {
+        Box::pin(async move {
+            self.check_level_5_admin(caller).await?;
+            let registry = self.store.read().await?;
+            registry.require(Feature::Redirects)?;
+            let page = registry.producers_after(&request.after_name).take(PRODUCERS_PER_PAGE).cloned();
+            let producers = page.map(|ProducerRecord { name, id, epoch }| v1::NamedProducer { name, id, epoch });
+            Ok(v1::NamedProducers { producers: producers.collect() })
+        })
+    }
+
+    /// Stores Kafka's transactional IDs from a cut. Idempotent.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED`, `FEATURE_LEVEL`, `INVALID_ARGUMENT`, or `PRODUCER_FENCED` outside the promotion of a planned switch.
+    pub fn restore_transactional_ids<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::RestoreTransactionalIdsRequest,
+    ) -> BoxFuture<'a, Result<v1::RestoreTransactionalIdsResponse, v1::Error>> {
+        Box::pin(async move {
+            self.check_level_5_admin(caller).await?;
+            let registry = self.store.read().await?;
+            registry.require(Feature::Redirects)?;
+            let state = registry.mirrors().find(|it| it.name == request.mirror).map(|it| (it.phase(), it.promotion()));
+            if state != Some((v1::MirrorPhase::Promoting, v1::MirrorPromotion::Planned)) {
+                let message = format!("mirror {} is not being promoted by a switch", names::shown(&request.mirror));
+                return Err(error(ErrorCode::ProducerFenced, message));
+            }
+
+            let mut records = Vec::new();
+            for encoded in request.transactional_ids {
+                let record = TransactionRecord::decode(encoded)
+                    .map_err(|_| error(ErrorCode::InvalidArgument, "a transactional ID is not from a cut"))?;
+                TransactionalId::new(&record.namespace, &record.id)?;
+                records.push(record);
+            }
+            self.forward.transactions().restore(records, registry.write_mode().reversed_index).await?;
+            Ok(v1::RestoreTransactionalIdsResponse {})
         })
     }
 
@@ -66,6 +125,9 @@ impl BackupAdmin {
             let step = step.unwrap_or_default();
             let registry = self.store.with(|registry| mirrored(registry, topic, partition, step.epoch).is_ok()).await?;
             let topic = mirrored(&registry, topic, partition, step.epoch)?;
+            if !step.sessions.is_empty() {
+                registry.require(Feature::Redirects)?;
+            }
 
             let (chunk, holds_files) = self.host.run_blocking(move || inspect(chunk.unwrap_or_default())).await?;
             if holds_files && !topic.holds_files {
@@ -104,6 +166,25 @@ impl BackupAdmin {
             self.store.settled()?;
             self.store.change(caller, Command::SetWriteMode(request)).await.map(|_| v1::SetWriteModeResponse {})
         })
+    }
+}
+
+/// Returns how the clients of another cluster can reach this one.
+fn redirect_to(view: &ClusterView) -> v1::ClusterRedirect {
+    let mut members = operate::live(view);
+    members.retain(|member| !member.client_address.is_empty());
+    members.sort_by_key(|member| (member.draining, member.edge));
+    let brokers = KafkaBrokers::of(view);
+    let brokers = brokers.iter().map(|broker| v1::RedirectedBroker { id: broker.id, address: broker.address.into() });
+    v1::ClusterRedirect {
+        cluster_id: view.registry.cluster_id(),
+        client_addresses: members
+            .into_iter()
+            .map(|member| member.client_address)
+            .take(REDIRECT_ADDRESSES_MAX)
+            .collect(),
+        kafka_brokers: brokers.take(REDIRECT_ADDRESSES_MAX).collect(),
+        is_planned: false,
     }
 }
 

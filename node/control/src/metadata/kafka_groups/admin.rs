@@ -86,6 +86,7 @@ impl KafkaGroupAdmin {
                     state: listing.state,
                     protocol_type: listing.protocol_type,
                     members: listing.members,
+                    commits_in_transactions: listing.commits_in_transactions,
                 };
                 groups.push(ListedKafkaGroup { summary, uses_consumer_protocol: listing.uses_consumer_protocol });
             }

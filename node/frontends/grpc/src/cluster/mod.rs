@@ -115,10 +115,18 @@ impl cluster_server::Cluster for ClusterService {
     type WatchMembersStream = BoxStream<'static, Result<v1::WatchMembersResponse, tonic::Status>>;
 
     async fn watch_members(&self, request: Request<v1::WatchMembersRequest>) -> RpcResult<Self::WatchMembersStream> {
-        let heartbeat_ms = request.get_ref().heartbeat_ms;
+        let caller = caller(&request);
+        let request = request.into_inner();
+        let heartbeat_ms = request.heartbeat_ms;
         let timer = HeartbeatTimer::new(heartbeat_ms).map_err(status)?;
+        // A client counts as connected once the stream opens, and must not send its requests here.
+        if request.on_redirect() == v1::OnRedirect::Follow
+            && let Err(error) = self.cluster.current_view().registry.check_not_redirected()
+        {
+            return Err(redirection(error, &self.cluster.redirect_addresses(&caller)));
+        }
         let response = move |members| v1::WatchMembersResponse { members, heartbeat: false, heartbeat_ms };
-        let updates = self.cluster.live_members(caller(&request), heartbeat_ms > 0).map_ok(response);
+        let updates = self.cluster.live_members(caller, request).map_ok(response);
         let updates = updates.take_until(self.stop.clone().cancelled_owned()).boxed();
         if heartbeat_ms == 0 {
             // Clients of earlier releases expect the stream to end with OK.
@@ -144,6 +152,16 @@ impl cluster_server::Cluster for ClusterService {
             cluster_id: view.registry.cluster_id(),
         }))
     }
+}
+
+fn redirection(error: v1::Error, addresses: &[String]) -> tonic::Status {
+    let mut status = status(error);
+    if !addresses.is_empty()
+        && let Ok(addresses) = addresses.join(",").parse()
+    {
+        status.metadata_mut().insert("weft-redirect", addresses);
+    }
+    status
 }
 
 #[cfg(test)]

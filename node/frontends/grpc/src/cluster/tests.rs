@@ -381,7 +381,7 @@ async fn watch_reports_member_changes_and_ends_at_shutdown() {
 #[tokio::test]
 async fn a_watch_with_heartbeats_echoes_the_interval_and_fails_at_shutdown() {
     let mut frontend = open().await;
-    let request = v1::WatchMembersRequest { heartbeat_ms: 100 };
+    let request = v1::WatchMembersRequest { heartbeat_ms: 100, ..Default::default() };
     let mut watch = frontend.client.watch_members(request).await.expect("a watch").into_inner();
     for expected in [(3, false, 100), (0, true, 100)] {
         let response = watch.message().await.expect("no error").expect("a response");
@@ -404,7 +404,7 @@ async fn a_node_without_a_quorum_lists_all_members_and_ends_a_watch_with_heartbe
         view.members.insert(NodeId(2), member(2, "n2", MemberState::Down));
         view.members.insert(NodeId(3), member(3, "n3", MemberState::Down));
     });
-    let request = v1::WatchMembersRequest { heartbeat_ms: 60_000 };
+    let request = v1::WatchMembersRequest { heartbeat_ms: 60_000, ..Default::default() };
     let mut watch = frontend.client.watch_members(request).await.expect("a watch").into_inner();
     assert_eq!(watch.message().await.expect("no error").expect("a list").members.len(), 3);
     tokio::time::pause();

@@ -15,6 +15,8 @@ pub(super) enum CloseReason {
     NotReady,
     #[error("the node cannot reach a majority of its cluster")]
     Isolated,
+    #[error("another cluster has taken over from this one")]
+    Redirected,
     #[error("the cluster's feature level is too low for Kafka clients")]
     FeatureLevel,
     #[error("the client sent no request for kafka.idle_timeout")]
@@ -60,7 +62,10 @@ impl CloseReason {
     pub(super) fn label(&self) -> Option<&'static str> {
         Some(match self {
             CloseReason::Disconnected | CloseReason::Shutdown => return None,
-            CloseReason::NotReady | CloseReason::Isolated | CloseReason::TokenUnverifiable(_) => "not_ready",
+            CloseReason::NotReady
+            | CloseReason::Isolated
+            | CloseReason::Redirected
+            | CloseReason::TokenUnverifiable(_) => "not_ready",
             CloseReason::FeatureLevel => "feature_level",
             CloseReason::Idle => "idle",
             CloseReason::HandshakeTimeout => "handshake_timeout",

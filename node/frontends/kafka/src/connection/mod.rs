@@ -76,7 +76,11 @@ pub(crate) async fn serve(
     if let Some(label) = reason.label() {
         port.frontend.metrics.closed_connections(label).inc();
         match reason {
-            CloseReason::Idle | CloseReason::NotReady | CloseReason::Isolated | CloseReason::FeatureLevel => {
+            CloseReason::Idle
+            | CloseReason::NotReady
+            | CloseReason::Isolated
+            | CloseReason::Redirected
+            | CloseReason::FeatureLevel => {
                 tracing::debug!(%remote, %reason, "closing a Kafka client's connection");
             }
             _ => tracing::info!(%remote, %reason, "closing a Kafka client's connection"),

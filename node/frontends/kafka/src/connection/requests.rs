@@ -140,6 +140,13 @@ impl RequestReader<'_> {
             _ => {}
         }
 
+        // A client that loses its connection requests metadata, which names the other cluster's brokers. They have the same IDs as
+        // these, so the client uses their addresses only after that connection has closed too.
+        let is_redirected = frontend.backends.view.borrow().registry.redirect().is_some();
+        if is_redirected && api != ApiKey::Metadata {
+            return Err(CloseReason::Redirected);
+        }
+
         let mut load_balancer = self.port.load_balancer.clone();
         if self.identity.admit() {
             self.identity.is_fixed = true;
@@ -176,7 +183,8 @@ impl RequestReader<'_> {
         } else {
             reserve(&mut memory, frame_bytes + decoded_bytes)?;
         }
-        self.enqueue(api, response, memory).await
+        self.enqueue(api, response, memory).await?;
+        if is_redirected { Err(CloseReason::Redirected) } else { Ok(()) }
     }
 
     async fn sasl_handshake(&mut self, correlation_id: i32, version: i16, mut body: Reader) -> Result<(), CloseReason> {

@@ -37,10 +37,11 @@ const LOOKUP_BY_ID_VERSION: i16 = 12;
 /// Describes the cluster, and the requested topics that the caller may see.
 pub(crate) async fn metadata(context: &RequestContext, request: MetadataRequest) -> MetadataResponse {
     wait_for_broker(context).await;
+    let allows_creation = request.allow_auto_topic_creation && context.view().registry.redirect().is_none();
     // Version 0 has no null list, and selects all topics with an empty one.
     let (lookups, failed_ids) = match request.topics.filter(|topics| context.version > 0 || !topics.is_empty()) {
         None => (lookup::all_topics(context).await, Vec::new()),
-        Some(topics) => requested_topics(context, topics, request.allow_auto_topic_creation).await,
+        Some(topics) => requested_topics(context, topics, allows_creation).await,
     };
 
     // Nothing below awaits, so each worker thread builds at most one large response at a time.
