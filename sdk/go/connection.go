@@ -72,7 +72,7 @@ func (m *connector) dial(dialer *hostDialer, timeout time.Duration) (*connection
 	timer := time.AfterFunc(timeout, cancel)
 	// The previous connection may have ended because its token expired.
 	m.token.current(0)
-	first, failure := conn.watchMembers(ctx)
+	first, failure := conn.watchMembers(ctx, m.config.ignoresRedirects)
 	if !timer.Stop() {
 		failure = newError(ErrUnreachable, RetrySame, "no response within %v", timeout)
 	}
@@ -86,8 +86,11 @@ func (m *connector) dial(dialer *hostDialer, timeout time.Duration) (*connection
 	return conn, first.Members, nil
 }
 
-func (c *connection) watchMembers(ctx context.Context) (*weftv1.WatchMembersResponse, *Error) {
-	request := &weftv1.WatchMembersRequest{HeartbeatMs: toMillis(heartbeatInterval)}
+func (c *connection) watchMembers(ctx context.Context, ignoresRedirects bool) (*weftv1.WatchMembersResponse, *Error) {
+	request := &weftv1.WatchMembersRequest{HeartbeatMs: toMillis(heartbeatInterval), OnRedirect: weftv1.OnRedirect_ON_REDIRECT_FOLLOW}
+	if ignoresRedirects {
+		request.OnRedirect = weftv1.OnRedirect_ON_REDIRECT_STAY
+	}
 	stream, err := weftv1.NewClusterClient(c.channel).WatchMembers(ctx, request)
 	if err != nil {
 		return nil, explainDialError(errorFromStatus(err, nil))

@@ -170,10 +170,20 @@ func (m *connector) tryNodes(lost *connection, timeout time.Duration) (*connecti
 				}
 				return conn, nil
 			}
+			if failure.redirect != "" {
+				m.learn(redirectedMembers(failure.redirect))
+			}
 			failures = append(failures, dialFailure{failure, slices.Contains(m.config.seeds, address)})
 		}
 	}
 	return nil, explainRound(failures, lost != nil)
+}
+
+func redirectedMembers(addresses string) (members []*weftv1.Member) {
+	for address := range strings.SplitSeq(addresses, ",") {
+		members = append(members, &weftv1.Member{ClientAddress: address, State: weftv1.MemberState_MEMBER_STATE_ALIVE})
+	}
+	return members
 }
 
 type dialFailure struct {

@@ -92,6 +92,8 @@ type Error struct {
 	status *status.Status
 	// isFromConnector marks the result of a round of connection attempts, which a later round can replace.
 	isFromConnector bool
+	// redirect has the addresses of the cluster that has taken over, separated by commas.
+	redirect string
 }
 
 // Error returns the message and the code.
@@ -184,6 +186,7 @@ func errorFromStatus(err error, trailer metadata.MD) *Error {
 		if retry := Retry(firstValue(trailer, "weft-retry")); retry == RetrySame || retry == RetryIfIdempotent {
 			result.Retry = retry
 		}
+		result.redirect = firstValue(trailer, "weft-redirect")
 		result.Limit = firstValue(trailer, "weft-limit")
 		result.LimitMax, _ = strconv.ParseUint(firstValue(trailer, "weft-limit-max"), 10, 64)
 		retryAfterMs, _ := strconv.ParseUint(firstValue(trailer, "weft-retry-after-ms"), 10, 32)

@@ -19,23 +19,24 @@ const defaultServer = "127.0.0.1:7400"
 type Option func(*clientConfig)
 
 type clientConfig struct {
-	servers        []string
-	seedsOnly      bool
-	zone           string
-	namespace      string
-	token          string
-	tokenFile      string
-	tls            *tls.Config
-	caFile         string
-	certFile       string
-	keyFile        string
-	requestTimeout time.Duration
-	closeTimeout   time.Duration
-	logger         *slog.Logger
-	propagator     Propagator
-	dialOptions    []grpc.DialOption
-	onState        func(State, error)
-	network        network
+	servers          []string
+	seedsOnly        bool
+	ignoresRedirects bool
+	zone             string
+	namespace        string
+	token            string
+	tokenFile        string
+	tls              *tls.Config
+	caFile           string
+	certFile         string
+	keyFile          string
+	requestTimeout   time.Duration
+	closeTimeout     time.Duration
+	logger           *slog.Logger
+	propagator       Propagator
+	dialOptions      []grpc.DialOption
+	onState          func(State, error)
+	network          network
 
 	// seeds and useTLS are derived from the fields above.
 	seeds  []string
@@ -50,6 +51,10 @@ func WithServers(addresses ...string) Option {
 
 // WithSeedsOnly disables member discovery. Use it if the addresses that nodes advertise are unreachable.
 func WithSeedsOnly() Option { return func(c *clientConfig) { c.seedsOnly = true } }
+
+// WithIgnoreRedirects stays with this cluster after a switch to its standby, as a tool that administers it must. By
+// default, the client moves to the standby.
+func WithIgnoreRedirects() Option { return func(c *clientConfig) { c.ignoresRedirects = true } }
 
 // WithZone prefers the nodes in a zone, so that reads do not cross zones. It has no effect with [WithSeedsOnly].
 // Defaults to WEFT_ZONE.

@@ -16,6 +16,7 @@ type subscribeStream = nodeStream[weftv1.SubscribeResponse]
 
 func (c *Client) subscribe(ctx context.Context, open *weftv1.SubscribeOpen) (*subscribeStream, *Error) {
 	open.HeartbeatMs = streamHeartbeatMs
+	open.IgnoresRedirect = c.config.ignoresRedirects
 	request := &weftv1.SubscribeRequest{Frame: &weftv1.SubscribeRequest_Open{Open: open}}
 	stream, failure := openStream[weftv1.SubscribeResponse](ctx, c, c.config.requestTimeout, weftv1.Events_Subscribe_FullMethodName, request, CompressionNone)
 	if failure == nil {

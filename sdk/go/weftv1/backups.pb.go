@@ -944,9 +944,13 @@ type CutPage struct {
 	HasMore   bool           `protobuf:"varint,4,opt,name=has_more,json=hasMore,proto3" json:"has_more,omitempty"`
 	Schedules []*CutSchedule `protobuf:"bytes,5,rep,name=schedules,proto3" json:"schedules,omitempty"`
 	// On the first page: the shard's write mode was SEALED when the cut began.
-	IsSealed      bool `protobuf:"varint,6,opt,name=is_sealed,json=isSealed,proto3" json:"is_sealed,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	IsSealed bool `protobuf:"varint,6,opt,name=is_sealed,json=isSealed,proto3" json:"is_sealed,omitempty"`
+	// The sessions of producers, and Kafka's transactional IDs without an undecided transaction. Only a sealed shard lists them.
+	// Their encoding is not part of the API.
+	Sessions         []*CutSession `protobuf:"bytes,7,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	TransactionalIds [][]byte      `protobuf:"bytes,8,rep,name=transactional_ids,json=transactionalIds,proto3" json:"transactional_ids,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *CutPage) Reset() {
@@ -1021,6 +1025,81 @@ func (x *CutPage) GetIsSealed() bool {
 	return false
 }
 
+func (x *CutPage) GetSessions() []*CutSession {
+	if x != nil {
+		return x.Sessions
+	}
+	return nil
+}
+
+func (x *CutPage) GetTransactionalIds() [][]byte {
+	if x != nil {
+		return x.TransactionalIds
+	}
+	return nil
+}
+
+// A producer's session in a partition.
+type CutSession struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Topic         uint32                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	Partition     uint32                 `protobuf:"varint,2,opt,name=partition,proto3" json:"partition,omitempty"`
+	State         []byte                 `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CutSession) Reset() {
+	*x = CutSession{}
+	mi := &file_weft_v1_backups_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CutSession) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CutSession) ProtoMessage() {}
+
+func (x *CutSession) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CutSession.ProtoReflect.Descriptor instead.
+func (*CutSession) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *CutSession) GetTopic() uint32 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *CutSession) GetPartition() uint32 {
+	if x != nil {
+		return x.Partition
+	}
+	return 0
+}
+
+func (x *CutSession) GetState() []byte {
+	if x != nil {
+		return x.State
+	}
+	return nil
+}
+
 // The progress of a schedule at a cut.
 type CutSchedule struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -1037,7 +1116,7 @@ type CutSchedule struct {
 
 func (x *CutSchedule) Reset() {
 	*x = CutSchedule{}
-	mi := &file_weft_v1_backups_proto_msgTypes[13]
+	mi := &file_weft_v1_backups_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1049,7 +1128,7 @@ func (x *CutSchedule) String() string {
 func (*CutSchedule) ProtoMessage() {}
 
 func (x *CutSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[13]
+	mi := &file_weft_v1_backups_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1062,7 +1141,7 @@ func (x *CutSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutSchedule.ProtoReflect.Descriptor instead.
 func (*CutSchedule) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CutSchedule) GetId() uint32 {
@@ -1121,7 +1200,7 @@ type CutPartition struct {
 
 func (x *CutPartition) Reset() {
 	*x = CutPartition{}
-	mi := &file_weft_v1_backups_proto_msgTypes[14]
+	mi := &file_weft_v1_backups_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1133,7 +1212,7 @@ func (x *CutPartition) String() string {
 func (*CutPartition) ProtoMessage() {}
 
 func (x *CutPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[14]
+	mi := &file_weft_v1_backups_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1146,7 +1225,7 @@ func (x *CutPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutPartition.ProtoReflect.Descriptor instead.
 func (*CutPartition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CutPartition) GetTopic() uint32 {
@@ -1219,7 +1298,7 @@ type CutTickets struct {
 
 func (x *CutTickets) Reset() {
 	*x = CutTickets{}
-	mi := &file_weft_v1_backups_proto_msgTypes[15]
+	mi := &file_weft_v1_backups_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1231,7 +1310,7 @@ func (x *CutTickets) String() string {
 func (*CutTickets) ProtoMessage() {}
 
 func (x *CutTickets) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[15]
+	mi := &file_weft_v1_backups_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1244,7 +1323,7 @@ func (x *CutTickets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutTickets.ProtoReflect.Descriptor instead.
 func (*CutTickets) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CutTickets) GetCount() uint64 {
@@ -1283,7 +1362,7 @@ type CutCursor struct {
 
 func (x *CutCursor) Reset() {
 	*x = CutCursor{}
-	mi := &file_weft_v1_backups_proto_msgTypes[16]
+	mi := &file_weft_v1_backups_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1295,7 +1374,7 @@ func (x *CutCursor) String() string {
 func (*CutCursor) ProtoMessage() {}
 
 func (x *CutCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[16]
+	mi := &file_weft_v1_backups_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1308,7 +1387,7 @@ func (x *CutCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutCursor.ProtoReflect.Descriptor instead.
 func (*CutCursor) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CutCursor) GetGroup() uint32 {
@@ -1353,7 +1432,7 @@ type CutKafkaOffset struct {
 
 func (x *CutKafkaOffset) Reset() {
 	*x = CutKafkaOffset{}
-	mi := &file_weft_v1_backups_proto_msgTypes[17]
+	mi := &file_weft_v1_backups_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1365,7 +1444,7 @@ func (x *CutKafkaOffset) String() string {
 func (*CutKafkaOffset) ProtoMessage() {}
 
 func (x *CutKafkaOffset) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[17]
+	mi := &file_weft_v1_backups_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1378,7 +1457,7 @@ func (x *CutKafkaOffset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutKafkaOffset.ProtoReflect.Descriptor instead.
 func (*CutKafkaOffset) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CutKafkaOffset) GetGroup() string {
@@ -1428,7 +1507,7 @@ type HoldRetentionRequest struct {
 
 func (x *HoldRetentionRequest) Reset() {
 	*x = HoldRetentionRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[18]
+	mi := &file_weft_v1_backups_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1440,7 +1519,7 @@ func (x *HoldRetentionRequest) String() string {
 func (*HoldRetentionRequest) ProtoMessage() {}
 
 func (x *HoldRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[18]
+	mi := &file_weft_v1_backups_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1453,7 +1532,7 @@ func (x *HoldRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRetentionRequest.ProtoReflect.Descriptor instead.
 func (*HoldRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *HoldRetentionRequest) GetHolder() uint64 {
@@ -1478,7 +1557,7 @@ type HoldRetentionResponse struct {
 
 func (x *HoldRetentionResponse) Reset() {
 	*x = HoldRetentionResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[19]
+	mi := &file_weft_v1_backups_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1490,7 +1569,7 @@ func (x *HoldRetentionResponse) String() string {
 func (*HoldRetentionResponse) ProtoMessage() {}
 
 func (x *HoldRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[19]
+	mi := &file_weft_v1_backups_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1503,7 +1582,7 @@ func (x *HoldRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRetentionResponse.ProtoReflect.Descriptor instead.
 func (*HoldRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{20}
 }
 
 // The beginning of a history of a topic: its creation under a name that was used before, or a restore.
@@ -1519,7 +1598,7 @@ type OffsetHistory struct {
 
 func (x *OffsetHistory) Reset() {
 	*x = OffsetHistory{}
-	mi := &file_weft_v1_backups_proto_msgTypes[20]
+	mi := &file_weft_v1_backups_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1531,7 +1610,7 @@ func (x *OffsetHistory) String() string {
 func (*OffsetHistory) ProtoMessage() {}
 
 func (x *OffsetHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[20]
+	mi := &file_weft_v1_backups_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1544,7 +1623,7 @@ func (x *OffsetHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OffsetHistory.ProtoReflect.Descriptor instead.
 func (*OffsetHistory) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *OffsetHistory) GetFloor() uint64 {
@@ -1575,7 +1654,7 @@ type RestoreHistoriesRequest struct {
 
 func (x *RestoreHistoriesRequest) Reset() {
 	*x = RestoreHistoriesRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[21]
+	mi := &file_weft_v1_backups_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1666,7 @@ func (x *RestoreHistoriesRequest) String() string {
 func (*RestoreHistoriesRequest) ProtoMessage() {}
 
 func (x *RestoreHistoriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[21]
+	mi := &file_weft_v1_backups_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1679,7 @@ func (x *RestoreHistoriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreHistoriesRequest.ProtoReflect.Descriptor instead.
 func (*RestoreHistoriesRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RestoreHistoriesRequest) GetTopic() string {
@@ -1639,7 +1718,7 @@ type RestoreHistoriesResponse struct {
 
 func (x *RestoreHistoriesResponse) Reset() {
 	*x = RestoreHistoriesResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[22]
+	mi := &file_weft_v1_backups_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1651,7 +1730,7 @@ func (x *RestoreHistoriesResponse) String() string {
 func (*RestoreHistoriesResponse) ProtoMessage() {}
 
 func (x *RestoreHistoriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[22]
+	mi := &file_weft_v1_backups_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1664,7 +1743,7 @@ func (x *RestoreHistoriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreHistoriesResponse.ProtoReflect.Descriptor instead.
 func (*RestoreHistoriesResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{23}
 }
 
 type ExportTokensRequest struct {
@@ -1675,7 +1754,7 @@ type ExportTokensRequest struct {
 
 func (x *ExportTokensRequest) Reset() {
 	*x = ExportTokensRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[23]
+	mi := &file_weft_v1_backups_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1687,7 +1766,7 @@ func (x *ExportTokensRequest) String() string {
 func (*ExportTokensRequest) ProtoMessage() {}
 
 func (x *ExportTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[23]
+	mi := &file_weft_v1_backups_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1700,7 +1779,7 @@ func (x *ExportTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportTokensRequest.ProtoReflect.Descriptor instead.
 func (*ExportTokensRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{24}
 }
 
 type SavedTokens struct {
@@ -1714,7 +1793,7 @@ type SavedTokens struct {
 
 func (x *SavedTokens) Reset() {
 	*x = SavedTokens{}
-	mi := &file_weft_v1_backups_proto_msgTypes[24]
+	mi := &file_weft_v1_backups_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1726,7 +1805,7 @@ func (x *SavedTokens) String() string {
 func (*SavedTokens) ProtoMessage() {}
 
 func (x *SavedTokens) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[24]
+	mi := &file_weft_v1_backups_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1739,7 +1818,7 @@ func (x *SavedTokens) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedTokens.ProtoReflect.Descriptor instead.
 func (*SavedTokens) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SavedTokens) GetTokens() []*SavedToken {
@@ -1772,7 +1851,7 @@ type SavedToken struct {
 
 func (x *SavedToken) Reset() {
 	*x = SavedToken{}
-	mi := &file_weft_v1_backups_proto_msgTypes[25]
+	mi := &file_weft_v1_backups_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1784,7 +1863,7 @@ func (x *SavedToken) String() string {
 func (*SavedToken) ProtoMessage() {}
 
 func (x *SavedToken) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[25]
+	mi := &file_weft_v1_backups_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1797,7 +1876,7 @@ func (x *SavedToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedToken.ProtoReflect.Descriptor instead.
 func (*SavedToken) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SavedToken) GetId() string {
@@ -1843,7 +1922,7 @@ type RestoreTokensResponse struct {
 
 func (x *RestoreTokensResponse) Reset() {
 	*x = RestoreTokensResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[26]
+	mi := &file_weft_v1_backups_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1855,7 +1934,7 @@ func (x *RestoreTokensResponse) String() string {
 func (*RestoreTokensResponse) ProtoMessage() {}
 
 func (x *RestoreTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[26]
+	mi := &file_weft_v1_backups_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1868,7 +1947,7 @@ func (x *RestoreTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTokensResponse.ProtoReflect.Descriptor instead.
 func (*RestoreTokensResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{27}
 }
 
 type RecordBackupRequest struct {
@@ -1879,7 +1958,7 @@ type RecordBackupRequest struct {
 
 func (x *RecordBackupRequest) Reset() {
 	*x = RecordBackupRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[27]
+	mi := &file_weft_v1_backups_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1891,7 +1970,7 @@ func (x *RecordBackupRequest) String() string {
 func (*RecordBackupRequest) ProtoMessage() {}
 
 func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[27]
+	mi := &file_weft_v1_backups_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1904,7 +1983,7 @@ func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupRequest.ProtoReflect.Descriptor instead.
 func (*RecordBackupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{28}
 }
 
 type RecordBackupResponse struct {
@@ -1915,7 +1994,7 @@ type RecordBackupResponse struct {
 
 func (x *RecordBackupResponse) Reset() {
 	*x = RecordBackupResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[28]
+	mi := &file_weft_v1_backups_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1927,7 +2006,7 @@ func (x *RecordBackupResponse) String() string {
 func (*RecordBackupResponse) ProtoMessage() {}
 
 func (x *RecordBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[28]
+	mi := &file_weft_v1_backups_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1940,7 +2019,7 @@ func (x *RecordBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupResponse.ProtoReflect.Descriptor instead.
 func (*RecordBackupResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{29}
 }
 
 type ChangeMirrorRequest struct {
@@ -1964,6 +2043,10 @@ type ChangeMirrorRequest struct {
 	//	*ChangeMirrorRequest_RecordGap
 	//	*ChangeMirrorRequest_PromoteWithFence
 	//	*ChangeMirrorRequest_ConfirmFence
+	//	*ChangeMirrorRequest_PutProducers
+	//	*ChangeMirrorRequest_Reverse
+	//	*ChangeMirrorRequest_PutGroupIds
+	//	*ChangeMirrorRequest_AvoidBrokerIds
 	Change        isChangeMirrorRequest_Change `protobuf_oneof:"change"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1971,7 +2054,7 @@ type ChangeMirrorRequest struct {
 
 func (x *ChangeMirrorRequest) Reset() {
 	*x = ChangeMirrorRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[29]
+	mi := &file_weft_v1_backups_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2066,7 @@ func (x *ChangeMirrorRequest) String() string {
 func (*ChangeMirrorRequest) ProtoMessage() {}
 
 func (x *ChangeMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[29]
+	mi := &file_weft_v1_backups_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2079,7 @@ func (x *ChangeMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMirrorRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ChangeMirrorRequest) GetName() string {
@@ -2137,6 +2220,42 @@ func (x *ChangeMirrorRequest) GetConfirmFence() bool {
 	return false
 }
 
+func (x *ChangeMirrorRequest) GetPutProducers() *NamedProducers {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_PutProducers); ok {
+			return x.PutProducers
+		}
+	}
+	return nil
+}
+
+func (x *ChangeMirrorRequest) GetReverse() *ReverseMirror {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_Reverse); ok {
+			return x.Reverse
+		}
+	}
+	return nil
+}
+
+func (x *ChangeMirrorRequest) GetPutGroupIds() *OriginalGroupIds {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_PutGroupIds); ok {
+			return x.PutGroupIds
+		}
+	}
+	return nil
+}
+
+func (x *ChangeMirrorRequest) GetAvoidBrokerIds() *BrokerIds {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeMirrorRequest_AvoidBrokerIds); ok {
+			return x.AvoidBrokerIds
+		}
+	}
+	return nil
+}
+
 type isChangeMirrorRequest_Change interface {
 	isChangeMirrorRequest_Change()
 }
@@ -2203,6 +2322,25 @@ type ChangeMirrorRequest_ConfirmFence struct {
 	ConfirmFence bool `protobuf:"varint,15,opt,name=confirm_fence,json=confirmFence,proto3,oneof"`
 }
 
+type ChangeMirrorRequest_PutProducers struct {
+	// Continues the source's named producers, so that opening one here fences its session there.
+	PutProducers *NamedProducers `protobuf:"bytes,16,opt,name=put_producers,json=putProducers,proto3,oneof"`
+}
+
+type ChangeMirrorRequest_Reverse struct {
+	Reverse *ReverseMirror `protobuf:"bytes,17,opt,name=reverse,proto3,oneof"`
+}
+
+type ChangeMirrorRequest_PutGroupIds struct {
+	// Sets `Group.original_id` during a promotion.
+	PutGroupIds *OriginalGroupIds `protobuf:"bytes,18,opt,name=put_group_ids,json=putGroupIds,proto3,oneof"`
+}
+
+type ChangeMirrorRequest_AvoidBrokerIds struct {
+	// Gives this cluster's Kafka brokers other IDs than the source's. librdkafka keeps a coordinator's address until its ID changes.
+	AvoidBrokerIds *BrokerIds `protobuf:"bytes,19,opt,name=avoid_broker_ids,json=avoidBrokerIds,proto3,oneof"`
+}
+
 func (*ChangeMirrorRequest_Attach) isChangeMirrorRequest_Change() {}
 
 func (*ChangeMirrorRequest_Report) isChangeMirrorRequest_Change() {}
@@ -2229,20 +2367,31 @@ func (*ChangeMirrorRequest_PromoteWithFence) isChangeMirrorRequest_Change() {}
 
 func (*ChangeMirrorRequest_ConfirmFence) isChangeMirrorRequest_Change() {}
 
+func (*ChangeMirrorRequest_PutProducers) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_Reverse) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_PutGroupIds) isChangeMirrorRequest_Change() {}
+
+func (*ChangeMirrorRequest_AvoidBrokerIds) isChangeMirrorRequest_Change() {}
+
 type ChangeMirrorResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Absent after a deletion.
 	Mirror *MirrorStatus `protobuf:"bytes,1,opt,name=mirror,proto3" json:"mirror,omitempty"`
 	// After `put_topic` and `begin_history`, the topic's ID and offset floor.
-	Topic         uint32 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
-	OffsetFloor   uint64 `protobuf:"varint,3,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
+	Topic       uint32 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	OffsetFloor uint64 `protobuf:"varint,3,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
+	// The redirect with which the source can send its clients to this cluster. Absent below feature level 6.
+	Redirect      *ClusterRedirect `protobuf:"bytes,4,opt,name=redirect,proto3" json:"redirect,omitempty"`
+	BrokerIds     *BrokerIds       `protobuf:"bytes,5,opt,name=broker_ids,json=brokerIds,proto3" json:"broker_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangeMirrorResponse) Reset() {
 	*x = ChangeMirrorResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[30]
+	mi := &file_weft_v1_backups_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2254,7 +2403,7 @@ func (x *ChangeMirrorResponse) String() string {
 func (*ChangeMirrorResponse) ProtoMessage() {}
 
 func (x *ChangeMirrorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[30]
+	mi := &file_weft_v1_backups_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2267,7 +2416,7 @@ func (x *ChangeMirrorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMirrorResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMirrorResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{30}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ChangeMirrorResponse) GetMirror() *MirrorStatus {
@@ -2291,6 +2440,190 @@ func (x *ChangeMirrorResponse) GetOffsetFloor() uint64 {
 	return 0
 }
 
+func (x *ChangeMirrorResponse) GetRedirect() *ClusterRedirect {
+	if x != nil {
+		return x.Redirect
+	}
+	return nil
+}
+
+func (x *ChangeMirrorResponse) GetBrokerIds() *BrokerIds {
+	if x != nil {
+		return x.BrokerIds
+	}
+	return nil
+}
+
+// The IDs of all Kafka brokers of a cluster.
+type BrokerIds struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Ids           []uint32               `protobuf:"varint,1,rep,packed,name=ids,proto3" json:"ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BrokerIds) Reset() {
+	*x = BrokerIds{}
+	mi := &file_weft_v1_backups_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BrokerIds) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BrokerIds) ProtoMessage() {}
+
+func (x *BrokerIds) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BrokerIds.ProtoReflect.Descriptor instead.
+func (*BrokerIds) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *BrokerIds) GetIds() []uint32 {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
+// Makes the source of a planned switch the standby of the cluster that it has switched to. Its topics keep their events, and lose
+// their groups, timers and producers. All transactional IDs and members of Kafka groups are dropped, and the write mode is reset.
+type ReverseMirror struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The IDs of the topics that become mirrored, and in the same order their IDs at the new source.
+	Topics       []uint32 `protobuf:"varint,1,rep,packed,name=topics,proto3" json:"topics,omitempty"`
+	SourceTopics []uint32 `protobuf:"varint,2,rep,packed,name=source_topics,json=sourceTopics,proto3" json:"source_topics,omitempty"`
+	// This cluster's own state, which a promotion restores until the first round replaces it.
+	Checkpoint    *MirrorCheckpoint `protobuf:"bytes,3,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReverseMirror) Reset() {
+	*x = ReverseMirror{}
+	mi := &file_weft_v1_backups_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReverseMirror) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReverseMirror) ProtoMessage() {}
+
+func (x *ReverseMirror) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReverseMirror.ProtoReflect.Descriptor instead.
+func (*ReverseMirror) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *ReverseMirror) GetTopics() []uint32 {
+	if x != nil {
+		return x.Topics
+	}
+	return nil
+}
+
+func (x *ReverseMirror) GetSourceTopics() []uint32 {
+	if x != nil {
+		return x.SourceTopics
+	}
+	return nil
+}
+
+func (x *ReverseMirror) GetCheckpoint() *MirrorCheckpoint {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return nil
+}
+
+type OriginalGroupIds struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Topic uint32                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// The names of its groups, and in the same order their IDs. A group that does not exist is skipped.
+	Names         []string `protobuf:"bytes,2,rep,name=names,proto3" json:"names,omitempty"`
+	Ids           []uint32 `protobuf:"varint,3,rep,packed,name=ids,proto3" json:"ids,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OriginalGroupIds) Reset() {
+	*x = OriginalGroupIds{}
+	mi := &file_weft_v1_backups_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OriginalGroupIds) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OriginalGroupIds) ProtoMessage() {}
+
+func (x *OriginalGroupIds) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OriginalGroupIds.ProtoReflect.Descriptor instead.
+func (*OriginalGroupIds) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *OriginalGroupIds) GetTopic() uint32 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
+func (x *OriginalGroupIds) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *OriginalGroupIds) GetIds() []uint32 {
+	if x != nil {
+		return x.Ids
+	}
+	return nil
+}
+
 // Creates a mirror if necessary, and begins a new epoch, which fences earlier requests.
 type AttachMirror struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2305,7 +2638,7 @@ type AttachMirror struct {
 
 func (x *AttachMirror) Reset() {
 	*x = AttachMirror{}
-	mi := &file_weft_v1_backups_proto_msgTypes[31]
+	mi := &file_weft_v1_backups_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2317,7 +2650,7 @@ func (x *AttachMirror) String() string {
 func (*AttachMirror) ProtoMessage() {}
 
 func (x *AttachMirror) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[31]
+	mi := &file_weft_v1_backups_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2330,7 +2663,7 @@ func (x *AttachMirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachMirror.ProtoReflect.Descriptor instead.
 func (*AttachMirror) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{31}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *AttachMirror) GetSource() string {
@@ -2372,7 +2705,7 @@ type MirrorReport struct {
 
 func (x *MirrorReport) Reset() {
 	*x = MirrorReport{}
-	mi := &file_weft_v1_backups_proto_msgTypes[32]
+	mi := &file_weft_v1_backups_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2384,7 +2717,7 @@ func (x *MirrorReport) String() string {
 func (*MirrorReport) ProtoMessage() {}
 
 func (x *MirrorReport) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[32]
+	mi := &file_weft_v1_backups_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2397,7 +2730,7 @@ func (x *MirrorReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorReport.ProtoReflect.Descriptor instead.
 func (*MirrorReport) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{32}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *MirrorReport) GetProblem() string {
@@ -2454,7 +2787,7 @@ type MirroredName struct {
 
 func (x *MirroredName) Reset() {
 	*x = MirroredName{}
-	mi := &file_weft_v1_backups_proto_msgTypes[33]
+	mi := &file_weft_v1_backups_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2466,7 +2799,7 @@ func (x *MirroredName) String() string {
 func (*MirroredName) ProtoMessage() {}
 
 func (x *MirroredName) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[33]
+	mi := &file_weft_v1_backups_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2479,7 +2812,7 @@ func (x *MirroredName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredName.ProtoReflect.Descriptor instead.
 func (*MirroredName) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{33}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *MirroredName) GetTopic() uint32 {
@@ -2512,7 +2845,7 @@ type MirroredTopic struct {
 
 func (x *MirroredTopic) Reset() {
 	*x = MirroredTopic{}
-	mi := &file_weft_v1_backups_proto_msgTypes[34]
+	mi := &file_weft_v1_backups_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2524,7 +2857,7 @@ func (x *MirroredTopic) String() string {
 func (*MirroredTopic) ProtoMessage() {}
 
 func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[34]
+	mi := &file_weft_v1_backups_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2537,7 +2870,7 @@ func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredTopic.ProtoReflect.Descriptor instead.
 func (*MirroredTopic) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{34}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *MirroredTopic) GetSettings() *Topic {
@@ -2588,7 +2921,7 @@ type MirroredHistory struct {
 
 func (x *MirroredHistory) Reset() {
 	*x = MirroredHistory{}
-	mi := &file_weft_v1_backups_proto_msgTypes[35]
+	mi := &file_weft_v1_backups_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2600,7 +2933,7 @@ func (x *MirroredHistory) String() string {
 func (*MirroredHistory) ProtoMessage() {}
 
 func (x *MirroredHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[35]
+	mi := &file_weft_v1_backups_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2613,7 +2946,7 @@ func (x *MirroredHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredHistory.ProtoReflect.Descriptor instead.
 func (*MirroredHistory) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{35}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MirroredHistory) GetTopic() uint32 {
@@ -2649,7 +2982,7 @@ type MirroredSchedule struct {
 
 func (x *MirroredSchedule) Reset() {
 	*x = MirroredSchedule{}
-	mi := &file_weft_v1_backups_proto_msgTypes[36]
+	mi := &file_weft_v1_backups_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2661,7 +2994,7 @@ func (x *MirroredSchedule) String() string {
 func (*MirroredSchedule) ProtoMessage() {}
 
 func (x *MirroredSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[36]
+	mi := &file_weft_v1_backups_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2674,7 +3007,7 @@ func (x *MirroredSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredSchedule.ProtoReflect.Descriptor instead.
 func (*MirroredSchedule) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{36}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MirroredSchedule) GetTopic() uint32 {
@@ -2713,7 +3046,7 @@ type MirrorPartitionRequest struct {
 
 func (x *MirrorPartitionRequest) Reset() {
 	*x = MirrorPartitionRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[37]
+	mi := &file_weft_v1_backups_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2725,7 +3058,7 @@ func (x *MirrorPartitionRequest) String() string {
 func (*MirrorPartitionRequest) ProtoMessage() {}
 
 func (x *MirrorPartitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[37]
+	mi := &file_weft_v1_backups_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2738,7 +3071,7 @@ func (x *MirrorPartitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorPartitionRequest.ProtoReflect.Descriptor instead.
 func (*MirrorPartitionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{37}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MirrorPartitionRequest) GetTopic() uint32 {
@@ -2788,14 +3121,16 @@ type MirrorStep struct {
 	SourceMark uint64        `protobuf:"varint,4,opt,name=source_mark,json=sourceMark,proto3" json:"source_mark,omitempty"`
 	Bounds     *MirrorBounds `protobuf:"bytes,5,opt,name=bounds,proto3" json:"bounds,omitempty"`
 	// Discards the events that `bounds` exclude, and rejects further ones.
-	IsFinal       bool `protobuf:"varint,6,opt,name=is_final,json=isFinal,proto3" json:"is_final,omitempty"`
+	IsFinal bool `protobuf:"varint,6,opt,name=is_final,json=isFinal,proto3" json:"is_final,omitempty"`
+	// `CutSession.state` of the sessions to continue. Requires feature level 6.
+	Sessions      [][]byte `protobuf:"bytes,7,rep,name=sessions,proto3" json:"sessions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MirrorStep) Reset() {
 	*x = MirrorStep{}
-	mi := &file_weft_v1_backups_proto_msgTypes[38]
+	mi := &file_weft_v1_backups_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2807,7 +3142,7 @@ func (x *MirrorStep) String() string {
 func (*MirrorStep) ProtoMessage() {}
 
 func (x *MirrorStep) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[38]
+	mi := &file_weft_v1_backups_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2820,7 +3155,7 @@ func (x *MirrorStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStep.ProtoReflect.Descriptor instead.
 func (*MirrorStep) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{38}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *MirrorStep) GetEpoch() uint64 {
@@ -2865,6 +3200,13 @@ func (x *MirrorStep) GetIsFinal() bool {
 	return false
 }
 
+func (x *MirrorStep) GetSessions() [][]byte {
+	if x != nil {
+		return x.Sessions
+	}
+	return nil
+}
+
 // The part of a partition that belongs to a checkpoint.
 type MirrorBounds struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2880,7 +3222,7 @@ type MirrorBounds struct {
 
 func (x *MirrorBounds) Reset() {
 	*x = MirrorBounds{}
-	mi := &file_weft_v1_backups_proto_msgTypes[39]
+	mi := &file_weft_v1_backups_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2892,7 +3234,7 @@ func (x *MirrorBounds) String() string {
 func (*MirrorBounds) ProtoMessage() {}
 
 func (x *MirrorBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[39]
+	mi := &file_weft_v1_backups_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2905,7 +3247,7 @@ func (x *MirrorBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorBounds.ProtoReflect.Descriptor instead.
 func (*MirrorBounds) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{39}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MirrorBounds) GetStartOffset() uint64 {
@@ -2952,7 +3294,7 @@ type MirroredPartition struct {
 
 func (x *MirroredPartition) Reset() {
 	*x = MirroredPartition{}
-	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	mi := &file_weft_v1_backups_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2964,7 +3306,7 @@ func (x *MirroredPartition) String() string {
 func (*MirroredPartition) ProtoMessage() {}
 
 func (x *MirroredPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	mi := &file_weft_v1_backups_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2977,7 +3319,7 @@ func (x *MirroredPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredPartition.ProtoReflect.Descriptor instead.
 func (*MirroredPartition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{40}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *MirroredPartition) GetEpoch() uint64 {
@@ -3027,7 +3369,7 @@ type MirroredEvent struct {
 
 func (x *MirroredEvent) Reset() {
 	*x = MirroredEvent{}
-	mi := &file_weft_v1_backups_proto_msgTypes[41]
+	mi := &file_weft_v1_backups_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3039,7 +3381,7 @@ func (x *MirroredEvent) String() string {
 func (*MirroredEvent) ProtoMessage() {}
 
 func (x *MirroredEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[41]
+	mi := &file_weft_v1_backups_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3052,7 +3394,7 @@ func (x *MirroredEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredEvent.ProtoReflect.Descriptor instead.
 func (*MirroredEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{41}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MirroredEvent) GetOffset() uint64 {
@@ -3081,14 +3423,17 @@ type SetWriteModeRequest struct {
 	Mode  WriteMode              `protobuf:"varint,1,opt,name=mode,proto3,enum=weft.v1.WriteMode" json:"mode,omitempty"`
 	// The switch that makes the request. While another or a later switch restricts the cluster, the request fails with
 	// FAILED_PRECONDITION. If absent, the request applies whichever switch that is. Requires feature level 6.
-	SwitchId      *SwitchId `protobuf:"bytes,2,opt,name=switch_id,json=switchId,proto3" json:"switch_id,omitempty"`
+	SwitchId *SwitchId `protobuf:"bytes,2,opt,name=switch_id,json=switchId,proto3" json:"switch_id,omitempty"`
+	// Sends the cluster's clients to the standby, instead of changing the mode. Fails with FAILED_PRECONDITION unless that
+	// switch has sealed the cluster. A request that allows writes ends the redirect. Requires feature level 6.
+	Redirect      *ClusterRedirect `protobuf:"bytes,3,opt,name=redirect,proto3" json:"redirect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetWriteModeRequest) Reset() {
 	*x = SetWriteModeRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[42]
+	mi := &file_weft_v1_backups_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3100,7 +3445,7 @@ func (x *SetWriteModeRequest) String() string {
 func (*SetWriteModeRequest) ProtoMessage() {}
 
 func (x *SetWriteModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[42]
+	mi := &file_weft_v1_backups_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3113,7 +3458,7 @@ func (x *SetWriteModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWriteModeRequest.ProtoReflect.Descriptor instead.
 func (*SetWriteModeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{42}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *SetWriteModeRequest) GetMode() WriteMode {
@@ -3126,6 +3471,13 @@ func (x *SetWriteModeRequest) GetMode() WriteMode {
 func (x *SetWriteModeRequest) GetSwitchId() *SwitchId {
 	if x != nil {
 		return x.SwitchId
+	}
+	return nil
+}
+
+func (x *SetWriteModeRequest) GetRedirect() *ClusterRedirect {
+	if x != nil {
+		return x.Redirect
 	}
 	return nil
 }
@@ -3143,7 +3495,7 @@ type SwitchId struct {
 
 func (x *SwitchId) Reset() {
 	*x = SwitchId{}
-	mi := &file_weft_v1_backups_proto_msgTypes[43]
+	mi := &file_weft_v1_backups_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3155,7 +3507,7 @@ func (x *SwitchId) String() string {
 func (*SwitchId) ProtoMessage() {}
 
 func (x *SwitchId) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[43]
+	mi := &file_weft_v1_backups_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3168,7 +3520,7 @@ func (x *SwitchId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchId.ProtoReflect.Descriptor instead.
 func (*SwitchId) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{43}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SwitchId) GetStandbyClusterId() uint64 {
@@ -3200,7 +3552,7 @@ type SetWriteModeResponse struct {
 
 func (x *SetWriteModeResponse) Reset() {
 	*x = SetWriteModeResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[44]
+	mi := &file_weft_v1_backups_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3212,7 +3564,7 @@ func (x *SetWriteModeResponse) String() string {
 func (*SetWriteModeResponse) ProtoMessage() {}
 
 func (x *SetWriteModeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[44]
+	mi := &file_weft_v1_backups_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3225,7 +3577,247 @@ func (x *SetWriteModeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWriteModeResponse.ProtoReflect.Descriptor instead.
 func (*SetWriteModeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{44}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{48}
+}
+
+type ExportProducersRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The last name of the previous page.
+	AfterName     string `protobuf:"bytes,1,opt,name=after_name,json=afterName,proto3" json:"after_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExportProducersRequest) Reset() {
+	*x = ExportProducersRequest{}
+	mi := &file_weft_v1_backups_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExportProducersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExportProducersRequest) ProtoMessage() {}
+
+func (x *ExportProducersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExportProducersRequest.ProtoReflect.Descriptor instead.
+func (*ExportProducersRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *ExportProducersRequest) GetAfterName() string {
+	if x != nil {
+		return x.AfterName
+	}
+	return ""
+}
+
+// At most 1,000, ordered by name. The last page is empty.
+type NamedProducers struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Producers     []*NamedProducer       `protobuf:"bytes,1,rep,name=producers,proto3" json:"producers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NamedProducers) Reset() {
+	*x = NamedProducers{}
+	mi := &file_weft_v1_backups_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NamedProducers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NamedProducers) ProtoMessage() {}
+
+func (x *NamedProducers) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NamedProducers.ProtoReflect.Descriptor instead.
+func (*NamedProducers) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *NamedProducers) GetProducers() []*NamedProducer {
+	if x != nil {
+		return x.Producers
+	}
+	return nil
+}
+
+type NamedProducer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`
+	Epoch         uint32                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NamedProducer) Reset() {
+	*x = NamedProducer{}
+	mi := &file_weft_v1_backups_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NamedProducer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NamedProducer) ProtoMessage() {}
+
+func (x *NamedProducer) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NamedProducer.ProtoReflect.Descriptor instead.
+func (*NamedProducer) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *NamedProducer) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *NamedProducer) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *NamedProducer) GetEpoch() uint32 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+type RestoreTransactionalIdsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The mirror that is being promoted.
+	Mirror string `protobuf:"bytes,1,opt,name=mirror,proto3" json:"mirror,omitempty"`
+	// See `CutPage.transactional_ids`.
+	TransactionalIds [][]byte `protobuf:"bytes,2,rep,name=transactional_ids,json=transactionalIds,proto3" json:"transactional_ids,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *RestoreTransactionalIdsRequest) Reset() {
+	*x = RestoreTransactionalIdsRequest{}
+	mi := &file_weft_v1_backups_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreTransactionalIdsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreTransactionalIdsRequest) ProtoMessage() {}
+
+func (x *RestoreTransactionalIdsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreTransactionalIdsRequest.ProtoReflect.Descriptor instead.
+func (*RestoreTransactionalIdsRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *RestoreTransactionalIdsRequest) GetMirror() string {
+	if x != nil {
+		return x.Mirror
+	}
+	return ""
+}
+
+func (x *RestoreTransactionalIdsRequest) GetTransactionalIds() [][]byte {
+	if x != nil {
+		return x.TransactionalIds
+	}
+	return nil
+}
+
+type RestoreTransactionalIdsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreTransactionalIdsResponse) Reset() {
+	*x = RestoreTransactionalIdsResponse{}
+	mi := &file_weft_v1_backups_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreTransactionalIdsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreTransactionalIdsResponse) ProtoMessage() {}
+
+func (x *RestoreTransactionalIdsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreTransactionalIdsResponse.ProtoReflect.Descriptor instead.
+func (*RestoreTransactionalIdsResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{53}
 }
 
 var File_weft_v1_backups_proto protoreflect.FileDescriptor
@@ -3313,7 +3905,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x0eReadCutRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x12\n" +
-	"\x04page\x18\x03 \x01(\rR\x04page\"\x98\x02\n" +
+	"\x04page\x18\x03 \x01(\rR\x04page\"\xf6\x02\n" +
 	"\aCutPage\x125\n" +
 	"\n" +
 	"partitions\x18\x01 \x03(\v2\x15.weft.v1.CutPartitionR\n" +
@@ -3322,7 +3914,14 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\rkafka_offsets\x18\x03 \x03(\v2\x17.weft.v1.CutKafkaOffsetR\fkafkaOffsets\x12\x19\n" +
 	"\bhas_more\x18\x04 \x01(\bR\ahasMore\x122\n" +
 	"\tschedules\x18\x05 \x03(\v2\x14.weft.v1.CutScheduleR\tschedules\x12\x1b\n" +
-	"\tis_sealed\x18\x06 \x01(\bR\bisSealed\"\x9a\x01\n" +
+	"\tis_sealed\x18\x06 \x01(\bR\bisSealed\x12/\n" +
+	"\bsessions\x18\a \x03(\v2\x13.weft.v1.CutSessionR\bsessions\x12+\n" +
+	"\x11transactional_ids\x18\b \x03(\fR\x10transactionalIds\"V\n" +
+	"\n" +
+	"CutSession\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x1c\n" +
+	"\tpartition\x18\x02 \x01(\rR\tpartition\x12\x14\n" +
+	"\x05state\x18\x03 \x01(\fR\x05state\"\x9a\x01\n" +
 	"\vCutSchedule\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\rR\x05topic\x12\x1c\n" +
@@ -3387,7 +3986,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"expires_ms\x18\x05 \x01(\x03R\texpiresMs\"\x17\n" +
 	"\x15RestoreTokensResponse\"\x15\n" +
 	"\x13RecordBackupRequest\"\x16\n" +
-	"\x14RecordBackupResponse\"\xd8\x05\n" +
+	"\x14RecordBackupResponse\"\xcd\a\n" +
 	"\x13ChangeMirrorRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\x06R\x06holder\x12/\n" +
@@ -3405,12 +4004,31 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\n" +
 	"record_gap\x18\r \x01(\v2\x12.weft.v1.MirrorGapH\x00R\trecordGap\x12H\n" +
 	"\x12promote_with_fence\x18\x0e \x01(\x0e2\x18.weft.v1.MirrorPromotionH\x00R\x10promoteWithFence\x12%\n" +
-	"\rconfirm_fence\x18\x0f \x01(\bH\x00R\fconfirmFenceB\b\n" +
-	"\x06change\"~\n" +
+	"\rconfirm_fence\x18\x0f \x01(\bH\x00R\fconfirmFence\x12>\n" +
+	"\rput_producers\x18\x10 \x01(\v2\x17.weft.v1.NamedProducersH\x00R\fputProducers\x122\n" +
+	"\areverse\x18\x11 \x01(\v2\x16.weft.v1.ReverseMirrorH\x00R\areverse\x12?\n" +
+	"\rput_group_ids\x18\x12 \x01(\v2\x19.weft.v1.OriginalGroupIdsH\x00R\vputGroupIds\x12>\n" +
+	"\x10avoid_broker_ids\x18\x13 \x01(\v2\x12.weft.v1.BrokerIdsH\x00R\x0eavoidBrokerIdsB\b\n" +
+	"\x06change\"\xe7\x01\n" +
 	"\x14ChangeMirrorResponse\x12-\n" +
 	"\x06mirror\x18\x01 \x01(\v2\x15.weft.v1.MirrorStatusR\x06mirror\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\rR\x05topic\x12!\n" +
-	"\foffset_floor\x18\x03 \x01(\x04R\voffsetFloor\"b\n" +
+	"\foffset_floor\x18\x03 \x01(\x04R\voffsetFloor\x124\n" +
+	"\bredirect\x18\x04 \x01(\v2\x18.weft.v1.ClusterRedirectR\bredirect\x121\n" +
+	"\n" +
+	"broker_ids\x18\x05 \x01(\v2\x12.weft.v1.BrokerIdsR\tbrokerIds\"\x1d\n" +
+	"\tBrokerIds\x12\x10\n" +
+	"\x03ids\x18\x01 \x03(\rR\x03ids\"\x87\x01\n" +
+	"\rReverseMirror\x12\x16\n" +
+	"\x06topics\x18\x01 \x03(\rR\x06topics\x12#\n" +
+	"\rsource_topics\x18\x02 \x03(\rR\fsourceTopics\x129\n" +
+	"\n" +
+	"checkpoint\x18\x03 \x01(\v2\x19.weft.v1.MirrorCheckpointR\n" +
+	"checkpoint\"P\n" +
+	"\x10OriginalGroupIds\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x14\n" +
+	"\x05names\x18\x02 \x03(\tR\x05names\x12\x10\n" +
+	"\x03ids\x18\x03 \x03(\rR\x03ids\"b\n" +
 	"\fAttachMirror\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x1d\n" +
 	"\n" +
@@ -3449,7 +4067,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\tpartition\x18\x02 \x01(\rR\tpartition\x12+\n" +
 	"\x05chunk\x18\x03 \x01(\v2\x15.weft.v1.RestoreChunkR\x05chunk\x12'\n" +
 	"\x04step\x18\x04 \x01(\v2\x13.weft.v1.MirrorStepR\x04step\x12,\n" +
-	"\x05ticks\x18\x05 \x01(\v2\x16.weft.v1.RestoredTicksR\x05ticks\"\xcd\x01\n" +
+	"\x05ticks\x18\x05 \x01(\v2\x16.weft.v1.RestoredTicksR\x05ticks\"\xe9\x01\n" +
 	"\n" +
 	"MirrorStep\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x1f\n" +
@@ -3460,7 +4078,8 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\vsource_mark\x18\x04 \x01(\x04R\n" +
 	"sourceMark\x12-\n" +
 	"\x06bounds\x18\x05 \x01(\v2\x15.weft.v1.MirrorBoundsR\x06bounds\x12\x19\n" +
-	"\bis_final\x18\x06 \x01(\bR\aisFinal\"\xa8\x02\n" +
+	"\bis_final\x18\x06 \x01(\bR\aisFinal\x12\x1a\n" +
+	"\bsessions\x18\a \x03(\fR\bsessions\"\xa8\x02\n" +
 	"\fMirrorBounds\x12!\n" +
 	"\fstart_offset\x18\x01 \x01(\x04R\vstartOffset\x12\x1d\n" +
 	"\n" +
@@ -3482,15 +4101,29 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\rMirroredEvent\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x04R\x06offset\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x1e\n" +
-	"\vlog_time_ms\x18\x03 \x01(\x03R\tlogTimeMs\"m\n" +
+	"\vlog_time_ms\x18\x03 \x01(\x03R\tlogTimeMs\"\xa3\x01\n" +
 	"\x13SetWriteModeRequest\x12&\n" +
 	"\x04mode\x18\x01 \x01(\x0e2\x12.weft.v1.WriteModeR\x04mode\x12.\n" +
-	"\tswitch_id\x18\x02 \x01(\v2\x11.weft.v1.SwitchIdR\bswitchId\"f\n" +
+	"\tswitch_id\x18\x02 \x01(\v2\x11.weft.v1.SwitchIdR\bswitchId\x124\n" +
+	"\bredirect\x18\x03 \x01(\v2\x18.weft.v1.ClusterRedirectR\bredirect\"f\n" +
 	"\bSwitchId\x12,\n" +
 	"\x12standby_cluster_id\x18\x01 \x01(\x06R\x10standbyClusterId\x12\x16\n" +
 	"\x06mirror\x18\x02 \x01(\tR\x06mirror\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"\x16\n" +
-	"\x14SetWriteModeResponse2\xc5\a\n" +
+	"\x14SetWriteModeResponse\"7\n" +
+	"\x16ExportProducersRequest\x12\x1d\n" +
+	"\n" +
+	"after_name\x18\x01 \x01(\tR\tafterName\"F\n" +
+	"\x0eNamedProducers\x124\n" +
+	"\tproducers\x18\x01 \x03(\v2\x16.weft.v1.NamedProducerR\tproducers\"I\n" +
+	"\rNamedProducer\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\rR\x05epoch\"e\n" +
+	"\x1eRestoreTransactionalIdsRequest\x12\x16\n" +
+	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x12+\n" +
+	"\x11transactional_ids\x18\x02 \x03(\fR\x10transactionalIds\"!\n" +
+	"\x1fRestoreTransactionalIdsResponse2\x80\t\n" +
 	"\aBackups\x12L\n" +
 	"\x0fExportPartition\x12\x1f.weft.v1.ExportPartitionRequest\x1a\x18.weft.v1.PartitionExport\x12K\n" +
 	"\fRestoreTopic\x12\x1c.weft.v1.RestoreTopicRequest\x1a\x1d.weft.v1.RestoreTopicResponse\x12N\n" +
@@ -3504,7 +4137,9 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\fRecordBackup\x12\x1c.weft.v1.RecordBackupRequest\x1a\x1d.weft.v1.RecordBackupResponse\x12K\n" +
 	"\fChangeMirror\x12\x1c.weft.v1.ChangeMirrorRequest\x1a\x1d.weft.v1.ChangeMirrorResponse\x12L\n" +
 	"\x0fMirrorPartition\x12\x1f.weft.v1.MirrorPartitionRequest\x1a\x18.weft.v1.RestoreProgress\x12K\n" +
-	"\fSetWriteMode\x12\x1c.weft.v1.SetWriteModeRequest\x1a\x1d.weft.v1.SetWriteModeResponseB1\n" +
+	"\fSetWriteMode\x12\x1c.weft.v1.SetWriteModeRequest\x1a\x1d.weft.v1.SetWriteModeResponse\x12K\n" +
+	"\x0fExportProducers\x12\x1f.weft.v1.ExportProducersRequest\x1a\x17.weft.v1.NamedProducers\x12l\n" +
+	"\x17RestoreTransactionalIds\x12'.weft.v1.RestoreTransactionalIdsRequest\x1a(.weft.v1.RestoreTransactionalIdsResponseB1\n" +
 	"\aweft.v1B\fBackupsProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3"
 
 var (
@@ -3519,143 +4154,167 @@ func file_weft_v1_backups_proto_rawDescGZIP() []byte {
 	return file_weft_v1_backups_proto_rawDescData
 }
 
-var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_weft_v1_backups_proto_goTypes = []any{
-	(*ExportPartitionRequest)(nil),   // 0: weft.v1.ExportPartitionRequest
-	(*PartitionExport)(nil),          // 1: weft.v1.PartitionExport
-	(*PendingRedeliveries)(nil),      // 2: weft.v1.PendingRedeliveries
-	(*RestoreTopicRequest)(nil),      // 3: weft.v1.RestoreTopicRequest
-	(*RestoreTopicResponse)(nil),     // 4: weft.v1.RestoreTopicResponse
-	(*RestorePartitionRequest)(nil),  // 5: weft.v1.RestorePartitionRequest
-	(*RestoredTicks)(nil),            // 6: weft.v1.RestoredTicks
-	(*RestoreChunk)(nil),             // 7: weft.v1.RestoreChunk
-	(*RestoreProgress)(nil),          // 8: weft.v1.RestoreProgress
-	(*TakeCutRequest)(nil),           // 9: weft.v1.TakeCutRequest
-	(*Cut)(nil),                      // 10: weft.v1.Cut
-	(*ReadCutRequest)(nil),           // 11: weft.v1.ReadCutRequest
-	(*CutPage)(nil),                  // 12: weft.v1.CutPage
-	(*CutSchedule)(nil),              // 13: weft.v1.CutSchedule
-	(*CutPartition)(nil),             // 14: weft.v1.CutPartition
-	(*CutTickets)(nil),               // 15: weft.v1.CutTickets
-	(*CutCursor)(nil),                // 16: weft.v1.CutCursor
-	(*CutKafkaOffset)(nil),           // 17: weft.v1.CutKafkaOffset
-	(*HoldRetentionRequest)(nil),     // 18: weft.v1.HoldRetentionRequest
-	(*HoldRetentionResponse)(nil),    // 19: weft.v1.HoldRetentionResponse
-	(*OffsetHistory)(nil),            // 20: weft.v1.OffsetHistory
-	(*RestoreHistoriesRequest)(nil),  // 21: weft.v1.RestoreHistoriesRequest
-	(*RestoreHistoriesResponse)(nil), // 22: weft.v1.RestoreHistoriesResponse
-	(*ExportTokensRequest)(nil),      // 23: weft.v1.ExportTokensRequest
-	(*SavedTokens)(nil),              // 24: weft.v1.SavedTokens
-	(*SavedToken)(nil),               // 25: weft.v1.SavedToken
-	(*RestoreTokensResponse)(nil),    // 26: weft.v1.RestoreTokensResponse
-	(*RecordBackupRequest)(nil),      // 27: weft.v1.RecordBackupRequest
-	(*RecordBackupResponse)(nil),     // 28: weft.v1.RecordBackupResponse
-	(*ChangeMirrorRequest)(nil),      // 29: weft.v1.ChangeMirrorRequest
-	(*ChangeMirrorResponse)(nil),     // 30: weft.v1.ChangeMirrorResponse
-	(*AttachMirror)(nil),             // 31: weft.v1.AttachMirror
-	(*MirrorReport)(nil),             // 32: weft.v1.MirrorReport
-	(*MirroredName)(nil),             // 33: weft.v1.MirroredName
-	(*MirroredTopic)(nil),            // 34: weft.v1.MirroredTopic
-	(*MirroredHistory)(nil),          // 35: weft.v1.MirroredHistory
-	(*MirroredSchedule)(nil),         // 36: weft.v1.MirroredSchedule
-	(*MirrorPartitionRequest)(nil),   // 37: weft.v1.MirrorPartitionRequest
-	(*MirrorStep)(nil),               // 38: weft.v1.MirrorStep
-	(*MirrorBounds)(nil),             // 39: weft.v1.MirrorBounds
-	(*MirroredPartition)(nil),        // 40: weft.v1.MirroredPartition
-	(*MirroredEvent)(nil),            // 41: weft.v1.MirroredEvent
-	(*SetWriteModeRequest)(nil),      // 42: weft.v1.SetWriteModeRequest
-	(*SwitchId)(nil),                 // 43: weft.v1.SwitchId
-	(*SetWriteModeResponse)(nil),     // 44: weft.v1.SetWriteModeResponse
-	nil,                              // 45: weft.v1.PartitionExport.DeliveredTicketsEntry
-	nil,                              // 46: weft.v1.CutPartition.OpenTransactionsEntry
-	nil,                              // 47: weft.v1.MirrorBounds.OpenTransactionsEntry
-	(Partitioner)(0),                 // 48: weft.v1.Partitioner
-	(*Retention)(nil),                // 49: weft.v1.Retention
-	(*GroupCursor)(nil),              // 50: weft.v1.GroupCursor
-	(MirrorPromotion)(0),             // 51: weft.v1.MirrorPromotion
-	(*MirrorGap)(nil),                // 52: weft.v1.MirrorGap
-	(*MirrorStatus)(nil),             // 53: weft.v1.MirrorStatus
-	(*MirrorCheckpoint)(nil),         // 54: weft.v1.MirrorCheckpoint
-	(*MirrorRound)(nil),              // 55: weft.v1.MirrorRound
-	(*Topic)(nil),                    // 56: weft.v1.Topic
-	(*Schedule)(nil),                 // 57: weft.v1.Schedule
-	(WriteMode)(0),                   // 58: weft.v1.WriteMode
+	(*ExportPartitionRequest)(nil),          // 0: weft.v1.ExportPartitionRequest
+	(*PartitionExport)(nil),                 // 1: weft.v1.PartitionExport
+	(*PendingRedeliveries)(nil),             // 2: weft.v1.PendingRedeliveries
+	(*RestoreTopicRequest)(nil),             // 3: weft.v1.RestoreTopicRequest
+	(*RestoreTopicResponse)(nil),            // 4: weft.v1.RestoreTopicResponse
+	(*RestorePartitionRequest)(nil),         // 5: weft.v1.RestorePartitionRequest
+	(*RestoredTicks)(nil),                   // 6: weft.v1.RestoredTicks
+	(*RestoreChunk)(nil),                    // 7: weft.v1.RestoreChunk
+	(*RestoreProgress)(nil),                 // 8: weft.v1.RestoreProgress
+	(*TakeCutRequest)(nil),                  // 9: weft.v1.TakeCutRequest
+	(*Cut)(nil),                             // 10: weft.v1.Cut
+	(*ReadCutRequest)(nil),                  // 11: weft.v1.ReadCutRequest
+	(*CutPage)(nil),                         // 12: weft.v1.CutPage
+	(*CutSession)(nil),                      // 13: weft.v1.CutSession
+	(*CutSchedule)(nil),                     // 14: weft.v1.CutSchedule
+	(*CutPartition)(nil),                    // 15: weft.v1.CutPartition
+	(*CutTickets)(nil),                      // 16: weft.v1.CutTickets
+	(*CutCursor)(nil),                       // 17: weft.v1.CutCursor
+	(*CutKafkaOffset)(nil),                  // 18: weft.v1.CutKafkaOffset
+	(*HoldRetentionRequest)(nil),            // 19: weft.v1.HoldRetentionRequest
+	(*HoldRetentionResponse)(nil),           // 20: weft.v1.HoldRetentionResponse
+	(*OffsetHistory)(nil),                   // 21: weft.v1.OffsetHistory
+	(*RestoreHistoriesRequest)(nil),         // 22: weft.v1.RestoreHistoriesRequest
+	(*RestoreHistoriesResponse)(nil),        // 23: weft.v1.RestoreHistoriesResponse
+	(*ExportTokensRequest)(nil),             // 24: weft.v1.ExportTokensRequest
+	(*SavedTokens)(nil),                     // 25: weft.v1.SavedTokens
+	(*SavedToken)(nil),                      // 26: weft.v1.SavedToken
+	(*RestoreTokensResponse)(nil),           // 27: weft.v1.RestoreTokensResponse
+	(*RecordBackupRequest)(nil),             // 28: weft.v1.RecordBackupRequest
+	(*RecordBackupResponse)(nil),            // 29: weft.v1.RecordBackupResponse
+	(*ChangeMirrorRequest)(nil),             // 30: weft.v1.ChangeMirrorRequest
+	(*ChangeMirrorResponse)(nil),            // 31: weft.v1.ChangeMirrorResponse
+	(*BrokerIds)(nil),                       // 32: weft.v1.BrokerIds
+	(*ReverseMirror)(nil),                   // 33: weft.v1.ReverseMirror
+	(*OriginalGroupIds)(nil),                // 34: weft.v1.OriginalGroupIds
+	(*AttachMirror)(nil),                    // 35: weft.v1.AttachMirror
+	(*MirrorReport)(nil),                    // 36: weft.v1.MirrorReport
+	(*MirroredName)(nil),                    // 37: weft.v1.MirroredName
+	(*MirroredTopic)(nil),                   // 38: weft.v1.MirroredTopic
+	(*MirroredHistory)(nil),                 // 39: weft.v1.MirroredHistory
+	(*MirroredSchedule)(nil),                // 40: weft.v1.MirroredSchedule
+	(*MirrorPartitionRequest)(nil),          // 41: weft.v1.MirrorPartitionRequest
+	(*MirrorStep)(nil),                      // 42: weft.v1.MirrorStep
+	(*MirrorBounds)(nil),                    // 43: weft.v1.MirrorBounds
+	(*MirroredPartition)(nil),               // 44: weft.v1.MirroredPartition
+	(*MirroredEvent)(nil),                   // 45: weft.v1.MirroredEvent
+	(*SetWriteModeRequest)(nil),             // 46: weft.v1.SetWriteModeRequest
+	(*SwitchId)(nil),                        // 47: weft.v1.SwitchId
+	(*SetWriteModeResponse)(nil),            // 48: weft.v1.SetWriteModeResponse
+	(*ExportProducersRequest)(nil),          // 49: weft.v1.ExportProducersRequest
+	(*NamedProducers)(nil),                  // 50: weft.v1.NamedProducers
+	(*NamedProducer)(nil),                   // 51: weft.v1.NamedProducer
+	(*RestoreTransactionalIdsRequest)(nil),  // 52: weft.v1.RestoreTransactionalIdsRequest
+	(*RestoreTransactionalIdsResponse)(nil), // 53: weft.v1.RestoreTransactionalIdsResponse
+	nil,                                     // 54: weft.v1.PartitionExport.DeliveredTicketsEntry
+	nil,                                     // 55: weft.v1.CutPartition.OpenTransactionsEntry
+	nil,                                     // 56: weft.v1.MirrorBounds.OpenTransactionsEntry
+	(Partitioner)(0),                        // 57: weft.v1.Partitioner
+	(*Retention)(nil),                       // 58: weft.v1.Retention
+	(*GroupCursor)(nil),                     // 59: weft.v1.GroupCursor
+	(MirrorPromotion)(0),                    // 60: weft.v1.MirrorPromotion
+	(*MirrorGap)(nil),                       // 61: weft.v1.MirrorGap
+	(*MirrorStatus)(nil),                    // 62: weft.v1.MirrorStatus
+	(*ClusterRedirect)(nil),                 // 63: weft.v1.ClusterRedirect
+	(*MirrorCheckpoint)(nil),                // 64: weft.v1.MirrorCheckpoint
+	(*MirrorRound)(nil),                     // 65: weft.v1.MirrorRound
+	(*Topic)(nil),                           // 66: weft.v1.Topic
+	(*Schedule)(nil),                        // 67: weft.v1.Schedule
+	(WriteMode)(0),                          // 68: weft.v1.WriteMode
 }
 var file_weft_v1_backups_proto_depIdxs = []int32{
-	15, // 0: weft.v1.ExportPartitionRequest.since_cut:type_name -> weft.v1.CutTickets
+	16, // 0: weft.v1.ExportPartitionRequest.since_cut:type_name -> weft.v1.CutTickets
 	2,  // 1: weft.v1.PartitionExport.redeliveries:type_name -> weft.v1.PendingRedeliveries
-	20, // 2: weft.v1.PartitionExport.histories:type_name -> weft.v1.OffsetHistory
+	21, // 2: weft.v1.PartitionExport.histories:type_name -> weft.v1.OffsetHistory
 	2,  // 3: weft.v1.PartitionExport.unsent_dead_letters:type_name -> weft.v1.PendingRedeliveries
-	45, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
-	48, // 5: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
+	54, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
+	57, // 5: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
 	7,  // 6: weft.v1.RestorePartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
 	6,  // 7: weft.v1.RestorePartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	49, // 8: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
-	40, // 9: weft.v1.RestoreProgress.mirrored:type_name -> weft.v1.MirroredPartition
-	14, // 10: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
-	16, // 11: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
-	17, // 12: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
-	13, // 13: weft.v1.CutPage.schedules:type_name -> weft.v1.CutSchedule
-	6,  // 14: weft.v1.CutSchedule.ticks:type_name -> weft.v1.RestoredTicks
-	46, // 15: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
-	15, // 16: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
-	50, // 17: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
-	20, // 18: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
-	25, // 19: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
-	31, // 20: weft.v1.ChangeMirrorRequest.attach:type_name -> weft.v1.AttachMirror
-	32, // 21: weft.v1.ChangeMirrorRequest.report:type_name -> weft.v1.MirrorReport
-	34, // 22: weft.v1.ChangeMirrorRequest.put_topic:type_name -> weft.v1.MirroredTopic
-	51, // 23: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
-	35, // 24: weft.v1.ChangeMirrorRequest.begin_history:type_name -> weft.v1.MirroredHistory
-	36, // 25: weft.v1.ChangeMirrorRequest.put_schedule:type_name -> weft.v1.MirroredSchedule
-	33, // 26: weft.v1.ChangeMirrorRequest.rename_topic:type_name -> weft.v1.MirroredName
-	52, // 27: weft.v1.ChangeMirrorRequest.record_gap:type_name -> weft.v1.MirrorGap
-	51, // 28: weft.v1.ChangeMirrorRequest.promote_with_fence:type_name -> weft.v1.MirrorPromotion
-	53, // 29: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
-	54, // 30: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	55, // 31: weft.v1.MirrorReport.round:type_name -> weft.v1.MirrorRound
-	56, // 32: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
-	20, // 33: weft.v1.MirroredTopic.histories:type_name -> weft.v1.OffsetHistory
-	57, // 34: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
-	7,  // 35: weft.v1.MirrorPartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
-	38, // 36: weft.v1.MirrorPartitionRequest.step:type_name -> weft.v1.MirrorStep
-	6,  // 37: weft.v1.MirrorPartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	39, // 38: weft.v1.MirrorStep.bounds:type_name -> weft.v1.MirrorBounds
-	47, // 39: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
-	41, // 40: weft.v1.MirroredPartition.last_event:type_name -> weft.v1.MirroredEvent
-	58, // 41: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
-	43, // 42: weft.v1.SetWriteModeRequest.switch_id:type_name -> weft.v1.SwitchId
-	0,  // 43: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
-	3,  // 44: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
-	5,  // 45: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
-	9,  // 46: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
-	11, // 47: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
-	18, // 48: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
-	21, // 49: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
-	23, // 50: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
-	24, // 51: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
-	27, // 52: weft.v1.Backups.RecordBackup:input_type -> weft.v1.RecordBackupRequest
-	29, // 53: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
-	37, // 54: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
-	42, // 55: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
-	1,  // 56: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
-	4,  // 57: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
-	8,  // 58: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
-	10, // 59: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
-	12, // 60: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
-	19, // 61: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
-	22, // 62: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
-	24, // 63: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
-	26, // 64: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
-	28, // 65: weft.v1.Backups.RecordBackup:output_type -> weft.v1.RecordBackupResponse
-	30, // 66: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
-	8,  // 67: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
-	44, // 68: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
-	56, // [56:69] is the sub-list for method output_type
-	43, // [43:56] is the sub-list for method input_type
-	43, // [43:43] is the sub-list for extension type_name
-	43, // [43:43] is the sub-list for extension extendee
-	0,  // [0:43] is the sub-list for field type_name
+	58, // 8: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
+	44, // 9: weft.v1.RestoreProgress.mirrored:type_name -> weft.v1.MirroredPartition
+	15, // 10: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
+	17, // 11: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
+	18, // 12: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
+	14, // 13: weft.v1.CutPage.schedules:type_name -> weft.v1.CutSchedule
+	13, // 14: weft.v1.CutPage.sessions:type_name -> weft.v1.CutSession
+	6,  // 15: weft.v1.CutSchedule.ticks:type_name -> weft.v1.RestoredTicks
+	55, // 16: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
+	16, // 17: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
+	59, // 18: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
+	21, // 19: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
+	26, // 20: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
+	35, // 21: weft.v1.ChangeMirrorRequest.attach:type_name -> weft.v1.AttachMirror
+	36, // 22: weft.v1.ChangeMirrorRequest.report:type_name -> weft.v1.MirrorReport
+	38, // 23: weft.v1.ChangeMirrorRequest.put_topic:type_name -> weft.v1.MirroredTopic
+	60, // 24: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
+	39, // 25: weft.v1.ChangeMirrorRequest.begin_history:type_name -> weft.v1.MirroredHistory
+	40, // 26: weft.v1.ChangeMirrorRequest.put_schedule:type_name -> weft.v1.MirroredSchedule
+	37, // 27: weft.v1.ChangeMirrorRequest.rename_topic:type_name -> weft.v1.MirroredName
+	61, // 28: weft.v1.ChangeMirrorRequest.record_gap:type_name -> weft.v1.MirrorGap
+	60, // 29: weft.v1.ChangeMirrorRequest.promote_with_fence:type_name -> weft.v1.MirrorPromotion
+	50, // 30: weft.v1.ChangeMirrorRequest.put_producers:type_name -> weft.v1.NamedProducers
+	33, // 31: weft.v1.ChangeMirrorRequest.reverse:type_name -> weft.v1.ReverseMirror
+	34, // 32: weft.v1.ChangeMirrorRequest.put_group_ids:type_name -> weft.v1.OriginalGroupIds
+	32, // 33: weft.v1.ChangeMirrorRequest.avoid_broker_ids:type_name -> weft.v1.BrokerIds
+	62, // 34: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
+	63, // 35: weft.v1.ChangeMirrorResponse.redirect:type_name -> weft.v1.ClusterRedirect
+	32, // 36: weft.v1.ChangeMirrorResponse.broker_ids:type_name -> weft.v1.BrokerIds
+	64, // 37: weft.v1.ReverseMirror.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	64, // 38: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	65, // 39: weft.v1.MirrorReport.round:type_name -> weft.v1.MirrorRound
+	66, // 40: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
+	21, // 41: weft.v1.MirroredTopic.histories:type_name -> weft.v1.OffsetHistory
+	67, // 42: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
+	7,  // 43: weft.v1.MirrorPartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
+	42, // 44: weft.v1.MirrorPartitionRequest.step:type_name -> weft.v1.MirrorStep
+	6,  // 45: weft.v1.MirrorPartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
+	43, // 46: weft.v1.MirrorStep.bounds:type_name -> weft.v1.MirrorBounds
+	56, // 47: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
+	45, // 48: weft.v1.MirroredPartition.last_event:type_name -> weft.v1.MirroredEvent
+	68, // 49: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
+	47, // 50: weft.v1.SetWriteModeRequest.switch_id:type_name -> weft.v1.SwitchId
+	63, // 51: weft.v1.SetWriteModeRequest.redirect:type_name -> weft.v1.ClusterRedirect
+	51, // 52: weft.v1.NamedProducers.producers:type_name -> weft.v1.NamedProducer
+	0,  // 53: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
+	3,  // 54: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
+	5,  // 55: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
+	9,  // 56: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
+	11, // 57: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
+	19, // 58: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
+	22, // 59: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
+	24, // 60: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
+	25, // 61: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
+	28, // 62: weft.v1.Backups.RecordBackup:input_type -> weft.v1.RecordBackupRequest
+	30, // 63: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
+	41, // 64: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
+	46, // 65: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
+	49, // 66: weft.v1.Backups.ExportProducers:input_type -> weft.v1.ExportProducersRequest
+	52, // 67: weft.v1.Backups.RestoreTransactionalIds:input_type -> weft.v1.RestoreTransactionalIdsRequest
+	1,  // 68: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
+	4,  // 69: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
+	8,  // 70: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
+	10, // 71: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
+	12, // 72: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
+	20, // 73: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
+	23, // 74: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
+	25, // 75: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
+	27, // 76: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
+	29, // 77: weft.v1.Backups.RecordBackup:output_type -> weft.v1.RecordBackupResponse
+	31, // 78: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
+	8,  // 79: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
+	48, // 80: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
+	50, // 81: weft.v1.Backups.ExportProducers:output_type -> weft.v1.NamedProducers
+	53, // 82: weft.v1.Backups.RestoreTransactionalIds:output_type -> weft.v1.RestoreTransactionalIdsResponse
+	68, // [68:83] is the sub-list for method output_type
+	53, // [53:68] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_backups_proto_init() }
@@ -3667,8 +4326,8 @@ func file_weft_v1_backups_proto_init() {
 	file_weft_v1_events_proto_init()
 	file_weft_v1_schedules_proto_init()
 	file_weft_v1_backups_proto_msgTypes[1].OneofWrappers = []any{}
-	file_weft_v1_backups_proto_msgTypes[15].OneofWrappers = []any{}
-	file_weft_v1_backups_proto_msgTypes[29].OneofWrappers = []any{
+	file_weft_v1_backups_proto_msgTypes[16].OneofWrappers = []any{}
+	file_weft_v1_backups_proto_msgTypes[30].OneofWrappers = []any{
 		(*ChangeMirrorRequest_Attach)(nil),
 		(*ChangeMirrorRequest_Report)(nil),
 		(*ChangeMirrorRequest_PutTopic)(nil),
@@ -3682,15 +4341,19 @@ func file_weft_v1_backups_proto_init() {
 		(*ChangeMirrorRequest_RecordGap)(nil),
 		(*ChangeMirrorRequest_PromoteWithFence)(nil),
 		(*ChangeMirrorRequest_ConfirmFence)(nil),
+		(*ChangeMirrorRequest_PutProducers)(nil),
+		(*ChangeMirrorRequest_Reverse)(nil),
+		(*ChangeMirrorRequest_PutGroupIds)(nil),
+		(*ChangeMirrorRequest_AvoidBrokerIds)(nil),
 	}
-	file_weft_v1_backups_proto_msgTypes[39].OneofWrappers = []any{}
+	file_weft_v1_backups_proto_msgTypes[43].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_backups_proto_rawDesc), len(file_weft_v1_backups_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   48,
+			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

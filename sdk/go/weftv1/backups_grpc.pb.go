@@ -19,19 +19,21 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Backups_ExportPartition_FullMethodName  = "/weft.v1.Backups/ExportPartition"
-	Backups_RestoreTopic_FullMethodName     = "/weft.v1.Backups/RestoreTopic"
-	Backups_RestorePartition_FullMethodName = "/weft.v1.Backups/RestorePartition"
-	Backups_TakeCut_FullMethodName          = "/weft.v1.Backups/TakeCut"
-	Backups_ReadCut_FullMethodName          = "/weft.v1.Backups/ReadCut"
-	Backups_HoldRetention_FullMethodName    = "/weft.v1.Backups/HoldRetention"
-	Backups_RestoreHistories_FullMethodName = "/weft.v1.Backups/RestoreHistories"
-	Backups_ExportTokens_FullMethodName     = "/weft.v1.Backups/ExportTokens"
-	Backups_RestoreTokens_FullMethodName    = "/weft.v1.Backups/RestoreTokens"
-	Backups_RecordBackup_FullMethodName     = "/weft.v1.Backups/RecordBackup"
-	Backups_ChangeMirror_FullMethodName     = "/weft.v1.Backups/ChangeMirror"
-	Backups_MirrorPartition_FullMethodName  = "/weft.v1.Backups/MirrorPartition"
-	Backups_SetWriteMode_FullMethodName     = "/weft.v1.Backups/SetWriteMode"
+	Backups_ExportPartition_FullMethodName         = "/weft.v1.Backups/ExportPartition"
+	Backups_RestoreTopic_FullMethodName            = "/weft.v1.Backups/RestoreTopic"
+	Backups_RestorePartition_FullMethodName        = "/weft.v1.Backups/RestorePartition"
+	Backups_TakeCut_FullMethodName                 = "/weft.v1.Backups/TakeCut"
+	Backups_ReadCut_FullMethodName                 = "/weft.v1.Backups/ReadCut"
+	Backups_HoldRetention_FullMethodName           = "/weft.v1.Backups/HoldRetention"
+	Backups_RestoreHistories_FullMethodName        = "/weft.v1.Backups/RestoreHistories"
+	Backups_ExportTokens_FullMethodName            = "/weft.v1.Backups/ExportTokens"
+	Backups_RestoreTokens_FullMethodName           = "/weft.v1.Backups/RestoreTokens"
+	Backups_RecordBackup_FullMethodName            = "/weft.v1.Backups/RecordBackup"
+	Backups_ChangeMirror_FullMethodName            = "/weft.v1.Backups/ChangeMirror"
+	Backups_MirrorPartition_FullMethodName         = "/weft.v1.Backups/MirrorPartition"
+	Backups_SetWriteMode_FullMethodName            = "/weft.v1.Backups/SetWriteMode"
+	Backups_ExportProducers_FullMethodName         = "/weft.v1.Backups/ExportProducers"
+	Backups_RestoreTransactionalIds_FullMethodName = "/weft.v1.Backups/RestoreTransactionalIds"
 )
 
 // BackupsClient is the client API for Backups service.
@@ -77,6 +79,11 @@ type BackupsClient interface {
 	MirrorPartition(ctx context.Context, in *MirrorPartitionRequest, opts ...grpc.CallOption) (*RestoreProgress, error)
 	// Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent.
 	SetWriteMode(ctx context.Context, in *SetWriteModeRequest, opts ...grpc.CallOption) (*SetWriteModeResponse, error)
+	// Returns one page of the named producers. Requires feature level 6.
+	ExportProducers(ctx context.Context, in *ExportProducersRequest, opts ...grpc.CallOption) (*NamedProducers, error)
+	// Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
+	// more recently is kept. Idempotent. Requires feature level 6.
+	RestoreTransactionalIds(ctx context.Context, in *RestoreTransactionalIdsRequest, opts ...grpc.CallOption) (*RestoreTransactionalIdsResponse, error)
 }
 
 type backupsClient struct {
@@ -217,6 +224,26 @@ func (c *backupsClient) SetWriteMode(ctx context.Context, in *SetWriteModeReques
 	return out, nil
 }
 
+func (c *backupsClient) ExportProducers(ctx context.Context, in *ExportProducersRequest, opts ...grpc.CallOption) (*NamedProducers, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(NamedProducers)
+	err := c.cc.Invoke(ctx, Backups_ExportProducers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupsClient) RestoreTransactionalIds(ctx context.Context, in *RestoreTransactionalIdsRequest, opts ...grpc.CallOption) (*RestoreTransactionalIdsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RestoreTransactionalIdsResponse)
+	err := c.cc.Invoke(ctx, Backups_RestoreTransactionalIds_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // BackupsServer is the server API for Backups service.
 // All implementations must embed UnimplementedBackupsServer
 // for forward compatibility.
@@ -260,6 +287,11 @@ type BackupsServer interface {
 	MirrorPartition(context.Context, *MirrorPartitionRequest) (*RestoreProgress, error)
 	// Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent.
 	SetWriteMode(context.Context, *SetWriteModeRequest) (*SetWriteModeResponse, error)
+	// Returns one page of the named producers. Requires feature level 6.
+	ExportProducers(context.Context, *ExportProducersRequest) (*NamedProducers, error)
+	// Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
+	// more recently is kept. Idempotent. Requires feature level 6.
+	RestoreTransactionalIds(context.Context, *RestoreTransactionalIdsRequest) (*RestoreTransactionalIdsResponse, error)
 	mustEmbedUnimplementedBackupsServer()
 }
 
@@ -308,6 +340,12 @@ func (UnimplementedBackupsServer) MirrorPartition(context.Context, *MirrorPartit
 }
 func (UnimplementedBackupsServer) SetWriteMode(context.Context, *SetWriteModeRequest) (*SetWriteModeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetWriteMode not implemented")
+}
+func (UnimplementedBackupsServer) ExportProducers(context.Context, *ExportProducersRequest) (*NamedProducers, error) {
+	return nil, status.Error(codes.Unimplemented, "method ExportProducers not implemented")
+}
+func (UnimplementedBackupsServer) RestoreTransactionalIds(context.Context, *RestoreTransactionalIdsRequest) (*RestoreTransactionalIdsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RestoreTransactionalIds not implemented")
 }
 func (UnimplementedBackupsServer) mustEmbedUnimplementedBackupsServer() {}
 func (UnimplementedBackupsServer) testEmbeddedByValue()                 {}
@@ -564,6 +602,42 @@ func _Backups_SetWriteMode_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Backups_ExportProducers_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ExportProducersRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).ExportProducers(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_ExportProducers_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).ExportProducers(ctx, req.(*ExportProducersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Backups_RestoreTransactionalIds_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RestoreTransactionalIdsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).RestoreTransactionalIds(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_RestoreTransactionalIds_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).RestoreTransactionalIds(ctx, req.(*RestoreTransactionalIdsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Backups_ServiceDesc is the grpc.ServiceDesc for Backups service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -622,6 +696,14 @@ var Backups_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetWriteMode",
 			Handler:    _Backups_SetWriteMode_Handler,
+		},
+		{
+			MethodName: "ExportProducers",
+			Handler:    _Backups_ExportProducers_Handler,
+		},
+		{
+			MethodName: "RestoreTransactionalIds",
+			Handler:    _Backups_RestoreTransactionalIds_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -371,6 +371,59 @@ func (MirrorPromotion) EnumDescriptor() ([]byte, []int) {
 	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
+// What `WatchMembers` does while the cluster has a redirect.
+type OnRedirect int32
+
+const (
+	// The stream lists no members, and ends after a second, so that the client resolves its seeds again.
+	OnRedirect_ON_REDIRECT_UNSPECIFIED OnRedirect = 0
+	// The request fails with NOT_READY. The trailer `weft-redirect` has the other cluster's addresses, separated by commas.
+	OnRedirect_ON_REDIRECT_FOLLOW OnRedirect = 1
+	// The redirect is ignored, as administrative tools need.
+	OnRedirect_ON_REDIRECT_STAY OnRedirect = 2
+)
+
+// Enum value maps for OnRedirect.
+var (
+	OnRedirect_name = map[int32]string{
+		0: "ON_REDIRECT_UNSPECIFIED",
+		1: "ON_REDIRECT_FOLLOW",
+		2: "ON_REDIRECT_STAY",
+	}
+	OnRedirect_value = map[string]int32{
+		"ON_REDIRECT_UNSPECIFIED": 0,
+		"ON_REDIRECT_FOLLOW":      1,
+		"ON_REDIRECT_STAY":        2,
+	}
+)
+
+func (x OnRedirect) Enum() *OnRedirect {
+	p := new(OnRedirect)
+	*p = x
+	return p
+}
+
+func (x OnRedirect) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (OnRedirect) Descriptor() protoreflect.EnumDescriptor {
+	return file_weft_v1_cluster_proto_enumTypes[6].Descriptor()
+}
+
+func (OnRedirect) Type() protoreflect.EnumType {
+	return &file_weft_v1_cluster_proto_enumTypes[6]
+}
+
+func (x OnRedirect) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use OnRedirect.Descriptor instead.
+func (OnRedirect) EnumDescriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
 type Member struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The store ID: a random number that identifies the node's data directory.
@@ -717,8 +770,10 @@ type ClusterStatus struct {
 	// The responding node's `access.audit_topic`, in the namespace "default". Empty if auditing is off.
 	AuditTopic string `protobuf:"bytes,331,opt,name=audit_topic,json=auditTopic,proto3" json:"audit_topic,omitempty"`
 	// The mirrors into this cluster.
-	Mirrors       []*MirrorStatus `protobuf:"bytes,340,rep,name=mirrors,proto3" json:"mirrors,omitempty"`
-	WriteMode     WriteMode       `protobuf:"varint,341,opt,name=write_mode,json=writeMode,proto3,enum=weft.v1.WriteMode" json:"write_mode,omitempty"`
+	Mirrors   []*MirrorStatus `protobuf:"bytes,340,rep,name=mirrors,proto3" json:"mirrors,omitempty"`
+	WriteMode WriteMode       `protobuf:"varint,341,opt,name=write_mode,json=writeMode,proto3,enum=weft.v1.WriteMode" json:"write_mode,omitempty"`
+	// Set while this cluster sends its clients to the one that has taken over from it.
+	Redirect      *ClusterRedirect `protobuf:"bytes,342,opt,name=redirect,proto3" json:"redirect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -942,6 +997,138 @@ func (x *ClusterStatus) GetWriteMode() WriteMode {
 	return WriteMode_WRITE_MODE_UNSPECIFIED
 }
 
+func (x *ClusterStatus) GetRedirect() *ClusterRedirect {
+	if x != nil {
+		return x.Redirect
+	}
+	return nil
+}
+
+// How clients reach a cluster that has taken over through a switch or a fenced promotion.
+type ClusterRedirect struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId uint64                 `protobuf:"fixed64,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// At most 16 of its nodes, as host:port.
+	ClientAddresses []string `protobuf:"bytes,2,rep,name=client_addresses,json=clientAddresses,proto3" json:"client_addresses,omitempty"`
+	// At most 16.
+	KafkaBrokers []*RedirectedBroker `protobuf:"bytes,3,rep,name=kafka_brokers,json=kafkaBrokers,proto3" json:"kafka_brokers,omitempty"`
+	// The switch was planned, so that cluster has all of this one's events.
+	IsPlanned     bool `protobuf:"varint,4,opt,name=is_planned,json=isPlanned,proto3" json:"is_planned,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClusterRedirect) Reset() {
+	*x = ClusterRedirect{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClusterRedirect) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClusterRedirect) ProtoMessage() {}
+
+func (x *ClusterRedirect) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClusterRedirect.ProtoReflect.Descriptor instead.
+func (*ClusterRedirect) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ClusterRedirect) GetClusterId() uint64 {
+	if x != nil {
+		return x.ClusterId
+	}
+	return 0
+}
+
+func (x *ClusterRedirect) GetClientAddresses() []string {
+	if x != nil {
+		return x.ClientAddresses
+	}
+	return nil
+}
+
+func (x *ClusterRedirect) GetKafkaBrokers() []*RedirectedBroker {
+	if x != nil {
+		return x.KafkaBrokers
+	}
+	return nil
+}
+
+func (x *ClusterRedirect) GetIsPlanned() bool {
+	if x != nil {
+		return x.IsPlanned
+	}
+	return false
+}
+
+type RedirectedBroker struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// As host:port.
+	Address       string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RedirectedBroker) Reset() {
+	*x = RedirectedBroker{}
+	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RedirectedBroker) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RedirectedBroker) ProtoMessage() {}
+
+func (x *RedirectedBroker) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RedirectedBroker.ProtoReflect.Descriptor instead.
+func (*RedirectedBroker) Descriptor() ([]byte, []int) {
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RedirectedBroker) GetId() uint32 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *RedirectedBroker) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
 type CheckNodeStopRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the node.
@@ -952,7 +1139,7 @@ type CheckNodeStopRequest struct {
 
 func (x *CheckNodeStopRequest) Reset() {
 	*x = CheckNodeStopRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	mi := &file_weft_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -964,7 +1151,7 @@ func (x *CheckNodeStopRequest) String() string {
 func (*CheckNodeStopRequest) ProtoMessage() {}
 
 func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[5]
+	mi := &file_weft_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -977,7 +1164,7 @@ func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopRequest.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CheckNodeStopRequest) GetNode() string {
@@ -1002,7 +1189,7 @@ type CheckNodeStopResponse struct {
 
 func (x *CheckNodeStopResponse) Reset() {
 	*x = CheckNodeStopResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	mi := &file_weft_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1014,7 +1201,7 @@ func (x *CheckNodeStopResponse) String() string {
 func (*CheckNodeStopResponse) ProtoMessage() {}
 
 func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[6]
+	mi := &file_weft_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1027,7 +1214,7 @@ func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopResponse.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CheckNodeStopResponse) GetSafe() bool {
@@ -1063,7 +1250,7 @@ type StartScrubRequest struct {
 
 func (x *StartScrubRequest) Reset() {
 	*x = StartScrubRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	mi := &file_weft_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1075,7 +1262,7 @@ func (x *StartScrubRequest) String() string {
 func (*StartScrubRequest) ProtoMessage() {}
 
 func (x *StartScrubRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[7]
+	mi := &file_weft_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1088,7 +1275,7 @@ func (x *StartScrubRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartScrubRequest.ProtoReflect.Descriptor instead.
 func (*StartScrubRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *StartScrubRequest) GetNode() string {
@@ -1114,7 +1301,7 @@ type StartScrubResponse struct {
 
 func (x *StartScrubResponse) Reset() {
 	*x = StartScrubResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	mi := &file_weft_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1126,7 +1313,7 @@ func (x *StartScrubResponse) String() string {
 func (*StartScrubResponse) ProtoMessage() {}
 
 func (x *StartScrubResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[8]
+	mi := &file_weft_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1139,7 +1326,7 @@ func (x *StartScrubResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartScrubResponse.ProtoReflect.Descriptor instead.
 func (*StartScrubResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *StartScrubResponse) GetNodes() []*NodeScrub {
@@ -1159,7 +1346,7 @@ type ListScrubsRequest struct {
 
 func (x *ListScrubsRequest) Reset() {
 	*x = ListScrubsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[9]
+	mi := &file_weft_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1171,7 +1358,7 @@ func (x *ListScrubsRequest) String() string {
 func (*ListScrubsRequest) ProtoMessage() {}
 
 func (x *ListScrubsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[9]
+	mi := &file_weft_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1184,7 +1371,7 @@ func (x *ListScrubsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScrubsRequest.ProtoReflect.Descriptor instead.
 func (*ListScrubsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListScrubsRequest) GetNode() string {
@@ -1203,7 +1390,7 @@ type ListScrubsResponse struct {
 
 func (x *ListScrubsResponse) Reset() {
 	*x = ListScrubsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[10]
+	mi := &file_weft_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1215,7 +1402,7 @@ func (x *ListScrubsResponse) String() string {
 func (*ListScrubsResponse) ProtoMessage() {}
 
 func (x *ListScrubsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[10]
+	mi := &file_weft_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1228,7 +1415,7 @@ func (x *ListScrubsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScrubsResponse.ProtoReflect.Descriptor instead.
 func (*ListScrubsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListScrubsResponse) GetNodes() []*NodeScrub {
@@ -1256,7 +1443,7 @@ type NodeScrub struct {
 
 func (x *NodeScrub) Reset() {
 	*x = NodeScrub{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[11]
+	mi := &file_weft_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1268,7 +1455,7 @@ func (x *NodeScrub) String() string {
 func (*NodeScrub) ProtoMessage() {}
 
 func (x *NodeScrub) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[11]
+	mi := &file_weft_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1281,7 +1468,7 @@ func (x *NodeScrub) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeScrub.ProtoReflect.Descriptor instead.
 func (*NodeScrub) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *NodeScrub) GetNode() string {
@@ -1341,7 +1528,7 @@ type ScrubPass struct {
 
 func (x *ScrubPass) Reset() {
 	*x = ScrubPass{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[12]
+	mi := &file_weft_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1353,7 +1540,7 @@ func (x *ScrubPass) String() string {
 func (*ScrubPass) ProtoMessage() {}
 
 func (x *ScrubPass) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[12]
+	mi := &file_weft_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1366,7 +1553,7 @@ func (x *ScrubPass) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScrubPass.ProtoReflect.Descriptor instead.
 func (*ScrubPass) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ScrubPass) GetStartedMs() int64 {
@@ -1454,7 +1641,7 @@ type MirrorStatus struct {
 
 func (x *MirrorStatus) Reset() {
 	*x = MirrorStatus{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[13]
+	mi := &file_weft_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1466,7 +1653,7 @@ func (x *MirrorStatus) String() string {
 func (*MirrorStatus) ProtoMessage() {}
 
 func (x *MirrorStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[13]
+	mi := &file_weft_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1479,7 +1666,7 @@ func (x *MirrorStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStatus.ProtoReflect.Descriptor instead.
 func (*MirrorStatus) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *MirrorStatus) GetName() string {
@@ -1614,7 +1801,7 @@ type MirrorRound struct {
 
 func (x *MirrorRound) Reset() {
 	*x = MirrorRound{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1626,7 +1813,7 @@ func (x *MirrorRound) String() string {
 func (*MirrorRound) ProtoMessage() {}
 
 func (x *MirrorRound) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[14]
+	mi := &file_weft_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1639,7 +1826,7 @@ func (x *MirrorRound) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorRound.ProtoReflect.Descriptor instead.
 func (*MirrorRound) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MirrorRound) GetNumber() uint64 {
@@ -1699,7 +1886,7 @@ type MirrorTopicStatus struct {
 
 func (x *MirrorTopicStatus) Reset() {
 	*x = MirrorTopicStatus{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1711,7 +1898,7 @@ func (x *MirrorTopicStatus) String() string {
 func (*MirrorTopicStatus) ProtoMessage() {}
 
 func (x *MirrorTopicStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[15]
+	mi := &file_weft_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1724,7 +1911,7 @@ func (x *MirrorTopicStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorTopicStatus.ProtoReflect.Descriptor instead.
 func (*MirrorTopicStatus) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *MirrorTopicStatus) GetTopic() string {
@@ -1772,7 +1959,7 @@ type MirrorGap struct {
 
 func (x *MirrorGap) Reset() {
 	*x = MirrorGap{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1784,7 +1971,7 @@ func (x *MirrorGap) String() string {
 func (*MirrorGap) ProtoMessage() {}
 
 func (x *MirrorGap) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[16]
+	mi := &file_weft_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1797,7 +1984,7 @@ func (x *MirrorGap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorGap.ProtoReflect.Descriptor instead.
 func (*MirrorGap) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MirrorGap) GetTopic() string {
@@ -1846,7 +2033,7 @@ type MirrorCheckpoint struct {
 
 func (x *MirrorCheckpoint) Reset() {
 	*x = MirrorCheckpoint{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1858,7 +2045,7 @@ func (x *MirrorCheckpoint) String() string {
 func (*MirrorCheckpoint) ProtoMessage() {}
 
 func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[17]
+	mi := &file_weft_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1871,7 +2058,7 @@ func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCheckpoint.ProtoReflect.Descriptor instead.
 func (*MirrorCheckpoint) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MirrorCheckpoint) GetFirstOffset() uint64 {
@@ -1903,7 +2090,7 @@ type PlacementSettings struct {
 
 func (x *PlacementSettings) Reset() {
 	*x = PlacementSettings{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1915,7 +2102,7 @@ func (x *PlacementSettings) String() string {
 func (*PlacementSettings) ProtoMessage() {}
 
 func (x *PlacementSettings) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[18]
+	mi := &file_weft_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1928,7 +2115,7 @@ func (x *PlacementSettings) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementSettings.ProtoReflect.Descriptor instead.
 func (*PlacementSettings) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PlacementSettings) GetReplication() uint32 {
@@ -1971,7 +2158,7 @@ type MoveProgress struct {
 
 func (x *MoveProgress) Reset() {
 	*x = MoveProgress{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2170,7 @@ func (x *MoveProgress) String() string {
 func (*MoveProgress) ProtoMessage() {}
 
 func (x *MoveProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[19]
+	mi := &file_weft_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2183,7 @@ func (x *MoveProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveProgress.ProtoReflect.Descriptor instead.
 func (*MoveProgress) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *MoveProgress) GetActive() uint32 {
@@ -2047,7 +2234,7 @@ type MoveReplicaRequest struct {
 
 func (x *MoveReplicaRequest) Reset() {
 	*x = MoveReplicaRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2059,7 +2246,7 @@ func (x *MoveReplicaRequest) String() string {
 func (*MoveReplicaRequest) ProtoMessage() {}
 
 func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[20]
+	mi := &file_weft_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2072,7 +2259,7 @@ func (x *MoveReplicaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaRequest.ProtoReflect.Descriptor instead.
 func (*MoveReplicaRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *MoveReplicaRequest) GetShard() uint32 {
@@ -2104,7 +2291,7 @@ type MoveReplicaResponse struct {
 
 func (x *MoveReplicaResponse) Reset() {
 	*x = MoveReplicaResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2116,7 +2303,7 @@ func (x *MoveReplicaResponse) String() string {
 func (*MoveReplicaResponse) ProtoMessage() {}
 
 func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[21]
+	mi := &file_weft_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2129,7 +2316,7 @@ func (x *MoveReplicaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplicaResponse.ProtoReflect.Descriptor instead.
 func (*MoveReplicaResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 // A capacity limit that was reached.
@@ -2147,7 +2334,7 @@ type ReachedLimit struct {
 
 func (x *ReachedLimit) Reset() {
 	*x = ReachedLimit{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2159,7 +2346,7 @@ func (x *ReachedLimit) String() string {
 func (*ReachedLimit) ProtoMessage() {}
 
 func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[22]
+	mi := &file_weft_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2172,7 +2359,7 @@ func (x *ReachedLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReachedLimit.ProtoReflect.Descriptor instead.
 func (*ReachedLimit) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ReachedLimit) GetLimit() string {
@@ -2204,7 +2391,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2216,7 +2403,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[23]
+	mi := &file_weft_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2229,7 +2416,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 type ListShardsResponse struct {
@@ -2241,7 +2428,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2253,7 +2440,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[24]
+	mi := &file_weft_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2266,7 +2453,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ListShardsResponse) GetShards() []*Shard {
@@ -2298,7 +2485,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[25]
+	mi := &file_weft_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2310,7 +2497,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[25]
+	mi := &file_weft_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2323,7 +2510,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Shard) GetShard() uint32 {
@@ -2400,7 +2587,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[26]
+	mi := &file_weft_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2412,7 +2599,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[26]
+	mi := &file_weft_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2425,7 +2612,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -2451,7 +2638,7 @@ type TransferShardResponse struct {
 
 func (x *TransferShardResponse) Reset() {
 	*x = TransferShardResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[27]
+	mi := &file_weft_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2463,7 +2650,7 @@ func (x *TransferShardResponse) String() string {
 func (*TransferShardResponse) ProtoMessage() {}
 
 func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[27]
+	mi := &file_weft_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2476,7 +2663,7 @@ func (x *TransferShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardResponse.ProtoReflect.Descriptor instead.
 func (*TransferShardResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TransferShardResponse) GetEpoch() uint64 {
@@ -2500,7 +2687,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[28]
+	mi := &file_weft_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2512,7 +2699,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[28]
+	mi := &file_weft_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2525,7 +2712,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -2559,7 +2746,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[29]
+	mi := &file_weft_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2571,7 +2758,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[29]
+	mi := &file_weft_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2584,7 +2771,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DrainNodeResponse) GetWarnings() []string {
@@ -2602,7 +2789,7 @@ type RebalanceRequest struct {
 
 func (x *RebalanceRequest) Reset() {
 	*x = RebalanceRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[30]
+	mi := &file_weft_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2614,7 +2801,7 @@ func (x *RebalanceRequest) String() string {
 func (*RebalanceRequest) ProtoMessage() {}
 
 func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[30]
+	mi := &file_weft_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2627,7 +2814,7 @@ func (x *RebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceRequest.ProtoReflect.Descriptor instead.
 func (*RebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 type RebalanceResponse struct {
@@ -2640,7 +2827,7 @@ type RebalanceResponse struct {
 
 func (x *RebalanceResponse) Reset() {
 	*x = RebalanceResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[31]
+	mi := &file_weft_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2652,7 +2839,7 @@ func (x *RebalanceResponse) String() string {
 func (*RebalanceResponse) ProtoMessage() {}
 
 func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[31]
+	mi := &file_weft_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2665,7 +2852,7 @@ func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceResponse.ProtoReflect.Descriptor instead.
 func (*RebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RebalanceResponse) GetLeadersMoved() uint32 {
@@ -2683,7 +2870,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[32]
+	mi := &file_weft_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +2882,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[32]
+	mi := &file_weft_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +2895,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 type FinalizeUpgradeResponse struct {
@@ -2721,7 +2908,7 @@ type FinalizeUpgradeResponse struct {
 
 func (x *FinalizeUpgradeResponse) Reset() {
 	*x = FinalizeUpgradeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[33]
+	mi := &file_weft_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2733,7 +2920,7 @@ func (x *FinalizeUpgradeResponse) String() string {
 func (*FinalizeUpgradeResponse) ProtoMessage() {}
 
 func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[33]
+	mi := &file_weft_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2746,7 +2933,7 @@ func (x *FinalizeUpgradeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeResponse.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *FinalizeUpgradeResponse) GetFeatureLevel() uint32 {
@@ -2766,7 +2953,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[34]
+	mi := &file_weft_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2778,7 +2965,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[34]
+	mi := &file_weft_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2791,7 +2978,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -2809,7 +2996,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[35]
+	mi := &file_weft_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2821,7 +3008,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[35]
+	mi := &file_weft_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2834,21 +3021,22 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 type WatchMembersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Interval between heartbeats, in milliseconds: 100 to 60,000. The node sends one whenever it has sent nothing for
 	// this long. 0, the default, disables them.
-	HeartbeatMs   uint32 `protobuf:"varint,1,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
+	HeartbeatMs   uint32     `protobuf:"varint,1,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
+	OnRedirect    OnRedirect `protobuf:"varint,2,opt,name=on_redirect,json=onRedirect,proto3,enum=weft.v1.OnRedirect" json:"on_redirect,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *WatchMembersRequest) Reset() {
 	*x = WatchMembersRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[36]
+	mi := &file_weft_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2860,7 +3048,7 @@ func (x *WatchMembersRequest) String() string {
 func (*WatchMembersRequest) ProtoMessage() {}
 
 func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[36]
+	mi := &file_weft_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2873,7 +3061,7 @@ func (x *WatchMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersRequest.ProtoReflect.Descriptor instead.
 func (*WatchMembersRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *WatchMembersRequest) GetHeartbeatMs() uint32 {
@@ -2881,6 +3069,13 @@ func (x *WatchMembersRequest) GetHeartbeatMs() uint32 {
 		return x.HeartbeatMs
 	}
 	return 0
+}
+
+func (x *WatchMembersRequest) GetOnRedirect() OnRedirect {
+	if x != nil {
+		return x.OnRedirect
+	}
+	return OnRedirect_ON_REDIRECT_UNSPECIFIED
 }
 
 type WatchMembersResponse struct {
@@ -2897,7 +3092,7 @@ type WatchMembersResponse struct {
 
 func (x *WatchMembersResponse) Reset() {
 	*x = WatchMembersResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[37]
+	mi := &file_weft_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2909,7 +3104,7 @@ func (x *WatchMembersResponse) String() string {
 func (*WatchMembersResponse) ProtoMessage() {}
 
 func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[37]
+	mi := &file_weft_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2922,7 +3117,7 @@ func (x *WatchMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMembersResponse.ProtoReflect.Descriptor instead.
 func (*WatchMembersResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *WatchMembersResponse) GetMembers() []*Member {
@@ -2962,7 +3157,7 @@ type ListDecisionsRequest struct {
 
 func (x *ListDecisionsRequest) Reset() {
 	*x = ListDecisionsRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[38]
+	mi := &file_weft_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2974,7 +3169,7 @@ func (x *ListDecisionsRequest) String() string {
 func (*ListDecisionsRequest) ProtoMessage() {}
 
 func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[38]
+	mi := &file_weft_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2987,7 +3182,7 @@ func (x *ListDecisionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsRequest.ProtoReflect.Descriptor instead.
 func (*ListDecisionsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListDecisionsRequest) GetAbout() string {
@@ -3025,7 +3220,7 @@ type ListDecisionsResponse struct {
 
 func (x *ListDecisionsResponse) Reset() {
 	*x = ListDecisionsResponse{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[39]
+	mi := &file_weft_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3037,7 +3232,7 @@ func (x *ListDecisionsResponse) String() string {
 func (*ListDecisionsResponse) ProtoMessage() {}
 
 func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[39]
+	mi := &file_weft_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3050,7 +3245,7 @@ func (x *ListDecisionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDecisionsResponse.ProtoReflect.Descriptor instead.
 func (*ListDecisionsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListDecisionsResponse) GetNow() []string {
@@ -3099,7 +3294,7 @@ type Decision struct {
 
 func (x *Decision) Reset() {
 	*x = Decision{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[40]
+	mi := &file_weft_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3111,7 +3306,7 @@ func (x *Decision) String() string {
 func (*Decision) ProtoMessage() {}
 
 func (x *Decision) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[40]
+	mi := &file_weft_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3124,7 +3319,7 @@ func (x *Decision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Decision.ProtoReflect.Descriptor instead.
 func (*Decision) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Decision) GetAtMs() int64 {
@@ -3198,7 +3393,7 @@ type GetVersionRequest struct {
 
 func (x *GetVersionRequest) Reset() {
 	*x = GetVersionRequest{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[41]
+	mi := &file_weft_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3210,7 +3405,7 @@ func (x *GetVersionRequest) String() string {
 func (*GetVersionRequest) ProtoMessage() {}
 
 func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[41]
+	mi := &file_weft_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3223,7 +3418,7 @@ func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 type Version struct {
@@ -3238,7 +3433,7 @@ type Version struct {
 
 func (x *Version) Reset() {
 	*x = Version{}
-	mi := &file_weft_v1_cluster_proto_msgTypes[42]
+	mi := &file_weft_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3250,7 +3445,7 @@ func (x *Version) String() string {
 func (*Version) ProtoMessage() {}
 
 func (x *Version) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_cluster_proto_msgTypes[42]
+	mi := &file_weft_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3263,7 +3458,7 @@ func (x *Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Version.ProtoReflect.Descriptor instead.
 func (*Version) Descriptor() ([]byte, []int) {
-	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_weft_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Version) GetVersion() string {
@@ -3323,7 +3518,7 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x12ListMembersRequest\"@\n" +
 	"\x13ListMembersResponse\x12)\n" +
 	"\amembers\x18\x01 \x03(\v2\x0f.weft.v1.MemberR\amembers\"\x12\n" +
-	"\x10GetStatusRequest\"\xcd\b\n" +
+	"\x10GetStatusRequest\"\x84\t\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x12\x12\n" +
@@ -3355,7 +3550,18 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"auditTopic\x120\n" +
 	"\amirrors\x18\xd4\x02 \x03(\v2\x15.weft.v1.MirrorStatusR\amirrors\x122\n" +
 	"\n" +
-	"write_mode\x18\xd5\x02 \x01(\x0e2\x12.weft.v1.WriteModeR\twriteMode\"*\n" +
+	"write_mode\x18\xd5\x02 \x01(\x0e2\x12.weft.v1.WriteModeR\twriteMode\x125\n" +
+	"\bredirect\x18\xd6\x02 \x01(\v2\x18.weft.v1.ClusterRedirectR\bredirect\"\xba\x01\n" +
+	"\x0fClusterRedirect\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x12)\n" +
+	"\x10client_addresses\x18\x02 \x03(\tR\x0fclientAddresses\x12>\n" +
+	"\rkafka_brokers\x18\x03 \x03(\v2\x19.weft.v1.RedirectedBrokerR\fkafkaBrokers\x12\x1d\n" +
+	"\n" +
+	"is_planned\x18\x04 \x01(\bR\tisPlanned\"<\n" +
+	"\x10RedirectedBroker\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\"*\n" +
 	"\x14CheckNodeStopRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\"h\n" +
 	"\x15CheckNodeStopResponse\x12\x12\n" +
@@ -3489,9 +3695,11 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\rfeature_level\x18\x01 \x01(\rR\ffeatureLevel\"'\n" +
 	"\x11RemoveNodeRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\"\x14\n" +
-	"\x12RemoveNodeResponse\"8\n" +
+	"\x12RemoveNodeResponse\"n\n" +
 	"\x13WatchMembersRequest\x12!\n" +
-	"\fheartbeat_ms\x18\x01 \x01(\rR\vheartbeatMs\"\x82\x01\n" +
+	"\fheartbeat_ms\x18\x01 \x01(\rR\vheartbeatMs\x124\n" +
+	"\von_redirect\x18\x02 \x01(\x0e2\x13.weft.v1.OnRedirectR\n" +
+	"onRedirect\"\x82\x01\n" +
 	"\x14WatchMembersResponse\x12)\n" +
 	"\amembers\x18\x01 \x03(\v2\x0f.weft.v1.MemberR\amembers\x12\x1c\n" +
 	"\theartbeat\x18\x02 \x01(\bR\theartbeat\x12!\n" +
@@ -3554,7 +3762,12 @@ const file_weft_v1_cluster_proto_rawDesc = "" +
 	"\x18MIRROR_PROMOTION_PLANNED\x10\x01\x12\x1d\n" +
 	"\x19MIRROR_PROMOTION_LAST_CUT\x10\x02\x12\x1f\n" +
 	"\x1bMIRROR_PROMOTION_ALL_EVENTS\x10\x03\x12 \n" +
-	"\x1cMIRROR_PROMOTION_PARTIAL_CUT\x10\x042\xa0\t\n" +
+	"\x1cMIRROR_PROMOTION_PARTIAL_CUT\x10\x04*W\n" +
+	"\n" +
+	"OnRedirect\x12\x1b\n" +
+	"\x17ON_REDIRECT_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12ON_REDIRECT_FOLLOW\x10\x01\x12\x14\n" +
+	"\x10ON_REDIRECT_STAY\x10\x022\xa0\t\n" +
 	"\aCluster\x12H\n" +
 	"\vListMembers\x12\x1b.weft.v1.ListMembersRequest\x1a\x1c.weft.v1.ListMembersResponse\x12>\n" +
 	"\tGetStatus\x12\x19.weft.v1.GetStatusRequest\x1a\x16.weft.v1.ClusterStatus\x12N\n" +
@@ -3591,8 +3804,8 @@ func file_weft_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_weft_v1_cluster_proto_rawDescData
 }
 
-var file_weft_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_weft_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_weft_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_weft_v1_cluster_proto_goTypes = []any{
 	(MemberState)(0),                // 0: weft.v1.MemberState
 	(WriteMode)(0),                  // 1: weft.v1.WriteMode
@@ -3600,111 +3813,117 @@ var file_weft_v1_cluster_proto_goTypes = []any{
 	(MirrorFence)(0),                // 3: weft.v1.MirrorFence
 	(MirrorPhase)(0),                // 4: weft.v1.MirrorPhase
 	(MirrorPromotion)(0),            // 5: weft.v1.MirrorPromotion
-	(*Member)(nil),                  // 6: weft.v1.Member
-	(*ListMembersRequest)(nil),      // 7: weft.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),     // 8: weft.v1.ListMembersResponse
-	(*GetStatusRequest)(nil),        // 9: weft.v1.GetStatusRequest
-	(*ClusterStatus)(nil),           // 10: weft.v1.ClusterStatus
-	(*CheckNodeStopRequest)(nil),    // 11: weft.v1.CheckNodeStopRequest
-	(*CheckNodeStopResponse)(nil),   // 12: weft.v1.CheckNodeStopResponse
-	(*StartScrubRequest)(nil),       // 13: weft.v1.StartScrubRequest
-	(*StartScrubResponse)(nil),      // 14: weft.v1.StartScrubResponse
-	(*ListScrubsRequest)(nil),       // 15: weft.v1.ListScrubsRequest
-	(*ListScrubsResponse)(nil),      // 16: weft.v1.ListScrubsResponse
-	(*NodeScrub)(nil),               // 17: weft.v1.NodeScrub
-	(*ScrubPass)(nil),               // 18: weft.v1.ScrubPass
-	(*MirrorStatus)(nil),            // 19: weft.v1.MirrorStatus
-	(*MirrorRound)(nil),             // 20: weft.v1.MirrorRound
-	(*MirrorTopicStatus)(nil),       // 21: weft.v1.MirrorTopicStatus
-	(*MirrorGap)(nil),               // 22: weft.v1.MirrorGap
-	(*MirrorCheckpoint)(nil),        // 23: weft.v1.MirrorCheckpoint
-	(*PlacementSettings)(nil),       // 24: weft.v1.PlacementSettings
-	(*MoveProgress)(nil),            // 25: weft.v1.MoveProgress
-	(*MoveReplicaRequest)(nil),      // 26: weft.v1.MoveReplicaRequest
-	(*MoveReplicaResponse)(nil),     // 27: weft.v1.MoveReplicaResponse
-	(*ReachedLimit)(nil),            // 28: weft.v1.ReachedLimit
-	(*ListShardsRequest)(nil),       // 29: weft.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),      // 30: weft.v1.ListShardsResponse
-	(*Shard)(nil),                   // 31: weft.v1.Shard
-	(*TransferShardRequest)(nil),    // 32: weft.v1.TransferShardRequest
-	(*TransferShardResponse)(nil),   // 33: weft.v1.TransferShardResponse
-	(*DrainNodeRequest)(nil),        // 34: weft.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),       // 35: weft.v1.DrainNodeResponse
-	(*RebalanceRequest)(nil),        // 36: weft.v1.RebalanceRequest
-	(*RebalanceResponse)(nil),       // 37: weft.v1.RebalanceResponse
-	(*FinalizeUpgradeRequest)(nil),  // 38: weft.v1.FinalizeUpgradeRequest
-	(*FinalizeUpgradeResponse)(nil), // 39: weft.v1.FinalizeUpgradeResponse
-	(*RemoveNodeRequest)(nil),       // 40: weft.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),      // 41: weft.v1.RemoveNodeResponse
-	(*WatchMembersRequest)(nil),     // 42: weft.v1.WatchMembersRequest
-	(*WatchMembersResponse)(nil),    // 43: weft.v1.WatchMembersResponse
-	(*ListDecisionsRequest)(nil),    // 44: weft.v1.ListDecisionsRequest
-	(*ListDecisionsResponse)(nil),   // 45: weft.v1.ListDecisionsResponse
-	(*Decision)(nil),                // 46: weft.v1.Decision
-	(*GetVersionRequest)(nil),       // 47: weft.v1.GetVersionRequest
-	(*Version)(nil),                 // 48: weft.v1.Version
+	(OnRedirect)(0),                 // 6: weft.v1.OnRedirect
+	(*Member)(nil),                  // 7: weft.v1.Member
+	(*ListMembersRequest)(nil),      // 8: weft.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),     // 9: weft.v1.ListMembersResponse
+	(*GetStatusRequest)(nil),        // 10: weft.v1.GetStatusRequest
+	(*ClusterStatus)(nil),           // 11: weft.v1.ClusterStatus
+	(*ClusterRedirect)(nil),         // 12: weft.v1.ClusterRedirect
+	(*RedirectedBroker)(nil),        // 13: weft.v1.RedirectedBroker
+	(*CheckNodeStopRequest)(nil),    // 14: weft.v1.CheckNodeStopRequest
+	(*CheckNodeStopResponse)(nil),   // 15: weft.v1.CheckNodeStopResponse
+	(*StartScrubRequest)(nil),       // 16: weft.v1.StartScrubRequest
+	(*StartScrubResponse)(nil),      // 17: weft.v1.StartScrubResponse
+	(*ListScrubsRequest)(nil),       // 18: weft.v1.ListScrubsRequest
+	(*ListScrubsResponse)(nil),      // 19: weft.v1.ListScrubsResponse
+	(*NodeScrub)(nil),               // 20: weft.v1.NodeScrub
+	(*ScrubPass)(nil),               // 21: weft.v1.ScrubPass
+	(*MirrorStatus)(nil),            // 22: weft.v1.MirrorStatus
+	(*MirrorRound)(nil),             // 23: weft.v1.MirrorRound
+	(*MirrorTopicStatus)(nil),       // 24: weft.v1.MirrorTopicStatus
+	(*MirrorGap)(nil),               // 25: weft.v1.MirrorGap
+	(*MirrorCheckpoint)(nil),        // 26: weft.v1.MirrorCheckpoint
+	(*PlacementSettings)(nil),       // 27: weft.v1.PlacementSettings
+	(*MoveProgress)(nil),            // 28: weft.v1.MoveProgress
+	(*MoveReplicaRequest)(nil),      // 29: weft.v1.MoveReplicaRequest
+	(*MoveReplicaResponse)(nil),     // 30: weft.v1.MoveReplicaResponse
+	(*ReachedLimit)(nil),            // 31: weft.v1.ReachedLimit
+	(*ListShardsRequest)(nil),       // 32: weft.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),      // 33: weft.v1.ListShardsResponse
+	(*Shard)(nil),                   // 34: weft.v1.Shard
+	(*TransferShardRequest)(nil),    // 35: weft.v1.TransferShardRequest
+	(*TransferShardResponse)(nil),   // 36: weft.v1.TransferShardResponse
+	(*DrainNodeRequest)(nil),        // 37: weft.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),       // 38: weft.v1.DrainNodeResponse
+	(*RebalanceRequest)(nil),        // 39: weft.v1.RebalanceRequest
+	(*RebalanceResponse)(nil),       // 40: weft.v1.RebalanceResponse
+	(*FinalizeUpgradeRequest)(nil),  // 41: weft.v1.FinalizeUpgradeRequest
+	(*FinalizeUpgradeResponse)(nil), // 42: weft.v1.FinalizeUpgradeResponse
+	(*RemoveNodeRequest)(nil),       // 43: weft.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),      // 44: weft.v1.RemoveNodeResponse
+	(*WatchMembersRequest)(nil),     // 45: weft.v1.WatchMembersRequest
+	(*WatchMembersResponse)(nil),    // 46: weft.v1.WatchMembersResponse
+	(*ListDecisionsRequest)(nil),    // 47: weft.v1.ListDecisionsRequest
+	(*ListDecisionsResponse)(nil),   // 48: weft.v1.ListDecisionsResponse
+	(*Decision)(nil),                // 49: weft.v1.Decision
+	(*GetVersionRequest)(nil),       // 50: weft.v1.GetVersionRequest
+	(*Version)(nil),                 // 51: weft.v1.Version
 }
 var file_weft_v1_cluster_proto_depIdxs = []int32{
 	0,  // 0: weft.v1.Member.state:type_name -> weft.v1.MemberState
-	6,  // 1: weft.v1.ListMembersResponse.members:type_name -> weft.v1.Member
-	28, // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
-	25, // 3: weft.v1.ClusterStatus.moves:type_name -> weft.v1.MoveProgress
-	24, // 4: weft.v1.ClusterStatus.placement:type_name -> weft.v1.PlacementSettings
-	19, // 5: weft.v1.ClusterStatus.mirrors:type_name -> weft.v1.MirrorStatus
+	7,  // 1: weft.v1.ListMembersResponse.members:type_name -> weft.v1.Member
+	31, // 2: weft.v1.ClusterStatus.limits_reached:type_name -> weft.v1.ReachedLimit
+	28, // 3: weft.v1.ClusterStatus.moves:type_name -> weft.v1.MoveProgress
+	27, // 4: weft.v1.ClusterStatus.placement:type_name -> weft.v1.PlacementSettings
+	22, // 5: weft.v1.ClusterStatus.mirrors:type_name -> weft.v1.MirrorStatus
 	1,  // 6: weft.v1.ClusterStatus.write_mode:type_name -> weft.v1.WriteMode
-	17, // 7: weft.v1.StartScrubResponse.nodes:type_name -> weft.v1.NodeScrub
-	17, // 8: weft.v1.ListScrubsResponse.nodes:type_name -> weft.v1.NodeScrub
-	18, // 9: weft.v1.NodeScrub.requested:type_name -> weft.v1.ScrubPass
-	18, // 10: weft.v1.NodeScrub.periodic:type_name -> weft.v1.ScrubPass
-	4,  // 11: weft.v1.MirrorStatus.phase:type_name -> weft.v1.MirrorPhase
-	23, // 12: weft.v1.MirrorStatus.checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	5,  // 13: weft.v1.MirrorStatus.promotion:type_name -> weft.v1.MirrorPromotion
-	20, // 14: weft.v1.MirrorStatus.round:type_name -> weft.v1.MirrorRound
-	22, // 15: weft.v1.MirrorStatus.gaps:type_name -> weft.v1.MirrorGap
-	3,  // 16: weft.v1.MirrorStatus.fence:type_name -> weft.v1.MirrorFence
-	23, // 17: weft.v1.MirrorRound.partial_checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	21, // 18: weft.v1.MirrorRound.topics:type_name -> weft.v1.MirrorTopicStatus
-	2,  // 19: weft.v1.MirrorTopicStatus.state:type_name -> weft.v1.MirrorTopicState
-	31, // 20: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
-	6,  // 21: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
-	46, // 22: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
-	7,  // 23: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
-	9,  // 24: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
-	11, // 25: weft.v1.Cluster.CheckNodeStop:input_type -> weft.v1.CheckNodeStopRequest
-	29, // 26: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
-	32, // 27: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
-	26, // 28: weft.v1.Cluster.MoveReplica:input_type -> weft.v1.MoveReplicaRequest
-	24, // 29: weft.v1.Cluster.ConfigurePlacement:input_type -> weft.v1.PlacementSettings
-	34, // 30: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
-	40, // 31: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
-	36, // 32: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
-	13, // 33: weft.v1.Cluster.StartScrub:input_type -> weft.v1.StartScrubRequest
-	15, // 34: weft.v1.Cluster.ListScrubs:input_type -> weft.v1.ListScrubsRequest
-	38, // 35: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
-	42, // 36: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
-	44, // 37: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
-	47, // 38: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
-	8,  // 39: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
-	10, // 40: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
-	12, // 41: weft.v1.Cluster.CheckNodeStop:output_type -> weft.v1.CheckNodeStopResponse
-	30, // 42: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
-	33, // 43: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
-	27, // 44: weft.v1.Cluster.MoveReplica:output_type -> weft.v1.MoveReplicaResponse
-	24, // 45: weft.v1.Cluster.ConfigurePlacement:output_type -> weft.v1.PlacementSettings
-	35, // 46: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
-	41, // 47: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
-	37, // 48: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
-	14, // 49: weft.v1.Cluster.StartScrub:output_type -> weft.v1.StartScrubResponse
-	16, // 50: weft.v1.Cluster.ListScrubs:output_type -> weft.v1.ListScrubsResponse
-	39, // 51: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
-	43, // 52: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
-	45, // 53: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
-	48, // 54: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
-	39, // [39:55] is the sub-list for method output_type
-	23, // [23:39] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	12, // 7: weft.v1.ClusterStatus.redirect:type_name -> weft.v1.ClusterRedirect
+	13, // 8: weft.v1.ClusterRedirect.kafka_brokers:type_name -> weft.v1.RedirectedBroker
+	20, // 9: weft.v1.StartScrubResponse.nodes:type_name -> weft.v1.NodeScrub
+	20, // 10: weft.v1.ListScrubsResponse.nodes:type_name -> weft.v1.NodeScrub
+	21, // 11: weft.v1.NodeScrub.requested:type_name -> weft.v1.ScrubPass
+	21, // 12: weft.v1.NodeScrub.periodic:type_name -> weft.v1.ScrubPass
+	4,  // 13: weft.v1.MirrorStatus.phase:type_name -> weft.v1.MirrorPhase
+	26, // 14: weft.v1.MirrorStatus.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	5,  // 15: weft.v1.MirrorStatus.promotion:type_name -> weft.v1.MirrorPromotion
+	23, // 16: weft.v1.MirrorStatus.round:type_name -> weft.v1.MirrorRound
+	25, // 17: weft.v1.MirrorStatus.gaps:type_name -> weft.v1.MirrorGap
+	3,  // 18: weft.v1.MirrorStatus.fence:type_name -> weft.v1.MirrorFence
+	26, // 19: weft.v1.MirrorRound.partial_checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	24, // 20: weft.v1.MirrorRound.topics:type_name -> weft.v1.MirrorTopicStatus
+	2,  // 21: weft.v1.MirrorTopicStatus.state:type_name -> weft.v1.MirrorTopicState
+	34, // 22: weft.v1.ListShardsResponse.shards:type_name -> weft.v1.Shard
+	6,  // 23: weft.v1.WatchMembersRequest.on_redirect:type_name -> weft.v1.OnRedirect
+	7,  // 24: weft.v1.WatchMembersResponse.members:type_name -> weft.v1.Member
+	49, // 25: weft.v1.ListDecisionsResponse.decisions:type_name -> weft.v1.Decision
+	8,  // 26: weft.v1.Cluster.ListMembers:input_type -> weft.v1.ListMembersRequest
+	10, // 27: weft.v1.Cluster.GetStatus:input_type -> weft.v1.GetStatusRequest
+	14, // 28: weft.v1.Cluster.CheckNodeStop:input_type -> weft.v1.CheckNodeStopRequest
+	32, // 29: weft.v1.Cluster.ListShards:input_type -> weft.v1.ListShardsRequest
+	35, // 30: weft.v1.Cluster.TransferShard:input_type -> weft.v1.TransferShardRequest
+	29, // 31: weft.v1.Cluster.MoveReplica:input_type -> weft.v1.MoveReplicaRequest
+	27, // 32: weft.v1.Cluster.ConfigurePlacement:input_type -> weft.v1.PlacementSettings
+	37, // 33: weft.v1.Cluster.DrainNode:input_type -> weft.v1.DrainNodeRequest
+	43, // 34: weft.v1.Cluster.RemoveNode:input_type -> weft.v1.RemoveNodeRequest
+	39, // 35: weft.v1.Cluster.Rebalance:input_type -> weft.v1.RebalanceRequest
+	16, // 36: weft.v1.Cluster.StartScrub:input_type -> weft.v1.StartScrubRequest
+	18, // 37: weft.v1.Cluster.ListScrubs:input_type -> weft.v1.ListScrubsRequest
+	41, // 38: weft.v1.Cluster.FinalizeUpgrade:input_type -> weft.v1.FinalizeUpgradeRequest
+	45, // 39: weft.v1.Cluster.WatchMembers:input_type -> weft.v1.WatchMembersRequest
+	47, // 40: weft.v1.Cluster.ListDecisions:input_type -> weft.v1.ListDecisionsRequest
+	50, // 41: weft.v1.Cluster.GetVersion:input_type -> weft.v1.GetVersionRequest
+	9,  // 42: weft.v1.Cluster.ListMembers:output_type -> weft.v1.ListMembersResponse
+	11, // 43: weft.v1.Cluster.GetStatus:output_type -> weft.v1.ClusterStatus
+	15, // 44: weft.v1.Cluster.CheckNodeStop:output_type -> weft.v1.CheckNodeStopResponse
+	33, // 45: weft.v1.Cluster.ListShards:output_type -> weft.v1.ListShardsResponse
+	36, // 46: weft.v1.Cluster.TransferShard:output_type -> weft.v1.TransferShardResponse
+	30, // 47: weft.v1.Cluster.MoveReplica:output_type -> weft.v1.MoveReplicaResponse
+	27, // 48: weft.v1.Cluster.ConfigurePlacement:output_type -> weft.v1.PlacementSettings
+	38, // 49: weft.v1.Cluster.DrainNode:output_type -> weft.v1.DrainNodeResponse
+	44, // 50: weft.v1.Cluster.RemoveNode:output_type -> weft.v1.RemoveNodeResponse
+	40, // 51: weft.v1.Cluster.Rebalance:output_type -> weft.v1.RebalanceResponse
+	17, // 52: weft.v1.Cluster.StartScrub:output_type -> weft.v1.StartScrubResponse
+	19, // 53: weft.v1.Cluster.ListScrubs:output_type -> weft.v1.ListScrubsResponse
+	42, // 54: weft.v1.Cluster.FinalizeUpgrade:output_type -> weft.v1.FinalizeUpgradeResponse
+	46, // 55: weft.v1.Cluster.WatchMembers:output_type -> weft.v1.WatchMembersResponse
+	48, // 56: weft.v1.Cluster.ListDecisions:output_type -> weft.v1.ListDecisionsResponse
+	51, // 57: weft.v1.Cluster.GetVersion:output_type -> weft.v1.Version
+	42, // [42:58] is the sub-list for method output_type
+	26, // [26:42] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_cluster_proto_init() }
@@ -3712,14 +3931,14 @@ func file_weft_v1_cluster_proto_init() {
 	if File_weft_v1_cluster_proto != nil {
 		return
 	}
-	file_weft_v1_cluster_proto_msgTypes[18].OneofWrappers = []any{}
+	file_weft_v1_cluster_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_cluster_proto_rawDesc), len(file_weft_v1_cluster_proto_rawDesc)),
-			NumEnums:      6,
-			NumMessages:   43,
+			NumEnums:      7,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1716,7 +1716,10 @@ type Group struct {
 	// The effective settings, including defaults.
 	Settings *GroupSettings `protobuf:"bytes,7,opt,name=settings,proto3" json:"settings,omitempty"`
 	// The handler that the group's events are pushed to, as SERVICE/METHOD; empty if there is none.
-	Handler       string `protobuf:"bytes,70,opt,name=handler,proto3" json:"handler,omitempty"`
+	Handler string `protobuf:"bytes,70,opt,name=handler,proto3" json:"handler,omitempty"`
+	// After a mirror's promotion, the group's ID in the cluster where it was created; otherwise 0. `SubscribeOpened` has it as
+	// `id`, so that a consumer recognises its group after a switch. Requires feature level 6.
+	OriginalId    uint32 `protobuf:"varint,340,opt,name=original_id,json=originalId,proto3" json:"original_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1805,6 +1808,13 @@ func (x *Group) GetHandler() string {
 		return x.Handler
 	}
 	return ""
+}
+
+func (x *Group) GetOriginalId() uint32 {
+	if x != nil {
+		return x.OriginalId
+	}
+	return 0
 }
 
 // Delivery settings of a consumer group. In a request, absent fields are left unchanged.
@@ -6331,9 +6341,11 @@ type SubscribeOpen struct {
 	Claims *Claims `protobuf:"bytes,360,opt,name=claims,proto3" json:"claims,omitempty"`
 	// Groups only: a name under which the consumer is listed, such as its host name: up to 128 characters from
 	// `a-z A-Z 0-9 . _ -`, beginning with a letter or digit. It need not be unique. Older nodes ignore it.
-	ConsumerName  string `protobuf:"bytes,361,opt,name=consumer_name,json=consumerName,proto3" json:"consumer_name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ConsumerName string `protobuf:"bytes,361,opt,name=consumer_name,json=consumerName,proto3" json:"consumer_name,omitempty"`
+	// Keeps an observer's stream open while the cluster has a redirect. Otherwise it ends after a second, unless `until_end` is set.
+	IgnoresRedirect bool `protobuf:"varint,362,opt,name=ignores_redirect,json=ignoresRedirect,proto3" json:"ignores_redirect,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *SubscribeOpen) Reset() {
@@ -6539,6 +6551,13 @@ func (x *SubscribeOpen) GetConsumerName() string {
 		return x.ConsumerName
 	}
 	return ""
+}
+
+func (x *SubscribeOpen) GetIgnoresRedirect() bool {
+	if x != nil {
+		return x.IgnoresRedirect
+	}
+	return false
 }
 
 // Identifies a consumer across its streams, and lists the deliveries that it still has.
@@ -8075,7 +8094,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\tnewest_ms\x18\x03 \x01(\x03R\bnewestMs\"3\n" +
 	"\tOffsetGap\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
-	"\x03end\x18\x02 \x01(\x04R\x03end\"\xfe\x01\n" +
+	"\x03end\x18\x02 \x01(\x04R\x03end\"\xa0\x02\n" +
 	"\x05Group\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -8085,7 +8104,9 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\n" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x122\n" +
 	"\bsettings\x18\a \x01(\v2\x16.weft.v1.GroupSettingsR\bsettings\x12\x18\n" +
-	"\ahandler\x18F \x01(\tR\ahandler\"\xa9\a\n" +
+	"\ahandler\x18F \x01(\tR\ahandler\x12 \n" +
+	"\voriginal_id\x18\xd4\x02 \x01(\rR\n" +
+	"originalId\"\xa9\a\n" +
 	"\rGroupSettings\x12+\n" +
 	"\x0fack_deadline_ms\x18\x01 \x01(\rH\x00R\rackDeadlineMs\x88\x01\x01\x12*\n" +
 	"\x0emax_deliveries\x18\x02 \x01(\rH\x01R\rmaxDeliveries\x88\x01\x01\x12-\n" +
@@ -8457,7 +8478,7 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\vack_publish\x18\x06 \x01(\v2\x18.weft.v1.AckPublishFrameH\x00R\n" +
 	"ackPublish\x12\x18\n" +
 	"\x06window\x18\a \x01(\rH\x00R\x06windowB\a\n" +
-	"\x05frame\"\xbe\a\n" +
+	"\x05frame\"\xea\a\n" +
 	"\rSubscribeOpen\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x14\n" +
@@ -8484,7 +8505,8 @@ const file_weft_v1_events_proto_rawDesc = "" +
 	"\btopic_id\x18\x10 \x01(\rR\atopicId\x12+\n" +
 	"\x0eall_partitions\x18\xbe\x01 \x01(\bH\x02R\rallPartitions\x88\x01\x01\x12(\n" +
 	"\x06claims\x18\xe8\x02 \x01(\v2\x0f.weft.v1.ClaimsR\x06claims\x12$\n" +
-	"\rconsumer_name\x18\xe9\x02 \x01(\tR\fconsumerName\x1a:\n" +
+	"\rconsumer_name\x18\xe9\x02 \x01(\tR\fconsumerName\x12*\n" +
+	"\x10ignores_redirect\x18\xea\x02 \x01(\bR\x0fignoresRedirect\x1a:\n" +
 	"\fOffsetsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\f\n" +

@@ -574,9 +574,11 @@ type KafkaGroupSummary struct {
 	// Number of members.
 	Members uint32 `protobuf:"varint,5,opt,name=members,proto3" json:"members,omitempty"`
 	// The topics for which the group has committed offsets.
-	Topics        []string `protobuf:"bytes,6,rep,name=topics,proto3" json:"topics,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Topics []string `protobuf:"bytes,6,rep,name=topics,proto3" json:"topics,omitempty"`
+	// Whether the group's last commit was part of a transaction. Requires feature level 6.
+	CommitsInTransactions bool `protobuf:"varint,7,opt,name=commits_in_transactions,json=commitsInTransactions,proto3" json:"commits_in_transactions,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *KafkaGroupSummary) Reset() {
@@ -649,6 +651,13 @@ func (x *KafkaGroupSummary) GetTopics() []string {
 		return x.Topics
 	}
 	return nil
+}
+
+func (x *KafkaGroupSummary) GetCommitsInTransactions() bool {
+	if x != nil {
+		return x.CommitsInTransactions
+	}
+	return false
 }
 
 type DescribeKafkaGroupRequest struct {
@@ -1266,14 +1275,15 @@ const file_weft_v1_kafka_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12%\n" +
 	"\x0eall_namespaces\x18\x02 \x01(\bR\rallNamespaces\"M\n" +
 	"\x17ListKafkaGroupsResponse\x122\n" +
-	"\x06groups\x18\x01 \x03(\v2\x1a.weft.v1.KafkaGroupSummaryR\x06groups\"\xcc\x01\n" +
+	"\x06groups\x18\x01 \x03(\v2\x1a.weft.v1.KafkaGroupSummaryR\x06groups\"\x84\x02\n" +
 	"\x11KafkaGroupSummary\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12.\n" +
 	"\x05state\x18\x03 \x01(\x0e2\x18.weft.v1.KafkaGroupStateR\x05state\x12#\n" +
 	"\rprotocol_type\x18\x04 \x01(\tR\fprotocolType\x12\x18\n" +
 	"\amembers\x18\x05 \x01(\rR\amembers\x12\x16\n" +
-	"\x06topics\x18\x06 \x03(\tR\x06topics\"M\n" +
+	"\x06topics\x18\x06 \x03(\tR\x06topics\x126\n" +
+	"\x17commits_in_transactions\x18\a \x01(\bR\x15commitsInTransactions\"M\n" +
 	"\x19DescribeKafkaGroupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\"\x84\x01\n" +

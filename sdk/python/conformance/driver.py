@@ -72,7 +72,8 @@ class Driver:
             compression="gzip" if command.get("compression") else "none",
             on_state_change=lambda state, _: changes.append(state),
             **present(command, "zone"),
-            **present(command, "seeds_only", "token", "token_file", "namespace", "tls_ca", "tls_cert", "tls_key"),
+            **present(command, "seeds_only", "ignore_redirects"),
+            **present(command, "token", "token_file", "namespace", "tls_ca", "tls_cert", "tls_key"),
         )
         self.state_changes[name] = changes
 
@@ -286,7 +287,8 @@ class Driver:
         await server.start()
         try:
             address = command.get("address") or f"127.0.0.1:{port}"
-            async with self.client(command).register(command["service"], address, on_slots=on_slots):
+            lease = seconds(command, ttl="ttl_ms")
+            async with self.client(command).register(command["service"], address, on_slots=on_slots, **lease):
                 emit({"id": command["id"], "registered": True})
                 await stopping.wait()
         finally:

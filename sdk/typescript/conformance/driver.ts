@@ -33,6 +33,7 @@ async function connectClient(command: Command): Promise<void> {
     const changes: ConnectionState[] = [];
     const client = await connect({
         ...{ servers, seedsOnly, zone, token, tokenFile, namespace },
+        ignoreRedirects: command.ignore_redirects,
         tls: ca ? { ca, cert, key } : undefined,
         compression: command.compression ? "gzip" : "none",
         onStateChange: (state) => changes.push(state),
@@ -92,7 +93,8 @@ async function consume(client: Client, command: Command, signal: AbortSignal): P
     });
 }
 
-async function serve(client: Client, { id, service, address }: Command, signal: AbortSignal): Promise<void> {
+async function serve(client: Client, command: Command, signal: AbortSignal): Promise<void> {
+    const { id, service, address } = command;
     const server = new grpc.Server();
     const echo: grpc.handleUnaryCall<Buffer, Buffer> = (call, respond) => respond(null, call.request);
     server.register(`/${service}/Echo`, echo, identity, identity, "unary");
@@ -101,6 +103,7 @@ async function serve(client: Client, { id, service, address }: Command, signal: 
     const registration = await client.register({
         service,
         address: address ?? `127.0.0.1:${port}`,
+        ttlMs: command.ttl_ms,
         onSlotsGained: (slots) => print({ id, slots: { gained: numbers(slots), lost: [] } }),
         onSlotsLost: (slots) => print({ id, slots: { gained: [], lost: numbers(slots) } }),
     });

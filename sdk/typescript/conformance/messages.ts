@@ -28,6 +28,7 @@ export interface Command {
     client: string;
     servers?: string[];
     seeds_only?: boolean;
+    ignore_redirects?: boolean;
     zone?: string;
     token?: string;
     token_file?: string;

@@ -40,7 +40,7 @@ const KNOWN = {
     publish: { ...publish, ...ack },
     connect: {
         ...{ servers: 1, seedsOnly: 1, zone: 1, namespace: 1, token: 1, tokenFile: 1, tls: 1, timeoutMs: 1 },
-        ...{ logger: 1, openTelemetry: 1, onStateChange: 1, compression: 1 },
+        ...{ logger: 1, openTelemetry: 1, onStateChange: 1, compression: 1, ignoreRedirects: 1 },
     } satisfies Names<ConnectOptions>,
     tls: { ca: 1, cert: 1, key: 1 } satisfies Names<TlsOptions>,
     producer: {

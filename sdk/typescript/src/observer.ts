@@ -166,11 +166,11 @@ export class Observer implements AsyncIterable<StoredEvent> {
     private openStream(node: NodeChannel, onOpened: () => void): NodeCall {
         const { untilEnd, filter, name } = this.options;
         const { topic, topicId } = this;
-        const { namespace } = this.connection.settings;
+        const { namespace, ignoreRedirects: ignoresRedirect } = this.connection.settings;
         const resumed = { start: pb.StartAt.OFFSET, offsets: Object.fromEntries(this.nextOffsets) };
         const start = this.nextOffsets.size > 0 ? resumed : this.start;
         const isWholeTopic = !untilEnd && !this.start.offsets && this.start.partition === undefined;
-        const state = { topicId, watch: this.watch, allPartitions: start.offsets && isWholeTopic };
+        const state = { topicId, watch: this.watch, allPartitions: start.offsets && isWholeTopic, ignoresRedirect };
         const heartbeatMs = STREAM_HEARTBEAT_MS;
         const value = { topic, namespace, untilEnd, filter, name, plain: true, heartbeatMs, ...start, ...state };
         const open = encode(pb.SubscribeRequestSchema, { frame: { case: "open", value } });

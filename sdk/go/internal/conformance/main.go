@@ -141,6 +141,9 @@ func (d *driver) execute(ctx context.Context, cmd *command) (object, error) {
 func (d *driver) connect(ctx context.Context, cmd *command) error {
 	options := []weft.Option{weft.WithServers(cmd.Servers...), weft.WithNamespace(cmd.Namespace)}
 	options = append(options, weft.WithZone(cmd.Zone))
+	if cmd.IgnoreRedirects {
+		options = append(options, weft.WithIgnoreRedirects())
+	}
 	if cmd.SeedsOnly {
 		options = append(options, weft.WithSeedsOnly())
 	}

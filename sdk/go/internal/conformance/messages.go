@@ -17,17 +17,18 @@ type command struct {
 	Client string
 	Target int64
 
-	Servers     []string
-	Zone        string
-	SeedsOnly   bool `json:"seeds_only"`
-	Token       string
-	TokenFile   string `json:"token_file"`
-	Namespace   string
-	TLSCA       string `json:"tls_ca"`
-	TLSCert     string `json:"tls_cert"`
-	TLSKey      string `json:"tls_key"`
-	Compression bool
-	TimeoutMs   int64 `json:"timeout_ms"`
+	Servers         []string
+	Zone            string
+	SeedsOnly       bool `json:"seeds_only"`
+	IgnoreRedirects bool `json:"ignore_redirects"`
+	Token           string
+	TokenFile       string `json:"token_file"`
+	Namespace       string
+	TLSCA           string `json:"tls_ca"`
+	TLSCert         string `json:"tls_cert"`
+	TLSKey          string `json:"tls_key"`
+	Compression     bool
+	TimeoutMs       int64 `json:"timeout_ms"`
 
 	Topic         string
 	Topics        []string

@@ -39,7 +39,8 @@ func (d *driver) serve(ctx context.Context, client *weft.Client, cmd *command) e
 	go server.Serve(listener)
 	defer server.Stop()
 
-	registration, err := client.Register(ctx, cmd.Service, cmp.Or(cmd.Address, listener.Addr().String()), weft.OnSlots(func(change weft.SlotChange) {
+	lease := weft.WithLease(millis(cmp.Or(cmd.TTLMs, 10_000)))
+	registration, err := client.Register(ctx, cmd.Service, cmp.Or(cmd.Address, listener.Addr().String()), lease, weft.OnSlots(func(change weft.SlotChange) {
 		d.report(cmd, "slots", object{"gained": slotNumbers(change.Gained), "lost": slotNumbers(change.Lost)})
 	}))
 	if err != nil {

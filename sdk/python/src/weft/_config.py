@@ -27,6 +27,8 @@ class ConnectOptions(TypedDict, total=False):
     """The namespace of all topics and services. Defaults to "default"."""
     seeds_only: bool
     """Uses only the given servers, for clients that cannot reach the addresses that nodes advertise."""
+    ignore_redirects: bool
+    """Stays with this cluster after a switch to its standby, as a tool that administers it must."""
     zone: str | None
     """Prefers the nodes in this zone, unless `seeds_only` is set. Defaults to WEFT_ZONE."""
     token: str | None
@@ -83,6 +85,7 @@ class Config:
             raise invalid("servers is empty: pass at least one host:port")
         self.seeds = list(dict.fromkeys(address for address, _ in parsed))
         self.seeds_only = options.get("seeds_only", False)
+        self.ignore_redirects = options.get("ignore_redirects", False)
         zone = options.get("zone")
         self.zone = os.environ.get("WEFT_ZONE", "") if zone is None else zone
         self.timeout = positive("timeout", options.get("timeout", 10.0))

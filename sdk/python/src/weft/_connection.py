@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from ._arguments import positive
 from ._config import Config, parse_address
 from ._connection_state import StateReporter
-from ._errors import ACCESS_ERRORS, ErrorCode, Retry, WeftError, closed, unreachable
+from ._errors import ACCESS_ERRORS, ErrorCode, RedirectError, Retry, WeftError, closed, unreachable
 from ._metrics import ClientMetrics
 from ._node import Node, Response, Stream
 from ._tasks import Signal, backoff, log, spawn, wait_for
@@ -77,6 +77,15 @@ class Connection:
                 raise WeftError(ErrorCode.UNREACHABLE, message, Retry.SAME)
             await self._changed.wait(remaining)
         return self.node
+
+    async def wait_for_replacement(self, node: Node | None, timeout: float | None) -> None:
+        """Waits until another connection than `node` is up, or until the timeout."""
+        deadline = None if timeout is None else time.monotonic() + timeout
+        while self.node is None or self.node is node:
+            remaining = None if deadline is None else deadline - time.monotonic()
+            if remaining is not None and remaining <= 0:
+                return
+            await self._changed.wait(remaining)
 
     async def acquire_for_subscriber(self, has_opened: bool) -> Node:
         """Like `acquire`, but a subscriber that has opened once outlasts every rejection that can be corrected."""
@@ -207,7 +216,9 @@ class Connection:
         node.on_close.append(lambda: self._open_nodes.remove(node))
         try:
             await node.connect(timeout)
-            request = cluster_pb2.WatchMembersRequest(heartbeat_ms=HEARTBEAT_MS)
+            stays = self.config.ignore_redirects
+            on_redirect = cluster_pb2.ON_REDIRECT_STAY if stays else cluster_pb2.ON_REDIRECT_FOLLOW
+            request = cluster_pb2.WatchMembersRequest(heartbeat_ms=HEARTBEAT_MS, on_redirect=on_redirect)
             stream = node.watch("Cluster/WatchMembers", request, cluster_pb2.WatchMembersResponse)
             first = await stream.read(timeout)
             if not first.heartbeat_ms:
@@ -215,6 +226,9 @@ class Connection:
                 raise WeftError(ErrorCode.FEATURE_LEVEL, message)
         except WeftError as error:
             node.close()
+            if isinstance(error, RedirectError):
+                members = [cluster_pb2.Member(client_address=address) for address in error.addresses]
+                self._learn(cluster_pb2.WatchMembersResponse(members=members))
             if node.has_rejected_tls:
                 remedy = "check tls_ca, tls_cert, tls_key and the host name"
                 message = f"TLS with {node.address} failed: {remedy} ({error.message})"

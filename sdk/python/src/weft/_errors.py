@@ -120,11 +120,21 @@ class WeftError(Exception):
         return cls(*from_status(call.code(), call.details(), dict(tuple(call.trailing_metadata() or ()))).args)
 
 
+class RedirectError(WeftError):
+    """A member stream was rejected because another cluster has taken over."""
+
+    addresses: list[str]
+
+
 def from_status(status: grpc.StatusCode, details: str | None, trailers: Mapping[str, str]) -> WeftError:
     message = details or status.name
     if "weft-code" not in trailers:
         code, retry = _PLAIN_STATUSES.get(status, (ErrorCode.UNREACHABLE, Retry.IF_IDEMPOTENT))
         return WeftError(code, message, retry)
+    if "weft-redirect" in trailers:
+        redirect = RedirectError(ErrorCode.NOT_READY, message, Retry.SAME)
+        redirect.addresses = trailers["weft-redirect"].split(",")
+        return redirect
 
     def number(name: str) -> int:
         text = trailers.get(name, "")

@@ -173,6 +173,7 @@ class Observer:
 
     async def _open(self) -> None:
         node = await self._connection.acquire_for_subscriber(has_opened=self._request.topic_id != 0)
+        self._request.ignores_redirect = node.config.ignore_redirects
         self._stream = node.duplex("Events/Subscribe", events_pb2.SubscribeResponse)
         opened = (await self._stream.open(events_pb2.SubscribeRequest(open=self._request))).opened
         self._connection.log_warnings(opened.warnings)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, TypedDict
 from ._arguments import check_options, check_timeout, in_range, to_list, to_millis
 from ._connection import Connection
 from ._errors import ErrorCode, WeftError
+from ._node import Node
 from ._ownership import SlotChange, difference
 from ._stream_monitor import STREAM_HEARTBEAT_MS
 from ._tasks import backoff, log, spawn, within
@@ -110,9 +111,9 @@ class Registration:
         await self.close()
 
     async def _start(self) -> None:
+        node = self._connection.node
         await self._register()
-        if self._request.ttl_ms:
-            self._renewing = spawn(self._renew_lease())
+        self._renewing = spawn(self._renew_lease(node))
         if self._on_slots:
             self._watching = spawn(self._watch_slots())
 
@@ -130,9 +131,11 @@ class Registration:
                 "%r at %s is not healthy yet: %s", self._request.service, self._request.address, response.reason
             )
 
-    async def _renew_lease(self) -> None:
+    async def _renew_lease(self, node: Node | None) -> None:
         while True:
-            await asyncio.sleep(self._request.ttl_ms / 1000 / RENEWALS_PER_LEASE)
+            # A new connection can lead to a standby that has taken over, and lacks the instance.
+            await self._connection.wait_for_replacement(node, self._request.ttl_ms / 1000 / RENEWALS_PER_LEASE or None)
+            node = self._connection.node
             try:
                 try:
                     request = services_pb2.RenewInstanceRequest(instance=self.instance)

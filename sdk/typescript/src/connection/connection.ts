@@ -195,7 +195,8 @@ export class Connection {
         let wasConnected = false;
         let ticksLeft = connectTicks;
 
-        const request = create(pb.WatchMembersRequestSchema, { heartbeatMs: HEARTBEAT_MS });
+        const onRedirect = this.settings.ignoreRedirects ? pb.OnRedirect.STAY : pb.OnRedirect.FOLLOW;
+        const request = create(pb.WatchMembersRequestSchema, { heartbeatMs: HEARTBEAT_MS, onRedirect });
         const encoded = toBinary(pb.WatchMembersRequestSchema, request);
         const call = node.start(pb.Cluster.method.watchMembers, encoded, (message) => {
             const response = fromBinary(pb.WatchMembersResponseSchema, message);
@@ -216,6 +217,8 @@ export class Connection {
 
         const error = (await call.ended) ?? connectionLost("the node closed the connection");
         clearInterval(watchdog);
+        const redirect = call.trailers?.get("weft-redirect")[0]?.toString().split(",");
+        if (redirect) this.learn(redirect.map((clientAddress) => create(pb.MemberSchema, { clientAddress })));
         this.disconnect(error);
         const mayFinishCalls = wasConnected && ticksLeft > 0 && (isStaleToken(error) || !isAccessError(error));
         void this.retire(node, error, mayFinishCalls);

@@ -42,6 +42,8 @@ export interface NodeCall {
     /** Resolves after the last message, with the error unless the status is OK. Never rejects. */
     readonly ended: Promise<WeftError | undefined>;
     readonly activity: CallActivity;
+    /** Set when the call has ended with a status. */
+    trailers?: Metadata;
     write(message: Uint8Array): void;
     halfClose(): void;
     pause(): void;
@@ -150,6 +152,7 @@ export class NodeChannel {
         });
         stream.on("error", ignore);
         stream.on("status", (status: StatusObject) => {
+            call.trailers = status.metadata;
             if (status.code !== GrpcStatus.OK) failure = classify(fromStatus(status));
         });
         stream.on("end", () => finish(failure));

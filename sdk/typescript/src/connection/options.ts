@@ -17,6 +17,8 @@ export interface ConnectOptions {
     servers?: string | readonly string[];
     /** Never connects to discovered members. Set it if their addresses are unreachable, as behind a load balancer. */
     seedsOnly?: boolean;
+    /** Stays with this cluster after a switch to its standby, as a tool that administers it must. */
+    ignoreRedirects?: boolean;
     /** Prefers the nodes in this zone, unless `seedsOnly` is set. Defaults to `WEFT_ZONE`. */
     zone?: string;
     /** Namespace of all topics and services. Defaults to `default`. */
@@ -50,6 +52,7 @@ export interface ConnectOptions {
 export interface ConnectionSettings {
     seeds: string[];
     seedsOnly: boolean;
+    ignoreRedirects: boolean;
     zone: string;
     namespace: string;
     tokens: TokenSource;
@@ -93,6 +96,7 @@ export function resolveOptions(options: ConnectOptions, env = process.env): Conn
     return {
         seeds: [...new Set(servers.map((server) => server.target))],
         seedsOnly: options.seedsOnly ?? false,
+        ignoreRedirects: options.ignoreRedirects ?? false,
         zone: options.zone ?? env.WEFT_ZONE ?? "",
         namespace,
         tokens: resolveTokens(options, env, warn),

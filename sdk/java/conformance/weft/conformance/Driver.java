@@ -231,6 +231,7 @@ public final class Driver {
         WeftClient.builder()
             .servers(command.texts("servers"))
             .seedsOnly(command.flag("seeds_only"))
+            .ignoreRedirects(command.flag("ignore_redirects"))
             .zone(command.text("zone"))
             .namespace(command.text("namespace"));
     if (command.has("token")) {
@@ -538,6 +539,7 @@ public final class Driver {
             .instance(
                 command.text("service"),
                 command.has("address") ? command.text("address") : "127.0.0.1:" + server.getPort())
+            .lease(command.has("ttl_ms") ? command.millis("ttl_ms") : Duration.ofSeconds(10))
             .onSlotChange(listener)
             .register();
     emit(command, "registered", true);

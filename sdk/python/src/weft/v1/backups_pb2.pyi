@@ -447,6 +447,8 @@ class CutPage(google.protobuf.message.Message):
     HAS_MORE_FIELD_NUMBER: builtins.int
     SCHEDULES_FIELD_NUMBER: builtins.int
     IS_SEALED_FIELD_NUMBER: builtins.int
+    SESSIONS_FIELD_NUMBER: builtins.int
+    TRANSACTIONAL_IDS_FIELD_NUMBER: builtins.int
     has_more: builtins.bool
     """Whether another page follows."""
     is_sealed: builtins.bool
@@ -459,6 +461,14 @@ class CutPage(google.protobuf.message.Message):
     def kafka_offsets(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutKafkaOffset]: ...
     @property
     def schedules(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutSchedule]: ...
+    @property
+    def sessions(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___CutSession]:
+        """The sessions of producers, and Kafka's transactional IDs without an undecided transaction. Only a sealed shard lists them.
+        Their encoding is not part of the API.
+        """
+
+    @property
+    def transactional_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]: ...
     def __init__(
         self,
         *,
@@ -468,10 +478,35 @@ class CutPage(google.protobuf.message.Message):
         has_more: builtins.bool = ...,
         schedules: collections.abc.Iterable[global___CutSchedule] | None = ...,
         is_sealed: builtins.bool = ...,
+        sessions: collections.abc.Iterable[global___CutSession] | None = ...,
+        transactional_ids: collections.abc.Iterable[builtins.bytes] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["cursors", b"cursors", "has_more", b"has_more", "is_sealed", b"is_sealed", "kafka_offsets", b"kafka_offsets", "partitions", b"partitions", "schedules", b"schedules"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cursors", b"cursors", "has_more", b"has_more", "is_sealed", b"is_sealed", "kafka_offsets", b"kafka_offsets", "partitions", b"partitions", "schedules", b"schedules", "sessions", b"sessions", "transactional_ids", b"transactional_ids"]) -> None: ...
 
 global___CutPage = CutPage
+
+@typing.final
+class CutSession(google.protobuf.message.Message):
+    """A producer's session in a partition."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    PARTITION_FIELD_NUMBER: builtins.int
+    STATE_FIELD_NUMBER: builtins.int
+    topic: builtins.int
+    partition: builtins.int
+    state: builtins.bytes
+    def __init__(
+        self,
+        *,
+        topic: builtins.int = ...,
+        partition: builtins.int = ...,
+        state: builtins.bytes = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["partition", b"partition", "state", b"state", "topic", b"topic"]) -> None: ...
+
+global___CutSession = CutSession
 
 @typing.final
 class CutSchedule(google.protobuf.message.Message):
@@ -866,6 +901,10 @@ class ChangeMirrorRequest(google.protobuf.message.Message):
     RECORD_GAP_FIELD_NUMBER: builtins.int
     PROMOTE_WITH_FENCE_FIELD_NUMBER: builtins.int
     CONFIRM_FENCE_FIELD_NUMBER: builtins.int
+    PUT_PRODUCERS_FIELD_NUMBER: builtins.int
+    REVERSE_FIELD_NUMBER: builtins.int
+    PUT_GROUP_IDS_FIELD_NUMBER: builtins.int
+    AVOID_BROKER_IDS_FIELD_NUMBER: builtins.int
     name: builtins.str
     """The mirror's name: 1 to 64 characters from `a-z A-Z 0-9 . _ -`."""
     holder: builtins.int
@@ -906,6 +945,20 @@ class ChangeMirrorRequest(google.protobuf.message.Message):
     def record_gap(self) -> weft.v1.cluster_pb2.MirrorGap:
         """Adds to `MirrorStatus.gaps`. A gap that overlaps or adjoins a listed one extends it."""
 
+    @property
+    def put_producers(self) -> global___NamedProducers:
+        """Continues the source's named producers, so that opening one here fences its session there."""
+
+    @property
+    def reverse(self) -> global___ReverseMirror: ...
+    @property
+    def put_group_ids(self) -> global___OriginalGroupIds:
+        """Sets `Group.original_id` during a promotion."""
+
+    @property
+    def avoid_broker_ids(self) -> global___BrokerIds:
+        """Gives this cluster's Kafka brokers other IDs than the source's. librdkafka keeps a coordinator's address until its ID changes."""
+
     def __init__(
         self,
         *,
@@ -924,10 +977,14 @@ class ChangeMirrorRequest(google.protobuf.message.Message):
         record_gap: weft.v1.cluster_pb2.MirrorGap | None = ...,
         promote_with_fence: weft.v1.cluster_pb2.MirrorPromotion.ValueType = ...,
         confirm_fence: builtins.bool = ...,
+        put_producers: global___NamedProducers | None = ...,
+        reverse: global___ReverseMirror | None = ...,
+        put_group_ids: global___OriginalGroupIds | None = ...,
+        avoid_broker_ids: global___BrokerIds | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["attach", b"attach", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "confirm_fence", b"confirm_fence", "delete", b"delete", "finish", b"finish", "promote", b"promote", "promote_with_fence", b"promote_with_fence", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "record_gap", b"record_gap", "rename_topic", b"rename_topic", "report", b"report"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["attach", b"attach", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "confirm_fence", b"confirm_fence", "delete", b"delete", "finish", b"finish", "holder", b"holder", "name", b"name", "promote", b"promote", "promote_with_fence", b"promote_with_fence", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "record_gap", b"record_gap", "rename_topic", b"rename_topic", "report", b"report"]) -> None: ...
-    def WhichOneof(self, oneof_group: typing.Literal["change", b"change"]) -> typing.Literal["attach", "report", "put_topic", "cancel_switch", "promote", "begin_history", "put_schedule", "finish", "delete", "rename_topic", "record_gap", "promote_with_fence", "confirm_fence"] | None: ...
+    def HasField(self, field_name: typing.Literal["attach", b"attach", "avoid_broker_ids", b"avoid_broker_ids", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "confirm_fence", b"confirm_fence", "delete", b"delete", "finish", b"finish", "promote", b"promote", "promote_with_fence", b"promote_with_fence", "put_group_ids", b"put_group_ids", "put_producers", b"put_producers", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "record_gap", b"record_gap", "rename_topic", b"rename_topic", "report", b"report", "reverse", b"reverse"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["attach", b"attach", "avoid_broker_ids", b"avoid_broker_ids", "begin_history", b"begin_history", "cancel_switch", b"cancel_switch", "change", b"change", "confirm_fence", b"confirm_fence", "delete", b"delete", "finish", b"finish", "holder", b"holder", "name", b"name", "promote", b"promote", "promote_with_fence", b"promote_with_fence", "put_group_ids", b"put_group_ids", "put_producers", b"put_producers", "put_schedule", b"put_schedule", "put_topic", b"put_topic", "record_gap", b"record_gap", "rename_topic", b"rename_topic", "report", b"report", "reverse", b"reverse"]) -> None: ...
+    def WhichOneof(self, oneof_group: typing.Literal["change", b"change"]) -> typing.Literal["attach", "report", "put_topic", "cancel_switch", "promote", "begin_history", "put_schedule", "finish", "delete", "rename_topic", "record_gap", "promote_with_fence", "confirm_fence", "put_producers", "reverse", "put_group_ids", "avoid_broker_ids"] | None: ...
 
 global___ChangeMirrorRequest = ChangeMirrorRequest
 
@@ -938,6 +995,8 @@ class ChangeMirrorResponse(google.protobuf.message.Message):
     MIRROR_FIELD_NUMBER: builtins.int
     TOPIC_FIELD_NUMBER: builtins.int
     OFFSET_FLOOR_FIELD_NUMBER: builtins.int
+    REDIRECT_FIELD_NUMBER: builtins.int
+    BROKER_IDS_FIELD_NUMBER: builtins.int
     topic: builtins.int
     """After `put_topic` and `begin_history`, the topic's ID and offset floor."""
     offset_floor: builtins.int
@@ -945,17 +1004,101 @@ class ChangeMirrorResponse(google.protobuf.message.Message):
     def mirror(self) -> weft.v1.cluster_pb2.MirrorStatus:
         """Absent after a deletion."""
 
+    @property
+    def redirect(self) -> weft.v1.cluster_pb2.ClusterRedirect:
+        """The redirect with which the source can send its clients to this cluster. Absent below feature level 6."""
+
+    @property
+    def broker_ids(self) -> global___BrokerIds: ...
     def __init__(
         self,
         *,
         mirror: weft.v1.cluster_pb2.MirrorStatus | None = ...,
         topic: builtins.int = ...,
         offset_floor: builtins.int = ...,
+        redirect: weft.v1.cluster_pb2.ClusterRedirect | None = ...,
+        broker_ids: global___BrokerIds | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["mirror", b"mirror"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["mirror", b"mirror", "offset_floor", b"offset_floor", "topic", b"topic"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["broker_ids", b"broker_ids", "mirror", b"mirror", "redirect", b"redirect"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["broker_ids", b"broker_ids", "mirror", b"mirror", "offset_floor", b"offset_floor", "redirect", b"redirect", "topic", b"topic"]) -> None: ...
 
 global___ChangeMirrorResponse = ChangeMirrorResponse
+
+@typing.final
+class BrokerIds(google.protobuf.message.Message):
+    """The IDs of all Kafka brokers of a cluster."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    IDS_FIELD_NUMBER: builtins.int
+    @property
+    def ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        ids: collections.abc.Iterable[builtins.int] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["ids", b"ids"]) -> None: ...
+
+global___BrokerIds = BrokerIds
+
+@typing.final
+class ReverseMirror(google.protobuf.message.Message):
+    """Makes the source of a planned switch the standby of the cluster that it has switched to. Its topics keep their events, and lose
+    their groups, timers and producers. All transactional IDs and members of Kafka groups are dropped, and the write mode is reset.
+    """
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPICS_FIELD_NUMBER: builtins.int
+    SOURCE_TOPICS_FIELD_NUMBER: builtins.int
+    CHECKPOINT_FIELD_NUMBER: builtins.int
+    @property
+    def topics(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]:
+        """The IDs of the topics that become mirrored, and in the same order their IDs at the new source."""
+
+    @property
+    def source_topics(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]: ...
+    @property
+    def checkpoint(self) -> weft.v1.cluster_pb2.MirrorCheckpoint:
+        """This cluster's own state, which a promotion restores until the first round replaces it."""
+
+    def __init__(
+        self,
+        *,
+        topics: collections.abc.Iterable[builtins.int] | None = ...,
+        source_topics: collections.abc.Iterable[builtins.int] | None = ...,
+        checkpoint: weft.v1.cluster_pb2.MirrorCheckpoint | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["checkpoint", b"checkpoint"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["checkpoint", b"checkpoint", "source_topics", b"source_topics", "topics", b"topics"]) -> None: ...
+
+global___ReverseMirror = ReverseMirror
+
+@typing.final
+class OriginalGroupIds(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    NAMES_FIELD_NUMBER: builtins.int
+    IDS_FIELD_NUMBER: builtins.int
+    topic: builtins.int
+    @property
+    def names(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The names of its groups, and in the same order their IDs. A group that does not exist is skipped."""
+
+    @property
+    def ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        topic: builtins.int = ...,
+        names: collections.abc.Iterable[builtins.str] | None = ...,
+        ids: collections.abc.Iterable[builtins.int] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["ids", b"ids", "names", b"names", "topic", b"topic"]) -> None: ...
+
+global___OriginalGroupIds = OriginalGroupIds
 
 @typing.final
 class AttachMirror(google.protobuf.message.Message):
@@ -1174,6 +1317,7 @@ class MirrorStep(google.protobuf.message.Message):
     SOURCE_MARK_FIELD_NUMBER: builtins.int
     BOUNDS_FIELD_NUMBER: builtins.int
     IS_FINAL_FIELD_NUMBER: builtins.int
+    SESSIONS_FIELD_NUMBER: builtins.int
     epoch: builtins.int
     """See `MirrorStatus.epoch`."""
     from_offset: builtins.int
@@ -1185,6 +1329,10 @@ class MirrorStep(google.protobuf.message.Message):
     """Discards the events that `bounds` exclude, and rejects further ones."""
     @property
     def bounds(self) -> global___MirrorBounds: ...
+    @property
+    def sessions(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
+        """`CutSession.state` of the sessions to continue. Requires feature level 6."""
+
     def __init__(
         self,
         *,
@@ -1194,9 +1342,10 @@ class MirrorStep(google.protobuf.message.Message):
         source_mark: builtins.int = ...,
         bounds: global___MirrorBounds | None = ...,
         is_final: builtins.bool = ...,
+        sessions: collections.abc.Iterable[builtins.bytes] | None = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["bounds", b"bounds"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["bounds", b"bounds", "end_offset", b"end_offset", "epoch", b"epoch", "from_offset", b"from_offset", "is_final", b"is_final", "source_mark", b"source_mark"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bounds", b"bounds", "end_offset", b"end_offset", "epoch", b"epoch", "from_offset", b"from_offset", "is_final", b"is_final", "sessions", b"sessions", "source_mark", b"source_mark"]) -> None: ...
 
 global___MirrorStep = MirrorStep
 
@@ -1310,6 +1459,7 @@ class SetWriteModeRequest(google.protobuf.message.Message):
 
     MODE_FIELD_NUMBER: builtins.int
     SWITCH_ID_FIELD_NUMBER: builtins.int
+    REDIRECT_FIELD_NUMBER: builtins.int
     mode: weft.v1.cluster_pb2.WriteMode.ValueType
     @property
     def switch_id(self) -> global___SwitchId:
@@ -1317,14 +1467,21 @@ class SetWriteModeRequest(google.protobuf.message.Message):
         FAILED_PRECONDITION. If absent, the request applies whichever switch that is. Requires feature level 6.
         """
 
+    @property
+    def redirect(self) -> weft.v1.cluster_pb2.ClusterRedirect:
+        """Sends the cluster's clients to the standby, instead of changing the mode. Fails with FAILED_PRECONDITION unless that
+        switch has sealed the cluster. A request that allows writes ends the redirect. Requires feature level 6.
+        """
+
     def __init__(
         self,
         *,
         mode: weft.v1.cluster_pb2.WriteMode.ValueType = ...,
         switch_id: global___SwitchId | None = ...,
+        redirect: weft.v1.cluster_pb2.ClusterRedirect | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["switch_id", b"switch_id"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["mode", b"mode", "switch_id", b"switch_id"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["redirect", b"redirect", "switch_id", b"switch_id"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["mode", b"mode", "redirect", b"redirect", "switch_id", b"switch_id"]) -> None: ...
 
 global___SetWriteModeRequest = SetWriteModeRequest
 
@@ -1361,3 +1518,90 @@ class SetWriteModeResponse(google.protobuf.message.Message):
     ) -> None: ...
 
 global___SetWriteModeResponse = SetWriteModeResponse
+
+@typing.final
+class ExportProducersRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    AFTER_NAME_FIELD_NUMBER: builtins.int
+    after_name: builtins.str
+    """The last name of the previous page."""
+    def __init__(
+        self,
+        *,
+        after_name: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["after_name", b"after_name"]) -> None: ...
+
+global___ExportProducersRequest = ExportProducersRequest
+
+@typing.final
+class NamedProducers(google.protobuf.message.Message):
+    """At most 1,000, ordered by name. The last page is empty."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PRODUCERS_FIELD_NUMBER: builtins.int
+    @property
+    def producers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___NamedProducer]: ...
+    def __init__(
+        self,
+        *,
+        producers: collections.abc.Iterable[global___NamedProducer] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["producers", b"producers"]) -> None: ...
+
+global___NamedProducers = NamedProducers
+
+@typing.final
+class NamedProducer(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: builtins.int
+    ID_FIELD_NUMBER: builtins.int
+    EPOCH_FIELD_NUMBER: builtins.int
+    name: builtins.str
+    id: builtins.int
+    epoch: builtins.int
+    def __init__(
+        self,
+        *,
+        name: builtins.str = ...,
+        id: builtins.int = ...,
+        epoch: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["epoch", b"epoch", "id", b"id", "name", b"name"]) -> None: ...
+
+global___NamedProducer = NamedProducer
+
+@typing.final
+class RestoreTransactionalIdsRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    MIRROR_FIELD_NUMBER: builtins.int
+    TRANSACTIONAL_IDS_FIELD_NUMBER: builtins.int
+    mirror: builtins.str
+    """The mirror that is being promoted."""
+    @property
+    def transactional_ids(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
+        """See `CutPage.transactional_ids`."""
+
+    def __init__(
+        self,
+        *,
+        mirror: builtins.str = ...,
+        transactional_ids: collections.abc.Iterable[builtins.bytes] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["mirror", b"mirror", "transactional_ids", b"transactional_ids"]) -> None: ...
+
+global___RestoreTransactionalIdsRequest = RestoreTransactionalIdsRequest
+
+@typing.final
+class RestoreTransactionalIdsResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___RestoreTransactionalIdsResponse = RestoreTransactionalIdsResponse

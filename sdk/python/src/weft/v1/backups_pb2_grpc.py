@@ -81,6 +81,16 @@ class BackupsStub(object):
                 request_serializer=weft_dot_v1_dot_backups__pb2.SetWriteModeRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_backups__pb2.SetWriteModeResponse.FromString,
                 )
+        self.ExportProducers = channel.unary_unary(
+                '/weft.v1.Backups/ExportProducers',
+                request_serializer=weft_dot_v1_dot_backups__pb2.ExportProducersRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.NamedProducers.FromString,
+                )
+        self.RestoreTransactionalIds = channel.unary_unary(
+                '/weft.v1.Backups/RestoreTransactionalIds',
+                request_serializer=weft_dot_v1_dot_backups__pb2.RestoreTransactionalIdsRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.RestoreTransactionalIdsResponse.FromString,
+                )
 
 
 class BackupsServicer(object):
@@ -191,6 +201,21 @@ class BackupsServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ExportProducers(self, request, context):
+        """Returns one page of the named producers. Requires feature level 6.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestoreTransactionalIds(self, request, context):
+        """Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
+        more recently is kept. Idempotent. Requires feature level 6.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BackupsServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -258,6 +283,16 @@ def add_BackupsServicer_to_server(servicer, server):
                     servicer.SetWriteMode,
                     request_deserializer=weft_dot_v1_dot_backups__pb2.SetWriteModeRequest.FromString,
                     response_serializer=weft_dot_v1_dot_backups__pb2.SetWriteModeResponse.SerializeToString,
+            ),
+            'ExportProducers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportProducers,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.ExportProducersRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.NamedProducers.SerializeToString,
+            ),
+            'RestoreTransactionalIds': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreTransactionalIds,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.RestoreTransactionalIdsRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.RestoreTransactionalIdsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -489,5 +524,39 @@ class Backups(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/SetWriteMode',
             weft_dot_v1_dot_backups__pb2.SetWriteModeRequest.SerializeToString,
             weft_dot_v1_dot_backups__pb2.SetWriteModeResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ExportProducers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/ExportProducers',
+            weft_dot_v1_dot_backups__pb2.ExportProducersRequest.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.NamedProducers.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RestoreTransactionalIds(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/RestoreTransactionalIds',
+            weft_dot_v1_dot_backups__pb2.RestoreTransactionalIdsRequest.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.RestoreTransactionalIdsResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

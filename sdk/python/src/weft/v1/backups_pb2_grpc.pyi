@@ -122,6 +122,20 @@ class BackupsStub:
     ]
     """Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent."""
 
+    ExportProducers: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.ExportProducersRequest,
+        weft.v1.backups_pb2.NamedProducers,
+    ]
+    """Returns one page of the named producers. Requires feature level 6."""
+
+    RestoreTransactionalIds: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.RestoreTransactionalIdsRequest,
+        weft.v1.backups_pb2.RestoreTransactionalIdsResponse,
+    ]
+    """Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
+    more recently is kept. Idempotent. Requires feature level 6.
+    """
+
 class BackupsAsyncStub:
     """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
     these requests. They require feature level 3.
@@ -225,6 +239,20 @@ class BackupsAsyncStub:
         weft.v1.backups_pb2.SetWriteModeResponse,
     ]
     """Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent."""
+
+    ExportProducers: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.ExportProducersRequest,
+        weft.v1.backups_pb2.NamedProducers,
+    ]
+    """Returns one page of the named producers. Requires feature level 6."""
+
+    RestoreTransactionalIds: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.RestoreTransactionalIdsRequest,
+        weft.v1.backups_pb2.RestoreTransactionalIdsResponse,
+    ]
+    """Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
+    more recently is kept. Idempotent. Requires feature level 6.
+    """
 
 class BackupsServicer(metaclass=abc.ABCMeta):
     """The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
@@ -355,5 +383,23 @@ class BackupsServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.backups_pb2.SetWriteModeResponse, collections.abc.Awaitable[weft.v1.backups_pb2.SetWriteModeResponse]]:
         """Restricts or allows writes in the whole cluster. Shards adopt the mode shortly afterwards. Idempotent."""
+
+    @abc.abstractmethod
+    def ExportProducers(
+        self,
+        request: weft.v1.backups_pb2.ExportProducersRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.NamedProducers, collections.abc.Awaitable[weft.v1.backups_pb2.NamedProducers]]:
+        """Returns one page of the named producers. Requires feature level 6."""
+
+    @abc.abstractmethod
+    def RestoreTransactionalIds(
+        self,
+        request: weft.v1.backups_pb2.RestoreTransactionalIdsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.RestoreTransactionalIdsResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreTransactionalIdsResponse]]:
+        """Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
+        more recently is kept. Idempotent. Requires feature level 6.
+        """
 
 def add_BackupsServicer_to_server(servicer: BackupsServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

@@ -192,6 +192,30 @@ feature level 6.
 """
 global___MirrorPromotion = MirrorPromotion
 
+class _OnRedirect:
+    ValueType = typing.NewType("ValueType", builtins.int)
+    V: typing_extensions.TypeAlias = ValueType
+
+class _OnRedirectEnumTypeWrapper(google.protobuf.internal.enum_type_wrapper._EnumTypeWrapper[_OnRedirect.ValueType], builtins.type):
+    DESCRIPTOR: google.protobuf.descriptor.EnumDescriptor
+    ON_REDIRECT_UNSPECIFIED: _OnRedirect.ValueType  # 0
+    """The stream lists no members, and ends after a second, so that the client resolves its seeds again."""
+    ON_REDIRECT_FOLLOW: _OnRedirect.ValueType  # 1
+    """The request fails with NOT_READY. The trailer `weft-redirect` has the other cluster's addresses, separated by commas."""
+    ON_REDIRECT_STAY: _OnRedirect.ValueType  # 2
+    """The redirect is ignored, as administrative tools need."""
+
+class OnRedirect(_OnRedirect, metaclass=_OnRedirectEnumTypeWrapper):
+    """What `WatchMembers` does while the cluster has a redirect."""
+
+ON_REDIRECT_UNSPECIFIED: OnRedirect.ValueType  # 0
+"""The stream lists no members, and ends after a second, so that the client resolves its seeds again."""
+ON_REDIRECT_FOLLOW: OnRedirect.ValueType  # 1
+"""The request fails with NOT_READY. The trailer `weft-redirect` has the other cluster's addresses, separated by commas."""
+ON_REDIRECT_STAY: OnRedirect.ValueType  # 2
+"""The redirect is ignored, as administrative tools need."""
+global___OnRedirect = OnRedirect
+
 @typing.final
 class Member(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
@@ -333,6 +357,7 @@ class ClusterStatus(google.protobuf.message.Message):
     AUDIT_TOPIC_FIELD_NUMBER: builtins.int
     MIRRORS_FIELD_NUMBER: builtins.int
     WRITE_MODE_FIELD_NUMBER: builtins.int
+    REDIRECT_FIELD_NUMBER: builtins.int
     cluster_id: builtins.int
     node: builtins.str
     """Name of the responding node."""
@@ -396,6 +421,10 @@ class ClusterStatus(google.protobuf.message.Message):
     def mirrors(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MirrorStatus]:
         """The mirrors into this cluster."""
 
+    @property
+    def redirect(self) -> global___ClusterRedirect:
+        """Set while this cluster sends its clients to the one that has taken over from it."""
+
     def __init__(
         self,
         *,
@@ -426,11 +455,64 @@ class ClusterStatus(google.protobuf.message.Message):
         audit_topic: builtins.str = ...,
         mirrors: collections.abc.Iterable[global___MirrorStatus] | None = ...,
         write_mode: global___WriteMode.ValueType = ...,
+        redirect: global___ClusterRedirect | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["moves", b"moves", "placement", b"placement"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["audit_topic", b"audit_topic", "blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "last_backup_ms", b"last_backup_ms", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "mirrors", b"mirrors", "moves", b"moves", "node", b"node", "placement", b"placement", "problems", b"problems", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "shards_zone_dependent", b"shards_zone_dependent", "topics", b"topics", "warnings", b"warnings", "write_mode", b"write_mode"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["moves", b"moves", "placement", b"placement", "redirect", b"redirect"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["audit_topic", b"audit_topic", "blocked_queues", b"blocked_queues", "cluster_id", b"cluster_id", "feature_level", b"feature_level", "healthy", b"healthy", "last_backup_ms", b"last_backup_ms", "limits_reached", b"limits_reached", "members_alive", b"members_alive", "members_total", b"members_total", "mirrors", b"mirrors", "moves", b"moves", "node", b"node", "placement", b"placement", "problems", b"problems", "redirect", b"redirect", "registry_failures_max", b"registry_failures_max", "registry_index", b"registry_index", "registry_leader", b"registry_leader", "registry_voters", b"registry_voters", "replicas_behind", b"replicas_behind", "shards_failures_max", b"shards_failures_max", "shards_owned", b"shards_owned", "shards_total", b"shards_total", "shards_underreplicated", b"shards_underreplicated", "shards_zone_dependent", b"shards_zone_dependent", "topics", b"topics", "warnings", b"warnings", "write_mode", b"write_mode"]) -> None: ...
 
 global___ClusterStatus = ClusterStatus
+
+@typing.final
+class ClusterRedirect(google.protobuf.message.Message):
+    """How clients reach a cluster that has taken over through a switch or a fenced promotion."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: builtins.int
+    CLIENT_ADDRESSES_FIELD_NUMBER: builtins.int
+    KAFKA_BROKERS_FIELD_NUMBER: builtins.int
+    IS_PLANNED_FIELD_NUMBER: builtins.int
+    cluster_id: builtins.int
+    is_planned: builtins.bool
+    """The switch was planned, so that cluster has all of this one's events."""
+    @property
+    def client_addresses(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """At most 16 of its nodes, as host:port."""
+
+    @property
+    def kafka_brokers(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RedirectedBroker]:
+        """At most 16."""
+
+    def __init__(
+        self,
+        *,
+        cluster_id: builtins.int = ...,
+        client_addresses: collections.abc.Iterable[builtins.str] | None = ...,
+        kafka_brokers: collections.abc.Iterable[global___RedirectedBroker] | None = ...,
+        is_planned: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["client_addresses", b"client_addresses", "cluster_id", b"cluster_id", "is_planned", b"is_planned", "kafka_brokers", b"kafka_brokers"]) -> None: ...
+
+global___ClusterRedirect = ClusterRedirect
+
+@typing.final
+class RedirectedBroker(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    ID_FIELD_NUMBER: builtins.int
+    ADDRESS_FIELD_NUMBER: builtins.int
+    id: builtins.int
+    address: builtins.str
+    """As host:port."""
+    def __init__(
+        self,
+        *,
+        id: builtins.int = ...,
+        address: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["address", b"address", "id", b"id"]) -> None: ...
+
+global___RedirectedBroker = RedirectedBroker
 
 @typing.final
 class CheckNodeStopRequest(google.protobuf.message.Message):
@@ -1189,16 +1271,19 @@ class WatchMembersRequest(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 
     HEARTBEAT_MS_FIELD_NUMBER: builtins.int
+    ON_REDIRECT_FIELD_NUMBER: builtins.int
     heartbeat_ms: builtins.int
     """Interval between heartbeats, in milliseconds: 100 to 60,000. The node sends one whenever it has sent nothing for
     this long. 0, the default, disables them.
     """
+    on_redirect: global___OnRedirect.ValueType
     def __init__(
         self,
         *,
         heartbeat_ms: builtins.int = ...,
+        on_redirect: global___OnRedirect.ValueType = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["heartbeat_ms", b"heartbeat_ms"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["heartbeat_ms", b"heartbeat_ms", "on_redirect", b"on_redirect"]) -> None: ...
 
 global___WatchMembersRequest = WatchMembersRequest
 

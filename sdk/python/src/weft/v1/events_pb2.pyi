@@ -891,6 +891,7 @@ class Group(google.protobuf.message.Message):
     CREATED_MS_FIELD_NUMBER: builtins.int
     SETTINGS_FIELD_NUMBER: builtins.int
     HANDLER_FIELD_NUMBER: builtins.int
+    ORIGINAL_ID_FIELD_NUMBER: builtins.int
     id: builtins.int
     """Assigned by the registry and never reused."""
     name: builtins.str
@@ -904,6 +905,10 @@ class Group(google.protobuf.message.Message):
     """Creation time as Unix time in milliseconds, taken from the registry's log."""
     handler: builtins.str
     """The handler that the group's events are pushed to, as SERVICE/METHOD; empty if there is none."""
+    original_id: builtins.int
+    """After a mirror's promotion, the group's ID in the cluster where it was created; otherwise 0. `SubscribeOpened` has it as
+    `id`, so that a consumer recognises its group after a switch. Requires feature level 6.
+    """
     @property
     def settings(self) -> global___GroupSettings:
         """The effective settings, including defaults."""
@@ -919,9 +924,10 @@ class Group(google.protobuf.message.Message):
         created_ms: builtins.int = ...,
         settings: global___GroupSettings | None = ...,
         handler: builtins.str = ...,
+        original_id: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["ack_deadline_ms", b"ack_deadline_ms", "created_ms", b"created_ms", "handler", b"handler", "id", b"id", "name", b"name", "settings", b"settings", "start", b"start", "topic", b"topic"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["ack_deadline_ms", b"ack_deadline_ms", "created_ms", b"created_ms", "handler", b"handler", "id", b"id", "name", b"name", "original_id", b"original_id", "settings", b"settings", "start", b"start", "topic", b"topic"]) -> None: ...
 
 global___Group = Group
 
@@ -2844,6 +2850,7 @@ class SubscribeOpen(google.protobuf.message.Message):
     ALL_PARTITIONS_FIELD_NUMBER: builtins.int
     CLAIMS_FIELD_NUMBER: builtins.int
     CONSUMER_NAME_FIELD_NUMBER: builtins.int
+    IGNORES_REDIRECT_FIELD_NUMBER: builtins.int
     topic: builtins.str
     namespace: builtins.str
     group: builtins.str
@@ -2908,6 +2915,8 @@ class SubscribeOpen(google.protobuf.message.Message):
     """Groups only: a name under which the consumer is listed, such as its host name: up to 128 characters from
     `a-z A-Z 0-9 . _ -`, beginning with a letter or digit. It need not be unique. Older nodes ignore it.
     """
+    ignores_redirect: builtins.bool
+    """Keeps an observer's stream open while the cluster has a redirect. Otherwise it ends after a second, unless `until_end` is set."""
     @property
     def offsets(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
         """Observers with START_AT_OFFSET only: the start offset of each partition, instead of `partition` and `offset`. Only
@@ -2958,9 +2967,10 @@ class SubscribeOpen(google.protobuf.message.Message):
         all_partitions: builtins.bool | None = ...,
         claims: global___Claims | None = ...,
         consumer_name: builtins.str = ...,
+        ignores_redirect: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "_window", b"_window", "all_partitions", b"all_partitions", "claims", b"claims", "partition", b"partition", "watch", b"watch", "window", b"window"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "_window", b"_window", "ack_deadline_ms", b"ack_deadline_ms", "all_partitions", b"all_partitions", "claims", b"claims", "compressions", b"compressions", "consumer_name", b"consumer_name", "credit", b"credit", "filter", b"filter", "group", b"group", "heartbeat_ms", b"heartbeat_ms", "name", b"name", "namespace", b"namespace", "offset", b"offset", "offsets", b"offsets", "partition", b"partition", "plain", b"plain", "prefetch", b"prefetch", "prefetch_bytes", b"prefetch_bytes", "start", b"start", "time_ms", b"time_ms", "topic", b"topic", "topic_id", b"topic_id", "until_end", b"until_end", "watch", b"watch", "watch_settings", b"watch_settings", "window", b"window"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_all_partitions", b"_all_partitions", "_partition", b"_partition", "_window", b"_window", "ack_deadline_ms", b"ack_deadline_ms", "all_partitions", b"all_partitions", "claims", b"claims", "compressions", b"compressions", "consumer_name", b"consumer_name", "credit", b"credit", "filter", b"filter", "group", b"group", "heartbeat_ms", b"heartbeat_ms", "ignores_redirect", b"ignores_redirect", "name", b"name", "namespace", b"namespace", "offset", b"offset", "offsets", b"offsets", "partition", b"partition", "plain", b"plain", "prefetch", b"prefetch", "prefetch_bytes", b"prefetch_bytes", "start", b"start", "time_ms", b"time_ms", "topic", b"topic", "topic_id", b"topic_id", "until_end", b"until_end", "watch", b"watch", "watch_settings", b"watch_settings", "window", b"window"]) -> None: ...
     @typing.overload
     def WhichOneof(self, oneof_group: typing.Literal["_all_partitions", b"_all_partitions"]) -> typing.Literal["all_partitions"] | None: ...
     @typing.overload

@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13weft/v1/kafka.proto\x12\x07weft.v1\"\xeb\x01\n\nKafkaGroup\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\'\n\x05state\x18\x03 \x01(\x0e\x32\x18.weft.v1.KafkaGroupState\x12\x15\n\rprotocol_type\x18\x04 \x01(\t\x12\x10\n\x08protocol\x18\x05 \x01(\t\x12\x12\n\ngeneration\x18\x06 \x01(\x05\x12*\n\x07members\x18\x07 \x03(\x0b\x32\x19.weft.v1.KafkaGroupMember\x12*\n\x07offsets\x18\x08 \x03(\x0b\x32\x19.weft.v1.KafkaGroupOffset\"\x91\x01\n\x10KafkaGroupMember\x12\x11\n\tmember_id\x18\x01 \x01(\t\x12\x13\n\x0binstance_id\x18\x02 \x01(\t\x12\x11\n\tclient_id\x18\x03 \x01(\t\x12\x13\n\x0b\x63lient_host\x18\x04 \x01(\t\x12-\n\x0b\x61ssignments\x18\x05 \x03(\x0b\x32\x18.weft.v1.KafkaAssignment\"4\n\x0fKafkaAssignment\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\npartitions\x18\x02 \x03(\r\"\x98\x01\n\x10KafkaGroupOffset\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x10\n\x08metadata\x18\x04 \x01(\t\x12\x17\n\nend_offset\x18\x05 \x01(\x04H\x00\x88\x01\x01\x12\x10\n\x03lag\x18\x06 \x01(\x04H\x01\x88\x01\x01\x42\r\n\x0b_end_offsetB\x06\n\x04_lag\"C\n\x16ListKafkaGroupsRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x16\n\x0e\x61ll_namespaces\x18\x02 \x01(\x08\"E\n\x17ListKafkaGroupsResponse\x12*\n\x06groups\x18\x01 \x03(\x0b\x32\x1a.weft.v1.KafkaGroupSummary\"\x95\x01\n\x11KafkaGroupSummary\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\'\n\x05state\x18\x03 \x01(\x0e\x32\x18.weft.v1.KafkaGroupState\x12\x15\n\rprotocol_type\x18\x04 \x01(\t\x12\x0f\n\x07members\x18\x05 \x01(\r\x12\x0e\n\x06topics\x18\x06 \x03(\t\"<\n\x19\x44\x65scribeKafkaGroupRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\"j\n\x1bSetKafkaGroupOffsetsRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12*\n\x07offsets\x18\x03 \x03(\x0b\x32\x19.weft.v1.KafkaGroupOffset\"\x1e\n\x1cSetKafkaGroupOffsetsResponse\":\n\x17\x44\x65leteKafkaGroupRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\"\x1a\n\x18\x44\x65leteKafkaGroupResponse\"\xa4\x02\n\x10KafkaTransaction\x12\x18\n\x10transactional_id\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12-\n\x05state\x18\x03 \x01(\x0e\x32\x1e.weft.v1.KafkaTransactionState\x12\x13\n\x0bproducer_id\x18\x04 \x01(\x04\x12\x16\n\x0eproducer_epoch\x18\x05 \x01(\r\x12\x11\n\tprincipal\x18\x06 \x01(\t\x12\x12\n\ntimeout_ms\x18\x07 \x01(\r\x12\x12\n\nstarted_ms\x18\x08 \x01(\x03\x12\x0e\n\x06\x61ge_ms\x18\t \x01(\x04\x12,\n\npartitions\x18\n \x03(\x0b\x32\x18.weft.v1.KafkaAssignment\x12\x0e\n\x06groups\x18\x0b \x03(\t\"_\n\x1cListKafkaTransactionsRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x16\n\x0e\x61ll_namespaces\x18\x02 \x01(\x08\x12\x14\n\x0cinclude_idle\x18\x03 \x01(\x08\"P\n\x1dListKafkaTransactionsResponse\x12/\n\x0ctransactions\x18\x01 \x03(\x0b\x32\x19.weft.v1.KafkaTransaction\"\\\n\x1c\x41\x62ortKafkaTransactionRequest\x12\x18\n\x10transactional_id\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0f\n\x07release\x18\x03 \x01(\x08\"\x1f\n\x1d\x41\x62ortKafkaTransactionResponse*\xc6\x01\n\x0fKafkaGroupState\x12!\n\x1dKAFKA_GROUP_STATE_UNSPECIFIED\x10\x00\x12\x1b\n\x17KAFKA_GROUP_STATE_EMPTY\x10\x01\x12)\n%KAFKA_GROUP_STATE_PREPARING_REBALANCE\x10\x02\x12*\n&KAFKA_GROUP_STATE_COMPLETING_REBALANCE\x10\x03\x12\x1c\n\x18KAFKA_GROUP_STATE_STABLE\x10\x04*\xb8\x02\n\x15KafkaTransactionState\x12\'\n#KAFKA_TRANSACTION_STATE_UNSPECIFIED\x10\x00\x12!\n\x1dKAFKA_TRANSACTION_STATE_EMPTY\x10\x01\x12#\n\x1fKAFKA_TRANSACTION_STATE_ONGOING\x10\x02\x12*\n&KAFKA_TRANSACTION_STATE_PREPARE_COMMIT\x10\x03\x12)\n%KAFKA_TRANSACTION_STATE_PREPARE_ABORT\x10\x04\x12+\n\'KAFKA_TRANSACTION_STATE_COMPLETE_COMMIT\x10\x05\x12*\n&KAFKA_TRANSACTION_STATE_COMPLETE_ABORT\x10\x06\x32\xf0\x02\n\x0bKafkaGroups\x12T\n\x0fListKafkaGroups\x12\x1f.weft.v1.ListKafkaGroupsRequest\x1a .weft.v1.ListKafkaGroupsResponse\x12M\n\x12\x44\x65scribeKafkaGroup\x12\".weft.v1.DescribeKafkaGroupRequest\x1a\x13.weft.v1.KafkaGroup\x12\x63\n\x14SetKafkaGroupOffsets\x12$.weft.v1.SetKafkaGroupOffsetsRequest\x1a%.weft.v1.SetKafkaGroupOffsetsResponse\x12W\n\x10\x44\x65leteKafkaGroup\x12 .weft.v1.DeleteKafkaGroupRequest\x1a!.weft.v1.DeleteKafkaGroupResponse2\xe3\x01\n\x11KafkaTransactions\x12\x66\n\x15ListKafkaTransactions\x12%.weft.v1.ListKafkaTransactionsRequest\x1a&.weft.v1.ListKafkaTransactionsResponse\x12\x66\n\x15\x41\x62ortKafkaTransaction\x12%.weft.v1.AbortKafkaTransactionRequest\x1a&.weft.v1.AbortKafkaTransactionResponseB/\n\x07weft.v1B\nKafkaProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x13weft/v1/kafka.proto\x12\x07weft.v1\"\xeb\x01\n\nKafkaGroup\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\'\n\x05state\x18\x03 \x01(\x0e\x32\x18.weft.v1.KafkaGroupState\x12\x15\n\rprotocol_type\x18\x04 \x01(\t\x12\x10\n\x08protocol\x18\x05 \x01(\t\x12\x12\n\ngeneration\x18\x06 \x01(\x05\x12*\n\x07members\x18\x07 \x03(\x0b\x32\x19.weft.v1.KafkaGroupMember\x12*\n\x07offsets\x18\x08 \x03(\x0b\x32\x19.weft.v1.KafkaGroupOffset\"\x91\x01\n\x10KafkaGroupMember\x12\x11\n\tmember_id\x18\x01 \x01(\t\x12\x13\n\x0binstance_id\x18\x02 \x01(\t\x12\x11\n\tclient_id\x18\x03 \x01(\t\x12\x13\n\x0b\x63lient_host\x18\x04 \x01(\t\x12-\n\x0b\x61ssignments\x18\x05 \x03(\x0b\x32\x18.weft.v1.KafkaAssignment\"4\n\x0fKafkaAssignment\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x12\n\npartitions\x18\x02 \x03(\r\"\x98\x01\n\x10KafkaGroupOffset\x12\r\n\x05topic\x18\x01 \x01(\t\x12\x11\n\tpartition\x18\x02 \x01(\r\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x10\n\x08metadata\x18\x04 \x01(\t\x12\x17\n\nend_offset\x18\x05 \x01(\x04H\x00\x88\x01\x01\x12\x10\n\x03lag\x18\x06 \x01(\x04H\x01\x88\x01\x01\x42\r\n\x0b_end_offsetB\x06\n\x04_lag\"C\n\x16ListKafkaGroupsRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x16\n\x0e\x61ll_namespaces\x18\x02 \x01(\x08\"E\n\x17ListKafkaGroupsResponse\x12*\n\x06groups\x18\x01 \x03(\x0b\x32\x1a.weft.v1.KafkaGroupSummary\"\xb6\x01\n\x11KafkaGroupSummary\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\'\n\x05state\x18\x03 \x01(\x0e\x32\x18.weft.v1.KafkaGroupState\x12\x15\n\rprotocol_type\x18\x04 \x01(\t\x12\x0f\n\x07members\x18\x05 \x01(\r\x12\x0e\n\x06topics\x18\x06 \x03(\t\x12\x1f\n\x17\x63ommits_in_transactions\x18\x07 \x01(\x08\"<\n\x19\x44\x65scribeKafkaGroupRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\"j\n\x1bSetKafkaGroupOffsetsRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12*\n\x07offsets\x18\x03 \x03(\x0b\x32\x19.weft.v1.KafkaGroupOffset\"\x1e\n\x1cSetKafkaGroupOffsetsResponse\":\n\x17\x44\x65leteKafkaGroupRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\"\x1a\n\x18\x44\x65leteKafkaGroupResponse\"\xa4\x02\n\x10KafkaTransaction\x12\x18\n\x10transactional_id\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12-\n\x05state\x18\x03 \x01(\x0e\x32\x1e.weft.v1.KafkaTransactionState\x12\x13\n\x0bproducer_id\x18\x04 \x01(\x04\x12\x16\n\x0eproducer_epoch\x18\x05 \x01(\r\x12\x11\n\tprincipal\x18\x06 \x01(\t\x12\x12\n\ntimeout_ms\x18\x07 \x01(\r\x12\x12\n\nstarted_ms\x18\x08 \x01(\x03\x12\x0e\n\x06\x61ge_ms\x18\t \x01(\x04\x12,\n\npartitions\x18\n \x03(\x0b\x32\x18.weft.v1.KafkaAssignment\x12\x0e\n\x06groups\x18\x0b \x03(\t\"_\n\x1cListKafkaTransactionsRequest\x12\x11\n\tnamespace\x18\x01 \x01(\t\x12\x16\n\x0e\x61ll_namespaces\x18\x02 \x01(\x08\x12\x14\n\x0cinclude_idle\x18\x03 \x01(\x08\"P\n\x1dListKafkaTransactionsResponse\x12/\n\x0ctransactions\x18\x01 \x03(\x0b\x32\x19.weft.v1.KafkaTransaction\"\\\n\x1c\x41\x62ortKafkaTransactionRequest\x12\x18\n\x10transactional_id\x18\x01 \x01(\t\x12\x11\n\tnamespace\x18\x02 \x01(\t\x12\x0f\n\x07release\x18\x03 \x01(\x08\"\x1f\n\x1d\x41\x62ortKafkaTransactionResponse*\xc6\x01\n\x0fKafkaGroupState\x12!\n\x1dKAFKA_GROUP_STATE_UNSPECIFIED\x10\x00\x12\x1b\n\x17KAFKA_GROUP_STATE_EMPTY\x10\x01\x12)\n%KAFKA_GROUP_STATE_PREPARING_REBALANCE\x10\x02\x12*\n&KAFKA_GROUP_STATE_COMPLETING_REBALANCE\x10\x03\x12\x1c\n\x18KAFKA_GROUP_STATE_STABLE\x10\x04*\xb8\x02\n\x15KafkaTransactionState\x12\'\n#KAFKA_TRANSACTION_STATE_UNSPECIFIED\x10\x00\x12!\n\x1dKAFKA_TRANSACTION_STATE_EMPTY\x10\x01\x12#\n\x1fKAFKA_TRANSACTION_STATE_ONGOING\x10\x02\x12*\n&KAFKA_TRANSACTION_STATE_PREPARE_COMMIT\x10\x03\x12)\n%KAFKA_TRANSACTION_STATE_PREPARE_ABORT\x10\x04\x12+\n\'KAFKA_TRANSACTION_STATE_COMPLETE_COMMIT\x10\x05\x12*\n&KAFKA_TRANSACTION_STATE_COMPLETE_ABORT\x10\x06\x32\xf0\x02\n\x0bKafkaGroups\x12T\n\x0fListKafkaGroups\x12\x1f.weft.v1.ListKafkaGroupsRequest\x1a .weft.v1.ListKafkaGroupsResponse\x12M\n\x12\x44\x65scribeKafkaGroup\x12\".weft.v1.DescribeKafkaGroupRequest\x1a\x13.weft.v1.KafkaGroup\x12\x63\n\x14SetKafkaGroupOffsets\x12$.weft.v1.SetKafkaGroupOffsetsRequest\x1a%.weft.v1.SetKafkaGroupOffsetsResponse\x12W\n\x10\x44\x65leteKafkaGroup\x12 .weft.v1.DeleteKafkaGroupRequest\x1a!.weft.v1.DeleteKafkaGroupResponse2\xe3\x01\n\x11KafkaTransactions\x12\x66\n\x15ListKafkaTransactions\x12%.weft.v1.ListKafkaTransactionsRequest\x1a&.weft.v1.ListKafkaTransactionsResponse\x12\x66\n\x15\x41\x62ortKafkaTransaction\x12%.weft.v1.AbortKafkaTransactionRequest\x1a&.weft.v1.AbortKafkaTransactionResponseB/\n\x07weft.v1B\nKafkaProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -22,10 +22,10 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'weft.v1.kafka_pb2', _global
 if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['DESCRIPTOR']._options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\007weft.v1B\nKafkaProtoP\001Z\026weft.local/weft/weftv1'
-  _globals['_KAFKAGROUPSTATE']._serialized_start=1811
-  _globals['_KAFKAGROUPSTATE']._serialized_end=2009
-  _globals['_KAFKATRANSACTIONSTATE']._serialized_start=2012
-  _globals['_KAFKATRANSACTIONSTATE']._serialized_end=2324
+  _globals['_KAFKAGROUPSTATE']._serialized_start=1844
+  _globals['_KAFKAGROUPSTATE']._serialized_end=2042
+  _globals['_KAFKATRANSACTIONSTATE']._serialized_start=2045
+  _globals['_KAFKATRANSACTIONSTATE']._serialized_end=2357
   _globals['_KAFKAGROUP']._serialized_start=33
   _globals['_KAFKAGROUP']._serialized_end=268
   _globals['_KAFKAGROUPMEMBER']._serialized_start=271
@@ -39,29 +39,29 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_LISTKAFKAGROUPSRESPONSE']._serialized_start=696
   _globals['_LISTKAFKAGROUPSRESPONSE']._serialized_end=765
   _globals['_KAFKAGROUPSUMMARY']._serialized_start=768
-  _globals['_KAFKAGROUPSUMMARY']._serialized_end=917
-  _globals['_DESCRIBEKAFKAGROUPREQUEST']._serialized_start=919
-  _globals['_DESCRIBEKAFKAGROUPREQUEST']._serialized_end=979
-  _globals['_SETKAFKAGROUPOFFSETSREQUEST']._serialized_start=981
-  _globals['_SETKAFKAGROUPOFFSETSREQUEST']._serialized_end=1087
-  _globals['_SETKAFKAGROUPOFFSETSRESPONSE']._serialized_start=1089
-  _globals['_SETKAFKAGROUPOFFSETSRESPONSE']._serialized_end=1119
-  _globals['_DELETEKAFKAGROUPREQUEST']._serialized_start=1121
-  _globals['_DELETEKAFKAGROUPREQUEST']._serialized_end=1179
-  _globals['_DELETEKAFKAGROUPRESPONSE']._serialized_start=1181
-  _globals['_DELETEKAFKAGROUPRESPONSE']._serialized_end=1207
-  _globals['_KAFKATRANSACTION']._serialized_start=1210
-  _globals['_KAFKATRANSACTION']._serialized_end=1502
-  _globals['_LISTKAFKATRANSACTIONSREQUEST']._serialized_start=1504
-  _globals['_LISTKAFKATRANSACTIONSREQUEST']._serialized_end=1599
-  _globals['_LISTKAFKATRANSACTIONSRESPONSE']._serialized_start=1601
-  _globals['_LISTKAFKATRANSACTIONSRESPONSE']._serialized_end=1681
-  _globals['_ABORTKAFKATRANSACTIONREQUEST']._serialized_start=1683
-  _globals['_ABORTKAFKATRANSACTIONREQUEST']._serialized_end=1775
-  _globals['_ABORTKAFKATRANSACTIONRESPONSE']._serialized_start=1777
-  _globals['_ABORTKAFKATRANSACTIONRESPONSE']._serialized_end=1808
-  _globals['_KAFKAGROUPS']._serialized_start=2327
-  _globals['_KAFKAGROUPS']._serialized_end=2695
-  _globals['_KAFKATRANSACTIONS']._serialized_start=2698
-  _globals['_KAFKATRANSACTIONS']._serialized_end=2925
+  _globals['_KAFKAGROUPSUMMARY']._serialized_end=950
+  _globals['_DESCRIBEKAFKAGROUPREQUEST']._serialized_start=952
+  _globals['_DESCRIBEKAFKAGROUPREQUEST']._serialized_end=1012
+  _globals['_SETKAFKAGROUPOFFSETSREQUEST']._serialized_start=1014
+  _globals['_SETKAFKAGROUPOFFSETSREQUEST']._serialized_end=1120
+  _globals['_SETKAFKAGROUPOFFSETSRESPONSE']._serialized_start=1122
+  _globals['_SETKAFKAGROUPOFFSETSRESPONSE']._serialized_end=1152
+  _globals['_DELETEKAFKAGROUPREQUEST']._serialized_start=1154
+  _globals['_DELETEKAFKAGROUPREQUEST']._serialized_end=1212
+  _globals['_DELETEKAFKAGROUPRESPONSE']._serialized_start=1214
+  _globals['_DELETEKAFKAGROUPRESPONSE']._serialized_end=1240
+  _globals['_KAFKATRANSACTION']._serialized_start=1243
+  _globals['_KAFKATRANSACTION']._serialized_end=1535
+  _globals['_LISTKAFKATRANSACTIONSREQUEST']._serialized_start=1537
+  _globals['_LISTKAFKATRANSACTIONSREQUEST']._serialized_end=1632
+  _globals['_LISTKAFKATRANSACTIONSRESPONSE']._serialized_start=1634
+  _globals['_LISTKAFKATRANSACTIONSRESPONSE']._serialized_end=1714
+  _globals['_ABORTKAFKATRANSACTIONREQUEST']._serialized_start=1716
+  _globals['_ABORTKAFKATRANSACTIONREQUEST']._serialized_end=1808
+  _globals['_ABORTKAFKATRANSACTIONRESPONSE']._serialized_start=1810
+  _globals['_ABORTKAFKATRANSACTIONRESPONSE']._serialized_end=1841
+  _globals['_KAFKAGROUPS']._serialized_start=2360
+  _globals['_KAFKAGROUPS']._serialized_end=2728
+  _globals['_KAFKATRANSACTIONS']._serialized_start=2731
+  _globals['_KAFKATRANSACTIONS']._serialized_end=2958
 # @@protoc_insertion_point(module_scope)

@@ -262,12 +262,15 @@ class KafkaGroupSummary(google.protobuf.message.Message):
     PROTOCOL_TYPE_FIELD_NUMBER: builtins.int
     MEMBERS_FIELD_NUMBER: builtins.int
     TOPICS_FIELD_NUMBER: builtins.int
+    COMMITS_IN_TRANSACTIONS_FIELD_NUMBER: builtins.int
     name: builtins.str
     namespace: builtins.str
     state: global___KafkaGroupState.ValueType
     protocol_type: builtins.str
     members: builtins.int
     """Number of members."""
+    commits_in_transactions: builtins.bool
+    """Whether the group's last commit was part of a transaction. Requires feature level 6."""
     @property
     def topics(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
         """The topics for which the group has committed offsets."""
@@ -281,8 +284,9 @@ class KafkaGroupSummary(google.protobuf.message.Message):
         protocol_type: builtins.str = ...,
         members: builtins.int = ...,
         topics: collections.abc.Iterable[builtins.str] | None = ...,
+        commits_in_transactions: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["members", b"members", "name", b"name", "namespace", b"namespace", "protocol_type", b"protocol_type", "state", b"state", "topics", b"topics"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["commits_in_transactions", b"commits_in_transactions", "members", b"members", "name", b"name", "namespace", b"namespace", "protocol_type", b"protocol_type", "state", b"state", "topics", b"topics"]) -> None: ...
 
 global___KafkaGroupSummary = KafkaGroupSummary
 

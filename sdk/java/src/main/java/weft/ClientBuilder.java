@@ -20,6 +20,7 @@ public final class ClientBuilder {
   private final Map<String, String> environment;
   private List<String> servers = List.of();
   private boolean seedsOnly;
+  private boolean ignoreRedirects;
   private String zone;
   private String namespace = "";
   private String token;
@@ -57,6 +58,15 @@ public final class ClientBuilder {
   /** Disables member discovery. Use it if the nodes' own addresses are not reachable. */
   public ClientBuilder seedsOnly(boolean seedsOnly) {
     this.seedsOnly = seedsOnly;
+    return this;
+  }
+
+  /**
+   * Stays with this cluster after a switch to its standby, as a tool that administers it must. By
+   * default, the client moves to the standby.
+   */
+  public ClientBuilder ignoreRedirects(boolean ignoreRedirects) {
+    this.ignoreRedirects = ignoreRedirects;
     return this;
   }
 
@@ -179,6 +189,7 @@ public final class ClientBuilder {
     return new ClientSettings(
         seeds.stream().map(ServerAddress::withoutScheme).distinct().toList(),
         seedsOnly,
+        ignoreRedirects,
         zone == null ? variable("WEFT_ZONE") : zone,
         resolver,
         credentials,

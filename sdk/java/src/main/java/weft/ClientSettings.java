@@ -9,6 +9,7 @@ import java.util.function.Supplier;
 record ClientSettings(
     List<ServerAddress> seeds,
     boolean seedsOnly,
+    boolean ignoreRedirects,
     String zone,
     Endpoint.Resolver resolver,
     Supplier<ChannelCredentials> credentials,

@@ -7,6 +7,7 @@ import io.grpc.Metadata;
 import io.grpc.Status;
 import java.lang.System.Logger.Level;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.HashSet;
 import java.util.LinkedHashSet;
 import java.util.List;
@@ -19,6 +20,7 @@ import weft.WeftException.Code;
 import weft.v1.ClusterGrpc;
 import weft.v1.Member;
 import weft.v1.MemberState;
+import weft.v1.OnRedirect;
 import weft.v1.WatchMembersRequest;
 import weft.v1.WatchMembersResponse;
 
@@ -36,6 +38,8 @@ final class ConnectionManager {
   private static final int DRAIN_MS = 5000;
   private static final int MEMBERS_MAX = 256;
   private static final int REMEMBERED_WARNINGS_MAX = 1000;
+  private static final Metadata.Key<String> REDIRECT =
+      Metadata.Key.of("weft-redirect", Metadata.ASCII_STRING_MARSHALLER);
 
   /** False until the JVM's first attempt has ended, which is slow because it loads Netty. */
   private static volatile boolean isWarm;
@@ -318,7 +322,13 @@ final class ConnectionManager {
       CallOptions options = CallOptions.DEFAULT.withExecutor(loop).withStreamTracerFactory(tracer);
       call = connection.newCall(ClusterGrpc.getWatchMembersMethod(), options);
       call.start(this, new Metadata());
-      call.sendMessage(WatchMembersRequest.newBuilder().setHeartbeatMs(HEARTBEAT_MS).build());
+      OnRedirect onRedirect =
+          settings.ignoreRedirects() ? OnRedirect.ON_REDIRECT_STAY : OnRedirect.ON_REDIRECT_FOLLOW;
+      call.sendMessage(
+          WatchMembersRequest.newBuilder()
+              .setHeartbeatMs(HEARTBEAT_MS)
+              .setOnRedirect(onRedirect)
+              .build());
       call.halfClose();
       call.request(1);
       watchdog = loop.every(TICK_MS, this::tick);
@@ -366,6 +376,13 @@ final class ConnectionManager {
 
     @Override
     public void onClose(Status status, Metadata trailers) {
+      String redirect = trailers.get(REDIRECT);
+      if (redirect != null && watch == this && !settings.seedsOnly()) {
+        learn(
+            Arrays.stream(redirect.split(","))
+                .map(address -> Member.newBuilder().setClientAddress(address).build())
+                .toList());
+      }
       end(call.classify(Errors.fromStatus(status, trailers)));
     }
 

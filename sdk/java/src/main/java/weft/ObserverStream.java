@@ -154,6 +154,7 @@ final class ObserverStream extends EventStream<ObservedEvent> {
       super(
           client.connections, EventsGrpc.getSubscribeMethod(), StreamMonitor.SUBSCRIBE_KEEP_ALIVE);
       this.open = open.setHeartbeatMs(StreamMonitor.HEARTBEAT_MS);
+      open.setIgnoresRedirect(connections.settings.ignoreRedirects());
       this.filter = filter;
       isWholeTopic = open.getOffsetsCount() == 0 && !open.getUntilEnd();
     }

@@ -4,7 +4,7 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { MirrorCheckpoint, MirrorGap, MirrorPromotion, MirrorRound, MirrorStatus, WriteMode } from "./cluster_pb.js";
+import type { ClusterRedirect, MirrorCheckpoint, MirrorGap, MirrorPromotion, MirrorRound, MirrorStatus, WriteMode } from "./cluster_pb.js";
 import { file_weft_v1_cluster } from "./cluster_pb.js";
 import type { GroupCursor, Partitioner, Retention, Topic } from "./events_pb.js";
 import { file_weft_v1_events } from "./events_pb.js";
@@ -16,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/backups.proto.
  */
 export const file_weft_v1_backups: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL2JhY2t1cHMucHJvdG8SB3dlZnQudjEiigEKFkV4cG9ydFBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhEKCXBhcnRpdGlvbhgDIAEoDRITCgtmcm9tX3RpY2tldBgEIAEoBBImCglzaW5jZV9jdXQYBSABKAsyEy53ZWZ0LnYxLkN1dFRpY2tldHMi+wMKD1BhcnRpdGlvbkV4cG9ydBIPCgdkZWxheWVkGAEgAygMEhgKC25leHRfdGlja2V0GAIgASgESACIAQESEgoKZW5kX29mZnNldBgDIAEoBBIyCgxyZWRlbGl2ZXJpZXMYBCADKAsyHC53ZWZ0LnYxLlBlbmRpbmdSZWRlbGl2ZXJpZXMSGAoQZm9ybWVyX3RvcGljX2lkcxgFIAMoDRIpCgloaXN0b3JpZXMYBiADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSOQoTdW5zZW50X2RlYWRfbGV0dGVycxgHIAMoCzIcLndlZnQudjEuUGVuZGluZ1JlZGVsaXZlcmllcxIXCg9jb21wYWN0ZWRfYmVsb3cYCCABKAQSSQoRZGVsaXZlcmVkX3RpY2tldHMYCSADKAsyLi53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydC5EZWxpdmVyZWRUaWNrZXRzRW50cnkSGAoQdG9tYnN0b25lc19iZWxvdxgKIAEoBBIUCgxvZmZzZXRfZmxvb3IYCyABKAQSGAoQaGFzX3JlcGxhY2VtZW50cxgMIAEoCBo3ChVEZWxpdmVyZWRUaWNrZXRzRW50cnkSCwoDa2V5GAEgASgEEg0KBXZhbHVlGAIgASgEOgI4AUIOCgxfbmV4dF90aWNrZXQiNQoTUGVuZGluZ1JlZGVsaXZlcmllcxINCgVncm91cBgBIAEoDRIPCgdvZmZzZXRzGAIgAygEIr8BChNSZXN0b3JlVG9waWNSZXF1ZXN0EgwKBG5hbWUYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhIKCnBhcnRpdGlvbnMYAyABKA0SFwoPZXZlbnRfYnl0ZXNfbWF4GAQgASgNEhIKCmZvcm1lcl9pZHMYBSADKA0SKQoLcGFydGl0aW9uZXIYBiABKA4yFC53ZWZ0LnYxLlBhcnRpdGlvbmVyEhsKEmVhcmxpZXJfcGFydGl0aW9ucxi+ASADKA0iIgoUUmVzdG9yZVRvcGljUmVzcG9uc2USCgoCaWQYASABKA0imwEKF1Jlc3RvcmVQYXJ0aXRpb25SZXF1ZXN0Eg0KBXRvcGljGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIRCglwYXJ0aXRpb24YAyABKA0SJAoFY2h1bmsYBCABKAsyFS53ZWZ0LnYxLlJlc3RvcmVDaHVuaxIlCgV0aWNrcxgFIAEoCzIWLndlZnQudjEuUmVzdG9yZWRUaWNrcyJBCg1SZXN0b3JlZFRpY2tzEhAKCHNjaGVkdWxlGAEgASgJEg0KBXRpY2tzGAIgASgEEg8KB2xhc3RfbXMYAyABKAMiqgEKDFJlc3RvcmVDaHVuaxIOCgZzb3VyY2UYASABKAYSFAoMc3RhcnRfb2Zmc2V0GAIgASgEEg8KB2JhdGNoZXMYAyADKAwSDwoHZGVsYXllZBgEIAMoDBIXCg9kZWR1cF93aW5kb3dfbXMYBSABKA0SJQoJcmV0ZW50aW9uGAYgASgLMhIud2VmdC52MS5SZXRlbnRpb24SEgoKZW5kX29mZnNldBgHIAEoBCJkCg9SZXN0b3JlUHJvZ3Jlc3MSEgoKZW5kX29mZnNldBgBIAEoBBIPCgdkZWxheWVkGAIgASgEEiwKCG1pcnJvcmVkGAMgASgLMhoud2VmdC52MS5NaXJyb3JlZFBhcnRpdGlvbiIhCg5UYWtlQ3V0UmVxdWVzdBIPCgdob2xkX21zGAEgASgNImMKA0N1dBIKCgJpZBgBIAEoBhIOCgZzaGFyZHMYAiADKA0SFAoMZ3JvdXBfaWRfbWF4GAMgASgNEhYKDnJlZ2lzdHJ5X2luZGV4GAQgASgEEhIKCmNsdXN0ZXJfaWQYBSABKAYiOQoOUmVhZEN1dFJlcXVlc3QSCgoCaWQYASABKAYSDQoFc2hhcmQYAiABKA0SDAoEcGFnZRgDIAEoDSLXAQoHQ3V0UGFnZRIpCgpwYXJ0aXRpb25zGAEgAygLMhUud2VmdC52MS5DdXRQYXJ0aXRpb24SIwoHY3Vyc29ycxgCIAMoCzISLndlZnQudjEuQ3V0Q3Vyc29yEi4KDWthZmthX29mZnNldHMYAyADKAsyFy53ZWZ0LnYxLkN1dEthZmthT2Zmc2V0EhAKCGhhc19tb3JlGAQgASgIEicKCXNjaGVkdWxlcxgFIAMoCzIULndlZnQudjEuQ3V0U2NoZWR1bGUSEQoJaXNfc2VhbGVkGAYgASgIInQKC0N1dFNjaGVkdWxlEgoKAmlkGAEgASgNEg0KBXRvcGljGAIgASgNEhEKCXBhcnRpdGlvbhgDIAEoDRIlCgV0aWNrcxgEIAEoCzIWLndlZnQudjEuUmVzdG9yZWRUaWNrcxIQCghzaW5jZV9tcxgFIAEoAyKuAgoMQ3V0UGFydGl0aW9uEg0KBXRvcGljGAEgASgNEhEKCXBhcnRpdGlvbhgCIAEoDRIUCgxzdGFydF9vZmZzZXQYAyABKAQSEgoKZW5kX29mZnNldBgEIAEoBBJGChFvcGVuX3RyYW5zYWN0aW9ucxgFIAMoCzIrLndlZnQudjEuQ3V0UGFydGl0aW9uLk9wZW5UcmFuc2FjdGlvbnNFbnRyeRIkCgdkZWxheWVkGAYgASgLMhMud2VmdC52MS5DdXRUaWNrZXRzEhUKDWRlbGV0ZWRfYmVsb3cYByABKAQSFAoMb2Zmc2V0X2Zsb29yGAggASgEGjcKFU9wZW5UcmFuc2FjdGlvbnNFbnRyeRILCgNrZXkYASABKAQSDQoFdmFsdWUYAiABKAQ6AjgBIlEKCkN1dFRpY2tldHMSDQoFY291bnQYASABKAQSDAoEbmV4dBgCIAEoBBIXCgpsYXN0X2VuZGVkGAMgASgESACIAQFCDQoLX2xhc3RfZW5kZWQicwoJQ3V0Q3Vyc29yEg0KBWdyb3VwGAEgASgNEiQKBmN1cnNvchgCIAEoCzIULndlZnQudjEuR3JvdXBDdXJzb3ISFAoMcmVkZWxpdmVyaWVzGAMgAygEEhsKE3Vuc2VudF9kZWFkX2xldHRlcnMYBCADKAQiYwoOQ3V0S2Fma2FPZmZzZXQSDQoFZ3JvdXAYASABKAkSDQoFdG9waWMYAiABKA0SEQoJcGFydGl0aW9uGAMgASgNEg4KBm9mZnNldBgEIAEoBBIQCghtZXRhZGF0YRgFIAEoCSI3ChRIb2xkUmV0ZW50aW9uUmVxdWVzdBIOCgZob2xkZXIYASABKAYSDwoHcmVsZWFzZRgCIAEoCCIXChVIb2xkUmV0ZW50aW9uUmVzcG9uc2UiLAoNT2Zmc2V0SGlzdG9yeRINCgVmbG9vchgBIAEoBBIMCgRlbmRzGAIgAygEInIKF1Jlc3RvcmVIaXN0b3JpZXNSZXF1ZXN0Eg0KBXRvcGljGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRInCgdlYXJsaWVyGAMgAygLMhYud2VmdC52MS5PZmZzZXRIaXN0b3J5EgwKBGVuZHMYBCADKAQiGgoYUmVzdG9yZUhpc3Rvcmllc1Jlc3BvbnNlIhUKE0V4cG9ydFRva2Vuc1JlcXVlc3QiQwoLU2F2ZWRUb2tlbnMSIwoGdG9rZW5zGAEgAygLMhMud2VmdC52MS5TYXZlZFRva2VuEg8KB3Jldm9rZWQYAiADKAkiZgoKU2F2ZWRUb2tlbhIKCgJpZBgBIAEoCRIRCglwcmluY2lwYWwYAiABKAkSDgoGZ3JvdXBzGAMgAygJEhUKDXNlY3JldF9zaGEyNTYYBCABKAwSEgoKZXhwaXJlc19tcxgFIAEoAyIXChVSZXN0b3JlVG9rZW5zUmVzcG9uc2UiFQoTUmVjb3JkQmFja3VwUmVxdWVzdCIWChRSZWNvcmRCYWNrdXBSZXNwb25zZSK2BAoTQ2hhbmdlTWlycm9yUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmhvbGRlchgCIAEoBhInCgZhdHRhY2gYAyABKAsyFS53ZWZ0LnYxLkF0dGFjaE1pcnJvckgAEicKBnJlcG9ydBgEIAEoCzIVLndlZnQudjEuTWlycm9yUmVwb3J0SAASKwoJcHV0X3RvcGljGAUgASgLMhYud2VmdC52MS5NaXJyb3JlZFRvcGljSAASFwoNY2FuY2VsX3N3aXRjaBgGIAEoCEgAEisKB3Byb21vdGUYByABKA4yGC53ZWZ0LnYxLk1pcnJvclByb21vdGlvbkgAEjEKDWJlZ2luX2hpc3RvcnkYCCABKAsyGC53ZWZ0LnYxLk1pcnJvcmVkSGlzdG9yeUgAEjEKDHB1dF9zY2hlZHVsZRgJIAEoCzIZLndlZnQudjEuTWlycm9yZWRTY2hlZHVsZUgAEhAKBmZpbmlzaBgKIAEoCEgAEhAKBmRlbGV0ZRgLIAEoCEgAEi0KDHJlbmFtZV90b3BpYxgMIAEoCzIVLndlZnQudjEuTWlycm9yZWROYW1lSAASKAoKcmVjb3JkX2dhcBgNIAEoCzISLndlZnQudjEuTWlycm9yR2FwSAASNgoScHJvbW90ZV93aXRoX2ZlbmNlGA4gASgOMhgud2VmdC52MS5NaXJyb3JQcm9tb3Rpb25IABIXCg1jb25maXJtX2ZlbmNlGA8gASgISABCCAoGY2hhbmdlImIKFENoYW5nZU1pcnJvclJlc3BvbnNlEiUKBm1pcnJvchgBIAEoCzIVLndlZnQudjEuTWlycm9yU3RhdHVzEg0KBXRvcGljGAIgASgNEhQKDG9mZnNldF9mbG9vchgDIAEoBCJFCgxBdHRhY2hNaXJyb3ISDgoGc291cmNlGAEgASgJEhIKCnRha2VzX292ZXIYAiABKAgSEQoJaXNfc3dpdGNoGAMgASgIIqYBCgxNaXJyb3JSZXBvcnQSDwoHcHJvYmxlbRgBIAEoCRISCgppc19zdG9wcGVkGAIgASgIEi0KCmNoZWNrcG9pbnQYAyABKAsyGS53ZWZ0LnYxLk1pcnJvckNoZWNrcG9pbnQSDQoFZXBvY2gYBCABKAQSDgoGYWdlX21zGAUgASgEEiMKBXJvdW5kGAYgASgLMhQud2VmdC52MS5NaXJyb3JSb3VuZCIrCgxNaXJyb3JlZE5hbWUSDQoFdG9waWMYASABKA0SDAoEbmFtZRgCIAEoCSKYAQoNTWlycm9yZWRUb3BpYxIgCghzZXR0aW5ncxgBIAEoCzIOLndlZnQudjEuVG9waWMSEAoIaWRlbnRpdHkYAiABKAYSEgoKZm9ybWVyX2lkcxgDIAMoDRIpCgloaXN0b3JpZXMYBCADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSFAoMb2Zmc2V0X2Zsb29yGAUgASgEIj8KD01pcnJvcmVkSGlzdG9yeRINCgV0b3BpYxgBIAEoDRIMCgRlbmRzGAIgAygEEg8KB2VuZF9tYXgYAyABKAQiWAoQTWlycm9yZWRTY2hlZHVsZRINCgV0b3BpYxgBIAEoDRIjCghzY2hlZHVsZRgCIAEoCzIRLndlZnQudjEuU2NoZWR1bGUSEAoIc2luY2VfbXMYAyABKAMiqgEKFk1pcnJvclBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKA0SEQoJcGFydGl0aW9uGAIgASgNEiQKBWNodW5rGAMgASgLMhUud2VmdC52MS5SZXN0b3JlQ2h1bmsSIQoEc3RlcBgEIAEoCzITLndlZnQudjEuTWlycm9yU3RlcBIlCgV0aWNrcxgFIAEoCzIWLndlZnQudjEuUmVzdG9yZWRUaWNrcyKSAQoKTWlycm9yU3RlcBINCgVlcG9jaBgBIAEoBBITCgtmcm9tX29mZnNldBgCIAEoBBISCgplbmRfb2Zmc2V0GAMgASgEEhMKC3NvdXJjZV9tYXJrGAQgASgEEiUKBmJvdW5kcxgFIAEoCzIVLndlZnQudjEuTWlycm9yQm91bmRzEhAKCGlzX2ZpbmFsGAYgASgIIuUBCgxNaXJyb3JCb3VuZHMSFAoMc3RhcnRfb2Zmc2V0GAEgASgEEhIKCmVuZF9vZmZzZXQYAiABKAQSRgoRb3Blbl90cmFuc2FjdGlvbnMYAyADKAsyKy53ZWZ0LnYxLk1pcnJvckJvdW5kcy5PcGVuVHJhbnNhY3Rpb25zRW50cnkSGQoMb2Zmc2V0X2Zsb29yGAQgASgESACIAQEaNwoVT3BlblRyYW5zYWN0aW9uc0VudHJ5EgsKA2tleRgBIAEoBBINCgV2YWx1ZRgCIAEoBDoCOAFCDwoNX29mZnNldF9mbG9vciKMAQoRTWlycm9yZWRQYXJ0aXRpb24SDQoFZXBvY2gYASABKAQSFQoNdmlzaWJsZV9iZWxvdxgCIAEoBBIqCgpsYXN0X2V2ZW50GAMgASgLMhYud2VmdC52MS5NaXJyb3JlZEV2ZW50EhMKC3NvdXJjZV9tYXJrGAQgASgEEhAKCGlzX2ZpbmFsGAUgASgIIkMKDU1pcnJvcmVkRXZlbnQSDgoGb2Zmc2V0GAEgASgEEg0KBWVwb2NoGAIgASgEEhMKC2xvZ190aW1lX21zGAMgASgDIl0KE1NldFdyaXRlTW9kZVJlcXVlc3QSIAoEbW9kZRgBIAEoDjISLndlZnQudjEuV3JpdGVNb2RlEiQKCXN3aXRjaF9pZBgCIAEoCzIRLndlZnQudjEuU3dpdGNoSWQiRQoIU3dpdGNoSWQSGgoSc3RhbmRieV9jbHVzdGVyX2lkGAEgASgGEg4KBm1pcnJvchgCIAEoCRINCgVlcG9jaBgDIAEoBCIWChRTZXRXcml0ZU1vZGVSZXNwb25zZTLFBwoHQmFja3VwcxJMCg9FeHBvcnRQYXJ0aXRpb24SHy53ZWZ0LnYxLkV4cG9ydFBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydBJLCgxSZXN0b3JlVG9waWMSHC53ZWZ0LnYxLlJlc3RvcmVUb3BpY1JlcXVlc3QaHS53ZWZ0LnYxLlJlc3RvcmVUb3BpY1Jlc3BvbnNlEk4KEFJlc3RvcmVQYXJ0aXRpb24SIC53ZWZ0LnYxLlJlc3RvcmVQYXJ0aXRpb25SZXF1ZXN0Ghgud2VmdC52MS5SZXN0b3JlUHJvZ3Jlc3MSMAoHVGFrZUN1dBIXLndlZnQudjEuVGFrZUN1dFJlcXVlc3QaDC53ZWZ0LnYxLkN1dBI0CgdSZWFkQ3V0Ehcud2VmdC52MS5SZWFkQ3V0UmVxdWVzdBoQLndlZnQudjEuQ3V0UGFnZRJOCg1Ib2xkUmV0ZW50aW9uEh0ud2VmdC52MS5Ib2xkUmV0ZW50aW9uUmVxdWVzdBoeLndlZnQudjEuSG9sZFJldGVudGlvblJlc3BvbnNlElcKEFJlc3RvcmVIaXN0b3JpZXMSIC53ZWZ0LnYxLlJlc3RvcmVIaXN0b3JpZXNSZXF1ZXN0GiEud2VmdC52MS5SZXN0b3JlSGlzdG9yaWVzUmVzcG9uc2USQgoMRXhwb3J0VG9rZW5zEhwud2VmdC52MS5FeHBvcnRUb2tlbnNSZXF1ZXN0GhQud2VmdC52MS5TYXZlZFRva2VucxJFCg1SZXN0b3JlVG9rZW5zEhQud2VmdC52MS5TYXZlZFRva2VucxoeLndlZnQudjEuUmVzdG9yZVRva2Vuc1Jlc3BvbnNlEksKDFJlY29yZEJhY2t1cBIcLndlZnQudjEuUmVjb3JkQmFja3VwUmVxdWVzdBodLndlZnQudjEuUmVjb3JkQmFja3VwUmVzcG9uc2USSwoMQ2hhbmdlTWlycm9yEhwud2VmdC52MS5DaGFuZ2VNaXJyb3JSZXF1ZXN0Gh0ud2VmdC52MS5DaGFuZ2VNaXJyb3JSZXNwb25zZRJMCg9NaXJyb3JQYXJ0aXRpb24SHy53ZWZ0LnYxLk1pcnJvclBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlJlc3RvcmVQcm9ncmVzcxJLCgxTZXRXcml0ZU1vZGUSHC53ZWZ0LnYxLlNldFdyaXRlTW9kZVJlcXVlc3QaHS53ZWZ0LnYxLlNldFdyaXRlTW9kZVJlc3BvbnNlQjEKB3dlZnQudjFCDEJhY2t1cHNQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM", [file_weft_v1_cluster, file_weft_v1_events, file_weft_v1_schedules]);
+  fileDesc("ChV3ZWZ0L3YxL2JhY2t1cHMucHJvdG8SB3dlZnQudjEiigEKFkV4cG9ydFBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhEKCXBhcnRpdGlvbhgDIAEoDRITCgtmcm9tX3RpY2tldBgEIAEoBBImCglzaW5jZV9jdXQYBSABKAsyEy53ZWZ0LnYxLkN1dFRpY2tldHMi+wMKD1BhcnRpdGlvbkV4cG9ydBIPCgdkZWxheWVkGAEgAygMEhgKC25leHRfdGlja2V0GAIgASgESACIAQESEgoKZW5kX29mZnNldBgDIAEoBBIyCgxyZWRlbGl2ZXJpZXMYBCADKAsyHC53ZWZ0LnYxLlBlbmRpbmdSZWRlbGl2ZXJpZXMSGAoQZm9ybWVyX3RvcGljX2lkcxgFIAMoDRIpCgloaXN0b3JpZXMYBiADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSOQoTdW5zZW50X2RlYWRfbGV0dGVycxgHIAMoCzIcLndlZnQudjEuUGVuZGluZ1JlZGVsaXZlcmllcxIXCg9jb21wYWN0ZWRfYmVsb3cYCCABKAQSSQoRZGVsaXZlcmVkX3RpY2tldHMYCSADKAsyLi53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydC5EZWxpdmVyZWRUaWNrZXRzRW50cnkSGAoQdG9tYnN0b25lc19iZWxvdxgKIAEoBBIUCgxvZmZzZXRfZmxvb3IYCyABKAQSGAoQaGFzX3JlcGxhY2VtZW50cxgMIAEoCBo3ChVEZWxpdmVyZWRUaWNrZXRzRW50cnkSCwoDa2V5GAEgASgEEg0KBXZhbHVlGAIgASgEOgI4AUIOCgxfbmV4dF90aWNrZXQiNQoTUGVuZGluZ1JlZGVsaXZlcmllcxINCgVncm91cBgBIAEoDRIPCgdvZmZzZXRzGAIgAygEIr8BChNSZXN0b3JlVG9waWNSZXF1ZXN0EgwKBG5hbWUYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhIKCnBhcnRpdGlvbnMYAyABKA0SFwoPZXZlbnRfYnl0ZXNfbWF4GAQgASgNEhIKCmZvcm1lcl9pZHMYBSADKA0SKQoLcGFydGl0aW9uZXIYBiABKA4yFC53ZWZ0LnYxLlBhcnRpdGlvbmVyEhsKEmVhcmxpZXJfcGFydGl0aW9ucxi+ASADKA0iIgoUUmVzdG9yZVRvcGljUmVzcG9uc2USCgoCaWQYASABKA0imwEKF1Jlc3RvcmVQYXJ0aXRpb25SZXF1ZXN0Eg0KBXRvcGljGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIRCglwYXJ0aXRpb24YAyABKA0SJAoFY2h1bmsYBCABKAsyFS53ZWZ0LnYxLlJlc3RvcmVDaHVuaxIlCgV0aWNrcxgFIAEoCzIWLndlZnQudjEuUmVzdG9yZWRUaWNrcyJBCg1SZXN0b3JlZFRpY2tzEhAKCHNjaGVkdWxlGAEgASgJEg0KBXRpY2tzGAIgASgEEg8KB2xhc3RfbXMYAyABKAMiqgEKDFJlc3RvcmVDaHVuaxIOCgZzb3VyY2UYASABKAYSFAoMc3RhcnRfb2Zmc2V0GAIgASgEEg8KB2JhdGNoZXMYAyADKAwSDwoHZGVsYXllZBgEIAMoDBIXCg9kZWR1cF93aW5kb3dfbXMYBSABKA0SJQoJcmV0ZW50aW9uGAYgASgLMhIud2VmdC52MS5SZXRlbnRpb24SEgoKZW5kX29mZnNldBgHIAEoBCJkCg9SZXN0b3JlUHJvZ3Jlc3MSEgoKZW5kX29mZnNldBgBIAEoBBIPCgdkZWxheWVkGAIgASgEEiwKCG1pcnJvcmVkGAMgASgLMhoud2VmdC52MS5NaXJyb3JlZFBhcnRpdGlvbiIhCg5UYWtlQ3V0UmVxdWVzdBIPCgdob2xkX21zGAEgASgNImMKA0N1dBIKCgJpZBgBIAEoBhIOCgZzaGFyZHMYAiADKA0SFAoMZ3JvdXBfaWRfbWF4GAMgASgNEhYKDnJlZ2lzdHJ5X2luZGV4GAQgASgEEhIKCmNsdXN0ZXJfaWQYBSABKAYiOQoOUmVhZEN1dFJlcXVlc3QSCgoCaWQYASABKAYSDQoFc2hhcmQYAiABKA0SDAoEcGFnZRgDIAEoDSKZAgoHQ3V0UGFnZRIpCgpwYXJ0aXRpb25zGAEgAygLMhUud2VmdC52MS5DdXRQYXJ0aXRpb24SIwoHY3Vyc29ycxgCIAMoCzISLndlZnQudjEuQ3V0Q3Vyc29yEi4KDWthZmthX29mZnNldHMYAyADKAsyFy53ZWZ0LnYxLkN1dEthZmthT2Zmc2V0EhAKCGhhc19tb3JlGAQgASgIEicKCXNjaGVkdWxlcxgFIAMoCzIULndlZnQudjEuQ3V0U2NoZWR1bGUSEQoJaXNfc2VhbGVkGAYgASgIEiUKCHNlc3Npb25zGAcgAygLMhMud2VmdC52MS5DdXRTZXNzaW9uEhkKEXRyYW5zYWN0aW9uYWxfaWRzGAggAygMIj0KCkN1dFNlc3Npb24SDQoFdG9waWMYASABKA0SEQoJcGFydGl0aW9uGAIgASgNEg0KBXN0YXRlGAMgASgMInQKC0N1dFNjaGVkdWxlEgoKAmlkGAEgASgNEg0KBXRvcGljGAIgASgNEhEKCXBhcnRpdGlvbhgDIAEoDRIlCgV0aWNrcxgEIAEoCzIWLndlZnQudjEuUmVzdG9yZWRUaWNrcxIQCghzaW5jZV9tcxgFIAEoAyKuAgoMQ3V0UGFydGl0aW9uEg0KBXRvcGljGAEgASgNEhEKCXBhcnRpdGlvbhgCIAEoDRIUCgxzdGFydF9vZmZzZXQYAyABKAQSEgoKZW5kX29mZnNldBgEIAEoBBJGChFvcGVuX3RyYW5zYWN0aW9ucxgFIAMoCzIrLndlZnQudjEuQ3V0UGFydGl0aW9uLk9wZW5UcmFuc2FjdGlvbnNFbnRyeRIkCgdkZWxheWVkGAYgASgLMhMud2VmdC52MS5DdXRUaWNrZXRzEhUKDWRlbGV0ZWRfYmVsb3cYByABKAQSFAoMb2Zmc2V0X2Zsb29yGAggASgEGjcKFU9wZW5UcmFuc2FjdGlvbnNFbnRyeRILCgNrZXkYASABKAQSDQoFdmFsdWUYAiABKAQ6AjgBIlEKCkN1dFRpY2tldHMSDQoFY291bnQYASABKAQSDAoEbmV4dBgCIAEoBBIXCgpsYXN0X2VuZGVkGAMgASgESACIAQFCDQoLX2xhc3RfZW5kZWQicwoJQ3V0Q3Vyc29yEg0KBWdyb3VwGAEgASgNEiQKBmN1cnNvchgCIAEoCzIULndlZnQudjEuR3JvdXBDdXJzb3ISFAoMcmVkZWxpdmVyaWVzGAMgAygEEhsKE3Vuc2VudF9kZWFkX2xldHRlcnMYBCADKAQiYwoOQ3V0S2Fma2FPZmZzZXQSDQoFZ3JvdXAYASABKAkSDQoFdG9waWMYAiABKA0SEQoJcGFydGl0aW9uGAMgASgNEg4KBm9mZnNldBgEIAEoBBIQCghtZXRhZGF0YRgFIAEoCSI3ChRIb2xkUmV0ZW50aW9uUmVxdWVzdBIOCgZob2xkZXIYASABKAYSDwoHcmVsZWFzZRgCIAEoCCIXChVIb2xkUmV0ZW50aW9uUmVzcG9uc2UiLAoNT2Zmc2V0SGlzdG9yeRINCgVmbG9vchgBIAEoBBIMCgRlbmRzGAIgAygEInIKF1Jlc3RvcmVIaXN0b3JpZXNSZXF1ZXN0Eg0KBXRvcGljGAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRInCgdlYXJsaWVyGAMgAygLMhYud2VmdC52MS5PZmZzZXRIaXN0b3J5EgwKBGVuZHMYBCADKAQiGgoYUmVzdG9yZUhpc3Rvcmllc1Jlc3BvbnNlIhUKE0V4cG9ydFRva2Vuc1JlcXVlc3QiQwoLU2F2ZWRUb2tlbnMSIwoGdG9rZW5zGAEgAygLMhMud2VmdC52MS5TYXZlZFRva2VuEg8KB3Jldm9rZWQYAiADKAkiZgoKU2F2ZWRUb2tlbhIKCgJpZBgBIAEoCRIRCglwcmluY2lwYWwYAiABKAkSDgoGZ3JvdXBzGAMgAygJEhUKDXNlY3JldF9zaGEyNTYYBCABKAwSEgoKZXhwaXJlc19tcxgFIAEoAyIXChVSZXN0b3JlVG9rZW5zUmVzcG9uc2UiFQoTUmVjb3JkQmFja3VwUmVxdWVzdCIWChRSZWNvcmRCYWNrdXBSZXNwb25zZSL3BQoTQ2hhbmdlTWlycm9yUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmhvbGRlchgCIAEoBhInCgZhdHRhY2gYAyABKAsyFS53ZWZ0LnYxLkF0dGFjaE1pcnJvckgAEicKBnJlcG9ydBgEIAEoCzIVLndlZnQudjEuTWlycm9yUmVwb3J0SAASKwoJcHV0X3RvcGljGAUgASgLMhYud2VmdC52MS5NaXJyb3JlZFRvcGljSAASFwoNY2FuY2VsX3N3aXRjaBgGIAEoCEgAEisKB3Byb21vdGUYByABKA4yGC53ZWZ0LnYxLk1pcnJvclByb21vdGlvbkgAEjEKDWJlZ2luX2hpc3RvcnkYCCABKAsyGC53ZWZ0LnYxLk1pcnJvcmVkSGlzdG9yeUgAEjEKDHB1dF9zY2hlZHVsZRgJIAEoCzIZLndlZnQudjEuTWlycm9yZWRTY2hlZHVsZUgAEhAKBmZpbmlzaBgKIAEoCEgAEhAKBmRlbGV0ZRgLIAEoCEgAEi0KDHJlbmFtZV90b3BpYxgMIAEoCzIVLndlZnQudjEuTWlycm9yZWROYW1lSAASKAoKcmVjb3JkX2dhcBgNIAEoCzISLndlZnQudjEuTWlycm9yR2FwSAASNgoScHJvbW90ZV93aXRoX2ZlbmNlGA4gASgOMhgud2VmdC52MS5NaXJyb3JQcm9tb3Rpb25IABIXCg1jb25maXJtX2ZlbmNlGA8gASgISAASMAoNcHV0X3Byb2R1Y2VycxgQIAEoCzIXLndlZnQudjEuTmFtZWRQcm9kdWNlcnNIABIpCgdyZXZlcnNlGBEgASgLMhYud2VmdC52MS5SZXZlcnNlTWlycm9ySAASMgoNcHV0X2dyb3VwX2lkcxgSIAEoCzIZLndlZnQudjEuT3JpZ2luYWxHcm91cElkc0gAEi4KEGF2b2lkX2Jyb2tlcl9pZHMYEyABKAsyEi53ZWZ0LnYxLkJyb2tlcklkc0gAQggKBmNoYW5nZSK2AQoUQ2hhbmdlTWlycm9yUmVzcG9uc2USJQoGbWlycm9yGAEgASgLMhUud2VmdC52MS5NaXJyb3JTdGF0dXMSDQoFdG9waWMYAiABKA0SFAoMb2Zmc2V0X2Zsb29yGAMgASgEEioKCHJlZGlyZWN0GAQgASgLMhgud2VmdC52MS5DbHVzdGVyUmVkaXJlY3QSJgoKYnJva2VyX2lkcxgFIAEoCzISLndlZnQudjEuQnJva2VySWRzIhgKCUJyb2tlcklkcxILCgNpZHMYASADKA0iZQoNUmV2ZXJzZU1pcnJvchIOCgZ0b3BpY3MYASADKA0SFQoNc291cmNlX3RvcGljcxgCIAMoDRItCgpjaGVja3BvaW50GAMgASgLMhkud2VmdC52MS5NaXJyb3JDaGVja3BvaW50Ij0KEE9yaWdpbmFsR3JvdXBJZHMSDQoFdG9waWMYASABKA0SDQoFbmFtZXMYAiADKAkSCwoDaWRzGAMgAygNIkUKDEF0dGFjaE1pcnJvchIOCgZzb3VyY2UYASABKAkSEgoKdGFrZXNfb3ZlchgCIAEoCBIRCglpc19zd2l0Y2gYAyABKAgipgEKDE1pcnJvclJlcG9ydBIPCgdwcm9ibGVtGAEgASgJEhIKCmlzX3N0b3BwZWQYAiABKAgSLQoKY2hlY2twb2ludBgDIAEoCzIZLndlZnQudjEuTWlycm9yQ2hlY2twb2ludBINCgVlcG9jaBgEIAEoBBIOCgZhZ2VfbXMYBSABKAQSIwoFcm91bmQYBiABKAsyFC53ZWZ0LnYxLk1pcnJvclJvdW5kIisKDE1pcnJvcmVkTmFtZRINCgV0b3BpYxgBIAEoDRIMCgRuYW1lGAIgASgJIpgBCg1NaXJyb3JlZFRvcGljEiAKCHNldHRpbmdzGAEgASgLMg4ud2VmdC52MS5Ub3BpYxIQCghpZGVudGl0eRgCIAEoBhISCgpmb3JtZXJfaWRzGAMgAygNEikKCWhpc3RvcmllcxgEIAMoCzIWLndlZnQudjEuT2Zmc2V0SGlzdG9yeRIUCgxvZmZzZXRfZmxvb3IYBSABKAQiPwoPTWlycm9yZWRIaXN0b3J5Eg0KBXRvcGljGAEgASgNEgwKBGVuZHMYAiADKAQSDwoHZW5kX21heBgDIAEoBCJYChBNaXJyb3JlZFNjaGVkdWxlEg0KBXRvcGljGAEgASgNEiMKCHNjaGVkdWxlGAIgASgLMhEud2VmdC52MS5TY2hlZHVsZRIQCghzaW5jZV9tcxgDIAEoAyKqAQoWTWlycm9yUGFydGl0aW9uUmVxdWVzdBINCgV0b3BpYxgBIAEoDRIRCglwYXJ0aXRpb24YAiABKA0SJAoFY2h1bmsYAyABKAsyFS53ZWZ0LnYxLlJlc3RvcmVDaHVuaxIhCgRzdGVwGAQgASgLMhMud2VmdC52MS5NaXJyb3JTdGVwEiUKBXRpY2tzGAUgASgLMhYud2VmdC52MS5SZXN0b3JlZFRpY2tzIqQBCgpNaXJyb3JTdGVwEg0KBWVwb2NoGAEgASgEEhMKC2Zyb21fb2Zmc2V0GAIgASgEEhIKCmVuZF9vZmZzZXQYAyABKAQSEwoLc291cmNlX21hcmsYBCABKAQSJQoGYm91bmRzGAUgASgLMhUud2VmdC52MS5NaXJyb3JCb3VuZHMSEAoIaXNfZmluYWwYBiABKAgSEAoIc2Vzc2lvbnMYByADKAwi5QEKDE1pcnJvckJvdW5kcxIUCgxzdGFydF9vZmZzZXQYASABKAQSEgoKZW5kX29mZnNldBgCIAEoBBJGChFvcGVuX3RyYW5zYWN0aW9ucxgDIAMoCzIrLndlZnQudjEuTWlycm9yQm91bmRzLk9wZW5UcmFuc2FjdGlvbnNFbnRyeRIZCgxvZmZzZXRfZmxvb3IYBCABKARIAIgBARo3ChVPcGVuVHJhbnNhY3Rpb25zRW50cnkSCwoDa2V5GAEgASgEEg0KBXZhbHVlGAIgASgEOgI4AUIPCg1fb2Zmc2V0X2Zsb29yIowBChFNaXJyb3JlZFBhcnRpdGlvbhINCgVlcG9jaBgBIAEoBBIVCg12aXNpYmxlX2JlbG93GAIgASgEEioKCmxhc3RfZXZlbnQYAyABKAsyFi53ZWZ0LnYxLk1pcnJvcmVkRXZlbnQSEwoLc291cmNlX21hcmsYBCABKAQSEAoIaXNfZmluYWwYBSABKAgiQwoNTWlycm9yZWRFdmVudBIOCgZvZmZzZXQYASABKAQSDQoFZXBvY2gYAiABKAQSEwoLbG9nX3RpbWVfbXMYAyABKAMiiQEKE1NldFdyaXRlTW9kZVJlcXVlc3QSIAoEbW9kZRgBIAEoDjISLndlZnQudjEuV3JpdGVNb2RlEiQKCXN3aXRjaF9pZBgCIAEoCzIRLndlZnQudjEuU3dpdGNoSWQSKgoIcmVkaXJlY3QYAyABKAsyGC53ZWZ0LnYxLkNsdXN0ZXJSZWRpcmVjdCJFCghTd2l0Y2hJZBIaChJzdGFuZGJ5X2NsdXN0ZXJfaWQYASABKAYSDgoGbWlycm9yGAIgASgJEg0KBWVwb2NoGAMgASgEIhYKFFNldFdyaXRlTW9kZVJlc3BvbnNlIiwKFkV4cG9ydFByb2R1Y2Vyc1JlcXVlc3QSEgoKYWZ0ZXJfbmFtZRgBIAEoCSI7Cg5OYW1lZFByb2R1Y2VycxIpCglwcm9kdWNlcnMYASADKAsyFi53ZWZ0LnYxLk5hbWVkUHJvZHVjZXIiOAoNTmFtZWRQcm9kdWNlchIMCgRuYW1lGAEgASgJEgoKAmlkGAIgASgEEg0KBWVwb2NoGAMgASgNIksKHlJlc3RvcmVUcmFuc2FjdGlvbmFsSWRzUmVxdWVzdBIOCgZtaXJyb3IYASABKAkSGQoRdHJhbnNhY3Rpb25hbF9pZHMYAiADKAwiIQofUmVzdG9yZVRyYW5zYWN0aW9uYWxJZHNSZXNwb25zZTKACQoHQmFja3VwcxJMCg9FeHBvcnRQYXJ0aXRpb24SHy53ZWZ0LnYxLkV4cG9ydFBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydBJLCgxSZXN0b3JlVG9waWMSHC53ZWZ0LnYxLlJlc3RvcmVUb3BpY1JlcXVlc3QaHS53ZWZ0LnYxLlJlc3RvcmVUb3BpY1Jlc3BvbnNlEk4KEFJlc3RvcmVQYXJ0aXRpb24SIC53ZWZ0LnYxLlJlc3RvcmVQYXJ0aXRpb25SZXF1ZXN0Ghgud2VmdC52MS5SZXN0b3JlUHJvZ3Jlc3MSMAoHVGFrZUN1dBIXLndlZnQudjEuVGFrZUN1dFJlcXVlc3QaDC53ZWZ0LnYxLkN1dBI0CgdSZWFkQ3V0Ehcud2VmdC52MS5SZWFkQ3V0UmVxdWVzdBoQLndlZnQudjEuQ3V0UGFnZRJOCg1Ib2xkUmV0ZW50aW9uEh0ud2VmdC52MS5Ib2xkUmV0ZW50aW9uUmVxdWVzdBoeLndlZnQudjEuSG9sZFJldGVudGlvblJlc3BvbnNlElcKEFJlc3RvcmVIaXN0b3JpZXMSIC53ZWZ0LnYxLlJlc3RvcmVIaXN0b3JpZXNSZXF1ZXN0GiEud2VmdC52MS5SZXN0b3JlSGlzdG9yaWVzUmVzcG9uc2USQgoMRXhwb3J0VG9rZW5zEhwud2VmdC52MS5FeHBvcnRUb2tlbnNSZXF1ZXN0GhQud2VmdC52MS5TYXZlZFRva2VucxJFCg1SZXN0b3JlVG9rZW5zEhQud2VmdC52MS5TYXZlZFRva2VucxoeLndlZnQudjEuUmVzdG9yZVRva2Vuc1Jlc3BvbnNlEksKDFJlY29yZEJhY2t1cBIcLndlZnQudjEuUmVjb3JkQmFja3VwUmVxdWVzdBodLndlZnQudjEuUmVjb3JkQmFja3VwUmVzcG9uc2USSwoMQ2hhbmdlTWlycm9yEhwud2VmdC52MS5DaGFuZ2VNaXJyb3JSZXF1ZXN0Gh0ud2VmdC52MS5DaGFuZ2VNaXJyb3JSZXNwb25zZRJMCg9NaXJyb3JQYXJ0aXRpb24SHy53ZWZ0LnYxLk1pcnJvclBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlJlc3RvcmVQcm9ncmVzcxJLCgxTZXRXcml0ZU1vZGUSHC53ZWZ0LnYxLlNldFdyaXRlTW9kZVJlcXVlc3QaHS53ZWZ0LnYxLlNldFdyaXRlTW9kZVJlc3BvbnNlEksKD0V4cG9ydFByb2R1Y2VycxIfLndlZnQudjEuRXhwb3J0UHJvZHVjZXJzUmVxdWVzdBoXLndlZnQudjEuTmFtZWRQcm9kdWNlcnMSbAoXUmVzdG9yZVRyYW5zYWN0aW9uYWxJZHMSJy53ZWZ0LnYxLlJlc3RvcmVUcmFuc2FjdGlvbmFsSWRzUmVxdWVzdBooLndlZnQudjEuUmVzdG9yZVRyYW5zYWN0aW9uYWxJZHNSZXNwb25zZUIxCgd3ZWZ0LnYxQgxCYWNrdXBzUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z", [file_weft_v1_cluster, file_weft_v1_events, file_weft_v1_schedules]);
 
 /**
  * @generated from message weft.v1.ExportPartitionRequest
@@ -562,6 +562,19 @@ export type CutPage = Message<"weft.v1.CutPage"> & {
    * @generated from field: bool is_sealed = 6;
    */
   isSealed: boolean;
+
+  /**
+   * The sessions of producers, and Kafka's transactional IDs without an undecided transaction. Only a sealed shard lists them.
+   * Their encoding is not part of the API.
+   *
+   * @generated from field: repeated weft.v1.CutSession sessions = 7;
+   */
+  sessions: CutSession[];
+
+  /**
+   * @generated from field: repeated bytes transactional_ids = 8;
+   */
+  transactionalIds: Uint8Array[];
 };
 
 /**
@@ -570,6 +583,35 @@ export type CutPage = Message<"weft.v1.CutPage"> & {
  */
 export const CutPageSchema: GenMessage<CutPage> = /*@__PURE__*/
   messageDesc(file_weft_v1_backups, 12);
+
+/**
+ * A producer's session in a partition.
+ *
+ * @generated from message weft.v1.CutSession
+ */
+export type CutSession = Message<"weft.v1.CutSession"> & {
+  /**
+   * @generated from field: uint32 topic = 1;
+   */
+  topic: number;
+
+  /**
+   * @generated from field: uint32 partition = 2;
+   */
+  partition: number;
+
+  /**
+   * @generated from field: bytes state = 3;
+   */
+  state: Uint8Array;
+};
+
+/**
+ * Describes the message weft.v1.CutSession.
+ * Use `create(CutSessionSchema)` to create a new message.
+ */
+export const CutSessionSchema: GenMessage<CutSession> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 13);
 
 /**
  * The progress of a schedule at a cut.
@@ -612,7 +654,7 @@ export type CutSchedule = Message<"weft.v1.CutSchedule"> & {
  * Use `create(CutScheduleSchema)` to create a new message.
  */
 export const CutScheduleSchema: GenMessage<CutSchedule> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 13);
+  messageDesc(file_weft_v1_backups, 14);
 
 /**
  * @generated from message weft.v1.CutPartition
@@ -673,7 +715,7 @@ export type CutPartition = Message<"weft.v1.CutPartition"> & {
  * Use `create(CutPartitionSchema)` to create a new message.
  */
 export const CutPartitionSchema: GenMessage<CutPartition> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 14);
+  messageDesc(file_weft_v1_backups, 15);
 
 /**
  * The delayed events of a partition at a cut.
@@ -706,7 +748,7 @@ export type CutTickets = Message<"weft.v1.CutTickets"> & {
  * Use `create(CutTicketsSchema)` to create a new message.
  */
 export const CutTicketsSchema: GenMessage<CutTickets> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 15);
+  messageDesc(file_weft_v1_backups, 16);
 
 /**
  * @generated from message weft.v1.CutCursor
@@ -744,7 +786,7 @@ export type CutCursor = Message<"weft.v1.CutCursor"> & {
  * Use `create(CutCursorSchema)` to create a new message.
  */
 export const CutCursorSchema: GenMessage<CutCursor> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 16);
+  messageDesc(file_weft_v1_backups, 17);
 
 /**
  * @generated from message weft.v1.CutKafkaOffset
@@ -783,7 +825,7 @@ export type CutKafkaOffset = Message<"weft.v1.CutKafkaOffset"> & {
  * Use `create(CutKafkaOffsetSchema)` to create a new message.
  */
 export const CutKafkaOffsetSchema: GenMessage<CutKafkaOffset> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 17);
+  messageDesc(file_weft_v1_backups, 18);
 
 /**
  * @generated from message weft.v1.HoldRetentionRequest
@@ -809,7 +851,7 @@ export type HoldRetentionRequest = Message<"weft.v1.HoldRetentionRequest"> & {
  * Use `create(HoldRetentionRequestSchema)` to create a new message.
  */
 export const HoldRetentionRequestSchema: GenMessage<HoldRetentionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 18);
+  messageDesc(file_weft_v1_backups, 19);
 
 /**
  * @generated from message weft.v1.HoldRetentionResponse
@@ -822,7 +864,7 @@ export type HoldRetentionResponse = Message<"weft.v1.HoldRetentionResponse"> & {
  * Use `create(HoldRetentionResponseSchema)` to create a new message.
  */
 export const HoldRetentionResponseSchema: GenMessage<HoldRetentionResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 19);
+  messageDesc(file_weft_v1_backups, 20);
 
 /**
  * The beginning of a history of a topic: its creation under a name that was used before, or a restore.
@@ -850,7 +892,7 @@ export type OffsetHistory = Message<"weft.v1.OffsetHistory"> & {
  * Use `create(OffsetHistorySchema)` to create a new message.
  */
 export const OffsetHistorySchema: GenMessage<OffsetHistory> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 20);
+  messageDesc(file_weft_v1_backups, 21);
 
 /**
  * @generated from message weft.v1.RestoreHistoriesRequest
@@ -886,7 +928,7 @@ export type RestoreHistoriesRequest = Message<"weft.v1.RestoreHistoriesRequest">
  * Use `create(RestoreHistoriesRequestSchema)` to create a new message.
  */
 export const RestoreHistoriesRequestSchema: GenMessage<RestoreHistoriesRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 21);
+  messageDesc(file_weft_v1_backups, 22);
 
 /**
  * @generated from message weft.v1.RestoreHistoriesResponse
@@ -899,7 +941,7 @@ export type RestoreHistoriesResponse = Message<"weft.v1.RestoreHistoriesResponse
  * Use `create(RestoreHistoriesResponseSchema)` to create a new message.
  */
 export const RestoreHistoriesResponseSchema: GenMessage<RestoreHistoriesResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 22);
+  messageDesc(file_weft_v1_backups, 23);
 
 /**
  * @generated from message weft.v1.ExportTokensRequest
@@ -912,7 +954,7 @@ export type ExportTokensRequest = Message<"weft.v1.ExportTokensRequest"> & {
  * Use `create(ExportTokensRequestSchema)` to create a new message.
  */
 export const ExportTokensRequestSchema: GenMessage<ExportTokensRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 23);
+  messageDesc(file_weft_v1_backups, 24);
 
 /**
  * @generated from message weft.v1.SavedTokens
@@ -936,7 +978,7 @@ export type SavedTokens = Message<"weft.v1.SavedTokens"> & {
  * Use `create(SavedTokensSchema)` to create a new message.
  */
 export const SavedTokensSchema: GenMessage<SavedTokens> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 24);
+  messageDesc(file_weft_v1_backups, 25);
 
 /**
  * A token without its secret.
@@ -979,7 +1021,7 @@ export type SavedToken = Message<"weft.v1.SavedToken"> & {
  * Use `create(SavedTokenSchema)` to create a new message.
  */
 export const SavedTokenSchema: GenMessage<SavedToken> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 25);
+  messageDesc(file_weft_v1_backups, 26);
 
 /**
  * @generated from message weft.v1.RestoreTokensResponse
@@ -992,7 +1034,7 @@ export type RestoreTokensResponse = Message<"weft.v1.RestoreTokensResponse"> & {
  * Use `create(RestoreTokensResponseSchema)` to create a new message.
  */
 export const RestoreTokensResponseSchema: GenMessage<RestoreTokensResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 26);
+  messageDesc(file_weft_v1_backups, 27);
 
 /**
  * @generated from message weft.v1.RecordBackupRequest
@@ -1005,7 +1047,7 @@ export type RecordBackupRequest = Message<"weft.v1.RecordBackupRequest"> & {
  * Use `create(RecordBackupRequestSchema)` to create a new message.
  */
 export const RecordBackupRequestSchema: GenMessage<RecordBackupRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 27);
+  messageDesc(file_weft_v1_backups, 28);
 
 /**
  * @generated from message weft.v1.RecordBackupResponse
@@ -1018,7 +1060,7 @@ export type RecordBackupResponse = Message<"weft.v1.RecordBackupResponse"> & {
  * Use `create(RecordBackupResponseSchema)` to create a new message.
  */
 export const RecordBackupResponseSchema: GenMessage<RecordBackupResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 28);
+  messageDesc(file_weft_v1_backups, 29);
 
 /**
  * @generated from message weft.v1.ChangeMirrorRequest
@@ -1139,6 +1181,36 @@ export type ChangeMirrorRequest = Message<"weft.v1.ChangeMirrorRequest"> & {
      */
     value: boolean;
     case: "confirmFence";
+  } | {
+    /**
+     * Continues the source's named producers, so that opening one here fences its session there.
+     *
+     * @generated from field: weft.v1.NamedProducers put_producers = 16;
+     */
+    value: NamedProducers;
+    case: "putProducers";
+  } | {
+    /**
+     * @generated from field: weft.v1.ReverseMirror reverse = 17;
+     */
+    value: ReverseMirror;
+    case: "reverse";
+  } | {
+    /**
+     * Sets `Group.original_id` during a promotion.
+     *
+     * @generated from field: weft.v1.OriginalGroupIds put_group_ids = 18;
+     */
+    value: OriginalGroupIds;
+    case: "putGroupIds";
+  } | {
+    /**
+     * Gives this cluster's Kafka brokers other IDs than the source's. librdkafka keeps a coordinator's address until its ID changes.
+     *
+     * @generated from field: weft.v1.BrokerIds avoid_broker_ids = 19;
+     */
+    value: BrokerIds;
+    case: "avoidBrokerIds";
   } | { case: undefined; value?: undefined };
 };
 
@@ -1147,7 +1219,7 @@ export type ChangeMirrorRequest = Message<"weft.v1.ChangeMirrorRequest"> & {
  * Use `create(ChangeMirrorRequestSchema)` to create a new message.
  */
 export const ChangeMirrorRequestSchema: GenMessage<ChangeMirrorRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 29);
+  messageDesc(file_weft_v1_backups, 30);
 
 /**
  * @generated from message weft.v1.ChangeMirrorResponse
@@ -1171,6 +1243,18 @@ export type ChangeMirrorResponse = Message<"weft.v1.ChangeMirrorResponse"> & {
    * @generated from field: uint64 offset_floor = 3;
    */
   offsetFloor: bigint;
+
+  /**
+   * The redirect with which the source can send its clients to this cluster. Absent below feature level 6.
+   *
+   * @generated from field: weft.v1.ClusterRedirect redirect = 4;
+   */
+  redirect?: ClusterRedirect | undefined;
+
+  /**
+   * @generated from field: weft.v1.BrokerIds broker_ids = 5;
+   */
+  brokerIds?: BrokerIds | undefined;
 };
 
 /**
@@ -1178,7 +1262,89 @@ export type ChangeMirrorResponse = Message<"weft.v1.ChangeMirrorResponse"> & {
  * Use `create(ChangeMirrorResponseSchema)` to create a new message.
  */
 export const ChangeMirrorResponseSchema: GenMessage<ChangeMirrorResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 30);
+  messageDesc(file_weft_v1_backups, 31);
+
+/**
+ * The IDs of all Kafka brokers of a cluster.
+ *
+ * @generated from message weft.v1.BrokerIds
+ */
+export type BrokerIds = Message<"weft.v1.BrokerIds"> & {
+  /**
+   * @generated from field: repeated uint32 ids = 1;
+   */
+  ids: number[];
+};
+
+/**
+ * Describes the message weft.v1.BrokerIds.
+ * Use `create(BrokerIdsSchema)` to create a new message.
+ */
+export const BrokerIdsSchema: GenMessage<BrokerIds> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 32);
+
+/**
+ * Makes the source of a planned switch the standby of the cluster that it has switched to. Its topics keep their events, and lose
+ * their groups, timers and producers. All transactional IDs and members of Kafka groups are dropped, and the write mode is reset.
+ *
+ * @generated from message weft.v1.ReverseMirror
+ */
+export type ReverseMirror = Message<"weft.v1.ReverseMirror"> & {
+  /**
+   * The IDs of the topics that become mirrored, and in the same order their IDs at the new source.
+   *
+   * @generated from field: repeated uint32 topics = 1;
+   */
+  topics: number[];
+
+  /**
+   * @generated from field: repeated uint32 source_topics = 2;
+   */
+  sourceTopics: number[];
+
+  /**
+   * This cluster's own state, which a promotion restores until the first round replaces it.
+   *
+   * @generated from field: weft.v1.MirrorCheckpoint checkpoint = 3;
+   */
+  checkpoint?: MirrorCheckpoint | undefined;
+};
+
+/**
+ * Describes the message weft.v1.ReverseMirror.
+ * Use `create(ReverseMirrorSchema)` to create a new message.
+ */
+export const ReverseMirrorSchema: GenMessage<ReverseMirror> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 33);
+
+/**
+ * @generated from message weft.v1.OriginalGroupIds
+ */
+export type OriginalGroupIds = Message<"weft.v1.OriginalGroupIds"> & {
+  /**
+   * @generated from field: uint32 topic = 1;
+   */
+  topic: number;
+
+  /**
+   * The names of its groups, and in the same order their IDs. A group that does not exist is skipped.
+   *
+   * @generated from field: repeated string names = 2;
+   */
+  names: string[];
+
+  /**
+   * @generated from field: repeated uint32 ids = 3;
+   */
+  ids: number[];
+};
+
+/**
+ * Describes the message weft.v1.OriginalGroupIds.
+ * Use `create(OriginalGroupIdsSchema)` to create a new message.
+ */
+export const OriginalGroupIdsSchema: GenMessage<OriginalGroupIds> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 34);
 
 /**
  * Creates a mirror if necessary, and begins a new epoch, which fences earlier requests.
@@ -1211,7 +1377,7 @@ export type AttachMirror = Message<"weft.v1.AttachMirror"> & {
  * Use `create(AttachMirrorSchema)` to create a new message.
  */
 export const AttachMirrorSchema: GenMessage<AttachMirror> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 31);
+  messageDesc(file_weft_v1_backups, 35);
 
 /**
  * A heartbeat of the holder.
@@ -1261,7 +1427,7 @@ export type MirrorReport = Message<"weft.v1.MirrorReport"> & {
  * Use `create(MirrorReportSchema)` to create a new message.
  */
 export const MirrorReportSchema: GenMessage<MirrorReport> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 32);
+  messageDesc(file_weft_v1_backups, 36);
 
 /**
  * Renames a mirrored topic within its namespace. A topic that is set aside has the name `_weft.deleted.ID.NAME`.
@@ -1287,7 +1453,7 @@ export type MirroredName = Message<"weft.v1.MirroredName"> & {
  * Use `create(MirroredNameSchema)` to create a new message.
  */
 export const MirroredNameSchema: GenMessage<MirroredName> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 33);
+  messageDesc(file_weft_v1_backups, 37);
 
 /**
  * @generated from message weft.v1.MirroredTopic
@@ -1330,7 +1496,7 @@ export type MirroredTopic = Message<"weft.v1.MirroredTopic"> & {
  * Use `create(MirroredTopicSchema)` to create a new message.
  */
 export const MirroredTopicSchema: GenMessage<MirroredTopic> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 34);
+  messageDesc(file_weft_v1_backups, 38);
 
 /**
  * @generated from message weft.v1.MirroredHistory
@@ -1361,7 +1527,7 @@ export type MirroredHistory = Message<"weft.v1.MirroredHistory"> & {
  * Use `create(MirroredHistorySchema)` to create a new message.
  */
 export const MirroredHistorySchema: GenMessage<MirroredHistory> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 35);
+  messageDesc(file_weft_v1_backups, 39);
 
 /**
  * @generated from message weft.v1.MirroredSchedule
@@ -1390,7 +1556,7 @@ export type MirroredSchedule = Message<"weft.v1.MirroredSchedule"> & {
  * Use `create(MirroredScheduleSchema)` to create a new message.
  */
 export const MirroredScheduleSchema: GenMessage<MirroredSchedule> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 36);
+  messageDesc(file_weft_v1_backups, 40);
 
 /**
  * @generated from message weft.v1.MirrorPartitionRequest
@@ -1431,7 +1597,7 @@ export type MirrorPartitionRequest = Message<"weft.v1.MirrorPartitionRequest"> &
  * Use `create(MirrorPartitionRequestSchema)` to create a new message.
  */
 export const MirrorPartitionRequestSchema: GenMessage<MirrorPartitionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 37);
+  messageDesc(file_weft_v1_backups, 41);
 
 /**
  * What a mirror does to a partition besides storing batches. With only an `epoch`, it fences older ones and reads the progress.
@@ -1476,6 +1642,13 @@ export type MirrorStep = Message<"weft.v1.MirrorStep"> & {
    * @generated from field: bool is_final = 6;
    */
   isFinal: boolean;
+
+  /**
+   * `CutSession.state` of the sessions to continue. Requires feature level 6.
+   *
+   * @generated from field: repeated bytes sessions = 7;
+   */
+  sessions: Uint8Array[];
 };
 
 /**
@@ -1483,7 +1656,7 @@ export type MirrorStep = Message<"weft.v1.MirrorStep"> & {
  * Use `create(MirrorStepSchema)` to create a new message.
  */
 export const MirrorStepSchema: GenMessage<MirrorStep> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 38);
+  messageDesc(file_weft_v1_backups, 42);
 
 /**
  * The part of a partition that belongs to a checkpoint.
@@ -1521,7 +1694,7 @@ export type MirrorBounds = Message<"weft.v1.MirrorBounds"> & {
  * Use `create(MirrorBoundsSchema)` to create a new message.
  */
 export const MirrorBoundsSchema: GenMessage<MirrorBounds> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 39);
+  messageDesc(file_weft_v1_backups, 43);
 
 /**
  * The state of a partition of a mirrored topic.
@@ -1564,7 +1737,7 @@ export type MirroredPartition = Message<"weft.v1.MirroredPartition"> & {
  * Use `create(MirroredPartitionSchema)` to create a new message.
  */
 export const MirroredPartitionSchema: GenMessage<MirroredPartition> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 40);
+  messageDesc(file_weft_v1_backups, 44);
 
 /**
  * Identifies an event at a mirror's source.
@@ -1593,7 +1766,7 @@ export type MirroredEvent = Message<"weft.v1.MirroredEvent"> & {
  * Use `create(MirroredEventSchema)` to create a new message.
  */
 export const MirroredEventSchema: GenMessage<MirroredEvent> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 41);
+  messageDesc(file_weft_v1_backups, 45);
 
 /**
  * @generated from message weft.v1.SetWriteModeRequest
@@ -1611,6 +1784,14 @@ export type SetWriteModeRequest = Message<"weft.v1.SetWriteModeRequest"> & {
    * @generated from field: weft.v1.SwitchId switch_id = 2;
    */
   switchId?: SwitchId | undefined;
+
+  /**
+   * Sends the cluster's clients to the standby, instead of changing the mode. Fails with FAILED_PRECONDITION unless that
+   * switch has sealed the cluster. A request that allows writes ends the redirect. Requires feature level 6.
+   *
+   * @generated from field: weft.v1.ClusterRedirect redirect = 3;
+   */
+  redirect?: ClusterRedirect | undefined;
 };
 
 /**
@@ -1618,7 +1799,7 @@ export type SetWriteModeRequest = Message<"weft.v1.SetWriteModeRequest"> & {
  * Use `create(SetWriteModeRequestSchema)` to create a new message.
  */
 export const SetWriteModeRequestSchema: GenMessage<SetWriteModeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 42);
+  messageDesc(file_weft_v1_backups, 46);
 
 /**
  * Identifies a planned switch.
@@ -1649,7 +1830,7 @@ export type SwitchId = Message<"weft.v1.SwitchId"> & {
  * Use `create(SwitchIdSchema)` to create a new message.
  */
 export const SwitchIdSchema: GenMessage<SwitchId> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 43);
+  messageDesc(file_weft_v1_backups, 47);
 
 /**
  * @generated from message weft.v1.SetWriteModeResponse
@@ -1662,7 +1843,111 @@ export type SetWriteModeResponse = Message<"weft.v1.SetWriteModeResponse"> & {
  * Use `create(SetWriteModeResponseSchema)` to create a new message.
  */
 export const SetWriteModeResponseSchema: GenMessage<SetWriteModeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 44);
+  messageDesc(file_weft_v1_backups, 48);
+
+/**
+ * @generated from message weft.v1.ExportProducersRequest
+ */
+export type ExportProducersRequest = Message<"weft.v1.ExportProducersRequest"> & {
+  /**
+   * The last name of the previous page.
+   *
+   * @generated from field: string after_name = 1;
+   */
+  afterName: string;
+};
+
+/**
+ * Describes the message weft.v1.ExportProducersRequest.
+ * Use `create(ExportProducersRequestSchema)` to create a new message.
+ */
+export const ExportProducersRequestSchema: GenMessage<ExportProducersRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 49);
+
+/**
+ * At most 1,000, ordered by name. The last page is empty.
+ *
+ * @generated from message weft.v1.NamedProducers
+ */
+export type NamedProducers = Message<"weft.v1.NamedProducers"> & {
+  /**
+   * @generated from field: repeated weft.v1.NamedProducer producers = 1;
+   */
+  producers: NamedProducer[];
+};
+
+/**
+ * Describes the message weft.v1.NamedProducers.
+ * Use `create(NamedProducersSchema)` to create a new message.
+ */
+export const NamedProducersSchema: GenMessage<NamedProducers> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 50);
+
+/**
+ * @generated from message weft.v1.NamedProducer
+ */
+export type NamedProducer = Message<"weft.v1.NamedProducer"> & {
+  /**
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: uint64 id = 2;
+   */
+  id: bigint;
+
+  /**
+   * @generated from field: uint32 epoch = 3;
+   */
+  epoch: number;
+};
+
+/**
+ * Describes the message weft.v1.NamedProducer.
+ * Use `create(NamedProducerSchema)` to create a new message.
+ */
+export const NamedProducerSchema: GenMessage<NamedProducer> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 51);
+
+/**
+ * @generated from message weft.v1.RestoreTransactionalIdsRequest
+ */
+export type RestoreTransactionalIdsRequest = Message<"weft.v1.RestoreTransactionalIdsRequest"> & {
+  /**
+   * The mirror that is being promoted.
+   *
+   * @generated from field: string mirror = 1;
+   */
+  mirror: string;
+
+  /**
+   * See `CutPage.transactional_ids`.
+   *
+   * @generated from field: repeated bytes transactional_ids = 2;
+   */
+  transactionalIds: Uint8Array[];
+};
+
+/**
+ * Describes the message weft.v1.RestoreTransactionalIdsRequest.
+ * Use `create(RestoreTransactionalIdsRequestSchema)` to create a new message.
+ */
+export const RestoreTransactionalIdsRequestSchema: GenMessage<RestoreTransactionalIdsRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 52);
+
+/**
+ * @generated from message weft.v1.RestoreTransactionalIdsResponse
+ */
+export type RestoreTransactionalIdsResponse = Message<"weft.v1.RestoreTransactionalIdsResponse"> & {
+};
+
+/**
+ * Describes the message weft.v1.RestoreTransactionalIdsResponse.
+ * Use `create(RestoreTransactionalIdsResponseSchema)` to create a new message.
+ */
+export const RestoreTransactionalIdsResponseSchema: GenMessage<RestoreTransactionalIdsResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 53);
 
 /**
  * The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
@@ -1810,6 +2095,27 @@ export const Backups: GenService<{
     methodKind: "unary";
     input: typeof SetWriteModeRequestSchema;
     output: typeof SetWriteModeResponseSchema;
+  },
+  /**
+   * Returns one page of the named producers. Requires feature level 6.
+   *
+   * @generated from rpc weft.v1.Backups.ExportProducers
+   */
+  exportProducers: {
+    methodKind: "unary";
+    input: typeof ExportProducersRequestSchema;
+    output: typeof NamedProducersSchema;
+  },
+  /**
+   * Stores Kafka's transactional IDs from a cut, during the promotion of a planned switch. An ID that this cluster has used
+   * more recently is kept. Idempotent. Requires feature level 6.
+   *
+   * @generated from rpc weft.v1.Backups.RestoreTransactionalIds
+   */
+  restoreTransactionalIds: {
+    methodKind: "unary";
+    input: typeof RestoreTransactionalIdsRequestSchema;
+    output: typeof RestoreTransactionalIdsResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_weft_v1_backups, 0);

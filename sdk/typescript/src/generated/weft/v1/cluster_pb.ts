@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/cluster.proto.
  */
 export const file_weft_v1_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3Qi4gUKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0EhYKDmJsb2NrZWRfcXVldWVzGCMgAygJEiQKBW1vdmVzGCggASgLMhUud2VmdC52MS5Nb3ZlUHJvZ3Jlc3MSLQoJcGxhY2VtZW50GCkgASgLMhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxIQCgh3YXJuaW5ncxgqIAMoCRIdChVzaGFyZHNfem9uZV9kZXBlbmRlbnQYKyABKA0SFwoObGFzdF9iYWNrdXBfbXMYygIgASgDEhQKC2F1ZGl0X3RvcGljGMsCIAEoCRInCgdtaXJyb3JzGNQCIAMoCzIVLndlZnQudjEuTWlycm9yU3RhdHVzEicKCndyaXRlX21vZGUY1QIgASgOMhIud2VmdC52MS5Xcml0ZU1vZGUiJAoUQ2hlY2tOb2RlU3RvcFJlcXVlc3QSDAoEbm9kZRgBIAEoCSJMChVDaGVja05vZGVTdG9wUmVzcG9uc2USDAoEc2FmZRgBIAEoCBIPCgdyZWFzb25zGAIgAygJEhQKDGlzX3RlbXBvcmFyeRgDIAEoCCI7ChFTdGFydFNjcnViUmVxdWVzdBIMCgRub2RlGAEgASgJEhgKEGJ5dGVzX3Blcl9zZWNvbmQYAiABKAQiNwoSU3RhcnRTY3J1YlJlc3BvbnNlEiEKBW5vZGVzGAEgAygLMhIud2VmdC52MS5Ob2RlU2NydWIiIQoRTGlzdFNjcnVic1JlcXVlc3QSDAoEbm9kZRgBIAEoCSI3ChJMaXN0U2NydWJzUmVzcG9uc2USIQoFbm9kZXMYASADKAsyEi53ZWZ0LnYxLk5vZGVTY3J1YiKPAQoJTm9kZVNjcnViEgwKBG5vZGUYASABKAkSDQoFZXJyb3IYAiABKAkSJQoJcmVxdWVzdGVkGAMgASgLMhIud2VmdC52MS5TY3J1YlBhc3MSJAoIcGVyaW9kaWMYBCABKAsyEi53ZWZ0LnYxLlNjcnViUGFzcxIYChBkYW1hZ2VkX3NlZ21lbnRzGAUgASgNIqgBCglTY3J1YlBhc3MSEgoKc3RhcnRlZF9tcxgBIAEoAxITCgtmaW5pc2hlZF9tcxgCIAEoAxIYChBieXRlc19wZXJfc2Vjb25kGAMgASgEEhIKCmJ5dGVzX2RvbmUYBCABKAQSEwoLYnl0ZXNfdG90YWwYBSABKAQSFQoNZGFtYWdlZF9maWxlcxgGIAEoDRIYChB1bnZlcmlmaWVkX2ZpbGVzGAcgASgNIqMDCgxNaXJyb3JTdGF0dXMSDAoEbmFtZRgBIAEoCRIOCgZzb3VyY2UYAiABKAkSIwoFcGhhc2UYAyABKA4yFC53ZWZ0LnYxLk1pcnJvclBoYXNlEg8KB3J1bm5pbmcYBCABKAgSDgoGbGFnX21zGAUgASgEEg8KB3Byb2JsZW0YBiABKAkSEgoKaXNfc3RvcHBlZBgHIAEoCBITCgtyZXBvcnRlZF9tcxgIIAEoAxIOCgZjdXRfbXMYCSABKAMSLQoKY2hlY2twb2ludBgKIAEoCzIZLndlZnQudjEuTWlycm9yQ2hlY2twb2ludBINCgVlcG9jaBgLIAEoBBIOCgZob2xkZXIYDCABKAYSKwoJcHJvbW90aW9uGA0gASgOMhgud2VmdC52MS5NaXJyb3JQcm9tb3Rpb24SIwoFcm91bmQYDiABKAsyFC53ZWZ0LnYxLk1pcnJvclJvdW5kEiAKBGdhcHMYDyADKAsyEi53ZWZ0LnYxLk1pcnJvckdhcBIjCgVmZW5jZRgQIAEoDjIULndlZnQudjEuTWlycm9yRmVuY2UiwAEKC01pcnJvclJvdW5kEg4KBm51bWJlchgBIAEoBBIOCgZjdXRfbXMYAiABKAMSNQoScGFydGlhbF9jaGVja3BvaW50GAMgASgLMhkud2VmdC52MS5NaXJyb3JDaGVja3BvaW50EhYKDnRvcGljc19jdXJyZW50GAQgASgNEhYKDnRvcGljc19taXNzaW5nGAUgASgNEioKBnRvcGljcxgGIAMoCzIaLndlZnQudjEuTWlycm9yVG9waWNTdGF0dXMibAoRTWlycm9yVG9waWNTdGF0dXMSDQoFdG9waWMYASABKAkSKAoFc3RhdGUYAiABKA4yGS53ZWZ0LnYxLk1pcnJvclRvcGljU3RhdGUSDgoGZGV0YWlsGAMgASgJEg4KBmN1dF9tcxgEIAEoAyJpCglNaXJyb3JHYXASDQoFdG9waWMYASABKAkSEQoJcGFydGl0aW9uGAIgASgNEhQKDHN0YXJ0X29mZnNldBgDIAEoBBISCgplbmRfb2Zmc2V0GAQgASgEEhAKCGZvdW5kX21zGAUgASgDIjwKEE1pcnJvckNoZWNrcG9pbnQSFAoMZmlyc3Rfb2Zmc2V0GAEgASgEEhIKCmVuZF9vZmZzZXQYAiABKAQiswEKEVBsYWNlbWVudFNldHRpbmdzEhgKC3JlcGxpY2F0aW9uGAEgASgNSACIAQESIgoVbW92ZV9ieXRlc19wZXJfc2Vjb25kGAIgASgESAGIAQESHwoSbW92ZXNfcGVyX25vZGVfbWF4GAMgASgNSAKIAQFCDgoMX3JlcGxpY2F0aW9uQhgKFl9tb3ZlX2J5dGVzX3Blcl9zZWNvbmRCFQoTX21vdmVzX3Blcl9ub2RlX21heCJqCgxNb3ZlUHJvZ3Jlc3MSDgoGYWN0aXZlGAEgASgNEg8KB3dhaXRpbmcYAiABKA0SDwoHYmxvY2tlZBgDIAEoDRISCgpieXRlc19sZWZ0GAQgASgEEhQKDHNlY29uZHNfbGVmdBgFIAEoBCJHChJNb3ZlUmVwbGljYVJlcXVlc3QSDQoFc2hhcmQYASABKA0SEQoJZnJvbV9ub2RlGAIgASgJEg8KB3RvX25vZGUYAyABKAkiFQoTTW92ZVJlcGxpY2FSZXNwb25zZSI8CgxSZWFjaGVkTGltaXQSDQoFbGltaXQYASABKAkSDgoGZGV0YWlsGAIgASgJEg0KBW5vZGVzGAMgAygJIhMKEUxpc3RTaGFyZHNSZXF1ZXN0IjQKEkxpc3RTaGFyZHNSZXNwb25zZRIeCgZzaGFyZHMYASADKAsyDi53ZWZ0LnYxLlNoYXJkIqIBCgVTaGFyZBINCgVzaGFyZBgBIAEoDRINCgVvd25lchgCIAEoCRINCgVlcG9jaBgDIAEoBBIQCghyZXBsaWNhcxgEIAMoCRIOCgZtb3ZpbmcYBSADKAkSEQoJcHJlZmVycmVkGAYgASgJEg0KBWJ5dGVzGAcgASgEEhgKEGJ5dGVzX3Blcl9zZWNvbmQYCCABKAQSDgoGcGlubmVkGAkgAygJIjMKFFRyYW5zZmVyU2hhcmRSZXF1ZXN0Eg0KBXNoYXJkGAEgASgNEgwKBG5vZGUYAiABKAkiJgoVVHJhbnNmZXJTaGFyZFJlc3BvbnNlEg0KBWVwb2NoGAEgASgEIkEKEERyYWluTm9kZVJlcXVlc3QSDAoEbm9kZRgBIAEoCRIMCgR1bmRvGAIgASgIEhEKCXN1Y2Nlc3NvchgDIAEoCSIlChFEcmFpbk5vZGVSZXNwb25zZRIQCgh3YXJuaW5ncxgBIAMoCSISChBSZWJhbGFuY2VSZXF1ZXN0IioKEVJlYmFsYW5jZVJlc3BvbnNlEhUKDWxlYWRlcnNfbW92ZWQYASABKA0iGAoWRmluYWxpemVVcGdyYWRlUmVxdWVzdCIwChdGaW5hbGl6ZVVwZ3JhZGVSZXNwb25zZRIVCg1mZWF0dXJlX2xldmVsGAEgASgNIiEKEVJlbW92ZU5vZGVSZXF1ZXN0EgwKBG5vZGUYASABKAkiFAoSUmVtb3ZlTm9kZVJlc3BvbnNlIisKE1dhdGNoTWVtYmVyc1JlcXVlc3QSFAoMaGVhcnRiZWF0X21zGAEgASgNImEKFFdhdGNoTWVtYmVyc1Jlc3BvbnNlEiAKB21lbWJlcnMYASADKAsyDy53ZWZ0LnYxLk1lbWJlchIRCgloZWFydGJlYXQYAiABKAgSFAoMaGVhcnRiZWF0X21zGAMgASgNIkoKFExpc3REZWNpc2lvbnNSZXF1ZXN0Eg0KBWFib3V0GAEgASgJEhEKCW5hbWVzcGFjZRgCIAEoCRIQCghzaW5jZV9tcxgDIAEoAyJaChVMaXN0RGVjaXNpb25zUmVzcG9uc2USCwoDbm93GAEgAygJEiQKCWRlY2lzaW9ucxgCIAMoCzIRLndlZnQudjEuRGVjaXNpb24SDgoGc2lsZW50GAMgAygJIpYBCghEZWNpc2lvbhINCgVhdF9tcxgBIAEoAxIMCgRub2RlGAIgASgJEgwKBHRleHQYAyABKAkSDgoGc2hhcmRzGAQgAygNEhAKCHJlZ2lzdHJ5GAUgASgIEg0KBWVwb2NoGAYgASgEEg8KB3NlcnZpY2UYByABKAkSDgoGbWV0aG9kGAggASgJEg0KBXRyYWNlGAkgASgJIhMKEUdldFZlcnNpb25SZXF1ZXN0IlMKB1ZlcnNpb24SDwoHdmVyc2lvbhgBIAEoCRIVCg1mZWF0dXJlX2xldmVsGAIgASgNEgwKBG5vZGUYAyABKAkSEgoKY2x1c3Rlcl9pZBgEIAEoBiqLAQoLTWVtYmVyU3RhdGUSHAoYTUVNQkVSX1NUQVRFX1VOU1BFQ0lGSUVEEAASFgoSTUVNQkVSX1NUQVRFX0FMSVZFEAESGAoUTUVNQkVSX1NUQVRFX1NVU1BFQ1QQAhIVChFNRU1CRVJfU1RBVEVfRE9XThADEhUKEU1FTUJFUl9TVEFURV9MRUZUEAQqcQoJV3JpdGVNb2RlEhoKFldSSVRFX01PREVfVU5TUEVDSUZJRUQQABIXChNXUklURV9NT0RFX0RSQUlOSU5HEAESGAoUV1JJVEVfTU9ERV9SRUFEX09OTFkQAhIVChFXUklURV9NT0RFX1NFQUxFRBADKtcBChBNaXJyb3JUb3BpY1N0YXRlEiIKHk1JUlJPUl9UT1BJQ19TVEFURV9VTlNQRUNJRklFRBAAEh4KGk1JUlJPUl9UT1BJQ19TVEFURV9GQUlMSU5HEAESHwobTUlSUk9SX1RPUElDX1NUQVRFX1JFVFJZSU5HEAISHgoaTUlSUk9SX1RPUElDX1NUQVRFX1dBSVRJTkcQAxIeChpNSVJST1JfVE9QSUNfU1RBVEVfQ09QWUlORxAEEh4KGk1JUlJPUl9UT1BJQ19TVEFURV9ERUxFVEVEEAUqXAoLTWlycm9yRmVuY2USHAoYTUlSUk9SX0ZFTkNFX1VOU1BFQ0lGSUVEEAASGAoUTUlSUk9SX0ZFTkNFX1BFTkRJTkcQARIVChFNSVJST1JfRkVOQ0VfRE9ORRACKpoBCgtNaXJyb3JQaGFzZRIcChhNSVJST1JfUEhBU0VfVU5TUEVDSUZJRUQQABIaChZNSVJST1JfUEhBU0VfRk9MTE9XSU5HEAESGgoWTUlSUk9SX1BIQVNFX1NXSVRDSElORxACEhoKFk1JUlJPUl9QSEFTRV9QUk9NT1RJTkcQAxIZChVNSVJST1JfUEhBU0VfUFJPTU9URUQQBCqzAQoPTWlycm9yUHJvbW90aW9uEiAKHE1JUlJPUl9QUk9NT1RJT05fVU5TUEVDSUZJRUQQABIcChhNSVJST1JfUFJPTU9USU9OX1BMQU5ORUQQARIdChlNSVJST1JfUFJPTU9USU9OX0xBU1RfQ1VUEAISHwobTUlSUk9SX1BST01PVElPTl9BTExfRVZFTlRTEAMSIAocTUlSUk9SX1BST01PVElPTl9QQVJUSUFMX0NVVBAEMqAJCgdDbHVzdGVyEkgKC0xpc3RNZW1iZXJzEhsud2VmdC52MS5MaXN0TWVtYmVyc1JlcXVlc3QaHC53ZWZ0LnYxLkxpc3RNZW1iZXJzUmVzcG9uc2USPgoJR2V0U3RhdHVzEhkud2VmdC52MS5HZXRTdGF0dXNSZXF1ZXN0GhYud2VmdC52MS5DbHVzdGVyU3RhdHVzEk4KDUNoZWNrTm9kZVN0b3ASHS53ZWZ0LnYxLkNoZWNrTm9kZVN0b3BSZXF1ZXN0Gh4ud2VmdC52MS5DaGVja05vZGVTdG9wUmVzcG9uc2USRQoKTGlzdFNoYXJkcxIaLndlZnQudjEuTGlzdFNoYXJkc1JlcXVlc3QaGy53ZWZ0LnYxLkxpc3RTaGFyZHNSZXNwb25zZRJOCg1UcmFuc2ZlclNoYXJkEh0ud2VmdC52MS5UcmFuc2ZlclNoYXJkUmVxdWVzdBoeLndlZnQudjEuVHJhbnNmZXJTaGFyZFJlc3BvbnNlEkgKC01vdmVSZXBsaWNhEhsud2VmdC52MS5Nb3ZlUmVwbGljYVJlcXVlc3QaHC53ZWZ0LnYxLk1vdmVSZXBsaWNhUmVzcG9uc2USTAoSQ29uZmlndXJlUGxhY2VtZW50Ehoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxoaLndlZnQudjEuUGxhY2VtZW50U2V0dGluZ3MSQgoJRHJhaW5Ob2RlEhkud2VmdC52MS5EcmFpbk5vZGVSZXF1ZXN0Ghoud2VmdC52MS5EcmFpbk5vZGVSZXNwb25zZRJFCgpSZW1vdmVOb2RlEhoud2VmdC52MS5SZW1vdmVOb2RlUmVxdWVzdBobLndlZnQudjEuUmVtb3ZlTm9kZVJlc3BvbnNlEkIKCVJlYmFsYW5jZRIZLndlZnQudjEuUmViYWxhbmNlUmVxdWVzdBoaLndlZnQudjEuUmViYWxhbmNlUmVzcG9uc2USRQoKU3RhcnRTY3J1YhIaLndlZnQudjEuU3RhcnRTY3J1YlJlcXVlc3QaGy53ZWZ0LnYxLlN0YXJ0U2NydWJSZXNwb25zZRJFCgpMaXN0U2NydWJzEhoud2VmdC52MS5MaXN0U2NydWJzUmVxdWVzdBobLndlZnQudjEuTGlzdFNjcnVic1Jlc3BvbnNlElQKD0ZpbmFsaXplVXBncmFkZRIfLndlZnQudjEuRmluYWxpemVVcGdyYWRlUmVxdWVzdBogLndlZnQudjEuRmluYWxpemVVcGdyYWRlUmVzcG9uc2USTQoMV2F0Y2hNZW1iZXJzEhwud2VmdC52MS5XYXRjaE1lbWJlcnNSZXF1ZXN0Gh0ud2VmdC52MS5XYXRjaE1lbWJlcnNSZXNwb25zZTABEk4KDUxpc3REZWNpc2lvbnMSHS53ZWZ0LnYxLkxpc3REZWNpc2lvbnNSZXF1ZXN0Gh4ud2VmdC52MS5MaXN0RGVjaXNpb25zUmVzcG9uc2USOgoKR2V0VmVyc2lvbhIaLndlZnQudjEuR2V0VmVyc2lvblJlcXVlc3QaEC53ZWZ0LnYxLlZlcnNpb25CMQoHd2VmdC52MUIMQ2x1c3RlclByb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw");
+  fileDesc("ChV3ZWZ0L3YxL2NsdXN0ZXIucHJvdG8SB3dlZnQudjEi0wIKBk1lbWJlchIKCgJpZBgBIAEoBhIMCgRuYW1lGAIgASgJEgwKBHpvbmUYAyABKAkSIwoFc3RhdGUYBCABKA4yFC53ZWZ0LnYxLk1lbWJlclN0YXRlEhIKCmdlbmVyYXRpb24YBSABKAQSFgoOY2xpZW50X2FkZHJlc3MYBiABKAkSFAoMcGVlcl9hZGRyZXNzGAcgASgJEg8KB3ZlcnNpb24YCCABKAkSDQoFdm90ZXIYCSABKAgSFAoMc2hhcmRzX293bmVkGAogASgNEhAKCHJlcGxpY2FzGAsgASgNEhEKCWRpc2tfZnVsbBgMIAEoCBIQCghkcmFpbmluZxgNIAEoCBIRCglzdWNjZXNzb3IYDiABKAkSEQoJaW5zdGFuY2VzGA8gASgNEhkKEWZlYXR1cmVfbGV2ZWxfbWF4GBAgASgNEgwKBGVkZ2UYESABKAgiFAoSTGlzdE1lbWJlcnNSZXF1ZXN0IjcKE0xpc3RNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyIhIKEEdldFN0YXR1c1JlcXVlc3QijwYKDUNsdXN0ZXJTdGF0dXMSEgoKY2x1c3Rlcl9pZBgBIAEoBhIMCgRub2RlGAIgASgJEhUKDW1lbWJlcnNfYWxpdmUYAyABKA0SFQoNbWVtYmVyc190b3RhbBgEIAEoDRIXCg9yZWdpc3RyeV9sZWFkZXIYBSABKAkSFgoOcmVnaXN0cnlfaW5kZXgYBiABKAQSFAoMc2hhcmRzX3RvdGFsGAcgASgNEhQKDHNoYXJkc19vd25lZBgIIAEoDRIeChZzaGFyZHNfdW5kZXJyZXBsaWNhdGVkGAkgASgNEg4KBnRvcGljcxgKIAEoDRIVCg1mZWF0dXJlX2xldmVsGAsgASgNEg8KB2hlYWx0aHkYDCABKAgSEAoIcHJvYmxlbXMYDSADKAkSFwoPcmVnaXN0cnlfdm90ZXJzGA4gASgNEh0KFXJlZ2lzdHJ5X2ZhaWx1cmVzX21heBgPIAEoDRIbChNzaGFyZHNfZmFpbHVyZXNfbWF4GBAgASgNEhcKD3JlcGxpY2FzX2JlaGluZBgeIAEoDRItCg5saW1pdHNfcmVhY2hlZBgfIAMoCzIVLndlZnQudjEuUmVhY2hlZExpbWl0EhYKDmJsb2NrZWRfcXVldWVzGCMgAygJEiQKBW1vdmVzGCggASgLMhUud2VmdC52MS5Nb3ZlUHJvZ3Jlc3MSLQoJcGxhY2VtZW50GCkgASgLMhoud2VmdC52MS5QbGFjZW1lbnRTZXR0aW5ncxIQCgh3YXJuaW5ncxgqIAMoCRIdChVzaGFyZHNfem9uZV9kZXBlbmRlbnQYKyABKA0SFwoObGFzdF9iYWNrdXBfbXMYygIgASgDEhQKC2F1ZGl0X3RvcGljGMsCIAEoCRInCgdtaXJyb3JzGNQCIAMoCzIVLndlZnQudjEuTWlycm9yU3RhdHVzEicKCndyaXRlX21vZGUY1QIgASgOMhIud2VmdC52MS5Xcml0ZU1vZGUSKwoIcmVkaXJlY3QY1gIgASgLMhgud2VmdC52MS5DbHVzdGVyUmVkaXJlY3QihQEKD0NsdXN0ZXJSZWRpcmVjdBISCgpjbHVzdGVyX2lkGAEgASgGEhgKEGNsaWVudF9hZGRyZXNzZXMYAiADKAkSMAoNa2Fma2FfYnJva2VycxgDIAMoCzIZLndlZnQudjEuUmVkaXJlY3RlZEJyb2tlchISCgppc19wbGFubmVkGAQgASgIIi8KEFJlZGlyZWN0ZWRCcm9rZXISCgoCaWQYASABKA0SDwoHYWRkcmVzcxgCIAEoCSIkChRDaGVja05vZGVTdG9wUmVxdWVzdBIMCgRub2RlGAEgASgJIkwKFUNoZWNrTm9kZVN0b3BSZXNwb25zZRIMCgRzYWZlGAEgASgIEg8KB3JlYXNvbnMYAiADKAkSFAoMaXNfdGVtcG9yYXJ5GAMgASgIIjsKEVN0YXJ0U2NydWJSZXF1ZXN0EgwKBG5vZGUYASABKAkSGAoQYnl0ZXNfcGVyX3NlY29uZBgCIAEoBCI3ChJTdGFydFNjcnViUmVzcG9uc2USIQoFbm9kZXMYASADKAsyEi53ZWZ0LnYxLk5vZGVTY3J1YiIhChFMaXN0U2NydWJzUmVxdWVzdBIMCgRub2RlGAEgASgJIjcKEkxpc3RTY3J1YnNSZXNwb25zZRIhCgVub2RlcxgBIAMoCzISLndlZnQudjEuTm9kZVNjcnViIo8BCglOb2RlU2NydWISDAoEbm9kZRgBIAEoCRINCgVlcnJvchgCIAEoCRIlCglyZXF1ZXN0ZWQYAyABKAsyEi53ZWZ0LnYxLlNjcnViUGFzcxIkCghwZXJpb2RpYxgEIAEoCzISLndlZnQudjEuU2NydWJQYXNzEhgKEGRhbWFnZWRfc2VnbWVudHMYBSABKA0iqAEKCVNjcnViUGFzcxISCgpzdGFydGVkX21zGAEgASgDEhMKC2ZpbmlzaGVkX21zGAIgASgDEhgKEGJ5dGVzX3Blcl9zZWNvbmQYAyABKAQSEgoKYnl0ZXNfZG9uZRgEIAEoBBITCgtieXRlc190b3RhbBgFIAEoBBIVCg1kYW1hZ2VkX2ZpbGVzGAYgASgNEhgKEHVudmVyaWZpZWRfZmlsZXMYByABKA0iowMKDE1pcnJvclN0YXR1cxIMCgRuYW1lGAEgASgJEg4KBnNvdXJjZRgCIAEoCRIjCgVwaGFzZRgDIAEoDjIULndlZnQudjEuTWlycm9yUGhhc2USDwoHcnVubmluZxgEIAEoCBIOCgZsYWdfbXMYBSABKAQSDwoHcHJvYmxlbRgGIAEoCRISCgppc19zdG9wcGVkGAcgASgIEhMKC3JlcG9ydGVkX21zGAggASgDEg4KBmN1dF9tcxgJIAEoAxItCgpjaGVja3BvaW50GAogASgLMhkud2VmdC52MS5NaXJyb3JDaGVja3BvaW50Eg0KBWVwb2NoGAsgASgEEg4KBmhvbGRlchgMIAEoBhIrCglwcm9tb3Rpb24YDSABKA4yGC53ZWZ0LnYxLk1pcnJvclByb21vdGlvbhIjCgVyb3VuZBgOIAEoCzIULndlZnQudjEuTWlycm9yUm91bmQSIAoEZ2FwcxgPIAMoCzISLndlZnQudjEuTWlycm9yR2FwEiMKBWZlbmNlGBAgASgOMhQud2VmdC52MS5NaXJyb3JGZW5jZSLAAQoLTWlycm9yUm91bmQSDgoGbnVtYmVyGAEgASgEEg4KBmN1dF9tcxgCIAEoAxI1ChJwYXJ0aWFsX2NoZWNrcG9pbnQYAyABKAsyGS53ZWZ0LnYxLk1pcnJvckNoZWNrcG9pbnQSFgoOdG9waWNzX2N1cnJlbnQYBCABKA0SFgoOdG9waWNzX21pc3NpbmcYBSABKA0SKgoGdG9waWNzGAYgAygLMhoud2VmdC52MS5NaXJyb3JUb3BpY1N0YXR1cyJsChFNaXJyb3JUb3BpY1N0YXR1cxINCgV0b3BpYxgBIAEoCRIoCgVzdGF0ZRgCIAEoDjIZLndlZnQudjEuTWlycm9yVG9waWNTdGF0ZRIOCgZkZXRhaWwYAyABKAkSDgoGY3V0X21zGAQgASgDImkKCU1pcnJvckdhcBINCgV0b3BpYxgBIAEoCRIRCglwYXJ0aXRpb24YAiABKA0SFAoMc3RhcnRfb2Zmc2V0GAMgASgEEhIKCmVuZF9vZmZzZXQYBCABKAQSEAoIZm91bmRfbXMYBSABKAMiPAoQTWlycm9yQ2hlY2twb2ludBIUCgxmaXJzdF9vZmZzZXQYASABKAQSEgoKZW5kX29mZnNldBgCIAEoBCKzAQoRUGxhY2VtZW50U2V0dGluZ3MSGAoLcmVwbGljYXRpb24YASABKA1IAIgBARIiChVtb3ZlX2J5dGVzX3Blcl9zZWNvbmQYAiABKARIAYgBARIfChJtb3Zlc19wZXJfbm9kZV9tYXgYAyABKA1IAogBAUIOCgxfcmVwbGljYXRpb25CGAoWX21vdmVfYnl0ZXNfcGVyX3NlY29uZEIVChNfbW92ZXNfcGVyX25vZGVfbWF4ImoKDE1vdmVQcm9ncmVzcxIOCgZhY3RpdmUYASABKA0SDwoHd2FpdGluZxgCIAEoDRIPCgdibG9ja2VkGAMgASgNEhIKCmJ5dGVzX2xlZnQYBCABKAQSFAoMc2Vjb25kc19sZWZ0GAUgASgEIkcKEk1vdmVSZXBsaWNhUmVxdWVzdBINCgVzaGFyZBgBIAEoDRIRCglmcm9tX25vZGUYAiABKAkSDwoHdG9fbm9kZRgDIAEoCSIVChNNb3ZlUmVwbGljYVJlc3BvbnNlIjwKDFJlYWNoZWRMaW1pdBINCgVsaW1pdBgBIAEoCRIOCgZkZXRhaWwYAiABKAkSDQoFbm9kZXMYAyADKAkiEwoRTGlzdFNoYXJkc1JlcXVlc3QiNAoSTGlzdFNoYXJkc1Jlc3BvbnNlEh4KBnNoYXJkcxgBIAMoCzIOLndlZnQudjEuU2hhcmQiogEKBVNoYXJkEg0KBXNoYXJkGAEgASgNEg0KBW93bmVyGAIgASgJEg0KBWVwb2NoGAMgASgEEhAKCHJlcGxpY2FzGAQgAygJEg4KBm1vdmluZxgFIAMoCRIRCglwcmVmZXJyZWQYBiABKAkSDQoFYnl0ZXMYByABKAQSGAoQYnl0ZXNfcGVyX3NlY29uZBgIIAEoBBIOCgZwaW5uZWQYCSADKAkiMwoUVHJhbnNmZXJTaGFyZFJlcXVlc3QSDQoFc2hhcmQYASABKA0SDAoEbm9kZRgCIAEoCSImChVUcmFuc2ZlclNoYXJkUmVzcG9uc2USDQoFZXBvY2gYASABKAQiQQoQRHJhaW5Ob2RlUmVxdWVzdBIMCgRub2RlGAEgASgJEgwKBHVuZG8YAiABKAgSEQoJc3VjY2Vzc29yGAMgASgJIiUKEURyYWluTm9kZVJlc3BvbnNlEhAKCHdhcm5pbmdzGAEgAygJIhIKEFJlYmFsYW5jZVJlcXVlc3QiKgoRUmViYWxhbmNlUmVzcG9uc2USFQoNbGVhZGVyc19tb3ZlZBgBIAEoDSIYChZGaW5hbGl6ZVVwZ3JhZGVSZXF1ZXN0IjAKF0ZpbmFsaXplVXBncmFkZVJlc3BvbnNlEhUKDWZlYXR1cmVfbGV2ZWwYASABKA0iIQoRUmVtb3ZlTm9kZVJlcXVlc3QSDAoEbm9kZRgBIAEoCSIUChJSZW1vdmVOb2RlUmVzcG9uc2UiVQoTV2F0Y2hNZW1iZXJzUmVxdWVzdBIUCgxoZWFydGJlYXRfbXMYASABKA0SKAoLb25fcmVkaXJlY3QYAiABKA4yEy53ZWZ0LnYxLk9uUmVkaXJlY3QiYQoUV2F0Y2hNZW1iZXJzUmVzcG9uc2USIAoHbWVtYmVycxgBIAMoCzIPLndlZnQudjEuTWVtYmVyEhEKCWhlYXJ0YmVhdBgCIAEoCBIUCgxoZWFydGJlYXRfbXMYAyABKA0iSgoUTGlzdERlY2lzaW9uc1JlcXVlc3QSDQoFYWJvdXQYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhAKCHNpbmNlX21zGAMgASgDIloKFUxpc3REZWNpc2lvbnNSZXNwb25zZRILCgNub3cYASADKAkSJAoJZGVjaXNpb25zGAIgAygLMhEud2VmdC52MS5EZWNpc2lvbhIOCgZzaWxlbnQYAyADKAkilgEKCERlY2lzaW9uEg0KBWF0X21zGAEgASgDEgwKBG5vZGUYAiABKAkSDAoEdGV4dBgDIAEoCRIOCgZzaGFyZHMYBCADKA0SEAoIcmVnaXN0cnkYBSABKAgSDQoFZXBvY2gYBiABKAQSDwoHc2VydmljZRgHIAEoCRIOCgZtZXRob2QYCCABKAkSDQoFdHJhY2UYCSABKAkiEwoRR2V0VmVyc2lvblJlcXVlc3QiUwoHVmVyc2lvbhIPCgd2ZXJzaW9uGAEgASgJEhUKDWZlYXR1cmVfbGV2ZWwYAiABKA0SDAoEbm9kZRgDIAEoCRISCgpjbHVzdGVyX2lkGAQgASgGKosBCgtNZW1iZXJTdGF0ZRIcChhNRU1CRVJfU1RBVEVfVU5TUEVDSUZJRUQQABIWChJNRU1CRVJfU1RBVEVfQUxJVkUQARIYChRNRU1CRVJfU1RBVEVfU1VTUEVDVBACEhUKEU1FTUJFUl9TVEFURV9ET1dOEAMSFQoRTUVNQkVSX1NUQVRFX0xFRlQQBCpxCglXcml0ZU1vZGUSGgoWV1JJVEVfTU9ERV9VTlNQRUNJRklFRBAAEhcKE1dSSVRFX01PREVfRFJBSU5JTkcQARIYChRXUklURV9NT0RFX1JFQURfT05MWRACEhUKEVdSSVRFX01PREVfU0VBTEVEEAMq1wEKEE1pcnJvclRvcGljU3RhdGUSIgoeTUlSUk9SX1RPUElDX1NUQVRFX1VOU1BFQ0lGSUVEEAASHgoaTUlSUk9SX1RPUElDX1NUQVRFX0ZBSUxJTkcQARIfChtNSVJST1JfVE9QSUNfU1RBVEVfUkVUUllJTkcQAhIeChpNSVJST1JfVE9QSUNfU1RBVEVfV0FJVElORxADEh4KGk1JUlJPUl9UT1BJQ19TVEFURV9DT1BZSU5HEAQSHgoaTUlSUk9SX1RPUElDX1NUQVRFX0RFTEVURUQQBSpcCgtNaXJyb3JGZW5jZRIcChhNSVJST1JfRkVOQ0VfVU5TUEVDSUZJRUQQABIYChRNSVJST1JfRkVOQ0VfUEVORElORxABEhUKEU1JUlJPUl9GRU5DRV9ET05FEAIqmgEKC01pcnJvclBoYXNlEhwKGE1JUlJPUl9QSEFTRV9VTlNQRUNJRklFRBAAEhoKFk1JUlJPUl9QSEFTRV9GT0xMT1dJTkcQARIaChZNSVJST1JfUEhBU0VfU1dJVENISU5HEAISGgoWTUlSUk9SX1BIQVNFX1BST01PVElORxADEhkKFU1JUlJPUl9QSEFTRV9QUk9NT1RFRBAEKrMBCg9NaXJyb3JQcm9tb3Rpb24SIAocTUlSUk9SX1BST01PVElPTl9VTlNQRUNJRklFRBAAEhwKGE1JUlJPUl9QUk9NT1RJT05fUExBTk5FRBABEh0KGU1JUlJPUl9QUk9NT1RJT05fTEFTVF9DVVQQAhIfChtNSVJST1JfUFJPTU9USU9OX0FMTF9FVkVOVFMQAxIgChxNSVJST1JfUFJPTU9USU9OX1BBUlRJQUxfQ1VUEAQqVwoKT25SZWRpcmVjdBIbChdPTl9SRURJUkVDVF9VTlNQRUNJRklFRBAAEhYKEk9OX1JFRElSRUNUX0ZPTExPVxABEhQKEE9OX1JFRElSRUNUX1NUQVkQAjKgCQoHQ2x1c3RlchJICgtMaXN0TWVtYmVycxIbLndlZnQudjEuTGlzdE1lbWJlcnNSZXF1ZXN0Ghwud2VmdC52MS5MaXN0TWVtYmVyc1Jlc3BvbnNlEj4KCUdldFN0YXR1cxIZLndlZnQudjEuR2V0U3RhdHVzUmVxdWVzdBoWLndlZnQudjEuQ2x1c3RlclN0YXR1cxJOCg1DaGVja05vZGVTdG9wEh0ud2VmdC52MS5DaGVja05vZGVTdG9wUmVxdWVzdBoeLndlZnQudjEuQ2hlY2tOb2RlU3RvcFJlc3BvbnNlEkUKCkxpc3RTaGFyZHMSGi53ZWZ0LnYxLkxpc3RTaGFyZHNSZXF1ZXN0Ghsud2VmdC52MS5MaXN0U2hhcmRzUmVzcG9uc2USTgoNVHJhbnNmZXJTaGFyZBIdLndlZnQudjEuVHJhbnNmZXJTaGFyZFJlcXVlc3QaHi53ZWZ0LnYxLlRyYW5zZmVyU2hhcmRSZXNwb25zZRJICgtNb3ZlUmVwbGljYRIbLndlZnQudjEuTW92ZVJlcGxpY2FSZXF1ZXN0Ghwud2VmdC52MS5Nb3ZlUmVwbGljYVJlc3BvbnNlEkwKEkNvbmZpZ3VyZVBsYWNlbWVudBIaLndlZnQudjEuUGxhY2VtZW50U2V0dGluZ3MaGi53ZWZ0LnYxLlBsYWNlbWVudFNldHRpbmdzEkIKCURyYWluTm9kZRIZLndlZnQudjEuRHJhaW5Ob2RlUmVxdWVzdBoaLndlZnQudjEuRHJhaW5Ob2RlUmVzcG9uc2USRQoKUmVtb3ZlTm9kZRIaLndlZnQudjEuUmVtb3ZlTm9kZVJlcXVlc3QaGy53ZWZ0LnYxLlJlbW92ZU5vZGVSZXNwb25zZRJCCglSZWJhbGFuY2USGS53ZWZ0LnYxLlJlYmFsYW5jZVJlcXVlc3QaGi53ZWZ0LnYxLlJlYmFsYW5jZVJlc3BvbnNlEkUKClN0YXJ0U2NydWISGi53ZWZ0LnYxLlN0YXJ0U2NydWJSZXF1ZXN0Ghsud2VmdC52MS5TdGFydFNjcnViUmVzcG9uc2USRQoKTGlzdFNjcnVicxIaLndlZnQudjEuTGlzdFNjcnVic1JlcXVlc3QaGy53ZWZ0LnYxLkxpc3RTY3J1YnNSZXNwb25zZRJUCg9GaW5hbGl6ZVVwZ3JhZGUSHy53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlcXVlc3QaIC53ZWZ0LnYxLkZpbmFsaXplVXBncmFkZVJlc3BvbnNlEk0KDFdhdGNoTWVtYmVycxIcLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVxdWVzdBodLndlZnQudjEuV2F0Y2hNZW1iZXJzUmVzcG9uc2UwARJOCg1MaXN0RGVjaXNpb25zEh0ud2VmdC52MS5MaXN0RGVjaXNpb25zUmVxdWVzdBoeLndlZnQudjEuTGlzdERlY2lzaW9uc1Jlc3BvbnNlEjoKCkdldFZlcnNpb24SGi53ZWZ0LnYxLkdldFZlcnNpb25SZXF1ZXN0GhAud2VmdC52MS5WZXJzaW9uQjEKB3dlZnQudjFCDENsdXN0ZXJQcm90b1ABWhZ3ZWZ0LmxvY2FsL3dlZnQvd2VmdHYxYgZwcm90bzM");
 
 /**
  * @generated from message weft.v1.Member
@@ -349,6 +349,13 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
    * @generated from field: weft.v1.WriteMode write_mode = 341;
    */
   writeMode: WriteMode;
+
+  /**
+   * Set while this cluster sends its clients to the one that has taken over from it.
+   *
+   * @generated from field: weft.v1.ClusterRedirect redirect = 342;
+   */
+  redirect?: ClusterRedirect | undefined;
 };
 
 /**
@@ -357,6 +364,70 @@ export type ClusterStatus = Message<"weft.v1.ClusterStatus"> & {
  */
 export const ClusterStatusSchema: GenMessage<ClusterStatus> = /*@__PURE__*/
   messageDesc(file_weft_v1_cluster, 4);
+
+/**
+ * How clients reach a cluster that has taken over through a switch or a fenced promotion.
+ *
+ * @generated from message weft.v1.ClusterRedirect
+ */
+export type ClusterRedirect = Message<"weft.v1.ClusterRedirect"> & {
+  /**
+   * @generated from field: fixed64 cluster_id = 1;
+   */
+  clusterId: bigint;
+
+  /**
+   * At most 16 of its nodes, as host:port.
+   *
+   * @generated from field: repeated string client_addresses = 2;
+   */
+  clientAddresses: string[];
+
+  /**
+   * At most 16.
+   *
+   * @generated from field: repeated weft.v1.RedirectedBroker kafka_brokers = 3;
+   */
+  kafkaBrokers: RedirectedBroker[];
+
+  /**
+   * The switch was planned, so that cluster has all of this one's events.
+   *
+   * @generated from field: bool is_planned = 4;
+   */
+  isPlanned: boolean;
+};
+
+/**
+ * Describes the message weft.v1.ClusterRedirect.
+ * Use `create(ClusterRedirectSchema)` to create a new message.
+ */
+export const ClusterRedirectSchema: GenMessage<ClusterRedirect> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 5);
+
+/**
+ * @generated from message weft.v1.RedirectedBroker
+ */
+export type RedirectedBroker = Message<"weft.v1.RedirectedBroker"> & {
+  /**
+   * @generated from field: uint32 id = 1;
+   */
+  id: number;
+
+  /**
+   * As host:port.
+   *
+   * @generated from field: string address = 2;
+   */
+  address: string;
+};
+
+/**
+ * Describes the message weft.v1.RedirectedBroker.
+ * Use `create(RedirectedBrokerSchema)` to create a new message.
+ */
+export const RedirectedBrokerSchema: GenMessage<RedirectedBroker> = /*@__PURE__*/
+  messageDesc(file_weft_v1_cluster, 6);
 
 /**
  * @generated from message weft.v1.CheckNodeStopRequest
@@ -375,7 +446,7 @@ export type CheckNodeStopRequest = Message<"weft.v1.CheckNodeStopRequest"> & {
  * Use `create(CheckNodeStopRequestSchema)` to create a new message.
  */
 export const CheckNodeStopRequestSchema: GenMessage<CheckNodeStopRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 5);
+  messageDesc(file_weft_v1_cluster, 7);
 
 /**
  * @generated from message weft.v1.CheckNodeStopResponse
@@ -409,7 +480,7 @@ export type CheckNodeStopResponse = Message<"weft.v1.CheckNodeStopResponse"> & {
  * Use `create(CheckNodeStopResponseSchema)` to create a new message.
  */
 export const CheckNodeStopResponseSchema: GenMessage<CheckNodeStopResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 6);
+  messageDesc(file_weft_v1_cluster, 8);
 
 /**
  * @generated from message weft.v1.StartScrubRequest
@@ -435,7 +506,7 @@ export type StartScrubRequest = Message<"weft.v1.StartScrubRequest"> & {
  * Use `create(StartScrubRequestSchema)` to create a new message.
  */
 export const StartScrubRequestSchema: GenMessage<StartScrubRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 7);
+  messageDesc(file_weft_v1_cluster, 9);
 
 /**
  * @generated from message weft.v1.StartScrubResponse
@@ -452,7 +523,7 @@ export type StartScrubResponse = Message<"weft.v1.StartScrubResponse"> & {
  * Use `create(StartScrubResponseSchema)` to create a new message.
  */
 export const StartScrubResponseSchema: GenMessage<StartScrubResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 8);
+  messageDesc(file_weft_v1_cluster, 10);
 
 /**
  * @generated from message weft.v1.ListScrubsRequest
@@ -471,7 +542,7 @@ export type ListScrubsRequest = Message<"weft.v1.ListScrubsRequest"> & {
  * Use `create(ListScrubsRequestSchema)` to create a new message.
  */
 export const ListScrubsRequestSchema: GenMessage<ListScrubsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 9);
+  messageDesc(file_weft_v1_cluster, 11);
 
 /**
  * @generated from message weft.v1.ListScrubsResponse
@@ -488,7 +559,7 @@ export type ListScrubsResponse = Message<"weft.v1.ListScrubsResponse"> & {
  * Use `create(ListScrubsResponseSchema)` to create a new message.
  */
 export const ListScrubsResponseSchema: GenMessage<ListScrubsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 10);
+  messageDesc(file_weft_v1_cluster, 12);
 
 /**
  * The scrubs of one node since it started.
@@ -535,7 +606,7 @@ export type NodeScrub = Message<"weft.v1.NodeScrub"> & {
  * Use `create(NodeScrubSchema)` to create a new message.
  */
 export const NodeScrubSchema: GenMessage<NodeScrub> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 11);
+  messageDesc(file_weft_v1_cluster, 13);
 
 /**
  * One pass over a node's stored data. Times are Unix times in milliseconds, by that node's clock.
@@ -596,7 +667,7 @@ export type ScrubPass = Message<"weft.v1.ScrubPass"> & {
  * Use `create(ScrubPassSchema)` to create a new message.
  */
 export const ScrubPassSchema: GenMessage<ScrubPass> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 12);
+  messageDesc(file_weft_v1_cluster, 14);
 
 /**
  * A mirror, which keeps read-only copies of another cluster's topics. Times are Unix times in milliseconds.
@@ -712,7 +783,7 @@ export type MirrorStatus = Message<"weft.v1.MirrorStatus"> & {
  * Use `create(MirrorStatusSchema)` to create a new message.
  */
 export const MirrorStatusSchema: GenMessage<MirrorStatus> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 13);
+  messageDesc(file_weft_v1_cluster, 15);
 
 /**
  * The result of a mirror's attempt to copy one cut.
@@ -766,7 +837,7 @@ export type MirrorRound = Message<"weft.v1.MirrorRound"> & {
  * Use `create(MirrorRoundSchema)` to create a new message.
  */
 export const MirrorRoundSchema: GenMessage<MirrorRound> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 14);
+  messageDesc(file_weft_v1_cluster, 16);
 
 /**
  * @generated from message weft.v1.MirrorTopicStatus
@@ -804,7 +875,7 @@ export type MirrorTopicStatus = Message<"weft.v1.MirrorTopicStatus"> & {
  * Use `create(MirrorTopicStatusSchema)` to create a new message.
  */
 export const MirrorTopicStatusSchema: GenMessage<MirrorTopicStatus> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 15);
+  messageDesc(file_weft_v1_cluster, 17);
 
 /**
  * Events that the source deleted before a mirror had copied them.
@@ -849,7 +920,7 @@ export type MirrorGap = Message<"weft.v1.MirrorGap"> & {
  * Use `create(MirrorGapSchema)` to create a new message.
  */
 export const MirrorGapSchema: GenMessage<MirrorGap> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 16);
+  messageDesc(file_weft_v1_cluster, 18);
 
 /**
  * The offsets of a checkpoint in the topic `_weft.mirror.NAME`.
@@ -873,7 +944,7 @@ export type MirrorCheckpoint = Message<"weft.v1.MirrorCheckpoint"> & {
  * Use `create(MirrorCheckpointSchema)` to create a new message.
  */
 export const MirrorCheckpointSchema: GenMessage<MirrorCheckpoint> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 17);
+  messageDesc(file_weft_v1_cluster, 19);
 
 /**
  * The cluster-wide settings of replica placement.
@@ -908,7 +979,7 @@ export type PlacementSettings = Message<"weft.v1.PlacementSettings"> & {
  * Use `create(PlacementSettingsSchema)` to create a new message.
  */
 export const PlacementSettingsSchema: GenMessage<PlacementSettings> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 18);
+  messageDesc(file_weft_v1_cluster, 20);
 
 /**
  * The replica moves that the registry's leader has planned.
@@ -957,7 +1028,7 @@ export type MoveProgress = Message<"weft.v1.MoveProgress"> & {
  * Use `create(MoveProgressSchema)` to create a new message.
  */
 export const MoveProgressSchema: GenMessage<MoveProgress> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 19);
+  messageDesc(file_weft_v1_cluster, 21);
 
 /**
  * @generated from message weft.v1.MoveReplicaRequest
@@ -988,7 +1059,7 @@ export type MoveReplicaRequest = Message<"weft.v1.MoveReplicaRequest"> & {
  * Use `create(MoveReplicaRequestSchema)` to create a new message.
  */
 export const MoveReplicaRequestSchema: GenMessage<MoveReplicaRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 20);
+  messageDesc(file_weft_v1_cluster, 22);
 
 /**
  * @generated from message weft.v1.MoveReplicaResponse
@@ -1001,7 +1072,7 @@ export type MoveReplicaResponse = Message<"weft.v1.MoveReplicaResponse"> & {
  * Use `create(MoveReplicaResponseSchema)` to create a new message.
  */
 export const MoveReplicaResponseSchema: GenMessage<MoveReplicaResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 21);
+  messageDesc(file_weft_v1_cluster, 23);
 
 /**
  * A capacity limit that was reached.
@@ -1036,7 +1107,7 @@ export type ReachedLimit = Message<"weft.v1.ReachedLimit"> & {
  * Use `create(ReachedLimitSchema)` to create a new message.
  */
 export const ReachedLimitSchema: GenMessage<ReachedLimit> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 22);
+  messageDesc(file_weft_v1_cluster, 24);
 
 /**
  * @generated from message weft.v1.ListShardsRequest
@@ -1049,7 +1120,7 @@ export type ListShardsRequest = Message<"weft.v1.ListShardsRequest"> & {
  * Use `create(ListShardsRequestSchema)` to create a new message.
  */
 export const ListShardsRequestSchema: GenMessage<ListShardsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 23);
+  messageDesc(file_weft_v1_cluster, 25);
 
 /**
  * @generated from message weft.v1.ListShardsResponse
@@ -1066,7 +1137,7 @@ export type ListShardsResponse = Message<"weft.v1.ListShardsResponse"> & {
  * Use `create(ListShardsResponseSchema)` to create a new message.
  */
 export const ListShardsResponseSchema: GenMessage<ListShardsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 24);
+  messageDesc(file_weft_v1_cluster, 26);
 
 /**
  * @generated from message weft.v1.Shard
@@ -1133,7 +1204,7 @@ export type Shard = Message<"weft.v1.Shard"> & {
  * Use `create(ShardSchema)` to create a new message.
  */
 export const ShardSchema: GenMessage<Shard> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 25);
+  messageDesc(file_weft_v1_cluster, 27);
 
 /**
  * @generated from message weft.v1.TransferShardRequest
@@ -1157,7 +1228,7 @@ export type TransferShardRequest = Message<"weft.v1.TransferShardRequest"> & {
  * Use `create(TransferShardRequestSchema)` to create a new message.
  */
 export const TransferShardRequestSchema: GenMessage<TransferShardRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 26);
+  messageDesc(file_weft_v1_cluster, 28);
 
 /**
  * @generated from message weft.v1.TransferShardResponse
@@ -1174,7 +1245,7 @@ export type TransferShardResponse = Message<"weft.v1.TransferShardResponse"> & {
  * Use `create(TransferShardResponseSchema)` to create a new message.
  */
 export const TransferShardResponseSchema: GenMessage<TransferShardResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 27);
+  messageDesc(file_weft_v1_cluster, 29);
 
 /**
  * @generated from message weft.v1.DrainNodeRequest
@@ -1207,7 +1278,7 @@ export type DrainNodeRequest = Message<"weft.v1.DrainNodeRequest"> & {
  * Use `create(DrainNodeRequestSchema)` to create a new message.
  */
 export const DrainNodeRequestSchema: GenMessage<DrainNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 28);
+  messageDesc(file_weft_v1_cluster, 30);
 
 /**
  * @generated from message weft.v1.DrainNodeResponse
@@ -1226,7 +1297,7 @@ export type DrainNodeResponse = Message<"weft.v1.DrainNodeResponse"> & {
  * Use `create(DrainNodeResponseSchema)` to create a new message.
  */
 export const DrainNodeResponseSchema: GenMessage<DrainNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 29);
+  messageDesc(file_weft_v1_cluster, 31);
 
 /**
  * @generated from message weft.v1.RebalanceRequest
@@ -1239,7 +1310,7 @@ export type RebalanceRequest = Message<"weft.v1.RebalanceRequest"> & {
  * Use `create(RebalanceRequestSchema)` to create a new message.
  */
 export const RebalanceRequestSchema: GenMessage<RebalanceRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 30);
+  messageDesc(file_weft_v1_cluster, 32);
 
 /**
  * @generated from message weft.v1.RebalanceResponse
@@ -1258,7 +1329,7 @@ export type RebalanceResponse = Message<"weft.v1.RebalanceResponse"> & {
  * Use `create(RebalanceResponseSchema)` to create a new message.
  */
 export const RebalanceResponseSchema: GenMessage<RebalanceResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 31);
+  messageDesc(file_weft_v1_cluster, 33);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeRequest
@@ -1271,7 +1342,7 @@ export type FinalizeUpgradeRequest = Message<"weft.v1.FinalizeUpgradeRequest"> &
  * Use `create(FinalizeUpgradeRequestSchema)` to create a new message.
  */
 export const FinalizeUpgradeRequestSchema: GenMessage<FinalizeUpgradeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 32);
+  messageDesc(file_weft_v1_cluster, 34);
 
 /**
  * @generated from message weft.v1.FinalizeUpgradeResponse
@@ -1290,7 +1361,7 @@ export type FinalizeUpgradeResponse = Message<"weft.v1.FinalizeUpgradeResponse">
  * Use `create(FinalizeUpgradeResponseSchema)` to create a new message.
  */
 export const FinalizeUpgradeResponseSchema: GenMessage<FinalizeUpgradeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 33);
+  messageDesc(file_weft_v1_cluster, 35);
 
 /**
  * @generated from message weft.v1.RemoveNodeRequest
@@ -1309,7 +1380,7 @@ export type RemoveNodeRequest = Message<"weft.v1.RemoveNodeRequest"> & {
  * Use `create(RemoveNodeRequestSchema)` to create a new message.
  */
 export const RemoveNodeRequestSchema: GenMessage<RemoveNodeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 34);
+  messageDesc(file_weft_v1_cluster, 36);
 
 /**
  * @generated from message weft.v1.RemoveNodeResponse
@@ -1322,7 +1393,7 @@ export type RemoveNodeResponse = Message<"weft.v1.RemoveNodeResponse"> & {
  * Use `create(RemoveNodeResponseSchema)` to create a new message.
  */
 export const RemoveNodeResponseSchema: GenMessage<RemoveNodeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 35);
+  messageDesc(file_weft_v1_cluster, 37);
 
 /**
  * @generated from message weft.v1.WatchMembersRequest
@@ -1335,6 +1406,11 @@ export type WatchMembersRequest = Message<"weft.v1.WatchMembersRequest"> & {
    * @generated from field: uint32 heartbeat_ms = 1;
    */
   heartbeatMs: number;
+
+  /**
+   * @generated from field: weft.v1.OnRedirect on_redirect = 2;
+   */
+  onRedirect: OnRedirect;
 };
 
 /**
@@ -1342,7 +1418,7 @@ export type WatchMembersRequest = Message<"weft.v1.WatchMembersRequest"> & {
  * Use `create(WatchMembersRequestSchema)` to create a new message.
  */
 export const WatchMembersRequestSchema: GenMessage<WatchMembersRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 36);
+  messageDesc(file_weft_v1_cluster, 38);
 
 /**
  * @generated from message weft.v1.WatchMembersResponse
@@ -1374,7 +1450,7 @@ export type WatchMembersResponse = Message<"weft.v1.WatchMembersResponse"> & {
  * Use `create(WatchMembersResponseSchema)` to create a new message.
  */
 export const WatchMembersResponseSchema: GenMessage<WatchMembersResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 37);
+  messageDesc(file_weft_v1_cluster, 39);
 
 /**
  * @generated from message weft.v1.ListDecisionsRequest
@@ -1409,7 +1485,7 @@ export type ListDecisionsRequest = Message<"weft.v1.ListDecisionsRequest"> & {
  * Use `create(ListDecisionsRequestSchema)` to create a new message.
  */
 export const ListDecisionsRequestSchema: GenMessage<ListDecisionsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 38);
+  messageDesc(file_weft_v1_cluster, 40);
 
 /**
  * @generated from message weft.v1.ListDecisionsResponse
@@ -1442,7 +1518,7 @@ export type ListDecisionsResponse = Message<"weft.v1.ListDecisionsResponse"> & {
  * Use `create(ListDecisionsResponseSchema)` to create a new message.
  */
 export const ListDecisionsResponseSchema: GenMessage<ListDecisionsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 39);
+  messageDesc(file_weft_v1_cluster, 41);
 
 /**
  * @generated from message weft.v1.Decision
@@ -1515,7 +1591,7 @@ export type Decision = Message<"weft.v1.Decision"> & {
  * Use `create(DecisionSchema)` to create a new message.
  */
 export const DecisionSchema: GenMessage<Decision> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 40);
+  messageDesc(file_weft_v1_cluster, 42);
 
 /**
  * @generated from message weft.v1.GetVersionRequest
@@ -1528,7 +1604,7 @@ export type GetVersionRequest = Message<"weft.v1.GetVersionRequest"> & {
  * Use `create(GetVersionRequestSchema)` to create a new message.
  */
 export const GetVersionRequestSchema: GenMessage<GetVersionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 41);
+  messageDesc(file_weft_v1_cluster, 43);
 
 /**
  * @generated from message weft.v1.Version
@@ -1560,7 +1636,7 @@ export type Version = Message<"weft.v1.Version"> & {
  * Use `create(VersionSchema)` to create a new message.
  */
 export const VersionSchema: GenMessage<Version> = /*@__PURE__*/
-  messageDesc(file_weft_v1_cluster, 42);
+  messageDesc(file_weft_v1_cluster, 44);
 
 /**
  * @generated from enum weft.v1.MemberState
@@ -1817,6 +1893,40 @@ export enum MirrorPromotion {
  */
 export const MirrorPromotionSchema: GenEnum<MirrorPromotion> = /*@__PURE__*/
   enumDesc(file_weft_v1_cluster, 5);
+
+/**
+ * What `WatchMembers` does while the cluster has a redirect.
+ *
+ * @generated from enum weft.v1.OnRedirect
+ */
+export enum OnRedirect {
+  /**
+   * The stream lists no members, and ends after a second, so that the client resolves its seeds again.
+   *
+   * @generated from enum value: ON_REDIRECT_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * The request fails with NOT_READY. The trailer `weft-redirect` has the other cluster's addresses, separated by commas.
+   *
+   * @generated from enum value: ON_REDIRECT_FOLLOW = 1;
+   */
+  FOLLOW = 1,
+
+  /**
+   * The redirect is ignored, as administrative tools need.
+   *
+   * @generated from enum value: ON_REDIRECT_STAY = 2;
+   */
+  STAY = 2,
+}
+
+/**
+ * Describes the enum weft.v1.OnRedirect.
+ */
+export const OnRedirectSchema: GenEnum<OnRedirect> = /*@__PURE__*/
+  enumDesc(file_weft_v1_cluster, 6);
 
 /**
  * Inspects and manages cluster membership, shard placement and leadership.
