@@ -66,7 +66,7 @@ pub(crate) async fn run_process(
 async fn recover_alone(config: &Config, host: Arc<dyn Host>) -> Result<()> {
     let tasks = Tasks::new(host.clone());
     let (storage, groups) = Storage::open(host.clone(), DATA.into(), config.storage.clone(), &tasks).await?;
-    let (survey, _) = recover::survey(&storage, &groups).await?;
+    let survey = recover::survey(&storage, &groups).await?;
     let plan = recover::plan(std::slice::from_ref(&survey), host.wall());
     plan.with_context(|| format!("damaged replicas: {:?}", survey.damaged))?.apply(&storage, &survey).await?;
     storage.close().await;

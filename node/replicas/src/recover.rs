@@ -21,7 +21,8 @@ use weft_proto::internal::v1::{
 use weft_raft::offline::{self, LoggedEntry};
 use weft_storage::{RecoveredGroup, Storage};
 
-use super::salvage;
+use super::salvage::{self, merge};
+pub use super::salvage::{MergedLog, SurveyedLog};
 
 fn invalid(problem: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem.to_string())
@@ -48,73 +49,111 @@ pub struct Survey {
     /// The fenced replicas that can continue from their last checkpoint, with the intact entries after it up to `last`.
     #[serde(default)]
     pub checkpoints: Vec<Survivor>,
+    /// The replicas' logs, from which the plan fills the gaps in other nodes' logs. `None` from earlier releases.
+    #[serde(default)]
+    pub logs: Option<Vec<SurveyedLog>>,
 }
 
-/// Surveys a data directory. Also returns its copy of the registry, if any, with all usable entries applied.
-///
-/// # Errors
-///
-/// Fails if the directory belongs to no cluster or cannot be read.
-pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Result<(Survey, Option<State>)> {
-    let identity = storage.identity();
-    let cluster = identity.cluster.ok_or_else(|| invalid("this data directory is empty and belongs to no cluster"))?;
-    let mut registry = None;
-    let mut survivors = Vec::new();
-    let mut damaged = Vec::new();
-    let mut checkpoints = Vec::new();
-    for found in recovered {
-        let Some(log) = storage.log(found.group) else { continue };
-        let mut state = match (found.group, &found.checkpoint) {
+impl Survey {
+    /// Whether this survey, which may be from an earlier release, still describes the data directory whose survey is `current`.
+    pub fn is_current(&self, current: &Survey) -> bool {
+        match self.logs {
+            Some(_) => self == current,
+            None => self.generation == current.generation && self.survivors == current.survivors,
+        }
+    }
+
+    fn replicas(&self) -> impl Iterator<Item = &Survivor> {
+        self.survivors.iter().chain(&self.checkpoints)
+    }
+}
+
+/// A replica's membership and, for the registry, its state, while its entries are applied.
+struct Replay {
+    members: Members,
+    registry: Option<State>,
+}
+
+impl Replay {
+    /// Applies the replica's own data up to the position that `merged` keeps, and then the merged entries.
+    async fn run(storage: &Storage, found: &RecoveredGroup, merged: &MergedLog) -> io::Result<Replay> {
+        let registry = match (found.group, &found.checkpoint) {
             (RaftGroup::REGISTRY, Some((_, bytes))) => Some(registry_of(bytes)?),
             (RaftGroup::REGISTRY, None) => Some(State::default()),
             _ => None,
         };
-        let mut members = match &found.checkpoint {
+        let members = match &found.checkpoint {
             Some((_, bytes)) => offline::members_of(&membership_of(found.group, bytes)?)?,
             None => Members::default(),
         };
-        let mut apply = |at, logged| {
-            match (logged, &mut state) {
-                (LoggedEntry::Members(newer), _) => members = newer,
-                (LoggedEntry::Command(command), Some(state)) if state.applied() < Some(at) => {
-                    state.apply(at, &RegistryEntry::decode(command).map_err(invalid)?);
-                }
-                _ => {}
+        let mut replay = Replay { members, registry };
+
+        if found.fenced.is_none() {
+            let log = salvage::log_of(storage, found.group)?;
+            offline::read(&log, |at, logged| if Some(at) <= merged.kept { replay.apply(at, logged) } else { Ok(()) })
+                .await?;
+        }
+        for entry in &merged.entries {
+            replay.apply(entry.at, offline::decode(entry)?)?;
+        }
+        Ok(replay)
+    }
+
+    fn apply(&mut self, at: LogPosition, logged: LoggedEntry) -> io::Result<()> {
+        match (logged, &mut self.registry) {
+            (LoggedEntry::Members(newer), _) => self.members = newer,
+            (LoggedEntry::Command(command), Some(state)) if state.applied() < Some(at) => {
+                state.apply(at, &RegistryEntry::decode(command).map_err(invalid)?);
             }
-            Ok(())
-        };
-        let (last, list) = match &found.fenced {
-            None => {
-                offline::read(&log, apply).await?;
-                (log.state().last, &mut survivors)
-            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// Surveys a data directory.
+///
+/// # Errors
+///
+/// Fails if the directory belongs to no cluster or cannot be read.
+pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Result<Survey> {
+    let identity = storage.identity();
+    let cluster = identity.cluster.ok_or_else(|| invalid("this data directory is empty and belongs to no cluster"))?;
+    let node = identity.node;
+    let mut registry = None;
+    let mut survivors = Vec::new();
+    let mut damaged = Vec::new();
+    let mut checkpoints = Vec::new();
+    let mut logs = Vec::new();
+    for found in recovered {
+        let group = found.group;
+        let in_group = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", name_of(group)));
+        let (mut log, list) = match &found.fenced {
+            None => (SurveyedLog::intact(found, &salvage::log_of(storage, group)?), &mut survivors),
             Some(reason) => {
-                damaged.push(format!("{}: {reason}", name_of(found.group)));
-                let checkpoint = found.checkpoint.as_ref().map(|(at, _)| *at);
-                let first = checkpoint.map_or(0, |at| at.index + 1);
-                let entries = salvage::usable_entries(storage, found.group, first).await?;
-                // Without a state, only a log from its very beginning is of use.
-                if found.replica == 0 || checkpoint.is_none() && entries.first().is_none_or(|it| it.at.index > 0) {
-                    continue;
-                }
-                entries.iter().try_for_each(|entry| apply(entry.at, offline::decode(entry)?))?;
-                (entries.last().map(|entry| entry.at).or(checkpoint), &mut checkpoints)
+                damaged.push(format!("{}: {reason}", name_of(group)));
+                (SurveyedLog::fenced(found, storage).await.map_err(in_group)?, &mut checkpoints)
             }
         };
-        // A replica that has not received any membership has nothing to recover.
-        if let Some(last) = last.filter(|_| !members.replicas.is_empty()) {
-            let group = found.group;
-            let replica = log.replica();
-            let node = identity.node;
-            list.push(Survivor { group, replica, node, last, members });
-            registry = registry.or(state);
+        if let Some(own) = merge(&[&log]) {
+            let Replay { members, registry: state } = Replay::run(storage, found, &own).await.map_err(in_group)?;
+            match own.last() {
+                Some(last) if !members.replicas.is_empty() => {
+                    list.push(Survivor { group, replica: found.replica, node, last, members });
+                    registry = registry.or(state);
+                }
+                // A replica that has not received any membership has nothing to recover.
+                _ => log.has_state = false,
+            }
+        }
+        if log.has_state || log.is_fenced() {
+            logs.push(log);
         }
     }
     let names = registry.iter().flat_map(State::nodes).map(|node| (NodeId(node.id), node.name.clone())).collect();
-    let node = identity.node;
     let generation = identity.generation;
     let level = registry.as_ref().map_or(0, State::level);
-    Ok((Survey { cluster, node, generation, survivors, damaged, names, level, checkpoints }, registry))
+    Ok(Survey { cluster, node, generation, survivors, damaged, names, level, checkpoints, logs: Some(logs) })
 }
 
 fn registry_of(checkpoint: &Bytes) -> io::Result<State> {
@@ -143,6 +182,8 @@ pub struct Plan {
     pub nodes: BTreeSet<NodeId>,
     /// The outcome for each Raft group that has surviving data.
     pub fates: BTreeMap<RaftGroup, GroupRecovery>,
+    /// The logs of the groups that continue with one replica and have a fenced one.
+    pub merged: BTreeMap<RaftGroup, MergedLog>,
     /// The node whose copy of the registry is kept, and that copy's last position.
     pub registry: (NodeId, LogPosition),
     /// Whether that copy's log is damaged, so that it may lack the latest changes.
@@ -168,8 +209,8 @@ pub enum PlanError {
          voter (see earlier output of `weft cluster members`), or inspect the data with `weft shard dump`"
     )]
     NoRegistry,
-    /// The chosen replica of the registry is in no survey.
-    #[error("the registry's replica is not among the surveys")]
+    /// A survey has the log of a replica that it does not list.
+    #[error("a survey lacks one of its replicas; run --survey again on each node")]
     MissingReplica,
 }
 
@@ -196,32 +237,56 @@ pub fn plan(surveys: &[Survey], now: Millis) -> Result<Plan, PlanError> {
     let survivors: Vec<Survivor> = surveys.iter().flat_map(|survey| survey.survivors.clone()).collect();
     let mut fates = plan_groups(&survivors);
     fall_back_to_checkpoints(&mut fates, surveys.iter().flat_map(|survey| &survey.checkpoints));
-    let Some(GroupRecovery::Alone(replica, node)) = fates.get(&RaftGroup::REGISTRY) else {
+    let Some(GroupRecovery::Alone(replica, _)) = fates.get(&RaftGroup::REGISTRY) else {
         return Err(PlanError::NoRegistry);
     };
     let of_registry = survivors.iter().filter(|survivor| survivor.group == RaftGroup::REGISTRY);
     let left: BTreeSet<u64> = of_registry.clone().map(|survivor| survivor.replica).collect();
-    let checkpoints =
-        surveys.iter().flat_map(|survey| &survey.checkpoints).filter(|it| it.group == RaftGroup::REGISTRY);
-    let chosen = of_registry.chain(checkpoints).find(|survivor| survivor.replica == *replica);
-    let chosen = chosen.ok_or(PlanError::MissingReplica)?;
+    let chosen = find_replica(surveys, RaftGroup::REGISTRY, *replica)?;
     let whole = |(group, fate): (&RaftGroup, &GroupRecovery)| {
         *group == RaftGroup::REGISTRY || matches!(fate, GroupRecovery::Intact(_))
     };
     let needless = is_quorum(&chosen.members.voters, |replica| left.contains(&replica)) && fates.iter().all(whole);
     let starts = surveys.iter().map(|survey| (survey.node, survey.generation));
     let cluster = next_cluster(clusters.into_iter().next().unwrap_or(0), starts);
-    let has_floors = surveys.iter().any(|survey| survey.node == *node && survey.level >= Feature::Histories.level());
+
+    let merged = merge_logs(surveys, &fates);
+    for (group, log) in &merged {
+        fates.insert(*group, GroupRecovery::Alone(log.replica, find_replica(surveys, *group, log.replica)?.node));
+    }
+    let registry_log = merged.get(&RaftGroup::REGISTRY);
+    let registry = match registry_log {
+        Some(log) => (find_replica(surveys, RaftGroup::REGISTRY, log.replica)?.node, log.last().unwrap_or_default()),
+        None => (chosen.node, chosen.last),
+    };
+    let is_registry_rewound = left.is_empty() || registry_log.is_some_and(|log| log.has_gap);
+
+    // A merged registry has the changes of every node's copy.
+    let mut sources = surveys.iter().filter(|survey| registry_log.is_some() || survey.node == registry.0);
+    let has_floors = sources.any(|survey| survey.level >= Feature::Histories.level());
     let offset_floor = if has_floors { next_floor(0, now) } else { 0 };
-    Ok(Plan {
-        cluster,
-        nodes,
-        registry: (*node, chosen.last),
-        is_registry_rewound: left.is_empty(),
-        fates,
-        needless,
-        offset_floor,
-    })
+    Ok(Plan { cluster, nodes, fates, merged, registry, is_registry_rewound, needless, offset_floor })
+}
+
+fn find_replica(surveys: &[Survey], group: RaftGroup, replica: u64) -> Result<&Survivor, PlanError> {
+    let mut replicas = surveys.iter().flat_map(Survey::replicas);
+    replicas.find(|it| it.group == group && it.replica == replica).ok_or(PlanError::MissingReplica)
+}
+
+/// Merges the logs of each group that continues with one replica and has a fenced one.
+fn merge_logs(surveys: &[Survey], fates: &BTreeMap<RaftGroup, GroupRecovery>) -> BTreeMap<RaftGroup, MergedLog> {
+    let mut groups: BTreeMap<RaftGroup, Vec<&SurveyedLog>> = BTreeMap::new();
+    for survey in surveys {
+        // A node of an earlier release plans without the logs, and all nodes must reach the same plan.
+        let Some(logs) = &survey.logs else { return BTreeMap::new() };
+        for log in logs {
+            groups.entry(log.group).or_default().push(log);
+        }
+    }
+    groups.retain(|group, logs| {
+        matches!(fates.get(group), Some(GroupRecovery::Alone(..))) && logs.iter().any(|log| log.is_fenced())
+    });
+    groups.into_iter().filter_map(|(group, logs)| Some((group, merge(&logs)?))).collect()
 }
 
 impl Plan {
@@ -256,6 +321,34 @@ impl Plan {
         (self.offset_floor > 0).then(|| entry.encode_to_vec().into()).into_iter().collect()
     }
 
+    /// Returns the log with which one of this node's replicas continues alone, if it does.
+    fn continued_log(&self, own: &SurveyedLog, node: NodeId) -> Option<MergedLog> {
+        if self.fates.get(&own.group) != Some(&GroupRecovery::Alone(own.replica, node)) {
+            return None;
+        }
+        self.merged.get(&own.group).cloned().or_else(|| merge(&[own]))
+    }
+
+    /// Returns the registry's state with all usable entries applied, if the registry continues on this node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the registry's data cannot be read.
+    pub async fn read_registry(
+        &self,
+        storage: &Storage,
+        recovered: &[RecoveredGroup],
+        here: &Survey,
+    ) -> io::Result<Option<State>> {
+        if let Some(found) = recovered.iter().find(|found| found.group == RaftGroup::REGISTRY)
+            && let Some(own) = here.logs.iter().flatten().find(|log| log.group == RaftGroup::REGISTRY)
+            && let Some(merged) = self.continued_log(own, here.node)
+        {
+            return Ok(Replay::run(storage, found, &merged).await?.registry);
+        }
+        Ok(None)
+    }
+
     /// Returns the registry's state after the recovery.
     ///
     /// # Errors
@@ -284,28 +377,41 @@ impl Plan {
     /// Fails on a disk error.
     pub async fn apply(&self, storage: &Storage, here: &Survey) -> io::Result<()> {
         storage.move_to_cluster(self.cluster).await?;
-        for &Survivor { group, replica, node, last, .. } in &here.checkpoints {
-            if self.fates.get(&group) == Some(&GroupRecovery::Alone(replica, node))
-                && let Some(log) = storage.log(group)
-            {
-                let mut entries = storage.read_remains(group).await?;
-                entries.retain(|entry| entry.at.index <= last.index);
-                storage.reset_to_checkpoint(group).await?;
-                offline::append(&log, salvage::fill_gaps(entries, log.state().last, self.offset_floor)?).await?;
-                offline::force_single_voter(&log, node, self.commands(group)).await?;
-            }
-        }
-        for survivor in &here.survivors {
-            let group = survivor.group;
-            let Some(log) = storage.log(group) else { continue };
-            match self.fates.get(&group) {
-                Some(GroupRecovery::Alone(replica, _)) if *replica == survivor.replica => {
-                    offline::force_single_voter(&log, here.node, self.commands(group)).await?;
-                }
-                Some(fate) if fate.keeps(survivor.replica) => {}
-                _ => storage.retire_group(group).await?,
+        for own in here.logs.iter().flatten() {
+            let group = own.group;
+            if let Some(merged) = self.continued_log(own, here.node) {
+                salvage::install(storage, own, &merged, self.offset_floor).await?;
+                offline::force_single_voter(&salvage::log_of(storage, group)?, here.node, self.commands(group)).await?;
+            } else if self.fates.get(&group).is_some_and(|fate| !fate.keeps(own.replica)) {
+                // The group reuses this log's positions, so a later recovery must not merge it.
+                storage.retire_group(group).await?;
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn surveys_of_earlier_releases_yield_their_plan() {
+        let survey = |node: u64, index: u64| {
+            let members = r#"{"voters":[[1,2,3,4,5]],"replicas":{"1":1,"2":2,"3":3,"4":4,"5":5}}"#;
+            let survivor = format!(
+                r#"{{"group":0,"replica":{node},"node":{node},"last":{{"term":1,"index":{index}}},"members":{members}}}"#
+            );
+            let text = format!(
+                r#"{{"cluster":7,"node":{node},"generation":2,"survivors":[{survivor}],"damaged":[],"names":{{}},"level":5,"checkpoints":[]}}"#
+            );
+            serde_json::from_str::<Survey>(&text).expect("it is valid")
+        };
+        let old = survey(1, 9);
+        let new = Survey { logs: Some(Vec::new()), ..survey(2, 8) };
+        let planned = plan(&[old.clone(), new], Millis(1)).expect("there is a registry");
+        assert_eq!(planned.registry, (NodeId(1), LogPosition { term: 1, index: 9 }));
+        assert!(old.is_current(&Survey { logs: Some(Vec::new()), ..survey(1, 9) }));
+        assert!(!old.is_current(&Survey { logs: Some(Vec::new()), ..survey(1, 10) }));
     }
 }

@@ -1,34 +1,52 @@
-//! Makes a log without gaps from the intact entries of a fenced replica, for recovery from quorum loss.
+//! Makes a log without gaps from the intact entries of a group's replicas, for recovery from quorum loss.
+
+mod merge;
+mod surveyed_log;
 
 use std::io;
 
+pub use merge::MergedLog;
+pub(super) use merge::merge;
 use prost::Message;
+pub use surveyed_log::SurveyedLog;
+use tokio::sync::oneshot;
 use weft_cluster_base::ids::{LogPosition, RaftGroup};
 use weft_proto::internal::v1::{Sequencing, ShardEntry};
 use weft_raft::offline::{self, LoggedEntry};
-use weft_storage::{LogEntry, Storage};
+use weft_storage::{GroupLog, LogEntry, Storage};
 
-/// Returns the intact entries that a fenced replica can use, of those from index `first` on.
-///
-/// The registry's entries end at the first gap. Its commands assign IDs in turn, so later ones would give a topic another's events.
-pub(super) async fn usable_entries(storage: &Storage, group: RaftGroup, first: u64) -> io::Result<Vec<LogEntry>> {
-    let mut entries = storage.read_remains(group).await?;
-    if group == RaftGroup::REGISTRY {
-        let count = entries.iter().zip(first..).take_while(|(entry, index)| entry.at.index == *index).count();
-        entries.truncate(count);
+/// Replaces the log of the replica that continues a group with the merged one. That lifts its fence.
+pub(super) async fn install(
+    storage: &Storage,
+    own: &SurveyedLog,
+    merged: &MergedLog,
+    offset_floor: u64,
+) -> io::Result<()> {
+    let log = log_of(storage, own.group)?;
+    if own.is_fenced() {
+        storage.reset_to_checkpoint(own.group).await?;
+    } else if log.state().last != merged.kept {
+        let (done, written) = oneshot::channel();
+        let done = Box::new(move |result| drop(done.send(result)));
+        match merged.kept {
+            // The replica has checkpointed entries that had not reached its own journal.
+            Some(kept) if log.state().last.is_none_or(|last| last.index < kept.index) => log.purge(kept, done),
+            kept => log.truncate_after(kept, done),
+        }
+        written.await.map_err(io::Error::other)??;
     }
-    Ok(entries)
+    offline::append(&log, fill_gaps(merged.entries.clone(), merged.kept, offset_floor)?).await
+}
+
+pub(super) fn log_of(storage: &Storage, group: RaftGroup) -> io::Result<GroupLog> {
+    storage.log(group).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("group {group} has no log")))
 }
 
 /// Fills the gaps in a shard's entries, which follow the position `after`.
 ///
 /// Each gap begins a new history at `offset_floor`, because the offsets that the lost entries assigned are unknown. All entries keep
 /// their indexes, to which conditional publishes refer.
-pub(super) fn fill_gaps(
-    entries: Vec<LogEntry>,
-    after: Option<LogPosition>,
-    offset_floor: u64,
-) -> io::Result<Vec<LogEntry>> {
+fn fill_gaps(entries: Vec<LogEntry>, after: Option<LogPosition>, offset_floor: u64) -> io::Result<Vec<LogEntry>> {
     let mut log = Vec::new();
     let mut next = after.map_or(0, |at| at.index + 1);
     let mut follows_gap = false;
@@ -83,6 +101,7 @@ fn events_and_settings(entry: ShardEntry) -> ShardEntry {
         drop_topics: entry.drop_topics,
         drop_groups: entry.drop_groups,
         write_mode: entry.write_mode,
+        unmirrored_topics: entry.unmirrored_topics,
         ..ShardEntry::default()
     }
 }

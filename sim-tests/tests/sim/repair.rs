@@ -1,5 +1,6 @@
 //! A committed event stays readable, and is repaired, while any replica has an intact copy of it.
 
+mod fenced_majority;
 mod losses;
 mod lost_keys;
 mod scrubs;

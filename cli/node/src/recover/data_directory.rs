@@ -96,6 +96,11 @@ impl DataDirectory {
     }
 }
 
+/// Replaces the working copy's paths in a message with those of the original files.
+pub(super) fn without_draft(message: &str) -> String {
+    message.replace(&format!("{DRAFT}{}", std::path::MAIN_SEPARATOR), "")
+}
+
 fn names(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -2,12 +2,14 @@
 
 mod data_directory;
 
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytesize::ByteSize;
-use data_directory::DataDirectory;
+use data_directory::{DataDirectory, without_draft};
 use serde_json::{Value, json};
 use weft_cli_base::args::Recover;
 use weft_cli_base::failure::Failure;
@@ -19,7 +21,7 @@ use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_host::{Host, Tasks};
 use weft_node::recover::{Plan, Survey, plan, survey};
-use weft_storage::{Storage, StorageConfig};
+use weft_storage::{RecoveredGroup, Storage, StorageConfig};
 
 use super::shard;
 
@@ -47,8 +49,10 @@ pub async fn run(command: Recover, output: &mut Output) -> Result<(), Failure> {
             kept.display()
         )));
     }
-    let draft = data_dir.create_draft()?;
-    let done = recover_copy(&draft, &command, output).await;
+    let done = match data_dir.create_draft() {
+        Ok(draft) => recover_copy(&draft, &command, output).await,
+        Err(error) => Err(unchanged(dir, "copy the journal and metadata of", &error)),
+    };
     match done {
         Ok(true) => {
             data_dir.adopt()?;
@@ -67,6 +71,15 @@ pub async fn run(command: Recover, output: &mut Output) -> Result<(), Failure> {
     }
 }
 
+/// Describes a failure that has left the data directory as it was.
+fn unchanged(dir: &Path, action: &str, error: &io::Error) -> Failure {
+    Failure::failed(format!(
+        "cannot {action} {}: {}. Nothing was changed; correct that and run the command again, or recover without this node",
+        dir.display(),
+        without_draft(&error.to_string())
+    ))
+}
+
 /// Opens the working copy, plans the recovery and applies it if `--yes` was given. Returns whether it was applied.
 async fn recover_copy(draft: &Path, command: &Recover, output: &mut Output) -> Result<bool, Failure> {
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
@@ -80,9 +93,9 @@ async fn recover_copy(draft: &Path, command: &Recover, output: &mut Output) -> R
         checkpoint_bytes: ByteSize::tib(1),
         ..StorageConfig::default()
     };
-    let (storage, recovered) = Storage::open(host.clone(), draft.to_owned(), config, &tasks).await?;
-    let (local, registry) = survey(&storage, &recovered).await?;
-    let outcome = plan_and_apply(&storage, &local, registry.as_ref(), host.wall(), command, output).await;
+    let opened = Storage::open(host.clone(), draft.to_owned(), config, &tasks).await;
+    let (storage, recovered) = opened.map_err(|error| unchanged(&command.dir, "open", &error))?;
+    let outcome = plan_and_apply(&storage, &recovered, host.wall(), command, output).await;
     storage.close().await;
     tasks.stop(STOP_TIMEOUT).await;
     outcome
@@ -90,25 +103,31 @@ async fn recover_copy(draft: &Path, command: &Recover, output: &mut Output) -> R
 
 async fn plan_and_apply(
     storage: &Storage,
-    local: &Survey,
-    registry: Option<&State>,
+    recovered: &[RecoveredGroup],
     now: Millis,
     command: &Recover,
     output: &mut Output,
 ) -> Result<bool, Failure> {
+    let local = &survey(storage, recovered).await.map_err(|error| unchanged(&command.dir, "survey", &error))?;
     if let Some(file) = &command.survey {
-        let text = serde_json::to_vec(local).map_err(|error| Failure::failed(error.to_string()))?;
-        std::fs::write(file, text).map_err(|error| Failure::from(error).context(&file.display().to_string()))?;
+        write_survey(local, file).map_err(|error| {
+            Failure::failed(format!("cannot write the survey to {}: {error}; choose another file", file.display()))
+        })?;
         let file = file.display().to_string();
         let replicas = local.survivors.len();
-        let text = format!("wrote a survey of {} to {file}; nothing was changed", plural(replicas, "replica"));
-        output.print_result(&json!({"survey": file, "replicas": replicas}), text)?;
+        let fenced = local.damaged.len();
+        let text = format!(
+            "wrote a survey of {replicas} intact and {} to {file}; nothing was changed",
+            plural(fenced, "fenced replica")
+        );
+        output.print_result(&json!({"survey": file, "replicas": replicas, "fenced": fenced}), text)?;
         return Ok(false);
     }
     let surveys = load_surveys(local, command)?;
     let plan = plan(&surveys, now).map_err(|error| Failure::failed(error.to_string()))?;
     // Only the node whose registry replica survives can list the partitions of the lost shards.
-    let registry = registry.filter(|_| plan.registry.0 == local.node);
+    let registry = plan.read_registry(storage, recovered, local).await?;
+    let registry = registry.as_ref();
     let after =
         registry.map(|state| plan.preview(state)).transpose().map_err(|error| Failure::failed(error.to_string()))?;
     let lost = registry.map(|state| plan.empty(state)).unwrap_or_default();
@@ -120,14 +139,31 @@ async fn plan_and_apply(
     }
     print_plan(local, &surveys, &plan, (registry, after.as_ref(), &lost), output)?;
     if !command.yes {
-        output.print_result(
-            &json!({"recovered": false}),
-            "nothing was changed; run again with --yes to apply this plan",
-        )?;
+        let kept = DataDirectory::new(&command.dir).backup_dir();
+        let text = match kept.exists() {
+            true => format!(
+                "nothing was changed; {} exists from an earlier recovery. Move or delete it, then run again with --yes to \
+                 apply this plan",
+                kept.display()
+            ),
+            false => "nothing was changed; run again with --yes to apply this plan".to_owned(),
+        };
+        output.print_result(&json!({"recovered": false}), text)?;
         return Ok(false);
     }
     plan.apply(storage, local).await?;
     Ok(true)
+}
+
+fn write_survey(survey: &Survey, path: &Path) -> io::Result<()> {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(true);
+    // The entries of fenced replicas hold events and credentials.
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let mut file = BufWriter::new(options.open(path)?);
+    serde_json::to_writer(&mut file, survey)?;
+    file.flush()
 }
 
 /// Loads the surveys of all surviving nodes, and checks that this node's survey is among them and up to date.
@@ -138,11 +174,12 @@ fn load_surveys(local: &Survey, command: &Recover) -> Result<Vec<Survey>, Failur
     let read = |file: &std::path::PathBuf| {
         let name = file.display().to_string();
         let text = weft_cli_base::input::read_text(file)?;
-        serde_json::from_str(&text).map_err(|error| Failure::invalid(format!("{name} is not a survey file: {error}")))
+        serde_json::from_str(&text)
+            .map_err(|error| Failure::invalid(format!("{name} is not a survey file, or is damaged: {error}")))
     };
     let surveys: Vec<Survey> = command.with.iter().map(read).collect::<Result<_, Failure>>()?;
     match surveys.iter().find(|survey| survey.node == local.node) {
-        Some(survey) if survey == local => Ok(surveys),
+        Some(survey) if survey.is_current(local) => Ok(surveys),
         Some(_) => Err(Failure::failed(
             "this node has run since its survey was written; run --survey again and copy the new file \
              to all surviving nodes",
@@ -225,24 +262,35 @@ fn print_plan(
                        changes, such as revocations. Topics that are missing remain only in the saved previous state";
         output.line(format_args!("{:<12} {warning}", "warning"))?;
     }
-    let fenced = surveys.iter().flat_map(|survey| &survey.checkpoints);
-    let continuing = fenced.filter(|it| plan.fates.get(&it.group) == Some(&GroupRecovery::Alone(it.replica, it.node)));
-    for survivor in continuing {
-        let Some(shard) = survivor.group.shard() else { continue };
-        output.line(format_args!(
-            "{:<12} shard {} continues from its corrupt replica on {}. Events in damaged log entries are lost, even if another \
-             node has them, and later events get new offsets",
-            "warning",
-            shard.0,
-            name(&survivor.node)
-        ))?;
+    for (group, fate) in shards() {
+        let (Some(shard), GroupRecovery::Alone(replica, node)) = (group.shard(), fate) else { continue };
+        let mut fenced = surveys.iter().flat_map(|survey| &survey.checkpoints);
+        let is_fenced = fenced.any(|it| it.group == *group && it.replica == *replica);
+        let loss = match plan.merged.get(group) {
+            Some(log) if log.has_gap => {
+                "some log entries are intact on no surviving node. Their events are lost, and later events get new offsets"
+            }
+            Some(_) if is_fenced => {
+                "its log has no gap, but lacks any final entries that are damaged on all surviving nodes"
+            }
+            None if is_fenced => "events in its damaged log entries are lost, and later events get new offsets",
+            _ => continue,
+        };
+        output.line(format_args!("{:<12} shard {} continues on {}: {loss}", "warning", shard.0, name(node)))?;
+    }
+    if !damaged.is_empty() && surveys.iter().any(|survey| survey.logs.is_none()) {
+        let remedy = "a survey is from an earlier release, so no node gets the intact log entries of another; create all surveys \
+                      with this release";
+        output.line(format_args!("{:<12} {remedy}", "warning"))?;
     }
     if plan.offset_floor == 0 {
         let remedy = "below feature level 4, the offsets of lost events are assigned again; restart all clients";
         output.line(format_args!("{:<12} {remedy}", "warning"))?;
     }
-    for what in damaged {
-        output.line(format_args!("{:<12} {what}", "corrupt"))?;
+    for survey in surveys {
+        for what in &survey.damaged {
+            output.line(format_args!("{:<12} {}: {}", "corrupt", name(&survey.node), without_draft(what)))?;
+        }
     }
     Ok(())
 }
