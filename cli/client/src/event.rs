@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 use weft_cli_base::args::{Event as Command, TicketCommand};
 use weft_cli_base::encode;
 use weft_cli_base::failure::Failure;
-use weft_cli_base::output::{Output, format_time};
+use weft_cli_base::output::{Output, format_time, plural, report_error};
 use weft_cli_base::server::Target;
 use weft_sdk::{Client, DelayedEvent, Ticket, TicketState};
 
@@ -24,11 +24,25 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
     }
 }
 
-/// Prints each page as it arrives, because a topic can have millions of delayed events.
+/// Prints each page as it arrives, because a topic can have millions of delayed events. Fails at the end if some are lost.
 async fn list(client: &Client, topic: &str, output: &mut Output) -> Result<(), Failure> {
     let mut page_token = String::new();
+    let mut losses = 0_u64;
     loop {
-        let page = client.schedules().delayed(topic, &page_token).await?;
+        let page = match client.schedules().delayed(topic, &page_token).await {
+            Ok(page) => page,
+            Err(error) => {
+                let message = error.to_string();
+                let Some((loss, next)) = message.split_once(". The list continues at page token ") else {
+                    return Err(error.into());
+                };
+                output.flush()?;
+                report_error(loss);
+                losses += 1;
+                page_token = next.chars().take_while(|it| it.is_ascii_digit() || *it == '/').collect();
+                continue;
+            }
+        };
         if output.json {
             page.events.iter().try_for_each(|event| output.line(event_json(event)))?;
         } else if !page.events.is_empty() {
@@ -38,9 +52,17 @@ async fn list(client: &Client, topic: &str, output: &mut Output) -> Result<(), F
         }
         page_token = page.next_page_token;
         if page_token.is_empty() {
-            return Ok(());
+            break;
         }
     }
+    if losses > 0 {
+        let message =
+            format!("the list of topic {topic} lacks {}; see `weft cluster status`", plural(losses, "lost range"));
+        let mut failure = Failure::failed(message);
+        failure.code = "CORRUPT".into();
+        return Err(failure);
+    }
+    Ok(())
 }
 
 fn event_row(event: &DelayedEvent) -> Vec<String> {

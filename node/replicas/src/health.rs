@@ -27,6 +27,8 @@ use super::scans::ScanPace;
 const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The time between samples while the view does not change.
 const SAMPLE_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// The number of lost ranges that a replica reports in addition to its worst damage.
+const LOSSES_REPORTED_MAX: usize = 8;
 /// The time between two measurements of the load.
 const LOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two log lines about lagging replicas.
@@ -181,23 +183,34 @@ fn sample(context: &Context, now: Instant, load: Option<NodeLoad>) -> NodeSample
         peers_registry_index,
         verified_replicas,
         limits: context.tasks.capacity().recent(now),
-        damaged: context.storage.damaged_groups().into_iter().filter_map(|group| damage_of(context, group)).collect(),
+        damaged: context.storage.damaged_groups().into_iter().flat_map(|group| damage_of(context, group)).collect(),
     }
 }
 
-fn damage_of(context: &Context, group: RaftGroup) -> Option<DamagedReplica> {
-    let damaged = context.storage.segments(group).damaged();
-    let worst = damaged.iter().rev().max_by_key(|segment| repair_state(segment))?;
-    let offsets = worst.failure.as_ref().map_or(&worst.offsets, |failure| &failure.missing.offsets);
-    Some(DamagedReplica {
+/// Describes a replica's worst damage, with the number of its damaged segments, and its other lost ranges.
+fn damage_of(context: &Context, group: RaftGroup) -> Vec<DamagedReplica> {
+    let mut damaged = context.storage.segments(group).damaged();
+    damaged.sort_by_key(|segment| std::cmp::Reverse(repair_state(segment)));
+    let Some((worst, others)) = damaged.split_first() else { return Vec::new() };
+    let mut reported = vec![describe(group, worst, u32::try_from(damaged.len()).unwrap_or(u32::MAX))];
+    let lost = others.iter().filter(|segment| repair_state(segment) == RepairState::Lost);
+    reported.extend(lost.take(LOSSES_REPORTED_MAX).map(|segment| describe(group, segment, 0)));
+    // The status names the last of a node's worst entries.
+    reported.reverse();
+    reported
+}
+
+fn describe(group: RaftGroup, segment: &DamagedSegment, segments: u32) -> DamagedReplica {
+    let offsets = segment.failure.as_ref().map_or(&segment.offsets, |failure| &failure.missing.offsets);
+    DamagedReplica {
         group: group.0,
-        segments: u32::try_from(damaged.len()).unwrap_or(u32::MAX),
-        topic: worst.partition.topic.0,
-        partition: worst.partition.index,
+        segments,
+        topic: segment.partition.topic.0,
+        partition: segment.partition.index,
         first_offset: offsets.start,
         last_offset: offsets.end.saturating_sub(1),
-        state: repair_state(worst).into(),
-    })
+        state: repair_state(segment).into(),
+    }
 }
 
 fn repair_state(segment: &DamagedSegment) -> RepairState {

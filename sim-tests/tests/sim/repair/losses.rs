@@ -172,6 +172,25 @@ fn a_backup_records_its_losses_and_has_all_other_events() {
         transfer_leadership(&bench.client, TOPIC, "n1").await;
         (0..2).for_each(|node| bench.corrupt(node, 912));
 
+        // A list has the other events, and names each loss once.
+        let mut listed = Vec::new();
+        let mut token = String::new();
+        for _ in 0..4 {
+            match bench.client.schedules().delayed(TOPIC, &token).await {
+                Ok(page) => {
+                    listed.extend(page.events.iter().map(|event| event.ticket.to_string()));
+                    token = page.next_page_token;
+                }
+                Err(error) => {
+                    assert_eq!(error.code(), ErrorCode::Corrupt);
+                    token = error.to_string().rsplit_once("page token ").expect("the list continues").1.to_owned();
+                    listed.push(format!("lost before {token}"));
+                }
+            }
+        }
+        assert_eq!(listed, ["lost before 0/1", "1", "lost before 0/3", "3", "4"]);
+        assert_eq!(token, "");
+
         let location = BackupLocation::in_memory();
         let report = back_up(&bench.client, &location).await?;
         let verified = weft_backup::verify(&location, None, Arc::new(|_| ())).await?;
@@ -283,6 +302,19 @@ fn recovery_continues_from_the_checkpoint_of_a_fenced_survivor() {
             producer.send(weft_sdk::event("k", "later")).await?.await?.offset > Some(EVENTS),
             "a new history begins"
         );
+        Ok(())
+    });
+}
+
+#[test]
+fn the_status_names_the_lost_ranges_of_all_segments() {
+    run(scrubbed(7414), |bench| async move {
+        [10, 100].into_iter().for_each(|offset| bench.lose(offset));
+        bench.expect_problem("--first 10 --last 10").await;
+        bench.expect_problem("--first 100 --last 100").await;
+        bench.accept(100, 100).await;
+        bench.accept(10, 10).await;
+        bench.expect_repaired((0..EVENTS).filter(|offset| ![10, 100].contains(offset))).await;
         Ok(())
     });
 }

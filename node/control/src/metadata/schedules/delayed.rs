@@ -7,7 +7,7 @@ use weft_api::{checks, error};
 use weft_batch::{Batch, BatchError};
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_events::rejections::{corrupt, invalid};
+use weft_cluster_events::rejections::{corrupt, invalid, is_lost};
 use weft_cluster_events::shard::deduplication_key;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::State;
@@ -29,7 +29,8 @@ impl ScheduleAdmin {
     /// Returns a page of a topic's waiting events, by partition and ticket.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `PERMISSION_DENIED`, `INVALID_ARGUMENT`, or the error of a partition's leader.
+    /// `UNKNOWN_TOPIC`, `PERMISSION_DENIED`, `INVALID_ARGUMENT`, or the error of a partition's leader. A page ends before lost
+    /// events. The next page fails with `CORRUPT`, whose message names their tickets and the token of the page after them.
     pub fn list_delayed<'a>(
         &'a self,
         caller: &'a Caller,
@@ -48,7 +49,15 @@ impl ScheduleAdmin {
             let mut bytes = 0;
             while partition < partitions {
                 let query = ExportQuery { topic, partition, from_ticket, since_cut: None };
-                let export = self.forward.export(query, CHANGE_TIMEOUT).await?;
+                let export = match self.forward.export(query, CHANGE_TIMEOUT).await {
+                    Ok(export) => export,
+                    Err(error) if !is_lost(&error) => return Err(error),
+                    Err(error) if page.events.is_empty() => return Err(with_page_token(error, partition)),
+                    Err(_) => {
+                        page.next_page_token = format!("{partition}/{from_ticket}");
+                        return Ok(page);
+                    }
+                };
                 for packed in export.delayed {
                     let events = summaries(partition, packed).map_err(|error| corrupt(error.to_string()))?;
                     // An export has whole batches.
@@ -111,6 +120,16 @@ impl ScheduleAdmin {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Adds the token of the page that follows lost events to their error. Shard leaders name the tickets only in the message.
+fn with_page_token(mut error: v1::Error, partition: u32) -> v1::Error {
+    let last = error.message.split_once(" to ").and_then(|(_, rest)| rest.split_once(' ')?.0.parse::<u64>().ok());
+    if let Some(last) = last {
+        error.message =
+            format!("{}. The list continues at page token {partition}/{}", error.message, last.saturating_add(1));
+    }
+    error
 }
 
 /// Returns the partition and the ticket at which a page starts.
