@@ -274,3 +274,16 @@ fn a_publisher_is_sent_elsewhere_when_the_owner_lives_and_cannot_be_reached() {
     assert_eq!(bench.send(1), [5]);
     assert_eq!(bench.code(5, cut_off()), Some((0, ErrorCode::NotReady)));
 }
+
+#[test]
+fn a_publisher_is_sent_elsewhere_at_once_when_another_cluster_has_taken_over() {
+    let mut bench = Bench::new(1, true);
+    let read_only = || Err(error(ErrorCode::NotReady, "read-only"));
+    assert_eq!(bench.send(1), [0]);
+    assert_eq!(bench.end(0, read_only()), None);
+
+    bench.now += MS(200);
+    bench.window.set_cluster_retired(true);
+    assert_eq!(bench.send(1), [1]);
+    assert_eq!(bench.code(1, read_only()), Some((0, ErrorCode::NotReady)));
+}

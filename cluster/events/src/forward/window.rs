@@ -32,6 +32,7 @@ pub struct Window<T> {
     tried: Option<NodeId>,
     /// Whether a batch has failed with an error that lets the client retry, and none has been stored since.
     broken: bool,
+    is_cluster_retired: bool,
 }
 
 #[derive(Debug)]
@@ -85,6 +86,7 @@ impl<T> Default for Window<T> {
             view_owner: None,
             tried: None,
             broken: false,
+            is_cluster_retired: false,
         }
     }
 }
@@ -120,6 +122,11 @@ impl<T> Window<T> {
         if let Some(slot) = self.slots.iter_mut().find(|slot| slot.is(attempt)) {
             slot.state = State::Sent { attempt, to: node, view_owner };
         }
+    }
+
+    /// Sets whether another cluster has taken over. `NOT_READY` is then not retried, so that the publisher can move there.
+    pub fn set_cluster_retired(&mut self, is_retired: bool) {
+        self.is_cluster_retired = is_retired;
     }
 
     /// The tag of the batch that an attempt is for.
@@ -197,8 +204,8 @@ impl<T> Window<T> {
         let slot = &mut self.slots[index];
         slot.state = State::Waiting;
         slot.maybe_stored |= error.retry() == Retry::IfIdempotent;
-        let cut_off = error.code() == ErrorCode::NotReady
-            && slot.sent_at.is_some_and(|at| now.duration_since(at) >= CUT_OFF_TIMEOUT);
+        let has_waited = slot.sent_at.is_some_and(|at| now.duration_since(at) >= CUT_OFF_TIMEOUT);
+        let cut_off = error.code() == ErrorCode::NotReady && (has_waited || self.is_cluster_retired);
         if slot.should_retry(&error) && now < slot.batch.deadline && !cut_off {
             let view_owner = self.view_owner;
             self.redirect = (error.owner != 0).then_some(Redirect { view_owner, to: NodeId(error.owner) });

@@ -259,6 +259,7 @@ impl<T> BatchPublisher<T> {
         let roll = if outcome.is_err() { self.forward.jitter() } else { 0.0 };
         if outcome.is_err() {
             self.forward.inner.metrics.retries.inc();
+            window.set_cluster_retired(self.forward.view().registry.redirect().is_some());
         }
         // Any resulting effects stay in `effects` until the next `tick` drains them.
         window.handle(Instant::now().into_std(), Input::Ended { attempt, outcome, roll }, &mut self.effects);

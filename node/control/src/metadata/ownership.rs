@@ -65,7 +65,7 @@ impl OwnershipAdmin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`, `UNKNOWN_SERVICE` or `NOT_FOUND`. Both the request and the stream fail if `caller` may not register
-    /// instances of the service.
+    /// instances of the service, and with `NOT_READY` while the cluster redirects its clients.
     pub fn watch<'a>(
         &'a self,
         caller: Caller,
@@ -75,6 +75,7 @@ impl OwnershipAdmin {
             self.store.settled()?;
             // Read the latest state, so that a reconnecting client is not sent slots that it has already lost.
             let registry = self.store.read().await?;
+            registry.check_not_redirected()?;
             let instance = find_instance(&registry, request)?.clone();
             let store = self.store.clone();
             let watch = SlotWatch { views: store.views(), store, caller, instance, registry, reported: None };
@@ -124,6 +125,7 @@ impl SlotWatch {
             let registry = self.views.borrow_and_update().registry.clone();
             self.authorize()?;
             if registry.applied() > self.registry.applied() {
+                registry.check_not_redirected()?;
                 self.registry = registry;
                 return Ok(());
             }
