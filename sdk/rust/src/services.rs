@@ -356,10 +356,11 @@ impl InstanceBuilder {
     /// See [`InstanceBuilder::register_once`].
     pub async fn register(mut self) -> Result<Registration, Error> {
         self.holder = Some(self.client.roll());
+        let connection = self.client.connection_id();
         let first = self.register_once().await?;
         let (id, instance) = watch::channel(first.instance);
         let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(maintain_lease(self, first, id, stopped));
+        let task = tokio::spawn(maintain_lease(self, first, connection, id, stopped));
         Ok(Registration { instance, stop: Some(stop), task: Some(task) })
     }
 }
@@ -398,6 +399,7 @@ impl Registration {
 async fn maintain_lease(
     instance: InstanceBuilder,
     first: RegisterInstanceResponse,
+    mut connection: u64,
     id: watch::Sender<u64>,
     mut stopped: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
@@ -410,7 +412,10 @@ async fn maintain_lease(
             // Nothing is ever sent: it resolves when the registration is closed or dropped.
             _ = &mut stopped => break,
             () = pause => {}
+            // The new connection can lead to a standby that has taken over, and lacks the instance.
+            () = instance.client.reconnected_since(connection) => {}
         }
+        connection = instance.client.connection_id();
         tokio::select! {
             biased;
             _ = &mut stopped => break,

@@ -10,6 +10,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use weft_e2e::cluster::Cluster;
+use weft_sdk::Client;
 
 use super::driver::{DriverClient, Operation, encoded, event, position};
 use super::log::Log;
@@ -26,7 +27,7 @@ const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
 const EVENTS_PER_PUBLISH: usize = 8;
 const KEYS: usize = 13;
 /// How long the load runs before a fault and after it.
-const LOAD_MARGIN: Duration = Duration::from_millis(400);
+pub(super) const LOAD_MARGIN: Duration = Duration::from_millis(400);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -82,7 +83,11 @@ pub(super) async fn check(suite: &Suite, cluster: &mut Cluster, fault: Fault, re
     };
     let connect = |driver| suite.connect(driver, fault.name(), options.clone());
     let clients = try_join_all(suite.drivers.iter().map(connect)).await?;
-    let workloads = try_join_all(clients.iter().map(|client| Workload::start(client, fault))).await?;
+    let is_planned = fault == Fault::RollingRestart;
+    let lease_ms = services::LEASE_DEFAULT_MS;
+    let options = WorkloadOptions { interval: PUBLISH_INTERVAL, lease_ms, has_long_jobs: is_planned };
+    let start = |client| Workload::start(client, options);
+    let mut workloads = try_join_all(clients.iter().map(start)).await?;
 
     let is_running = Cell::new(true);
     let inject = async {
@@ -93,17 +98,20 @@ pub(super) async fn check(suite: &Suite, cluster: &mut Cluster, fault: Fault, re
         is_running.set(false);
         injected.map(|()| began)
     };
-    let run = join_all(workloads.into_iter().map(|workload| workload.run(suite, &is_running)));
+    let run = join_all(workloads.iter_mut().map(|workload| workload.run(&is_running, is_planned)));
     let (began, outcomes) = tokio::join!(inject, run);
     let began = began?;
 
-    let verify = async |(client, outcome): (&DriverClient<'_>, Result<(Log, Instant)>)| {
-        let (log, consumed) = outcome?;
-        log.check_stored(suite, &client.name).await?;
-        client.close().await?;
+    let verify = async |(mut workload, outcome): (Workload<'_>, Result<Instant>)| {
+        let consumed = outcome?;
+        if let Some(mut worker) = workload.long_jobs.take() {
+            worker.expect_silence().context("a planned restart has interrupted a job")?;
+            jobs::end_endless(suite, &format!("{}-long", workload.client.name), worker).await?;
+        }
+        workload.finish(&suite.admin).await?;
         Ok(consumed.saturating_duration_since(began))
     };
-    let outcomes: Vec<Result<Duration>> = join_all(clients.iter().zip(outcomes).map(verify)).await;
+    let outcomes: Vec<Result<Duration>> = join_all(workloads.into_iter().zip(outcomes).map(verify)).await;
     for (client, took) in clients.iter().zip(&outcomes) {
         if let (Fault::Kill | Fault::Pause, Ok(took)) = (fault, took) {
             let limit =
@@ -116,17 +124,33 @@ pub(super) async fn check(suite: &Suite, cluster: &mut Cluster, fault: Fault, re
     fault.repair(cluster).await
 }
 
-struct Workload<'a> {
-    client: &'a DriverClient<'a>,
+#[derive(Clone, Copy)]
+pub(super) struct WorkloadOptions {
+    /// The pause between publishes, and between updates of the counter.
+    pub(super) interval: Duration,
+    pub(super) lease_ms: u32,
+    pub(super) has_long_jobs: bool,
+}
+
+pub(super) struct Workload<'a> {
+    interval: Duration,
+    pub(super) client: &'a DriverClient<'a>,
     consumer: Operation,
     observer: Operation,
-    server: Operation,
+    pub(super) server: Operation,
     /// A worker whose jobs run throughout a planned restart.
     long_jobs: Option<Operation>,
+    /// The acknowledged events of all runs.
+    log: Log,
+    /// The events whose acks have an output.
+    with_outputs: Vec<Value>,
+    /// How often the counter was written.
+    updates: u64,
 }
 
 impl<'a> Workload<'a> {
-    async fn start(client: &'a DriverClient<'a>, fault: Fault) -> Result<Workload<'a>> {
+    pub(super) async fn start(client: &'a DriverClient<'a>, options: WorkloadOptions) -> Result<Workload<'a>> {
+        let WorkloadOptions { interval, lease_ms, has_long_jobs } = options;
         let topic = client.create_topic(json!({ "partitions": 4 })).await?;
         client
             .call("create_topic", json!({ "topic": format!("{topic}-kv"), "partitions": 1, "compacted": true }))
@@ -136,50 +160,73 @@ impl<'a> Workload<'a> {
         let consume = json!({ "topics": [topic], "group": "g", "mode": "handler", "concurrency": 4 });
         let consumer = client.start("consume", consume);
         let observer = client.start("observe", json!({ "topic": topic, "start": "earliest" }));
-        let server = services::serve(client).await?;
+        let server = services::serve_with_lease(client, lease_ms).await?;
         services::wait_for_echo(client).await?;
 
         let mut long_jobs = None;
-        if fault == Fault::RollingRestart {
+        if has_long_jobs {
             let topic = format!("{topic}-long");
             client.call("create_topic", json!({ "topic": topic, "partitions": 4 })).await?;
             long_jobs = Some(jobs::start_endless(client, &topic, &["a", "b", "c", "d"]).await?);
         }
-        Ok(Workload { client, consumer, observer, server, long_jobs })
+        let log = Log::default();
+        Ok(Workload {
+            interval,
+            client,
+            consumer,
+            observer,
+            server,
+            long_jobs,
+            log,
+            with_outputs: Vec::new(),
+            updates: 0,
+        })
     }
 
-    /// Returns the acknowledged events, and the time when the consumer had finished all of them.
-    async fn run(mut self, suite: &Suite, is_running: &Cell<bool>) -> Result<(Log, Instant)> {
+    /// Runs the load, and returns the time when the consumer had finished its events. A planned fault may repeat no delivery.
+    pub(super) async fn run(&mut self, is_running: &Cell<bool>, is_planned: bool) -> Result<Instant> {
         let client = self.client;
-        let is_planned = self.long_jobs.is_some();
         let events = async {
-            let (log, with_outputs) = publish(client, is_running).await?;
+            let (log, with_outputs) = publish(client, self.log.events.len(), self.interval, is_running).await?;
             check_consumed(&mut self.consumer, &log, is_planned).await.context("consumer")?;
             Ok((log, with_outputs, Instant::now()))
         };
-        let ((log, with_outputs, consumed), ()) = tokio::try_join!(events, count(client, is_running))?;
-        check_outputs(suite, &format!("{}-out", client.name), &with_outputs).await?;
+        let ((log, with_outputs, consumed), ()) =
+            tokio::try_join!(events, count(client, &mut self.updates, self.interval, is_running))?;
         check_observed(&mut self.observer, &log).await.context("observer")?;
         services::wait_for_echo(client).await?;
-        if let Some(mut worker) = self.long_jobs {
-            worker.expect_silence().context("a planned restart has interrupted a job")?;
-            jobs::end_endless(suite, &format!("{}-long", client.name), worker).await?;
-        }
+        self.log.events.extend(log.events);
+        self.with_outputs.extend(with_outputs);
+        Ok(consumed)
+    }
+
+    /// Stops the operations, and checks that the cluster of `admin` has stored each event and output once, and all acks.
+    pub(super) async fn finish(self, admin: &Client) -> Result<()> {
+        let topic = &self.client.name;
+        check_outputs(admin, &format!("{topic}-out"), &self.with_outputs).await?;
         for operation in [self.consumer, self.observer, self.server] {
-            client.stop(operation).await?;
+            self.client.stop(operation).await?;
         }
-        Ok((log, consumed))
+        let cursors = admin.groups().describe(topic, "g").await?.cursors;
+        ensure!(cursors.iter().all(|cursor| cursor.lag == 0), "acks are missing: {cursors:?}");
+        self.log.check_stored(admin, topic).await?;
+        self.client.close().await
     }
 }
 
 /// Publishes at a fixed rate without waiting for receipts, so that several batches are in flight at the fault.
 ///
 /// Also returns the events whose acks have an output.
-async fn publish(client: &DriverClient<'_>, is_running: &Cell<bool>) -> Result<(Log, Vec<Value>)> {
+async fn publish(
+    client: &DriverClient<'_>,
+    first_number: usize,
+    interval: Duration,
+    is_running: &Cell<bool>,
+) -> Result<(Log, Vec<Value>)> {
     let output_topic = format!("{}-out", client.name);
     let mut sent = Vec::new();
     while is_running.get() {
-        let first = sent.len() * EVENTS_PER_PUBLISH;
+        let first = first_number + sent.len() * EVENTS_PER_PUBLISH;
         let numbered = |number: usize| {
             let key = format!("key-{}", number % KEYS);
             let data = number.to_string();
@@ -187,7 +234,7 @@ async fn publish(client: &DriverClient<'_>, is_running: &Cell<bool>) -> Result<(
         };
         let events: Vec<Value> = (first..first + EVENTS_PER_PUBLISH).map(numbered).collect();
         sent.push((client.start("publish", json!({ "topic": client.name, "events": events })), events));
-        sleep(PUBLISH_INTERVAL).await;
+        sleep(interval).await;
     }
     let mut log = Log::default();
     let mut with_outputs = Vec::new();
@@ -200,10 +247,18 @@ async fn publish(client: &DriverClient<'_>, is_running: &Cell<bool>) -> Result<(
 }
 
 /// Counts with compare-and-set. The only writer of a key must never see its condition fail.
-async fn count(client: &DriverClient<'_>, is_running: &Cell<bool>) -> Result<()> {
+async fn count(
+    client: &DriverClient<'_>,
+    updates: &mut u64,
+    interval: Duration,
+    is_running: &Cell<bool>,
+) -> Result<()> {
     let mut put = json!({ "topic": format!("{}-kv", client.name), "key": encoded("counter"), "data": encoded("0") });
-    let mut offset = 0;
     while is_running.get() {
+        let offset = *updates;
+        if offset > 0 {
+            put["if_offset"] = json!(offset - 1);
+        }
         let receipt = match client.call("kv_put", put.clone()).await {
             Err(error) if error.to_string().contains("CONDITION_FAILED") => {
                 return Err(error.context(format!("update {offset} conflicts with a duplicate of itself")));
@@ -211,9 +266,8 @@ async fn count(client: &DriverClient<'_>, is_running: &Cell<bool>) -> Result<()>
             receipt => receipt?,
         };
         ensure!(position(&receipt).1 == offset, "update {offset} left a duplicate: {receipt}");
-        put["if_offset"] = json!(offset);
-        offset += 1;
-        sleep(PUBLISH_INTERVAL).await;
+        *updates += 1;
+        sleep(interval).await;
     }
     Ok(())
 }
@@ -243,6 +297,9 @@ async fn check_consumed(consumer: &mut Operation, log: &Log, is_planned: bool) -
 /// Every event is observed exactly once, in the order of its partition.
 async fn check_observed(observer: &mut Operation, log: &Log) -> Result<()> {
     let mut next_offsets = BTreeMap::new();
+    for (partition, offset) in log.events.keys() {
+        next_offsets.entry(*partition).or_insert(*offset);
+    }
     for _ in 0..log.events.len() {
         let event = observer.next("event").await?;
         let (partition, offset) = position(&event);

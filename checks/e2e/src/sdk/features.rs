@@ -141,7 +141,7 @@ pub(super) async fn compression(suite: &Suite, admin: &DriverClient<'_>) -> Resu
 
     let plain_bytes = events.len() * data.len();
     ensure!(relay.request_bytes() < plain_bytes / 4, "{} bytes were sent for {plain_bytes}", relay.request_bytes());
-    log.check_stored(suite, topic).await?;
+    log.check_stored(&suite.admin, topic).await?;
     let mut observer = suite.admin.subscriber(topic).start(StartAt::Earliest).observe().await?;
     let stored = observer.next_batch().await?.context("the observer ended")?;
     ensure!(stored.batch.header().compression != Compression::None, "the events are stored uncompressed");

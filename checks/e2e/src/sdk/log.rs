@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashMap};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use weft_sdk::StartAt;
+use weft_sdk::{Client, StartAt};
 
+use super::TIMEOUT;
 use super::driver::{encoded, position};
-use super::{Suite, TIMEOUT};
 
 /// The payloads of acknowledged events, by partition and offset.
 #[derive(Default)]
@@ -29,8 +29,8 @@ impl Log {
     }
 
     /// Checks that the topic holds exactly these events.
-    pub(super) async fn check_stored(&self, suite: &Suite, topic: &str) -> Result<()> {
-        let mut observer = suite.admin.subscriber(topic).start(StartAt::Earliest).until_end().observe().await?;
+    pub(super) async fn check_stored(&self, admin: &Client, topic: &str) -> Result<()> {
+        let mut observer = admin.subscriber(topic).start(StartAt::Earliest).until_end().observe().await?;
         let mut count = 0;
         while let Some(stored) = tokio::time::timeout(TIMEOUT, observer.next()).await.context("read the log")?? {
             let at = (u64::from(stored.partition), stored.offset);

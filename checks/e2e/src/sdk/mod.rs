@@ -17,6 +17,7 @@ mod proxies;
 mod recovery;
 mod relay;
 mod services;
+mod switch;
 mod topics;
 mod zones;
 
@@ -68,6 +69,7 @@ enum Part {
     Proxies,
     /// Runs only if it is selected, and without nginx.
     Zones,
+    Switch,
     LostResponse,
     Kill,
     Pause,
@@ -307,6 +309,9 @@ async fn check(args: &Args, suite: &Suite, cluster: &mut Cluster, report: &mut R
     }
     if args.only.contains(&Part::Zones) {
         zones::check(suite, cluster, report).await.context("zones")?;
+    }
+    if args.runs(Part::Switch) {
+        switch::check(&suite.drivers, report).await.context("switch")?;
     }
     let faults = [
         (Part::LostResponse, Fault::LostResponse),

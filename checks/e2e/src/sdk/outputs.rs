@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use weft_sdk::StartAt;
+use weft_sdk::{Client, StartAt};
 
 use super::driver::{DriverClient, directed, encoded, event};
 use super::{Suite, TIMEOUT};
@@ -17,14 +17,14 @@ pub(super) fn forwarded(key: &str, data: &str, output_topic: &str) -> Value {
 }
 
 /// Waits for one output per input, and checks that they have the payloads of the inputs in the order of each key.
-pub(super) async fn check_outputs(suite: &Suite, topic: &str, inputs: &[Value]) -> Result<()> {
+pub(super) async fn check_outputs(admin: &Client, topic: &str, inputs: &[Value]) -> Result<()> {
     let mut expected: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     for input in inputs {
         expected.entry(text(&input["key"])).or_default().push(text(&input["data"]));
     }
     let mut stored: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let mut observer = suite.admin.subscriber(topic).start(StartAt::Earliest).observe().await?;
+    let mut observer = admin.subscriber(topic).start(StartAt::Earliest).observe().await?;
     for count in 0..inputs.len() {
         let next = tokio::time::timeout(TIMEOUT, observer.next()).await;
         let next = next.with_context(|| format!("only {count} of {} outputs were published", inputs.len()))??;
@@ -32,7 +32,7 @@ pub(super) async fn check_outputs(suite: &Suite, topic: &str, inputs: &[Value]) 
         stored.entry(encoded(&output.key)).or_default().push(encoded(&output.data));
     }
     ensure!(stored == expected, "the outputs are {stored:?}, not {expected:?}");
-    let partitions = suite.admin.topics().describe(topic).await?.partitions;
+    let partitions = admin.topics().describe(topic).await?.partitions;
     let count: u64 = partitions.iter().filter_map(|partition| partition.end_offset).sum();
     ensure!(count <= inputs.len() as u64, "{} inputs have {count} outputs", inputs.len());
     Ok(())
@@ -54,7 +54,7 @@ pub(super) async fn exactly_once(suite: &Suite, client: &DriverClient<'_>) -> Re
         consumer.next("finished").await?;
     }
     client.stop(consumer).await?;
-    check_outputs(suite, &output_topic, &inputs).await
+    check_outputs(&suite.admin, &output_topic, &inputs).await
 }
 
 /// Rejected outputs nack their event at once, and do not affect the acks around it.
@@ -77,6 +77,6 @@ pub(super) async fn rejected(suite: &Suite, client: &DriverClient<'_>) -> Result
             break;
         }
     }
-    check_outputs(suite, &output_topic, &valid).await?;
+    check_outputs(&suite.admin, &output_topic, &valid).await?;
     client.stop(consumer).await
 }

@@ -93,7 +93,7 @@ pub(super) async fn rejected_event(suite: &Suite, client: &DriverClient<'_>) -> 
     alone.fails_with("SCHEMA_MISMATCH").await?;
     let last = [numbered(301, true)];
     log.add(&last[0], &client.publish(topic, &last).await?[0])?;
-    log.check_stored(suite, topic).await
+    log.check_stored(&suite.admin, topic).await
 }
 
 /// An event at the size limit reaches a consumer whole, and a larger one fails alone.
@@ -146,7 +146,7 @@ pub(super) async fn added_partitions(suite: &Suite, client: &DriverClient<'_>) -
             has_followed = publish(partitions).await?;
         }
     }
-    log.check_stored(suite, topic).await
+    log.check_stored(&suite.admin, topic).await
 }
 
 /// Subscribers of a deleted topic fail, and the client can use a new topic of the same name.
@@ -173,7 +173,7 @@ pub(super) async fn recreated_topic(suite: &Suite, client: &DriverClient<'_>) ->
     }
     let mut log = Log::default();
     events.iter().zip(&results).try_for_each(|(event, result)| log.add(event, result))?;
-    log.check_stored(suite, topic).await
+    log.check_stored(&suite.admin, topic).await
 }
 
 /// A delayed event and events with IDs are published among ordinary ones.

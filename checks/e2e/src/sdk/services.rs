@@ -7,13 +7,19 @@ use tokio::net::TcpListener;
 use super::Suite;
 use super::driver::{DriverClient, Operation, encoded};
 
+pub(super) const LEASE_DEFAULT_MS: u32 = 10_000;
+
 /// The gRPC service that a client serves.
 pub(super) fn service_name(client: &DriverClient<'_>) -> String {
     format!("conformance.{}.Echo", client.name.replace('-', "_"))
 }
 
 pub(super) async fn serve(client: &DriverClient<'_>) -> Result<Operation> {
-    let mut server = client.start("serve", json!({ "service": service_name(client) }));
+    serve_with_lease(client, LEASE_DEFAULT_MS).await
+}
+
+pub(super) async fn serve_with_lease(client: &DriverClient<'_>, lease_ms: u32) -> Result<Operation> {
+    let mut server = client.start("serve", json!({ "service": service_name(client), "ttl_ms": lease_ms }));
     server.next("registered").await?;
     Ok(server)
 }

@@ -15,6 +15,7 @@ pub(super) struct Command {
 
     pub(super) servers: Vec<String>,
     pub(super) seeds_only: bool,
+    pub(super) ignore_redirects: bool,
     pub(super) zone: String,
     pub(super) token: Option<String>,
     pub(super) token_file: Option<String>,

@@ -131,6 +131,9 @@ async fn connect(command: Command, changes: StateChanges) -> Result<Client> {
         builder = builder.compression(Compression::Lz4);
     }
     builder = builder.zone(&command.zone);
+    if command.ignore_redirects {
+        builder = builder.ignore_redirects();
+    }
     if command.seeds_only {
         builder = builder.seeds_only();
     }

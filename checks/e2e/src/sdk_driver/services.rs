@@ -24,7 +24,11 @@ pub(super) async fn serve(client: Client, command: Command, stop: Signal) -> Res
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = command.address.clone().unwrap_or(listener.local_addr()?.to_string());
     let registered = async {
-        let registration = client.services().instance(&command.service, &address).register().await?;
+        let mut instance = client.services().instance(&command.service, &address);
+        if let Some(ttl_ms) = command.ttl_ms {
+            instance = instance.ttl(Duration::from_millis(ttl_ms));
+        }
+        let registration = instance.register().await?;
         print(command.id, "registered", json!(true));
         let slots = client.services().watch_slots(&command.service, &address);
         tokio::select! { failed = print_slots(command.id, slots) => failed?, _ = stop => {} }
