@@ -1,3 +1,5 @@
+//! Merges of example logs, and of the logs of a model of Raft.
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
