@@ -28,7 +28,7 @@ pub const INSTANCES: [&str; 2] = ["i1", "i2"];
 /// Each node's data directory.
 pub const DATA: &str = "/data";
 /// The minimum and maximum message latency without faults.
-const LATENCY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(4));
+pub(crate) const LATENCY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(4));
 /// The delay before a node that exited is restarted.
 const RESTART: Duration = Duration::from_millis(500);
 /// How often the harness checks whether an operator has begun its leadership transfers.
@@ -110,7 +110,10 @@ impl<'a> Cluster<'a> {
         let controls: Vec<Arc<NodeControl>> = names.iter().enumerate().map(control).collect();
         node::make_certificates(&controls, &addresses)?;
         let ended = ExitedNodes::default();
-        controls.iter().for_each(|control| control.feature_level.store(plan.feature_level, Ordering::Relaxed));
+        for control in &controls {
+            control.feature_level.store(plan.feature_level, Ordering::Relaxed);
+            control.history.get_or_init(|| history.clone());
+        }
         for (host, name) in names[..plan.nodes - plan.guests].iter().enumerate() {
             let here = (0..plan.nodes).filter(|node| plan.host(*node) == host);
             let here: Vec<_> = here.map(|it| (it, node::config(plan, it, &addresses), controls[it].clone())).collect();

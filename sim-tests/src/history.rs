@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -117,6 +118,10 @@ pub enum HistoryEvent {
     CallFail { call: u64, error: String },
     /// The call may or may not have run.
     CallUnknown { call: u64, error: String },
+    /// A Thrift client has written a oneway call, which ends after `bytes` bytes of its connection.
+    OnewayWritten { call: u64, client: SocketAddr, bytes: u64 },
+    /// A node has closed a Thrift client's socket in both directions, after reading `bytes` bytes from it.
+    ThriftClosed { client: SocketAddr, bytes: u64 },
     /// An instance of the owned service began one run of a call or an event, with these `weft-slot` and `weft-epoch` headers.
     KeyBegan { run: u64, call: u64, key: String, slot: u32, epoch: u64 },
     /// The run ended. `written` is the key's new count, or `None` if the store rejected a stale epoch.

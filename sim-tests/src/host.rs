@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -16,6 +16,7 @@ use weft_cluster_registry::registry::limits::FEATURE_LEVEL;
 use weft_host::{BlockingWork, BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Workers};
 
 use crate::disk::SimDisk;
+use crate::history::History;
 use crate::net::{self, SimListener, SimUdp};
 
 /// How often a blocked task checks whether its hung disk has recovered.
@@ -37,6 +38,8 @@ pub struct NodeControl {
     pub feature_level: AtomicU32,
     /// Whether the operator runs `weft recover` on the node before its next start.
     pub recovers: AtomicBool,
+    /// The history in which the node's sockets record their closes.
+    pub(crate) history: OnceLock<History>,
     aborted: Mutex<Option<String>>,
     stop: Mutex<CancellationToken>,
     rng: Mutex<StdRng>,
@@ -54,6 +57,7 @@ impl NodeControl {
             double_per_mille: AtomicU32::new(0),
             feature_level: AtomicU32::new(FEATURE_LEVEL),
             recovers: AtomicBool::new(false),
+            history: OnceLock::new(),
             aborted: Mutex::new(None),
             stop: Mutex::default(),
             rng: Mutex::new(StdRng::seed_from_u64(seed)),

@@ -13,8 +13,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 use weft_host::{BoxFuture, Connection, Listener};
 
+use crate::history::HistoryEvent;
 use crate::host::NodeControl;
 use crate::trace;
+use crate::workload::thrift;
 
 type Readable = Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
 
@@ -163,23 +165,48 @@ impl Listener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
         Box::pin(async {
             let (stream, remote) = self.listener.accept().await?;
-            Ok(Connection { io: Box::new(SimTcp { control: Some(self.control.clone()), stream }), remote })
+            let mut io = SimTcp::new(Some(self.control.clone()), stream);
+            io.thrift_client = (self.at.port() == thrift::LISTENER_PORT).then_some(remote);
+            Ok(Connection { io: Box::new(io), remote })
         })
     }
 }
 
 /// Opens a connection from the current host. `control` is `None` for a client.
 pub(crate) async fn connect(control: Option<Arc<NodeControl>>, to: SocketAddr) -> io::Result<SimTcp> {
-    Ok(SimTcp { control, stream: TcpStream::connect(to).await? })
+    Ok(SimTcp::new(control, TcpStream::connect(to).await?))
 }
 
 /// A TCP stream whose writes are part of the trace.
 pub struct SimTcp {
     control: Option<Arc<NodeControl>>,
     stream: TcpStream,
+    /// The remote address, if this is a node's end of a Thrift client's connection.
+    thrift_client: Option<SocketAddr>,
+    read_bytes: u64,
+    pub(crate) written_bytes: u64,
+}
+
+impl Drop for SimTcp {
+    fn drop(&mut self) {
+        if let (Some(client), Some(control)) = (self.thrift_client, &self.control)
+            && let Some(history) = control.history.get()
+            && turmoil::sim_elapsed().is_some()
+        {
+            history.add(&control.name, HistoryEvent::ThriftClosed { client, bytes: self.read_bytes });
+        }
+    }
 }
 
 impl SimTcp {
+    fn new(control: Option<Arc<NodeControl>>, stream: TcpStream) -> SimTcp {
+        SimTcp { control, stream, thrift_client: None, read_bytes: 0, written_bytes: 0 }
+    }
+
+    pub(crate) fn local(&self) -> io::Result<SocketAddr> {
+        self.stream.local_addr()
+    }
+
     pub(crate) fn remote(&self) -> io::Result<SocketAddr> {
         self.stream.peer_addr()
     }
@@ -187,7 +214,10 @@ impl SimTcp {
 
 impl AsyncRead for SimTcp {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        let filled = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        self.read_bytes += (buffer.filled().len() - filled) as u64;
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -197,6 +227,7 @@ impl AsyncWrite for SimTcp {
             return Poll::Pending;
         }
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, data))?;
+        self.written_bytes += written as u64;
         let name = self.control.as_ref().map_or("client", |control| &control.name);
         trace::sent("tcp", name, None, &data[..written]);
         Poll::Ready(Ok(written))

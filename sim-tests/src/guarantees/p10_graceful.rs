@@ -1,7 +1,7 @@
 //! P10: planned operations cause no client errors, and no node exits unless it is stopped.
 //!
 //! Clients must reconnect when a node closes their connection gracefully, so a call that such a connection did not take is not an error.
-//! A oneway call has no response, so it must run unless it crossed the close, and its client noticed that at once.
+//! A oneway call has no response, so it must run unless the node had closed the socket before the call could arrive.
 //! `running_jobs` checks the deliveries and acks of slow jobs.
 //! The registry's writers know only one node, so the operator's requests stand
 //! for theirs.
@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use super::expecting;
+use crate::cluster::LATENCY;
 use crate::history::{Entry, HistoryEvent};
 use crate::plan::Expectation;
 use crate::workload::{calls, counter, thrift};
@@ -16,8 +17,8 @@ use crate::workload::{calls, counter, thrift};
 /// The work times of the calls that their clients abandon on purpose.
 const ABANDONED_WORK_MS: [u64; 3] = [calls::LONG_WORK_MS, thrift::LONG_WORK_MS, counter::ABANDONED_WORK_MS];
 
-/// How long a Thrift client may need to notice a close: a round trip, and two of its pauses.
-const NOTICE_US_MAX: u64 = 200_000;
+/// The longest time that a call travels to a node: the latency, and the simulator's tick.
+const TRAVEL_US_MAX: u64 = LATENCY.1.as_micros() as u64 + 1_000;
 
 /// Returns the violations in a history.
 pub fn check(entries: &[Entry]) -> Vec<String> {
@@ -43,7 +44,7 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
             // A Thrift socket cannot say which calls it took, so the instances' records decide.
             HistoryEvent::CallUnknown { call, error } if error == thrift::CLOSED && !has_run(*call) => continue,
             HistoryEvent::CallUnknown { call, error } if error == thrift::ONEWAY => {
-                if !awaited.contains(call) || has_run(*call) || crossed_close(entry, entries) {
+                if !awaited.contains(call) || has_run(*call) || crossed_close(*call, entries) {
                     continue;
                 }
                 "a oneway call was sent without an error, and never ran"
@@ -58,14 +59,22 @@ pub fn check(entries: &[Entry]) -> Vec<String> {
     broken
 }
 
-/// Returns whether the client of a oneway call found its connection closed right after sending it.
-fn crossed_close(sent: &Entry, entries: &[Entry]) -> bool {
-    let is_close = |entry: &Entry| match &entry.what {
-        HistoryEvent::CallUnknown { error, .. } => error == thrift::CLOSED,
+/// Returns whether the node closed the socket of a oneway call before the call arrived.
+///
+/// turmoil closes with a FIN where a real node sends a reset, so the client's next write succeeds however late it is. The writes
+/// fail one round trip after that one.
+fn crossed_close(id: u64, entries: &[Entry]) -> bool {
+    let written = entries.iter().find_map(|entry| match entry.what {
+        HistoryEvent::OnewayWritten { call, client, bytes } if call == id => Some((entry.at_us, client, bytes)),
+        _ => None,
+    });
+    let Some((written_us, sender, call_end)) = written else { return false };
+    entries.iter().any(|entry| match entry.what {
+        HistoryEvent::ThriftClosed { client, bytes } => {
+            client == sender && bytes < call_end && entry.at_us <= written_us + TRAVEL_US_MAX
+        }
         _ => false,
-    };
-    let soon = sent.at_us..=sent.at_us + NOTICE_US_MAX;
-    entries.iter().any(|entry| soon.contains(&entry.at_us) && entry.who == sent.who && is_close(entry))
+    })
 }
 
 /// Counts the operator's actions during which no error was allowed.
@@ -98,22 +107,30 @@ mod tests {
     }
 
     #[test]
-    fn a_oneway_call_may_be_lost_only_if_its_client_notices_the_close_at_once() {
-        let count = |next: HistoryEvent, after_ms: u64| {
+    fn a_oneway_call_may_be_lost_only_if_its_socket_closed_before_it_arrived() {
+        let client = |port| std::net::SocketAddr::from(([10, 0, 0, 1], port));
+        // The call is written at 1,000 ms.
+        let count = |other: HistoryEvent, at_ms: u64| {
             let mut entries = history(vec![
                 HistoryEvent::Expecting { expects: Expectation::NoErrors },
                 HistoryEvent::CallInvoke { call: 1, idempotent: false, work_ms: 10, timeout_ms: 0 },
+                HistoryEvent::OnewayWritten { call: 1, client: client(1), bytes: 100 },
                 HistoryEvent::CallUnknown { call: 1, error: thrift::ONEWAY.into() },
-                next,
+                other,
             ]);
-            entries[3].at_us += after_ms * 1_000;
+            entries[1..4].iter_mut().for_each(|entry| entry.at_us = 1_000_000);
+            entries[4].at_us = at_ms * 1_000;
+            entries.sort_by_key(|entry| entry.at_us);
             check(&entries).len()
         };
-        let closed = HistoryEvent::CallUnknown { call: 2, error: thrift::CLOSED.into() };
-        assert_eq!(count(HistoryEvent::CallRan { call: 1, instance: "i1".into() }, 900), 0);
-        assert_eq!(count(closed.clone(), 100), 0);
-        assert_eq!(count(closed, 900), 1);
-        assert_eq!(count(HistoryEvent::CallOk { call: 2 }, 0), 1);
+        let closed = |port, bytes| HistoryEvent::ThriftClosed { client: client(port), bytes };
+        assert_eq!(count(HistoryEvent::CallRan { call: 1, instance: "i1".into() }, 1_900), 0);
+        assert_eq!(count(closed(1, 50), 820), 0, "closed before the write");
+        assert_eq!(count(closed(1, 50), 1_004), 0, "closed while the call travelled");
+        assert_eq!(count(closed(1, 100), 1_004), 1, "the node has read the call");
+        assert_eq!(count(closed(1, 50), 1_010), 1, "the call had arrived");
+        assert_eq!(count(closed(2, 50), 820), 1, "another connection");
+        assert_eq!(count(HistoryEvent::CallUnknown { call: 2, error: thrift::CLOSED.into() }, 1_010), 1);
     }
 
     #[test]

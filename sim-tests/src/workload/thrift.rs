@@ -17,6 +17,7 @@ use weft_thrift_wire::{
 
 use super::{Phase, RETRY_DELAY, WorkloadContext};
 use crate::history::{History, HistoryEvent};
+use crate::mix::Activity;
 use crate::net::SimTcp;
 use crate::plan::Expectation;
 
@@ -46,8 +47,6 @@ struct Call {
     is_oneway: bool,
     /// The client disconnects after this time.
     cancel_after: Duration,
-    /// In a session, the number of calls on the connection, including this one.
-    position: Option<u64>,
 }
 
 /// Encodes a struct of `i64` fields, given as (field ID, value).
@@ -71,11 +70,17 @@ fn number(body: &[u8], index: usize) -> Option<u64> {
 struct MessageReader {
     messages: MessageDecoder,
     buffer: BytesMut,
+    /// From the last reply: the number of calls that the instance had received on its connection.
+    served: Option<u64>,
 }
 
 impl MessageReader {
     fn new() -> MessageReader {
-        MessageReader { messages: MessageDecoder::new(Transport::Framed, Limits::default()), buffer: BytesMut::new() }
+        MessageReader {
+            messages: MessageDecoder::new(Transport::Framed, Limits::default()),
+            buffer: BytesMut::new(),
+            served: None,
+        }
     }
 
     /// Returns the next message, or `None` if the peer has closed the connection.
@@ -153,7 +158,7 @@ async fn exchange(io: &mut SimTcp, reading: &mut MessageReader, call: Call) -> R
     let (head, body) = MessageHeader::split(&answer)?;
     if head.kind == MessageType::Reply {
         anyhow::ensure!(number(&body, 0) == Some(id), "the response of another call");
-        assert!(call.position.is_none_or(|position| number(&body, 1) == Some(position)), "call {id} left its session");
+        reading.served = number(&body, 1);
         return Ok(HistoryEvent::CallOk { call: id });
     }
     let error = Exception::read(head.protocol, &body)?.message;
@@ -185,18 +190,18 @@ pub(super) async fn caller(shared: WorkloadContext) {
         let only_logs = shared.plan.expects == Expectation::NoErrors && rng.random_bool(0.3);
         // Whether every call so far has gone to one server connection, as far as the client knows.
         let mut is_session = shared.plan.thrift_sessions;
-        let count = rng.random_range(5..40);
+        let mut oneway_calls = Vec::new();
+        let count: u64 = rng.random_range(5..40);
         for index in 0..count {
             // The drain phase would not wait for a call that begins after the storm.
             if shared.phase() != Phase::Storm {
                 break;
             }
             let id = shared.next_id();
-            // The last call reveals whether the connection was still open for the oneway calls before it.
+            // The last call waits until the node has passed on the oneway calls before it.
             let is_oneway = index + 1 < count && (only_logs || rng.random_bool(0.1));
             let work_ms = if only_logs { 0 } else { rng.random_range(0..WORK_MS_MAX) };
-            let position = (is_session && index > 0).then_some(index + 1);
-            let mut next = Call { id, work_ms, is_oneway, cancel_after: TIMEOUT, position };
+            let mut next = Call { id, work_ms, is_oneway, cancel_after: TIMEOUT };
             if !is_oneway && rng.random_bool(0.05) {
                 (next.work_ms, next.cancel_after) = (LONG_WORK_MS, Duration::from_millis(200));
             }
@@ -206,6 +211,15 @@ pub(super) async fn caller(shared: WorkloadContext) {
                 HistoryEvent::CallInvoke { call: id, idempotent: false, work_ms: next.work_ms, timeout_ms: 0 },
             );
             let (what, is_usable) = call(&mut io, &mut reading, next).await;
+            if is_session && index > 0 && matches!(what, HistoryEvent::CallOk { .. }) {
+                let expected = index + 1 - rejected_by_quota(&shared, &oneway_calls);
+                assert_eq!(reading.served, Some(expected), "call {id} left its session");
+            }
+            if is_oneway && is_usable {
+                oneway_calls.push(id);
+                let client = io.local().expect("the socket is bound");
+                shared.history.add(who, HistoryEvent::OnewayWritten { call: id, client, bytes: io.written_bytes });
+            }
             is_session &= matches!(what, HistoryEvent::CallOk { .. }) || (is_oneway && index > 0);
             shared.history.add(who, what);
             shared.open.fetch_sub(1, Ordering::Relaxed);
@@ -216,6 +230,17 @@ pub(super) async fn caller(shared: WorkloadContext) {
         }
     }
     std::future::pending().await
+}
+
+/// Counts the oneway calls that have not reached an instance, if a quota can reject calls. Their client gets no error, and its
+/// session continues.
+fn rejected_by_quota(shared: &WorkloadContext, oneway_calls: &[u64]) -> u64 {
+    if !shared.plan.activities.contains(&Activity::ChangeQuotas) {
+        return 0;
+    }
+    let has_run =
+        |id: u64| shared.history.has_since(0, |it| matches!(it, HistoryEvent::CallRan { call, .. } if *call == id));
+    oneway_calls.iter().filter(|id| !has_run(**id)).count() as u64
 }
 
 /// Registers the instances, each through another node, so that they have different homes.

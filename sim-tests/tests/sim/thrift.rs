@@ -112,7 +112,7 @@ fn a_session_ends_with_its_instance_and_never_moves() {
     assert!(answered(Duration::ZERO, lost) > 30 && answered(lost + ms(3_000), lost + ms(9_000)) > 20);
 }
 
-/// P10's checker requires every oneway call to run, unless its client noticed the close at once.
+/// P10's checker requires every oneway call to run, unless its socket was closed before it arrived.
 #[test]
 fn a_rolling_restart_loses_no_thrift_call_in_either_mode() {
     for thrift_sessions in [false, true] {
@@ -120,4 +120,11 @@ fn a_rolling_restart_loses_no_thrift_call_in_either_mode() {
         let (_, calls) = run(Plan { thrift_sessions, ..plan.with_activities([Activity::RestartNodes]) });
         assert!(calls.iter().filter(|call| call.error == ONEWAY).count() > 30);
     }
+}
+
+#[test]
+fn a_session_continues_after_a_quota_has_rejected_a_oneway_call() {
+    let plan = Plan { storm: ms(60_000), thrift_sessions: true, ..Plan::calm(78) };
+    let (_, calls) = run(plan.with_activities([Activity::ChangeQuotas]));
+    assert!(calls.iter().any(|call| call.error == ONEWAY && call.ran.is_empty()), "no oneway call was rejected");
 }
