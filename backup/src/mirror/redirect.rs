@@ -1,6 +1,8 @@
 //! Sends the clients of a stopped source to the promoted standby.
 
-use weft_proto::v1::{ChangeMirrorRequest, ClusterRedirect, MirrorFence, MirrorPromotion};
+use weft_proto::v1::change_mirror_request::Change;
+use weft_proto::v1::{ChangeMirrorRequest, ChangeMirrorResponse, ClusterRedirect, MirrorFence, MirrorPromotion};
+use weft_sdk::Client;
 
 use super::{MirrorHandle, MirrorSource};
 use crate::{Error, api};
@@ -10,15 +12,22 @@ use crate::{Error, api};
 /// The promotion must be complete. A Kafka consumer that joined its group earlier would keep it from getting its offsets.
 pub(super) async fn redirect_clients(mirror: &MirrorHandle, source: &mut impl MirrorSource) -> Result<bool, Error> {
     let Some(source) = source.as_weft() else { return Ok(false) };
-    let request = ChangeMirrorRequest { name: mirror.name.clone(), ..ChangeMirrorRequest::default() };
-    let response = api::change_mirror(&mirror.client, request).await?;
-    let (Some(status), Some(redirect), true) = (response.mirror, response.redirect, source.supports_redirects()) else {
+    if !source.supports_redirects() || describe(&mirror.client).await?.redirect.is_none() {
         return Ok(false);
-    };
+    }
+    let broker_ids = describe(&source.client).await?.broker_ids.unwrap_or_default();
+    let response = mirror.change(Change::AvoidBrokerIds(broker_ids)).await?;
+    let status = response.mirror.unwrap_or_default();
+    let redirect = response.redirect.unwrap_or_default();
 
     // A fence can follow a switch whose source was made writable again.
     let is_planned = status.promotion() == MirrorPromotion::Planned && status.fence() == MirrorFence::Unspecified;
     let switch = mirror.switch_id(status.epoch).await?;
     api::set_redirect(&source.client, &switch, ClusterRedirect { is_planned, ..redirect }).await?;
     Ok(true)
+}
+
+/// Returns the part of a response that does not depend on a mirror.
+async fn describe(client: &Client) -> Result<ChangeMirrorResponse, Error> {
+    Ok(api::change_mirror(client, ChangeMirrorRequest::default()).await?)
 }

@@ -127,6 +127,7 @@ fn end_to_end() -> Vec<Stage> {
         variant("large upload", "http --upload-mib 1024"),
         variant("mirror round trip", "backup-round-trip --mirror --seeds 6"),
         variant("mirror maker", "kafka --only mirror-maker"),
+        variant("kafka clients follow a switch", "kafka --only switch"),
         variant("franz-go tests", "kafka --only franz-go"),
         variant("connect pipeline", "kafka --only connect"),
         variant("kubernetes-services", KUBERNETES),

@@ -49,6 +49,7 @@ final class ClientJob {
             case "write" -> write();
             case "read" -> read();
             case "load" -> load();
+            case "copy" -> copy();
             default -> throw new IllegalArgumentException("unknown action in " + job);
         }
     }
@@ -219,6 +220,32 @@ final class ClientJob {
                 producer.send(new ProducerRecord<>(topic, bytes, bytes), (metadata, error) ->
                         System.out.println((error == null ? receipt(metadata) : failure(error)).put("value", value)));
                 Thread.sleep(LOAD_INTERVAL_MS);
+            }
+        }
+    }
+
+    private void copy() throws IOException {
+        String destination = job.get("destination").asText();
+        var settings = Map.of("group.id", destination, "auto.offset.reset", "earliest",
+                "enable.auto.commit", "false", "isolation.level", "read_committed");
+        try (var producer = producer(Map.of("transactional.id", destination)); var consumer = consumer(settings)) {
+            producer.initTransactions();
+            consumer.subscribe(List.of(topic));
+            while (true) {
+                var records = consumer.poll(POLL_TIME);
+                if (records.isEmpty()) {
+                    continue;
+                }
+                producer.beginTransaction();
+                try {
+                    records.forEach(record -> producer.send(new ProducerRecord<>(destination, record.key(), record.value())));
+                    producer.sendOffsetsToTransaction(records.nextOffsets(), consumer.groupMetadata());
+                    producer.commitTransaction();
+                } catch (KafkaException error) {
+                    // After a fatal error, the abort throws too.
+                    producer.abortTransaction();
+                    records.partitions().forEach(it -> consumer.seek(it, records.records(it).get(0).offset()));
+                }
             }
         }
     }

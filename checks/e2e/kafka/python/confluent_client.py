@@ -7,7 +7,7 @@ import threading
 import time
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 
 
 def connection_settings(job):
@@ -141,7 +141,32 @@ def fence(job: dict[str, Any]) -> None:
             sys.exit("a fenced producer has committed")
 
 
+def copy(job: dict[str, Any]) -> None:
+    """Copies a topic in transactions, until it is killed or an error is fatal."""
+    producer = transactional_producer(job, job["destination"])
+    settings = {"group.id": job["destination"], "auto.offset.reset": "earliest", "enable.auto.commit": "false"}
+    consumer = new_consumer(job, settings)
+    consumer.subscribe([job["topic"]])
+    while True:
+        messages = [message for message in consumer.consume(100, 0.2) if not message.error()]
+        if not messages:
+            continue
+        producer.begin_transaction()
+        try:
+            for message in messages:
+                producer.produce(job["destination"], message.value(), message.key())
+            positions = consumer.position(consumer.assignment())
+            producer.send_offsets_to_transaction(positions, consumer.consumer_group_metadata())
+            producer.commit_transaction()
+        except KafkaException as failure:
+            if not failure.args[0].txn_requires_abort():
+                raise
+            producer.abort_transaction()
+            for position in consumer.committed(consumer.assignment()):
+                consumer.seek(TopicPartition(position.topic, position.partition, max(position.offset, OFFSET_BEGINNING)))
+
+
 if __name__ == "__main__":
     request = json.loads(sys.argv[1])
-    actions = {"produce": produce, "consume": consume, "member": member, "transact": transact, "fence": fence}
+    actions = {action.__name__: action for action in (produce, consume, member, transact, fence, copy)}
     actions[request["action"]](request)

@@ -25,6 +25,7 @@ mod scram;
 mod security;
 mod spring;
 mod streams;
+mod switch;
 mod transactions;
 
 use std::time::Instant;
@@ -63,6 +64,8 @@ enum PartName {
     Migration,
     /// Runs only if it is named.
     MirrorFaults,
+    /// Runs only if it is named.
+    Switch,
     /// Runs only if it is named.
     ConsumerProtocol,
     /// Runs only if it is named.
@@ -248,6 +251,7 @@ async fn check_weft(jobs: &JobRunner, cluster: &mut Cluster, args: &Args, report
             PartName::MirrorMaker => Box::pin(mirror_maker::check(&kafka, cluster)),
             PartName::Migration => Box::pin(mirror::migration::check(&kafka, &server, fault)),
             PartName::MirrorFaults => Box::pin(mirror::faults::check(&kafka, &server)),
+            PartName::Switch => Box::pin(switch::check(jobs)),
             PartName::ConsumerProtocol => Box::pin(consumer_protocol::check(&kafka, cluster, fault)),
             PartName::Streams => Box::pin(streams::check(&kafka, cluster, fault)),
             PartName::Spring => Box::pin(spring::check(&kafka, cluster, fault)),

@@ -29,6 +29,24 @@ impl State {
         (broker.node == node.id && broker.generation == node.generation).then_some(broker.as_ref())
     }
 
+    /// Returns the IDs of all brokers, including those that are down.
+    pub fn kafka_broker_ids(&self) -> impl Iterator<Item = u32> {
+        self.kafka_brokers.values().map(|broker| broker.id)
+    }
+
+    /// Gives a new ID to each broker that has one of another cluster's, as long as there are free ones.
+    pub(super) fn avoid_kafka_broker_ids(&mut self, others: &[u32]) -> CommandResult {
+        let others = BTreeSet::from_iter(others.iter().copied());
+        let own = BTreeSet::from_iter(self.kafka_broker_ids());
+        let free = (1..).take(NODES_MAX).filter(|id| !others.contains(id) && !own.contains(id));
+        let colliding = Vec::from_iter(self.kafka_brokers.values().filter(|it| others.contains(&it.id)).cloned());
+        for (broker, id) in colliding.into_iter().zip(free) {
+            let record = KafkaBrokerRecord { id, ..KafkaBrokerRecord::clone(&broker) };
+            self.kafka_brokers.insert(record.node_name.clone(), Arc::new(record));
+        }
+        DONE
+    }
+
     pub(super) fn announce_kafka_broker(&mut self, command: &AnnounceKafkaBroker) -> CommandResult {
         names::check_address(&command.address).map_err(invalid)?;
         let node_id = NodeId(command.node);
@@ -54,7 +72,7 @@ impl State {
     }
 
     fn unused_kafka_broker_id(&self) -> u32 {
-        let used: BTreeSet<u32> = self.kafka_brokers.values().map(|broker| broker.id).collect();
+        let used: BTreeSet<u32> = self.kafka_broker_ids().collect();
         let mut id = 1;
         while used.contains(&id) {
             id += 1;

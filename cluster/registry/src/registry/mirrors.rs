@@ -130,6 +130,7 @@ impl State {
                 self.end_redirect();
                 mirror.set_phase(Promoted);
             }
+            (Change::AvoidBrokerIds(source), Promoted) => return self.avoid_kafka_broker_ids(&source.ids),
             (Change::Delete(with_topics), _) => return self.delete_mirror(name, *with_topics),
             (_, phase) => return Err(fenced(name, phase)),
         }
@@ -308,7 +309,9 @@ pub(super) fn feature_of(request: &ChangeMirrorRequest) -> Feature {
         Some(Change::RenameTopic(_) | Change::RecordGap(_) | Change::PromoteWithFence(_) | Change::ConfirmFence(_)) => {
             Feature::PartialCuts
         }
-        Some(Change::PutProducers(_) | Change::Reverse(_) | Change::PutGroupIds(_)) => Feature::Redirects,
+        Some(Change::PutProducers(_) | Change::Reverse(_) | Change::AvoidBrokerIds(_) | Change::PutGroupIds(_)) => {
+            Feature::Redirects
+        }
         _ => Feature::Mirrors,
     }
 }

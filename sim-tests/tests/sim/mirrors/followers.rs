@@ -9,7 +9,9 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{sleep, timeout};
 use weft_kafka_wire::ErrorCode;
+use weft_kafka_wire::messages::heartbeat::HeartbeatRequest;
 use weft_kafka_wire::messages::metadata::MetadataRequest;
+use weft_kafka_wire::messages::transactions::{AddOffsetsToTxnRequest, EndTxnRequest};
 use weft_proto::v1::WriteMode;
 use weft_sdk::{Connector, GroupSettings, StartAt};
 use weft_sim::workload::dial;
@@ -118,20 +120,28 @@ fn consumers_observers_and_new_clients_move_to_the_standby() {
 }
 
 #[test]
-fn kafka_clients_get_the_brokers_of_the_standby_and_nothing_else() {
+fn kafka_clients_lose_their_membership_and_get_the_brokers_of_the_standby() {
     run(2133, 1, |sites| async move {
         let Sites { source, standby, .. } = &sites;
         source.client.topics().create("orders", 1).await?;
         let mut sink = Producer::init(&source.kafka, "sink", Protocol::Kip890, 60_000).await.expect("a session");
+        let mut consumer = Broker::new(&source.kafka);
+        consumer.fetch(("orders", 0), 0, true).await;
         sites.switch().await?;
+
+        consumer.fetch(("orders", 0), 0, true).await;
+        let heartbeat = HeartbeatRequest { group_id: "billing".into(), ..HeartbeatRequest::default() };
+        let response = consumer.attempt(3, &heartbeat).await.expect("a response");
+        assert_eq!(response.error_code, ErrorCode::UNKNOWN_MEMBER_ID);
+        assert!(!consumer.has_lost_request, "a consumer does not move before its heartbeat");
 
         let batch = sink.next_batch(("orders", 0), b"k", b"late");
         assert!(sink.broker.attempt(12, &batch).await.is_none(), "the connection closes");
         let request = MetadataRequest { topics: None, ..MetadataRequest::default() };
         let redirected = sink.broker.attempt(12, &request).await.expect("a response");
         let own = Broker::new(&standby.kafka).attempt(12, &request).await.expect("a response");
-        let addresses = [&redirected, &own].map(|it| Vec::from_iter(it.brokers.iter().map(|it| (&it.host, it.port))));
-        assert_eq!(addresses[0], addresses[1]);
+        assert_eq!(redirected.brokers, own.brokers);
+        assert_eq!(own.brokers[0].node_id, 2, "the source's broker has the ID 1");
         assert_eq!(redirected.topics[0].partitions[0].error_code, ErrorCode::LEADER_NOT_AVAILABLE);
         assert!(sink.broker.attempt(12, &request).await.is_none(), "that connection has closed too");
         Ok(())
@@ -218,6 +228,26 @@ fn a_switch_lets_open_transactions_end_and_begins_no_others() {
         assert_eq!(standby.values("totals").await, ["42", "42", "43"]);
         assert_eq!(Broker::new(&standby.kafka).stable_offset("counting", "totals").await, 1);
         assert!(source.client.kafka_groups().list().await?[0].commits_in_transactions);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_producer_that_adds_a_group_but_sends_no_offsets_loses_its_connection() {
+    run(2136, 1, |sites| async move {
+        sites.source.client.topics().create("totals", 1).await?;
+        let mut sink = Producer::init(&sites.source.kafka, "sink", Protocol::Classic, 60_000).await.expect("a session");
+        sink.commit_offset("counting", "totals", 1).await.expect("an offset");
+        sleep(ms(3_000)).await;
+        sink.end(true).await.expect("a commit");
+        sleep(ms(3_000)).await;
+
+        let (_, EndTxnRequest { transactional_id, producer_id, producer_epoch, .. }) = sink.last_end.expect("a commit");
+        let add = AddOffsetsToTxnRequest { transactional_id, producer_id, producer_epoch, group_id: "counting".into() };
+        sink.broker.call(3, &add, |response| response.error_code).await.expect("a transaction");
+        assert!(!sink.broker.has_lost_request, "a slow commit and an idle producer keep their connection");
+        sleep(ms(1_500)).await;
+        assert!(sink.broker.attempt(3, &add).await.is_none());
         Ok(())
     });
 }

@@ -314,7 +314,7 @@ fn a_reversal_and_continued_producers_need_level_6_and_do_not_change() {
     let mut log = at_level_5();
     log.state.level = Feature::Redirects.level();
     let create = CreateTopic { name: "orders".into(), partitions: 1, event_bytes_max: 1_000, ..Default::default() };
-    let Outcome::Topic(topic) = log.ok(Command::CreateTopic(create)) else { panic!("a topic") };
+    let Some(Outcome::Topic(topic)) = log.ok(Command::CreateTopic(create)) else { panic!("a topic") };
     log.ok(set_mode(v1::WriteMode::Sealed, 1, "dr", 5));
     let attach = AttachMirror { source: "weft:0000000000000001".into(), takes_over: true, is_switch: true };
     log.ok(change(1, Change::Attach(attach)));
@@ -340,6 +340,11 @@ fn a_reversal_and_continued_producers_need_level_6_and_do_not_change() {
     weft_fuzz::golden("registry-reversal", &encoded);
     assert_eq!(State::from_proto(log.state.to_proto()).as_ref(), Ok(&log.state));
 
+    let avoid = change(0, Change::AvoidBrokerIds(v1::BrokerIds { ids: vec![1] }));
+    at_level_5().refused_with(avoid.clone(), ErrorCode::FeatureLevel, "level 6");
+    log.refused_with(avoid.clone(), ErrorCode::ProducerFenced, "being switched");
+    weft_fuzz::golden("registry-avoid-broker-ids", &level::command(avoid).encode_to_vec());
+
     // Another standby of this cluster can no longer seal it, or end its redirect.
     log.refused_with(set_mode(v1::WriteMode::Sealed, 2, "dr", 9), ErrorCode::FailedPrecondition, "has taken over");
     log.ok(set_mode(v1::WriteMode::Unspecified, 2, "dr", 9));
@@ -350,7 +355,7 @@ fn a_reversal_and_continued_producers_need_level_6_and_do_not_change() {
 fn original_group_ids_need_level_6_and_do_not_change() {
     let mut log = at_level_5();
     let create = CreateTopic { name: "orders".into(), partitions: 1, event_bytes_max: 1_000, ..Default::default() };
-    let Outcome::Topic(topic) = log.ok(Command::CreateTopic(create)) else { panic!("a topic") };
+    let Some(Outcome::Topic(topic)) = log.ok(Command::CreateTopic(create)) else { panic!("a topic") };
     log.ok(Command::CreateGroup(CreateGroup { topic: topic.id, name: "billing".into(), ..Default::default() }));
     let put = |ids| {
         let names = vec!["billing".into(), "omitted".into()];

@@ -4,7 +4,7 @@ use prost::Message;
 use weft_api::error;
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_base::ids::TopicId;
+use weft_cluster_base::ids::{NodeId, TopicId};
 use weft_cluster_base::retention;
 use weft_cluster_control::mirrors;
 use weft_cluster_registry::access::Resource;
@@ -55,8 +55,15 @@ impl BackupAdmin {
             let topic = if let Some(Outcome::Topic(topic)) = outcome { topic } else { TopicRecord::default() };
             let registry = self.store.read().await?;
             let mirror = registry.mirrors().find(|it| it.name == name).map(|it| mirrors::status(it, self.host.wall()));
-            let redirect = registry.supports(Feature::Redirects).then(|| redirect_to(&self.store.view()));
-            Ok(v1::ChangeMirrorResponse { mirror, topic: topic.id, offset_floor: topic.offset_floor, redirect })
+            let redirect = registry.supports(Feature::Redirects).then(|| redirect_to(&self.store.view(), &registry));
+            let broker_ids = Some(v1::BrokerIds { ids: registry.kafka_broker_ids().collect() });
+            Ok(v1::ChangeMirrorResponse {
+                mirror,
+                topic: topic.id,
+                offset_floor: topic.offset_floor,
+                redirect,
+                broker_ids,
+            })
         })
     }
 
@@ -169,13 +176,14 @@ impl BackupAdmin {
     }
 }
 
-/// Returns how the clients of another cluster can reach this one.
-fn redirect_to(view: &ClusterView) -> v1::ClusterRedirect {
+/// Returns how the clients of another cluster can reach this one. `registry` can have newer broker IDs than the view.
+fn redirect_to(view: &ClusterView, registry: &State) -> v1::ClusterRedirect {
     let mut members = operate::live(view);
     members.retain(|member| !member.client_address.is_empty());
     members.sort_by_key(|member| (member.draining, member.edge));
     let brokers = KafkaBrokers::of(view);
-    let brokers = brokers.iter().map(|broker| v1::RedirectedBroker { id: broker.id, address: broker.address.into() });
+    let brokers = brokers.iter().filter_map(|broker| registry.kafka_broker(NodeId(broker.node.id)));
+    let brokers = brokers.map(|broker| v1::RedirectedBroker { id: broker.id, address: broker.address.clone() });
     v1::ClusterRedirect {
         cluster_id: view.registry.cluster_id(),
         client_addresses: members

@@ -21,6 +21,8 @@ pub(super) enum CloseReason {
     FeatureLevel,
     #[error("the client sent no request for kafka.idle_timeout")]
     Idle,
+    #[error("the client added a group to its transaction, but sent no offsets")]
+    OffsetsOverdue,
     #[error("the client did not complete TLS and SASL in time (kafka.handshake_timeout, kafka.handshakes_max)")]
     HandshakeTimeout,
     #[error("a request did not arrive within kafka.read_timeout")]
@@ -67,7 +69,7 @@ impl CloseReason {
             | CloseReason::Redirected
             | CloseReason::TokenUnverifiable(_) => "not_ready",
             CloseReason::FeatureLevel => "feature_level",
-            CloseReason::Idle => "idle",
+            CloseReason::Idle | CloseReason::OffsetsOverdue => "idle",
             CloseReason::HandshakeTimeout => "handshake_timeout",
             CloseReason::ReadTimeout => "read_timeout",
             CloseReason::WriteTimeout => "write_timeout",

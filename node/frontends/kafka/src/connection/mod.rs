@@ -9,6 +9,7 @@ mod dispatch;
 mod frames;
 mod identity;
 mod memory;
+mod redirect;
 mod requests;
 mod responses;
 
@@ -121,12 +122,17 @@ async fn run(
         binding: binding.clone(),
         forgets_epochs: false,
         survives_redirects: false,
+        redirect: Default::default(),
         queue,
         queue_bytes: &queue_bytes,
     };
     let reading = async {
-        let Err(reason) =
-            reader.run(FrameReader::new(&mut input, &backends.memory, config.read_timeout), closing).await;
+        let frames = FrameReader::new(&mut input, &backends.memory, config.read_timeout);
+        let reason = tokio::select! {
+            biased;
+            Err(reason) = reader.run(frames, closing) => reason,
+            () = binding.awaited_offsets.overdue(frontend) => CloseReason::OffsetsOverdue,
+        };
         if !matches!(reason, CloseReason::Shutdown) {
             binding.disconnected.cancel();
         }

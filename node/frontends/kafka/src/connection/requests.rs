@@ -24,6 +24,7 @@ use super::dispatch::{can_report_denial, dispatch};
 use super::frames::{FrameLimit, FrameReader};
 use super::identity::{Identity, SaslReply, SaslStep};
 use super::memory::reserve;
+use super::redirect::{ConnectionRedirect, RequestHandling};
 use super::responses::{QueuedRequest, Response};
 use crate::codecs::ClientCodecs;
 use crate::context::RequestContext;
@@ -69,6 +70,7 @@ pub(super) struct RequestReader<'a> {
     pub(super) binding: Arc<ConnectionBinding>,
     pub(super) forgets_epochs: bool,
     pub(super) survives_redirects: bool,
+    pub(super) redirect: ConnectionRedirect,
     pub(super) queue: mpsc::Sender<QueuedRequest<'a>>,
     /// Has one permit for each byte of `QUEUED_BYTES_MAX`.
     pub(super) queue_bytes: &'a Semaphore,
@@ -140,10 +142,9 @@ impl RequestReader<'_> {
             _ => {}
         }
 
-        // A client that loses its connection requests metadata, which names the other cluster's brokers. They have the same IDs as
-        // these, so the client uses their addresses only after that connection has closed too.
         let is_redirected = frontend.backends.view.borrow().registry.redirect().is_some();
-        if is_redirected && api != ApiKey::Metadata {
+        let handling = self.redirect.handling(api, is_redirected);
+        if handling == RequestHandling::Close {
             return Err(CloseReason::Redirected);
         }
 
@@ -184,7 +185,7 @@ impl RequestReader<'_> {
             reserve(&mut memory, frame_bytes + decoded_bytes)?;
         }
         self.enqueue(api, response, memory).await?;
-        if is_redirected { Err(CloseReason::Redirected) } else { Ok(()) }
+        if handling == RequestHandling::RespondAndClose { Err(CloseReason::Redirected) } else { Ok(()) }
     }
 
     async fn sasl_handshake(&mut self, correlation_id: i32, version: i16, mut body: Reader) -> Result<(), CloseReason> {

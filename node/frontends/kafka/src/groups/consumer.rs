@@ -51,6 +51,7 @@ async fn heartbeat(
     context: &RequestContext,
     mut request: ConsumerGroupHeartbeatRequest,
 ) -> Result<ConsumerGroupHeartbeatResponse, Failure> {
+    super::check_not_redirected(context).map_err(|_| rejection(KafkaGroupError::UnknownMemberId))?;
     // In version 0, the broker generates the ID.
     if context.version == 0 && request.member_epoch == JOIN_EPOCH && request.member_id.is_empty() {
         request.member_id = new_member_id(context, &context.client_id);

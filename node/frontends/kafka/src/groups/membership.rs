@@ -133,7 +133,7 @@ async fn sync(context: &RequestContext, request: SyncGroupRequest) -> Result<Kaf
 
 pub(crate) async fn heartbeat(context: &RequestContext, request: HeartbeatRequest) -> HeartbeatResponse {
     let member = member_ref(request.member_id, request.group_instance_id, request.generation_id);
-    let error_code = match group_id(context, &request.group_id) {
+    let error_code = match super::check_not_redirected(context).and_then(|()| group_id(context, &request.group_id)) {
         Ok(group) => {
             backend(context).heartbeat(&context.caller, group, member).await.map_or_else(group_code, coordinator_code)
         }

@@ -28,6 +28,11 @@ fn group_id<'a>(context: &'a RequestContext, name: &'a str) -> Result<KafkaGroup
     KafkaGroupId::new(&context.namespace, name).map_err(|_| ErrorCode::INVALID_GROUP_ID)
 }
 
+/// Members do not move to the cluster that takes over, so they must join there again.
+fn check_not_redirected(context: &RequestContext) -> Result<(), ErrorCode> {
+    context.view().registry.check_not_redirected().map_err(|_| ErrorCode::UNKNOWN_MEMBER_ID)
+}
+
 /// Converts a text that is empty between nodes if it is absent, such as a `group.instance.id`.
 fn nullable(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)

@@ -49,6 +49,9 @@ async fn commit(
     request: &OffsetCommitRequest,
     rejections: &mut Vec<Option<ErrorCode>>,
 ) -> Result<ErrorCode, ErrorCode> {
+    // A consumer without a membership can repeat its commit at the other cluster.
+    let is_member = request.generation_id_or_member_epoch >= 0;
+    super::check_not_redirected(context).map_err(|code| if is_member { code } else { ErrorCode::NOT_COORDINATOR })?;
     let group = group_id(context, &request.group_id)?;
     let names: Vec<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let topics = backend(context).consumable_topics(&context.caller, group, &names).await.map_err(group_code)?;

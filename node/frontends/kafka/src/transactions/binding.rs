@@ -19,6 +19,7 @@ use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{TransactionResult, TransactionalProducer};
 use weft_proto::v1::{Error, ErrorCode};
 
+use super::awaited_offsets::AwaitedOffsets;
 use crate::context::RequestContext;
 
 /// How long a connection forwards nothing after it has found a leadership lost, so that pipelined requests are rejected too. It must
@@ -37,6 +38,7 @@ pub(crate) enum RequestScope {
 pub(crate) struct ConnectionBinding {
     /// Cancelled once the client can no longer receive responses.
     pub(crate) disconnected: CancellationToken,
+    pub(crate) awaited_offsets: AwaitedOffsets,
     state: Mutex<BindingState>,
 }
 
@@ -53,14 +55,15 @@ impl ConnectionBinding {
     pub(crate) fn new(view: &ClusterView) -> ConnectionBinding {
         let led = (0..view.registry.shards_total()).map(|shard| leads(view, ShardId(shard))).collect();
         let state = Mutex::new(BindingState { led, ..BindingState::default() });
-        ConnectionBinding { disconnected: CancellationToken::new(), state }
+        ConnectionBinding { disconnected: CancellationToken::new(), awaited_offsets: AwaitedOffsets::default(), state }
     }
 
     /// Returns where a request for a shard may be served.
     ///
     /// # Errors
-    /// `NOT_OWNER` if the client must send it again.
+    /// `NOT_OWNER` or `NOT_READY` if the client must send it again.
     pub(crate) fn scope(&self, view: &ClusterView, shard: Option<ShardId>) -> Result<RequestScope, Error> {
+        view.registry.check_not_redirected()?;
         let shard = shard.ok_or_else(deposed)?;
         let leads = leads(view, shard);
         let mut state = self.state.lock();

@@ -3,6 +3,7 @@
 //! With KIP-890, a producer does not add partitions and groups itself: Produce 12 and TxnOffsetCommit 5 do. EndTxn 5 raises its epoch.
 
 mod admin;
+mod awaited_offsets;
 mod binding;
 mod errors;
 mod offsets;

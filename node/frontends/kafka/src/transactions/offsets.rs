@@ -31,6 +31,7 @@ pub(crate) async fn add_offsets_to_txn(
         let outcome =
             run_bound(context, session.id.name(), backend(context).add_group(session, &request.group_id)).await;
         context.binding.remember_transaction(&check_outcome(outcome, context.version >= 2)?);
+        context.binding.awaited_offsets.expect(context.namespace.clone(), request.group_id.clone());
         Ok::<(), ErrorCode>(())
     };
     AddOffsetsToTxnResponse { error_code: added.await.err().unwrap_or_default(), ..AddOffsetsToTxnResponse::default() }

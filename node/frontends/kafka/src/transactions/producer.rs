@@ -38,6 +38,7 @@ pub(crate) async fn init_transactions(
     id: &str,
     request: &InitProducerIdRequest,
 ) -> Result<InitProducerIdResponse, ErrorCode> {
+    context.binding.awaited_offsets.clear();
     let timeout_max = context.frontend.config.transaction_timeout_max;
     let timeout_ms = u32::try_from(request.transaction_timeout_ms).ok();
     let timeout_ms = timeout_ms.filter(|ms| (1..=timeout_max.as_millis()).contains(&u128::from(*ms)));
@@ -106,6 +107,7 @@ async fn writable_topic(context: &RequestContext, name: &str) -> Result<TopicRec
 }
 
 pub(crate) async fn end_txn(context: &RequestContext, request: EndTxnRequest) -> EndTxnResponse {
+    context.binding.awaited_offsets.clear();
     let ended = async {
         let session = session(context, &request.transactional_id, request.producer_id, request.producer_epoch)?;
         let end = EndTransaction { commit: request.committed, raises_epoch: context.version >= RAISES_EPOCH_VERSION };
