@@ -16,6 +16,21 @@ pub(crate) async fn try_all<T>(
     stream::iter(requests).buffered(CONCURRENT_REQUESTS_MAX).try_collect().await
 }
 
+/// Maximum number of partitions that are copied or verified concurrently. Each holds at most one object, one batch and
+/// its prefetched data in memory, in total less than 300 MiB.
+pub(crate) const CONCURRENT_PARTITIONS_MAX: usize = 8;
+
+/// Runs slow work, such as hashing an object, on a blocking thread so that it does not stall connections.
+pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    tokio::task::spawn_blocking(work).await.expect("the work does not panic, and is never aborted")
+}
+
+/// Runs work that hashes `bytes`. Small objects are hashed in place, which keeps simulated backups deterministic.
+pub(crate) async fn run_hashing<T: Send + 'static>(bytes: usize, work: impl FnOnce() -> T + Send + 'static) -> T {
+    const IN_PLACE_BYTES_MAX: usize = 1 << 20;
+    if bytes <= IN_PLACE_BYTES_MAX { work() } else { run_blocking(work).await }
+}
+
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;

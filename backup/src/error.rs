@@ -1,5 +1,7 @@
 //! Errors of backup and restore.
 
+use weft_common::address::redact_url;
+
 /// A failure to create, read or restore a backup. The message states the problem and, if possible, the remedy.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
@@ -36,4 +38,18 @@ impl Error {
     pub(crate) fn code(&self) -> Option<weft_sdk::ErrorCode> {
         if let Error::Cluster(error) = self { Some(error.code()) } else { None }
     }
+}
+
+/// Formats an error with its causes, and removes secrets from the URLs in it.
+pub(crate) fn explained(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        let more = error.to_string();
+        if !text.contains(&more) {
+            text = format!("{text}: {more}");
+        }
+        cause = error.source();
+    }
+    text.split(' ').map(redact_url).collect::<Vec<_>>().join(" ")
 }

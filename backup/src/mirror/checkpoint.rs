@@ -10,10 +10,10 @@ use weft_proto::v1::{MirrorBounds, MirrorCheckpoint};
 
 use super::checkpoint_log::{self, Extent};
 use super::{KafkaOffsets, Standby, StandbyTopic};
-use crate::Error;
 use crate::concurrent::try_all;
-use crate::manifest::{self, Cluster};
-use crate::message::write;
+use crate::error::Error;
+use crate::format::manifest::{self, Cluster};
+use crate::format::message::write;
 
 const FORMAT: u32 = 1;
 

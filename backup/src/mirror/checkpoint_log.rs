@@ -10,9 +10,9 @@ use weft_proto::v1::{CutTickets, Event, MirrorBounds, Retention, Topic};
 use weft_sdk::StartAt;
 
 use super::{SourceTopic, Standby, StandbyTopic};
-use crate::Error;
-use crate::export::numbered;
-use crate::object::sha256;
+use crate::error::Error;
+use crate::format::object::sha256;
+use crate::source::export::numbered;
 
 const NAMESPACE: &str = "default";
 /// The data of one event. Reaching this many unsent bytes also sends them.

@@ -9,7 +9,7 @@ use weft_proto::v1::{MirrorBounds, MirrorTopicState};
 use weft_sdk::ErrorCode;
 
 use super::Checkpoint;
-use crate::Error;
+use crate::error::Error;
 
 /// A cut, and the topics that have not been copied up to it.
 #[derive(Default)]

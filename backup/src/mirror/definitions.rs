@@ -8,9 +8,9 @@ use weft_sdk::{Client, ErrorCode, Retry};
 
 use super::Checkpoint;
 use super::checkpoint::{RemovedRules, TopicCheckpoint};
-use crate::Error;
 use crate::concurrent::try_all;
-use crate::manifest::Cluster;
+use crate::error::Error;
+use crate::format::manifest::Cluster;
 use crate::restore::definitions::{access, message, set_schemas};
 
 impl RemovedRules {

@@ -8,7 +8,7 @@ use weft_sdk::ErrorCode;
 
 use super::standby::full_name;
 use super::{Checkpoint, CopiedCut, Standby};
-use crate::Error;
+use crate::error::Error;
 
 /// A topic that is recreated regularly must not use up the standby's partitions and disks.
 const COPIES_PER_NAME_MAX: usize = 3;

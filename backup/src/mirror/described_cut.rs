@@ -12,13 +12,14 @@ use super::checkpoint::{PartitionCheckpoint, TopicCheckpoint};
 use super::partition_copy::PartitionCopy;
 use super::topic_copies::CONCURRENT_PARTITIONS_MAX;
 use super::{CopiedCut, Standby, StandbyTopic};
-use crate::cut::ConsistentCut;
-use crate::definitions::{self, TopicSnapshot};
-use crate::manifest::Cluster;
-use crate::message::write;
-use crate::reader::PartitionReader;
+use crate::callbacks::WaitNotice;
+use crate::error::Error;
+use crate::format::manifest::Cluster;
+use crate::format::message::write;
 use crate::restore::definitions::message;
-use crate::{Error, WaitNotice};
+use crate::source::cut::ConsistentCut;
+use crate::source::definitions::{self, TopicSnapshot};
+use crate::source::reader::PartitionReader;
 
 /// Limits the effect of a node that has returned stale definitions.
 const DEFINITIONS_AGE_MAX: Duration = Duration::from_secs(60);

@@ -8,9 +8,11 @@ use weft_proto::v1::{KafkaTransaction, KafkaTransactionState, SwitchId, WriteMod
 use weft_sdk::Client;
 
 use super::running_calls::RunningCalls;
+use crate::api;
+use crate::callbacks::WaitNotice;
 use crate::concurrent::try_all;
-use crate::definitions::describe_fully;
-use crate::{Error, WaitNotice, api};
+use crate::error::Error;
+use crate::source::reader::describe_fully;
 
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(200);
 

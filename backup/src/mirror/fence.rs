@@ -8,7 +8,8 @@ use weft_proto::v1::{MirrorFence, MirrorPhase};
 
 use super::redirect::redirect_clients;
 use super::{MirrorHandle, MirrorSource};
-use crate::{Error, WaitNotice};
+use crate::callbacks::WaitNotice;
+use crate::error::Error;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 

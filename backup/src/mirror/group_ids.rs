@@ -4,8 +4,8 @@ use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{Group, OriginalGroupIds};
 
 use super::Standby;
-use crate::Error;
-use crate::manifest::Topic;
+use crate::error::Error;
+use crate::format::manifest::Topic;
 use crate::restore::definitions::message;
 
 /// `topic` is the ID of the copy of `saved`. Idempotent.

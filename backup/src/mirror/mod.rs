@@ -41,8 +41,10 @@ use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{ChangeMirrorRequest, ChangeMirrorResponse, MirrorStatus, SwitchId};
 use weft_sdk::Client;
 
-pub use crate::manifest::{KafkaOffset, KafkaOffsets};
-use crate::{Error, WaitNotice, api};
+use crate::api;
+use crate::callbacks::WaitNotice;
+use crate::error::Error;
+pub use crate::format::manifest::{KafkaOffset, KafkaOffsets};
 pub use checkpoint::Checkpoint;
 pub use copied_cut::{CopiedCut, CopyBudget};
 pub use process::{cancel, run, switch};

@@ -12,9 +12,9 @@ use weft_sdk::{ErrorCode, Observer};
 use super::checkpoint_log::Extent;
 use super::copied_cut::RemovedEvents;
 use super::{CopyBudget, PartitionWriter, Standby, StandbyTopic};
-use crate::Error;
-use crate::export::DelayedExport;
-use crate::reader::PartitionReader;
+use crate::error::Error;
+use crate::source::export::DelayedExport;
+use crate::source::reader::PartitionReader;
 
 /// An observer reconnects silently, but the operator must learn of a source that stays unreachable.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,8 +6,8 @@ use weft_proto::v1::{MirrorBounds, MirrorTopicState};
 
 use super::checkpoint_log::Extent;
 use super::{Checkpoint, CopiedCut, Standby};
-use crate::Error;
-use crate::message::write;
+use crate::error::Error;
+use crate::format::message::write;
 use crate::restore::definitions::message;
 
 pub(super) struct PendingCut {

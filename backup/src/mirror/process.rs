@@ -16,8 +16,8 @@ use super::session::MirrorSession;
 use super::switch_checks::{check_can_begin, check_can_promote, check_is_repetition};
 use super::weft_source::identity_of;
 use super::{MirrorHandle, MirrorOptions, MirrorSource, PromoteOptions, PromoteReport, fence, producers, promote};
-use crate::Error;
-use crate::create::random;
+use crate::error::Error;
+use crate::ids::random;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// A round that writes nothing for this long is reported as failing.

@@ -12,8 +12,9 @@ use weft_sdk::Client;
 
 use super::checkpoint_log::{self, Extent};
 use super::{Checkpoint, MirrorHandle, Standby};
+use crate::api;
 use crate::concurrent::try_all;
-use crate::{Error, api};
+use crate::error::Error;
 
 /// Adds the pages of a cut to the checkpoint log. `topic_ids` maps the source's IDs to the standby's.
 pub(super) async fn save(

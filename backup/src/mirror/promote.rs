@@ -15,13 +15,15 @@ use super::{
     Checkpoint, MirrorHandle, MirrorOptions, Standby, checkpoint_log, definitions, deleted_topics, group_ids, producers,
 };
 use crate::concurrent::try_all;
-use crate::cursors::Numbering;
+use crate::error::Error;
+use crate::format::object;
 use crate::restore::chunks::Chunker;
 use crate::restore::definitions::{cluster, groups, handlers, message};
+use crate::restore::pause::PausedWork;
 use crate::restore::plan::{Method, TopicRestore};
 use crate::restore::positions::Positions;
-use crate::restore::{kafka_groups, pause};
-use crate::{Error, PausedWork, RestoreReport, object};
+use crate::restore::{RestoreReport, kafka_groups, pause};
+use crate::source::cursors::Numbering;
 
 /// The number of attempts of a promotion, which outlast a failover in the standby.
 const ATTEMPTS_MAX: usize = 3;

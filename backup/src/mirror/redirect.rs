@@ -5,7 +5,8 @@ use weft_proto::v1::{ChangeMirrorRequest, ChangeMirrorResponse, ClusterRedirect,
 use weft_sdk::Client;
 
 use super::{MirrorHandle, MirrorSource};
-use crate::{Error, api};
+use crate::api;
+use crate::error::Error;
 
 /// Records the standby's addresses at a Weft source, and returns whether both clusters support that. Idempotent.
 ///

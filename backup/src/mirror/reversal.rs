@@ -15,11 +15,11 @@ use super::described_cut::{DescribedCut, TopicAtCut, copy_delayed};
 use super::drain::POLL_PAUSE;
 use super::weft_source::identity_of;
 use super::{CopiedCut, MirrorHandle, MirrorOptions, MirrorSource, Standby, StandbyTopic, WeftSource};
-use crate::Error;
 use crate::concurrent::try_all;
-use crate::cut::ConsistentCut;
-use crate::reader::PartitionReader;
+use crate::error::Error;
 use crate::restore::definitions::message;
+use crate::source::cut::ConsistentCut;
+use crate::source::reader::PartitionReader;
 
 /// How long the shards can take to apply the reversal. It covers an election.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(30);

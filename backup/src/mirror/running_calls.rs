@@ -15,14 +15,15 @@ use weft_proto::internal::v1::KeyedCallRecord;
 use weft_proto::v1::{CallState, Topic};
 use weft_sdk::{Client, StartAt, SubscriberBuilder};
 
-use super::drain::POLL_PAUSE;
+use crate::callbacks::WaitNotice;
 use crate::concurrent::try_all;
-use crate::definitions::describe_fully;
-use crate::{Error, WaitNotice};
+use crate::error::Error;
+use crate::source::reader::describe_fully;
 
 /// How long a claim lasts unless it is renewed: the nodes' `CALL_CLAIM_LEASE_MS`.
 const CLAIM_LEASE_MS: u32 = 10_000;
 const CLAIM_LEASE: Duration = Duration::from_millis(CLAIM_LEASE_MS as u64);
+const POLL_PAUSE: Duration = Duration::from_millis(200);
 
 /// Follows the claims of all services.
 pub(super) struct RunningCalls {

@@ -15,8 +15,8 @@ use super::pending_cut::{PendingCut, PendingState};
 use super::round_result::{CompletedCut, RoundResult};
 use super::standby::{RetentionNeed, full_name};
 use super::{Checkpoint, CopiedCut, MirrorHandle, MirrorOptions, MirrorSource, Standby, definitions, deleted_topics};
-use crate::Error;
 use crate::concurrent::try_all;
+use crate::error::Error;
 use crate::restore::definitions::message;
 
 pub(super) struct MirrorSession {

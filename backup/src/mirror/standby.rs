@@ -17,7 +17,8 @@ use weft_sdk::{Client, ErrorCode};
 
 use super::checkpoint_log::CheckpointLog;
 use super::{CopiedCut, CopyBudget, MirrorHandle, MirrorOptions, PartitionWriter};
-use crate::{Error, api};
+use crate::api;
+use crate::error::Error;
 
 /// A topic at the source. See `weft.v1.MirroredTopic`.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -8,7 +8,7 @@ use weft_sdk::Client;
 
 use super::standby::full_name;
 use super::{Checkpoint, KafkaOffset, MirrorSource};
-use crate::Error;
+use crate::error::Error;
 
 /// Checks both clusters before a switch changes either.
 pub(super) async fn check_can_begin(

@@ -10,8 +10,8 @@ use weft_proto::v1::MirrorTopicState;
 
 use super::partition_copy::{CopyOutcome, PartitionCopy};
 use super::{CopiedCut, Standby, StandbyTopic};
-use crate::Error;
 use crate::concurrent::try_all;
+use crate::error::Error;
 
 /// Each holds up to 4 MiB of prefetched events, and a chunk.
 pub(super) const CONCURRENT_PARTITIONS_MAX: usize = 16;

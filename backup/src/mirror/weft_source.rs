@@ -14,11 +14,13 @@ use super::standby::RetentionNeed;
 use super::switch_checks::{is_read_only, topic_names};
 use super::topic_copies::copy_all;
 use super::{CopiedCut, MirrorSource, SourceState, SourceTopic, Standby, StandbyTopic, drain, producers};
-use crate::cut::ConsistentCut;
-use crate::definitions::TopicSnapshot;
+use crate::api;
+use crate::callbacks::WaitNotice;
+use crate::error::Error;
 use crate::restore::definitions::message;
-use crate::retention_hold::RetentionHold;
-use crate::{Error, WaitNotice, api};
+use crate::source::cut::ConsistentCut;
+use crate::source::definitions::TopicSnapshot;
+use crate::source::retention_hold::RetentionHold;
 
 pub(super) const IDENTITY_PREFIX: &str = "weft:";
 const STILL_WRITABLE: &str = "a shard of the source still accepts writes";

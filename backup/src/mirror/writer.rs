@@ -5,7 +5,7 @@ use weft_batch::Batch;
 use weft_proto::v1::{MirrorPartitionRequest, MirrorStep, MirroredEvent, RestoreChunk, RestoreProgress};
 
 use super::Standby;
-use crate::Error;
+use crate::error::Error;
 use crate::restore::chunks::Chunker;
 
 /// Sends batches in chunks. After an error, get a new writer and continue from its end.

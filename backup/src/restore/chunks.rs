@@ -3,9 +3,11 @@
 use bytes::Bytes;
 use weft_batch::{Batch, RESTORE_BATCHES_MAX};
 
+use crate::concurrent::run_hashing;
 use crate::error::Error;
-use crate::object::{Object, batches};
-use crate::{BackupLocation, location, run_hashing};
+use crate::format::object::{Object, batches};
+use crate::store::location::BackupLocation;
+use crate::store::paths;
 
 /// The size of a request, unless a single batch is larger. Nodes of 0.5.0 accept 1 MiB from a mirror, including the framing.
 const CHUNK_BYTES: usize = (1 << 20) - 8 * RESTORE_BATCHES_MAX;
@@ -17,7 +19,7 @@ pub(super) async fn read_object(
     partition: u32,
     object: &Object,
 ) -> Result<Vec<Batch>, Error> {
-    let path = location::object(directory, partition as usize, object);
+    let path = paths::object(directory, partition as usize, object);
     let damaged =
         |why: String| Error::Damaged(format!("{path}: {why}; `weft backup verify` lists all corrupt objects"));
     let bytes = location.get(&path).await?.ok_or_else(|| damaged("it is missing".to_owned()))?;

@@ -2,7 +2,7 @@
 
 use super::RestoreOptions;
 use crate::error::Error;
-use crate::manifest::BackupSummary;
+use crate::format::manifest::BackupSummary;
 
 /// Returns the ID of the newest of `backups`, which are ordered by age. Warns if they are from several clusters.
 ///

@@ -10,11 +10,11 @@ use super::plan::TopicRestore;
 use super::positions::Positions;
 use super::retry_unknown_outcome;
 use super::services::set_service;
-use crate::RestoreReport;
 use crate::concurrent::try_all;
 use crate::error::Error;
-use crate::manifest::{Cluster, Group};
-use crate::message::{Named, read};
+use crate::format::manifest::{Cluster, Group};
+use crate::format::message::{Named, read};
+use crate::restore::RestoreReport;
 
 /// Maximum number of offset ranges in one settle request.
 const RANGES: usize = 256;

@@ -15,10 +15,12 @@ use weft_sdk::{Client, CreateTopicRequest, ErrorCode, Producer, StartAt, TopicDe
 use super::chunks::read_retained;
 use super::plan::TopicRestore;
 use super::{CopyStats, illegal, retry_unknown_outcome};
-use crate::definitions::describe_fully;
+use crate::callbacks::Progress;
+use crate::concurrent::{CONCURRENT_PARTITIONS_MAX, run_blocking};
 use crate::error::Error;
-use crate::object::Object;
-use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, run_blocking};
+use crate::format::object::Object;
+use crate::source::reader::describe_fully;
+use crate::store::location::BackupLocation;
 
 /// Opens the named producer that restores one topic of a backup.
 pub(super) async fn producer(target: &TopicRestore, backup: &str) -> Result<Producer, Error> {

@@ -15,11 +15,14 @@ use super::plan::{Method, TopicRestore};
 use super::until::delayed::without_delivered;
 use super::{CopyStats, retry_unknown_outcome};
 use crate::api;
-use crate::definitions::describe_fully;
+use crate::callbacks::Progress;
+use crate::concurrent::CONCURRENT_PARTITIONS_MAX;
 use crate::error::Error;
-use crate::manifest::Partition;
-use crate::message::read;
-use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, location};
+use crate::format::manifest::Partition;
+use crate::format::message::read;
+use crate::source::reader::describe_fully;
+use crate::store::location::BackupLocation;
+use crate::store::paths;
 
 /// Creates the missing topics, in an order that lets as many as possible keep their IDs.
 pub(super) async fn create_topics(client: &Client, targets: &[TopicRestore]) -> Result<(), Error> {
@@ -194,7 +197,7 @@ impl PartitionRestore<'_> {
     }
 
     async fn delayed(&self) -> Result<(), Error> {
-        let directory = location::delayed(&self.target.directory);
+        let directory = paths::delayed(&self.target.directory);
         let send = |delayed| self.send(RestoreChunk { delayed, ..RestoreChunk::default() });
         let mut chunker = Chunker::default();
         let mut count = 0;

@@ -6,7 +6,7 @@ use weft_sdk::kafka_groups::KafkaGroupOffset;
 use super::RestoreReport;
 use super::plan::TopicRestore;
 use super::positions::Positions;
-use crate::manifest::KafkaOffset;
+use crate::format::manifest::KafkaOffset;
 
 /// Offsets in one request. Each can have 4 KiB of metadata, and a request is limited to 1 MiB.
 const OFFSETS_PER_REQUEST: usize = 128;
@@ -82,8 +82,8 @@ fn offsets_to_commit(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cursors::Numbering;
-    use crate::cursors::tests::consecutive;
+    use crate::source::cursors::Numbering;
+    use crate::source::cursors::tests::consecutive;
 
     fn committed(topic: &str, offset: i64) -> KafkaGroupOffset {
         KafkaGroupOffset { topic: topic.into(), offset, metadata: "m".into(), ..KafkaGroupOffset::default() }

@@ -10,6 +10,7 @@ pub(crate) mod kafka_groups;
 pub(crate) mod pause;
 pub(crate) mod plan;
 pub(crate) mod positions;
+mod revocations;
 mod schedules;
 mod selection;
 mod services;
@@ -23,11 +24,12 @@ use tokio::sync::Semaphore;
 use weft_common::Feature;
 use weft_sdk::{Client, Retry};
 
-use crate::concurrent::try_all;
-use crate::create::unix_ms;
+use crate::callbacks::Progress;
+use crate::concurrent::{CONCURRENT_PARTITIONS_MAX, try_all};
 use crate::error::Error;
-use crate::manifest::Partition;
-use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress};
+use crate::format::manifest::Partition;
+use crate::ids::unix_ms;
+use crate::store::location::BackupLocation;
 use pause::PausedWork;
 use plan::{Method, RestorePlan, TopicRestore};
 

@@ -8,8 +8,8 @@ use super::definitions::message;
 use super::retry_unknown_outcome;
 use crate::concurrent::try_all;
 use crate::error::Error;
-use crate::manifest::Topic;
-use crate::message::write;
+use crate::format::manifest::Topic;
+use crate::format::message::write;
 
 /// A group or a schedule that was running in the original cluster, and is paused in the new one.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,16 +7,19 @@ use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
 use super::pause::{self, PausedWork};
+use super::revocations::add_later_revocations;
 use super::selection::Selection;
 use super::{RestoreOptions, events, exact};
+use crate::backups::verify::{CorruptObject, Objects};
+use crate::callbacks::Progress;
 use crate::concurrent::try_all;
-use crate::definitions::describe_fully;
 use crate::error::Error;
-use crate::manifest::{Cluster, Topic};
-use crate::message::read;
-use crate::object::sha256;
-use crate::verify::Objects;
-use crate::{BackupLocation, CorruptObject, Progress, location};
+use crate::format::manifest::{Cluster, Topic};
+use crate::format::message::read;
+use crate::format::object::sha256;
+use crate::source::reader::describe_fully;
+use crate::store::location::BackupLocation;
+use crate::store::paths;
 
 /// The warning for a topic that is restored by republishing.
 const NOT_KEPT: &str = "was restored without its original log times, and without the gaps in its offsets";
@@ -104,7 +107,7 @@ impl RestorePlan {
                 cluster.credentials.take().filter(|it| !options.no_credentials && *it != Default::default())
         {
             if level >= Feature::ConsistentCuts.level() && quotas.is_some() {
-                credentials.add_later_revocations(location, &head).await?;
+                add_later_revocations(&mut credentials, location, &head).await?;
                 cluster.credentials = Some(credentials);
             } else {
                 warnings
@@ -117,7 +120,7 @@ impl RestorePlan {
             if level < Feature::ConsistentCuts.level() {
                 source.partitions.iter_mut().for_each(|partition| partition.log_end = None);
             }
-            let directory = location::topic(&head.cluster, source.id);
+            let directory = paths::topic(&head.cluster, source.id);
             let mut settings: v1::Topic = read(&source.settings).map_err(Error::Damaged)?;
             settings.retention = settings.retention.filter(|_| !options.no_retention);
             // Events can be larger than a lowered limit, so that is restored after them.
@@ -221,7 +224,7 @@ async fn check_target(
 /// Checks that the location has all of a topic's event objects, with the right sizes.
 async fn check_objects_exist(target: &TopicRestore, location: &BackupLocation) -> Result<(), Error> {
     let held = location.list_objects(&target.directory).await?;
-    let is_missing = |(partition, object): &(usize, &crate::object::Object)| {
+    let is_missing = |(partition, object): &(usize, &crate::format::object::Object)| {
         let held = u32::try_from(*partition).ok().and_then(|partition| held.get(&partition));
         !held.is_some_and(|held| held.contains(object.stored()))
     };
@@ -230,7 +233,7 @@ async fn check_objects_exist(target: &TopicRestore, location: &BackupLocation) -
     let message = format!(
         "{} is missing or too short, and {} more of topic {}: `weft backup verify` lists them; restore another \
          backup, or other topics with --topic",
-        location::object(&target.directory, partition, object),
+        paths::object(&target.directory, partition, object),
         missing.count(),
         target.source.full_name(),
     );

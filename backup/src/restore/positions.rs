@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use super::chunks::read_retained;
 use super::events::first_republished_offset;
 use super::plan::{Method, TopicRestore};
-use crate::BackupLocation;
-use crate::cursors::{Numbering, SavedOffsets};
-use crate::definitions::describe_fully;
 use crate::error::Error;
-use crate::manifest::Partition;
+use crate::format::manifest::Partition;
+use crate::source::cursors::{Numbering, SavedOffsets};
+use crate::source::reader::describe_fully;
+use crate::store::location::BackupLocation;
 
 /// The positions in one restored partition.
 pub(crate) struct Positions {

@@ -9,8 +9,8 @@ use super::plan::{Method, TopicRestore};
 use super::{RestoreReport, retry_unknown_outcome};
 use crate::concurrent::try_all;
 use crate::error::Error;
-use crate::manifest::Ticks;
-use crate::message::read;
+use crate::format::manifest::Ticks;
+use crate::format::message::read;
 
 /// Creates the schedules that can still fire after `now_ms`, which is Unix time in milliseconds, and returns the rejections.
 /// The schedules stay paused until [`resume`].

@@ -10,8 +10,8 @@ use super::RestoreOptions;
 use super::default_backup::default_backup;
 use super::until::{self, LaterBackups};
 use crate::error::Error;
-use crate::manifest::{BackupSummary, Cluster, Manifest, Topic};
-use crate::{BackupLocation, list};
+use crate::format::manifest::{BackupSummary, Cluster, Manifest, Topic};
+use crate::store::location::{BackupLocation, list_backups};
 
 /// The namespace of the audit topic.
 const AUDIT_NAMESPACE: &str = "default";
@@ -38,9 +38,9 @@ impl Selection {
     ) -> Result<Selection, Error> {
         let backup = match (&options.backup, options.until_ms) {
             (Some(id), _) => id.clone(),
-            (None, None) => default_backup(&list(location).await?, status.cluster_id, options, warnings)?,
+            (None, None) => default_backup(&list_backups(location).await?, status.cluster_id, options, warnings)?,
             (None, Some(until_ms)) => {
-                let earlier = until::backups_before(list(location).await?, until_ms)?;
+                let earlier = until::backups_before(list_backups(location).await?, until_ms)?;
                 default_backup(&earlier, status.cluster_id, options, warnings)?
             }
         };

@@ -9,9 +9,9 @@ use weft_batch::{Batch, BatchError};
 
 use super::partition::SavedPartition;
 use crate::error::Error;
-use crate::export::numbered;
-use crate::manifest::Partition;
-use crate::object::{Object, sha256};
+use crate::format::manifest::Partition;
+use crate::format::object::{Object, sha256};
+use crate::source::export::numbered;
 
 /// The due time and the number of delayed events, by the hash of their record.
 type DueEvents = BTreeMap<String, BTreeSet<(i64, u64)>>;

@@ -14,10 +14,12 @@ use weft_common::call_topics::holds_calls;
 use weft_proto::v1;
 
 use super::definitions::message;
+use crate::concurrent::CONCURRENT_PARTITIONS_MAX;
 use crate::error::Error;
-use crate::manifest::{BackupSummary, Partition, Topic};
-use crate::message::write;
-use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, list, location};
+use crate::format::manifest::{BackupSummary, Partition, Topic};
+use crate::format::message::write;
+use crate::store::location::{BackupLocation, list_backups};
+use crate::store::paths;
 use partition::SavedPartition;
 
 /// Returns the backups that reflect nothing after `until_ms`.
@@ -81,7 +83,7 @@ impl LaterBackups {
         }
 
         let mut backups = Vec::new();
-        for head in list(location).await? {
+        for head in list_backups(location).await? {
             let is_after = head.created_ms.cast_signed() >= until_ms;
             if head.cluster != earlier.cluster || head.id == earlier.id || snapshot_ms(&head) < snapshot_ms(earlier) {
                 continue;
@@ -143,7 +145,7 @@ impl LaterBackups {
 
     /// Adds the later events to a topic. If it may lack some, returns the reason.
     async fn extend(&self, location: &BackupLocation, topic: &mut Topic) -> Result<Option<String>, Error> {
-        let directory = location::topic(&self.earlier.cluster, topic.id);
+        let directory = paths::topic(&self.earlier.cluster, topic.id);
         let mut shortfall = None;
         let mut source = &self.earlier.id;
         for backup in &self.backups {

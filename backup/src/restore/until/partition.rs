@@ -3,10 +3,11 @@
 use weft_batch::Batch;
 
 use crate::error::Error;
-use crate::manifest::Partition;
-use crate::object::Object;
+use crate::format::manifest::Partition;
+use crate::format::object::Object;
 use crate::restore::chunks::read_object;
-use crate::{BackupLocation, location};
+use crate::store::location::BackupLocation;
+use crate::store::paths;
 
 /// The place of a partition's objects.
 #[derive(Clone, Copy)]
@@ -98,6 +99,6 @@ impl SavedPartition<'_> {
     }
 
     pub(super) async fn delayed(self, object: &Object) -> Result<Vec<Batch>, Error> {
-        read_object(self.location, &location::delayed(self.directory), self.index, object).await
+        read_object(self.location, &paths::delayed(self.directory), self.index, object).await
     }
 }

@@ -5,7 +5,7 @@ use weft_common::rng::SeededRng;
 use weft_proto::v1::Event;
 
 use super::*;
-use crate::object::ObjectWriter;
+use crate::format::object::ObjectWriter;
 use crate::restore::chunks::read_retained;
 
 const DIRECTORY: &str = "events/c0ffee-7";
@@ -50,7 +50,7 @@ async fn back_up(
 
     let mut objects = Vec::new();
     for (object, bytes) in finished {
-        location.put(&location::object(DIRECTORY, 0, &object), bytes).await.expect("written");
+        location.put(&paths::object(DIRECTORY, 0, &object), bytes).await.expect("written");
         objects.push(object);
     }
     let start = offset(numbers.start);

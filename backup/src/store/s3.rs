@@ -9,9 +9,9 @@ use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
 use weft_common::address::redact_url;
 
-use crate::error::Error;
-use crate::location::{Stores, explained};
-use crate::outage::OutageRetries;
+use crate::error::{Error, explained};
+use crate::store::outage::OutageRetries;
+use crate::store::stores::Stores;
 
 /// How often `object_store` repeats a request at once. That resumes a download or a listing, whereas [`OutageRetries`] restarts it.
 const REQUEST_RETRIES: usize = 3;

@@ -6,10 +6,13 @@ use futures::StreamExt;
 use object_store::path::Path;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::callbacks::Progress;
+use crate::concurrent::CONCURRENT_PARTITIONS_MAX;
 use crate::error::Error;
-use crate::manifest::{Manifest, Topic};
-use crate::object::Object;
-use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, location};
+use crate::format::manifest::{Manifest, Topic};
+use crate::format::object::Object;
+use crate::store::location::BackupLocation;
+use crate::store::paths;
 
 /// An object that is corrupt or missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +74,7 @@ pub async fn verify(
             Err(error) => return Err(error),
         };
         for topic in &manifest.topics {
-            objects.add(topic, &location::topic(&head.cluster, topic.id), &id);
+            objects.add(topic, &paths::topic(&head.cluster, topic.id), &id);
         }
         verified.warnings.extend(describe_losses(&id, &manifest));
     }
@@ -100,21 +103,20 @@ impl Objects {
     /// Adds the objects of a topic, whose events are in `directory`.
     pub(crate) fn add(&mut self, topic: &Topic, directory: &str, backup: &str) {
         for (partition, object) in topic.objects() {
-            let entry =
-                self.0.entry(location::object(directory, partition, object)).or_insert_with(|| RequiredObject {
-                    object: object.clone(),
-                    events: format!(
-                        "{}, partition {partition}, offsets {} to {}",
-                        topic.full_name(),
-                        object.first,
-                        object.end - 1
-                    ),
-                    backups: Vec::new(),
-                });
+            let entry = self.0.entry(paths::object(directory, partition, object)).or_insert_with(|| RequiredObject {
+                object: object.clone(),
+                events: format!(
+                    "{}, partition {partition}, offsets {} to {}",
+                    topic.full_name(),
+                    object.first,
+                    object.end - 1
+                ),
+                backups: Vec::new(),
+            });
             entry.backups.push(backup.to_owned());
         }
         for (partition, object) in topic.delayed_objects() {
-            let path = location::object(&location::delayed(directory), partition, object);
+            let path = paths::object(&paths::delayed(directory), partition, object);
             let entry = self.0.entry(path).or_insert_with(|| RequiredObject {
                 object: object.clone(),
                 events: format!("{}, partition {partition}, delayed events", topic.full_name()),

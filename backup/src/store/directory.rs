@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use object_store::local::LocalFileSystem;
 
-use crate::error::Error;
-use crate::location::{DIRECTORIES, ListedFile, Stores, explained, is_topic};
+use crate::error::{Error, explained};
+use crate::store::paths::{DIRECTORIES, is_topic};
+use crate::store::stores::{ListedFile, Stores};
 
 /// Opens a directory. With `make`, creates it if it does not exist.
 pub(crate) fn open(path: PathBuf, make: bool) -> Result<Stores, Error> {

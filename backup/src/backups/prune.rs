@@ -10,9 +10,10 @@ use object_store::path::Path;
 
 use crate::concurrent::try_all;
 use crate::error::Error;
-use crate::lock::{LocationLock, LockKind, LockOutcome};
-use crate::manifest::Topic;
-use crate::{BackupLocation, list, location};
+use crate::format::manifest::Topic;
+use crate::store::location::{BackupLocation, list_backups};
+use crate::store::lock::{LocationLock, LockKind, LockOutcome};
+use crate::store::paths;
 
 /// Objects that are deleted between two checks for a backup that wants to start.
 const OBJECTS_PER_ROUND: usize = 256;
@@ -101,7 +102,7 @@ async fn delete_manifests(
 ) -> Result<Vec<(Path, u64)>, Error> {
     let (planned, unused) = plan(location, options).await?;
     for id in planned.deleted.iter().rev() {
-        location.delete(&location::manifest(id)).await?;
+        location.delete(&paths::manifest(id)).await?;
     }
     report.kept = planned.kept;
     report.deleted.splice(..0, planned.deleted);
@@ -114,7 +115,7 @@ async fn plan(location: &BackupLocation, options: &PruneOptions) -> Result<(Prun
         location.all_objects().await?.into_iter().map(|(path, bytes)| (path.into(), bytes)).collect();
     let mut report = PruneReport::default();
     let mut newer = BTreeMap::<(String, Option<BTreeSet<String>>), usize>::new();
-    for head in list(location).await?.into_iter().rev() {
+    for head in list_backups(location).await?.into_iter().rev() {
         let (_, manifest) = location.manifest(&head.id).await?;
         let selection = manifest.cluster.is_none().then(|| manifest.topics.iter().map(Topic::full_name).collect());
         let rank = newer.entry((head.cluster.clone(), selection)).or_default();
@@ -127,12 +128,12 @@ async fn plan(location: &BackupLocation, options: &PruneOptions) -> Result<(Prun
 
         report.kept += 1;
         for topic in &manifest.topics {
-            let directory = location::topic(&head.cluster, topic.id);
+            let directory = paths::topic(&head.cluster, topic.id);
             for (partition, object) in topic.objects() {
-                unused.remove(&location::object(&directory, partition, object));
+                unused.remove(&paths::object(&directory, partition, object));
             }
             for (partition, object) in topic.delayed_objects() {
-                unused.remove(&location::object(&location::delayed(&directory), partition, object));
+                unused.remove(&paths::object(&paths::delayed(&directory), partition, object));
             }
         }
     }

@@ -12,12 +12,10 @@ use serde_json::Value;
 use weft_proto::v1::{SavedToken, SavedTokens};
 use weft_sdk::Client;
 
-use crate::BackupLocation;
 use crate::api;
 use crate::error::Error;
-use crate::manifest::BackupSummary;
-use crate::message::{read, write};
-use crate::users::ScramUsers;
+use crate::format::message::{read, write};
+use crate::format::users::ScramUsers;
 
 /// Tokens or revocations in one request.
 const TOKENS_PER_REQUEST: usize = 100;
@@ -44,28 +42,10 @@ impl Credentials {
         })
     }
 
-    /// Adds the revocations and passwords that the newest backup of the same cluster knows, in case an older backup is restored.
-    pub(crate) async fn add_later_revocations(
-        &mut self,
-        location: &BackupLocation,
-        restored: &BackupSummary,
-    ) -> Result<(), Error> {
-        // A corrupt manifest may be the reason for restoring an older backup.
-        let mut later = Vec::new();
-        for id in location.backups().await? {
-            let head = readable(location.head(&id).await)?;
-            later.extend(head.filter(|head| head.cluster == restored.cluster && head.created_ms > restored.created_ms));
-        }
-        later.sort_by_key(|head| head.created_ms);
-        for head in later.iter().rev() {
-            let manifest = readable(location.manifest(&head.id).await)?;
-            if let Some(newest) = manifest.and_then(|(_, manifest)| manifest.cluster?.credentials) {
-                self.revoked_tokens.extend(newest.revoked_tokens);
-                self.scram.update_from(newest.scram);
-                break;
-            }
-        }
-        Ok(())
+    /// Adds the revocations and passwords of a later backup.
+    pub(crate) fn update_from(&mut self, later: Credentials) {
+        self.revoked_tokens.extend(later.revoked_tokens);
+        self.scram.update_from(later.scram);
     }
 
     /// Restores the credentials in a cluster at feature level 5, and returns the rejections. A mirror `replaces` changed passwords.
@@ -80,13 +60,5 @@ impl Credentials {
             refused.extend(restored.err().map(|error| format!("tokens: {error}")));
         }
         Ok(refused)
-    }
-}
-
-/// Returns `None` for a manifest that is corrupt, too new or gone.
-fn readable<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
-    match read {
-        Err(error @ Error::Location(_)) => Err(error),
-        read => Ok(read.ok()),
     }
 }

@@ -10,7 +10,7 @@ use weft_proto::v1::{SavedUser, SavedUsers};
 use weft_sdk::Client;
 
 use crate::error::Error;
-use crate::message::{Named, read, write};
+use crate::format::message::{Named, read, write};
 
 /// Users or deletions in one request.
 const USERS_PER_REQUEST: usize = 500;

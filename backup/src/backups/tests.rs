@@ -5,9 +5,13 @@ use std::path::{Path, PathBuf};
 use weft_batch::{Batch, Limits, Packer, Stamp};
 use weft_proto::v1::Event;
 
-use crate::manifest::{Manifest, Partition, Topic};
-use crate::object::ObjectWriter;
-use crate::{BackupLocation, Error, Progress, list, location, verify};
+use crate::backups::verify::verify;
+use crate::callbacks::Progress;
+use crate::error::Error;
+use crate::format::manifest::{Manifest, Partition, Topic};
+use crate::format::object::ObjectWriter;
+use crate::store::location::{BackupLocation, list_backups};
+use crate::store::paths;
 
 const CLUSTER: &str = "c0ffee";
 const FIRST: &str = "20260101T000000Z-00ab";
@@ -29,7 +33,7 @@ async fn back_up(location: &BackupLocation, directory: &Path, id: &str) -> Vec<P
         let mut writer = ObjectWriter::default();
         writer.push(&batch(base_offset));
         let (object, bytes) = writer.finish().expect("it has a batch");
-        let path = location::object(&location::topic(CLUSTER, 7), 0, &object);
+        let path = paths::object(&paths::topic(CLUSTER, 7), 0, &object);
         location.put(&path, bytes).await.expect("written");
         paths.push(directory.join(path.to_string()));
         partition.objects.push(object);
@@ -57,12 +61,12 @@ async fn verify_reports_corrupt_objects_and_their_events() {
     let location = BackupLocation::open(directory.path().to_str().expect("a plain name"), true).expect("it is made");
     let paths = back_up(&location, directory.path(), FIRST).await;
     back_up(&location, directory.path(), SECOND).await;
-    let heads = list(&location).await.expect("two");
+    let heads = list_backups(&location).await.expect("two");
     assert_eq!(
         heads.iter().map(|head| (head.id.as_str(), head.events)).collect::<Vec<_>>(),
         [(FIRST, 10), (SECOND, 10)]
     );
-    let held = location.list_objects(&location::topic(CLUSTER, 7)).await.expect("listed");
+    let held = location.list_objects(&paths::topic(CLUSTER, 7)).await.expect("listed");
     assert_eq!(held[&0].len(), 2, "the same events are there once");
     let verified = verify(&location, None, silent()).await.expect("read");
     assert_eq!((verified.backups, verified.objects, verified.damaged.len()), (2, 2, 0));
@@ -78,7 +82,7 @@ async fn verify_reports_corrupt_objects_and_their_events() {
     assert!(whys[1].contains("SHA-256") && whys[2].contains("missing"), "{whys:?}");
     assert_eq!(damaged[2].events, "default/orders, partition 0, offsets 5 to 9");
     assert_eq!(damaged[2].backups, [FIRST, SECOND]);
-    assert!(matches!(list(&location).await, Err(Error::Damaged(_))));
+    assert!(matches!(list_backups(&location).await, Err(Error::Damaged(_))));
 }
 
 #[tokio::test]
@@ -86,7 +90,7 @@ async fn reports_invalid_locations_and_missing_backups() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().to_str().expect("a plain name");
     let location = BackupLocation::open(&format!("file://{path}"), false).expect("a directory");
-    assert!(matches!(list(&location).await, Err(Error::Missing(why)) if why.contains("holds no backup")));
+    assert!(matches!(list_backups(&location).await, Err(Error::Missing(why)) if why.contains("holds no backup")));
     assert!(matches!(location.manifest("x").await, Err(Error::Missing(why)) if why.contains("no backup \"x\"")));
     let refused = |url: &str| BackupLocation::open(url, false).map(drop).expect_err("it is none").to_string();
     assert!(refused(&format!("{path}/none")).contains("no such directory"));
@@ -99,7 +103,7 @@ async fn ignores_stray_files() {
     let directory = tempfile::tempdir().expect("a directory");
     let location = BackupLocation::open(directory.path().to_str().expect("a plain name"), true).expect("it is created");
     let paths = back_up(&location, directory.path(), FIRST).await;
-    let topic = location::topic(CLUSTER, 7);
+    let topic = paths::topic(CLUSTER, 7);
     let held = location.list_objects(&topic).await.expect("listed");
 
     let backups = directory.path().join("backups");
@@ -113,7 +117,7 @@ async fn ignores_stray_files() {
     }
     std::fs::write(paths[0].with_file_name("Icon\r"), "").expect("written");
 
-    let heads = list(&location).await.expect("listed");
+    let heads = list_backups(&location).await.expect("listed");
     assert_eq!(heads.iter().map(|head| head.id.as_str()).collect::<Vec<_>>(), [FIRST]);
     assert_eq!(location.list_objects(&topic).await.expect("listed"), held);
     let verified = verify(&location, None, silent()).await.expect("read");

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,21 +10,16 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use weft_common::address::redact_url;
 
-use crate::create::is_id;
-use crate::error::Error;
-use crate::manifest::{BackupSummary, HEAD_BYTES_MAX, Manifest};
-use crate::object::Object;
-use crate::outage::{OutageRetries, is_full};
-use crate::{WaitNotice, directory, run_blocking, s3};
-
-/// The directory of the manifests.
-const BACKUPS: &str = "backups";
-/// All directories at the top of a location.
-pub(crate) const DIRECTORIES: [&str; 4] = [BACKUPS, "events", "delayed", LOCKS];
-/// The directory of the lock files.
-pub(crate) const LOCKS: &str = "locks";
-/// The extension of a manifest.
-const MANIFEST: &str = ".json";
+use crate::callbacks::WaitNotice;
+use crate::concurrent::run_blocking;
+use crate::error::{Error, explained};
+use crate::format::manifest::{BackupSummary, HEAD_BYTES_MAX, Manifest};
+use crate::format::object::Object;
+use crate::ids::is_id;
+use crate::store::outage::is_full;
+use crate::store::paths::{BACKUPS, MANIFEST, is_topic, manifest};
+use crate::store::stores::{ListedFile, Stores};
+use crate::store::{directory, s3};
 
 /// A backup location. Cheap to clone.
 #[derive(Clone)]
@@ -41,28 +35,12 @@ impl fmt::Debug for BackupLocation {
     }
 }
 
-/// The object stores through which a location is accessed.
-#[derive(Clone, Debug)]
-pub(crate) struct Stores {
-    pub(crate) reader: Arc<dyn ObjectStore>,
-    pub(crate) writer: Arc<dyn ObjectStore>,
-    /// The percent-encoded prefix that release 2 used, if it differs. Only read.
-    pub(crate) encoded: Option<Arc<dyn ObjectStore>>,
-    /// The path of a local directory, which is listed directly.
-    pub(crate) directory: Option<PathBuf>,
-    /// Set for a store that is reached over the network.
-    pub(crate) retries: Option<Arc<OutageRetries>>,
-}
-
 /// The result of a write that the store has answered.
 pub(crate) enum PutOutcome {
     Stored,
     /// A quota or the disk has no space left.
     Full(Error),
 }
-
-/// The path of a file below the listed directory, with `/` as the separator, and its size in bytes.
-pub(crate) type ListedFile = (String, u64);
 
 impl BackupLocation {
     /// Opens `s3://BUCKET/PREFIX`, `file:///DIRECTORY`, or the path of a directory. S3 is configured with the usual environment
@@ -292,44 +270,17 @@ async fn get(store: &dyn ObjectStore, path: &Path) -> object_store::Result<Optio
     }
 }
 
-/// The directory of a topic's events. A cluster never reuses a topic's ID.
-pub(crate) fn topic(cluster: &str, topic: u32) -> String {
-    format!("events/{cluster}-{topic}")
-}
-
-/// Whether a name has the form of a topic's directory.
-pub(crate) fn is_topic(name: &str) -> bool {
-    name.split_once('-')
-        .is_some_and(|(cluster, id)| u64::from_str_radix(cluster, 16).is_ok() && id.parse::<u32>().is_ok())
-}
-
-/// The directory of a topic's delayed events, given that of its events.
-pub(crate) fn delayed(topic: &str) -> String {
-    topic.replacen("events/", "delayed/", 1)
-}
-
-/// The path of an object.
-pub(crate) fn object(topic: &str, partition: usize, object: &Object) -> Path {
-    Path::from(format!("{topic}/{partition}/{}", object.name()))
-}
-
-/// The path of a manifest.
-pub(crate) fn manifest(id: &str) -> Path {
-    Path::from(format!("{BACKUPS}/{id}{MANIFEST}"))
-}
-
-/// Formats an error with its causes, and removes secrets from the URLs in it.
-pub(crate) fn explained(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.contains(&more) {
-            text = format!("{text}: {more}");
-        }
-        cause = error.source();
+/// Lists the backups in a location, oldest first.
+///
+/// # Errors
+/// The location cannot be read or has no backup, or a manifest is corrupt.
+pub async fn list_backups(location: &BackupLocation) -> Result<Vec<BackupSummary>, Error> {
+    let mut heads = Vec::new();
+    for id in location.backups().await? {
+        heads.push(location.head(&id).await?);
     }
-    text.split(' ').map(redact_url).collect::<Vec<_>>().join(" ")
+    heads.sort_by(|one, other| (one.created_ms, &one.id).cmp(&(other.created_ms, &other.id)));
+    Ok(heads)
 }
 
 #[cfg(test)]

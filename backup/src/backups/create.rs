@@ -1,7 +1,6 @@
 //! Creates a backup.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, RandomState};
 use std::time::SystemTime;
 
 use futures::StreamExt;
@@ -10,17 +9,21 @@ use weft_common::Feature;
 use weft_proto::v1::MirrorPhase;
 use weft_sdk::{Client, ErrorCode};
 
-use crate::concurrent::try_all;
-use crate::cut::ConsistentCut;
-use crate::definitions::{self, TopicSnapshot};
+use crate::api;
+use crate::backups::partition::PartitionBackup;
+use crate::callbacks::{Progress, WaitNotice};
+use crate::concurrent::{CONCURRENT_PARTITIONS_MAX, try_all};
 use crate::error::Error;
-use crate::export::Pending;
-use crate::lock::{LocationLock, LockKind};
-use crate::manifest::{BackupSummary, Manifest, Partition, Topic};
-use crate::partition::PartitionBackup;
-use crate::reader::PartitionReader;
-use crate::retention_hold::RetentionHold;
-use crate::{BackupLocation, CONCURRENT_PARTITIONS_MAX, Progress, WaitNotice, api, location};
+use crate::format::manifest::{BackupSummary, Manifest, Partition, Topic};
+use crate::ids::{new_id, unix_ms};
+use crate::source::cut::ConsistentCut;
+use crate::source::definitions::{self, TopicSnapshot};
+use crate::source::export::Pending;
+use crate::source::reader::PartitionReader;
+use crate::source::retention_hold::RetentionHold;
+use crate::store::location::BackupLocation;
+use crate::store::lock::{LocationLock, LockKind};
+use crate::store::paths;
 
 /// The result of [`create`].
 #[derive(Clone, Debug)]
@@ -212,7 +215,7 @@ impl BackupRun<'_> {
             // A compacted topic is always copied in full. Earlier objects may hold keys whose tombstones have since been
             // compacted away, so reusing them could resurrect deleted keys.
             true => Ok(BTreeMap::new()),
-            false => self.location.list_objects(&location::topic(&self.cluster, snapshot.topic.id)).await,
+            false => self.location.list_objects(&paths::topic(&self.cluster, snapshot.topic.id)).await,
         };
         let existing = try_all(described.iter().map(&list_objects)).await?;
 
@@ -228,7 +231,7 @@ impl BackupRun<'_> {
                         on_wait: self.on_wait.clone(),
                     },
                     location: self.location.clone(),
-                    directory: location::topic(&self.cluster, topic.id),
+                    directory: paths::topic(&self.cluster, topic.id),
                     start: offsets.start_offset(),
                     end: offsets.end_offset(),
                     stable: offsets.stable_offset.unwrap_or(offsets.end_offset()),
@@ -296,34 +299,4 @@ impl BackupRun<'_> {
         }
         Ok(())
     }
-}
-
-/// Whether a name has the form of a backup's ID, such as `20261220T020000Z-3f9a`.
-pub(crate) fn is_id(name: &str) -> bool {
-    const FORM: &[u8] = b"99999999T999999Z-ffff";
-    let matches = |(byte, form): (u8, &u8)| match form {
-        b'9' => byte.is_ascii_digit(),
-        b'f' => byte.is_ascii_hexdigit(),
-        _ => byte == *form,
-    };
-    name.len() == FORM.len() && name.bytes().zip(FORM).all(matches)
-}
-
-/// Returns a new ID, made of the current time and a random suffix, and that time as Unix time in milliseconds.
-pub(crate) fn new_id() -> (String, u64) {
-    let now = SystemTime::now();
-    let date = humantime::format_rfc3339_seconds(now).to_string().replace([':', '-'], "");
-    let chance = random() & 0xffff;
-    (format!("{date}-{chance:04x}"), unix_ms(now))
-}
-
-/// Converts a time to Unix time in milliseconds.
-pub(crate) fn unix_ms(time: SystemTime) -> u64 {
-    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Returns a random number that is not suitable for secrets.
-pub(crate) fn random() -> u64 {
-    RandomState::new().hash_one(())
 }

@@ -7,9 +7,9 @@ use weft_proto::v1::Topic;
 use weft_sdk::kafka_groups::{KafkaGroup, KafkaGroupSummary};
 use weft_sdk::{Client, ErrorCode};
 
-use crate::CONCURRENT_PARTITIONS_MAX;
+use crate::concurrent::CONCURRENT_PARTITIONS_MAX;
 use crate::error::Error;
-use crate::manifest::{KafkaOffset, KafkaOffsets};
+use crate::format::manifest::{KafkaOffset, KafkaOffsets};
 
 /// The offsets of Kafka groups, by the namespace and name of their topic.
 #[derive(Debug, Default)]

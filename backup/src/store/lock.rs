@@ -12,10 +12,11 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::create::{new_id, random, unix_ms};
+use crate::callbacks::WaitNotice;
 use crate::error::Error;
-use crate::location::{LOCKS, PutOutcome};
-use crate::{BackupLocation, WaitNotice};
+use crate::ids::{new_id, random, unix_ms};
+use crate::store::location::{BackupLocation, PutOutcome};
+use crate::store::paths::LOCKS;
 
 const POLL_PAUSE: Duration = Duration::from_secs(1);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

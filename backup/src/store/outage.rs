@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep};
 use weft_common::Backoff;
 use weft_common::rng::SeededRng;
 
-use crate::WaitNotice;
-use crate::create::random;
-use crate::location::explained;
+use crate::callbacks::WaitNotice;
+use crate::error::explained;
+use crate::ids::random;
 
 /// How long an operation is repeated after its first failure.
 const OUTAGE_MAX: Duration = Duration::from_secs(120);

@@ -2,17 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use weft_proto::v1::{OffsetGap, Retry};
+use weft_proto::v1::OffsetGap;
 use weft_sdk::{ErrorCode, Observer};
 
-use crate::cut::PartitionCut;
+use crate::callbacks::Progress;
+use crate::concurrent::run_hashing;
 use crate::error::Error;
-use crate::export::Pending;
-use crate::manifest::Partition;
-use crate::object::{Object, ObjectWriter, chain};
-use crate::reader::PartitionReader;
-use crate::retention_hold::RetentionHold;
-use crate::{BackupLocation, Progress, location, run_hashing};
+use crate::format::manifest::Partition;
+use crate::format::object::{Object, ObjectWriter, chain};
+use crate::source::export::Pending;
+use crate::source::partition_cut::PartitionCut;
+use crate::source::reader::{PartitionReader, lost_range};
+use crate::source::retention_hold::RetentionHold;
+use crate::store::location::BackupLocation;
+use crate::store::paths;
 
 /// The backup of one partition.
 pub(crate) struct PartitionBackup {
@@ -254,18 +257,7 @@ impl PartitionBackup {
         writer.omits_events = full.omits_events;
         let Some((object, bytes)) = run_hashing(full.bytes.len(), move || full.finish()).await else { return Ok(None) };
         self.written += object.bytes;
-        self.location.put(&location::object(&directory, self.reader.partition as usize, &object), bytes).await?;
+        self.location.put(&paths::object(&directory, self.reader.partition as usize, &object), bytes).await?;
         Ok(Some(object))
     }
-}
-
-/// Returns the offsets or tickets that a read has found to be lost. Nodes name them only in the error's message, after `label`.
-pub(crate) fn lost_range(error: &weft_sdk::Error, label: &str) -> Option<OffsetGap> {
-    if error.code() != ErrorCode::Corrupt || error.retry() != Retry::Never {
-        return None;
-    }
-    let message = error.to_string();
-    let (first, rest) = message.split_once(label)?.1.split_once(" to ")?;
-    let last: u64 = rest.split_once(' ')?.0.parse().ok()?;
-    Some(OffsetGap { start: first.parse().ok()?, end: last.checked_add(1)? })
 }

@@ -1,4 +1,4 @@
-//! Backs up the parts of a partition that subscribers cannot read: delayed events and pending redeliveries.
+//! Reads the parts of a partition that subscribers cannot read: delayed events and pending redeliveries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,13 +8,9 @@ use weft_proto::v1::CutTickets;
 use weft_sdk::{ErrorCode, PartitionDescription, TopicDescription};
 
 use crate::api;
-use crate::cursors::SavedOffsets;
 use crate::error::Error;
-use crate::location;
-use crate::manifest::Partition;
-use crate::object::ObjectWriter;
-use crate::partition::{PartitionBackup, lost_range};
-use crate::reader::PartitionReader;
+use crate::source::cursors::SavedOffsets;
+use crate::source::reader::{PartitionReader, lost_range};
 
 const DELIVERED: &str = "delayed events were delivered before they were copied";
 
@@ -24,7 +20,7 @@ pub(crate) struct Pending {
     /// The number of delayed events.
     pub(crate) delayed: u64,
     /// Whether a group has events that await redelivery.
-    retries: bool,
+    pub(crate) retries: bool,
 }
 
 impl Pending {
@@ -51,41 +47,8 @@ pub(crate) struct DelayedExport {
     tickets: SavedOffsets,
     count: u64,
     /// The highest end offset of any page.
-    end_offset: u64,
-    redeliveries: BTreeMap<u32, Vec<u64>>,
-}
-
-impl PartitionBackup {
-    pub(crate) fn has_delayed(&self) -> bool {
-        self.cut.as_ref().map_or(self.pending.delayed > 0, |cut| cut.delayed.is_some())
-    }
-
-    /// Writes the delayed events. Returns a partition that has only them and the redeliveries.
-    pub(crate) async fn export(&mut self) -> Result<Partition, Error> {
-        let mut export = DelayedExport::new(self.reader.clone(), self.cut.as_ref().and_then(|cut| cut.delayed));
-        let mut writer = ObjectWriter::default();
-        let mut delayed = Vec::new();
-        let needs_redeliveries = self.cut.is_none() && self.pending.retries;
-        let is_needed = self.has_delayed() || needs_redeliveries;
-        let mut lost_tickets = BTreeMap::new();
-        while is_needed && let Some(page) = export.next_intact_page(&mut lost_tickets, needs_redeliveries).await? {
-            for batch in page {
-                if !writer.takes(&batch, false) {
-                    delayed.extend(self.write(&mut writer, location::delayed(&self.directory)).await?);
-                }
-                writer.push(&batch);
-                (self.progress)(batch.bytes().len() as u64);
-            }
-        }
-        delayed.extend(self.write(&mut writer, location::delayed(&self.directory)).await?);
-
-        if self.cut.is_none() {
-            // An event that became due since the backup began is no longer among the delayed ones.
-            self.end = self.end.max(export.end_offset);
-        }
-        let redeliveries = self.cut.as_ref().map_or(export.redeliveries, |cut| cut.redeliveries.clone());
-        Ok(Partition { delayed, redeliveries, lost_tickets, ..Partition::default() })
-    }
+    pub(crate) end_offset: u64,
+    pub(crate) redeliveries: BTreeMap<u32, Vec<u64>>,
 }
 
 impl DelayedExport {
@@ -119,7 +82,7 @@ impl DelayedExport {
     }
 
     /// Like `next_page`, but skips lost events, and adds the start and end of their tickets to `lost`.
-    async fn next_intact_page(
+    pub(crate) async fn next_intact_page(
         &mut self,
         lost: &mut BTreeMap<u64, u64>,
         needs_redeliveries: bool,

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weft_batch::Header;
-use weft_proto::v1::{self, CutCursor, CutPage, CutPartition, CutSchedule, CutTickets};
+use weft_proto::v1::{self, CutCursor, CutPage, CutPartition, CutSchedule};
 use weft_sdk::{Client, ErrorCode};
 
 use crate::api;
 use crate::concurrent::try_all;
-use crate::create::random;
-use crate::cursors::unack;
-use crate::definitions::TopicSnapshot;
 use crate::error::Error;
-use crate::manifest::{KafkaOffset, KafkaOffsets};
-use crate::message::{read, write};
+use crate::format::manifest::{KafkaOffset, KafkaOffsets};
+use crate::format::message::{read, write};
+use crate::ids::random;
+use crate::source::cursors::unack;
+use crate::source::definitions::TopicSnapshot;
+use crate::source::partition_cut::PartitionCut;
 
 /// How long attempts are repeated. It covers an election and a node restart.
 const CUT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,25 +41,6 @@ pub(crate) struct ConsistentCut {
     pub(crate) is_sealed: bool,
     /// The pages of sealed shards, with nothing but their sessions and transactional IDs.
     pub(crate) producers: Vec<CutPage>,
-}
-
-/// What the copy of a partition needs to know about the cut, besides its offsets.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct PartitionCut {
-    /// The first offset of each open transaction, by producer ID.
-    open_transactions: BTreeMap<u64, u64>,
-    pub(crate) delayed: Option<CutTickets>,
-    pub(crate) redeliveries: BTreeMap<u32, Vec<u64>>,
-    /// The lowest position of any group.
-    pub(crate) unconsumed_from: u64,
-}
-
-impl PartitionCut {
-    /// Whether a committed batch belongs to a transaction that was open at the cut.
-    pub(crate) fn excludes(&self, batch: &Header) -> bool {
-        let first = batch.producer.and_then(|producer| self.open_transactions.get(&producer.id));
-        first.is_some_and(|first| *first <= batch.base_offset)
-    }
 }
 
 impl ConsistentCut {

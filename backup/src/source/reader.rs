@@ -3,24 +3,26 @@
 //! Readers stop at the first record of such a transaction. The saved group positions can already reflect later events, so a backup
 //! that stopped there would have an input as processed and lack its result.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weft_proto::v1::PartitionExport;
-use weft_sdk::{Client, PartitionDescription, StartAt, SubscriberBuilder};
+use weft_proto::v1::{OffsetGap, PartitionExport, Retry, TopicDescription};
+use weft_sdk::{Client, ErrorCode, PartitionDescription, StartAt, SubscriberBuilder};
 
-use crate::definitions::describe_fully;
+use crate::callbacks::WaitNotice;
 use crate::error::Error;
-
-/// Receives a message for the operator when a backup has to wait.
-pub type WaitNotice = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// Exceeds the default of `kafka.transaction_timeout_max`, after which a coordinator aborts any transaction.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(65 * 60);
 const NOTICE_AFTER: Duration = Duration::from_secs(2);
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(50);
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// How long to wait for a topic's shard leaders. It covers an election and a node restart.
+pub(super) const OWNERS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The polling interval during that wait.
+pub(super) const OWNERS_PAUSE: Duration = Duration::from_millis(200);
 
 /// A partition of the cluster that is copied.
 #[derive(Clone)]
@@ -76,4 +78,37 @@ impl PartitionReader {
         }
         Ok(())
     }
+}
+
+/// Describes a topic, retrying until the leaders of all its partitions have responded.
+///
+/// # Errors
+/// `Refused` if a leader does not respond within `OWNERS_TIMEOUT`, or the request's own error.
+pub(crate) async fn describe_fully(client: &Client, topic: &str) -> Result<TopicDescription, Error> {
+    let until = Instant::now() + OWNERS_TIMEOUT;
+    loop {
+        let described = client.topics().describe(topic).await?;
+        let Some(silent) = described.partitions.iter().find(|partition| partition.end_offset.is_none()) else {
+            return Ok(described);
+        };
+        if Instant::now() > until {
+            let message = format!(
+                "the owner of partition {} of topic {topic} is not responding; see `weft cluster status`",
+                silent.partition
+            );
+            return Err(Error::Refused(message));
+        }
+        tokio::time::sleep(OWNERS_PAUSE).await;
+    }
+}
+
+/// Returns the offsets or tickets that a read has found to be lost. Nodes name them only in the error's message, after `label`.
+pub(crate) fn lost_range(error: &weft_sdk::Error, label: &str) -> Option<OffsetGap> {
+    if error.code() != ErrorCode::Corrupt || error.retry() != Retry::Never {
+        return None;
+    }
+    let message = error.to_string();
+    let (first, rest) = message.split_once(label)?.1.split_once(" to ")?;
+    let last: u64 = rest.split_once(' ')?.0.parse().ok()?;
+    Some(OffsetGap { start: first.parse().ok()?, end: last.checked_add(1)? })
 }

@@ -8,7 +8,7 @@ use tokio_util::task::AbortOnDropHandle;
 use weft_sdk::Client;
 
 use crate::api;
-use crate::create::random;
+use crate::ids::random;
 
 /// A hold lasts for 30 seconds.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);

@@ -11,9 +11,9 @@ use weft_proto::v1::{GroupCursor, PartitionDescription, Topic};
 use weft_sdk::{Client, ErrorCode};
 
 use crate::concurrent::try_all;
-use crate::cursors::unack;
-use crate::definitions::describe_fully;
 use crate::error::Error;
+use crate::source::cursors::unack;
+use crate::source::reader::describe_fully;
 
 /// How long to wait for a topic's pending outputs.
 const OUTPUTS_TIMEOUT: Duration = Duration::from_secs(60);

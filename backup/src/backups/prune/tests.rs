@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::manifest::{Cluster, Manifest, Partition};
-use crate::object::{Object, sha256};
-use crate::{WaitNotice, verify};
+use crate::backups::verify::verify;
+use crate::callbacks::WaitNotice;
+use crate::format::manifest::{Cluster, Manifest, Partition};
+use crate::format::object::{Object, sha256};
 
 const KEEP_ONE: PruneOptions =
     PruneOptions { keep_last: NonZeroUsize::MIN, keep_within: Duration::ZERO, dry_run: false };
@@ -18,10 +19,10 @@ fn id(day: u64) -> String {
 async fn back_up(location: &BackupLocation, cluster: &str, day: u64, is_full: bool) {
     let objects =
         [0, day].map(|first| Object { first, end: first + 1, bytes: 1, sha256: sha256(b"x"), ..Object::default() });
-    let events = location::topic(cluster, 7);
-    for directory in [location::delayed(&events), events] {
+    let events = paths::topic(cluster, 7);
+    for directory in [paths::delayed(&events), events] {
         for object in &objects {
-            location.put(&location::object(&directory, 0, object), "x".into()).await.expect("written");
+            location.put(&paths::object(&directory, 0, object), "x".into()).await.expect("written");
         }
     }
     let partitions = vec![Partition { objects: objects.to_vec(), delayed: objects.to_vec(), ..Partition::default() }];

@@ -1,32 +1,27 @@
 //! Reads the cluster metadata that a backup contains.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_common::call_topics::CHECKPOINTS_PREFIX;
 use weft_proto::v1::{
     ConfigureServiceRequest, Handler, PartitionDescription, PartitionExport, Retention, Schedule, Schema, Topic,
-    TopicDescription,
 };
 use weft_sdk::{Client, ErrorCode};
 
 use crate::concurrent::try_all;
-use crate::credentials::Credentials;
-use crate::cut::PartitionCut;
 use crate::error::Error;
-use crate::export::Pending;
-use crate::kafka_groups::KafkaOffsetsByTopic;
-use crate::manifest::{self, Cluster, Group, Ticks};
-use crate::message::write;
-use crate::outputs::{SettledCursors, settled_cursors};
+use crate::format::credentials::Credentials;
+use crate::format::manifest::{self, Cluster, Group, Ticks};
+use crate::format::message::write;
+use crate::source::export::Pending;
+use crate::source::kafka_groups::KafkaOffsetsByTopic;
+use crate::source::outputs::{SettledCursors, settled_cursors};
+use crate::source::partition_cut::PartitionCut;
+use crate::source::reader::{OWNERS_PAUSE, OWNERS_TIMEOUT, describe_fully};
 
 /// The wildcard that selects all namespaces.
 const ALL: &str = "*";
-/// How long to wait for a topic's shard leaders. It covers an election and a node restart.
-const OWNERS_TIMEOUT: Duration = Duration::from_secs(60);
-/// The polling interval during that wait.
-const OWNERS_PAUSE: Duration = Duration::from_millis(200);
 
 /// A topic's definitions and the current state of its partitions.
 #[derive(Clone)]
@@ -245,26 +240,4 @@ async fn ticks_of(client: &Client, schedule: &str) -> Result<Option<Ticks>, Erro
         tokio::time::sleep(OWNERS_PAUSE).await;
     }
     Err(Error::Refused(format!("the leader of schedule {schedule} is not responding; see `weft cluster status`")))
-}
-
-/// Describes a topic, retrying until the leaders of all its partitions have responded.
-///
-/// # Errors
-/// `Refused` if a leader does not respond within `OWNERS_TIMEOUT`, or the request's own error.
-pub(crate) async fn describe_fully(client: &Client, topic: &str) -> Result<TopicDescription, Error> {
-    let until = Instant::now() + OWNERS_TIMEOUT;
-    loop {
-        let described = client.topics().describe(topic).await?;
-        let Some(silent) = described.partitions.iter().find(|partition| partition.end_offset.is_none()) else {
-            return Ok(described);
-        };
-        if Instant::now() > until {
-            let message = format!(
-                "the owner of partition {} of topic {topic} is not responding; see `weft cluster status`",
-                silent.partition
-            );
-            return Err(Error::Refused(message));
-        }
-        tokio::time::sleep(OWNERS_PAUSE).await;
-    }
 }

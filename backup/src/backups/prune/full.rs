@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::{PruneOptions, PruneReport, delete_manifests};
-use crate::BackupLocation;
 use crate::concurrent::try_all;
 use crate::error::Error;
-use crate::lock::{LocationLock, LockKind, LockOutcome, backup_may_be_running};
+use crate::store::location::BackupLocation;
+use crate::store::lock::{LocationLock, LockKind, LockOutcome, backup_may_be_running};
 
 /// The objects of one round, which are all deleted concurrently.
 const OBJECTS_PER_ROUND: usize = 32;

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weft_proto::v1::Retention;
 
-use crate::credentials::Credentials;
 use crate::error::Error;
-use crate::object::{Object, sha256};
+use crate::format::credentials::Credentials;
+use crate::format::object::{Object, sha256};
 
 /// The newest format that this version reads. It is only written for backups with objects that have gaps.
 const FORMAT: u32 = 3;
@@ -353,7 +353,7 @@ mod tests {
     fn only_settings_that_release_2_lacks_raise_the_format() {
         use weft_proto::v1::{Policy, Role, Service};
 
-        use crate::message::write;
+        use crate::format::message::write;
 
         let format = |methods: Vec<String>, policies: Vec<Policy>| {
             let roles = vec![write(&Role { methods, ..Role::default() })];
