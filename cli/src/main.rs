@@ -158,7 +158,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Event(command) => event::run(command, &target, &mut output).await?,
         Command::Schedule(command) => schedule::run(command, &target, &mut output).await?,
         Command::Request(request) => request::run(request, &target, &mut output).await?,
-        Command::Subscribe(subscribe) => subscribe::run(subscribe, &target, &mut output).await?,
+        Command::Subscribe(subscribe) => Box::pin(subscribe::run(subscribe, &target, &mut output)).await?,
         Command::Get(get) => get::run(get, &target, &mut output).await?,
         Command::Lock(args) => lock::run(args, &target).await?,
         Command::File(command) => file::run(command, &target, &mut output).await?,
