@@ -75,6 +75,9 @@ impl FileFaults {
                     ("seg", 3..15) => self.corrupt_batch(node, &path),
                     ("seg" | "bodies", 20..) | ("snap" | "wal", 0) if node == self.victim && bytes > 0 => {
                         self.strike_victim(&path, bytes);
+                        if extension == "snap" && self.rng.random() {
+                            self.strike_victim(&path.with_extension("snap.copy"), bytes);
+                        }
                     }
                     _ => {}
                 }

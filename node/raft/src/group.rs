@@ -475,7 +475,6 @@ impl RaftReplica {
             leader_contact.borrow_and_update();
             let now = self.current_leadership(*term.borrow_and_update());
             self.count_election(&mut counted_term);
-            self.inner.log.set_only_voter(metrics.borrow_watched().membership_config.voter_ids().count() == 1);
             self.publish(now);
             tokio::select! {
                 biased;

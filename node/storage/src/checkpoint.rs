@@ -153,18 +153,14 @@ fn capture(inner: &Inner) -> Vec<Capture> {
     groups.into_iter().map(capture).collect()
 }
 
+/// Whether the manifest and the state files get copies. Any replica can turn out to be the last one with an event.
 fn keeps_copies(inner: &Inner) -> bool {
     inner.identity.lock().level >= Feature::CheckpointCopies.level()
 }
 
-/// Whether a group's state file gets a copy. Any other group can be rebuilt from its peers.
-fn keeps_state_copy(inner: &Inner, group: &StoredReplica) -> bool {
-    group.is_only_voter.load(Ordering::Relaxed) && keeps_copies(inner)
-}
-
 fn lacks_copy(inner: &Inner, group: &StoredReplica) -> bool {
     let Some(number) = group.log.lock().checkpoint.as_ref().map(|meta| meta.number) else { return false };
-    keeps_state_copy(inner, group) && !inner.disk.exists(&meta::copy_path(&meta::meta_path(&group.files.dir, number)))
+    keeps_copies(inner) && !inner.disk.exists(&meta::copy_path(&meta::meta_path(&group.files.dir, number)))
 }
 
 /// Releases the log of a fenced replica once it holds back too much of the journal, which would otherwise grow without limit.
@@ -340,7 +336,7 @@ fn write(
             state: state.into(),
         };
         metas.insert(group.id.0, meta::write_meta(disk, &group.files.dir, number, &meta)?);
-        if keeps_state_copy(inner, &group) {
+        if keeps_copies(inner) {
             meta::write_copy(disk, &meta::meta_path(&group.files.dir, number))?;
         }
         referenced.push((group, extents));

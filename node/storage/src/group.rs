@@ -33,8 +33,6 @@ pub(super) struct StoredReplica {
     pub(super) log: Mutex<Log>,
     /// Whether the state file is damaged, so that the next checkpoint must write one even if nothing was applied.
     pub(super) is_state_lost: AtomicBool,
-    /// See `GroupLog::set_only_voter`.
-    pub(super) is_only_voter: AtomicBool,
     /// See `GroupLog::unreadable`.
     pub(super) unreadable: watch::Sender<Option<u64>>,
     pub(super) received: Mutex<ReceivedFiles>,
@@ -258,7 +256,6 @@ impl StoredReplica {
             files,
             log: Mutex::new(log),
             is_state_lost: AtomicBool::new(false),
-            is_only_voter: AtomicBool::new(false),
             unreadable: watch::Sender::default(),
             received: Mutex::default(),
         })

@@ -423,11 +423,6 @@ impl GroupLog {
         unreadable.is_some_and(|last| last >= index.max(self.group.log.lock().first()))
     }
 
-    /// Records whether the group has no other voter. No peer could then rebuild the replica, so checkpoints write its state twice.
-    pub fn set_only_voter(&self, is_only_voter: bool) {
-        self.group.is_only_voter.store(is_only_voter, std::sync::atomic::Ordering::Relaxed);
-    }
-
     /// The replica id given at creation.
     pub fn replica(&self) -> u64 {
         self.group.replica

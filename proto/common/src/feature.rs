@@ -180,7 +180,7 @@ features! {
     DelayedEventIds = 6,
     /// An operator can start a scrub.
     ScrubRequests = 6,
-    /// A data directory has a second copy of its manifest, and of the state file of each group that has no other voter.
+    /// A data directory has a second copy of its manifest and of each state file.
     CheckpointCopies = 6,
     /// The leaders of a cluster that was below level 5 stay where they are until its nodes change.
     KeptLeaders = 6,

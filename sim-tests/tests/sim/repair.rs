@@ -231,12 +231,12 @@ fn a_rebuild_finds_damage_that_no_scrub_has_reached() {
 #[test]
 fn files_that_all_nodes_lack_at_one_start_are_used_when_they_return() {
     run(scrubbed(7321), |bench| async move {
-        for extension in ["bodies", "seg", "snap"] {
+        for extensions in [&["bodies"][..], &["seg"], &["snap", "copy"]] {
             bench.kill(&[0, 1, 2]).await;
-            let hidden = [0, 1, 2].map(|node| (&bench.nodes[node].disk, bench.files(node, &[extension])));
+            let hidden = [0, 1, 2].map(|node| (&bench.nodes[node].disk, bench.files(node, extensions)));
             hidden.iter().for_each(|(disk, files)| files.iter().for_each(|(path, _)| disk.clear(path)));
             sleep(ms(10_000)).await;
-            if extension == "snap" {
+            if extensions.contains(&"snap") {
                 bench.kill(&[0, 1, 2]).await;
             }
             for (disk, files) in hidden {

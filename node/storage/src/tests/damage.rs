@@ -383,17 +383,16 @@ fn a_fenced_group_keeps_the_intact_entries_of_a_damaged_frame_and_of_later_ones(
 }
 
 #[test]
-fn a_manifest_and_the_state_of_an_only_voter_have_copies() {
+fn the_manifest_and_state_files_have_copies() {
     use super::repair::{checkpoint, files_named, filled_disk};
     use weft_cluster_base::Feature;
 
     let level = Feature::CheckpointCopies.level();
-    for (level, is_only_voter, copies) in [(level - 1, true, [0, 0]), (level, false, [2, 0]), (level, true, [2, 1])] {
+    for (level, copies) in [(level - 1, [0, 0]), (level, [2, 1])] {
         let disk = filled_disk();
         run_process(&disk, &small(), async |storage, _, _| {
             storage.require_level(level);
             let log = storage.log(GROUP).unwrap();
-            log.set_only_voter(is_only_voter);
             append(&log, vec![entry(1, 3, b"entry")]).await.unwrap();
             checkpoint(&storage).await;
             for _ in 0..3 {
