@@ -258,8 +258,9 @@ fn print_plan(
         ))?,
     }
     if plan.is_registry_rewound {
-        let warning = "the registry returns to its last checkpoint, plus the later changes up to the first lost one: check recent \
-                       changes, such as revocations. Topics that are missing remain only in the saved previous state";
+        let warning = "the registry lacks its damaged changes, and keeps only the changes to access control that follow them: \
+                       check recent changes, such as revocations. Missing topics and their events remain only in the saved \
+                       previous state";
         output.line(format_args!("{:<12} {warning}", "warning"))?;
     }
     for (group, fate) in shards() {

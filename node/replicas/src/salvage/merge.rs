@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use weft_cluster_base::ids::{LogPosition, RaftGroup};
-use weft_proto::internal::v1::ShardEntry;
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{RegistryEntry, ShardEntry};
 use weft_raft::offline::{self, LoggedEntry};
 use weft_storage::LogEntry;
 
@@ -48,11 +49,32 @@ pub(crate) fn merge(logs: &[&SurveyedLog]) -> Option<MergedLog> {
     let consecutive =
         entries.iter().zip(first..=u64::MAX).take_while(|(entry, index)| entry.at.index == *index).count();
     let has_gap = consecutive < entries.len();
-    // The registry's commands assign IDs in turn, so those after a gap would give a topic another's events.
     if group == RaftGroup::REGISTRY {
-        entries.truncate(consecutive);
+        let later = entries.split_off(consecutive).into_iter().filter(changes_access);
+        let indexes = first.saturating_add(consecutive as u64)..=u64::MAX;
+        entries.extend(later.zip(indexes).map(|(it, index)| LogEntry { at: LogPosition { index, ..it.at }, ..it }));
     }
     Some(MergedLog { replica, kept, entries, has_gap })
+}
+
+/// Whether a registry entry changes credentials or permissions. Only these are applied after a gap, so that revocations hold. Other
+/// commands assign IDs in turn, and would give a topic another's events.
+fn changes_access(entry: &LogEntry) -> bool {
+    let Ok(LoggedEntry::Command(command)) = offline::decode(entry) else { return false };
+    matches!(
+        RegistryEntry::decode(command).ok().and_then(|entry| entry.command?.command),
+        Some(
+            Command::PutToken(_)
+                | Command::RevokeToken(_)
+                | Command::RestoreTokens(_)
+                | Command::AlterUser(_)
+                | Command::DeleteUser(_)
+                | Command::RestoreUsers(_)
+                | Command::SetRole(_)
+                | Command::DeleteRole(_)
+                | Command::GrantRole(_)
+        )
+    )
 }
 
 /// A replica, and the position up to which it keeps its data.

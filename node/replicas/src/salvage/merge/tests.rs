@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use weft_proto::internal::v1::EntryPayload;
+use weft_proto::internal::v1::{CreateTopic, EntryPayload, RevokeToken};
 
 use super::super::surveyed_log::term_ends;
 use super::*;
@@ -91,6 +91,21 @@ fn holes_are_filled_only_with_entries_of_the_newest_log() {
 #[test]
 fn the_registry_ends_at_the_first_entry_that_all_have_lost() {
     assert_eq!(merged(RaftGroup::REGISTRY, &["1|_11_1!", "1|1_1_1!"]), (2, 0, "111".to_owned()));
+}
+
+#[test]
+fn the_registry_keeps_revocations_that_follow_a_lost_entry() {
+    let at = |index| LogPosition { term: 1, index };
+    let logged = |index, command: &Command| {
+        let command = Some(weft_cluster_registry::registry::command(command.clone()));
+        offline::command_entry(at(index), &RegistryEntry { log_time_ms: 1, command }.encode_to_vec().into())
+    };
+    let create = Command::CreateTopic(CreateTopic::default());
+    let revoke = Command::RevokeToken(RevokeToken { id: "leaked".into(), last: false });
+    let entries = vec![logged(1, &create), logged(3, &create), logged(4, &revoke)];
+
+    let merged = merge(&[&surveyed(RaftGroup::REGISTRY, 1, at(0), entries, true)]).expect("a replica continues");
+    assert_eq!((merged.entries, merged.has_gap), (vec![logged(1, &create), logged(2, &revoke)], true));
 }
 
 #[test]
