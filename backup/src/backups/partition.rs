@@ -144,11 +144,10 @@ impl PartitionBackup {
                     else {
                         return Err(error.into());
                     };
-                    if let Some(last) = last {
-                        self.existing.retain(|object| *object != last);
-                        return Ok(None);
-                    }
-                    if lost.start < self.end {
+                    // The reused objects may have the only copy of these events, so they stay without that check.
+                    last = None;
+                    let lost = OffsetGap { start: lost.start.max(at), end: lost.end.max(at) };
+                    if lost.start < lost.end.min(self.end) {
                         self.lost.insert(lost.start, lost.end.min(self.end));
                     }
                     if at == reused_end && self.learn_gap(OffsetGap { start: at, end: lost.end }) {

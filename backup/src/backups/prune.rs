@@ -114,14 +114,16 @@ async fn plan(location: &BackupLocation, options: &PruneOptions) -> Result<(Prun
     let mut unused: BTreeMap<Path, u64> =
         location.all_objects().await?.into_iter().map(|(path, bytes)| (path.into(), bytes)).collect();
     let mut report = PruneReport::default();
-    let mut newer = BTreeMap::<(String, Option<BTreeSet<String>>), usize>::new();
+    let mut newer = BTreeMap::<(String, Option<BTreeSet<String>>), (usize, bool)>::new();
     for head in list_backups(location).await?.into_iter().rev() {
         let (_, manifest) = location.manifest(&head.id).await?;
         let selection = manifest.cluster.is_none().then(|| manifest.topics.iter().map(Topic::full_name).collect());
-        let rank = newer.entry((head.cluster.clone(), selection)).or_default();
+        let (rank, has_complete) = newer.entry((head.cluster.clone(), selection)).or_default();
         *rank += 1;
+        // The newest backup without losses may have the only copy of the events that later ones lack.
+        let is_newest_complete = !head.has_losses && !std::mem::replace(has_complete, true);
         let age = (SystemTime::UNIX_EPOCH + Duration::from_millis(head.created_ms)).elapsed().unwrap_or_default();
-        if *rank > options.keep_last.get() && age >= options.keep_within {
+        if *rank > options.keep_last.get() && age >= options.keep_within && !is_newest_complete {
             report.deleted.push(head.id);
             continue;
         }

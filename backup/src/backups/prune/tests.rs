@@ -61,6 +61,21 @@ async fn keeps_the_newest_backup_of_each_cluster_and_selection_whole() {
 }
 
 #[tokio::test]
+async fn keeps_the_newest_backup_without_losses() {
+    let (_directory, location) = two_backups().await;
+    for day in [3, 4] {
+        let partitions = vec![Partition { lost: BTreeMap::from([(0, 1)]), ..Partition::default() }];
+        let topics = vec![Topic { id: 7, partitions, ..Topic::default() }];
+        let manifest = Manifest { topics, cluster: Some(Cluster::default()) };
+        location.finish(&id(day), manifest.write(&id(day), day, day, "c0ffee").1).await.expect("written");
+    }
+    assert_eq!(prune(&location, &KEEP_ONE).await.expect("pruned").deleted, [id(3), id(1)]);
+
+    back_up(&location, "c0ffee", 5, true).await;
+    assert_eq!(prune(&location, &KEEP_ONE).await.expect("pruned").deleted, [id(4), id(2)]);
+}
+
+#[tokio::test]
 async fn deletes_nothing_if_a_manifest_is_unreadable() {
     let (_directory, location) = two_backups().await;
     for text in ["", r#"{"format":99}"#] {

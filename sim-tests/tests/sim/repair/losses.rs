@@ -57,6 +57,27 @@ fn a_backup_has_the_events_before_an_accepted_loss_at_the_end() {
 }
 
 #[test]
+fn a_backup_keeps_the_lost_events_that_an_earlier_one_has() {
+    run(scrubbed(7415), |bench| async move {
+        let location = BackupLocation::in_memory();
+        back_up(&bench.client, &location).await?;
+        bench.publish(EVENTS..EVENTS + 3).await;
+        sleep(ms(7_000)).await;
+        (EVENTS - 2..=EVENTS).for_each(|offset| bench.lose(offset));
+        bench.kill(&[0, 1, 2]).await;
+        bench.expect_problem("have no intact copy").await;
+
+        let report = back_up(&bench.client, &location).await?;
+        let range = format!("offsets {EVENTS} to {EVENTS} ");
+        assert!(matches!(&report.warnings[..], [warning] if warning.contains(&range)), "{:?}", report.warnings);
+        let copy = restore(&bench.client, &location, &report.head.id, 0).await;
+        let offsets = weft_sim::workload::queries::read_all(&copy, TOPIC).await.into_iter().map(|it| it.1);
+        assert_eq!(Vec::from_iter(offsets), Vec::from_iter((0..EVENTS + 3).filter(|offset| *offset != EVENTS)));
+        Ok(())
+    });
+}
+
+#[test]
 fn a_group_gets_an_error_at_lost_last_events_and_passes_them_once_they_are_accepted() {
     run(scrubbed(7371), |bench| async move {
         // All of the last segment, and the end of the one before.
