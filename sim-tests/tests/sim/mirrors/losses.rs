@@ -34,10 +34,13 @@ async fn offsets(client: &Client) -> Vec<u64> {
     read_all(client, TOPIC).await.into_iter().map(|(_, offset, _)| offset).collect()
 }
 
-async fn kafka_error(site: &Site, fetch_offset: u64) -> turmoil::Result<weft_kafka_wire::ErrorCode> {
-    let partitions =
-        vec![FetchPartition { fetch_offset: fetch_offset as i64, partition_max_bytes: 1 << 16, ..Default::default() }];
-    let topics = vec![FetchTopic { topic: TOPIC.into(), partitions, ..Default::default() }];
+/// Fetches from an offset of each topic, and returns the first one's error code.
+async fn kafka_error(site: &Site, offsets: &[(&str, i64)]) -> turmoil::Result<weft_kafka_wire::ErrorCode> {
+    let request = |&(topic, fetch_offset): &(&str, i64)| {
+        let partitions = vec![FetchPartition { fetch_offset, partition_max_bytes: 1 << 16, ..Default::default() }];
+        FetchTopic { topic: topic.into(), partitions, ..Default::default() }
+    };
+    let topics = offsets.iter().map(request).collect();
     let mut connection = Connection::open(site.kafka.addresses[0].clone()).await?;
     let response = connection.call(FetchRequest { topics, ..Default::default() }).await?;
     Ok(response.responses[0].partitions[0].error_code)
@@ -57,7 +60,12 @@ async fn assert_reported(sites: &Sites) -> turmoil::Result {
         let fetched = Broker::new(&source.kafka).fetch((TOPIC, 0), from, false).await;
         assert_eq!(fetched.records.iter().map(|(offset, _)| *offset).collect::<Vec<_>>(), expected);
     }
-    assert_eq!(kafka_error(source, 4).await?, weft_kafka_wire::ErrorCode::KAFKA_STORAGE_ERROR);
+    source.client.topics().create("other", 1).await?;
+    source.send("other", weft_sdk::event("", "intact")).await?;
+    assert_eq!(kafka_error(source, &[(TOPIC, 4), ("other", 0)]).await?, weft_kafka_wire::ErrorCode::NONE);
+    let error = kafka_error(source, &[(TOPIC, 4), ("other", 1)]).await?;
+    assert_eq!(error, weft_kafka_wire::ErrorCode::KAFKA_STORAGE_ERROR);
+    source.client.topics().delete("other").await?;
 
     // The second backup reuses the objects of the first.
     let location = BackupLocation::in_memory();

@@ -106,6 +106,12 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> (F
             }
         }
     }
+    // The offset can be from the cluster that has taken over, and the client would reset it.
+    if context.view().registry.redirect().is_some() {
+        let partitions = fetch.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+        let out_of_range = PartitionStatus::Failed(ErrorCode::OFFSET_OUT_OF_RANGE);
+        partitions.filter(|it| it.status == out_of_range).for_each(|it| it.fail(UNAVAILABLE));
+    }
     allocator::retain_buffers_for(fetch.space.bytes());
     fetch.into_response()
 }
@@ -187,7 +193,7 @@ impl PendingFetch<'_> {
             // Sending the records releases their memory.
             PartitionStatus::OutOfMemory => self.space.bytes() > 0,
             // A client would repeat the request at once, for example while it is over its connection quota.
-            PartitionStatus::Failed(code) => code != UNAVAILABLE,
+            PartitionStatus::Failed(code) => code != UNAVAILABLE && code != ErrorCode::KAFKA_STORAGE_ERROR,
         };
         self.space.bytes() >= min_bytes || self.partitions().next().is_none() || self.partitions().any(ends_wait)
     }
@@ -216,10 +222,11 @@ impl PendingFetch<'_> {
     }
 
     fn into_response(self) -> (FetchResponse, MemoryGrant) {
+        let has_records = self.space.bytes() > 0;
         let respond = |topic: TopicFetch| FetchableTopicResponse {
             topic: topic.name,
             topic_id: topic.id,
-            partitions: topic.partitions.into_iter().map(PartitionFetch::into_response).collect(),
+            partitions: topic.partitions.into_iter().map(|it| it.into_response(has_records)).collect(),
         };
         let responses = self.topics.into_iter().map(respond).collect();
         (FetchResponse { responses, ..FetchResponse::default() }, self.space.into_grant())

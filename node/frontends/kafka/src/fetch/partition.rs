@@ -230,17 +230,19 @@ impl PartitionFetch {
         PartitionStatus::Failed(ErrorCode::KAFKA_STORAGE_ERROR)
     }
 
-    pub(super) fn into_response(self) -> PartitionData {
+    /// `has_records` is whether any partition of the response has records.
+    pub(super) fn into_response(self, has_records: bool) -> PartitionData {
+        // kafkajs discards a whole response that has an error, so a lasting one would stop the other partitions.
+        let defers_error = has_records && self.status == PartitionStatus::Failed(ErrorCode::KAFKA_STORAGE_ERROR);
         let error_code = match self.status {
             // The client meets the error with its next request, if it persists.
-            _ if !self.records.is_empty() => ErrorCode::NONE,
+            _ if !self.records.is_empty() || defers_error => ErrorCode::NONE,
             PartitionStatus::AtEnd | PartitionStatus::Limited | PartitionStatus::Redirected(_) => ErrorCode::NONE,
             PartitionStatus::Unavailable | PartitionStatus::OutOfMemory => UNAVAILABLE,
             PartitionStatus::Failed(code) => code,
         };
-        let offset = |offset: u64| {
-            if error_code == ErrorCode::NONE { self.numbering.to_kafka(offset).cast_signed() } else { -1 }
-        };
+        let has_offsets = error_code == ErrorCode::NONE && (!defers_error || !self.records.is_empty());
+        let offset = |offset: u64| if has_offsets { self.numbering.to_kafka(offset).cast_signed() } else { -1 };
         PartitionData {
             partition_index: self.index,
             error_code,

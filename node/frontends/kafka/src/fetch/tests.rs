@@ -217,7 +217,7 @@ async fn an_empty_batch_spans_a_gap_at_the_end() {
         .collect(&context, PartitionRead { end_offset: 9, next_offset: 9, ..PartitionRead::default() }, 0, &mut space)
         .await;
 
-    let records = partition.into_response().records.unwrap();
+    let records = partition.into_response(false).records.unwrap();
     let batch = RecordBatch::read(&mut &records[..]).unwrap();
     assert_eq!((batch.base_offset, batch.last_offset_delta, batch.count), (4, 4, 0));
 }
