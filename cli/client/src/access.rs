@@ -16,11 +16,22 @@ use weft_host::production::Production;
 use weft_sdk::Role;
 use weft_sdk::traffic::SuggestRolesRequest;
 
+/// Connects, and warns if another cluster has taken over. A revocation here would not apply there.
+pub(crate) async fn connect(target: &Target) -> Result<weft_sdk::Client, Failure> {
+    let client = target.connect().await?;
+    if client.cluster().status().await.is_ok_and(|status| status.redirect.is_some()) {
+        eprintln!(
+            "weft: warning: another cluster has taken over from this one, and has its own tokens, users and roles"
+        );
+    }
+    Ok(client)
+}
+
 pub async fn token(command: TokenCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
     if let TokenCommand::Generate = command {
         return output.line(new_token(&Production::new(Arc::new(OsDisk))));
     }
-    let access = target.connect().await?.access();
+    let access = connect(target).await?.access();
     match command {
         TokenCommand::Create { name, groups, roles, expires } => {
             let created = create_with_roles(&access, &name, groups, roles, expires).await?;
@@ -103,7 +114,7 @@ async fn create_with_roles(
 }
 
 pub async fn role(command: RoleCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    let client = target.connect().await?;
+    let client = connect(target).await?;
     let access = client.access();
     match command {
         RoleCommand::Set { name, allow, mut namespaces, topics, services, methods } => {
@@ -142,7 +153,7 @@ pub async fn role(command: RoleCommand, target: &Target, output: &mut Output) ->
 }
 
 pub async fn grant(command: GrantCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    let access = target.connect().await?.access();
+    let access = connect(target).await?.access();
     match command {
         GrantCommand::Add { role, to } => {
             access.grant(&role, &to).await?;

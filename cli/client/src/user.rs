@@ -20,7 +20,7 @@ pub async fn run(command: UserCommand, target: &Target, output: &mut Output) -> 
 }
 
 async fn execute(command: UserCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    let access = target.connect().await?.access();
+    let access = crate::access::connect(target).await?.access();
     match command {
         UserCommand::Set { name, roles, kafka_namespace, keep_password } => {
             let known = access.roles().await?;
