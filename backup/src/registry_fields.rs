@@ -75,7 +75,7 @@ const EXCLUDED: &[(&str, &str, &str)] = &[
     ("RegistryState", "observers", "named observers are listed again when they connect"),
     ("RegistryState", "bootstrap_level mirrors write_mode write_mode_owner redirect", OF_THE_CLUSTER),
     ("RegistryState", "last_backup_ms", OF_THE_CLUSTER),
-    ("TopicRecord", "mirror first_epoch", "a restored topic is writable, and begins a new history"),
+    ("TopicRecord", "mirror first_epoch origin", "a restored topic is writable, and begins a new history"),
     ("SavedUsers", "replaces", "only a request sets it"),
     ("TokenRecord", "created_ms", CREATION_TIME),
     ("TopicRecord", "pool", "there is only the default pool"),

@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 use weft_proto::v1::{KafkaTransaction, KafkaTransactionState, SwitchId, WriteMode};
 use weft_sdk::Client;
 
+use super::kafka_members;
 use super::running_calls::RunningCalls;
 use crate::api;
 use crate::callbacks::WaitNotice;
@@ -15,8 +16,11 @@ use crate::error::Error;
 use crate::source::reader::describe_fully;
 
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(200);
+/// The wait for Kafka's commits, relative to the drain. No client can publish meanwhile, so by default it only just exceeds the 5 s
+/// between automatic commits.
+const COMMIT_WAIT_PERCENT: u32 = 55;
 
-/// Waits up to `drain` for durable calls, open transactions and the acks of consumer groups, and as long for the commits of Kafka's
+/// Waits up to `drain` for durable calls, open transactions and the acks of consumer groups, and then for the commits of Kafka's
 /// consumers. Without a `switch`, the cluster is below feature level 6, and cannot hold back new transactions.
 ///
 /// # Errors
@@ -43,13 +47,16 @@ pub(super) async fn stop_writes(
             on_notice(&format!("some deliveries were not acked within {drain:?}; the standby will repeat them"));
         }
         api::set_write_mode(client, WriteMode::ReadOnly, switch).await?;
-        if !wait_until(drain, async || has_kafka_committed(client).await).await {
+        let limit = drain / 100 * COMMIT_WAIT_PERCENT;
+        if !wait_until(limit, async || has_kafka_committed(client).await).await {
             on_notice(&format!(
-                "some Kafka clients were not done within {drain:?}; they will continue from their last commits"
+                "some Kafka clients were not done within {limit:.1?}; they will continue from their last commits"
             ));
         }
     }
     api::set_write_mode(client, WriteMode::Sealed, switch).await?;
+    // A cut fails until all shards have adopted the mode.
+    sleep(POLL_PAUSE).await;
 
     if switch.is_some() {
         return check_all_decided(client, drain).await;
@@ -104,14 +111,6 @@ async fn are_deliveries_acked(client: &Client) -> Result<bool, Error> {
 }
 
 async fn has_kafka_committed(client: &Client) -> Result<bool, Error> {
-    let all = client.in_namespace("*");
-    // A group that commits in transactions cannot advance any more, and repeats nothing.
-    let groups = all.kafka_groups().list().await?;
-    for group in groups.iter().filter(|group| group.members > 0 && !group.commits_in_transactions) {
-        let offsets = client.in_namespace(&group.namespace).kafka_groups().describe(&group.name).await?.offsets;
-        if offsets.is_empty() || offsets.iter().any(|offset| offset.lag != Some(0)) {
-            return Ok(false);
-        }
-    }
-    Ok(all.kafka_transactions().list_open().await?.is_empty())
+    Ok(kafka_members::have_committed(client).await?
+        && client.in_namespace("*").kafka_transactions().list_open().await?.is_empty())
 }

@@ -15,6 +15,7 @@ mod described_cut;
 mod drain;
 mod fence;
 mod group_ids;
+mod kafka_members;
 mod partition_copy;
 mod pending_cut;
 mod process;

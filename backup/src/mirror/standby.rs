@@ -33,6 +33,8 @@ pub struct SourceTopic {
     pub histories: Vec<v1::OffsetHistory>,
     /// The first offset of a partition that has never had an event.
     pub offset_floor: u64,
+    /// The topic whose Kafka topic ID it has.
+    pub origin: Option<v1::TopicOrigin>,
 }
 
 /// A read-only topic in the standby.
@@ -231,8 +233,8 @@ impl Standby {
     }
 
     async fn put_topic(&self, source: &SourceTopic) -> Result<u32, Error> {
-        let SourceTopic { settings, identity, former_ids, histories, offset_floor } = source.clone();
-        let topic = MirroredTopic { settings: Some(settings), identity, former_ids, histories, offset_floor };
+        let SourceTopic { settings, identity, former_ids, histories, offset_floor, origin } = source.clone();
+        let topic = MirroredTopic { settings: Some(settings), identity, former_ids, histories, offset_floor, origin };
         match self.mirror.change(Change::PutTopic(topic)).await {
             Err(error) if error.code() == Some(ErrorCode::Overloaded) => Err(Error::Stopped(error.to_string())),
             response => Ok(response?.topic),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
 use weft_common::Feature;
-use weft_proto::v1::{MirrorPhase, SwitchId, WriteMode};
+use weft_proto::v1::{MirrorPhase, SwitchId, TopicOrigin, WriteMode};
 use weft_sdk::{Client, ErrorCode};
 
 use super::described_cut::{Definitions, DescribedCut, copy_delayed};
@@ -13,7 +13,9 @@ use super::running_calls::RunningCalls;
 use super::standby::RetentionNeed;
 use super::switch_checks::{is_read_only, topic_names};
 use super::topic_copies::copy_all;
-use super::{CopiedCut, MirrorSource, SourceState, SourceTopic, Standby, StandbyTopic, drain, producers};
+use super::{
+    CopiedCut, MirrorSource, SourceState, SourceTopic, Standby, StandbyTopic, drain, kafka_members, producers,
+};
 use crate::api;
 use crate::callbacks::WaitNotice;
 use crate::error::Error;
@@ -181,12 +183,16 @@ impl WeftSource {
             return Err(Error::Refused(STILL_WRITABLE.into()));
         }
         // The standby is changed only once the definitions match the cut, because stale ones would set current copies aside.
-        let DescribedCut { cut, definitions, topics } = DescribedCut::new(&self.client, cut, known).await?;
+        let DescribedCut { cut, definitions, mut topics } = DescribedCut::new(&self.client, cut, known).await?;
         if definitions.is_reversed {
             return Err(Error::Refused(
                 "the source has become a standby after a switch, so it has no groups; mirror the cluster that has taken over"
                     .into(),
             ));
+        }
+
+        if self.is_stopped {
+            kafka_members::add_missing_offsets(&self.client, &mut topics, &self.on_notice).await?;
         }
 
         let mut copied = CopiedCut::default();
@@ -236,6 +242,7 @@ impl WeftSource {
             former_ids: topic.former_ids.clone(),
             histories: topic.histories.iter().map(message).collect::<Result<_, _>>()?,
             offset_floor: snapshot.offset_floor,
+            origin: snapshot.origin.or(Some(TopicOrigin { cluster_id: self.cluster_id, topic: topic.id })),
         };
         match standby.topic(&source).await {
             Err(error)

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 use weft_common::call_topics::CHECKPOINTS_PREFIX;
 use weft_proto::v1::{
     ConfigureServiceRequest, Handler, PartitionDescription, PartitionExport, Retention, Schedule, Schema, Topic,
+    TopicOrigin,
 };
 use weft_sdk::{Client, ErrorCode};
 
@@ -34,6 +35,8 @@ pub(crate) struct TopicSnapshot {
     pub(crate) retention: Retention,
     /// See `PartitionExport.offset_floor`.
     pub(crate) offset_floor: u64,
+    /// See `PartitionExport.origin`.
+    pub(crate) origin: Option<TopicOrigin>,
     /// One for each partition, or none if the backup has no cut.
     pub(crate) cuts: Vec<PartitionCut>,
 }
@@ -209,6 +212,7 @@ async fn describe(
         retention: topic.retention.unwrap_or_default(),
         cuts: Vec::new(),
         offset_floor: export.offset_floor,
+        origin: export.origin,
         topic: manifest::Topic {
             id: topic.id,
             former_ids: export.former_topic_ids,

@@ -127,8 +127,10 @@ type PartitionExport struct {
 	// With `since_cut`, whether an event that was delayed at the cut has been replaced by one that is still waiting. If its
 	// replacement has been delivered, it is in `delivered_tickets`.
 	HasReplacements bool `protobuf:"varint,12,opt,name=has_replacements,json=hasReplacements,proto3" json:"has_replacements,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Set if the topic is a copy. See `MirroredTopic.origin`.
+	Origin        *TopicOrigin `protobuf:"bytes,13,opt,name=origin,proto3" json:"origin,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PartitionExport) Reset() {
@@ -243,6 +245,13 @@ func (x *PartitionExport) GetHasReplacements() bool {
 		return x.HasReplacements
 	}
 	return false
+}
+
+func (x *PartitionExport) GetOrigin() *TopicOrigin {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
 }
 
 type PendingRedeliveries struct {
@@ -2836,9 +2845,11 @@ type MirroredTopic struct {
 	// Distinguishes the source's topics of this name.
 	Identity uint64 `protobuf:"fixed64,2,opt,name=identity,proto3" json:"identity,omitempty"`
 	// See `PartitionExport`.
-	FormerIds     []uint32         `protobuf:"varint,3,rep,packed,name=former_ids,json=formerIds,proto3" json:"former_ids,omitempty"`
-	Histories     []*OffsetHistory `protobuf:"bytes,4,rep,name=histories,proto3" json:"histories,omitempty"`
-	OffsetFloor   uint64           `protobuf:"varint,5,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
+	FormerIds   []uint32         `protobuf:"varint,3,rep,packed,name=former_ids,json=formerIds,proto3" json:"former_ids,omitempty"`
+	Histories   []*OffsetHistory `protobuf:"bytes,4,rep,name=histories,proto3" json:"histories,omitempty"`
+	OffsetFloor uint64           `protobuf:"varint,5,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
+	// The topic that was copied first. A new copy takes its Kafka topic ID, from feature level 6.
+	Origin        *TopicOrigin `protobuf:"bytes,6,opt,name=origin,proto3" json:"origin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2908,6 +2919,66 @@ func (x *MirroredTopic) GetOffsetFloor() uint64 {
 	return 0
 }
 
+func (x *MirroredTopic) GetOrigin() *TopicOrigin {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
+// A topic in another cluster.
+type TopicOrigin struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId     uint64                 `protobuf:"fixed64,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Topic         uint32                 `protobuf:"varint,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicOrigin) Reset() {
+	*x = TopicOrigin{}
+	mi := &file_weft_v1_backups_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicOrigin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicOrigin) ProtoMessage() {}
+
+func (x *TopicOrigin) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicOrigin.ProtoReflect.Descriptor instead.
+func (*TopicOrigin) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *TopicOrigin) GetClusterId() uint64 {
+	if x != nil {
+		return x.ClusterId
+	}
+	return 0
+}
+
+func (x *TopicOrigin) GetTopic() uint32 {
+	if x != nil {
+		return x.Topic
+	}
+	return 0
+}
+
 type MirroredHistory struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Topic uint32                 `protobuf:"varint,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -2921,7 +2992,7 @@ type MirroredHistory struct {
 
 func (x *MirroredHistory) Reset() {
 	*x = MirroredHistory{}
-	mi := &file_weft_v1_backups_proto_msgTypes[39]
+	mi := &file_weft_v1_backups_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2933,7 +3004,7 @@ func (x *MirroredHistory) String() string {
 func (*MirroredHistory) ProtoMessage() {}
 
 func (x *MirroredHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[39]
+	mi := &file_weft_v1_backups_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2946,7 +3017,7 @@ func (x *MirroredHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredHistory.ProtoReflect.Descriptor instead.
 func (*MirroredHistory) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{39}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MirroredHistory) GetTopic() uint32 {
@@ -2982,7 +3053,7 @@ type MirroredSchedule struct {
 
 func (x *MirroredSchedule) Reset() {
 	*x = MirroredSchedule{}
-	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	mi := &file_weft_v1_backups_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2994,7 +3065,7 @@ func (x *MirroredSchedule) String() string {
 func (*MirroredSchedule) ProtoMessage() {}
 
 func (x *MirroredSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	mi := &file_weft_v1_backups_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3007,7 +3078,7 @@ func (x *MirroredSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredSchedule.ProtoReflect.Descriptor instead.
 func (*MirroredSchedule) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{40}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MirroredSchedule) GetTopic() uint32 {
@@ -3046,7 +3117,7 @@ type MirrorPartitionRequest struct {
 
 func (x *MirrorPartitionRequest) Reset() {
 	*x = MirrorPartitionRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[41]
+	mi := &file_weft_v1_backups_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3058,7 +3129,7 @@ func (x *MirrorPartitionRequest) String() string {
 func (*MirrorPartitionRequest) ProtoMessage() {}
 
 func (x *MirrorPartitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[41]
+	mi := &file_weft_v1_backups_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3071,7 +3142,7 @@ func (x *MirrorPartitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorPartitionRequest.ProtoReflect.Descriptor instead.
 func (*MirrorPartitionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{41}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *MirrorPartitionRequest) GetTopic() uint32 {
@@ -3130,7 +3201,7 @@ type MirrorStep struct {
 
 func (x *MirrorStep) Reset() {
 	*x = MirrorStep{}
-	mi := &file_weft_v1_backups_proto_msgTypes[42]
+	mi := &file_weft_v1_backups_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3142,7 +3213,7 @@ func (x *MirrorStep) String() string {
 func (*MirrorStep) ProtoMessage() {}
 
 func (x *MirrorStep) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[42]
+	mi := &file_weft_v1_backups_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3155,7 +3226,7 @@ func (x *MirrorStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStep.ProtoReflect.Descriptor instead.
 func (*MirrorStep) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{42}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MirrorStep) GetEpoch() uint64 {
@@ -3222,7 +3293,7 @@ type MirrorBounds struct {
 
 func (x *MirrorBounds) Reset() {
 	*x = MirrorBounds{}
-	mi := &file_weft_v1_backups_proto_msgTypes[43]
+	mi := &file_weft_v1_backups_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3234,7 +3305,7 @@ func (x *MirrorBounds) String() string {
 func (*MirrorBounds) ProtoMessage() {}
 
 func (x *MirrorBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[43]
+	mi := &file_weft_v1_backups_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3247,7 +3318,7 @@ func (x *MirrorBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorBounds.ProtoReflect.Descriptor instead.
 func (*MirrorBounds) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{43}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *MirrorBounds) GetStartOffset() uint64 {
@@ -3294,7 +3365,7 @@ type MirroredPartition struct {
 
 func (x *MirroredPartition) Reset() {
 	*x = MirroredPartition{}
-	mi := &file_weft_v1_backups_proto_msgTypes[44]
+	mi := &file_weft_v1_backups_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3306,7 +3377,7 @@ func (x *MirroredPartition) String() string {
 func (*MirroredPartition) ProtoMessage() {}
 
 func (x *MirroredPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[44]
+	mi := &file_weft_v1_backups_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3319,7 +3390,7 @@ func (x *MirroredPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredPartition.ProtoReflect.Descriptor instead.
 func (*MirroredPartition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{44}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MirroredPartition) GetEpoch() uint64 {
@@ -3369,7 +3440,7 @@ type MirroredEvent struct {
 
 func (x *MirroredEvent) Reset() {
 	*x = MirroredEvent{}
-	mi := &file_weft_v1_backups_proto_msgTypes[45]
+	mi := &file_weft_v1_backups_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3381,7 +3452,7 @@ func (x *MirroredEvent) String() string {
 func (*MirroredEvent) ProtoMessage() {}
 
 func (x *MirroredEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[45]
+	mi := &file_weft_v1_backups_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3394,7 +3465,7 @@ func (x *MirroredEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredEvent.ProtoReflect.Descriptor instead.
 func (*MirroredEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{45}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MirroredEvent) GetOffset() uint64 {
@@ -3433,7 +3504,7 @@ type SetWriteModeRequest struct {
 
 func (x *SetWriteModeRequest) Reset() {
 	*x = SetWriteModeRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[46]
+	mi := &file_weft_v1_backups_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3445,7 +3516,7 @@ func (x *SetWriteModeRequest) String() string {
 func (*SetWriteModeRequest) ProtoMessage() {}
 
 func (x *SetWriteModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[46]
+	mi := &file_weft_v1_backups_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3458,7 +3529,7 @@ func (x *SetWriteModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWriteModeRequest.ProtoReflect.Descriptor instead.
 func (*SetWriteModeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{46}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *SetWriteModeRequest) GetMode() WriteMode {
@@ -3495,7 +3566,7 @@ type SwitchId struct {
 
 func (x *SwitchId) Reset() {
 	*x = SwitchId{}
-	mi := &file_weft_v1_backups_proto_msgTypes[47]
+	mi := &file_weft_v1_backups_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3507,7 +3578,7 @@ func (x *SwitchId) String() string {
 func (*SwitchId) ProtoMessage() {}
 
 func (x *SwitchId) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[47]
+	mi := &file_weft_v1_backups_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3520,7 +3591,7 @@ func (x *SwitchId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchId.ProtoReflect.Descriptor instead.
 func (*SwitchId) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{47}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SwitchId) GetStandbyClusterId() uint64 {
@@ -3552,7 +3623,7 @@ type SetWriteModeResponse struct {
 
 func (x *SetWriteModeResponse) Reset() {
 	*x = SetWriteModeResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[48]
+	mi := &file_weft_v1_backups_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3564,7 +3635,7 @@ func (x *SetWriteModeResponse) String() string {
 func (*SetWriteModeResponse) ProtoMessage() {}
 
 func (x *SetWriteModeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[48]
+	mi := &file_weft_v1_backups_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3577,7 +3648,7 @@ func (x *SetWriteModeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWriteModeResponse.ProtoReflect.Descriptor instead.
 func (*SetWriteModeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{48}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{49}
 }
 
 type ExportProducersRequest struct {
@@ -3590,7 +3661,7 @@ type ExportProducersRequest struct {
 
 func (x *ExportProducersRequest) Reset() {
 	*x = ExportProducersRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[49]
+	mi := &file_weft_v1_backups_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3602,7 +3673,7 @@ func (x *ExportProducersRequest) String() string {
 func (*ExportProducersRequest) ProtoMessage() {}
 
 func (x *ExportProducersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[49]
+	mi := &file_weft_v1_backups_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3615,7 +3686,7 @@ func (x *ExportProducersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportProducersRequest.ProtoReflect.Descriptor instead.
 func (*ExportProducersRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{49}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExportProducersRequest) GetAfterName() string {
@@ -3635,7 +3706,7 @@ type NamedProducers struct {
 
 func (x *NamedProducers) Reset() {
 	*x = NamedProducers{}
-	mi := &file_weft_v1_backups_proto_msgTypes[50]
+	mi := &file_weft_v1_backups_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3647,7 +3718,7 @@ func (x *NamedProducers) String() string {
 func (*NamedProducers) ProtoMessage() {}
 
 func (x *NamedProducers) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[50]
+	mi := &file_weft_v1_backups_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3660,7 +3731,7 @@ func (x *NamedProducers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedProducers.ProtoReflect.Descriptor instead.
 func (*NamedProducers) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{50}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *NamedProducers) GetProducers() []*NamedProducer {
@@ -3681,7 +3752,7 @@ type NamedProducer struct {
 
 func (x *NamedProducer) Reset() {
 	*x = NamedProducer{}
-	mi := &file_weft_v1_backups_proto_msgTypes[51]
+	mi := &file_weft_v1_backups_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3693,7 +3764,7 @@ func (x *NamedProducer) String() string {
 func (*NamedProducer) ProtoMessage() {}
 
 func (x *NamedProducer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[51]
+	mi := &file_weft_v1_backups_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3706,7 +3777,7 @@ func (x *NamedProducer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedProducer.ProtoReflect.Descriptor instead.
 func (*NamedProducer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{51}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *NamedProducer) GetName() string {
@@ -3742,7 +3813,7 @@ type RestoreTransactionalIdsRequest struct {
 
 func (x *RestoreTransactionalIdsRequest) Reset() {
 	*x = RestoreTransactionalIdsRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[52]
+	mi := &file_weft_v1_backups_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3754,7 +3825,7 @@ func (x *RestoreTransactionalIdsRequest) String() string {
 func (*RestoreTransactionalIdsRequest) ProtoMessage() {}
 
 func (x *RestoreTransactionalIdsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[52]
+	mi := &file_weft_v1_backups_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3767,7 +3838,7 @@ func (x *RestoreTransactionalIdsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTransactionalIdsRequest.ProtoReflect.Descriptor instead.
 func (*RestoreTransactionalIdsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{52}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RestoreTransactionalIdsRequest) GetMirror() string {
@@ -3792,7 +3863,7 @@ type RestoreTransactionalIdsResponse struct {
 
 func (x *RestoreTransactionalIdsResponse) Reset() {
 	*x = RestoreTransactionalIdsResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[53]
+	mi := &file_weft_v1_backups_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3804,7 +3875,7 @@ func (x *RestoreTransactionalIdsResponse) String() string {
 func (*RestoreTransactionalIdsResponse) ProtoMessage() {}
 
 func (x *RestoreTransactionalIdsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[53]
+	mi := &file_weft_v1_backups_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3817,7 +3888,7 @@ func (x *RestoreTransactionalIdsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTransactionalIdsResponse.ProtoReflect.Descriptor instead.
 func (*RestoreTransactionalIdsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{53}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{54}
 }
 
 var File_weft_v1_backups_proto protoreflect.FileDescriptor
@@ -3831,7 +3902,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\tpartition\x18\x03 \x01(\rR\tpartition\x12\x1f\n" +
 	"\vfrom_ticket\x18\x04 \x01(\x04R\n" +
 	"fromTicket\x120\n" +
-	"\tsince_cut\x18\x05 \x01(\v2\x13.weft.v1.CutTicketsR\bsinceCut\"\xb4\x05\n" +
+	"\tsince_cut\x18\x05 \x01(\v2\x13.weft.v1.CutTicketsR\bsinceCut\"\xe2\x05\n" +
 	"\x0fPartitionExport\x12\x18\n" +
 	"\adelayed\x18\x01 \x03(\fR\adelayed\x12$\n" +
 	"\vnext_ticket\x18\x02 \x01(\x04H\x00R\n" +
@@ -3847,7 +3918,8 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x10tombstones_below\x18\n" +
 	" \x01(\x04R\x0ftombstonesBelow\x12!\n" +
 	"\foffset_floor\x18\v \x01(\x04R\voffsetFloor\x12)\n" +
-	"\x10has_replacements\x18\f \x01(\bR\x0fhasReplacements\x1aC\n" +
+	"\x10has_replacements\x18\f \x01(\bR\x0fhasReplacements\x12,\n" +
+	"\x06origin\x18\r \x01(\v2\x14.weft.v1.TopicOriginR\x06origin\x1aC\n" +
 	"\x15DeliveredTicketsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\x0e\n" +
@@ -4046,14 +4118,19 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x05round\x18\x06 \x01(\v2\x14.weft.v1.MirrorRoundR\x05round\"8\n" +
 	"\fMirroredName\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xcf\x01\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xfd\x01\n" +
 	"\rMirroredTopic\x12*\n" +
 	"\bsettings\x18\x01 \x01(\v2\x0e.weft.v1.TopicR\bsettings\x12\x1a\n" +
 	"\bidentity\x18\x02 \x01(\x06R\bidentity\x12\x1d\n" +
 	"\n" +
 	"former_ids\x18\x03 \x03(\rR\tformerIds\x124\n" +
 	"\thistories\x18\x04 \x03(\v2\x16.weft.v1.OffsetHistoryR\thistories\x12!\n" +
-	"\foffset_floor\x18\x05 \x01(\x04R\voffsetFloor\"T\n" +
+	"\foffset_floor\x18\x05 \x01(\x04R\voffsetFloor\x12,\n" +
+	"\x06origin\x18\x06 \x01(\v2\x14.weft.v1.TopicOriginR\x06origin\"B\n" +
+	"\vTopicOrigin\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x12\x14\n" +
+	"\x05topic\x18\x02 \x01(\rR\x05topic\"T\n" +
 	"\x0fMirroredHistory\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x12\n" +
 	"\x04ends\x18\x02 \x03(\x04R\x04ends\x12\x17\n" +
@@ -4154,7 +4231,7 @@ func file_weft_v1_backups_proto_rawDescGZIP() []byte {
 	return file_weft_v1_backups_proto_rawDescData
 }
 
-var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_weft_v1_backups_proto_goTypes = []any{
 	(*ExportPartitionRequest)(nil),          // 0: weft.v1.ExportPartitionRequest
 	(*PartitionExport)(nil),                 // 1: weft.v1.PartitionExport
@@ -4195,126 +4272,129 @@ var file_weft_v1_backups_proto_goTypes = []any{
 	(*MirrorReport)(nil),                    // 36: weft.v1.MirrorReport
 	(*MirroredName)(nil),                    // 37: weft.v1.MirroredName
 	(*MirroredTopic)(nil),                   // 38: weft.v1.MirroredTopic
-	(*MirroredHistory)(nil),                 // 39: weft.v1.MirroredHistory
-	(*MirroredSchedule)(nil),                // 40: weft.v1.MirroredSchedule
-	(*MirrorPartitionRequest)(nil),          // 41: weft.v1.MirrorPartitionRequest
-	(*MirrorStep)(nil),                      // 42: weft.v1.MirrorStep
-	(*MirrorBounds)(nil),                    // 43: weft.v1.MirrorBounds
-	(*MirroredPartition)(nil),               // 44: weft.v1.MirroredPartition
-	(*MirroredEvent)(nil),                   // 45: weft.v1.MirroredEvent
-	(*SetWriteModeRequest)(nil),             // 46: weft.v1.SetWriteModeRequest
-	(*SwitchId)(nil),                        // 47: weft.v1.SwitchId
-	(*SetWriteModeResponse)(nil),            // 48: weft.v1.SetWriteModeResponse
-	(*ExportProducersRequest)(nil),          // 49: weft.v1.ExportProducersRequest
-	(*NamedProducers)(nil),                  // 50: weft.v1.NamedProducers
-	(*NamedProducer)(nil),                   // 51: weft.v1.NamedProducer
-	(*RestoreTransactionalIdsRequest)(nil),  // 52: weft.v1.RestoreTransactionalIdsRequest
-	(*RestoreTransactionalIdsResponse)(nil), // 53: weft.v1.RestoreTransactionalIdsResponse
-	nil,                                     // 54: weft.v1.PartitionExport.DeliveredTicketsEntry
-	nil,                                     // 55: weft.v1.CutPartition.OpenTransactionsEntry
-	nil,                                     // 56: weft.v1.MirrorBounds.OpenTransactionsEntry
-	(Partitioner)(0),                        // 57: weft.v1.Partitioner
-	(*Retention)(nil),                       // 58: weft.v1.Retention
-	(*GroupCursor)(nil),                     // 59: weft.v1.GroupCursor
-	(MirrorPromotion)(0),                    // 60: weft.v1.MirrorPromotion
-	(*MirrorGap)(nil),                       // 61: weft.v1.MirrorGap
-	(*MirrorStatus)(nil),                    // 62: weft.v1.MirrorStatus
-	(*ClusterRedirect)(nil),                 // 63: weft.v1.ClusterRedirect
-	(*MirrorCheckpoint)(nil),                // 64: weft.v1.MirrorCheckpoint
-	(*MirrorRound)(nil),                     // 65: weft.v1.MirrorRound
-	(*Topic)(nil),                           // 66: weft.v1.Topic
-	(*Schedule)(nil),                        // 67: weft.v1.Schedule
-	(WriteMode)(0),                          // 68: weft.v1.WriteMode
+	(*TopicOrigin)(nil),                     // 39: weft.v1.TopicOrigin
+	(*MirroredHistory)(nil),                 // 40: weft.v1.MirroredHistory
+	(*MirroredSchedule)(nil),                // 41: weft.v1.MirroredSchedule
+	(*MirrorPartitionRequest)(nil),          // 42: weft.v1.MirrorPartitionRequest
+	(*MirrorStep)(nil),                      // 43: weft.v1.MirrorStep
+	(*MirrorBounds)(nil),                    // 44: weft.v1.MirrorBounds
+	(*MirroredPartition)(nil),               // 45: weft.v1.MirroredPartition
+	(*MirroredEvent)(nil),                   // 46: weft.v1.MirroredEvent
+	(*SetWriteModeRequest)(nil),             // 47: weft.v1.SetWriteModeRequest
+	(*SwitchId)(nil),                        // 48: weft.v1.SwitchId
+	(*SetWriteModeResponse)(nil),            // 49: weft.v1.SetWriteModeResponse
+	(*ExportProducersRequest)(nil),          // 50: weft.v1.ExportProducersRequest
+	(*NamedProducers)(nil),                  // 51: weft.v1.NamedProducers
+	(*NamedProducer)(nil),                   // 52: weft.v1.NamedProducer
+	(*RestoreTransactionalIdsRequest)(nil),  // 53: weft.v1.RestoreTransactionalIdsRequest
+	(*RestoreTransactionalIdsResponse)(nil), // 54: weft.v1.RestoreTransactionalIdsResponse
+	nil,                                     // 55: weft.v1.PartitionExport.DeliveredTicketsEntry
+	nil,                                     // 56: weft.v1.CutPartition.OpenTransactionsEntry
+	nil,                                     // 57: weft.v1.MirrorBounds.OpenTransactionsEntry
+	(Partitioner)(0),                        // 58: weft.v1.Partitioner
+	(*Retention)(nil),                       // 59: weft.v1.Retention
+	(*GroupCursor)(nil),                     // 60: weft.v1.GroupCursor
+	(MirrorPromotion)(0),                    // 61: weft.v1.MirrorPromotion
+	(*MirrorGap)(nil),                       // 62: weft.v1.MirrorGap
+	(*MirrorStatus)(nil),                    // 63: weft.v1.MirrorStatus
+	(*ClusterRedirect)(nil),                 // 64: weft.v1.ClusterRedirect
+	(*MirrorCheckpoint)(nil),                // 65: weft.v1.MirrorCheckpoint
+	(*MirrorRound)(nil),                     // 66: weft.v1.MirrorRound
+	(*Topic)(nil),                           // 67: weft.v1.Topic
+	(*Schedule)(nil),                        // 68: weft.v1.Schedule
+	(WriteMode)(0),                          // 69: weft.v1.WriteMode
 }
 var file_weft_v1_backups_proto_depIdxs = []int32{
 	16, // 0: weft.v1.ExportPartitionRequest.since_cut:type_name -> weft.v1.CutTickets
 	2,  // 1: weft.v1.PartitionExport.redeliveries:type_name -> weft.v1.PendingRedeliveries
 	21, // 2: weft.v1.PartitionExport.histories:type_name -> weft.v1.OffsetHistory
 	2,  // 3: weft.v1.PartitionExport.unsent_dead_letters:type_name -> weft.v1.PendingRedeliveries
-	54, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
-	57, // 5: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
-	7,  // 6: weft.v1.RestorePartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
-	6,  // 7: weft.v1.RestorePartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	58, // 8: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
-	44, // 9: weft.v1.RestoreProgress.mirrored:type_name -> weft.v1.MirroredPartition
-	15, // 10: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
-	17, // 11: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
-	18, // 12: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
-	14, // 13: weft.v1.CutPage.schedules:type_name -> weft.v1.CutSchedule
-	13, // 14: weft.v1.CutPage.sessions:type_name -> weft.v1.CutSession
-	6,  // 15: weft.v1.CutSchedule.ticks:type_name -> weft.v1.RestoredTicks
-	55, // 16: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
-	16, // 17: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
-	59, // 18: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
-	21, // 19: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
-	26, // 20: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
-	35, // 21: weft.v1.ChangeMirrorRequest.attach:type_name -> weft.v1.AttachMirror
-	36, // 22: weft.v1.ChangeMirrorRequest.report:type_name -> weft.v1.MirrorReport
-	38, // 23: weft.v1.ChangeMirrorRequest.put_topic:type_name -> weft.v1.MirroredTopic
-	60, // 24: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
-	39, // 25: weft.v1.ChangeMirrorRequest.begin_history:type_name -> weft.v1.MirroredHistory
-	40, // 26: weft.v1.ChangeMirrorRequest.put_schedule:type_name -> weft.v1.MirroredSchedule
-	37, // 27: weft.v1.ChangeMirrorRequest.rename_topic:type_name -> weft.v1.MirroredName
-	61, // 28: weft.v1.ChangeMirrorRequest.record_gap:type_name -> weft.v1.MirrorGap
-	60, // 29: weft.v1.ChangeMirrorRequest.promote_with_fence:type_name -> weft.v1.MirrorPromotion
-	50, // 30: weft.v1.ChangeMirrorRequest.put_producers:type_name -> weft.v1.NamedProducers
-	33, // 31: weft.v1.ChangeMirrorRequest.reverse:type_name -> weft.v1.ReverseMirror
-	34, // 32: weft.v1.ChangeMirrorRequest.put_group_ids:type_name -> weft.v1.OriginalGroupIds
-	32, // 33: weft.v1.ChangeMirrorRequest.avoid_broker_ids:type_name -> weft.v1.BrokerIds
-	62, // 34: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
-	63, // 35: weft.v1.ChangeMirrorResponse.redirect:type_name -> weft.v1.ClusterRedirect
-	32, // 36: weft.v1.ChangeMirrorResponse.broker_ids:type_name -> weft.v1.BrokerIds
-	64, // 37: weft.v1.ReverseMirror.checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	64, // 38: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	65, // 39: weft.v1.MirrorReport.round:type_name -> weft.v1.MirrorRound
-	66, // 40: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
-	21, // 41: weft.v1.MirroredTopic.histories:type_name -> weft.v1.OffsetHistory
-	67, // 42: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
-	7,  // 43: weft.v1.MirrorPartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
-	42, // 44: weft.v1.MirrorPartitionRequest.step:type_name -> weft.v1.MirrorStep
-	6,  // 45: weft.v1.MirrorPartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	43, // 46: weft.v1.MirrorStep.bounds:type_name -> weft.v1.MirrorBounds
-	56, // 47: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
-	45, // 48: weft.v1.MirroredPartition.last_event:type_name -> weft.v1.MirroredEvent
-	68, // 49: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
-	47, // 50: weft.v1.SetWriteModeRequest.switch_id:type_name -> weft.v1.SwitchId
-	63, // 51: weft.v1.SetWriteModeRequest.redirect:type_name -> weft.v1.ClusterRedirect
-	51, // 52: weft.v1.NamedProducers.producers:type_name -> weft.v1.NamedProducer
-	0,  // 53: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
-	3,  // 54: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
-	5,  // 55: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
-	9,  // 56: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
-	11, // 57: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
-	19, // 58: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
-	22, // 59: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
-	24, // 60: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
-	25, // 61: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
-	28, // 62: weft.v1.Backups.RecordBackup:input_type -> weft.v1.RecordBackupRequest
-	30, // 63: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
-	41, // 64: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
-	46, // 65: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
-	49, // 66: weft.v1.Backups.ExportProducers:input_type -> weft.v1.ExportProducersRequest
-	52, // 67: weft.v1.Backups.RestoreTransactionalIds:input_type -> weft.v1.RestoreTransactionalIdsRequest
-	1,  // 68: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
-	4,  // 69: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
-	8,  // 70: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
-	10, // 71: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
-	12, // 72: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
-	20, // 73: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
-	23, // 74: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
-	25, // 75: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
-	27, // 76: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
-	29, // 77: weft.v1.Backups.RecordBackup:output_type -> weft.v1.RecordBackupResponse
-	31, // 78: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
-	8,  // 79: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
-	48, // 80: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
-	50, // 81: weft.v1.Backups.ExportProducers:output_type -> weft.v1.NamedProducers
-	53, // 82: weft.v1.Backups.RestoreTransactionalIds:output_type -> weft.v1.RestoreTransactionalIdsResponse
-	68, // [68:83] is the sub-list for method output_type
-	53, // [53:68] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	55, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
+	39, // 5: weft.v1.PartitionExport.origin:type_name -> weft.v1.TopicOrigin
+	58, // 6: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
+	7,  // 7: weft.v1.RestorePartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
+	6,  // 8: weft.v1.RestorePartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
+	59, // 9: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
+	45, // 10: weft.v1.RestoreProgress.mirrored:type_name -> weft.v1.MirroredPartition
+	15, // 11: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
+	17, // 12: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
+	18, // 13: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
+	14, // 14: weft.v1.CutPage.schedules:type_name -> weft.v1.CutSchedule
+	13, // 15: weft.v1.CutPage.sessions:type_name -> weft.v1.CutSession
+	6,  // 16: weft.v1.CutSchedule.ticks:type_name -> weft.v1.RestoredTicks
+	56, // 17: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
+	16, // 18: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
+	60, // 19: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
+	21, // 20: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
+	26, // 21: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
+	35, // 22: weft.v1.ChangeMirrorRequest.attach:type_name -> weft.v1.AttachMirror
+	36, // 23: weft.v1.ChangeMirrorRequest.report:type_name -> weft.v1.MirrorReport
+	38, // 24: weft.v1.ChangeMirrorRequest.put_topic:type_name -> weft.v1.MirroredTopic
+	61, // 25: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
+	40, // 26: weft.v1.ChangeMirrorRequest.begin_history:type_name -> weft.v1.MirroredHistory
+	41, // 27: weft.v1.ChangeMirrorRequest.put_schedule:type_name -> weft.v1.MirroredSchedule
+	37, // 28: weft.v1.ChangeMirrorRequest.rename_topic:type_name -> weft.v1.MirroredName
+	62, // 29: weft.v1.ChangeMirrorRequest.record_gap:type_name -> weft.v1.MirrorGap
+	61, // 30: weft.v1.ChangeMirrorRequest.promote_with_fence:type_name -> weft.v1.MirrorPromotion
+	51, // 31: weft.v1.ChangeMirrorRequest.put_producers:type_name -> weft.v1.NamedProducers
+	33, // 32: weft.v1.ChangeMirrorRequest.reverse:type_name -> weft.v1.ReverseMirror
+	34, // 33: weft.v1.ChangeMirrorRequest.put_group_ids:type_name -> weft.v1.OriginalGroupIds
+	32, // 34: weft.v1.ChangeMirrorRequest.avoid_broker_ids:type_name -> weft.v1.BrokerIds
+	63, // 35: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
+	64, // 36: weft.v1.ChangeMirrorResponse.redirect:type_name -> weft.v1.ClusterRedirect
+	32, // 37: weft.v1.ChangeMirrorResponse.broker_ids:type_name -> weft.v1.BrokerIds
+	65, // 38: weft.v1.ReverseMirror.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	65, // 39: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	66, // 40: weft.v1.MirrorReport.round:type_name -> weft.v1.MirrorRound
+	67, // 41: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
+	21, // 42: weft.v1.MirroredTopic.histories:type_name -> weft.v1.OffsetHistory
+	39, // 43: weft.v1.MirroredTopic.origin:type_name -> weft.v1.TopicOrigin
+	68, // 44: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
+	7,  // 45: weft.v1.MirrorPartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
+	43, // 46: weft.v1.MirrorPartitionRequest.step:type_name -> weft.v1.MirrorStep
+	6,  // 47: weft.v1.MirrorPartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
+	44, // 48: weft.v1.MirrorStep.bounds:type_name -> weft.v1.MirrorBounds
+	57, // 49: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
+	46, // 50: weft.v1.MirroredPartition.last_event:type_name -> weft.v1.MirroredEvent
+	69, // 51: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
+	48, // 52: weft.v1.SetWriteModeRequest.switch_id:type_name -> weft.v1.SwitchId
+	64, // 53: weft.v1.SetWriteModeRequest.redirect:type_name -> weft.v1.ClusterRedirect
+	52, // 54: weft.v1.NamedProducers.producers:type_name -> weft.v1.NamedProducer
+	0,  // 55: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
+	3,  // 56: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
+	5,  // 57: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
+	9,  // 58: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
+	11, // 59: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
+	19, // 60: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
+	22, // 61: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
+	24, // 62: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
+	25, // 63: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
+	28, // 64: weft.v1.Backups.RecordBackup:input_type -> weft.v1.RecordBackupRequest
+	30, // 65: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
+	42, // 66: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
+	47, // 67: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
+	50, // 68: weft.v1.Backups.ExportProducers:input_type -> weft.v1.ExportProducersRequest
+	53, // 69: weft.v1.Backups.RestoreTransactionalIds:input_type -> weft.v1.RestoreTransactionalIdsRequest
+	1,  // 70: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
+	4,  // 71: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
+	8,  // 72: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
+	10, // 73: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
+	12, // 74: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
+	20, // 75: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
+	23, // 76: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
+	25, // 77: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
+	27, // 78: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
+	29, // 79: weft.v1.Backups.RecordBackup:output_type -> weft.v1.RecordBackupResponse
+	31, // 80: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
+	8,  // 81: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
+	49, // 82: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
+	51, // 83: weft.v1.Backups.ExportProducers:output_type -> weft.v1.NamedProducers
+	54, // 84: weft.v1.Backups.RestoreTransactionalIds:output_type -> weft.v1.RestoreTransactionalIdsResponse
+	70, // [70:85] is the sub-list for method output_type
+	55, // [55:70] is the sub-list for method input_type
+	55, // [55:55] is the sub-list for extension type_name
+	55, // [55:55] is the sub-list for extension extendee
+	0,  // [0:55] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_backups_proto_init() }
@@ -4346,14 +4426,14 @@ func file_weft_v1_backups_proto_init() {
 		(*ChangeMirrorRequest_PutGroupIds)(nil),
 		(*ChangeMirrorRequest_AvoidBrokerIds)(nil),
 	}
-	file_weft_v1_backups_proto_msgTypes[43].OneofWrappers = []any{}
+	file_weft_v1_backups_proto_msgTypes[44].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_backups_proto_rawDesc), len(file_weft_v1_backups_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   57,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

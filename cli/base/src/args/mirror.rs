@@ -42,7 +42,7 @@ pub enum Mirror {
         #[command(flatten)]
         source: MirrorSourceArgs,
         /// Time to wait for keyed and queued calls, open Kafka transactions and the acks of consumer groups, and then
-        /// for the commits of Kafka consumers. A call or transaction that lasts longer cancels the switch. With --from-kafka, the time for which Kafka must be idle.
+        /// about half as long for the commits of Kafka consumers. A call or transaction that lasts longer cancels the switch. With --from-kafka, the time for which Kafka must be idle.
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = humantime::parse_duration)]
         drain: Duration,
     },

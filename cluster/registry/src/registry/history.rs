@@ -152,7 +152,8 @@ impl State {
         let raised = |previous: u64| floor.max(previous.saturating_add(GAP_OFFSETS_MIN));
         self.history.offset_floor = raised(self.history.offset_floor);
         for topic in self.topics.clone().values() {
-            let record = TopicRecord { offset_floor: raised(topic.offset_floor), ..TopicRecord::clone(topic) };
+            let record =
+                TopicRecord { offset_floor: raised(topic.offset_floor), origin: None, ..TopicRecord::clone(topic) };
             self.topics.insert(TopicId(record.id), Arc::new(record));
         }
         for producer in self.producers.clone().values() {

@@ -199,7 +199,10 @@ impl State {
         };
 
         let Outcome::Topic(mut topic) = outcome else { unreachable!("both commands return the topic") };
-        topic.mirror = Some(mark);
+        // The readers of an existing copy know it by its own Kafka topic ID.
+        if topic.mirror.replace(mark).is_none() && self.supports(Feature::Redirects) {
+            topic.origin = source.origin;
+        }
         topic.retention = weft_cluster_base::retention::changed(None, settings.retention);
         topic.event_bytes_peak = topic.event_bytes_peak.max(settings.event_bytes_peak);
         topic
@@ -240,6 +243,7 @@ impl State {
         };
         if !std::mem::replace(&mut mark.has_new_history, true) {
             topic.offset_floor = next_floor(topic.offset_floor.max(history.end_max), self.log_time);
+            topic.origin = None;
             // Beyond the limit, Kafka clients see the gap.
             if topic.histories.len() < HISTORIES_MAX {
                 let histories = RestoredHistories { earlier: topic.histories.clone(), ends: history.ends.clone() };

@@ -94,6 +94,7 @@ impl State {
             holds_files: false,
             mirror: None,
             first_epoch: 0,
+            origin: None,
             has_misplaced_keys: false,
             has_key_lookups: false,
             earlier_partitions: command.earlier_partitions.clone(),

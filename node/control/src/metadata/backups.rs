@@ -61,6 +61,7 @@ impl BackupAdmin {
             let export = self.forward.export(query, CHANGE_TIMEOUT).await?;
             Ok(v1::PartitionExport {
                 former_topic_ids: topic.former_ids,
+                origin: topic.origin,
                 histories: topic.histories,
                 offset_floor: topic.offset_floor,
                 ..export

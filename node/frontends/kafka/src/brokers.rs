@@ -114,7 +114,8 @@ pub(crate) fn broker_for_shard(context: &RequestContext, view: &ClusterView, sha
     match BrokerDirectory::new(context, view) {
         BrokerDirectory::LoadBalancer(address) => Broker::new(LOAD_BALANCER_ID, address, ""),
         BrokerDirectory::Nodes(nodes) => Broker::of_node(nodes.leader(shard)?),
-        BrokerDirectory::Redirect(_) => None,
+        // Any node forwards requests to a coordinator.
+        redirect @ BrokerDirectory::Redirect(_) => redirect.brokers().into_iter().next(),
     }
 }
 

@@ -9,6 +9,7 @@ use weft_cluster_registry::registry::State;
 use weft_kafka_wire::messages::api_versions::ApiVersionsResponse;
 use weft_kafka_wire::{ApiKey, ErrorCode, Uuid};
 use weft_proto::internal::v1::TopicRecord;
+use weft_proto::v1::TopicOrigin;
 
 use crate::context::RequestContext;
 
@@ -31,18 +32,31 @@ pub(crate) fn withhold_id_versions(response: &mut ApiVersionsResponse, level: u3
 }
 
 /// Returns the UUID of the topic with this ID. A cluster never reuses a topic ID.
+///
+/// A mirror's copy has the UUID of its origin, because franz-go stops using a topic whose UUID changes.
 pub(crate) fn topic_uuid(registry: &State, id: u32) -> Uuid {
+    let origin = registry.topic_by_id(TopicId(id)).and_then(|topic| topic.origin);
+    encode(origin.unwrap_or(TopicOrigin { cluster_id: registry.cluster_id(), topic: id }))
+}
+
+fn encode(origin: TopicOrigin) -> Uuid {
     let mut bytes = [0; 16];
     bytes[..4].copy_from_slice(&PREFIX);
-    bytes[4..12].copy_from_slice(&registry.cluster_id().to_be_bytes());
-    bytes[12..].copy_from_slice(&id.to_be_bytes());
+    bytes[4..12].copy_from_slice(&origin.cluster_id.to_be_bytes());
+    bytes[12..].copy_from_slice(&origin.topic.to_be_bytes());
     Uuid(bytes)
 }
 
-/// Returns the topic ID in a UUID, unless the UUID is from another cluster.
+/// Returns the ID of the topic with this UUID, unless the UUID is from another cluster and has no copy here.
 pub(crate) fn topic_id(registry: &State, uuid: Uuid) -> Option<TopicId> {
-    let id = u32::from_be_bytes(*uuid.0.last_chunk()?);
-    (topic_uuid(registry, id) == uuid).then_some(TopicId(id))
+    let id = TopicId(u32::from_be_bytes(*uuid.0.last_chunk()?));
+    let same_id = (topic_uuid(registry, id.0) == uuid).then_some(id);
+    if same_id.is_some() && registry.topic_by_id(id).is_some() {
+        return same_id;
+    }
+    // A copy cannot always keep its origin's ID.
+    let copies = registry.topics_all().filter(|topic| topic.origin.map(encode) == Some(uuid));
+    copies.map(|topic| TopicId(topic.id)).max().or(same_id)
 }
 
 /// Reads the registry from its leader. Returns `None` if that does not respond.

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{sleep, timeout};
 use weft_kafka_wire::ErrorCode;
+use weft_kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
 use weft_kafka_wire::messages::heartbeat::HeartbeatRequest;
 use weft_kafka_wire::messages::metadata::MetadataRequest;
 use weft_kafka_wire::messages::transactions::{AddOffsetsToTxnRequest, EndTxnRequest};
@@ -133,6 +134,8 @@ fn kafka_clients_lose_their_membership_and_get_the_brokers_of_the_standby() {
         let heartbeat = HeartbeatRequest { group_id: "billing".into(), ..HeartbeatRequest::default() };
         let response = consumer.attempt(3, &heartbeat).await.expect("a response");
         assert_eq!(response.error_code, ErrorCode::UNKNOWN_MEMBER_ID);
+        let find = FindCoordinatorRequest { key: "billing".into(), ..FindCoordinatorRequest::default() };
+        assert_eq!(consumer.attempt(2, &find).await.expect("a response").node_id, 2);
         assert!(!consumer.has_lost_request, "a consumer does not move before its heartbeat");
 
         let batch = sink.next_batch(("orders", 0), b"k", b"late");
@@ -142,7 +145,9 @@ fn kafka_clients_lose_their_membership_and_get_the_brokers_of_the_standby() {
         let own = Broker::new(&standby.kafka).attempt(12, &request).await.expect("a response");
         assert_eq!(redirected.brokers, own.brokers);
         assert_eq!(own.brokers[0].node_id, 2, "the source's broker has the ID 1");
-        assert_eq!(redirected.topics[0].partitions[0].error_code, ErrorCode::LEADER_NOT_AVAILABLE);
+        let partition = &redirected.topics[0].partitions[0];
+        assert_eq!((partition.error_code, partition.leader_id), (ErrorCode::NONE, -1));
+        assert_eq!(redirected.topics[0].topic_id, own.topics[0].topic_id);
         assert!(sink.broker.attempt(12, &request).await.is_none(), "that connection has closed too");
         Ok(())
     });

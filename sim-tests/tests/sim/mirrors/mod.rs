@@ -8,6 +8,7 @@ mod fences;
 mod files;
 mod followers;
 mod handlers;
+mod kafka_clients;
 mod losses;
 mod mistakes;
 mod partial_cuts;

@@ -142,8 +142,8 @@ impl RequestReader<'_> {
             _ => {}
         }
 
-        let is_redirected = frontend.backends.view.borrow().registry.redirect().is_some();
-        let handling = self.redirect.handling(api, is_redirected);
+        let has_load_balancer = self.port.load_balancer.is_some();
+        let handling = self.redirect.handling(api, &frontend.backends.view.borrow().registry, has_load_balancer);
         if handling == RequestHandling::Close {
             return Err(CloseReason::Redirected);
         }

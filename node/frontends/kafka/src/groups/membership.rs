@@ -54,6 +54,7 @@ pub(crate) async fn join_group(context: &RequestContext, request: JoinGroupReque
 }
 
 async fn join(context: &RequestContext, request: JoinGroupRequest) -> Result<KafkaGroupResponse, ErrorCode> {
+    super::check_not_redirected(context).map_err(|_| ErrorCode::NOT_COORDINATOR)?;
     let group = group_id(context, &request.group_id)?;
     let instance_id = request.group_instance_id.unwrap_or_default();
     let new_member_id = new_member_id(context, if instance_id.is_empty() { &context.client_id } else { &instance_id });

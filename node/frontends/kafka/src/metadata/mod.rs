@@ -152,6 +152,10 @@ impl<'a> TopicDescriber<'a> {
         };
         let Some(shard) = self.view.shard_of(PartitionId { topic, index }) else { return unavailable };
         let directory = self.directory;
+        // kafkajs ignores the brokers of a response that has an error.
+        if matches!(directory, BrokerDirectory::Redirect(_)) {
+            return MetadataResponsePartition { error_code: ErrorCode::NONE, ..unavailable };
+        }
         let Some(replicas) = self.shards.entry(shard).or_insert_with(|| directory.replicas(shard)) else {
             return unavailable;
         };

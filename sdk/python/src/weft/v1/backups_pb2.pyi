@@ -81,6 +81,7 @@ class PartitionExport(google.protobuf.message.Message):
     TOMBSTONES_BELOW_FIELD_NUMBER: builtins.int
     OFFSET_FLOOR_FIELD_NUMBER: builtins.int
     HAS_REPLACEMENTS_FIELD_NUMBER: builtins.int
+    ORIGIN_FIELD_NUMBER: builtins.int
     next_ticket: builtins.int
     """The `from_ticket` of the next page. Absent on the last page."""
     end_offset: builtins.int
@@ -119,6 +120,10 @@ class PartitionExport(google.protobuf.message.Message):
     def delivered_tickets(self) -> google.protobuf.internal.containers.ScalarMap[builtins.int, builtins.int]:
         """With `since_cut`, the offsets of the events that were delayed at the cut and have been delivered since, by ticket."""
 
+    @property
+    def origin(self) -> global___TopicOrigin:
+        """Set if the topic is a copy. See `MirroredTopic.origin`."""
+
     def __init__(
         self,
         *,
@@ -134,9 +139,10 @@ class PartitionExport(google.protobuf.message.Message):
         tombstones_below: builtins.int = ...,
         offset_floor: builtins.int = ...,
         has_replacements: builtins.bool = ...,
+        origin: global___TopicOrigin | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "next_ticket", b"next_ticket"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "compacted_below", b"compacted_below", "delayed", b"delayed", "delivered_tickets", b"delivered_tickets", "end_offset", b"end_offset", "former_topic_ids", b"former_topic_ids", "has_replacements", b"has_replacements", "histories", b"histories", "next_ticket", b"next_ticket", "offset_floor", b"offset_floor", "redeliveries", b"redeliveries", "tombstones_below", b"tombstones_below", "unsent_dead_letters", b"unsent_dead_letters"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "next_ticket", b"next_ticket", "origin", b"origin"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "compacted_below", b"compacted_below", "delayed", b"delayed", "delivered_tickets", b"delivered_tickets", "end_offset", b"end_offset", "former_topic_ids", b"former_topic_ids", "has_replacements", b"has_replacements", "histories", b"histories", "next_ticket", b"next_ticket", "offset_floor", b"offset_floor", "origin", b"origin", "redeliveries", b"redeliveries", "tombstones_below", b"tombstones_below", "unsent_dead_letters", b"unsent_dead_letters"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_next_ticket", b"_next_ticket"]) -> typing.Literal["next_ticket"] | None: ...
 
 global___PartitionExport = PartitionExport
@@ -1195,6 +1201,7 @@ class MirroredTopic(google.protobuf.message.Message):
     FORMER_IDS_FIELD_NUMBER: builtins.int
     HISTORIES_FIELD_NUMBER: builtins.int
     OFFSET_FLOOR_FIELD_NUMBER: builtins.int
+    ORIGIN_FIELD_NUMBER: builtins.int
     identity: builtins.int
     """Distinguishes the source's topics of this name."""
     offset_floor: builtins.int
@@ -1208,6 +1215,10 @@ class MirroredTopic(google.protobuf.message.Message):
 
     @property
     def histories(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetHistory]: ...
+    @property
+    def origin(self) -> global___TopicOrigin:
+        """The topic that was copied first. A new copy takes its Kafka topic ID, from feature level 6."""
+
     def __init__(
         self,
         *,
@@ -1216,11 +1227,32 @@ class MirroredTopic(google.protobuf.message.Message):
         former_ids: collections.abc.Iterable[builtins.int] | None = ...,
         histories: collections.abc.Iterable[global___OffsetHistory] | None = ...,
         offset_floor: builtins.int = ...,
+        origin: global___TopicOrigin | None = ...,
     ) -> None: ...
-    def HasField(self, field_name: typing.Literal["settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["former_ids", b"former_ids", "histories", b"histories", "identity", b"identity", "offset_floor", b"offset_floor", "settings", b"settings"]) -> None: ...
+    def HasField(self, field_name: typing.Literal["origin", b"origin", "settings", b"settings"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["former_ids", b"former_ids", "histories", b"histories", "identity", b"identity", "offset_floor", b"offset_floor", "origin", b"origin", "settings", b"settings"]) -> None: ...
 
 global___MirroredTopic = MirroredTopic
+
+@typing.final
+class TopicOrigin(google.protobuf.message.Message):
+    """A topic in another cluster."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: builtins.int
+    TOPIC_FIELD_NUMBER: builtins.int
+    cluster_id: builtins.int
+    topic: builtins.int
+    def __init__(
+        self,
+        *,
+        cluster_id: builtins.int = ...,
+        topic: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["cluster_id", b"cluster_id", "topic", b"topic"]) -> None: ...
+
+global___TopicOrigin = TopicOrigin
 
 @typing.final
 class MirroredHistory(google.protobuf.message.Message):
