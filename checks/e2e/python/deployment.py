@@ -25,9 +25,12 @@ from deployment_site import (
     amounts,
     issue_port_certificates,
     metric,
+    mirror_flags,
     operations,
     query,
     start_balancer,
+    start_load,
+    start_mirror,
     zone_of,
 )
 
@@ -35,6 +38,7 @@ FAULT = sys.argv[2]
 RECOVERY_SECONDS_MAX = 300
 # The manual's wait between the introduction of a cluster CA and its use.
 AGENT_TRUST_SECONDS = 35
+FOLLOW_SECONDS_MAX = 10
 
 
 def await_progress():
@@ -83,6 +87,29 @@ def the_deployment_passes_its_check(_):
     await_health(PRIMARY)
     for node in PRIMARY:
         run(node, f"./weft --server {urls([node])} --token-file admin.token check --admin-listen 127.0.0.1:7403")
+
+
+def await_mirror(standby):
+    """Waits for a cut that is well after the call, and so after the start of the mirror."""
+    began = time.monotonic()
+
+    def is_current(mirror):
+        return mirror["phase"] == "following" and mirror["running"] and mirror["lag_ms"] < 1000 * (time.monotonic() - began - 3)
+
+    until(lambda: any(map(is_current, query("mirror status", standby)["mirrors"])))
+    admin(f"--server {urls(standby)} mirror status --check")
+
+
+def the_mirror_starts_on_existing_data_and_resumes_after_a_kill(shop):
+    for is_killed in True, False:
+        await_progress()
+        acknowledged = {it["result"] for it in operations() if it["client"] == "orders" and "result" in it}
+        shop.mirror = start_mirror(["balancer"], STANDBY)
+        await_mirror(STANDBY)
+        until(lambda acknowledged=acknowledged: acknowledged <= set(amounts("orders", hosts=STANDBY)))
+        if is_killed:
+            shop.mirror.kill()
+            shop.mirror.wait()
 
 
 def a_rolling_restart_fails_no_request(shop):
@@ -198,33 +225,47 @@ def call_later(method, path):
         return response.headers["location"], json.load(response)["state"]
 
 
-def the_standby_takes_over(shop):
+def switch(shop, source, standby):
+    """The pipeline's SDK and Kafka clients keep running. Agents are restarted, and the callers behind them."""
     assert shop.mirror.poll() is None, Path("outside-mirror.log").read_text()
-    admin(f"--server {urls(STANDBY)} mirror status --check")
-    queued, _ = call_later("POST", "/")
+    admin(f"--server {urls(standby)} mirror status --check")
     since = len(operations())
-    admin(f"--server {urls(STANDBY)} mirror promote" if FAULT == "unplanned" else f"mirror switch {shop.mirror_flags}")
+    admin(f"--server {urls(standby)} mirror promote" if FAULT == "unplanned" else f"mirror switch {mirror_flags(source, standby)}")
+    shop.callers.kill()
+    shop.balancer = start_balancer(standby, shop.balancer)
+    moved = len(operations())
+    until(lambda: set(TOPICS) <= {it["client"] for it in operations(moved) if "result" in it}, FOLLOW_SECONDS_MAX)
+    assert shop.mirror.wait(120) == 0
 
-    shop.load.kill()
     for host in AGENTS:
         stop(shop.agents[host])
-    shop.balancer.kill()
-    shop.balancer.wait()
-    shop.balancer = start_balancer(STANDBY)
     shop.start_agents(AGENTS)
-    shop.start_load(1_000_000)
+    shop.callers = start_load("callers")
     await_progress()
-    await_health(STANDBY)
+    await_health(standby)
     errors = [it for it in operations(since) if "error" in it]
     assert not errors, f"{len(errors)} requests failed: {errors[:8]}"
 
+
+def the_standby_takes_over(shop):
+    shop.queued, _ = call_later("POST", "/")
+    switch(shop, PRIMARY, STANDBY)
+
+
+def the_primary_becomes_the_standby_and_takes_over_again(shop):
+    topics = query("topic list", PRIMARY)
+    shop.mirror = start_mirror(STANDBY, PRIMARY)
+    await_mirror(PRIMARY)
+    switch(shop, STANDBY, PRIMARY)
+    assert [it["id"] for it in query("topic list")] == [it["id"] for it in topics], "a topic was copied again"
+
     start("outside", "server", f"{APP} later")
     admin(f"service register http:later --address {ip('outside')}:8080")
-    assert call_later("GET", f"{queued}?waitMs=50000")[1].endswith("COMPLETED")
+    assert call_later("GET", f"{shop.queued}?waitMs=50000")[1].endswith("COMPLETED")
 
 
 def totals_are_exact(shop):
-    shop.load.send_signal(signal.SIGUSR1)
+    shop.pipeline.send_signal(signal.SIGUSR1)
     with contextlib.suppress(AssertionError):
         until(lambda: amounts("ledger") == amounts("orders"))
     acknowledged = {it["result"] for it in operations() if it["client"] == "orders" and "result" in it}
@@ -245,6 +286,7 @@ def the_last_backup_is_a_consistent_cut(_):
 CASES = {
     "": [
         the_deployment_passes_its_check,
+        the_mirror_starts_on_existing_data_and_resumes_after_a_kill,
         a_rolling_restart_fails_no_request,
         an_application_deployment_fails_no_request,
         certificate_rotation_fails_no_request,
@@ -253,11 +295,17 @@ CASES = {
         clients_continue_through_a_long_zone_outage,
         memory_and_open_files_return_to_their_level,
         the_standby_takes_over,
+        the_primary_becomes_the_standby_and_takes_over_again,
         totals_are_exact,
         the_last_backup_is_a_consistent_cut,
     ],
     "abrupt": [the_deployment_passes_its_check, a_rolling_restart_fails_no_request],
-    "unplanned": [the_deployment_passes_its_check, the_standby_takes_over, totals_are_exact],
+    "unplanned": [
+        the_deployment_passes_its_check,
+        the_mirror_starts_on_existing_data_and_resumes_after_a_kill,
+        the_standby_takes_over,
+        totals_are_exact,
+    ],
 }
 
 if __name__ == "__main__":

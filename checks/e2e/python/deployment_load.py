@@ -1,4 +1,4 @@
-"""The clients of the reference deployment: deployment_load.py FIRST_AMOUNT. Prints a JSON line for each operation.
+"""The clients of the reference deployment: deployment_load.py callers|pipeline. Prints a JSON line for each operation.
 
 Orders pass through three stages, of which the second uses Kafka transactions. SIGUSR1 stops new orders.
 """
@@ -18,7 +18,7 @@ from pathlib import Path
 import grpc
 import weft.blocking
 from agents_site import VIRTUAL, ip, run, urls
-from confluent_kafka import Consumer, KafkaException, Producer
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer
 
 TIMEOUT = 60
 RUN_SECONDS_MAX = 3_600
@@ -85,7 +85,7 @@ def start_stage(client, source, destination):
 
 
 class KafkaStage:
-    """Copies invoices to payments. After any error, it starts again from its committed offsets."""
+    """Copies invoices to payments. It aborts a transaction if librdkafka asks for that, and starts again after any other error."""
 
     def __init__(self):
         self.consumer = None
@@ -111,10 +111,23 @@ class KafkaStage:
             self.connect()
         try:
             return self.commit(self.consumer.consume(500, 0.5))
-        except KafkaException:
+        except KafkaException as failure:
+            if failure.args[0].txn_requires_abort():
+                return self.abort()
             self.consumer.close()
             self.consumer = None
             raise
+
+    def abort(self):
+        consumer, self.consumer = self.consumer, None
+        with contextlib.ExitStack() as closer:
+            closer.callback(consumer.close)
+            self.producer.abort_transaction(TIMEOUT)
+            for position in consumer.committed(consumer.assignment(), TIMEOUT):
+                position.offset = max(position.offset, OFFSET_BEGINNING)
+                consumer.seek(position)
+            closer.pop_all()
+        self.consumer = consumer
 
     def commit(self, records):
         if not records:
@@ -130,11 +143,11 @@ class KafkaStage:
         return len(records)
 
 
-def main():
+def start_pipeline():
     closed = threading.Event()
     signal.signal(signal.SIGUSR1, lambda *_: closed.set())
     client = weft.blocking.connect(urls(["balancer"]), seeds_only=True, token_file="front.token", namespace="shop")
-    amounts = itertools.count(int(sys.argv[1]))
+    amounts = itertools.count(1)
 
     def order():
         if closed.is_set():
@@ -143,13 +156,12 @@ def main():
         client.publish("orders", str(amount), key=str(amount % 100))
         return amount
 
-    start_callers()
     repeat("orders", order, 0.05)
     start_stage(client, "orders", "invoices")
     repeat("payments", KafkaStage().forward, 0)
     start_stage(client, "payments", "ledger")
-    time.sleep(RUN_SECONDS_MAX)
 
 
 if __name__ == "__main__":
-    main()
+    {"callers": start_callers, "pipeline": start_pipeline}[sys.argv[1]]()
+    time.sleep(RUN_SECONDS_MAX)

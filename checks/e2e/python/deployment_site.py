@@ -58,12 +58,29 @@ def issue_port_certificates(days):
     site.issue_certificates("ports", PRIMARY + ADDED + STANDBY, f"--ip {ip('balancer')} --days {days}")
 
 
-def start_balancer(nodes):
+def start_balancer(nodes, previous=None):
+    """As after a change of a DNS name, the `previous` balancer keeps its open connections."""
     lines = [BALANCER_DEFAULTS]
     for port in 7400, 8443, 9092:
         lines += [f"listen port{port}", f"  bind :{port}", *(f"  server {node} {ip(node)}:{port}" for node in nodes)]
     Path("haproxy.cfg").write_text("\n".join(lines) + "\n")
-    return start("balancer", "haproxy", "haproxy -db -f haproxy.cfg")
+    return start("balancer", "haproxy", "haproxy -db -f haproxy.cfg" + (f" -sf {previous.pid}" if previous else ""))
+
+
+def mirror_flags(source, standby):
+    return f"--server {urls(standby)} --from {urls(source)} --from-token-file admin.token --from-tls-ca ca.pem"
+
+
+def start_mirror(source, standby):
+    return start("outside", "mirror", f"./weft --token-file admin.token mirror run {mirror_flags(source, standby)}")
+
+
+def start_load(kind):
+    kafka = Path(os.environ.get("WEFT_KAFKA_BUILD", ROOT / "target/e2e-kafka"))
+    environment = {**os.environ, "PYTHONPATH": f"{ROOT}/sdk/python/src:{kafka}/python"}
+    command = [sys.executable, "-B", Path(__file__).with_name("deployment_load.py"), kind]
+    with Path("operations").open("a") as operations, Path("front-load.log").open("a") as log:
+        return subprocess.Popen(command, env=environment, stdout=operations, stderr=log)
 
 
 def define_application():
@@ -99,9 +116,9 @@ class Deployment:
         for host, flags in AGENTS.items():
             site.install_rules(host, flags)
         self.start_agents(AGENTS)
-        self.mirror_flags = f"--server {urls(STANDBY)} --from {urls(['balancer'])} --from-token-file admin.token --from-tls-ca ca.pem"
-        self.mirror = start("outside", "mirror", f"./weft --token-file admin.token mirror run {self.mirror_flags}")
-        self.start_load(1)
+        self.mirror = None
+        self.callers = start_load("callers")
+        self.pipeline = start_load("pipeline")
 
     def start_nodes(self, nodes):
         for node in nodes:
@@ -114,13 +131,6 @@ class Deployment:
         for host in hosts:
             self.agents[host] = site.start_agent(host, host.rstrip("012"), AGENTS[host])
         until(lambda: [healthy(service) for service in SERVICES] == [len(APPS), len(APPS), 1, 0])
-
-    def start_load(self, first_amount):
-        kafka = Path(os.environ.get("WEFT_KAFKA_BUILD", ROOT / "target/e2e-kafka"))
-        environment = {**os.environ, "PYTHONPATH": f"{ROOT}/sdk/python/src:{kafka}/python"}
-        command = [sys.executable, "-B", Path(__file__).with_name("deployment_load.py"), str(first_amount)]
-        with Path("operations").open("a") as operations, Path("front-load.log").open("a") as log:
-            self.load = subprocess.Popen(command, env=environment, stdout=operations, stderr=log)
 
     def resources(self):
         """Returns the open files and the private MiB of each node and agent, by host and process ID."""
@@ -136,6 +146,7 @@ def operations(since=0):
     return [json.loads(line) for line in Path("operations").read_text().split("\n")[since:-1]]
 
 
-def amounts(topic, namespace="shop"):
-    read = f"./weft --namespace {namespace} --token-file admin.token subscribe {topic} --raw --from earliest --until-end"
+def amounts(topic, namespace="shop", hosts=("balancer",)):
+    client = f"./weft --server {urls(hosts)} --namespace {namespace} --token-file admin.token"
+    read = f"{client} subscribe {topic} --raw --from earliest --until-end"
     return sorted(map(int, run("outside", read).split()))

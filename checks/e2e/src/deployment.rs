@@ -19,9 +19,9 @@ pub(crate) type Args = harness::Args<Break>;
 /// Runs the check. With a fault, it runs only the steps that must detect it.
 pub(crate) fn run(args: &Args) -> Report {
     let cases = match args.how {
-        None => 11,
+        None => 13,
         Some(Break::Abrupt) => 2,
-        Some(Break::Unplanned) => 3,
+        Some(Break::Unplanned) => 4,
     };
     let check = NamespacedCheck {
         name: "deployment",
