@@ -46,7 +46,7 @@ fn close(producer: u64, number: u64, commit: bool) -> TransactionCommand {
     command(
         producer,
         number,
-        Command::Close(CloseTransaction { participants: participants(), commit, marks_groups: true }),
+        Command::Close(CloseTransaction { participants: participants(), commit, marks_groups: false }),
     )
 }
 
@@ -250,6 +250,7 @@ fn commands_and_state_do_not_change() {
     ];
     let entry = ShardEntry { transactions, ..ShardEntry::default() };
     golden("transaction-commands", &entry.encode_to_vec());
+    golden("transaction-marks-groups", &CloseTransaction { marks_groups: true, ..Default::default() }.encode_to_vec());
 
     let mut bench = Bench::new();
     bench.transact(open(2, 1));
