@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
+use weft_common::call_topics::CHECKPOINTS_PREFIX;
 use weft_proto::v1::{self, WriteMode};
 use weft_sdk::Client;
 
@@ -36,6 +37,8 @@ pub(super) struct Definitions {
     registry_index: u64,
     read_at: Instant,
     topics: Vec<TopicSnapshot>,
+    /// The IDs of the checkpoint topics of the cluster's own mirrors, which `topics` omits.
+    checkpoint_topics: Vec<u32>,
     pub(super) cluster: Cluster,
     /// Whether the cluster has become the standby of the one that it redirects its clients to.
     pub(super) is_reversed: bool,
@@ -74,7 +77,7 @@ impl DescribedCut {
             cut.rewind(&mut snapshot)?;
             topics.push(TopicAtCut { snapshot, partitions });
         }
-        if !cut.is_used_up() {
+        if !cut.is_used_up(&definitions.checkpoint_topics) {
             return Err(Error::Overtaken {
                 topic: "list".into(),
                 cause: "a topic or group of the cut no longer exists",
@@ -89,9 +92,12 @@ impl Definitions {
         let cluster = definitions::cluster(client, true).await?;
         let mut topics = Box::pin(definitions::topics(client, &[], true, true, &mut Vec::new())).await?;
         topics.sort_by_key(|snapshot| snapshot.topic.id);
+        let all = client.in_namespace("*").topics().list().await?;
+        let checkpoint_topics =
+            all.iter().filter(|it| it.name.starts_with(CHECKPOINTS_PREFIX)).map(|it| it.id).collect();
         let status = client.cluster().status().await?;
         let is_reversed = status.redirect.is_some() && status.write_mode() == WriteMode::Unspecified;
-        Ok(Definitions { registry_index, read_at: Instant::now(), topics, cluster, is_reversed })
+        Ok(Definitions { registry_index, read_at: Instant::now(), topics, checkpoint_topics, cluster, is_reversed })
     }
 }
 

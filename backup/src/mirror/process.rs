@@ -58,7 +58,7 @@ pub async fn switch(
     options: &MirrorOptions,
 ) -> Result<PromoteReport, Error> {
     let mut process = MirrorProcess::new(target, options, true);
-    Box::pin(reverse_if_due(&process.mirror, source, options)).await?;
+    Box::pin(reverse_if_due(&process.mirror, source, options, true)).await?;
     match process.mirror.status().await? {
         Some(status) if is_promoted(&status) => Box::pin(check_is_repetition(target, source, &status)).await?,
         status => {
@@ -149,7 +149,7 @@ impl<'a> MirrorProcess<'a> {
     /// Before a new session, waits for the end of another process's switch.
     async fn wait_for_turn(&mut self, source: &mut impl MirrorSource) -> Result<Turn, Error> {
         if self.reports.is_none() {
-            reverse_if_due(&self.mirror, source, self.options).await?;
+            reverse_if_due(&self.mirror, source, self.options, self.is_switch).await?;
         }
         let name = &self.options.name;
         while self.session.is_none() {

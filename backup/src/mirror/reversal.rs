@@ -27,11 +27,12 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Reverses the mirror if its standby was sealed by a switch to `source`. Changes nothing unless all topics are verified.
 ///
 /// # Errors
-/// `Stopped` if the standby has events that the source lacks.
+/// `Stopped` if the standby has events that the source lacks, or for a switch, whose clusters may have been exchanged by mistake.
 pub(super) async fn reverse_if_due(
     mirror: &MirrorHandle,
     source: &mut impl MirrorSource,
     options: &MirrorOptions,
+    is_switch: bool,
 ) -> Result<(), Error> {
     let status = mirror.client.cluster().status().await?;
     let (Some(ClusterRedirect { cluster_id, is_planned, .. }), WriteMode::Sealed) =
@@ -45,6 +46,13 @@ pub(super) async fn reverse_if_due(
         return Err(Error::Stopped(
             "the standby was fenced by an unplanned promotion, so it can have events that the source lacks; save those that you \
              need, and mirror into an empty cluster"
+                .into(),
+        ));
+    }
+    if is_switch {
+        return Err(Error::Stopped(
+            "the standby is read-only, because it has switched to the source; to return, first make it a standby with `weft mirror \
+             run`"
                 .into(),
         ));
     }

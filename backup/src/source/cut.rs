@@ -105,9 +105,9 @@ impl ConsistentCut {
         self.partitions.get(&(topic, partition))
     }
 
-    /// Whether [`Self::rewind`] has found a topic for every partition, and a group for every cursor.
-    pub(crate) fn is_used_up(&self) -> bool {
-        self.partitions.is_empty() && self.cursors.is_empty()
+    /// Whether [`Self::rewind`] has found a topic for every partition but those of `omitted_topics`, and a group for every cursor.
+    pub(crate) fn is_used_up(&self, omitted_topics: &[u32]) -> bool {
+        self.partitions.keys().all(|(topic, _)| omitted_topics.contains(topic)) && self.cursors.is_empty()
     }
 
     /// Replaces the positions of a topic that was described after the cut with those at the cut.

@@ -143,7 +143,9 @@ fn kafka_clients_lose_their_membership_and_get_the_brokers_of_the_standby() {
         let request = MetadataRequest { topics: None, ..MetadataRequest::default() };
         let redirected = sink.broker.attempt(12, &request).await.expect("a response");
         let own = Broker::new(&standby.kafka).attempt(12, &request).await.expect("a response");
-        assert_eq!(redirected.brokers, own.brokers);
+        let mut brokers = own.brokers.clone();
+        brokers.iter_mut().for_each(|broker| broker.rack = None);
+        assert_eq!(redirected.brokers, brokers);
         assert_eq!(own.brokers[0].node_id, 2, "the source's broker has the ID 1");
         let partition = &redirected.topics[0].partitions[0];
         assert_eq!((partition.error_code, partition.leader_id), (ErrorCode::NONE, -1));

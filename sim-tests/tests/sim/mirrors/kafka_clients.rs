@@ -7,6 +7,7 @@ use weft_kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic}
 use weft_kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
 use weft_sim::workload::kafka::transactions::client::Broker;
 
+use super::reversals::reverse;
 use super::{Site, run};
 
 /// Returns the UUID of each topic, after checking that it leads back to that topic.
@@ -37,6 +38,7 @@ fn topic_ids_survive_a_switch_and_the_switch_back() {
         assert_eq!(uuids(&sites.standby).await, original);
 
         let sites = sites.reversed();
+        reverse(&sites).await;
         sites.switch().await?;
         assert_eq!(uuids(&sites.standby).await, original);
         Ok(())

@@ -24,6 +24,17 @@ async fn set_kafka_offset(site: &Site, offset: i64) -> Result<(), weft_sdk::Erro
     site.client.kafka_groups().set_offsets("reports", vec![committed]).await
 }
 
+/// Starts the mirror's process and kills it at a random time, until the standby is no longer sealed.
+pub(super) async fn reverse(sites: &Sites) {
+    let attempt = async || {
+        let process = sites.follow();
+        sleep(ms(sites.source.kafka.random(100..3_000))).await;
+        process.abort();
+        sites.standby.client.cluster().status().await.ok().filter(|it| it.write_mode() == WriteMode::Unspecified)
+    };
+    eventually("the mirror is reversed", attempt).await;
+}
+
 async fn reversal_error(sites: &Sites) -> String {
     sites.follow().await.expect("it ends").expect_err("nothing is reversed").to_string()
 }
@@ -77,6 +88,8 @@ fn timers_groups_and_offsets_return_with_the_second_switch() {
 
         let sites = sites.reversed();
         let original = &sites.standby;
+        let error = sites.switch().await.expect_err("it is not a standby yet").to_string();
+        assert!(error.contains("weft mirror run"), "{error}");
         let process = sites.follow();
         sites.caught_up().await;
         assert_eq!((ids(original).await?, original.set_aside("orders").await), (id, Vec::new()), "it keeps its copy");
@@ -159,6 +172,9 @@ fn a_topic_that_the_source_lacks_or_has_recreated_stops_the_reversal() {
         assert_eq!(standby.client.cluster().status().await?.write_mode(), WriteMode::Sealed);
 
         standby.client.topics().delete("recreated").await?;
+        timeout(ms(5_000), Box::pin(mirror::run(&standby.client, &mut excluding, &options())))
+            .await
+            .expect_err("it runs");
         Box::pin(mirror::switch(&standby.client, &mut excluding, &options())).await?;
         assert_eq!([standby.values("dropped").await, standby.values("recreated").await], [["old"], ["new"]]);
         standby.publish("dropped", "own").await?;
@@ -209,6 +225,9 @@ async fn switch_with_live_clients(mut sites: Sites, has_faults: bool) -> turmoil
     };
     let operate = async {
         for switch in 0..3 {
+            if switch > 0 {
+                reverse(&sites).await;
+            }
             sleep(ms(1_500)).await;
             if has_faults {
                 let _ = timeout(ms(sites.source.kafka.random(100..2_000)), sites.switch()).await;

@@ -99,6 +99,7 @@ async fn follow_runbook<'a>(source: &'a Site, standbys: [&'a Site; 2]) -> turmoi
     let next = if std::ptr::eq(writable[0], source) { standbys[0] } else { source };
     // This repeats a switch that was killed before its redirect.
     let _ = perform(Command::Switch, next, writable[0], &options()).await;
+    let _ = timeout(ms(3_000), perform(Command::Run, writable[0], next, &options())).await;
     perform(Command::Switch, writable[0], next, &options()).await?;
     Ok(next)
 }
