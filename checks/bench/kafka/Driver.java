@@ -41,6 +41,10 @@ public class Driver {
                 case "produce" -> ProducerPerformance.main(new String[] {
                     "--topic", topic, "--num-records", words[3], "--record-size", words[4], "--throughput", "-1",
                     "--producer-props", "bootstrap.servers=" + servers, "acks=all"});
+                case "produce-singly" -> ProducerPerformance.main(new String[] {
+                    "--topic", topic, "--num-records", words[3], "--record-size", words[4], "--throughput", "-1",
+                    "--producer-props", "bootstrap.servers=" + servers, "acks=all", "batch.size=0", "linger.ms=0",
+                    "buffer.memory=1000000"});
                 case "pace" -> ProducerPerformance.main(new String[] {
                     "--topic", topic, "--num-records", words[3], "--record-size", words[4], "--throughput", words[5],
                     "--producer-props", "bootstrap.servers=" + servers, "acks=all"});

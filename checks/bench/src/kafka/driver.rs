@@ -42,7 +42,7 @@ impl KafkaDriver {
         self.run("delete", topic, "").await.map(drop)
     }
 
-    /// Runs `ProducerPerformance` with the command `produce` or `transact`, and returns its records per second.
+    /// Runs `ProducerPerformance` with the command `produce`, `produce-singly` or `transact`, and returns its records per second.
     pub(super) async fn produce(
         &mut self,
         command: &str,

@@ -53,10 +53,13 @@ pub(crate) struct Args {
     /// Events of 128 bytes in the backlog.
     #[arg(long, default_value_t = 3_000_000)]
     events: u64,
+    /// Events in the backlog whose batches have one event each.
+    #[arg(long, default_value_t = 300_000)]
+    single_events: u64,
     /// Duration of the steady load.
     #[arg(long, default_value_t = 12)]
     seconds: u64,
-    /// Measure only one source: `kafka` or `weft`.
+    /// Measure only one source, `kafka` or `weft`, or only the backlogs of `single` events.
     #[arg(long, default_value = "")]
     only: String,
     /// The directory with Kafka's jars.
@@ -67,15 +70,34 @@ pub(crate) struct Args {
     mirror_maker: PathBuf,
 }
 
+/// How the source's producer has stored the backlog.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Backlog {
+    Batches,
+    SingleEvents,
+}
+
+impl Backlog {
+    fn events(self, args: &Args) -> u64 {
+        if self == Backlog::Batches { args.events } else { args.single_events }
+    }
+
+    fn row(self, name: &str) -> String {
+        if self == Backlog::Batches { name.to_owned() } else { format!("single events, {name}") }
+    }
+}
+
 /// Runs the benchmark. Prints JSON lines to stdout and a table to stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
     let mut parts = Parts::new(&args.only);
-    parts.run("kafka", PART_TIMEOUT, || from_kafka(&args)).await;
-    parts.run("weft", PART_TIMEOUT, || from_weft(&args)).await;
+    for backlog in [Backlog::Batches, Backlog::SingleEvents] {
+        parts.run(&backlog.row("kafka"), PART_TIMEOUT, || from_kafka(&args, backlog)).await;
+        parts.run(&backlog.row("weft"), PART_TIMEOUT, || from_weft(&args, backlog)).await;
+    }
     parts.end(|figures| table::print(figures, &COLUMNS))
 }
 
-async fn from_kafka(args: &Args) -> Result<Vec<Figure>> {
+async fn from_kafka(args: &Args, backlog: Backlog) -> Result<Vec<Figure>> {
     brokers::find(&args.kafka)?;
     let remedy = "fetch them with `mvn -f checks/e2e/kafka/connect dependency:copy-dependencies -DoutputDirectory=$PWD/target/mirror-maker`";
     ensure!(args.mirror_maker.is_dir(), "MirrorMaker's jars are not in {}; {remedy}", args.mirror_maker.display());
@@ -83,27 +105,34 @@ async fn from_kafka(args: &Args) -> Result<Vec<Figure>> {
     let mut driver = KafkaDriver::start(&args.kafka)?;
     let topic = BenchTopic { servers: kafka.addresses(), name: "backlog".to_owned() };
     driver.create(&topic, false).await?;
-    driver.produce("produce", &topic, args.events, EVENT_BYTES).await?;
+    let events = backlog.events(args);
+    let command = if backlog == Backlog::Batches { "produce" } else { "produce-singly" };
+    driver.produce(command, &topic, events, EVENT_BYTES).await?;
 
     let target = MirrorTarget::start().await?;
-    let mirror_maker = target.mirror_maker(&args.mirror_maker, &topic, args.events).await?;
+    let mirror_maker = target.mirror_maker(&args.mirror_maker, &topic, events).await?;
     let source = ["--from-kafka", &topic.servers.join(","), "--topic", &topic.name];
     let load = driver.pace(&topic, args.seconds * STEADY_EVENTS_PER_S, EVENT_BYTES, STEADY_EVENTS_PER_S);
-    let mirror = target.mirror(&source, &topic.name, args.events, load).await?;
-    Ok(vec![mirror_maker, mirror.named("kafka source, weft mirror")])
+    let mirror = target.mirror(&source, &topic.name, events, load).await?;
+    Ok(vec![
+        mirror_maker.named(&backlog.row("kafka source, MirrorMaker 2")),
+        mirror.named(&backlog.row("kafka source, weft mirror")),
+    ])
 }
 
-async fn from_weft(args: &Args) -> Result<Vec<Figure>> {
+async fn from_weft(args: &Args, backlog: Backlog) -> Result<Vec<Figure>> {
     let source = settled_cluster(3, &[]).await?;
     let client = Client::connect(source.addresses()).await?;
     let topic = topic(&client, "backlog").await?;
     let events = Events::of(EVENT_BYTES);
-    let producer = client.producer(&topic).open().await?;
-    for number in 0..args.events {
-        producer.push(events.make(number)).await?;
+    let builder = client.producer(&topic);
+    let filler = if backlog == Backlog::Batches { builder } else { builder.batch_bytes(1) }.open().await?;
+    for number in 0..backlog.events(args) {
+        filler.push(events.make(number)).await?;
     }
-    producer.flush().await?;
+    filler.close().await?;
 
+    let producer = client.producer(&topic).open().await?;
     let load = async {
         let started = Instant::now();
         let count = args.seconds * STEADY_EVENTS_PER_S;
@@ -116,8 +145,8 @@ async fn from_weft(args: &Args) -> Result<Vec<Figure>> {
         Ok(count as f64 / started.elapsed().as_secs_f64())
     };
     let target = MirrorTarget::start().await?;
-    let mirror = target.mirror(&["--from", &source.addresses().join(",")], &topic, args.events, load).await?;
-    Ok(vec![mirror.named("weft source, weft mirror")])
+    let mirror = target.mirror(&["--from", &source.addresses().join(",")], &topic, backlog.events(args), load).await?;
+    Ok(vec![mirror.named(&backlog.row("weft source, weft mirror"))])
 }
 
 struct MirrorTarget {
@@ -181,7 +210,7 @@ impl MirrorTarget {
         let started = Instant::now();
         ensure!(warm_up < events, "MirrorMaker finished during its warm-up; raise --events");
         self.await_events(&copy, events).await;
-        let mut figure = Figure::new("kafka source, MirrorMaker 2");
+        let mut figure = Figure::new("");
         figure.set("events_per_s", (events - warm_up) as f64 / started.elapsed().as_secs_f64());
         figure.count("peak_mib", memory_mib(process.tree()[0], "VmHWM")?);
         Ok(figure)
