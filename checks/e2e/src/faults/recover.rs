@@ -95,7 +95,7 @@ async fn damaged_journal() -> Result<()> {
         }
     }
     let output = weft(&["recover", "--dir", &cluster.data_dir(0).display().to_string(), "--yes"])?;
-    ensure!(output.contains("returns to its last checkpoint"), "the loss is not reported: {output}");
+    ensure!(output.contains("the registry lacks its damaged changes"), "the loss is not reported: {output}");
     cluster.start_node(0)?;
     cluster.wait_healthy(HEALTHY_MAX).await?;
     ensure!(read(&client).await? == EVENTS as usize, "checkpointed events are missing");

@@ -128,8 +128,12 @@ impl JobRunner {
 
     /// Runs `weft` against a node, and returns its standard output.
     pub(super) async fn weft(&self, server: &str, args: &[&str]) -> Result<String> {
+        self.spawn_weft(server, args)?.output().await
+    }
+
+    pub(super) fn spawn_weft(&self, server: &str, args: &[&str]) -> Result<Job> {
         let mut command = weft_e2e::cluster::command()?;
-        self.spawn("weft", command.args(["--server", server]).args(args))?.output().await
+        self.spawn("weft", command.args(["--server", server]).args(args))
     }
 
     fn next_path(&self, name: &str) -> String {

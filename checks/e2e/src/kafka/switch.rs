@@ -38,9 +38,17 @@ async fn switch_there_and_back(jobs: &JobRunner, primary: &Cluster, standby: &Cl
     pipeline.wait_for_new_result().await?;
 
     for (source, target) in [(primary, standby), (standby, primary)] {
+        let [from, to] = [source, target].map(|cluster| cluster.addresses().join(","));
+        let _mirror = jobs.spawn_weft(&to, &["mirror", "run", "--from", &from])?;
+        eventually(async || {
+            let status: Value = serde_json::from_str(&jobs.weft(&to, &["--json", "mirror", "status"]).await?)?;
+            ensure!(status["mirrors"][0]["cut_ms"].as_i64() > Some(0), "the mirror has no cut: {status}");
+            Ok(())
+        })
+        .await?;
+
         let began = Instant::now();
-        jobs.weft(&target.addresses().join(","), &["mirror", "switch", "--from", &source.addresses().join(",")])
-            .await?;
+        jobs.weft(&to, &["mirror", "switch", "--from", &from]).await?;
         let switched = Instant::now();
         pipeline.wait_for_new_result().await?;
         let followed = switched.elapsed();
