@@ -35,6 +35,8 @@ pub struct SourceTopic {
     pub offset_floor: u64,
     /// The topic whose Kafka topic ID it has.
     pub origin: Option<v1::TopicOrigin>,
+    /// The lowest epoch of deliveries since it was last promoted, or 0.
+    pub first_epoch: u32,
 }
 
 /// A read-only topic in the standby.
@@ -233,8 +235,17 @@ impl Standby {
     }
 
     async fn put_topic(&self, source: &SourceTopic) -> Result<u32, Error> {
-        let SourceTopic { settings, identity, former_ids, histories, offset_floor, origin } = source.clone();
-        let topic = MirroredTopic { settings: Some(settings), identity, former_ids, histories, offset_floor, origin };
+        let SourceTopic { settings, identity, former_ids, histories, offset_floor, origin, first_epoch } =
+            source.clone();
+        let topic = MirroredTopic {
+            settings: Some(settings),
+            identity,
+            former_ids,
+            histories,
+            offset_floor,
+            origin,
+            first_epoch,
+        };
         match self.mirror.change(Change::PutTopic(topic)).await {
             Err(error) if error.code() == Some(ErrorCode::Overloaded) => Err(Error::Stopped(error.to_string())),
             response => Ok(response?.topic),

@@ -242,6 +242,7 @@ impl WeftSource {
             former_ids: topic.former_ids.clone(),
             histories: topic.histories.iter().map(message).collect::<Result<_, _>>()?,
             offset_floor: snapshot.offset_floor,
+            first_epoch: snapshot.first_epoch,
             origin: snapshot.origin.or(Some(TopicOrigin { cluster_id: self.cluster_id, topic: topic.id })),
         };
         match standby.topic(&source).await {

@@ -37,6 +37,8 @@ pub(crate) struct TopicSnapshot {
     pub(crate) offset_floor: u64,
     /// See `PartitionExport.origin`.
     pub(crate) origin: Option<TopicOrigin>,
+    /// See `PartitionExport.first_epoch`.
+    pub(crate) first_epoch: u32,
     /// One for each partition, or none if the backup has no cut.
     pub(crate) cuts: Vec<PartitionCut>,
 }
@@ -213,6 +215,7 @@ async fn describe(
         cuts: Vec::new(),
         offset_floor: export.offset_floor,
         origin: export.origin,
+        first_epoch: export.first_epoch,
         topic: manifest::Topic {
             id: topic.id,
             former_ids: export.former_topic_ids,

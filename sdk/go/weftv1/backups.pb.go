@@ -128,7 +128,9 @@ type PartitionExport struct {
 	// replacement has been delivered, it is in `delivered_tickets`.
 	HasReplacements bool `protobuf:"varint,12,opt,name=has_replacements,json=hasReplacements,proto3" json:"has_replacements,omitempty"`
 	// Set if the topic is a copy. See `MirroredTopic.origin`.
-	Origin        *TopicOrigin `protobuf:"bytes,13,opt,name=origin,proto3" json:"origin,omitempty"`
+	Origin *TopicOrigin `protobuf:"bytes,13,opt,name=origin,proto3" json:"origin,omitempty"`
+	// The lowest epoch of deliveries since the topic was last promoted, or 0.
+	FirstEpoch    uint32 `protobuf:"varint,14,opt,name=first_epoch,json=firstEpoch,proto3" json:"first_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -252,6 +254,13 @@ func (x *PartitionExport) GetOrigin() *TopicOrigin {
 		return x.Origin
 	}
 	return nil
+}
+
+func (x *PartitionExport) GetFirstEpoch() uint32 {
+	if x != nil {
+		return x.FirstEpoch
+	}
+	return 0
 }
 
 type PendingRedeliveries struct {
@@ -2849,7 +2858,9 @@ type MirroredTopic struct {
 	Histories   []*OffsetHistory `protobuf:"bytes,4,rep,name=histories,proto3" json:"histories,omitempty"`
 	OffsetFloor uint64           `protobuf:"varint,5,opt,name=offset_floor,json=offsetFloor,proto3" json:"offset_floor,omitempty"`
 	// The topic that was copied first. A new copy takes its Kafka topic ID, from feature level 6.
-	Origin        *TopicOrigin `protobuf:"bytes,6,opt,name=origin,proto3" json:"origin,omitempty"`
+	Origin *TopicOrigin `protobuf:"bytes,6,opt,name=origin,proto3" json:"origin,omitempty"`
+	// See `PartitionExport`. From feature level 6, a promotion continues above it.
+	FirstEpoch    uint32 `protobuf:"varint,7,opt,name=first_epoch,json=firstEpoch,proto3" json:"first_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2924,6 +2935,13 @@ func (x *MirroredTopic) GetOrigin() *TopicOrigin {
 		return x.Origin
 	}
 	return nil
+}
+
+func (x *MirroredTopic) GetFirstEpoch() uint32 {
+	if x != nil {
+		return x.FirstEpoch
+	}
+	return 0
 }
 
 // A topic in another cluster.
@@ -3902,7 +3920,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\tpartition\x18\x03 \x01(\rR\tpartition\x12\x1f\n" +
 	"\vfrom_ticket\x18\x04 \x01(\x04R\n" +
 	"fromTicket\x120\n" +
-	"\tsince_cut\x18\x05 \x01(\v2\x13.weft.v1.CutTicketsR\bsinceCut\"\xe2\x05\n" +
+	"\tsince_cut\x18\x05 \x01(\v2\x13.weft.v1.CutTicketsR\bsinceCut\"\x83\x06\n" +
 	"\x0fPartitionExport\x12\x18\n" +
 	"\adelayed\x18\x01 \x03(\fR\adelayed\x12$\n" +
 	"\vnext_ticket\x18\x02 \x01(\x04H\x00R\n" +
@@ -3919,7 +3937,9 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	" \x01(\x04R\x0ftombstonesBelow\x12!\n" +
 	"\foffset_floor\x18\v \x01(\x04R\voffsetFloor\x12)\n" +
 	"\x10has_replacements\x18\f \x01(\bR\x0fhasReplacements\x12,\n" +
-	"\x06origin\x18\r \x01(\v2\x14.weft.v1.TopicOriginR\x06origin\x1aC\n" +
+	"\x06origin\x18\r \x01(\v2\x14.weft.v1.TopicOriginR\x06origin\x12\x1f\n" +
+	"\vfirst_epoch\x18\x0e \x01(\rR\n" +
+	"firstEpoch\x1aC\n" +
 	"\x15DeliveredTicketsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\x0e\n" +
@@ -4118,7 +4138,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x05round\x18\x06 \x01(\v2\x14.weft.v1.MirrorRoundR\x05round\"8\n" +
 	"\fMirroredName\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\rR\x05topic\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xfd\x01\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\x9e\x02\n" +
 	"\rMirroredTopic\x12*\n" +
 	"\bsettings\x18\x01 \x01(\v2\x0e.weft.v1.TopicR\bsettings\x12\x1a\n" +
 	"\bidentity\x18\x02 \x01(\x06R\bidentity\x12\x1d\n" +
@@ -4126,7 +4146,9 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"former_ids\x18\x03 \x03(\rR\tformerIds\x124\n" +
 	"\thistories\x18\x04 \x03(\v2\x16.weft.v1.OffsetHistoryR\thistories\x12!\n" +
 	"\foffset_floor\x18\x05 \x01(\x04R\voffsetFloor\x12,\n" +
-	"\x06origin\x18\x06 \x01(\v2\x14.weft.v1.TopicOriginR\x06origin\"B\n" +
+	"\x06origin\x18\x06 \x01(\v2\x14.weft.v1.TopicOriginR\x06origin\x12\x1f\n" +
+	"\vfirst_epoch\x18\a \x01(\rR\n" +
+	"firstEpoch\"B\n" +
 	"\vTopicOrigin\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x06R\tclusterId\x12\x14\n" +

@@ -31,6 +31,9 @@ const NAME_BYTES_MAX: usize = 64;
 /// The limit of a source's identity, and of a reported problem.
 const TEXT_BYTES_MAX: usize = 1_024;
 
+/// The least distance between the first epochs of two promotions. It covers the source's terms if the clock has barely advanced.
+const EPOCHS_SKIPPED: u32 = 1_000;
+
 impl State {
     /// Returns the mirrors into this cluster by name, without `running` and `lag_ms`.
     pub fn mirrors(&self) -> impl Iterator<Item = &MirrorStatus> {
@@ -203,6 +206,9 @@ impl State {
         if topic.mirror.replace(mark).is_none() && self.supports(Feature::Redirects) {
             topic.origin = source.origin;
         }
+        if self.supports(Feature::Redirects) {
+            topic.first_epoch = topic.first_epoch.max(source.first_epoch);
+        }
         topic.retention = weft_cluster_base::retention::changed(None, settings.retention);
         topic.event_bytes_peak = topic.event_bytes_peak.max(settings.event_bytes_peak);
         topic
@@ -225,10 +231,11 @@ impl State {
         }
         // Consumers discard deliveries whose epoch is below those that they have seen at the source.
         for topic in self.mirrored_topics(&mirror.name) {
-            self.replace_topic(TopicRecord {
-                first_epoch: first_epoch(next_floor(topic.offset_floor, self.log_time)),
-                ..topic
-            });
+            let mut first_epoch = first_epoch(next_floor(topic.offset_floor, self.log_time));
+            if self.supports(Feature::Redirects) {
+                first_epoch = first_epoch.max(topic.first_epoch.saturating_add(EPOCHS_SKIPPED));
+            }
+            self.replace_topic(TopicRecord { first_epoch, ..topic });
         }
         Ok(())
     }

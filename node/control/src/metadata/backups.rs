@@ -62,6 +62,7 @@ impl BackupAdmin {
             Ok(v1::PartitionExport {
                 former_topic_ids: topic.former_ids,
                 origin: topic.origin,
+                first_epoch: topic.first_epoch,
                 histories: topic.histories,
                 offset_floor: topic.offset_floor,
                 ..export

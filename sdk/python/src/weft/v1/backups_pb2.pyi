@@ -82,6 +82,7 @@ class PartitionExport(google.protobuf.message.Message):
     OFFSET_FLOOR_FIELD_NUMBER: builtins.int
     HAS_REPLACEMENTS_FIELD_NUMBER: builtins.int
     ORIGIN_FIELD_NUMBER: builtins.int
+    FIRST_EPOCH_FIELD_NUMBER: builtins.int
     next_ticket: builtins.int
     """The `from_ticket` of the next page. Absent on the last page."""
     end_offset: builtins.int
@@ -96,6 +97,8 @@ class PartitionExport(google.protobuf.message.Message):
     """With `since_cut`, whether an event that was delayed at the cut has been replaced by one that is still waiting. If its
     replacement has been delivered, it is in `delivered_tickets`.
     """
+    first_epoch: builtins.int
+    """The lowest epoch of deliveries since the topic was last promoted, or 0."""
     @property
     def delayed(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.bytes]:
         """Packed batches of delayed events that are not yet due. The log time of each batch is its delivery time."""
@@ -140,9 +143,10 @@ class PartitionExport(google.protobuf.message.Message):
         offset_floor: builtins.int = ...,
         has_replacements: builtins.bool = ...,
         origin: global___TopicOrigin | None = ...,
+        first_epoch: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "next_ticket", b"next_ticket", "origin", b"origin"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "compacted_below", b"compacted_below", "delayed", b"delayed", "delivered_tickets", b"delivered_tickets", "end_offset", b"end_offset", "former_topic_ids", b"former_topic_ids", "has_replacements", b"has_replacements", "histories", b"histories", "next_ticket", b"next_ticket", "offset_floor", b"offset_floor", "origin", b"origin", "redeliveries", b"redeliveries", "tombstones_below", b"tombstones_below", "unsent_dead_letters", b"unsent_dead_letters"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_next_ticket", b"_next_ticket", "compacted_below", b"compacted_below", "delayed", b"delayed", "delivered_tickets", b"delivered_tickets", "end_offset", b"end_offset", "first_epoch", b"first_epoch", "former_topic_ids", b"former_topic_ids", "has_replacements", b"has_replacements", "histories", b"histories", "next_ticket", b"next_ticket", "offset_floor", b"offset_floor", "origin", b"origin", "redeliveries", b"redeliveries", "tombstones_below", b"tombstones_below", "unsent_dead_letters", b"unsent_dead_letters"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_next_ticket", b"_next_ticket"]) -> typing.Literal["next_ticket"] | None: ...
 
 global___PartitionExport = PartitionExport
@@ -1202,9 +1206,12 @@ class MirroredTopic(google.protobuf.message.Message):
     HISTORIES_FIELD_NUMBER: builtins.int
     OFFSET_FLOOR_FIELD_NUMBER: builtins.int
     ORIGIN_FIELD_NUMBER: builtins.int
+    FIRST_EPOCH_FIELD_NUMBER: builtins.int
     identity: builtins.int
     """Distinguishes the source's topics of this name."""
     offset_floor: builtins.int
+    first_epoch: builtins.int
+    """See `PartitionExport`. From feature level 6, a promotion continues above it."""
     @property
     def settings(self) -> weft.v1.events_pb2.Topic:
         """The topic at the source. Its ID is kept if this cluster has not used it."""
@@ -1228,9 +1235,10 @@ class MirroredTopic(google.protobuf.message.Message):
         histories: collections.abc.Iterable[global___OffsetHistory] | None = ...,
         offset_floor: builtins.int = ...,
         origin: global___TopicOrigin | None = ...,
+        first_epoch: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["origin", b"origin", "settings", b"settings"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["former_ids", b"former_ids", "histories", b"histories", "identity", b"identity", "offset_floor", b"offset_floor", "origin", b"origin", "settings", b"settings"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["first_epoch", b"first_epoch", "former_ids", b"former_ids", "histories", b"histories", "identity", b"identity", "offset_floor", b"offset_floor", "origin", b"origin", "settings", b"settings"]) -> None: ...
 
 global___MirroredTopic = MirroredTopic
 
