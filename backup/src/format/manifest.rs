@@ -10,8 +10,10 @@ use crate::error::Error;
 use crate::format::credentials::Credentials;
 use crate::format::object::{Object, sha256};
 
-/// The newest format that this version reads. It is only written for backups with objects that have gaps.
-const FORMAT: u32 = 3;
+/// The newest format that this version reads. It is only written for backups with trial roles.
+const FORMAT: u32 = 4;
+/// The format of backups with objects that have gaps.
+const RELEASE_4_FORMAT: u32 = 3;
 /// The format of backups with settings that release 2 would drop unnoticed.
 const RELEASE_3_FORMAT: u32 = 2;
 /// The format of all other backups. Fields with a serde default were added after release 2, which ignores them.
@@ -221,6 +223,12 @@ impl Topic {
     }
 }
 
+impl Cluster {
+    pub(crate) fn has_trial_roles(&self) -> bool {
+        self.roles.iter().any(|role| role.get("trial").is_some())
+    }
+}
+
 impl Manifest {
     /// Returns the summary and the encoded manifest.
     pub(crate) fn write(&self, id: &str, created_ms: u64, snapshot_ms: u64, cluster: &str) -> (BackupSummary, Vec<u8>) {
@@ -243,12 +251,15 @@ impl Manifest {
         (head, format!("{line}\n{body}\n").into_bytes())
     }
 
-    /// Returns the oldest format that holds this manifest. A role that lost its methods would permit more calls than before.
+    /// Returns the oldest format that holds this manifest. A role that lost `methods` or `trial` would permit more than before.
     fn format(&self) -> u32 {
         let any_has = |messages: &[Value], field: &str| messages.iter().any(|message| message.get(field).is_some());
         let is_newer = |cluster: &Cluster| any_has(&cluster.roles, "methods") || any_has(&cluster.services, "policies");
-        if self.topics.iter().flat_map(Topic::objects).any(|(_, object)| object.missing > 0) {
+        if self.cluster.as_ref().is_some_and(Cluster::has_trial_roles) {
             return FORMAT;
+        }
+        if self.topics.iter().flat_map(Topic::objects).any(|(_, object)| object.missing > 0) {
+            return RELEASE_4_FORMAT;
         }
         if self.cluster.as_ref().is_some_and(is_newer) { RELEASE_3_FORMAT } else { RELEASE_2_FORMAT }
     }
@@ -364,6 +375,10 @@ mod tests {
         assert_eq!(format(Vec::new(), Vec::new()), 1);
         assert_eq!(format(vec!["Get".into()], Vec::new()), 2);
         assert_eq!(format(Vec::new(), vec![Policy::default()]), 2);
+
+        let roles = vec![write(&Role { trial: true, ..Role::default() })];
+        let cluster = Some(Cluster { roles, ..Cluster::default() });
+        assert_eq!(Manifest { cluster, ..manifest() }.write("b1", 5, 6, "c0ffee").0.format, 4);
     }
 
     #[test]

@@ -15,7 +15,9 @@ use crate::error::Error;
 use crate::format::manifest::{self, Cluster};
 use crate::format::message::write;
 
-const FORMAT: u32 = 1;
+/// The newest format. It is written only with trial roles, which an older release would restore as roles that grant access.
+const FORMAT: u32 = 2;
+const RELEASE_5_FORMAT: u32 = 1;
 
 /// The positions and definitions at a cut.
 #[derive(Clone, Default)]
@@ -140,7 +142,9 @@ impl Checkpoint {
         let missing = self.missing.clone();
         let deleted = self.deleted.clone();
         let producers = self.producers.clone();
-        let index = CheckpointIndex { format: FORMAT, topics, cluster, removed, missing, deleted, producers };
+        let format =
+            if self.cluster.as_ref().is_some_and(Cluster::has_trial_roles) { FORMAT } else { RELEASE_5_FORMAT };
+        let index = CheckpointIndex { format, topics, cluster, removed, missing, deleted, producers };
         let index = put(standby, &index, &mut used).await?;
         standby.log.lock().await.flush(standby).await?;
         Ok((MirrorCheckpoint { first_offset: index.first, end_offset: index.end }, used))

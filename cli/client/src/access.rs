@@ -14,7 +14,7 @@ use weft_cluster_registry::registry::check_principal;
 use weft_host::disk::OsDisk;
 use weft_host::production::Production;
 use weft_sdk::Role;
-use weft_sdk::traffic::SuggestRolesRequest;
+use weft_sdk::traffic::{ListTrialDenialsRequest, SuggestRolesRequest};
 
 /// Connects, and warns if another cluster has taken over. A revocation here would not apply there.
 pub(crate) async fn connect(target: &Target) -> Result<weft_sdk::Client, Failure> {
@@ -117,32 +117,40 @@ pub async fn role(command: RoleCommand, target: &Target, output: &mut Output) ->
     let client = connect(target).await?;
     let access = client.access();
     match command {
-        RoleCommand::Set { name, allow, mut namespaces, topics, services, methods } => {
+        RoleCommand::Set { name, allow, mut namespaces, topics, services, methods, trial } => {
             if namespaces.is_empty() {
                 namespaces.push(target.namespace.clone());
             }
             let allows = allow.into_iter().map(|permission| to_sdk_permission(permission).into()).collect();
-            let role = access.set_role(Role { name, allows, namespaces, topics, services, methods }).await?;
+            let role = access.set_role(Role { name, allows, namespaces, topics, services, methods, trial }).await?;
             let sentence = format!(
-                "role {} allows {} in namespaces {}, on {}",
+                "role {} {} {} in namespaces {}, on {}",
                 role.name,
+                if role.trial { "is on trial and grants nothing; it would allow" } else { "allows" },
                 allowed(&role),
                 role.namespaces.join(", "),
                 about(&role)
             );
             output.print_result(&object(&role), sentence)
         }
-        RoleCommand::Suggest { since, all_methods, allow_incomplete } => {
-            let window_ms = since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1));
+        RoleCommand::Suggest { since, all_methods, allow_incomplete, trial } => {
+            let window_ms = window_ms(since);
             let suggested = client.traffic().suggest_roles(SuggestRolesRequest { window_ms, all_methods }).await?;
-            crate::apply::write_suggested_roles(&suggested, allow_incomplete, output)
+            crate::apply::write_suggested_roles(suggested, allow_incomplete, trial, output)
+        }
+        RoleCommand::Trial { since } => {
+            let request = ListTrialDenialsRequest { window_ms: window_ms(since) };
+            crate::trial_roles::print(&client.traffic().trial_denials(request).await?, output)
         }
         RoleCommand::List => {
             let roles = access.roles().await?;
             if output.json {
                 return output.line(Value::from_iter(roles.iter().map(object)));
             }
-            let row = |role: &Role| vec![role.name.clone(), allowed(role), role.namespaces.join(", "), about(role)];
+            let row = |role: &Role| {
+                let allows = if role.trial { format!("nothing (trial: {})", allowed(role)) } else { allowed(role) };
+                vec![role.name.clone(), allows, role.namespaces.join(", "), about(role)]
+            };
             output.table(&["role", "allows", "namespaces", "resources"], roles.iter().map(row).collect())
         }
         RoleCommand::Delete { name } => {
@@ -150,6 +158,10 @@ pub async fn role(command: RoleCommand, target: &Target, output: &mut Output) ->
             output.print_result(&json!({"deleted": name}), format_args!("deleted role {name}"))
         }
     }
+}
+
+fn window_ms(since: Option<Duration>) -> u64 {
+    since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1))
 }
 
 pub async fn grant(command: GrantCommand, target: &Target, output: &mut Output) -> Result<(), Failure> {
@@ -209,6 +221,6 @@ fn about(role: &Role) -> String {
 fn object(role: &Role) -> Value {
     json!({
         "name": role.name, "allows": names(role), "namespaces": role.namespaces, "topics": role.topics,
-        "services": role.services, "methods": role.methods,
+        "services": role.services, "methods": role.methods, "trial": role.trial,
     })
 }

@@ -4,13 +4,15 @@ use serde_json::{Value, json};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::{Output, plural};
 use weft_cluster_routing::call_stats::{
-    failing_routes, format_encryption, format_latency, format_missing, format_rate, format_success, instance_state,
-    problems, service_state, worst_first,
+    denial_remedy, failing_routes, format_encryption, format_latency, format_missing, format_rate, format_success,
+    instance_state, problems, service_state, worst_first,
 };
 use weft_sdk::traffic::{
     GetTrafficRequest, InstanceTraffic, NamedTraffic, ServiceTraffic, TrafficReport, TrafficStats,
 };
 use weft_sdk::{Client, Instance, Service};
+
+use super::bypasses;
 
 /// The names of the columns of [`cells`].
 pub(crate) const SUMMARY_COLUMNS: [&str; 4] = ["calls", "success", "p50", "p99"];
@@ -149,6 +151,22 @@ impl CallReport {
                 let columns = [&["caller"][..], &SUMMARY_COLUMNS, &["open", "encryption"]].concat();
                 output.table(&columns, traffic.callers.iter().map(caller_row).collect())?;
             }
+            for caller in &traffic.callers {
+                let denials = caller.stats.map_or(0, |stats| stats.denials);
+                if denials > 0 {
+                    let name = weft_common::text::escape(&caller.name, &[]);
+                    output.line(format_args!(
+                        "denied: {} from {name}; {}",
+                        plural(denials, "call"),
+                        denial_remedy(&caller.name)
+                    ))?;
+                }
+            }
+            if !report.bypasses.is_empty() {
+                output.line("")?;
+                output.line("connections of the last hour that bypassed the mesh:")?;
+                bypasses::print(&report.bypasses, output)?;
+            }
             if let Some(state) = service_state(&traffic) {
                 output.line(format_args!("problems: {state}; see `weft why {service}`"))?;
             }
@@ -172,6 +190,7 @@ impl CallReport {
             "instances": Value::from_iter(traffic.instances.iter().map(instance_json)),
             "routes": Value::from_iter(traffic.routes.iter().map(route_json)),
             "callers": Value::from_iter(traffic.callers.iter().map(caller_json)), "served_by": traffic.served_by,
+            "bypasses": bypasses::to_json(&report.bypasses),
         })
     }
 }
@@ -234,7 +253,7 @@ fn route_json(route: &NamedTraffic) -> Value {
 fn caller_json(caller: &NamedTraffic) -> Value {
     json!({
         "name": caller.name, "stats": stats_json(caller.stats), "open": caller.open,
-        "encryption": format_encryption(caller.encryption()),
+        "encryption": format_encryption(caller.encryption()), "denials": caller.stats.map_or(0, |stats| stats.denials),
     })
 }
 

@@ -36,6 +36,7 @@ pub async fn run(command: Command, target: &Target, output: &mut Output) -> Resu
         }
         Command::List => list(&client.services().list().await?, &CallReport::fetch(&client, "").await, output),
         Command::Describe { name } => describe(&client, &name, output).await,
+        Command::Bypasses { all_namespaces } => super::bypasses::list(&client, all_namespaces, output).await,
         Command::Configure(command) => configure::run(*command, target, &client, output).await,
         Command::Split(command) => SectionChange::split(command).apply(&client, output).await,
         Command::Route(command) => SectionChange::route(command, &client).await?.apply(&client, output).await,
@@ -115,6 +116,7 @@ fn instance_json(instance: &Instance) -> Value {
     json!({
         "id": instance.id, "address": instance.address, "tls": instance.tls, "weight": instance.weight,
         "zone": instance.zone, "metadata": instance.metadata, "home": instance.home, "healthy": instance.healthy,
+        "busy": instance.busy, "draining": instance.draining,
         "reason": instance.reason, "registered_ms": instance.registered_ms,
         "health_since_ms": instance.health_since_ms, "ttl_ms": instance.ttl_ms,
         "check": instance.check.as_ref().map(check_name),
@@ -155,7 +157,12 @@ fn health_of(instance: &Instance) -> String {
         0 => String::new(),
         ms => format!(" (since {})", format_time(ms)),
     };
-    if instance.healthy { format!("healthy{since}") } else { format!("out: {}{since}", instance.reason) }
+    match instance {
+        Instance { healthy: true, .. } => format!("healthy{since}"),
+        Instance { draining: true, .. } => format!("draining: {}", instance.reason),
+        Instance { busy: true, .. } => format!("busy: {}{since}", instance.reason),
+        _ => format!("out: {}{since}", instance.reason),
+    }
 }
 
 async fn describe(client: &Client, name: &str, output: &mut Output) -> Result<(), Failure> {
@@ -249,5 +256,6 @@ mod tests {
         assert_eq!(health_of(&Instance { healthy: true, ..Instance::default() }), "healthy");
         let out = Instance { reason: "refused".into(), health_since_ms: 1_700_000_000_000, ..Instance::default() };
         assert_eq!(health_of(&out), "out: refused (since 2023-11-14T22:13:20.000Z)");
+        assert_eq!(health_of(&Instance { busy: true, reason: "slow".into(), ..Instance::default() }), "busy: slow");
     }
 }

@@ -42,6 +42,14 @@ struct Layout {
 }
 
 impl CallGraph {
+    /// Adds or replaces a box, and returns its name.
+    pub(crate) fn add(&mut self, mut node: Node) -> String {
+        let name = node.text.clone();
+        node.text = name.trim_start_matches("system:serviceaccount:").to_owned();
+        self.nodes.insert(name.clone(), node);
+        name
+    }
+
     /// Renders the graph, with a note on what was omitted. `label` is its name for screen readers.
     pub(crate) fn draw(&self, label: &str) -> Markup {
         let mut nodes: Vec<_> = self.nodes.iter().collect();

@@ -81,6 +81,8 @@ pub(crate) fn of_encryption(caller: &NamedTraffic) -> Health {
 /// Returns an instance's state.
 pub(crate) fn of_instance(instance: &Instance, traffic: Option<&InstanceTraffic>) -> Health {
     match traffic {
+        _ if instance.draining => Health::new(State::Warning, "draining"),
+        _ if instance.busy => Health::new(State::Warning, "busy"),
         _ if !instance.healthy => Health::new(State::Bad, "unhealthy"),
         Some(traffic) if !traffic.ejected_by.is_empty() => Health::new(State::Bad, "ejected"),
         Some(traffic) if traffic.failing => Health::new(State::Warning, "many errors"),

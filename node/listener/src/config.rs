@@ -54,10 +54,10 @@ pub struct ApiConfig {
     /// A connection is closed if a ping gets no response within this time.
     #[serde(with = "humantime_serde")]
     pub keepalive_timeout: Duration,
-    /// A connection is closed if it has pending output and nothing can be written for this long.
+    /// An HTTP/2 connection is closed if it has pending output and nothing can be written for this long.
     #[serde(with = "humantime_serde")]
     pub write_timeout: Duration,
-    /// A stream is reset if it has a pending response and the client grants no flow-control window for this long.
+    /// A response is aborted if the client reads none of it for this long. HTTP/1.1 uses `write_timeout` if that is longer.
     #[serde(with = "humantime_serde")]
     pub stream_write_timeout: Duration,
     /// An HTTP request fails if no part of its body arrives for this long. Does not apply to gRPC.

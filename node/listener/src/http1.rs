@@ -418,7 +418,8 @@ impl TimeoutTracker {
         TimeoutTracker {
             handshake_timeout: config.handshake_timeout,
             idle_timeout: config.idle_timeout,
-            write_timeout: config.write_timeout,
+            // HTTP/1.1 has no flow control but TCP's, so a slow reader blocks the connection as it would block a stream.
+            write_timeout: config.write_timeout.max(config.stream_write_timeout),
             last: ConnectionSnapshot::default(),
             idle_since: now,
             begun_at: Some(now),
@@ -476,6 +477,7 @@ mod tests {
         assert_eq!(at(2_106, (200, 9, false, false, 2)), Verdict::Idle);
         assert_eq!(at(2_110, (300, 9, true, true, 3)), Verdict::Healthy);
         assert_eq!(at(2_115, (300, 9, true, true, 3)), Verdict::Healthy);
-        assert_eq!(at(2_145, (300, 9, true, true, 3)), Verdict::Stalled);
+        assert_eq!(at(2_414, (300, 9, true, true, 3)), Verdict::Healthy, "a slow reader has as long as on a stream");
+        assert_eq!(at(2_415, (300, 9, true, true, 3)), Verdict::Stalled);
     }
 }

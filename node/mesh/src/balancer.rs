@@ -54,8 +54,14 @@ pub(super) struct Member {
 pub(super) struct BalancerPool {
     pub(super) view: Arc<ClusterView>,
     pub(super) service: Service,
+    /// The callable instances, followed by the last resorts.
     pub(super) members: Vec<Member>,
+    /// The number of callable instances.
+    pub(super) callable: usize,
+    /// The subsets of the callable instances.
     pub(super) subsets: Subsets,
+    /// The subsets of all members, if some are last resorts.
+    pub(super) fallback_subsets: Option<Subsets>,
     /// `None` if the service has neither limits nor a circuit breaker.
     pub(super) limits: Option<ServiceLimits>,
     /// Whether an instance, healthy or not, is registered for Thrift sessions.
@@ -117,20 +123,36 @@ impl BalancerPools {
         let state = self.service_state(service);
         let mut seen = self.instance_stats.lock();
         let new_stats = |instance: &InstanceRecord| Arc::new(InstanceStats::new(self.stats.instance(instance)));
-        let member = |instance: &Arc<InstanceRecord>| Member {
+        let mut member = |instance: &Arc<InstanceRecord>| Member {
             instance: instance.clone(),
             home: NodeId(instance.home),
             reach: Reach::of(view, instance, self.config.direct),
             hash: route::key_hash(instance.address.as_bytes()),
             stats: seen.entry(InstanceId(instance.id)).or_insert_with(|| new_stats(instance)).clone(),
         };
-        let members: Vec<Member> = route::callable(view, service).map(member).collect();
+        let mut members: Vec<Member> = route::callable(view, service).map(&mut member).collect();
+        let callable = members.len();
+        members.extend(route::last_resorts(view, service).map(member));
         drop(seen);
-        let subsets = Subsets::new(view, service, members.iter().map(|member| &*member.instance));
+
+        let subsets_of =
+            |members: &[Member]| Subsets::new(view, service, members.iter().map(|member| &*member.instance));
+        let subsets = subsets_of(&members[..callable]);
+        let fallback_subsets = (callable < members.len()).then(|| subsets_of(&members));
         let limits = ServiceLimits::new(service, &state.overload, &state.meter);
         let uses_sessions = service.record().grpc_services.iter().any(|name| name.starts_with(names::THRIFT))
             && view.registry.instances_of(service).any(|instance| mode_of(instance) == ThriftConnections::Session);
-        BalancerPool { view: view.clone(), service: service.clone(), members, subsets, limits, uses_sessions, state }
+        BalancerPool {
+            view: view.clone(),
+            service: service.clone(),
+            members,
+            callable,
+            subsets,
+            fallback_subsets,
+            limits,
+            uses_sessions,
+            state,
+        }
     }
 
     fn service_state(&self, service: &Service) -> Arc<ServiceState> {
@@ -192,9 +214,15 @@ fn retain<T>(by_name: &mut ByName<T>, keep: impl Fn(&String, &String) -> bool) {
 }
 
 impl BalancerPool {
+    /// Returns the number of members, from the first, that share the calls: the callable ones, or else the last resorts.
+    pub(super) fn active(&self) -> usize {
+        if self.callable > 0 { self.callable } else { self.members.len() }
+    }
+
     /// Returns the mean latency of the other members that are not ejected, or 0 if it is unknown.
     pub(super) fn peers_latency_us(&self, member: &Member) -> u64 {
-        let peers = self.members.iter().filter(|peer| peer.id() != member.id() && !peer.stats.is_ejected());
+        let peers =
+            self.members[..self.active()].iter().filter(|peer| peer.id() != member.id() && !peer.stats.is_ejected());
         let known = peers.map(|peer| peer.stats.latency().average_us).filter(|latency_us| *latency_us > 0);
         let (count, sum_us) = known.fold((0, 0), |(count, sum_us), latency_us| (count + 1, sum_us + latency_us));
         u64::checked_div(sum_us, count).unwrap_or(0)

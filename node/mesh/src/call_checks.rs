@@ -1,24 +1,40 @@
 //! The checks that a call passes before it is routed: loops, quotas and revoked access.
 
 use tokio::time::Instant;
-use weft_cluster_base::caller::Credential;
+use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::errors::error;
 use weft_cluster_registry::registry::names::shown;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::quota;
+use weft_proto::internal::v1::ServiceRecord;
 use weft_proto::v1::{Error, ErrorCode};
 
 use super::authorization::{allowed, allowed_and_recorded};
 use super::call::CallSpec;
+use super::stats::is_denial;
 use super::{CallProxy, CallRouter, Protocol};
 
 impl<P: Protocol> CallProxy<P> {
-    /// Checks that the caller may make a call, and records a denial in the audit log.
+    /// Checks that the caller may make a call, and records a denial in the audit log and the statistics.
     ///
     /// # Errors
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
     pub fn authorize(&self, call: &CallSpec<'_>, path: &str) -> Result<(), Error> {
-        self.router.authorize(&self.router.view.borrow(), call, path)
+        let view = self.router.view.borrow().clone();
+        self.router.authorize(&view, call, path).inspect_err(|error| self.record_rejection(&view, call, error))
+    }
+
+    /// Counts a call that roles or network rules have denied before it reached this proxy, as a failure of its caller.
+    pub fn record_denial(&self, caller: &Caller, service: &ServiceRecord) {
+        self.router.stats.service(service).record_denial(caller);
+    }
+
+    fn record_rejection(&self, view: &ClusterView, call: &CallSpec<'_>, error: &Error) {
+        if is_denial(error.code())
+            && let Some(service) = view.registry.service_of_grpc(call.namespace, call.service)
+        {
+            self.record_denial(&call.caller, service.record());
+        }
     }
 
     /// Applies the checks of [`proxy`](Self::proxy) to a call that may be answered or stored instead, and charges it to its quota.
@@ -28,7 +44,8 @@ impl<P: Protocol> CallProxy<P> {
     pub fn admit(&self, call: &CallSpec<'_>, path: &str) -> Result<(), Error> {
         self.router.check_hops(call)?;
         self.authorize(call, path)?;
-        self.router.check_reach_all(&self.router.view.borrow(), call)?;
+        let view = self.router.view.borrow().clone();
+        self.router.check_reach_all(&view, call).inspect_err(|error| self.record_rejection(&view, call, error))?;
         self.router.check_quota(call, path, Instant::now())
     }
 

@@ -83,7 +83,7 @@ impl Ejections {
             is_inconclusive,
             origin: call.origin(),
         };
-        let change = detector.record_failure(&settings, rotation.members.len(), failure, now_us);
+        let change = detector.record_failure(&settings, rotation.active(), failure, now_us);
         self.has_suspect.store(true, Ordering::Relaxed);
         if change.is_some() {
             self.publish(&detector, instance, &member.stats, change, now_us);

@@ -118,7 +118,7 @@ pub use pushback::parse_retry_after;
 pub use run_limits::RunLimits;
 #[cfg(any(test, feature = "testing"))]
 pub use stats::ServiceLabel;
-pub use stats::{CallStats, TapSession};
+pub use stats::{CallStats, ServiceMeter, TapSession};
 pub use thrift::{SessionCall, ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse, ThriftSession};
 pub use trusted::{Fence, TrustedHeaders, is_trusted_header};
 
@@ -416,7 +416,11 @@ impl<P: Protocol> CallProxy<P> {
                 view.registry.instance(*id).is_some_and(|it| NodeId(it.home) == view.me || pool.has_detected_state())
             });
             for (id, pool) in pools.iter() {
-                pool.sweep(view.registry.instance(*id).is_none_or(|instance| instance.healthy));
+                pool.sweep(
+                    view.registry
+                        .instance(*id)
+                        .is_none_or(|instance| weft_cluster_routing::route::is_in_service(instance)),
+                );
             }
         }
     }

@@ -191,7 +191,7 @@ impl<'a> CallRecord<'a> {
             tally.times.record(code, (now - self.began).as_secs_f64());
             tally.meter.record(ticket, &finished);
         } else {
-            self.router.stats.tap_unrouted(&finished);
+            self.router.stats.record_unrouted(&finished);
         }
         if let Some(span) = self.span.as_mut().filter(|_| code != OK) {
             span.failed(code);

@@ -44,7 +44,7 @@ pub(super) fn start_attempt<P: Protocol>(
         choice = Some(chosen);
     }
     history.attempts += 1;
-    let has_other = choice.is_some() && rotation.members.len() > history.tried.len() + 1;
+    let has_other = choice.is_some() && rotation.active() > history.tried.len() + 1;
     let may_retry = plan.idempotent && history.attempts < plan.attempts_max && (has_other || plan.repeats_instances());
     Ok(AttemptStart { choice, may_retry, at: now })
 }

@@ -44,8 +44,11 @@ impl CallRouter {
         }
         let view = self.view.borrow().clone();
         let member = &rotation.members[choice.index];
-        let why = match (rotation.members.len(), rotation.service.record().balance()) {
+        let why = match (rotation.active(), rotation.service.record().balance()) {
             _ if choice.is_probe => "it is ejected, and this call probes it".to_owned(),
+            _ if choice.index >= rotation.callable => {
+                "it is busy or draining, but no other instance is eligible".to_owned()
+            }
             (1, _) => "it is the only available instance".to_owned(),
             (count, Balance::Keyed) if call.key.is_some() => {
                 format!("selected from {count} instances by the call's key")

@@ -178,7 +178,7 @@ impl<'a, H: Head> Selection<'a, H> {
             }
         };
         let subset = self.rotation.eligible(self.call, self.head, self.turn, &availability)?;
-        Ok(subset.map_or(EligibleMembers::All(self.rotation.members.len()), EligibleMembers::Subset))
+        Ok(subset.map_or(EligibleMembers::All(self.rotation.active()), EligibleMembers::Subset))
     }
 }
 

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run outside a simulated node")]
 
+mod edges;
 mod line;
 mod network_rules;
 

@@ -63,10 +63,10 @@ impl<'a> CallSpec<'a> {
 }
 
 impl BalancerPool {
-    /// Returns the indexes of the members that a call may go to, or `None` for all. `turn` is the call's number.
+    /// Returns the indexes of the members that a call may go to, or `None` for all active ones. `turn` is the call's number.
     ///
     /// # Errors
-    /// `NO_INSTANCE` if the call's subset has no callable instance.
+    /// `NO_INSTANCE` if the call's subset has neither a callable instance nor a last resort.
     pub(super) fn eligible(
         &self,
         call: &CallSpec<'_>,
@@ -80,7 +80,11 @@ impl BalancerPool {
         }
         let policy = call.policy(&self.service, head.path());
         let matches = |route: &HeaderRoute| selects(head, route);
-        self.subsets.eligible(&RoutedCall { policy, turn, key: call.key, matches: &matches, availability })
+        let routed = RoutedCall { policy, turn, key: call.key, matches: &matches, availability };
+        match (self.subsets.eligible(&routed), &self.fallback_subsets) {
+            (Err(_), Some(with_last_resorts)) => with_last_resorts.eligible(&routed),
+            (eligible, _) => eligible,
+        }
     }
 
     /// Returns the hash of the subset that all attempts of a call must use, or 0 if there is none.

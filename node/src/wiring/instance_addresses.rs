@@ -40,7 +40,7 @@ fn has_agent(instance: &InstanceRecord) -> bool {
 
 /// Returns whether an instance's health checks reach its agent at `ip`, so that no probe is needed.
 pub(super) fn is_checked_at(instance: &InstanceRecord, ip: IpAddr) -> bool {
-    instance.healthy
+    (instance.healthy || instance.is_busy)
         && has_agent(instance)
         && instance.address.parse::<SocketAddr>().is_ok_and(|address| address.ip() == ip)
 }

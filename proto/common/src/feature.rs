@@ -200,4 +200,8 @@ features! {
     BackupTimes = 6,
     /// A planned switch carries producers' sessions, its source redirects clients, and a mirror can be reversed.
     Redirects = 6,
+    /// Agents connect to each other; instances can be busy or draining.
+    DirectConnections = 6,
+    /// Roles that grant nothing, and report what they would deny.
+    TrialRoles = 6,
 }

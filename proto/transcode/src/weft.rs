@@ -84,6 +84,7 @@ pub const ROUTES: &[Route] = &[
     Route::get("/v1/services/{service}/calls:tap", "Traffic/TapService"),
     Route::get("/v1/roles", "Access/ListRoles"),
     Route::get("/v1/roles:suggest", "Traffic/SuggestRoles"),
+    Route::get("/v1/roles:trial", "Traffic/ListTrialDenials"),
     Route::put("/v1/roles/{name}", "Access/SetRole"),
     Route::delete("/v1/roles/{name}", "Access/DeleteRole"),
     Route::get("/v1/grants", "Access/ListGrants"),

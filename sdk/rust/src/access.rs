@@ -53,16 +53,21 @@ impl Access {
     /// # Errors
     ///
     /// - `FailedPrecondition` if the cluster would be left without an administrator.
-    /// - `FeatureLevel` if the role has methods and the cluster runs below feature level 3.
+    /// - `FeatureLevel` if the role has methods below feature level 3, or is a trial role below feature level 6.
     pub async fn set_role(&self, role: Role) -> Result<Role, Error> {
-        // An older node would drop the field, and store a role that permits every method.
-        if !role.methods.is_empty()
-            && self.client.cluster().status().await?.feature_level < Feature::MethodRoles.level()
+        // An older node would drop these fields, and store a role that permits more.
+        let required = match &role {
+            Role { trial: true, .. } => Some((Feature::TrialRoles.level(), "trial: a trial role")),
+            Role { methods, .. } if !methods.is_empty() => {
+                Some((Feature::MethodRoles.level(), "methods: limiting a role to methods"))
+            }
+            _ => None,
+        };
+        if let Some((level, subject)) = required
+            && self.client.cluster().status().await?.feature_level < level
         {
             let message = format!(
-                "methods: limiting a role to methods requires feature level {}; upgrade all nodes, then \
-                 run `weft cluster upgrade finalize`",
-                Feature::MethodRoles.level()
+                "{subject} requires feature level {level}; upgrade all nodes, then run `weft cluster upgrade finalize`"
             );
             return Err(Error::refused(ErrorCode::FeatureLevel, message));
         }

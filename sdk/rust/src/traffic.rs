@@ -3,9 +3,9 @@
 use tonic::Streaming;
 use weft_proto::v1::traffic_client::TrafficClient;
 pub use weft_proto::v1::{
-    CallResult, CallSummary, Encryption, GetTrafficRequest, InstanceTraffic, MissingNode, NamedTraffic, OpenCircuit,
-    ServiceTraffic, SubsetTraffic, SuggestRolesRequest, SuggestedRole, SuggestedRoles, TapBatch, TapServiceRequest,
-    TrafficReport, TrafficStats,
+    Bypass, CallResult, CallSummary, Encryption, GetTrafficRequest, InstanceTraffic, ListTrialDenialsRequest,
+    MissingNode, NamedTraffic, OpenCircuit, ServiceTraffic, SubsetTraffic, SuggestRolesRequest, SuggestedRole,
+    SuggestedRoles, TapBatch, TapServiceRequest, TrafficReport, TrafficStats, TrialDenial, TrialDenials,
 };
 
 use crate::client::{Client, MESSAGE_BYTES_MAX};
@@ -103,6 +103,18 @@ impl Traffic {
             TrafficClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).suggest_roles(request).await
         });
         roles.await
+    }
+
+    /// Returns the permitted requests that their callers' trial roles would deny, in all namespaces.
+    ///
+    /// # Errors
+    ///
+    /// `PermissionDenied` unless the caller administers the cluster, or `FailedPrecondition` without access control.
+    pub async fn trial_denials(&self, request: ListTrialDenialsRequest) -> Result<TrialDenials, Error> {
+        let denials = self.client.rpc("list trial denials", request, |channel, request| async move {
+            TrafficClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).list_trial_denials(request).await
+        });
+        denials.await
     }
 
     fn fill_namespace(&self, namespace: &mut String) {

@@ -7,7 +7,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use weft_proto::v1::RegisterInstanceRequest;
 use weft_proto::v1::traffic_client::TrafficClient;
 use weft_sdk::traffic::{
-    CallResult, Encryption, GetTrafficRequest, SuggestRolesRequest, Tap, TapServiceRequest, TrafficReport,
+    CallResult, Encryption, GetTrafficRequest, ListTrialDenialsRequest, SuggestRolesRequest, Tap, TapServiceRequest,
+    TrafficReport,
 };
 use weft_sdk::{Client, ErrorCode, Permission, Role, Token};
 use weft_sim::cluster::INSTANCES;
@@ -146,7 +147,14 @@ async fn operator(shared: WorkloadContext) -> turmoil::Result {
         assert_eq!(Vec::from_iter(batch.calls.iter().map(|call| call.result())), [CallResult::Denied], "{outcome:?}");
     }
     admin.access().grant("client", "anonymous").await?;
-    assert_sums(&report(&clients[0]).await?, total);
+    let after_denial = report(&clients[0]).await?;
+    assert_sums(&after_denial, total);
+    let edge = after_denial.services[0].callers[0].stats.unwrap_or_default();
+    assert_eq!(
+        (edge.calls, edge.failures, edge.denials),
+        (total + 1, TIMED_OUT + 1, 1),
+        "it counts against its caller"
+    );
 
     admin.access().revoke("tapper", "olga").await?;
     for mut tap in [all_calls, failed_calls] {
@@ -200,6 +208,15 @@ async fn rare_clients(shared: WorkloadContext) -> turmoil::Result {
     while grant(&admin, "learning", &[Permission::Subscribe], "group:jobs").await.is_err() {
         sleep(ms(100)).await;
     }
+    let trial = |topics: &[&str]| Role {
+        name: "next".into(),
+        allows: vec![Permission::Subscribe.into()],
+        topics: topics.iter().map(|topic| (*topic).to_owned()).collect(),
+        trial: true,
+        ..Role::default()
+    };
+    admin.access().set_role(trial(&["job0"])).await?;
+    admin.access().grant("next", "group:jobs").await?;
     for node in [0, 2, 1] {
         let name = format!("job{node}");
         admin.topics().create(&name, 1).await?;
@@ -220,11 +237,19 @@ async fn rare_clients(shared: WorkloadContext) -> turmoil::Result {
         let roles = suggested.roles.iter().filter(|it| it.granted_to == [name]).flat_map(|it| &it.role);
         assert_eq!(roles.flat_map(|role| &role.topics).collect::<Vec<_>>(), [name], "{suggested:?}");
     }
+
+    for (topics, denied) in [(&["job0"][..], &["job1", "job2"][..]), (&["job0", "job2"], &["job1"]), (&["job*"], &[])] {
+        admin.access().set_role(trial(topics)).await?;
+        sleep(ms(200)).await;
+        let listed = admin.traffic().trial_denials(ListTrialDenialsRequest::default()).await?;
+        assert_eq!(Vec::from_iter(listed.denials.iter().map(|it| &it.principal)), denied, "{listed:?}");
+        assert!(listed.complete && listed.principals.len() == 3, "{listed:?}");
+    }
     Ok(())
 }
 
 #[test]
-fn suggested_roles_cover_rare_clients_after_their_nodes_restart() {
+fn suggested_and_trial_roles_cover_rare_clients_after_their_nodes_restart() {
     for seed in seeds([334]) {
         let power_loss = Fault::PowerLoss { nodes: vec![2], away: ms(AWAY_MS) };
         let faults = vec![(ms(10), Fault::Stop { node: 1 }), (ms(POWER_LOSS_AT_MS), power_loss)];

@@ -4,6 +4,7 @@ mod access;
 mod added_partitions;
 mod agents;
 mod backups;
+mod busy_instances;
 mod bystanders;
 mod call_stats;
 mod calls;

@@ -44,7 +44,7 @@ const fn operation(name: &'static str, needs: Permission, probe: ProbeFn) -> Ope
 }
 
 /// The operations of the client, Thrift and Kafka ports.
-pub(super) const FOR_CLIENTS: [Operation; 33] = [
+pub(super) const FOR_CLIENTS: [Operation; 34] = [
     operation("gRPC publish", Publish, |visit| Box::pin(grpc_publish(visit))),
     operation("gRPC publish stream", Publish, |visit| Box::pin(grpc_publish_stream(visit))),
     operation("gRPC observer", Subscribe, |visit| Box::pin(grpc_subscribe(visit, ""))),
@@ -67,6 +67,7 @@ pub(super) const FOR_CLIENTS: [Operation; 33] = [
     }),
     operation("HTTP list tokens", Admin, |visit| Box::pin(http_repeat(visit, "GET", "/v1/tokens", ""))),
     operation("HTTP suggest roles", Admin, |visit| Box::pin(http_repeat(visit, "GET", "/v1/roles:suggest", ""))),
+    operation("HTTP list trial denials", Admin, |visit| Box::pin(http_repeat(visit, "GET", "/v1/roles:trial", ""))),
     operation("HTTP page that waits", Subscribe, |visit| Box::pin(http_poll(visit, "events"))),
     operation("HTTP consumer", Subscribe, |visit| Box::pin(http_poll(visit, "groups/http/next"))),
     operation("server-sent events", Subscribe, |visit| Box::pin(server_sent(visit))),

@@ -160,6 +160,9 @@ pub enum Role {
         /// Repeatable. Default: all methods.
         #[arg(long = "method", value_name = "METHOD")]
         methods: Vec<String>,
+        /// Make it a trial role, which grants nothing. `weft role trial` lists the requests that it would deny.
+        #[arg(long)]
+        trial: bool,
     },
     /// Print least-privilege roles for the observed calls and topic use, as a file for `weft apply`.
     ///
@@ -179,6 +182,22 @@ pub enum Role {
         /// Print the roles even if a node did not respond or has dropped records. Default: fail.
         #[arg(long)]
         allow_incomplete: bool,
+        /// Print trial roles, which you can apply beside the current roles without any effect on access.
+        #[arg(long)]
+        trial: bool,
+    },
+    /// List the requests that trial roles would deny.
+    ///
+    /// If an identity holds trial roles, nodes record each of its permitted requests that those roles alone would not
+    /// allow. The list omits the requests that the current trial roles allow.
+    #[command(after_help = "Examples:
+  weft role set web-next --trial --allow call --service http:shop
+  weft grant add web-next web
+  weft role trial --since 1d")]
+    Trial {
+        /// Ignore requests that were last made longer ago than this, such as 1d. Default: include all that are recorded.
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        since: Option<Duration>,
     },
     /// List roles and their permissions.
     List,

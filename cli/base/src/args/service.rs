@@ -40,6 +40,12 @@ pub enum Service {
         /// Service name, or one of the service's gRPC service names.
         name: String,
     },
+    /// List the connections of the last hour that bypassed the mesh, as agents have reported them.
+    Bypasses {
+        /// List those of all namespaces.
+        #[arg(long)]
+        all_namespaces: bool,
+    },
     /// Configure load balancing, retries, timeouts, limits and HTTP routes.
     ///
     /// Settings that you omit are not changed.

@@ -1,7 +1,7 @@
 //! The `[[roles]]` entries of a file, with their grants.
 
 use weft_cluster_registry::registry::{ADMIN, State};
-use weft_declarative::syntax::{Choice, List, Text};
+use weft_declarative::syntax::{Choice, Flag, List, Text};
 use weft_declarative::{Entries, Fields, Section, write_section};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{GrantRole, SetRole};
@@ -35,6 +35,7 @@ impl Section for RoleEntry {
         fields.field("topics", &mut role.topics, &List(Text));
         fields.field("services", &mut role.services, &List(Text));
         fields.field("methods", &mut role.methods, &List(Text));
+        fields.field("trial", &mut role.trial, &Flag);
         fields.field("granted_to", &mut self.granted_to, &List(Text));
 
         if role.name == ADMIN && *role != built_in() {

@@ -13,11 +13,19 @@ use super::roles::RoleEntry;
 const COMMENT_BYTES_MAX: usize = 110;
 
 /// Prints the roles, with the notes as comments. The notes also go to stderr, unless the user sees the comments.
-pub(crate) fn write(suggested: &SuggestedRoles, allow_incomplete: bool, output: &mut Output) -> Result<(), Failure> {
+pub(crate) fn write(
+    mut suggested: SuggestedRoles,
+    allow_incomplete: bool,
+    is_trial: bool,
+    output: &mut Output,
+) -> Result<(), Failure> {
     // `weft apply --prune` would lock out the clients that are missing.
     if !suggested.complete && !allow_incomplete {
         let reason = suggested.notes.first().map_or("", String::as_str);
         return Err(Failure::failed(format!("{reason} To print the roles anyway, pass --allow-incomplete")));
+    }
+    if is_trial {
+        put_on_trial(&mut suggested.roles);
     }
     if output.json || !std::io::stdout().is_terminal() {
         for note in &suggested.notes {
@@ -28,7 +36,12 @@ pub(crate) fn write(suggested: &SuggestedRoles, allow_incomplete: bool, output: 
         return output.document(to_json(&Value::Table(document(&suggested.roles))));
     }
 
-    let mut text = comment("Roles for the observed requests. Review them, and then run `weft apply --prune -f FILE`.");
+    let mut text = comment(if is_trial {
+        "Trial roles for the observed requests. Run `weft apply -f FILE`, without --prune, and watch `weft role trial`. \
+         To enforce them, delete the lines `trial = true` and run `weft apply --prune -f FILE`."
+    } else {
+        "Roles for the observed requests. Review them, and then run `weft apply --prune -f FILE`."
+    });
     for note in &suggested.notes {
         text.extend(["#\n", &comment(note)]);
     }
@@ -40,6 +53,15 @@ pub(crate) fn write(suggested: &SuggestedRoles, allow_incomplete: bool, output: 
         text.extend(["\n", &comment(&reason), render_document(&document(std::slice::from_ref(role))).trim_start()]);
     }
     output.payload(text.as_bytes())
+}
+
+/// The names change, because a trial role that replaced a role in use would revoke its access.
+fn put_on_trial(roles: &mut [SuggestedRole]) {
+    let observed = roles.iter_mut().filter(|suggested| suggested.last_used_ms != 0);
+    for role in observed.filter_map(|suggested| suggested.role.as_mut()) {
+        role.name.push_str(".next");
+        role.trial = true;
+    }
 }
 
 fn document(roles: &[SuggestedRole]) -> Entries {

@@ -15,8 +15,8 @@ use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
 use weft_cluster_registry::operate::check::{self, Finding, Verdict};
 use weft_cluster_registry::registry::names::ALL_NAMESPACES;
-use weft_cluster_routing::call_stats::check_traffic;
-use weft_proto::v1::{GetTrafficRequest, MemberState};
+use weft_cluster_routing::call_stats::{WINDOW_MS_MAX, check_edges, check_traffic};
+use weft_proto::v1::{GetTrafficRequest, ListTrialDenialsRequest, MemberState};
 use weft_sdk::{ClusterStatus, ErrorCode, Member};
 
 use super::admin_port::AdminPort;
@@ -68,6 +68,9 @@ pub async fn collect_findings(
     of_cluster.extend(transactions(target).await);
     if let Ok(client) = target.connect().await {
         of_cluster.extend(groups::check(&client).await);
+        // Only administrators may list these.
+        let trial = client.traffic().trial_denials(ListTrialDenialsRequest::default()).await;
+        of_cluster.extend(trial.ok().as_ref().and_then(super::trial_roles::finding));
     }
     let mut found: Vec<NodeFinding> =
         of_cluster.into_iter().map(|finding| NodeFinding { node: String::new(), finding }).collect();
@@ -97,7 +100,11 @@ pub async fn collect_findings(
 async fn services(target: &Target) -> Vec<Finding> {
     let Ok(client) = target.connect().await else { return Vec::new() };
     let request = GetTrafficRequest { namespace: ALL_NAMESPACES.to_owned(), ..GetTrafficRequest::default() };
-    let mut findings = client.traffic().report(request).await.map(|report| check_traffic(&report)).unwrap_or_default();
+    let mut findings =
+        client.traffic().report(request.clone()).await.map(|report| check_traffic(&report)).unwrap_or_default();
+    // A denied client often backs off, so the longest window is used.
+    let edges = client.traffic().report(GetTrafficRequest { window_ms: WINDOW_MS_MAX, details: true, ..request }).await;
+    findings.extend(edges.iter().flat_map(check_edges));
     let services = client.in_namespace(ALL_NAMESPACES).services().list().await.unwrap_or_default();
     findings.extend(warnings::unassigned_slots(&services));
     findings

@@ -235,6 +235,15 @@ fn of_service(view: &ClusterView, service: &Service) -> Vec<String> {
         .map(|instance| {
             let home = NodeId(instance.home);
             match (instance.healthy, view.usable(home)) {
+                (_, true) if instance.is_busy => {
+                    format!(
+                        "{} is busy, and gets only calls that no other instance can take: {}",
+                        instance.address, instance.reason
+                    )
+                }
+                (true, true) if weft_cluster_registry::registry::is_draining(instance) => {
+                    format!("{} is draining, and gets only calls that no other instance can take", instance.address)
+                }
                 (true, true) => {
                     format!("{} passes its health check; its home node is {}", instance.address, view.name_of(home))
                 }

@@ -57,7 +57,7 @@ pub fn may_call_all(view: &ClusterView, caller: &Caller, namespace: &str, servic
         || groups(view, caller).is_ok_and(|groups| roles(&view.registry, &caller.principal, groups).any(permits))
 }
 
-fn covers(role: &Role, target: &CallTarget<'_>) -> bool {
+pub(super) fn covers(role: &Role, target: &CallTarget<'_>) -> bool {
     role.methods.is_empty() || role.methods.iter().any(|method| MethodPattern::new(method).matches_strictly(target))
 }
 

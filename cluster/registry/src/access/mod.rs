@@ -8,6 +8,7 @@ mod metadata;
 mod methods;
 mod services;
 mod token;
+mod trial;
 
 use std::fmt;
 
@@ -24,6 +25,7 @@ pub use metadata::{MetadataScope, check_metadata, check_topic_metadata, metadata
 pub use methods::{check_call, may_call_all};
 pub use services::to_register;
 pub use token::{Token, is_token, without_secrets};
+pub use trial::{TrialRoles, trial_roles};
 
 use crate::registry::names::{namespace_or_default, shown};
 use crate::registry::{ADMIN, State};
@@ -139,7 +141,7 @@ fn check_registry_is_current(view: &ClusterView) -> Result<(), Error> {
 /// Describes a grant that would allow a request. For a topic or service it never recommends `admin`, which is the first
 /// role.
 fn suggest_grant(registry: &State, who: &str, on: Resource<'_>, permits: impl Fn(&Role) -> bool) -> String {
-    let role = registry.roles().skip(1).find(|role| permits(role)).map(|role| role.name.as_str());
+    let role = registry.roles().skip(1).find(|role| !role.trial && permits(role)).map(|role| role.name.as_str());
     match (role, on) {
         (None, Resource::Topic(..) | Resource::AnyTopic(_) | Resource::Service(..)) => {
             "only the role admin would allow it; create a narrower role with `weft role set`".to_owned()

@@ -20,7 +20,7 @@ pub(super) fn texts(texts: &[&str]) -> Vec<String> {
 pub(super) fn role(name: &str, allows: &[Permission], about: [&[&str]; 3]) -> Role {
     let allows = allows.iter().copied().map(i32::from).collect();
     let [namespaces, topics, services] = about.map(texts);
-    Role { name: name.into(), allows, namespaces, topics, services, methods: Vec::new() }
+    Role { name: name.into(), allows, namespaces, topics, services, ..Role::default() }
 }
 
 pub(super) fn view(roles: Vec<Role>, grants: &[(&str, &str)]) -> ClusterView {

@@ -40,8 +40,18 @@ impl State {
         std::iter::once(&*ADMIN_ROLE).chain(self.roles.values().map(Arc::as_ref))
     }
 
-    /// The roles that are granted to a principal, a group (`group:ops`) or everybody (`anonymous`).
+    /// The roles that are granted to a principal, a group (`group:ops`) or everybody (`anonymous`), without trial roles.
     pub fn granted_to(&self, to: &str) -> impl Iterator<Item = &Role> + use<'_> {
+        self.held_by(to).filter(|role| !role.trial)
+    }
+
+    /// Returns whether any role is a trial role, in constant time.
+    pub fn has_trial_roles(&self) -> bool {
+        self.has_trial_roles
+    }
+
+    /// Like [`State::granted_to`], but includes trial roles, which must not permit anything.
+    pub fn held_by(&self, to: &str) -> impl Iterator<Item = &Role> + use<'_> {
         self.grants.get(to).into_iter().flat_map(OrdSet::iter).filter_map(move |role| self.role(role))
     }
 
@@ -210,7 +220,7 @@ impl State {
             // No client can authenticate as a handler.
             let of_clients = state.grants.iter().filter(|(to, _)| !to.starts_with(HANDLER));
             let mut granted = of_clients.flat_map(|(_, roles)| roles.iter());
-            granted.any(|role| state.role(role).is_some_and(access::administers))
+            granted.any(|role| state.role(role).is_some_and(|role| !role.trial && access::administers(role)))
         };
         let mut changed = self.clone();
         change(&mut changed);
@@ -219,6 +229,7 @@ impl State {
                 "the cluster would have no administrator left; grant the role admin to another principal first",
             ));
         }
+        changed.has_trial_roles = changed.roles.values().any(|role| role.trial);
         *self = changed;
         DONE
     }
@@ -226,7 +237,9 @@ impl State {
 
 /// Returns the lowest feature level at which all nodes understand a role. An older node would ignore `methods`, and permit more.
 pub(super) fn level_of_role(role: &Role) -> u32 {
-    if role.allows.contains(&Permission::Serve.into()) {
+    if role.trial {
+        Feature::TrialRoles.level()
+    } else if role.allows.contains(&Permission::Serve.into()) {
         Feature::Workloads.level()
     } else if role.methods.is_empty() && !role.allows.contains(&Permission::Tap.into()) {
         2

@@ -156,6 +156,7 @@ impl State {
             new.put_schema(schema);
         }
         for role in state.roles {
+            new.has_trial_roles |= role.trial;
             if new.roles.insert(role.name.clone(), Arc::new(role)).is_some() {
                 return corrupt("two roles of one name".into());
             }

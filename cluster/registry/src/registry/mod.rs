@@ -74,8 +74,8 @@ pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
 pub use release_1::{effective_ack_deadline_ms, migrate_group, stored_group_settings};
 pub use schedules::schedule_partition;
 pub use services::{
-    ADDRESSES_KEY, ADDRESSES_MAX, HttpKey, POLICIES_BYTES_MAX, SUBSETS_MAX, Service, check_put, check_service_settings,
-    check_subsets, claimed_addresses, configure_command, is_same_method,
+    ADDRESSES_KEY, ADDRESSES_MAX, DRAINING_KEY, HttpKey, POLICIES_BYTES_MAX, SUBSETS_MAX, Service, check_put,
+    check_service_settings, check_subsets, claimed_addresses, configure_command, is_draining, is_same_method,
 };
 pub(crate) use shards::rebuilding_node;
 pub use shards::{involved_replicas, wanted_replicas};
@@ -155,6 +155,7 @@ pub struct State {
     // Groups that have a handler.
     handled: OrdSet<GroupId>,
     services_total: usize,
+    has_trial_roles: bool,
     schemas_bytes: usize,
 }
 

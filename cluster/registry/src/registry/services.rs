@@ -5,6 +5,7 @@ mod check;
 mod configure;
 mod declaration;
 mod destinations;
+mod draining;
 mod policies;
 
 use std::sync::Arc;
@@ -24,6 +25,7 @@ pub use addresses::{ADDRESSES_KEY, ADDRESSES_MAX, claimed_addresses};
 pub use check::{HttpKey, check_put};
 pub use configure::{check_service_settings, configure_command};
 pub(super) use destinations::DestinationIndex;
+pub use draining::{DRAINING_KEY, is_draining};
 pub use policies::{POLICIES_BYTES_MAX, SUBSETS_MAX, check_subsets, is_same_method};
 
 use super::apply::{CommandResult, DONE, failed_precondition, full};
@@ -255,6 +257,7 @@ impl State {
                     instance.health_since_ms = now;
                 }
                 instance.healthy = flip.healthy;
+                instance.is_busy = flip.is_busy;
                 instance.reason = check::cut(&flip.reason);
             }
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use weft_cluster_base::caller::{Caller, Credential, Transport};
+use weft_cluster_base::caller::{ANONYMOUS, Caller, Credential, Transport};
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
 use weft_proto::internal::v1::{CallCounts, CallerActivity};
@@ -45,6 +45,19 @@ impl HostNames {
     /// Returns the name of the callers on an instance's host.
     pub fn of_instance(&self, address: &str) -> Option<&str> {
         self.0.get(&ip_of(address)?).map(String::as_str)
+    }
+
+    /// Returns a caller's principal, or the name of its host if it is anonymous.
+    pub fn workload<'a>(&'a self, caller: &'a Caller) -> &'a str {
+        match &*caller.principal {
+            _ if caller.credential == Credential::Node => NODE_NAME,
+            ANONYMOUS => self.of_caller(caller),
+            principal => principal,
+        }
+    }
+
+    pub(super) fn of_ip(&self, ip: IpAddr) -> Option<&str> {
+        self.0.get(&ip).map(String::as_str)
     }
 
     fn of_caller(&self, caller: &Caller) -> &str {
@@ -92,7 +105,7 @@ pub(super) fn idle_ms(activity: &CallerActivity) -> u64 {
     times.into_iter().flatten().min().unwrap_or(u64::MAX)
 }
 
-/// A call in progress, which keeps its caller listed. Pass it to [`CallerTable::finish`] exactly once.
+/// A call in progress, which keeps its caller listed. Pass it to [`CallerTable::finish`] or [`CallerTable::release`] exactly once.
 #[derive(Debug)]
 pub struct CallerTicket {
     slot: u16,
@@ -133,9 +146,21 @@ impl CallerTable {
 
     /// Counts a call.
     pub fn finish(&mut self, ticket: CallerTicket, result: CallResult, latency_us: u64) {
-        let entry = &mut self.entries[usize::from(ticket.slot)];
-        entry.pending.record(result, latency_us);
-        let transport = &mut entry.transports[ticket.transport as usize];
+        self.entries[usize::from(ticket.slot)].pending.record(result, latency_us);
+        self.release(ticket);
+    }
+
+    /// Counts a denied call under the caller's principal, which it cannot choose. Returns the name that was used.
+    pub fn deny(&mut self, caller: &Caller) -> String {
+        let name = self.hosts.workload(caller).to_owned();
+        let ticket = self.begin(caller, Some(&name));
+        self.finish(ticket, CallResult::Denied, 0);
+        name
+    }
+
+    /// Ends a call without counting it.
+    pub fn release(&mut self, ticket: CallerTicket) {
+        let transport = &mut self.entries[usize::from(ticket.slot)].transports[ticket.transport as usize];
         transport.open -= 1;
         transport.last_ms = Some(self.now_ms);
     }

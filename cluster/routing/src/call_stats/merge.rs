@@ -6,6 +6,7 @@ use prost::Message;
 use weft_proto::internal::v1::{CallCounts, CallerActivity, InstanceCounts, ServiceCounts, TrafficResponse};
 use weft_proto::v1::OpenCircuit;
 
+use super::bypasses::merge_bypasses;
 use crate::observed_access;
 
 /// The most statistics or tapped calls that one response carries, in bytes. A control frame holds twice as much.
@@ -21,6 +22,7 @@ pub fn merge(responses: Vec<TrafficResponse>) -> TrafficResponse {
         sum.missing_nodes.extend(response.missing_nodes);
         sum.truncated |= response.truncated;
         sum.calls.extend(response.calls);
+        sum.bypasses.extend(response.bypasses);
         sum.dropped = sum.dropped.saturating_add(response.dropped);
         if let Some(access) = response.access {
             observed_access::merge(sum.access.get_or_insert_default(), access);
@@ -36,6 +38,7 @@ pub fn merge(responses: Vec<TrafficResponse>) -> TrafficResponse {
     sum.services = services.into_values().collect();
     sum.instances = instances.into_values().collect();
     sum.missing_nodes.sort_by(|first, second| first.name.cmp(&second.name));
+    merge_bypasses(&mut sum.bypasses);
     sum.calls.sort_by_key(|call| call.at_ms);
     sum
 }
@@ -58,6 +61,10 @@ pub fn truncate(response: &mut TrafficResponse, bytes_max: usize) {
     response.services.retain(|service| fits(service.encoded_len()));
     response.instances.retain(|instance| fits(instance.encoded_len()));
     response.truncated |= response.services.len() + response.instances.len() < entries;
+
+    let bypasses = response.bypasses.len();
+    response.bypasses.retain(|bypass| fits(bypass.encoded_len()));
+    response.truncated |= response.bypasses.len() < bypasses;
 
     if let Some(access) = &mut response.access {
         let principals = access.principals.len();
@@ -121,6 +128,7 @@ pub(super) fn add_counts(sum: &mut CallCounts, other: &CallCounts) {
     sum.failures = sum.failures.saturating_add(other.failures);
     sum.rejections = sum.rejections.saturating_add(other.rejections);
     sum.cancellations = sum.cancellations.saturating_add(other.cancellations);
+    sum.denials = sum.denials.saturating_add(other.denials);
     sum.calls_per_second += other.calls_per_second;
     for (bucket, count) in &other.latency {
         let total = sum.latency.entry(*bucket).or_default();

@@ -5,6 +5,7 @@
 //! uses the same latency buckets, so percentiles are those of all calls, not averages of percentiles.
 
 mod blame;
+mod bypasses;
 mod callers;
 mod check_traffic;
 mod histogram;
@@ -20,8 +21,9 @@ mod text;
 mod window;
 
 pub use blame::{failing_routes, worst_first};
+pub use bypasses::{BypassTable, format_peer, is_valid_bypass};
 pub use callers::{ANONYMOUS_NAME, CallerTable, CallerTicket, HostNames};
-pub use check_traffic::check_traffic;
+pub use check_traffic::{check_edges, check_traffic, denial_remedy};
 pub use histogram::{BUCKETS, bucket_bounds, bucket_of};
 pub use merge::{RESPONSE_BYTES_MAX, merge, truncate};
 pub use plan::{QueryPlan, missing_node};

@@ -13,6 +13,7 @@ use weft_proto::v1::{
 };
 
 use super::blame::assign_blame;
+use super::bypasses::name_peers;
 use super::callers::idle_ms;
 use super::histogram::{mean_us, percentile_us};
 use super::merge::add_counts;
@@ -83,6 +84,7 @@ pub fn report(registry: &State, query: &StatsQuery, subset_key: &str, merged: Tr
         nodes: merged.nodes,
         missing_nodes: merged.missing_nodes,
         truncated: merged.truncated,
+        bypasses: name_peers(registry, merged.bypasses),
     }
 }
 
@@ -167,6 +169,7 @@ fn stats_of(counts: &CallCounts) -> TrafficStats {
     TrafficStats {
         calls: completed.saturating_add(counts.cancellations),
         failures: counts.failures,
+        denials: counts.denials,
         rejections: counts.rejections,
         cancellations: counts.cancellations,
         calls_per_second: counts.calls_per_second,

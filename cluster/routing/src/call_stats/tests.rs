@@ -1,6 +1,7 @@
 //! Tests of windows, sums, query plans, reports and taps.
 
 mod callers;
+mod edges;
 mod routes;
 
 use std::collections::BTreeMap;
@@ -373,8 +374,15 @@ fn peer_messages_do_not_change() {
     let requests = queries.map(|query| TrafficRequest { query: Some(query), forward_to: vec![9] }.encode_to_vec());
 
     let latency = histogram(&[0, 700, 1_000_000, u64::MAX]);
-    let counts =
-        CallCounts { successes: 1, failures: 2, rejections: 3, cancellations: 4, calls_per_second: 0.5, latency };
+    let counts = CallCounts {
+        successes: 1,
+        failures: 2,
+        rejections: 3,
+        cancellations: 4,
+        calls_per_second: 0.5,
+        latency,
+        denials: 0,
+    };
     let mut response = response(Some(counts.clone()), vec![(5, Some(counts))]);
     response.services[0].open_circuits = vec![OpenCircuit { method: "Get".into(), nodes: vec!["n1".into()] }];
     response.instances[0].ejected_by = vec!["n1".into()];

@@ -26,6 +26,8 @@ pub struct CallSample {
     pub failures: u32,
     /// Calls that Weft rejected.
     pub rejections: u32,
+    /// The failures that roles or network rules caused.
+    pub denials: u32,
     /// Calls that were cancelled.
     pub cancellations: u32,
     /// The latency buckets that are not empty, in ascending order, each with its number of calls.
@@ -33,12 +35,16 @@ pub struct CallSample {
 }
 
 impl CallSample {
-    /// Counts a call. The latency of a rejected or cancelled call does not reflect the service, and is ignored.
+    /// Counts a call. The latency of a denied, rejected or cancelled call does not reflect the service, and is ignored.
     pub(super) fn record(&mut self, result: CallResult, latency_us: u64) {
         let (counter, is_timed) = match result {
             CallResult::Success | CallResult::ClientError => (&mut self.successes, true),
             CallResult::Failure => (&mut self.failures, true),
-            CallResult::Rejected | CallResult::Denied => (&mut self.rejections, false),
+            CallResult::Denied => {
+                self.denials = self.denials.saturating_add(1);
+                (&mut self.failures, false)
+            }
+            CallResult::Rejected => (&mut self.rejections, false),
             CallResult::Cancelled | CallResult::Unspecified => (&mut self.cancellations, false),
         };
         *counter = counter.saturating_add(1);
@@ -51,6 +57,7 @@ impl CallSample {
         self.successes = self.successes.saturating_add(other.successes);
         self.failures = self.failures.saturating_add(other.failures);
         self.rejections = self.rejections.saturating_add(other.rejections);
+        self.denials = self.denials.saturating_add(other.denials);
         self.cancellations = self.cancellations.saturating_add(other.cancellations);
         for &(bucket, count) in &other.latency {
             self.add_latency(bucket, count);
@@ -151,6 +158,7 @@ impl CallWindow {
             counts.successes += u64::from(sample.successes);
             counts.failures += u64::from(sample.failures);
             counts.rejections += u64::from(sample.rejections);
+            counts.denials += u64::from(sample.denials);
             counts.cancellations += u64::from(sample.cancellations);
             for &(bucket, count) in sample.latency.iter().filter(|_| with_latency) {
                 *counts.latency.entry(bucket.into()).or_default() += u64::from(count);

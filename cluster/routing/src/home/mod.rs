@@ -37,6 +37,21 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The minimum time between the starts of two checks of an instance, however many calls fail.
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
 
+/// Why a health check failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckFailure {
+    /// One sentence for operators.
+    pub reason: String,
+    /// The instance accepted the connection but did not respond in time, as a server does whose workers are all occupied.
+    pub is_unanswered: bool,
+}
+
+impl From<String> for CheckFailure {
+    fn from(reason: String) -> CheckFailure {
+        CheckFailure { reason, is_unanswered: false }
+    }
+}
+
 /// An input to [`Home::handle`].
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -51,8 +66,7 @@ pub enum Input {
         id: InstanceId,
         /// As in `Effect::Check`.
         number: u64,
-        /// `Err` has the reason for the failure.
-        result: Result<(), String>,
+        result: Result<(), CheckFailure>,
     },
     /// The last `Effect::Write` has ended. If true, the registry applied it, and the new records have already been
     /// passed to `Put`.
@@ -116,6 +130,8 @@ pub struct Home {
 struct Watched {
     record: Arc<InstanceRecord>,
     healthy: bool,
+    /// It was healthy, and its checks have since failed only by going unanswered.
+    is_busy: bool,
     reason: String,
     /// Consecutive results that contradict `healthy`.
     against: u32,
@@ -246,10 +262,11 @@ impl Home {
         self.due.insert((now, id));
         let watched = Watched {
             healthy: record.healthy,
+            is_busy: record.is_busy,
             reason: record.reason.clone(),
             against: 0,
             call_failed: false,
-            unproven: (!record.healthy).then_some(0),
+            unproven: (!record.healthy && !record.is_busy).then_some(0),
             stage: Stage::Due(now),
             began: None,
             ended: false,
@@ -283,7 +300,7 @@ impl Home {
         }
     }
 
-    fn checked(&mut self, now: Instant, id: InstanceId, number: u64, result: Result<(), String>) {
+    fn checked(&mut self, now: Instant, id: InstanceId, number: u64, result: Result<(), CheckFailure>) {
         self.running -= 1;
         let Some(watched) = self.watched.get_mut(&id) else { return };
         let Stage::Running(_, call_failed_since) = watched.stage else { return };
@@ -302,7 +319,9 @@ impl Home {
 
     /// Updates whether the registry's health differs from the local one.
     fn compare(&mut self, id: InstanceId) {
-        let differs = self.watched.get(&id).is_some_and(|watched| watched.healthy != watched.record.healthy);
+        let differs = self.watched.get(&id).is_some_and(|watched| {
+            watched.healthy != watched.record.healthy || watched.is_busy != watched.record.is_busy
+        });
         match differs {
             true => self.unwritten.insert(id),
             false => self.unwritten.remove(&id),
@@ -327,7 +346,12 @@ impl Home {
         }
         let flip = |id: &InstanceId| {
             let watched = &self.watched[id];
-            InstanceFlip { id: id.0, healthy: watched.healthy, reason: watched.reason.clone() }
+            InstanceFlip {
+                id: id.0,
+                healthy: watched.healthy,
+                reason: watched.reason.clone(),
+                is_busy: watched.is_busy,
+            }
         };
         effects.push(Effect::Write(self.unwritten.iter().take(HEALTH_CHANGES_MAX).map(flip).collect()));
         self.writing = true;
@@ -358,7 +382,8 @@ impl Home {
 }
 
 impl Watched {
-    fn judge(&mut self, result: Result<(), String>, call_failed_since: bool) {
+    fn judge(&mut self, result: Result<(), CheckFailure>, call_failed_since: bool) {
+        let was_alive = self.healthy || self.is_busy;
         let check = self.record.check.as_ref();
         let (passed, needed) = match &result {
             Ok(()) => (true, check.map_or(1, |check| check.healthy_after)),
@@ -374,10 +399,12 @@ impl Watched {
             self.against = 0;
             self.call_failed = false;
         }
+        let is_down = result.as_ref().is_err_and(|failure| !failure.is_unanswered);
+        self.is_busy = was_alive && !self.healthy && !is_down;
         self.reason = match result {
             Ok(()) if self.healthy => String::new(),
             Ok(()) => format!("passes again, {} of {needed} times", self.against),
-            Err(reason) => reason,
+            Err(failure) => failure.reason,
         };
     }
 

@@ -51,7 +51,7 @@ impl Bench {
     }
 
     fn fail(&mut self, number: u64) -> Vec<Effect> {
-        self.input(Input::Checked { id: InstanceId(1), number, result: Err("refused".into()) })
+        self.input(Input::Checked { id: InstanceId(1), number, result: Err("refused".to_owned().into()) })
     }
 
     fn pass(&mut self, number: u64) -> Vec<Effect> {
@@ -65,6 +65,7 @@ fn check(id: u64, number: u64) -> Effect {
 
 fn write(flips: &[(u64, bool, &str)]) -> Effect {
     let flip = |(id, healthy, reason): &(u64, bool, &str)| InstanceFlip {
+        is_busy: false,
         id: *id,
         healthy: *healthy,
         reason: (*reason).to_owned(),
@@ -163,7 +164,7 @@ fn health_changes_are_batched_while_a_write_is_in_flight() {
         record.check.as_mut().expect("set").unhealthy_after = 1;
         bench.put(record);
     }
-    let fail = |id| Input::Checked { id: InstanceId(id), number: id, result: Err("refused".into()) };
+    let fail = |id| Input::Checked { id: InstanceId(id), number: id, result: Err("refused".to_owned().into()) };
     assert_eq!(bench.input(fail(1)), [write(&[(1, false, "refused")])]);
     for id in 2..=20 {
         assert_eq!(bench.input(fail(id)), []);
@@ -257,4 +258,33 @@ fn many_leases_that_run_out_together_end_a_few_at_a_time() {
 
 fn hourly() -> HealthCheck {
     HealthCheck { interval_ms: 3_600_000, unhealthy_after: 2, healthy_after: 1, ..Default::default() }
+}
+
+#[test]
+fn an_instance_is_busy_while_its_checks_only_go_unanswered() {
+    // Results: passed, unanswered or refused. States in the registry after each: healthy, busy or out.
+    for (results, expected) in [("uuupp", "hbbbh"), ("uuru", "hboo"), ("rruu", "hooo"), ("uupu", "hbbb"), ("ru", "hb")]
+    {
+        let mut bench = Bench::new(1);
+        let mut stored = record(1);
+        bench.put(stored.clone());
+        let mut states = String::new();
+        for (number, result) in (1..).zip(results.chars()) {
+            let failure = CheckFailure { reason: String::new(), is_unanswered: result == 'u' };
+            let result = if result == 'p' { Ok(()) } else { Err(failure) };
+            if let [Effect::Write(flips)] = &bench.input(Input::Checked { id: InstanceId(1), number, result })[..] {
+                stored = InstanceRecord { healthy: flips[0].healthy, is_busy: flips[0].is_busy, ..stored };
+                bench.put(stored.clone());
+                bench.input(Input::Written(true));
+            }
+            states.push(match (stored.healthy, stored.is_busy) {
+                (true, false) => 'h',
+                (false, true) => 'b',
+                (false, false) => 'o',
+                (true, true) => '!',
+            });
+            assert_eq!(bench.until_effects(), [check(1, number + 1)]);
+        }
+        assert_eq!(states, expected, "{results}");
+    }
 }

@@ -18,6 +18,7 @@ use weft_proto::v1::Permission;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::ALL_METHODS;
+use super::trial::example;
 use crate::call_stats::paths;
 
 /// The size of a ledger, which must fit into one response. A use takes about 60 bytes.
@@ -26,6 +27,8 @@ pub(super) const LEDGER_BYTES_MAX: usize = 3 << 19;
 pub(super) const USES_PER_PRINCIPAL_MAX: usize = 4_000;
 /// Further methods of one principal and service are recorded as a wider pattern.
 pub(super) const METHODS_MAX: usize = 200;
+/// The most denials by trial roles that are kept for one principal.
+pub(super) const TRIAL_DENIALS_MAX: usize = 200;
 /// Long enough for a monthly job.
 pub(super) const RETENTION_MS: i64 = 35 * 86_400_000;
 const SWEEP_EVERY_MS: i64 = 3_600_000;
@@ -93,7 +96,7 @@ impl AccessLedger {
 
     /// Records a permitted request. `Permission::Unspecified` stands for a read of metadata.
     pub fn record(&self, view: &ClusterView, caller: &Caller, permission: Permission, on: Resource<'_>) {
-        self.record_method(view, caller, permission, on, ["", "", ""]);
+        self.record_method(view, caller, permission, on, ["", "", ""], None);
     }
 
     /// Records a request that needs the permission to subscribe to one of `topics`, unless the caller has already used one.
@@ -123,7 +126,8 @@ impl AccessLedger {
         } else {
             [target.method, "", ""]
         };
-        self.record_method(view, caller, Permission::Call, Resource::Service(&record.namespace, &record.name), method);
+        let on = Resource::Service(&record.namespace, &record.name);
+        self.record_method(view, caller, Permission::Call, on, method, Some(target));
     }
 
     /// Records that a caller holds the lease of an instance, and is therefore the service's own workload.
@@ -159,11 +163,14 @@ impl AccessLedger {
         permission: Permission,
         on: Resource<'_>,
         method: [&str; 3],
+        call: Option<&CallTarget<'_>>,
     ) {
         let Some(shared) = self.0.as_ref().filter(|_| !matches!(caller.credential, Credential::Node)) else { return };
         let now_ms = shared.now_ms.load(Ordering::Relaxed);
         let (scope, namespace, name) = parts_of(on);
-        let seed = now_ms.cast_unsigned() << 8 | (permission as u64) << 4 | scope as u64;
+        // A pattern can stand for both allowed and denied calls, so each call is evaluated.
+        let fails_trial = access::trial_roles(view, caller).is_some_and(|roles| !roles.allow(permission, on, call));
+        let seed = now_ms.cast_unsigned() << 9 | u64::from(fails_trial) << 8 | (permission as u64) << 4 | scope as u64;
         let texts = [&*caller.principal, namespace, name, method[0], method[2]];
         let fingerprint = texts.iter().fold(seed, |hash, text| xxh3_64_with_seed(text.as_bytes(), hash));
         let slot = &shared.fingerprints[fingerprint as usize % FINGERPRINTS];
@@ -180,9 +187,15 @@ impl AccessLedger {
         while used.method.len() > SERVICE_CHARS_MAX || MethodPattern::parse(&used.method).is_err() {
             used.method = widened(&used.method);
         }
-        let has_roles = |group: &String| view.registry.granted_to(&format!("{GROUP}{group}")).next().is_some();
+        let has_roles = |group: &String| view.registry.held_by(&format!("{GROUP}{group}")).next().is_some();
         let groups = access::identity(view, caller).into_iter().skip(1).filter(has_roles).collect();
-        shared.state.lock().add(&caller.principal, groups, used);
+        let denial = fails_trial.then(|| AccessUse { example: call.map(example), ..used.clone() });
+
+        let mut state = shared.state.lock();
+        state.add(&caller.principal, groups, used);
+        if let Some(denial) = denial {
+            state.add_trial_denial(&caller.principal, denial);
+        }
     }
 }
 
@@ -216,6 +229,23 @@ impl LedgerState {
         }
     }
 
+    /// At the principal's limit, the oldest denial makes room.
+    fn add_trial_denial(&mut self, name: &str, denial: AccessUse) {
+        let Some(principal) = self.access.principals.get_mut(name) else { return };
+        let denials = &mut principal.trial_denials;
+        let known = denials.iter().position(|known| key(known) == key(&denial));
+        let oldest = (0..denials.len()).min_by_key(|at| denials[*at].last_ms);
+        let replaced = if denials.len() >= TRIAL_DENIALS_MAX { known.or(oldest) } else { known };
+        match replaced {
+            Some(at) => self.bytes = self.bytes.saturating_sub(denials.remove(at).encoded_len() + 3),
+            None if self.bytes >= LEDGER_BYTES_MAX => return self.note_drop(denial.last_ms),
+            None => self.changes.has_grown = true,
+        }
+
+        self.bytes += denial.encoded_len() + 3;
+        denials.insert(denials.partition_point(|known| key(known) < key(&denial)), denial);
+    }
+
     fn note_drop(&mut self, now_ms: i64) {
         self.changes.has_overflowed |= now_ms.saturating_sub(self.access.dropped_ms) > SWEEP_EVERY_MS;
         self.access.dropped_ms = now_ms;
@@ -225,6 +255,7 @@ impl LedgerState {
         let oldest_ms = now_ms - RETENTION_MS;
         for principal in self.access.principals.values_mut() {
             principal.uses.retain(|used| used.last_ms >= oldest_ms);
+            principal.trial_denials.retain(|used| used.last_ms >= oldest_ms);
         }
         self.access.principals.retain(|_, principal| !principal.uses.is_empty());
         self.access.since_ms = self.access.since_ms.max(oldest_ms);
@@ -243,10 +274,16 @@ pub(crate) fn merge(sum: &mut ObservedAccess, other: ObservedAccess) {
         let principal = sum.principals.entry(name).or_default();
         let groups: BTreeSet<String> = principal.groups.drain(..).chain(more.groups).collect();
         principal.groups.extend(groups);
-        principal.uses.extend(more.uses);
-        principal.uses.sort_by(|first, second| key(first).cmp(&key(second)).then(second.last_ms.cmp(&first.last_ms)));
-        principal.uses.dedup_by(|older, newer| key(older) == key(newer));
+        merge_uses(&mut principal.uses, more.uses);
+        merge_uses(&mut principal.trial_denials, more.trial_denials);
     }
+}
+
+/// Keeps the latest of equal uses.
+fn merge_uses(uses: &mut Vec<AccessUse>, more: Vec<AccessUse>) {
+    uses.extend(more);
+    uses.sort_by(|first, second| key(first).cmp(&key(second)).then(second.last_ms.cmp(&first.last_ms)));
+    uses.dedup_by(|older, newer| key(older) == key(newer));
 }
 
 /// Returns the start of a request's path up to its resource, such as `/api/v1/orders`. Later segments are often parameters, and

@@ -196,7 +196,7 @@ impl<'a> PrincipalNeeds<'a> {
     }
 }
 
-fn resource(used: &AccessUse) -> Resource<'_> {
+pub(super) fn resource(used: &AccessUse) -> Resource<'_> {
     match used.scope() {
         AccessScope::Topic => Resource::Topic(&used.namespace, &used.name),
         AccessScope::AnyTopic => Resource::AnyTopic(&used.namespace),

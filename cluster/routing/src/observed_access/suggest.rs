@@ -15,7 +15,7 @@ use weft_proto::v1::{Permission, Role, SuggestRolesRequest, SuggestedRole, Sugge
 use super::needs::{PrincipalNeeds, RoleContent, RoleKey};
 
 /// A ledger's clock advances once per second.
-const CLOCK_MARGIN_MS: i64 = 2_000;
+pub(super) const CLOCK_MARGIN_MS: i64 = 2_000;
 /// Leaves space in a role's name for a number that makes it unique.
 const NAME_CHARS_MAX: usize = 120;
 /// The most items that a note names. The others are counted.
@@ -46,6 +46,18 @@ pub fn suggest_roles(
     }
     suggestion.compare_with_current(&observed);
     suggestion.finish()
+}
+
+/// Describes the requests that the merged ledgers lack.
+pub(super) fn gaps(merged: &TrafficResponse, observed: &ObservedAccess) -> Vec<String> {
+    let mut notes = Vec::new();
+    for node in &merged.missing_nodes {
+        notes.push(format!("INCOMPLETE: the requests through node {} are missing: {}.", node.name, node.reason));
+    }
+    if merged.truncated || observed.dropped_ms != 0 {
+        notes.push("INCOMPLETE: there were more identities, topics or methods than the nodes record.".to_owned());
+    }
+    notes
 }
 
 struct Suggestion<'a> {
@@ -85,12 +97,7 @@ impl<'a> Suggestion<'a> {
         now: Millis,
     ) {
         let notes = &mut self.result.notes;
-        for node in &merged.missing_nodes {
-            notes.push(format!("INCOMPLETE: the requests through node {} are missing: {}.", node.name, node.reason));
-        }
-        if merged.truncated || observed.dropped_ms != 0 {
-            notes.push("INCOMPLETE: there were more identities, topics or methods than the nodes record.".to_owned());
-        }
+        notes.extend(gaps(merged, observed));
         self.result.complete = notes.is_empty();
 
         notes.push(format!(
@@ -177,7 +184,7 @@ impl<'a> Suggestion<'a> {
     fn compare_with_current(&mut self, observed: &ObservedAccess) {
         let view = self.view;
         let mut affected = BTreeSet::new();
-        for role in view.registry.roles().filter(|role| role.name != ADMIN) {
+        for role in view.registry.roles().filter(|role| role.name != ADMIN && !role.trial) {
             let granted_to = self.grantees.remove(&role.name).unwrap_or_default();
             if administers(role) {
                 self.result.roles.push(SuggestedRole { role: Some(role.clone()), granted_to, last_used_ms: 0 });
@@ -228,7 +235,8 @@ fn split_role(key: &RoleKey, content: &RoleContent) -> Vec<Role> {
 }
 
 fn administers(role: &Role) -> bool {
-    role.allows.contains(&Permission::Admin.into())
+    !role.trial
+        && role.allows.contains(&Permission::Admin.into())
         && role.topics.is_empty()
         && role.services.is_empty()
         && role.namespaces.iter().any(|pattern| pattern == names::ALL_NAMESPACES)

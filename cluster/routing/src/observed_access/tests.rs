@@ -1,5 +1,7 @@
 //! Applies suggested roles to a registry, and checks what they permit.
 
+mod trial;
+
 use std::sync::Arc;
 
 use prost::Message;

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{InstanceId, NodeId};
-use weft_cluster_registry::registry::{Service, names};
+use weft_cluster_registry::registry::{Service, is_draining, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{Error, ErrorCode};
@@ -70,10 +70,24 @@ pub fn unknown_alias(kind: &str, namespace: &str, address: &str) -> Error {
     error(ErrorCode::UnknownService, format!("no {kind} for namespace {namespace} has the alias {address}: {remedy}"))
 }
 
-/// Returns the instances that can take new calls, in address order: those that are healthy and whose home node is
-/// usable.
+/// Returns the instances that can take new calls, in address order: those that are healthy and not draining, and whose
+/// home node is usable.
 pub fn callable<'a>(view: &'a ClusterView, service: &'a Service) -> impl Iterator<Item = &'a Arc<InstanceRecord>> {
-    view.registry.instances_of(service).filter(|instance| instance.healthy && view.usable(NodeId(instance.home)))
+    view.registry.instances_of(service).filter(|instance| is_in_service(instance) && view.usable(NodeId(instance.home)))
+}
+
+/// Returns the busy and the draining instances whose home node is usable. They take the calls of clients for which no
+/// [`callable`] instance is eligible. Work that can wait does not go to them.
+pub fn last_resorts<'a>(view: &'a ClusterView, service: &'a Service) -> impl Iterator<Item = &'a Arc<InstanceRecord>> {
+    let is_last_resort = |instance: &InstanceRecord| instance.is_busy || (instance.healthy && is_draining(instance));
+    view.registry
+        .instances_of(service)
+        .filter(move |instance| is_last_resort(instance) && view.usable(NodeId(instance.home)))
+}
+
+/// Returns whether an instance is healthy and not draining.
+pub fn is_in_service(instance: &InstanceRecord) -> bool {
+    instance.healthy && !is_draining(instance)
 }
 
 /// Returns the instance that keyed balancing chooses for a key's hash, unless that instance is overloaded.
@@ -101,7 +115,9 @@ pub fn no_instance(view: &ClusterView, service: &Service) -> Error {
 /// outdated.
 pub fn is_settling(view: &ClusterView, namespace: &str, grpc_service: &str) -> bool {
     let service = view.registry.service_of_grpc(namespace, grpc_service);
-    let healthy = service.is_some_and(|service| view.registry.instances_of(service).any(|instance| instance.healthy));
+    let healthy = service.is_some_and(|service| {
+        view.registry.instances_of(service).any(|instance| instance.healthy || instance.is_busy)
+    });
     healthy || view.registry_leader.is_none()
 }
 

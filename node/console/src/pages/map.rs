@@ -1,6 +1,7 @@
 //! The map page: the event flow from sources and schedules through topics and groups to handlers, and the calls between
 //! services, with the states of groups and services.
 
+mod bypasses;
 mod calls;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -50,6 +50,8 @@ async fn the_map_joins_callers_with_their_services_and_shows_any_plaintext() {
     for expected in [
         "<g class=\"call good\"><title>shop.Cart calls storage/tcp:postgres: encrypted<",
         "<g class=\"call warning\"><title>shop.Cart calls storage/tcp:redis: plaintext from caller<",
+        "<g class=\"call good failing\"><title>shop.Cart calls storage/tcp:vault: encrypted, 1 denied<",
+        "<g class=\"call bypass\"><title>shop.Cart connects to 192.0.2.1 outside the mesh<",
         "<small>as cart-canary</small>",
     ] {
         assert!(body.contains(expected), "no {expected}: {body}");

@@ -7,6 +7,7 @@ use http::uri::InvalidUri;
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, timeout_at};
 use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -27,17 +28,37 @@ const SETTINGS: u8 = 4;
 /// Timeout for the preface exchange.
 const PREFACE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Runs the health check that an instance's record configures, with its timeout.
-///
-/// # Errors
-/// A one-sentence reason why the instance is unhealthy.
-pub(super) async fn check(dialer: &Dialer, record: &InstanceRecord) -> Result<(), String> {
+/// Why a health check failed.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum CheckError {
+    /// The instance accepted the connection, but did not respond in time.
+    Unanswered(String),
+    /// An HTTP server returned a status with which frameworks reject an unknown `Host`.
+    HostRejected(String),
+    Failed(String),
+}
+
+impl From<String> for CheckError {
+    fn from(reason: String) -> CheckError {
+        CheckError::Failed(reason)
+    }
+}
+
+impl CheckError {
+    pub(super) fn into_reason(self) -> String {
+        let (CheckError::Unanswered(reason) | CheckError::HostRejected(reason) | CheckError::Failed(reason)) = self;
+        reason
+    }
+}
+
+/// Runs the health check that an instance's record configures, with its timeout. An HTTP check sends `host`.
+pub(super) async fn check(dialer: &Dialer, record: &InstanceRecord, host: &str) -> Result<(), CheckError> {
     let connecting = async { Ok(dialer.open(&InstanceEndpoint::of(record), app_protocol(record)).await?.io) };
     if let Some(Kind::ThriftMethod(_)) = kind(record) {
         let with_format = InstanceRecord { thrift: dialer.thrift_formats().of(record), ..record.clone() };
-        return check_over(connecting, &with_format).await;
+        return check_connection(connecting, &with_format, host).await;
     }
-    check_over(connecting, record).await
+    check_connection(connecting, record, host).await
 }
 
 /// Returns a hint for the user if a healthy instance of a gRPC service does not use HTTP/2, which suggests that the
@@ -87,25 +108,23 @@ fn kind(record: &InstanceRecord) -> Option<&Kind> {
     record.check.as_ref().and_then(|check| check.kind.as_ref())
 }
 
-async fn check_over(
+async fn check_connection(
     connecting: impl Future<Output = Result<Box<dyn Io>, String>>,
     record: &InstanceRecord,
-) -> Result<(), String> {
+    host: &str,
+) -> Result<(), CheckError> {
     let timeout_ms = record.check.as_ref().map_or(CHECK_TIMEOUT_MS_DEFAULT, |check| check.timeout_ms);
-    let timeout = Duration::from_millis(timeout_ms.into());
-    let timed_out = |_| Err(format!("no response within {timeout_ms} ms"));
-    tokio::time::timeout(timeout, attempt(connecting, record)).await.unwrap_or_else(timed_out)
+    let deadline = Instant::now() + Duration::from_millis(timeout_ms.into());
+    let timed_out = || format!("no response within {timeout_ms} ms");
+    let io = timeout_at(deadline, connecting).await.map_err(|_| timed_out())??;
+    timeout_at(deadline, exchange(io, record, host)).await.map_err(|_| CheckError::Unanswered(timed_out()))?
 }
 
-async fn attempt(
-    connecting: impl Future<Output = Result<Box<dyn Io>, String>>,
-    record: &InstanceRecord,
-) -> Result<(), String> {
-    let io = connecting.await?;
+async fn exchange(io: Box<dyn Io>, record: &InstanceRecord, host: &str) -> Result<(), CheckError> {
     match kind(record) {
-        Some(Kind::GrpcService(service)) => grpc(io, record, service).await,
-        Some(Kind::HttpPath(path)) => http(io, record, path).await,
-        Some(Kind::ThriftMethod(method)) => thrift::check(io, record, method).await,
+        Some(Kind::GrpcService(service)) => Ok(grpc(io, record, service).await?),
+        Some(Kind::HttpPath(path)) => http(io, host, path).await,
+        Some(Kind::ThriftMethod(method)) => Ok(thrift::check(io, record, method).await?),
         Some(Kind::Tcp(_)) | None => Ok(()),
     }
 }
@@ -135,9 +154,9 @@ async fn grpc(io: Box<dyn Io>, record: &InstanceRecord, service: &str) -> Result
 }
 
 /// Sends a GET for `path` over HTTP/1.1.
-async fn http(io: Box<dyn Io>, record: &InstanceRecord, path: &str) -> Result<(), String> {
+async fn http(io: Box<dyn Io>, host: &str, path: &str) -> Result<(), CheckError> {
     let request = http::Request::get(path)
-        .header(http::header::HOST, &record.address)
+        .header(http::header::HOST, host)
         .header(http::header::USER_AGENT, "weft-health")
         .header(http::header::CONNECTION, "close")
         .body(Empty::<Bytes>::new())
@@ -152,7 +171,13 @@ async fn http(io: Box<dyn Io>, record: &InstanceRecord, path: &str) -> Result<()
         _ = connection => response.await,
     };
     let status = response.map_err(broken)?.status();
-    if status.is_success() || status.is_redirection() { Ok(()) } else { Err(format!("GET {path} returned {status}")) }
+    let reason = || format!("GET {path} returned {status}");
+    match status.as_u16() {
+        200..=399 => Ok(()),
+        // The statuses of Django, of Rails, and of RFC 9110 §15.5.20.
+        400 | 403 | 421 => Err(CheckError::HostRejected(reason())),
+        _ => Err(CheckError::Failed(reason())),
+    }
 }
 
 #[cfg(test)]

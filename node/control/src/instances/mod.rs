@@ -1,6 +1,7 @@
 //! Service instances: registration, leases, health checks, and moving them to a new home node when theirs dies.
 
 mod check;
+mod checker;
 mod config;
 mod configured;
 mod leases;
@@ -38,6 +39,7 @@ use weft_registry::RegistryHandle;
 pub use config::InstancesConfig;
 pub use metrics::InstanceMetrics;
 
+use checker::HealthChecker;
 use watch::{InstanceMonitor, MonitorMessage};
 
 /// Timeout for registering or deregistering an instance, including registry failovers.
@@ -68,6 +70,7 @@ struct Inner {
     registry: RegistryHandle,
     links: Links,
     dialer: Dialer,
+    checker: HealthChecker,
     me: NodeId,
     listeners: Vec<SocketAddr>,
     config: InstancesConfig,
@@ -80,6 +83,11 @@ struct Inner {
 }
 
 impl Inner {
+    /// Checks a registered instance.
+    async fn check(&self, record: &InstanceRecord) -> Result<(), home::CheckFailure> {
+        self.checker.check(&self.dialer, &self.registry.state(), record, &[]).await
+    }
+
     fn take_urgent_checks(&self) -> BTreeSet<InstanceId> {
         std::mem::take(&mut *self.urgent_checks.lock())
     }
@@ -107,6 +115,7 @@ impl InstanceManager {
             me: links.me().id,
             links,
             dialer,
+            checker: HealthChecker::default(),
             listeners,
             registrations: Semaphore::new(config.registrations_max as usize),
             config,
@@ -189,11 +198,16 @@ impl InstanceManager {
             let level = inner.registry.state().level();
             instance.thrift = Some(thrift::format_to_register(&inner.dialer, instance, level).await?);
         }
-        let checked = check::check(&inner.dialer, instance).await;
+        let state = inner.registry.state();
+        let checked = inner.checker.check(&inner.dialer, &state, instance, &put.grpc_services).await;
+        let known =
+            state.service(&put.namespace, &put.service).and_then(|service| service.instance_at(&instance.address));
+        let was_alive = known.and_then(|id| state.instance(id)).is_some_and(|known| known.healthy || known.is_busy);
+        instance.is_busy = was_alive && checked.as_ref().is_err_and(|failure| failure.is_unanswered);
         instance.healthy = checked.is_ok();
         instance.reason = match checked {
             Ok(()) => check::protocol_mismatch_hint(&inner.dialer, instance).await.unwrap_or_default(),
-            Err(reason) => reason,
+            Err(failure) => failure.reason,
         };
         if instance.healthy && !instance.reason.is_empty() {
             let InstanceRecord { service, address, reason, .. } = &*instance;

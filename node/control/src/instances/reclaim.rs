@@ -13,7 +13,7 @@ use weft_cluster_base::ids::NodeId;
 use weft_cluster_routing::home;
 use weft_proto::internal::v1::{InstanceRecord, Rehomed};
 
-use super::{InstanceManager, check};
+use super::InstanceManager;
 
 /// The time between two searches. It also keeps instances away from a node that crashes soon after each start.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -35,7 +35,7 @@ pub(super) async fn run(instances: InstanceManager) {
 
 async fn take_reachable(instances: &InstanceManager, batch: &[Arc<InstanceRecord>]) {
     let inner = &instances.inner;
-    let results = join_all(batch.iter().map(|instance| check::check(&inner.dialer, instance))).await;
+    let results = join_all(batch.iter().map(|instance| inner.check(instance))).await;
     let mut by_home: BTreeMap<NodeId, Vec<Rehomed>> = BTreeMap::new();
     for (instance, _) in batch.iter().zip(results).filter(|(_, result)| result.is_ok()) {
         by_home.entry(NodeId(instance.home)).or_default().push(Rehomed { id: instance.id, home: inner.me.0 });

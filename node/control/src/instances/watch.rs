@@ -9,14 +9,14 @@ use tokio::time::{Instant, sleep_until};
 use weft_cluster_base::ids::{InstanceId, Millis, NodeId};
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::view::ClusterView;
-use weft_cluster_routing::home::{Effect, Holder, Home, Homes, Input};
+use weft_cluster_routing::home::{CheckFailure, Effect, Holder, Home, Homes, Input};
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{InstanceFlip, InstanceHealth, InstanceRecord, RemoveInstance};
 use weft_proto::v1::ErrorCode;
 
+use super::InstanceManager;
 use super::leases::TRANSFER_TIME;
-use super::{InstanceManager, check};
 
 /// Interval between checks for dead home nodes, in addition to the check on each view change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -215,12 +215,12 @@ impl InstanceMonitor {
         let record = self.home.record(id).cloned();
         inner.tasks.clone().spawn("instance check", async move {
             let result = match &record {
-                Some(record) => check::check(&inner.dialer, record).await,
+                Some(record) => inner.check(record).await,
                 // The instance was removed in the same turn. The state machine still expects a result for the check.
                 None => Ok(()),
             };
             inner.metrics.checks.inc();
-            if let Err(reason) = &result {
+            if let Err(CheckFailure { reason, .. }) = &result {
                 inner.metrics.checks_failed.inc();
                 tracing::debug!(instance = %id, reason, "a health check failed");
             }
@@ -235,7 +235,14 @@ impl InstanceMonitor {
             let address = self.home.record(InstanceId(flip.id)).map(|record| record.address.clone());
             let healthy = flip.healthy;
             let reason = &flip.reason;
-            tracing::info!(instance = flip.id, address, healthy, reason, "instance health changed");
+            tracing::info!(
+                instance = flip.id,
+                address,
+                healthy,
+                busy = flip.is_busy,
+                reason,
+                "instance health changed"
+            );
         }
         inner.tasks.clone().spawn("instance flips", async move {
             let count = flips.len() as u64;

@@ -79,17 +79,38 @@ impl TrafficAdmin {
         request: v1::SuggestRolesRequest,
     ) -> BoxFuture<'a, Result<v1::SuggestedRoles, v1::Error>> {
         Box::pin(async move {
-            self.store.settled()?;
-            self.store.check(caller, Permission::Admin, Resource::Cluster)?;
-            let view = self.store.view();
-            view.registry.require(Feature::ObservedAccess)?;
-            if !view.enforces_access {
-                let message = "access.mode is off, so clients have no identities to observe: set it to \"enforce\", give each \
-                               application a token with a broad role, and let them run";
-                return Err(error(ErrorCode::FailedPrecondition, message));
-            }
+            self.check_observation(caller, Feature::ObservedAccess)?;
             Ok(self.stats.suggest_roles(request).await)
         })
+    }
+
+    /// Returns the permitted requests that their callers' trial roles would deny.
+    ///
+    /// # Errors
+    /// As for [`TrafficAdmin::suggest_roles`].
+    pub fn trial_denials<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::ListTrialDenialsRequest,
+    ) -> BoxFuture<'a, Result<v1::TrialDenials, v1::Error>> {
+        Box::pin(async move {
+            self.check_observation(caller, Feature::TrialRoles)?;
+            Ok(self.stats.trial_denials(request).await)
+        })
+    }
+
+    /// Checks that the nodes record which permissions their clients use, and that `caller` may read that.
+    fn check_observation(&self, caller: &Caller, feature: Feature) -> Result<(), v1::Error> {
+        self.store.settled()?;
+        self.store.check(caller, Permission::Admin, Resource::Cluster)?;
+        let view = self.store.view();
+        view.registry.require(feature)?;
+        if !view.enforces_access {
+            let message = "access.mode is off, so clients have no identities to observe: set it to \"enforce\", give each \
+                           application a token with a broad role, and let them run";
+            return Err(error(ErrorCode::FailedPrecondition, message));
+        }
+        Ok(())
     }
 
     /// Describes the problems of a service's calls and of each of its instances.

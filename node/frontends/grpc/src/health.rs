@@ -43,7 +43,7 @@ impl HealthService {
     }
 
     /// Returns the status of `service`. The empty name means this node, which is serving once it has caught up, unless it is
-    /// isolated. A user's service is serving if it has a healthy instance whose home node is usable.
+    /// isolated. A user's service is serving if it has a healthy or busy instance whose home node is usable.
     fn status(&self, namespace: &str, service: &str) -> ServingStatus {
         let view = self.view.borrow();
         let serves = if service.is_empty() || builtin::is_service(service) {
@@ -52,7 +52,7 @@ impl HealthService {
             let Some(known) = view.registry.service_of_grpc(namespace, service) else {
                 return ServingStatus::ServiceUnknown;
             };
-            view.registry.instances_of(known).any(|it| it.healthy && view.usable(NodeId(it.home)))
+            view.registry.instances_of(known).any(|it| (it.healthy || it.is_busy) && view.usable(NodeId(it.home)))
         };
         match serves && !self.draining.is_cancelled() {
             true => ServingStatus::Serving,

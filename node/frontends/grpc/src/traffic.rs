@@ -43,6 +43,13 @@ impl traffic_server::Traffic for TrafficService {
         self.traffic.suggest_roles(&caller(&request), *request.get_ref()).await.map(Response::new).map_err(status)
     }
 
+    async fn list_trial_denials(
+        &self,
+        request: Request<v1::ListTrialDenialsRequest>,
+    ) -> Result<Response<v1::TrialDenials>, Status> {
+        self.traffic.trial_denials(&caller(&request), *request.get_ref()).await.map(Response::new).map_err(status)
+    }
+
     type TapServiceStream = BoxStream<'static, Result<v1::TapBatch, Status>>;
 
     async fn tap_service(

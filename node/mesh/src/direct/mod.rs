@@ -117,7 +117,7 @@ impl<P: Protocol> CallProxy<P> {
             if !has_calls && (path.is_unused() || instance.home == view.me.0) {
                 return false;
             }
-            if path.sweep(instance.healthy) {
+            if path.sweep(weft_cluster_routing::route::is_in_service(instance)) {
                 self.start_probe(path.clone());
             }
             self.direct.renewal_due.notify_one();

@@ -40,6 +40,7 @@ impl CallCounters {
         let mut sample = CallSample {
             successes: take(&self.successes),
             failures: take(&self.failures),
+            denials: 0,
             rejections: take(&self.rejections),
             cancellations: take(&self.cancellations),
             latency: Vec::new(),
@@ -73,7 +74,7 @@ mod tests {
         counters.record(CallResult::Rejected, Duration::from_micros(1));
         counters.record(CallResult::Cancelled, Duration::from_micros(2));
         let latency = vec![(3, 1), (u8::try_from(BUCKETS - 1).expect("bucket numbers fit a byte"), 1)];
-        let expected = CallSample { successes: 1, failures: 1, rejections: 1, cancellations: 1, latency };
+        let expected = CallSample { successes: 1, failures: 1, rejections: 1, cancellations: 1, denials: 0, latency };
         assert_eq!(counters.drain(), Some(expected));
         assert_eq!(counters.drain(), None);
     }

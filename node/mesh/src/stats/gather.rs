@@ -10,12 +10,14 @@ use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::view::{ClusterView, MemberState};
 use weft_cluster_routing::call_stats::{QueryPlan, RESPONSE_BYTES_MAX, merge, missing_node, truncate};
-use weft_cluster_routing::observed_access::suggest_roles;
+use weft_cluster_routing::observed_access::{suggest_roles, trial_denials};
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
 use weft_proto::internal::v1::traffic_request::Query;
 use weft_proto::internal::v1::{AccessQuery, StatsQuery, TapPoll, TrafficRequest, TrafficResponse};
-use weft_proto::v1::{Error, ErrorCode, SuggestRolesRequest, SuggestedRoles, TapServiceRequest};
+use weft_proto::v1::{
+    Error, ErrorCode, ListTrialDenialsRequest, SuggestRolesRequest, SuggestedRoles, TapServiceRequest, TrialDenials,
+};
 
 use super::CallStats;
 
@@ -35,15 +37,31 @@ impl CallStats {
     /// Derives roles from the permissions that the clients of all nodes have used.
     pub async fn suggest_roles(&self, request: SuggestRolesRequest) -> SuggestedRoles {
         let view = self.context.view();
-        let mut merged = self.add_cluster(&view, self.observed_access(&view), &Query::Access(AccessQuery {})).await;
+        let merged = self.gather_access(&view).await;
+        let now = self.context.host.wall();
+        self.context.host.run_blocking(move || suggest_roles(&view, &request, merged, now)).await
+    }
+
+    /// Returns the requests of all nodes' clients that trial roles would deny.
+    pub async fn trial_denials(&self, request: ListTrialDenialsRequest) -> TrialDenials {
+        let view = self.context.view();
+        if !view.registry.has_trial_roles() {
+            return TrialDenials { complete: true, ..TrialDenials::default() };
+        }
+        let merged = self.gather_access(&view).await;
+        let now = self.context.host.wall();
+        self.context.host.run_blocking(move || trial_denials(&view.registry, &request, merged, now)).await
+    }
+
+    async fn gather_access(&self, view: &ClusterView) -> TrafficResponse {
+        let mut merged = self.add_cluster(view, self.observed_access(view), &Query::Access(AccessQuery {})).await;
         // A stopped node has no recent calls, but it does have a record of earlier ones.
         for node in view.registry.nodes().map(|record| NodeId(record.id)) {
             if view.members.get(&node).is_some_and(|member| member.state == MemberState::Left) {
-                merged.missing_nodes.push(missing_node(&view, node, "it is stopped"));
+                merged.missing_nodes.push(missing_node(view, node, "it is stopped"));
             }
         }
-        let now = self.context.host.wall();
-        self.context.host.run_blocking(move || suggest_roles(&view, &request, merged, now)).await
+        merged
     }
 
     fn observed_access(&self, view: &ClusterView) -> TrafficResponse {

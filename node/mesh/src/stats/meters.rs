@@ -54,6 +54,11 @@ pub struct FinishedCall<'a> {
     pub latency: Duration,
 }
 
+/// Returns whether roles or network rules cause this error.
+pub(crate) fn is_denial(code: ErrorCode) -> bool {
+    matches!(code, ErrorCode::PermissionDenied | ErrorCode::Unauthenticated)
+}
+
 /// The calls to one service by route and by caller, under one lock.
 pub(super) struct CallBreakdown {
     pub(super) routes: RouteTable,
@@ -92,7 +97,13 @@ impl ServiceMeter {
     }
 
     /// Counts a call once, however many attempts it took, and passes it to the taps.
-    pub fn record(&self, ticket: CallerTicket, finished: &FinishedCall<'_>) {
+    pub(crate) fn record(&self, ticket: CallerTicket, finished: &FinishedCall<'_>) {
+        if finished.error.is_some_and(is_denial) {
+            self.release(ticket);
+            self.record_denial(finished.caller);
+            return self.tap(finished);
+        }
+
         let FinishedCall { service, method, path, result, latency, .. } = *finished;
         self.counters.record(result, latency);
 
@@ -113,6 +124,18 @@ impl ServiceMeter {
         drop(breakdown);
 
         self.tap(finished);
+    }
+
+    /// Ends what [`ServiceMeter::begin`] began without counting a call, as for a connection that moves to another node.
+    pub fn release(&self, ticket: CallerTicket) {
+        self.breakdown.lock().callers.release(ticket);
+    }
+
+    /// Counts a denied call as a failure of its caller. The service's own statistics omit it, so that a stranger cannot
+    /// make the service look unhealthy.
+    pub(crate) fn record_denial(&self, caller: &Caller) {
+        let name = self.breakdown.lock().callers.deny(caller);
+        self.context.edge_metrics.add_denial(&self.name, name);
     }
 
     pub(super) fn is_tapped(&self) -> bool {

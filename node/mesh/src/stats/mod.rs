@@ -4,6 +4,7 @@
 //! into windows and Prometheus metrics. `weft_cluster_routing::call_stats` defines the windows and merges the responses of nodes.
 
 mod counters;
+mod edge_metrics;
 mod gather;
 mod meters;
 mod metrics;
@@ -16,23 +17,31 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::access::{self, Resource};
+use weft_cluster_registry::registry::names;
 use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::call_stats::is_valid_bypass;
 use weft_cluster_routing::observed_access::AccessLedger;
 use weft_host::instants::interval;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
 use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
+use weft_proto::v1::{Bypass, Permission};
 use weft_telemetry::decisions::DecisionLog;
 
 pub use gather::TapSession;
-pub(crate) use meters::{FinishedCall, InstanceMeter, ServiceMeter};
+pub use meters::ServiceMeter;
+pub(crate) use meters::{FinishedCall, InstanceMeter, is_denial};
 #[cfg_attr(not(any(test, feature = "testing")), expect(unreachable_pub, reason = "exported only for tests"))]
 pub use metrics::ServiceLabel;
 
+use edge_metrics::EdgeMetrics;
 use metrics::StatsMetrics;
 use table::MeterTable;
 
 const DRAIN_EVERY: Duration = Duration::from_secs(1);
+const BYPASSES_PER_REPORT_MAX: usize = 64;
 
 /// The dependencies of [`CallStats::start`].
 pub struct StatsParts {
@@ -62,6 +71,7 @@ struct StatsContext {
     view: watch::Receiver<Arc<ClusterView>>,
     decisions: DecisionLog,
     metrics: StatsMetrics,
+    edge_metrics: EdgeMetrics,
     learns_routes: bool,
     ledger: AccessLedger,
 }
@@ -93,6 +103,7 @@ impl CallStats {
             view: parts.view,
             decisions: parts.decisions,
             metrics: StatsMetrics::new(parts.label_sets_max),
+            edge_metrics: EdgeMetrics::new(parts.label_sets_max),
             learns_routes: parts.learns_routes,
             ledger: parts.ledger,
         });
@@ -105,6 +116,7 @@ impl CallStats {
     /// Registers the metrics.
     pub fn register(&self, registry: &mut Registry) {
         self.context.metrics.register(registry);
+        self.context.edge_metrics.register(registry);
     }
 
     /// Brings the windows and metrics up to date. Otherwise they lag by up to a second.
@@ -120,13 +132,38 @@ impl CallStats {
         meter
     }
 
-    /// Passes a call to the taps although it was rejected before routing, for example by access control. Statistics omit
-    /// such calls, so that a stranger cannot make a service look unhealthy.
-    pub fn tap_unrouted(&self, finished: &FinishedCall<'_>) {
+    /// Passes a call to the taps although it was rejected before routing. Of such calls, statistics count only denials.
+    pub fn record_unrouted(&self, finished: &FinishedCall<'_>) {
         let view = self.context.view();
         if let Some(service) = view.registry.service_of_grpc(finished.namespace, finished.service) {
-            self.service(service.record()).tap(finished);
+            let meter = self.service(service.record());
+            if finished.error.is_some_and(is_denial) {
+                meter.record_denial(finished.caller);
+            }
+            meter.tap(finished);
         }
+    }
+
+    /// Records an agent's report of the connections that bypassed it. Invalid entries, and those beyond 64, are ignored.
+    pub fn record_bypasses(&self, caller: &Caller, namespace: &str, mut bypasses: Vec<Bypass>) {
+        let namespace = names::namespace_or_default(namespace);
+        if names::check("namespace", namespace).is_err() {
+            return;
+        }
+        let view = self.context.view();
+        bypasses.truncate(BYPASSES_PER_REPORT_MAX);
+        bypasses.retain(is_valid_bypass);
+        for bypass in &mut bypasses {
+            // Only a service's own servers can raise a warning about it.
+            let is_server = bypass.inbound
+                && view.registry.service(namespace, &bypass.service).is_some()
+                && access::permits(&view, caller, Permission::Serve, Resource::Service(namespace, &bypass.service));
+            if !is_server {
+                bypass.service.clear();
+            }
+            namespace.clone_into(&mut bypass.namespace);
+        }
+        self.table.lock().add_bypasses(caller, bypasses, Instant::now());
     }
 
     /// Returns the meter of an instance. This takes a lock, so keep the result.

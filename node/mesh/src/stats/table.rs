@@ -5,13 +5,16 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 use weft_cluster_base::Feature;
+use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::names::ALL_NAMESPACES;
 use weft_cluster_registry::view::ClusterView;
-use weft_cluster_routing::call_stats::{CallWindow, HostNames, TAPS_MAX, WindowClock, WindowSpan, subset_of};
+use weft_cluster_routing::call_stats::{
+    BypassTable, CallWindow, HostNames, TAPS_MAX, WindowClock, WindowSpan, subset_of,
+};
 use weft_proto::internal::v1::{InstanceCounts, InstanceRecord, ServiceCounts, StatsQuery, TapPoll, TrafficResponse};
-use weft_proto::v1::{Error, ErrorCode, OpenCircuit};
+use weft_proto::v1::{Bypass, Error, ErrorCode, OpenCircuit};
 
 use super::StatsContext;
 use super::meters::{InstanceMeter, ServiceMeter};
@@ -43,6 +46,7 @@ pub(super) struct MeterTable {
     /// Whether some instance labels may have fallen out of use.
     has_stale_labels: bool,
     hosts: Arc<HostNames>,
+    bypasses: BypassTable,
     /// The registry index from which `hosts` and the configured routes were taken.
     configured_at: Option<u64>,
 }
@@ -57,6 +61,7 @@ impl MeterTable {
             instances: BTreeMap::new(),
             has_stale_labels: false,
             hosts: Arc::default(),
+            bypasses: BypassTable::default(),
             configured_at: None,
         }
     }
@@ -83,6 +88,17 @@ impl MeterTable {
         entry.meter.clone()
     }
 
+    /// Adds an agent's validated report.
+    pub(super) fn add_bypasses(&mut self, caller: &Caller, bypasses: Vec<Bypass>, now: Instant) {
+        let now_ms = self.elapsed_ms(now);
+        let workload = self.hosts.workload(caller);
+        for bypass in bypasses {
+            let bypass = Bypass { workload: workload.to_owned(), ..bypass };
+            let is_listed = self.bypasses.record(now_ms, bypass.clone());
+            self.context.edge_metrics.add_bypass(bypass, is_listed);
+        }
+    }
+
     /// Drains the counters, advances the windows, drops the meters of deregistered services and instances, and updates
     /// the gauges.
     pub(super) fn tick(&mut self, view: &ClusterView, now: Instant) {
@@ -103,6 +119,9 @@ impl MeterTable {
         };
 
         let mut response = TrafficResponse { nodes: 1, ..TrafficResponse::default() };
+        if query.details {
+            response.bypasses = self.bypasses.list(self.elapsed_ms(now), query);
+        }
         for (name, entry) in self.services.iter().filter(|(name, _)| is_selected(name)) {
             let mut counts = service_counts(view, entry, span, query);
             let methods = entry.meter.open_circuits(view.registry.service(&name.namespace, &name.service), now);
@@ -244,6 +263,7 @@ impl MeterTable {
         });
         if self.services.len() < services {
             metrics.retain_services(&|name| self.services.contains_key(name));
+            self.context.edge_metrics.retain_services(&|name| self.services.contains_key(name));
             self.sweep_route_metrics();
         }
 
@@ -257,6 +277,10 @@ impl MeterTable {
 
     fn expire(&mut self, view: &ClusterView, now: Instant) {
         let now_ms = self.elapsed_ms(now);
+        if self.bypasses.expire(now_ms) {
+            self.context.edge_metrics.retain_workloads(&|workload| self.bypasses.contains(workload));
+        }
+
         let mut bytes = 0;
         let mut open_circuits = Vec::new();
         for (name, entry) in &mut self.services {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::watch;
 use weft_cluster_base::errors::error;
-use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
+use weft_proto::internal::v1::{InstanceRecord, ServiceRecord, StatsQuery};
 use weft_proto::v1::Error;
 
 use super::*;
@@ -74,6 +74,13 @@ async fn calls_and_retries_go_only_to_allowed_instances() {
     allowed.lock().clear();
     assert_eq!(code(call(&node, "Echo", true, "x").await), ErrorCode::PermissionDenied);
     assert_eq!((excluded.lock().len(), allowed.lock().len(), rules.denials.load(Ordering::Relaxed)), (0, 0, 1));
+
+    assert!(node.calls.admit(&spec("Echo", false), "").is_err());
+    let query = StatsQuery { namespace: "default".into(), window_ms: 60_000, details: true, ..StatsQuery::default() };
+    let service = node.calls.stats().gather(query).await.services.remove(0);
+    assert_eq!(service.counts.map(|counts| counts.rejections), Some(0));
+    assert_eq!((service.callers["shop.Orders"].denials, service.callers["(anonymous)"].denials), (0, 2));
+    assert_eq!(service.activity["shop.Orders"].open, 0);
 }
 
 #[tokio::test]

@@ -165,7 +165,9 @@ impl ThriftSession {
     /// # Errors
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
     pub fn authorize(&self, call: &CallSpec<'_>, head: &ThriftRequest) -> Result<(), Error> {
-        if self.enforces_access() { self.calls.authorize(call, head.path()) } else { Ok(()) }
+        let router = &self.calls.router;
+        // `finish` counts the denial.
+        if self.enforces_access() { router.authorize(&router.view.borrow(), call, head.path()) } else { Ok(()) }
     }
 
     /// Records the end of a call. `call` and `head` are those that it began with.

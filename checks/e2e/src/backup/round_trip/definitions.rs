@@ -158,7 +158,7 @@ async fn create_access(client: &Client, dice: &mut Dice) -> Result<()> {
             topics: patterns("orders.*"),
             services: patterns("thrift:*"),
             allows: vec![dice.pick(&permissions).into()],
-            methods: Vec::new(),
+            ..Role::default()
         };
         if is_level_3 && dice.flip() {
             role.allows = vec![Permission::Call.into()];

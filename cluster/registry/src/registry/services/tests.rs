@@ -187,7 +187,7 @@ fn only_the_home_node_changes_an_instances_health() {
     let mut log = Log::bootstrapped();
     let id = log.put("a.B", &[], "h:1");
     let flip = |home, healthy| {
-        let flips = vec![InstanceFlip { id, healthy, reason: "é".repeat(300) }];
+        let flips = vec![InstanceFlip { id, healthy, reason: "é".repeat(300), is_busy: false }];
         Command::InstanceHealth(InstanceHealth { home, flips })
     };
     log.ok(flip(2, false));
@@ -201,7 +201,7 @@ fn only_the_home_node_changes_an_instances_health() {
 fn an_instance_records_when_its_health_changed() {
     let since = |log: &Log| log.0.instance(InstanceId(1)).expect("there").health_since_ms;
     let flip = |healthy| {
-        let flips = vec![InstanceFlip { id: 1, healthy, reason: "refused".into() }];
+        let flips = vec![InstanceFlip { id: 1, healthy, reason: "refused".into(), is_busy: false }];
         Command::InstanceHealth(InstanceHealth { home: 1, flips })
     };
     let mut log = Log::bootstrapped_at(2);

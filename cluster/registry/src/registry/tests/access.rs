@@ -125,6 +125,7 @@ fn the_last_administrator_cannot_be_locked_out() {
     let locked_out = "no administrator left";
     log.refused_with(grant("operator", "alice", true), ErrorCode::FailedPrecondition, locked_out);
     log.refused_with(delete_role("operator"), ErrorCode::FailedPrecondition, locked_out);
+    log.refused_with(set(Role { trial: true, ..operator.clone() }), ErrorCode::FailedPrecondition, locked_out);
     let narrow = Role { topics: vec!["orders".into()], ..operator };
     log.refused_with(set(narrow.clone()), ErrorCode::FailedPrecondition, locked_out);
     log.ok(grant(ADMIN, "bob", false));
@@ -303,4 +304,28 @@ fn methods_and_tapping_need_level_3() {
     ] {
         log.refused_with(set(wrong), ErrorCode::InvalidArgument, "methods: ");
     }
+}
+
+#[test]
+fn trial_roles_and_busy_instances_need_level_6_and_keep_their_bytes() {
+    use prost::Message;
+    use weft_proto::internal::v1::{InstanceFlip, InstanceHealth, InstanceRecord, PutInstance};
+
+    let trial = set(Role { trial: true, ..role("next", &[Permission::Publish]) });
+    let flips = vec![InstanceFlip { id: 3, is_busy: true, ..InstanceFlip::default() }];
+    let instance = Some(InstanceRecord { is_busy: true, ..InstanceRecord::default() });
+    let commands = [
+        trial.clone(),
+        Command::InstanceHealth(InstanceHealth { home: 1, flips }),
+        Command::PutInstance(PutInstance { instance, ..PutInstance::default() }),
+    ];
+    let commands = commands.map(crate::registry::command);
+    assert!(commands.iter().all(|command| command.level == 6));
+    golden("registry-trial-and-busy", &commands.map(|command| command.encode_to_vec()).concat());
+
+    let mut log = upgraded();
+    log.ok(trial);
+    assert!(State::from_proto(log.state.to_proto()).unwrap().has_trial_roles() && log.state.has_trial_roles());
+    log.ok(delete_role("next"));
+    assert!(!log.state.has_trial_roles());
 }

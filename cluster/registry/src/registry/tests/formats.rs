@@ -109,7 +109,7 @@ fn commands() -> Vec<Command> {
         Command::RemoveInstance(RemoveInstance { id: 3, home: 9, reason: "left".into(), registered_ms: 6 }),
         Command::InstanceHealth(InstanceHealth {
             home: 9,
-            flips: vec![InstanceFlip { id: 3, healthy: true, reason: "r".into() }],
+            flips: vec![InstanceFlip { id: 3, healthy: true, reason: "r".into(), is_busy: false }],
         }),
         Command::RehomeInstances(RehomeInstances { from: 9, rehomed: vec![Rehomed { id: 3, home: 8 }] }),
         Command::ConfigureService(ConfigureService {

@@ -60,7 +60,7 @@ fn plans_nothing_for_a_stable_or_unowned_service() {
 
 #[test]
 fn explains_each_planned_handoff() {
-    let flips = vec![InstanceFlip { id: 1, healthy: false, reason: String::new() }];
+    let flips = vec![InstanceFlip { id: 1, healthy: false, reason: String::new(), is_busy: false }];
     let cases = [
         (
             register(2, 2, 300),

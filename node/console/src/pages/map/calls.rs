@@ -7,7 +7,7 @@ use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_cluster_routing::call_stats::{ANONYMOUS_NAME, format_encryption, worst_first};
 use weft_proto::v1::{Encryption, NamedTraffic, ServiceTraffic, TrafficReport};
 
-use super::ServiceStates;
+use super::{ServiceStates, bypasses};
 use crate::call_graph::{CallGraph, Edge};
 use crate::graph::Node;
 use crate::health::{self, Health};
@@ -85,13 +85,22 @@ pub(super) fn section(query: &Query, states: &ServiceStates, report: &TrafficRep
     }
     rows.sort_by_key(|row| (worst_first(row.calls.stats), health::of_encryption(row.calls).state));
 
-    let graph = graph(&scope, &rows);
+    let mut graph = graph(&scope, &rows);
+    let bypasses = bypasses::of_namespace(query, report);
+    for bypass in &bypasses {
+        let workload = match served.get(bypass.workload.as_str()).map(Vec::as_slice) {
+            _ if !bypass.service.is_empty() => scope.local_box(&bypass.service),
+            Some([service]) => scope.service_box(service),
+            _ => scope.local_box(&bypass.workload),
+        };
+        bypasses::add_edge(&mut graph, workload, bypass);
+    }
     let encrypted = rows.iter().filter(|row| row.calls.encryption() == Encryption::Full).count();
     html! {
         @if !rows.is_empty() {
             p { "The calls of the last hour, and open connections. " (encrypted) " of " (rows.len()) " are encrypted from the caller to the instances." }
             p.edge-legend {
-                @for (class, text) in [("good", "encrypted"), ("warning", "plaintext"), ("good failing", "failing"), ("quiet", "unknown, or same workload")] {
+                @for (class, text) in [("good", "encrypted"), ("warning", "plaintext"), ("good failing", "failing"), ("bypass", "bypasses the mesh"), ("quiet", "unknown, or same workload")] {
                     span { svg width="28" height="8" aria-hidden="true" { g class={ "call " (class) } { path.wire d="M0 4H28" {} } } " " (text) }
                 }
             }
@@ -102,17 +111,14 @@ pub(super) fn section(query: &Query, states: &ServiceStates, report: &TrafficRep
                 "weft-caller: shop.Cart"))
         }
         @if !rows.is_empty() { (table(&scope, rows)) }
+        @if !bypasses.is_empty() { (bypasses::table(query, bypasses)) }
     }
 }
 
 fn graph(scope: &MapScope<'_>, rows: &[CallRow<'_>]) -> CallGraph {
-    let mut nodes: BTreeMap<_, _> = scope.states.keys().map(|name| (name.clone(), scope.local_box(name))).collect();
-    let mut add = |mut node: Node| {
-        let name = node.text.clone();
-        node.text = name.trim_start_matches("system:serviceaccount:").to_owned();
-        nodes.insert(name.clone(), node);
-        name
-    };
+    let nodes = scope.states.keys().map(|name| (name.clone(), scope.local_box(name))).collect();
+    let mut graph = CallGraph { nodes, edges: Vec::new() };
+    let mut add = |node: Node| graph.add(node);
 
     // Several identities of one service share an arrow, which shows the worst of their states.
     let mut arrows: BTreeMap<(String, String), Vec<usize>> = BTreeMap::new();
@@ -132,11 +138,19 @@ fn graph(scope: &MapScope<'_>, rows: &[CallRow<'_>]) -> CallGraph {
         let Some(worst) = calls().min_by_key(rank) else {
             return Edge { tooltip: format!("{from} runs as {to}"), from, to, class: State::Quiet.class().to_owned() };
         };
-        let failing = if calls().any(|calls| calls.failing) { " failing" } else { "" };
+        let denials: u64 = calls().filter_map(|calls| calls.stats).map(|stats| stats.denials).sum();
+        let denied = if denials > 0 { format!(", {denials} denied") } else { String::new() };
+        let failing = if denials > 0 || calls().any(|calls| calls.failing) { " failing" } else { "" };
         let class = format!("{}{failing}", health::of_encryption(worst).state.class());
-        Edge { tooltip: format!("{from} calls {to}: {}", format_encryption(worst.encryption())), from, to, class }
+        Edge {
+            tooltip: format!("{from} calls {to}: {}{denied}", format_encryption(worst.encryption())),
+            from,
+            to,
+            class,
+        }
     });
-    CallGraph { nodes, edges: edges.collect() }
+    graph.edges.extend(edges);
+    graph
 }
 
 fn table(scope: &MapScope<'_>, rows: Vec<CallRow<'_>>) -> Markup {
@@ -152,6 +166,7 @@ fn table(scope: &MapScope<'_>, rows: Vec<CallRow<'_>>) -> Markup {
         )
         .number("calls/s", |row| Some(row.calls.stats?.calls_per_second), |rate| show::rate(Some(rate)))
         .number("success", |row| row.calls.stats?.success_rate, show::percent)
+        .count("denied", |row| Some(row.calls.stats?.denials))
         .count("open", |row| Some(row.calls.open.into()))
         .render(scope.query, rows)
 }

@@ -69,12 +69,22 @@ pub(super) fn traffic() -> v1::TrafficReport {
         callers,
         ..Default::default()
     };
+    let stats = Some(v1::TrafficStats { calls: 1, failures: 1, denials: 1, ..Default::default() });
+    let denied = v1::NamedTraffic { stats, ..connected("cart", v1::Encryption::Full) };
     let cart = connected("cart", v1::Encryption::Full);
     report.services.extend([
         database("tcp:postgres", vec![cart.clone(), connected("stranger", v1::Encryption::Full)]),
+        database("tcp:vault", vec![denied]),
         database("tcp:redis", vec![cart, connected("cart-canary", v1::Encryption::PlaintextCaller)]),
     ]);
-    v1::TrafficReport { missing_nodes: vec![missing], ..report }
+    let bypass = v1::Bypass {
+        namespace: "default".into(),
+        workload: "cart".into(),
+        peer: "192.0.2.1".into(),
+        port: 443,
+        ..Default::default()
+    };
+    v1::TrafficReport { missing_nodes: vec![missing], bypasses: vec![bypass], ..report }
 }
 
 /// A tap with one batch of 60 calls, which holds `open` until it is dropped.

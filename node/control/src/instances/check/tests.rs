@@ -20,6 +20,13 @@ fn record(kind: Kind) -> InstanceRecord {
     InstanceRecord { id: 1, address: "cart.shop:80".into(), check: Some(check), ..Default::default() }
 }
 
+async fn check_over(
+    connecting: impl Future<Output = Result<Box<dyn Io>, String>>,
+    record: &InstanceRecord,
+) -> Result<(), String> {
+    check_connection(connecting, record, &record.address).await.map_err(CheckError::into_reason)
+}
+
 /// Runs a check over an in-memory pipe, and passes the other end to `serve`.
 async fn checked<F: Future<Output = ()>>(kind: Kind, serve: impl FnOnce(DuplexStream) -> F) -> Result<(), String> {
     let (here, there) = tokio::io::duplex(64 << 10);

@@ -15,6 +15,7 @@ use weft_thrift_wire::{
 };
 
 use super::*;
+use crate::instances::check::CheckError;
 
 /// Starts an instance that supports one format and, like Thrift's libraries, closes the connection on any other.
 fn serve(net: &MemoryNet, port: u16, transport: Transport, protocol: Protocol, multiplexed: bool) {
@@ -82,7 +83,8 @@ async fn below_level_3_the_format_is_detected_at_registration() {
             assert_eq!(found.multiplexed, multiplexed);
             for (method, passes) in [("ping", true), ("pong", false)] {
                 let record = InstanceRecord { thrift: Some(found.clone()), ..record(port, method) };
-                let checked = crate::instances::check::check(&dialer, &record).await;
+                let checked =
+                    crate::instances::check::check(&dialer, &record, "").await.map_err(CheckError::into_reason);
                 assert_eq!(checked.is_ok(), passes, "{method}: {checked:?}");
             }
         }
@@ -98,7 +100,7 @@ async fn a_server_receives_no_bytes_until_a_call_has_detected_its_format() {
     let mut accepted = net.take(80);
     let record = record(80, "pong");
     assert_eq!(format_to_register(&dialer, &record, 3).await, Ok(ThriftInstance::default()));
-    assert_eq!(crate::instances::check::check(&dialer, &record).await, Ok(()));
+    assert_eq!(crate::instances::check::check(&dialer, &record, "").await.map_err(CheckError::into_reason), Ok(()));
     let mut connection = accepted.try_recv().expect("the check connects");
     assert_eq!(connection.read_to_end(&mut Vec::new()).await.ok(), Some(0));
     assert!(accepted.is_empty());
@@ -106,6 +108,6 @@ async fn a_server_receives_no_bytes_until_a_call_has_detected_its_format() {
     serve(&net, 80, Transport::Framed, Protocol::Compact, false);
     let detected = weft_api::checks::thrift("compact,framed").expect("a valid format");
     dialer.thrift_formats().insert(Registration::of(&record), detected);
-    let checked = crate::instances::check::check(&dialer, &record).await;
+    let checked = crate::instances::check::check(&dialer, &record, "").await.map_err(CheckError::into_reason);
     assert_eq!(checked, Err("pong threw TApplicationException 1: unknown".to_owned()));
 }

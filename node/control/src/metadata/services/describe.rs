@@ -1,8 +1,9 @@
 //! Converts service and instance records to their API types.
 
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::registry::{Service, names};
+use weft_cluster_registry::registry::{Service, is_draining, names};
 use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route::is_in_service;
 use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
 use weft_proto::v1;
 
@@ -48,15 +49,16 @@ pub(super) fn description(view: &ClusterView, known: &Service) -> v1::ServiceDes
     }
 }
 
-/// Whether an instance is healthy and its home node is reachable.
+/// Whether an instance is healthy and not draining, and its home node is reachable.
 fn callable(view: &ClusterView, record: &InstanceRecord) -> bool {
-    record.healthy && view.usable(NodeId(record.home))
+    is_in_service(record) && view.usable(NodeId(record.home))
 }
 
 fn instance(view: &ClusterView, record: &InstanceRecord) -> v1::Instance {
     let home = view.name_of(NodeId(record.home));
     let reason = match record.healthy {
         true if callable(view, record) => String::new(),
+        true if view.usable(NodeId(record.home)) => "it is shutting down".to_owned(),
         true => format!("its home node {home} is unreachable"),
         false => record.reason.clone(),
     };
@@ -69,6 +71,8 @@ fn instance(view: &ClusterView, record: &InstanceRecord) -> v1::Instance {
         metadata: record.metadata.clone(),
         home,
         healthy: callable(view, record),
+        busy: record.is_busy,
+        draining: record.healthy && is_draining(record),
         reason,
         registered_ms: record.registered_ms,
         health_since_ms: record.health_since_ms,

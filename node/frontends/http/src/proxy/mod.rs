@@ -3,6 +3,7 @@
 mod durable;
 mod head;
 mod route;
+mod session_cookie;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -15,8 +16,8 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use futures::future::Either;
-use http::header::{RETRY_AFTER, SET_COOKIE};
-use http::uri::Scheme;
+use http::header::RETRY_AFTER;
+use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
@@ -24,8 +25,10 @@ use tokio::time::{Instant, timeout_at};
 use tower::ServiceExt;
 use weft_api::{Problem, error};
 use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::policy::CallTarget;
 use weft_cluster_registry::registry::names;
-use weft_cluster_routing::route::{PUBLIC_ROUTES, affinity, unknown_alias};
+use weft_cluster_routing::route::affinity::{SessionRequest, assign_session};
+use weft_cluster_routing::route::{PUBLIC_ROUTES, unknown_alias};
 use weft_durable::{DurableCalls, may_be_durable};
 use weft_host::{BoxFuture, Tasks};
 use weft_mesh::{CallError, CallProxy, CallSpec, HTTP_TIMEOUT, Http1Pool, HttpBodySource, HttpResponseSink};
@@ -78,11 +81,14 @@ impl Proxy {
         }
     }
 
-    /// Returns the key and the cookie of a new sticky session.
-    fn new_session(&self, found: &HttpRoute, is_encrypted: bool) -> Option<(u64, HeaderValue)> {
+    /// Returns the key and the cookie of a sticky session that is new, or has lost its instance.
+    fn assign_session(&self, found: &HttpRoute, head: &Parts, key: Option<u64>) -> Option<(u64, HeaderValue)> {
         let view = self.calls.view();
         let service = view.registry.service(&found.namespace, &found.service)?;
-        Some(affinity::new_session(&view, service, self.calls.random_id(), is_encrypted))
+        let target = CallTarget { service: &found.service, method: head.method.as_str(), path: head.uri.path() };
+        let request =
+            SessionRequest { target, headers: &head.headers, key, is_encrypted: session_cookie::is_encrypted(head) };
+        assign_session(&view, service, &request, self.calls.random_id())
     }
 
     async fn forward(
@@ -94,10 +100,8 @@ impl Proxy {
         let (mut head, mut body) = request.into_parts();
         head::check_host(head.version, &head.headers)?;
         let key = found.key.clone().map_err(|ambiguous| *ambiguous)?.map(|key| key.apply(&mut head.headers));
-        let affinity = (key.is_none() && found.has_affinity_cookie)
-            .then(|| self.new_session(&found, head.extensions.get() == Some(&Scheme::HTTPS)))
-            .flatten();
-        let key = key.or(affinity.as_ref().map(|(key, _)| *key));
+        let affinity = if found.has_affinity_cookie { self.assign_session(&found, &head, key) } else { None };
+        let key = affinity.as_ref().map(|(key, _)| *key).or(key);
         head.headers.remove(DESTINATION);
         let options = ProxyOptions::read(&head.headers, &head.method)?;
         let caller = head.extensions.remove::<Caller>().unwrap_or_else(Caller::anonymous);
@@ -118,8 +122,7 @@ impl Proxy {
         let is_durable = pending_upgrade.is_none() && may_be_durable(head.0.headers());
         let durable = self.durable.as_ref().filter(|_| is_durable).cloned();
         let method = head.0.method().as_str();
-        let target =
-            weft_cluster_registry::policy::CallTarget { service: &found.service, method, path: head.0.uri().path() };
+        let target = CallTarget { service: &found.service, method, path: head.0.uri().path() };
         // Upgraded connections are long-lived, so the service's default timeout does not apply.
         let default = || pending_upgrade.is_none().then(|| calls.default_deadline(&found.namespace, &target))?;
         let deadline = options.deadline.or_else(default);
@@ -160,7 +163,7 @@ impl Proxy {
         let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         weft_mesh::strip_hop_by_hop(response.headers_mut(), switches);
         if let Some((_, cookie)) = affinity {
-            response.headers_mut().append(SET_COOKIE, cookie);
+            session_cookie::set(response.headers_mut(), cookie);
         }
         Ok(match pending_upgrade {
             Some(client) => client.respond(response, &self.tasks),
