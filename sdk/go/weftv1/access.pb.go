@@ -160,7 +160,10 @@ type Role struct {
 	// Limits the `call` permission to these methods; empty permits all. For gRPC and Thrift, a method name such as "Get" or
 	// "shop.Cart/Get". For HTTP, a path prefix with an optional method, such as "/cart" or "GET /cart". Requires feature
 	// level 3.
-	Methods       []string `protobuf:"bytes,6,rep,name=methods,proto3" json:"methods,omitempty"`
+	Methods []string `protobuf:"bytes,6,rep,name=methods,proto3" json:"methods,omitempty"`
+	// A trial role grants nothing. Nodes record the permitted requests of its holders that their trial roles alone would
+	// not allow, and `Traffic.ListTrialDenials` returns them. Requires feature level 6.
+	Trial         bool `protobuf:"varint,7,opt,name=trial,proto3" json:"trial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -235,6 +238,13 @@ func (x *Role) GetMethods() []string {
 		return x.Methods
 	}
 	return nil
+}
+
+func (x *Role) GetTrial() bool {
+	if x != nil {
+		return x.Trial
+	}
+	return false
 }
 
 type ListRolesRequest struct {
@@ -1826,7 +1836,7 @@ var File_weft_v1_access_proto protoreflect.FileDescriptor
 
 const file_weft_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x14weft/v1/access.proto\x12\aweft.v1\"\xb5\x01\n" +
+	"\x14weft/v1/access.proto\x12\aweft.v1\"\xcb\x01\n" +
 	"\x04Role\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12+\n" +
 	"\x06allows\x18\x02 \x03(\x0e2\x13.weft.v1.PermissionR\x06allows\x12\x1e\n" +
@@ -1835,7 +1845,8 @@ const file_weft_v1_access_proto_rawDesc = "" +
 	"namespaces\x12\x16\n" +
 	"\x06topics\x18\x04 \x03(\tR\x06topics\x12\x1a\n" +
 	"\bservices\x18\x05 \x03(\tR\bservices\x12\x18\n" +
-	"\amethods\x18\x06 \x03(\tR\amethods\"N\n" +
+	"\amethods\x18\x06 \x03(\tR\amethods\x12\x14\n" +
+	"\x05trial\x18\a \x01(\bR\x05trial\"N\n" +
 	"\x10ListRolesRequest\x12\x1b\n" +
 	"\tpage_size\x18\x0e \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +

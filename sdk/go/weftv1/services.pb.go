@@ -1536,6 +1536,11 @@ type Instance struct {
 	Thrift *ThriftInstance `protobuf:"bytes,90,opt,name=thrift,proto3" json:"thrift,omitempty"`
 	// When the health status last changed, as Unix time in milliseconds; 0 if unknown.
 	HealthSinceMs int64 `protobuf:"varint,91,opt,name=health_since_ms,json=healthSinceMs,proto3" json:"health_since_ms,omitempty"`
+	// Whether its health checks connect but time out. A busy instance is not `healthy`, but receives the calls for which
+	// no healthy instance is eligible. Requires feature level 6.
+	Busy bool `protobuf:"varint,92,opt,name=busy,proto3" json:"busy,omitempty"`
+	// Whether it is shutting down, as the metadata key `weft.draining` declares. It receives calls as a busy one does.
+	Draining      bool `protobuf:"varint,93,opt,name=draining,proto3" json:"draining,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1668,6 +1673,20 @@ func (x *Instance) GetHealthSinceMs() int64 {
 	return 0
 }
 
+func (x *Instance) GetBusy() bool {
+	if x != nil {
+		return x.Busy
+	}
+	return false
+}
+
+func (x *Instance) GetDraining() bool {
+	if x != nil {
+		return x.Draining
+	}
+	return false
+}
+
 var File_weft_v1_services_proto protoreflect.FileDescriptor
 
 const file_weft_v1_services_proto_rawDesc = "" +
@@ -1782,7 +1801,7 @@ const file_weft_v1_services_proto_rawDesc = "" +
 	"\x12ServiceDescription\x12*\n" +
 	"\aservice\x18\x01 \x01(\v2\x10.weft.v1.ServiceR\aservice\x12/\n" +
 	"\tinstances\x18\x02 \x03(\v2\x11.weft.v1.InstanceR\tinstances\x12 \n" +
-	"\vdescriptors\x18\x03 \x01(\fR\vdescriptors\"\xf3\x03\n" +
+	"\vdescriptors\x18\x03 \x01(\fR\vdescriptors\"\xa3\x04\n" +
 	"\bInstance\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x10\n" +
@@ -1798,7 +1817,9 @@ const file_weft_v1_services_proto_rawDesc = "" +
 	"\x05check\x18\v \x01(\v2\x14.weft.v1.HealthCheckR\x05check\x12\x15\n" +
 	"\x06ttl_ms\x18\f \x01(\rR\x05ttlMs\x12/\n" +
 	"\x06thrift\x18Z \x01(\v2\x17.weft.v1.ThriftInstanceR\x06thrift\x12&\n" +
-	"\x0fhealth_since_ms\x18[ \x01(\x03R\rhealthSinceMs\x1a;\n" +
+	"\x0fhealth_since_ms\x18[ \x01(\x03R\rhealthSinceMs\x12\x12\n" +
+	"\x04busy\x18\\ \x01(\bR\x04busy\x12\x1a\n" +
+	"\bdraining\x18] \x01(\bR\bdraining\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01*\xa6\x01\n" +

@@ -239,7 +239,10 @@ type TrafficReport struct {
 	// Nodes whose calls are missing.
 	MissingNodes []*MissingNode `protobuf:"bytes,4,rep,name=missing_nodes,json=missingNodes,proto3" json:"missing_nodes,omitempty"`
 	// Whether services or instances were omitted because the report was too large. Request one service instead.
-	Truncated     bool `protobuf:"varint,5,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	Truncated bool `protobuf:"varint,5,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	// With `details`: the connections of the last hour that did not pass through the mesh, as agents have reported them.
+	// If the request names a service, only the connections to that service.
+	Bypasses      []*Bypass `protobuf:"bytes,6,rep,name=bypasses,proto3" json:"bypasses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -309,6 +312,131 @@ func (x *TrafficReport) GetTruncated() bool {
 	return false
 }
 
+func (x *TrafficReport) GetBypasses() []*Bypass {
+	if x != nil {
+		return x.Bypasses
+	}
+	return nil
+}
+
+// The connections between a workload and one peer and port that did not pass through the workload's agent.
+type Bypass struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The agent's namespace.
+	Namespace string `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	// The agent's principal, or the name of an anonymous caller as in `ServiceTraffic.callers`.
+	Workload string `protobuf:"bytes,2,opt,name=workload,proto3" json:"workload,omitempty"`
+	// Whether the peer connected to the workload.
+	Inbound bool `protobuf:"varint,3,opt,name=inbound,proto3" json:"inbound,omitempty"`
+	// An IP address, or "(other)" for the peers beyond a limit.
+	Peer string `protobuf:"bytes,4,opt,name=peer,proto3" json:"peer,omitempty"`
+	// The server's port, or 0 for several ports.
+	Port uint32 `protobuf:"varint,5,opt,name=port,proto3" json:"port,omitempty"`
+	// For an inbound connection to a port that the agent serves: the service.
+	Service string `protobuf:"bytes,6,opt,name=service,proto3" json:"service,omitempty"`
+	// Number of connections since the peer was first listed.
+	Connections uint64 `protobuf:"varint,7,opt,name=connections,proto3" json:"connections,omitempty"`
+	// Time since such a connection was last reported open, in milliseconds.
+	IdleMs uint64 `protobuf:"varint,8,opt,name=idle_ms,json=idleMs,proto3" json:"idle_ms,omitempty"`
+	// "(host of SERVICE)" if instances are registered at the peer's address.
+	PeerName      string `protobuf:"bytes,9,opt,name=peer_name,json=peerName,proto3" json:"peer_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Bypass) Reset() {
+	*x = Bypass{}
+	mi := &file_weft_v1_traffic_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Bypass) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Bypass) ProtoMessage() {}
+
+func (x *Bypass) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_traffic_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Bypass.ProtoReflect.Descriptor instead.
+func (*Bypass) Descriptor() ([]byte, []int) {
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Bypass) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *Bypass) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
+}
+
+func (x *Bypass) GetInbound() bool {
+	if x != nil {
+		return x.Inbound
+	}
+	return false
+}
+
+func (x *Bypass) GetPeer() string {
+	if x != nil {
+		return x.Peer
+	}
+	return ""
+}
+
+func (x *Bypass) GetPort() uint32 {
+	if x != nil {
+		return x.Port
+	}
+	return 0
+}
+
+func (x *Bypass) GetService() string {
+	if x != nil {
+		return x.Service
+	}
+	return ""
+}
+
+func (x *Bypass) GetConnections() uint64 {
+	if x != nil {
+		return x.Connections
+	}
+	return 0
+}
+
+func (x *Bypass) GetIdleMs() uint64 {
+	if x != nil {
+		return x.IdleMs
+	}
+	return 0
+}
+
+func (x *Bypass) GetPeerName() string {
+	if x != nil {
+		return x.PeerName
+	}
+	return ""
+}
+
 type MissingNode struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -320,7 +448,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[2]
+	mi := &file_weft_v1_traffic_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -332,7 +460,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[2]
+	mi := &file_weft_v1_traffic_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -345,7 +473,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{2}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *MissingNode) GetName() string {
@@ -380,14 +508,16 @@ type TrafficStats struct {
 	// The 99th percentile of the same time.
 	P99Us uint64 `protobuf:"varint,8,opt,name=p99_us,json=p99Us,proto3" json:"p99_us,omitempty"`
 	// The mean of the same time.
-	MeanUs        uint64 `protobuf:"varint,9,opt,name=mean_us,json=meanUs,proto3" json:"mean_us,omitempty"`
+	MeanUs uint64 `protobuf:"varint,9,opt,name=mean_us,json=meanUs,proto3" json:"mean_us,omitempty"`
+	// Callers only: the failures that were denials by roles or network rules. The statistics of the service omit them.
+	Denials       uint64 `protobuf:"varint,10,opt,name=denials,proto3" json:"denials,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TrafficStats) Reset() {
 	*x = TrafficStats{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[3]
+	mi := &file_weft_v1_traffic_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -399,7 +529,7 @@ func (x *TrafficStats) String() string {
 func (*TrafficStats) ProtoMessage() {}
 
 func (x *TrafficStats) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[3]
+	mi := &file_weft_v1_traffic_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -412,7 +542,7 @@ func (x *TrafficStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrafficStats.ProtoReflect.Descriptor instead.
 func (*TrafficStats) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{3}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TrafficStats) GetCalls() uint64 {
@@ -478,6 +608,13 @@ func (x *TrafficStats) GetMeanUs() uint64 {
 	return 0
 }
 
+func (x *TrafficStats) GetDenials() uint64 {
+	if x != nil {
+		return x.Denials
+	}
+	return 0
+}
+
 type ServiceTraffic struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Namespace string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -506,7 +643,7 @@ type ServiceTraffic struct {
 
 func (x *ServiceTraffic) Reset() {
 	*x = ServiceTraffic{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[4]
+	mi := &file_weft_v1_traffic_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -518,7 +655,7 @@ func (x *ServiceTraffic) String() string {
 func (*ServiceTraffic) ProtoMessage() {}
 
 func (x *ServiceTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[4]
+	mi := &file_weft_v1_traffic_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -531,7 +668,7 @@ func (x *ServiceTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceTraffic.ProtoReflect.Descriptor instead.
 func (*ServiceTraffic) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{4}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ServiceTraffic) GetNamespace() string {
@@ -621,7 +758,7 @@ type NamedTraffic struct {
 
 func (x *NamedTraffic) Reset() {
 	*x = NamedTraffic{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[5]
+	mi := &file_weft_v1_traffic_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -633,7 +770,7 @@ func (x *NamedTraffic) String() string {
 func (*NamedTraffic) ProtoMessage() {}
 
 func (x *NamedTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[5]
+	mi := &file_weft_v1_traffic_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -646,7 +783,7 @@ func (x *NamedTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedTraffic.ProtoReflect.Descriptor instead.
 func (*NamedTraffic) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{5}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *NamedTraffic) GetName() string {
@@ -696,7 +833,7 @@ type OpenCircuit struct {
 
 func (x *OpenCircuit) Reset() {
 	*x = OpenCircuit{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[6]
+	mi := &file_weft_v1_traffic_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -708,7 +845,7 @@ func (x *OpenCircuit) String() string {
 func (*OpenCircuit) ProtoMessage() {}
 
 func (x *OpenCircuit) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[6]
+	mi := &file_weft_v1_traffic_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -721,7 +858,7 @@ func (x *OpenCircuit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenCircuit.ProtoReflect.Descriptor instead.
 func (*OpenCircuit) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{6}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *OpenCircuit) GetMethod() string {
@@ -751,7 +888,7 @@ type SubsetTraffic struct {
 
 func (x *SubsetTraffic) Reset() {
 	*x = SubsetTraffic{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[7]
+	mi := &file_weft_v1_traffic_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -763,7 +900,7 @@ func (x *SubsetTraffic) String() string {
 func (*SubsetTraffic) ProtoMessage() {}
 
 func (x *SubsetTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[7]
+	mi := &file_weft_v1_traffic_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -776,7 +913,7 @@ func (x *SubsetTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubsetTraffic.ProtoReflect.Descriptor instead.
 func (*SubsetTraffic) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{7}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SubsetTraffic) GetSubset() string {
@@ -818,7 +955,7 @@ type InstanceTraffic struct {
 
 func (x *InstanceTraffic) Reset() {
 	*x = InstanceTraffic{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[8]
+	mi := &file_weft_v1_traffic_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -830,7 +967,7 @@ func (x *InstanceTraffic) String() string {
 func (*InstanceTraffic) ProtoMessage() {}
 
 func (x *InstanceTraffic) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[8]
+	mi := &file_weft_v1_traffic_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -843,7 +980,7 @@ func (x *InstanceTraffic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstanceTraffic.ProtoReflect.Descriptor instead.
 func (*InstanceTraffic) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{8}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *InstanceTraffic) GetId() uint64 {
@@ -903,7 +1040,7 @@ type TapServiceRequest struct {
 
 func (x *TapServiceRequest) Reset() {
 	*x = TapServiceRequest{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[9]
+	mi := &file_weft_v1_traffic_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -915,7 +1052,7 @@ func (x *TapServiceRequest) String() string {
 func (*TapServiceRequest) ProtoMessage() {}
 
 func (x *TapServiceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[9]
+	mi := &file_weft_v1_traffic_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -928,7 +1065,7 @@ func (x *TapServiceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapServiceRequest.ProtoReflect.Descriptor instead.
 func (*TapServiceRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{9}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *TapServiceRequest) GetNamespace() string {
@@ -973,7 +1110,7 @@ type TapBatch struct {
 
 func (x *TapBatch) Reset() {
 	*x = TapBatch{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[10]
+	mi := &file_weft_v1_traffic_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -985,7 +1122,7 @@ func (x *TapBatch) String() string {
 func (*TapBatch) ProtoMessage() {}
 
 func (x *TapBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[10]
+	mi := &file_weft_v1_traffic_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -998,7 +1135,7 @@ func (x *TapBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TapBatch.ProtoReflect.Descriptor instead.
 func (*TapBatch) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{10}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TapBatch) GetCalls() []*CallSummary {
@@ -1051,7 +1188,7 @@ type CallSummary struct {
 
 func (x *CallSummary) Reset() {
 	*x = CallSummary{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[11]
+	mi := &file_weft_v1_traffic_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1063,7 +1200,7 @@ func (x *CallSummary) String() string {
 func (*CallSummary) ProtoMessage() {}
 
 func (x *CallSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[11]
+	mi := &file_weft_v1_traffic_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1076,7 +1213,7 @@ func (x *CallSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallSummary.ProtoReflect.Descriptor instead.
 func (*CallSummary) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{11}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CallSummary) GetAtMs() int64 {
@@ -1168,7 +1305,7 @@ type SuggestRolesRequest struct {
 
 func (x *SuggestRolesRequest) Reset() {
 	*x = SuggestRolesRequest{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[12]
+	mi := &file_weft_v1_traffic_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1180,7 +1317,7 @@ func (x *SuggestRolesRequest) String() string {
 func (*SuggestRolesRequest) ProtoMessage() {}
 
 func (x *SuggestRolesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[12]
+	mi := &file_weft_v1_traffic_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1193,7 +1330,7 @@ func (x *SuggestRolesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuggestRolesRequest.ProtoReflect.Descriptor instead.
 func (*SuggestRolesRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{12}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SuggestRolesRequest) GetWindowMs() uint64 {
@@ -1223,7 +1360,7 @@ type SuggestedRoles struct {
 
 func (x *SuggestedRoles) Reset() {
 	*x = SuggestedRoles{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[13]
+	mi := &file_weft_v1_traffic_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1235,7 +1372,7 @@ func (x *SuggestedRoles) String() string {
 func (*SuggestedRoles) ProtoMessage() {}
 
 func (x *SuggestedRoles) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[13]
+	mi := &file_weft_v1_traffic_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1248,7 +1385,7 @@ func (x *SuggestedRoles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuggestedRoles.ProtoReflect.Descriptor instead.
 func (*SuggestedRoles) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SuggestedRoles) GetRoles() []*SuggestedRole {
@@ -1285,7 +1422,7 @@ type SuggestedRole struct {
 
 func (x *SuggestedRole) Reset() {
 	*x = SuggestedRole{}
-	mi := &file_weft_v1_traffic_proto_msgTypes[14]
+	mi := &file_weft_v1_traffic_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1297,7 +1434,7 @@ func (x *SuggestedRole) String() string {
 func (*SuggestedRole) ProtoMessage() {}
 
 func (x *SuggestedRole) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_traffic_proto_msgTypes[14]
+	mi := &file_weft_v1_traffic_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1310,7 +1447,7 @@ func (x *SuggestedRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuggestedRole.ProtoReflect.Descriptor instead.
 func (*SuggestedRole) Descriptor() ([]byte, []int) {
-	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SuggestedRole) GetRole() *Role {
@@ -1334,6 +1471,212 @@ func (x *SuggestedRole) GetLastUsedMs() int64 {
 	return 0
 }
 
+type ListTrialDenialsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Ignores requests that were last made more than this many milliseconds ago. 0 includes all that are recorded.
+	WindowMs      uint64 `protobuf:"varint,1,opt,name=window_ms,json=windowMs,proto3" json:"window_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListTrialDenialsRequest) Reset() {
+	*x = ListTrialDenialsRequest{}
+	mi := &file_weft_v1_traffic_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListTrialDenialsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListTrialDenialsRequest) ProtoMessage() {}
+
+func (x *ListTrialDenialsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_traffic_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListTrialDenialsRequest.ProtoReflect.Descriptor instead.
+func (*ListTrialDenialsRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ListTrialDenialsRequest) GetWindowMs() uint64 {
+	if x != nil {
+		return x.WindowMs
+	}
+	return 0
+}
+
+type TrialDenials struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The recorded requests that the current trial roles do not allow, sorted by principal.
+	Denials []*TrialDenial `protobuf:"bytes,1,rep,name=denials,proto3" json:"denials,omitempty"`
+	// The names of the trial roles.
+	Roles []string `protobuf:"bytes,2,rep,name=roles,proto3" json:"roles,omitempty"`
+	// The observed principals that hold a trial role.
+	Principals []string `protobuf:"bytes,3,rep,name=principals,proto3" json:"principals,omitempty"`
+	// Sentences on what the nodes could not observe.
+	Notes []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
+	// Whether all nodes responded, and no record was dropped at a limit.
+	Complete      bool `protobuf:"varint,5,opt,name=complete,proto3" json:"complete,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TrialDenials) Reset() {
+	*x = TrialDenials{}
+	mi := &file_weft_v1_traffic_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TrialDenials) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TrialDenials) ProtoMessage() {}
+
+func (x *TrialDenials) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_traffic_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TrialDenials.ProtoReflect.Descriptor instead.
+func (*TrialDenials) Descriptor() ([]byte, []int) {
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *TrialDenials) GetDenials() []*TrialDenial {
+	if x != nil {
+		return x.Denials
+	}
+	return nil
+}
+
+func (x *TrialDenials) GetRoles() []string {
+	if x != nil {
+		return x.Roles
+	}
+	return nil
+}
+
+func (x *TrialDenials) GetPrincipals() []string {
+	if x != nil {
+		return x.Principals
+	}
+	return nil
+}
+
+func (x *TrialDenials) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
+}
+
+func (x *TrialDenials) GetComplete() bool {
+	if x != nil {
+		return x.Complete
+	}
+	return false
+}
+
+type TrialDenial struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Principal string                 `protobuf:"bytes,1,opt,name=principal,proto3" json:"principal,omitempty"`
+	// The permission that its trial roles lack.
+	Permission Permission `protobuf:"varint,2,opt,name=permission,proto3,enum=weft.v1.Permission" json:"permission,omitempty"`
+	// Such as "topic default/orders", "service default/http:shop" or "the cluster".
+	Resource string `protobuf:"bytes,3,opt,name=resource,proto3" json:"resource,omitempty"`
+	// For a call, the latest example: "shop.Cart/Get" or "GET /cart/7".
+	Call string `protobuf:"bytes,4,opt,name=call,proto3" json:"call,omitempty"`
+	// When the request was last made, as Unix time in milliseconds.
+	LastMs        int64 `protobuf:"varint,5,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TrialDenial) Reset() {
+	*x = TrialDenial{}
+	mi := &file_weft_v1_traffic_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TrialDenial) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TrialDenial) ProtoMessage() {}
+
+func (x *TrialDenial) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_traffic_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TrialDenial.ProtoReflect.Descriptor instead.
+func (*TrialDenial) Descriptor() ([]byte, []int) {
+	return file_weft_v1_traffic_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *TrialDenial) GetPrincipal() string {
+	if x != nil {
+		return x.Principal
+	}
+	return ""
+}
+
+func (x *TrialDenial) GetPermission() Permission {
+	if x != nil {
+		return x.Permission
+	}
+	return Permission_PERMISSION_UNSPECIFIED
+}
+
+func (x *TrialDenial) GetResource() string {
+	if x != nil {
+		return x.Resource
+	}
+	return ""
+}
+
+func (x *TrialDenial) GetCall() string {
+	if x != nil {
+		return x.Call
+	}
+	return ""
+}
+
+func (x *TrialDenial) GetLastMs() int64 {
+	if x != nil {
+		return x.LastMs
+	}
+	return 0
+}
+
 var File_weft_v1_traffic_proto protoreflect.FileDescriptor
 
 const file_weft_v1_traffic_proto_rawDesc = "" +
@@ -1345,16 +1688,27 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\twindow_ms\x18\x03 \x01(\rR\bwindowMs\x12\x18\n" +
 	"\adetails\x18\x04 \x01(\bR\adetails\x12\x1d\n" +
 	"\n" +
-	"subset_key\x18\x05 \x01(\tR\tsubsetKey\"\xd0\x01\n" +
+	"subset_key\x18\x05 \x01(\tR\tsubsetKey\"\xfd\x01\n" +
 	"\rTrafficReport\x123\n" +
 	"\bservices\x18\x01 \x03(\v2\x17.weft.v1.ServiceTrafficR\bservices\x12\x1b\n" +
 	"\twindow_ms\x18\x02 \x01(\rR\bwindowMs\x12\x14\n" +
 	"\x05nodes\x18\x03 \x01(\rR\x05nodes\x129\n" +
 	"\rmissing_nodes\x18\x04 \x03(\v2\x14.weft.v1.MissingNodeR\fmissingNodes\x12\x1c\n" +
-	"\ttruncated\x18\x05 \x01(\bR\ttruncated\"9\n" +
+	"\ttruncated\x18\x05 \x01(\bR\ttruncated\x12+\n" +
+	"\bbypasses\x18\x06 \x03(\v2\x0f.weft.v1.BypassR\bbypasses\"\xf6\x01\n" +
+	"\x06Bypass\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x1a\n" +
+	"\bworkload\x18\x02 \x01(\tR\bworkload\x12\x18\n" +
+	"\ainbound\x18\x03 \x01(\bR\ainbound\x12\x12\n" +
+	"\x04peer\x18\x04 \x01(\tR\x04peer\x12\x12\n" +
+	"\x04port\x18\x05 \x01(\rR\x04port\x12\x18\n" +
+	"\aservice\x18\x06 \x01(\tR\aservice\x12 \n" +
+	"\vconnections\x18\a \x01(\x04R\vconnections\x12\x17\n" +
+	"\aidle_ms\x18\b \x01(\x04R\x06idleMs\x12\x1b\n" +
+	"\tpeer_name\x18\t \x01(\tR\bpeerName\"9\n" +
 	"\vMissingNode\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xb0\x02\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xca\x02\n" +
 	"\fTrafficStats\x12\x14\n" +
 	"\x05calls\x18\x01 \x01(\x04R\x05calls\x12\x1a\n" +
 	"\bfailures\x18\x02 \x01(\x04R\bfailures\x12\x1e\n" +
@@ -1366,7 +1720,9 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\fsuccess_rate\x18\x06 \x01(\x01H\x00R\vsuccessRate\x88\x01\x01\x12\x15\n" +
 	"\x06p50_us\x18\a \x01(\x04R\x05p50Us\x12\x15\n" +
 	"\x06p99_us\x18\b \x01(\x04R\x05p99Us\x12\x17\n" +
-	"\amean_us\x18\t \x01(\x04R\x06meanUsB\x0f\n" +
+	"\amean_us\x18\t \x01(\x04R\x06meanUs\x12\x18\n" +
+	"\adenials\x18\n" +
+	" \x01(\x04R\adenialsB\x0f\n" +
 	"\r_success_rate\"\xb1\x03\n" +
 	"\x0eServiceTraffic\x12\x1c\n" +
 	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x18\n" +
@@ -1441,7 +1797,25 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\n" +
 	"granted_to\x18\x02 \x03(\tR\tgrantedTo\x12 \n" +
 	"\flast_used_ms\x18\x03 \x01(\x03R\n" +
-	"lastUsedMs*\x9b\x01\n" +
+	"lastUsedMs\"6\n" +
+	"\x17ListTrialDenialsRequest\x12\x1b\n" +
+	"\twindow_ms\x18\x01 \x01(\x04R\bwindowMs\"\xa6\x01\n" +
+	"\fTrialDenials\x12.\n" +
+	"\adenials\x18\x01 \x03(\v2\x14.weft.v1.TrialDenialR\adenials\x12\x14\n" +
+	"\x05roles\x18\x02 \x03(\tR\x05roles\x12\x1e\n" +
+	"\n" +
+	"principals\x18\x03 \x03(\tR\n" +
+	"principals\x12\x14\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\x12\x1a\n" +
+	"\bcomplete\x18\x05 \x01(\bR\bcomplete\"\xa9\x01\n" +
+	"\vTrialDenial\x12\x1c\n" +
+	"\tprincipal\x18\x01 \x01(\tR\tprincipal\x123\n" +
+	"\n" +
+	"permission\x18\x02 \x01(\x0e2\x13.weft.v1.PermissionR\n" +
+	"permission\x12\x1a\n" +
+	"\bresource\x18\x03 \x01(\tR\bresource\x12\x12\n" +
+	"\x04call\x18\x04 \x01(\tR\x04call\x12\x17\n" +
+	"\alast_ms\x18\x05 \x01(\x03R\x06lastMs*\x9b\x01\n" +
 	"\n" +
 	"Encryption\x12\x1a\n" +
 	"\x16ENCRYPTION_UNSPECIFIED\x10\x00\x12\x13\n" +
@@ -1457,13 +1831,14 @@ const file_weft_v1_traffic_proto_rawDesc = "" +
 	"\x14CALL_RESULT_REJECTED\x10\x03\x12\x19\n" +
 	"\x15CALL_RESULT_CANCELLED\x10\x04\x12\x1c\n" +
 	"\x18CALL_RESULT_CLIENT_ERROR\x10\x05\x12\x16\n" +
-	"\x12CALL_RESULT_DENIED\x10\x062\xd1\x01\n" +
+	"\x12CALL_RESULT_DENIED\x10\x062\x9e\x02\n" +
 	"\aTraffic\x12@\n" +
 	"\n" +
 	"GetTraffic\x12\x1a.weft.v1.GetTrafficRequest\x1a\x16.weft.v1.TrafficReport\x12=\n" +
 	"\n" +
 	"TapService\x12\x1a.weft.v1.TapServiceRequest\x1a\x11.weft.v1.TapBatch0\x01\x12E\n" +
-	"\fSuggestRoles\x12\x1c.weft.v1.SuggestRolesRequest\x1a\x17.weft.v1.SuggestedRolesB1\n" +
+	"\fSuggestRoles\x12\x1c.weft.v1.SuggestRolesRequest\x1a\x17.weft.v1.SuggestedRoles\x12K\n" +
+	"\x10ListTrialDenials\x12 .weft.v1.ListTrialDenialsRequest\x1a\x15.weft.v1.TrialDenialsB1\n" +
 	"\aweft.v1B\fTrafficProtoP\x01Z\x16weft.local/weft/weftv1b\x06proto3"
 
 var (
@@ -1479,56 +1854,66 @@ func file_weft_v1_traffic_proto_rawDescGZIP() []byte {
 }
 
 var file_weft_v1_traffic_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_weft_v1_traffic_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_weft_v1_traffic_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_weft_v1_traffic_proto_goTypes = []any{
-	(Encryption)(0),             // 0: weft.v1.Encryption
-	(CallResult)(0),             // 1: weft.v1.CallResult
-	(*GetTrafficRequest)(nil),   // 2: weft.v1.GetTrafficRequest
-	(*TrafficReport)(nil),       // 3: weft.v1.TrafficReport
-	(*MissingNode)(nil),         // 4: weft.v1.MissingNode
-	(*TrafficStats)(nil),        // 5: weft.v1.TrafficStats
-	(*ServiceTraffic)(nil),      // 6: weft.v1.ServiceTraffic
-	(*NamedTraffic)(nil),        // 7: weft.v1.NamedTraffic
-	(*OpenCircuit)(nil),         // 8: weft.v1.OpenCircuit
-	(*SubsetTraffic)(nil),       // 9: weft.v1.SubsetTraffic
-	(*InstanceTraffic)(nil),     // 10: weft.v1.InstanceTraffic
-	(*TapServiceRequest)(nil),   // 11: weft.v1.TapServiceRequest
-	(*TapBatch)(nil),            // 12: weft.v1.TapBatch
-	(*CallSummary)(nil),         // 13: weft.v1.CallSummary
-	(*SuggestRolesRequest)(nil), // 14: weft.v1.SuggestRolesRequest
-	(*SuggestedRoles)(nil),      // 15: weft.v1.SuggestedRoles
-	(*SuggestedRole)(nil),       // 16: weft.v1.SuggestedRole
-	(*Role)(nil),                // 17: weft.v1.Role
+	(Encryption)(0),                 // 0: weft.v1.Encryption
+	(CallResult)(0),                 // 1: weft.v1.CallResult
+	(*GetTrafficRequest)(nil),       // 2: weft.v1.GetTrafficRequest
+	(*TrafficReport)(nil),           // 3: weft.v1.TrafficReport
+	(*Bypass)(nil),                  // 4: weft.v1.Bypass
+	(*MissingNode)(nil),             // 5: weft.v1.MissingNode
+	(*TrafficStats)(nil),            // 6: weft.v1.TrafficStats
+	(*ServiceTraffic)(nil),          // 7: weft.v1.ServiceTraffic
+	(*NamedTraffic)(nil),            // 8: weft.v1.NamedTraffic
+	(*OpenCircuit)(nil),             // 9: weft.v1.OpenCircuit
+	(*SubsetTraffic)(nil),           // 10: weft.v1.SubsetTraffic
+	(*InstanceTraffic)(nil),         // 11: weft.v1.InstanceTraffic
+	(*TapServiceRequest)(nil),       // 12: weft.v1.TapServiceRequest
+	(*TapBatch)(nil),                // 13: weft.v1.TapBatch
+	(*CallSummary)(nil),             // 14: weft.v1.CallSummary
+	(*SuggestRolesRequest)(nil),     // 15: weft.v1.SuggestRolesRequest
+	(*SuggestedRoles)(nil),          // 16: weft.v1.SuggestedRoles
+	(*SuggestedRole)(nil),           // 17: weft.v1.SuggestedRole
+	(*ListTrialDenialsRequest)(nil), // 18: weft.v1.ListTrialDenialsRequest
+	(*TrialDenials)(nil),            // 19: weft.v1.TrialDenials
+	(*TrialDenial)(nil),             // 20: weft.v1.TrialDenial
+	(*Role)(nil),                    // 21: weft.v1.Role
+	(Permission)(0),                 // 22: weft.v1.Permission
 }
 var file_weft_v1_traffic_proto_depIdxs = []int32{
-	6,  // 0: weft.v1.TrafficReport.services:type_name -> weft.v1.ServiceTraffic
-	4,  // 1: weft.v1.TrafficReport.missing_nodes:type_name -> weft.v1.MissingNode
-	5,  // 2: weft.v1.ServiceTraffic.stats:type_name -> weft.v1.TrafficStats
-	8,  // 3: weft.v1.ServiceTraffic.open_circuits:type_name -> weft.v1.OpenCircuit
-	9,  // 4: weft.v1.ServiceTraffic.subsets:type_name -> weft.v1.SubsetTraffic
-	10, // 5: weft.v1.ServiceTraffic.instances:type_name -> weft.v1.InstanceTraffic
-	7,  // 6: weft.v1.ServiceTraffic.routes:type_name -> weft.v1.NamedTraffic
-	7,  // 7: weft.v1.ServiceTraffic.callers:type_name -> weft.v1.NamedTraffic
-	5,  // 8: weft.v1.NamedTraffic.stats:type_name -> weft.v1.TrafficStats
-	0,  // 9: weft.v1.NamedTraffic.encryption:type_name -> weft.v1.Encryption
-	5,  // 10: weft.v1.SubsetTraffic.stats:type_name -> weft.v1.TrafficStats
-	5,  // 11: weft.v1.InstanceTraffic.stats:type_name -> weft.v1.TrafficStats
-	13, // 12: weft.v1.TapBatch.calls:type_name -> weft.v1.CallSummary
-	4,  // 13: weft.v1.TapBatch.missing_nodes:type_name -> weft.v1.MissingNode
-	1,  // 14: weft.v1.CallSummary.result:type_name -> weft.v1.CallResult
-	16, // 15: weft.v1.SuggestedRoles.roles:type_name -> weft.v1.SuggestedRole
-	17, // 16: weft.v1.SuggestedRole.role:type_name -> weft.v1.Role
-	2,  // 17: weft.v1.Traffic.GetTraffic:input_type -> weft.v1.GetTrafficRequest
-	11, // 18: weft.v1.Traffic.TapService:input_type -> weft.v1.TapServiceRequest
-	14, // 19: weft.v1.Traffic.SuggestRoles:input_type -> weft.v1.SuggestRolesRequest
-	3,  // 20: weft.v1.Traffic.GetTraffic:output_type -> weft.v1.TrafficReport
-	12, // 21: weft.v1.Traffic.TapService:output_type -> weft.v1.TapBatch
-	15, // 22: weft.v1.Traffic.SuggestRoles:output_type -> weft.v1.SuggestedRoles
-	20, // [20:23] is the sub-list for method output_type
-	17, // [17:20] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	7,  // 0: weft.v1.TrafficReport.services:type_name -> weft.v1.ServiceTraffic
+	5,  // 1: weft.v1.TrafficReport.missing_nodes:type_name -> weft.v1.MissingNode
+	4,  // 2: weft.v1.TrafficReport.bypasses:type_name -> weft.v1.Bypass
+	6,  // 3: weft.v1.ServiceTraffic.stats:type_name -> weft.v1.TrafficStats
+	9,  // 4: weft.v1.ServiceTraffic.open_circuits:type_name -> weft.v1.OpenCircuit
+	10, // 5: weft.v1.ServiceTraffic.subsets:type_name -> weft.v1.SubsetTraffic
+	11, // 6: weft.v1.ServiceTraffic.instances:type_name -> weft.v1.InstanceTraffic
+	8,  // 7: weft.v1.ServiceTraffic.routes:type_name -> weft.v1.NamedTraffic
+	8,  // 8: weft.v1.ServiceTraffic.callers:type_name -> weft.v1.NamedTraffic
+	6,  // 9: weft.v1.NamedTraffic.stats:type_name -> weft.v1.TrafficStats
+	0,  // 10: weft.v1.NamedTraffic.encryption:type_name -> weft.v1.Encryption
+	6,  // 11: weft.v1.SubsetTraffic.stats:type_name -> weft.v1.TrafficStats
+	6,  // 12: weft.v1.InstanceTraffic.stats:type_name -> weft.v1.TrafficStats
+	14, // 13: weft.v1.TapBatch.calls:type_name -> weft.v1.CallSummary
+	5,  // 14: weft.v1.TapBatch.missing_nodes:type_name -> weft.v1.MissingNode
+	1,  // 15: weft.v1.CallSummary.result:type_name -> weft.v1.CallResult
+	17, // 16: weft.v1.SuggestedRoles.roles:type_name -> weft.v1.SuggestedRole
+	21, // 17: weft.v1.SuggestedRole.role:type_name -> weft.v1.Role
+	20, // 18: weft.v1.TrialDenials.denials:type_name -> weft.v1.TrialDenial
+	22, // 19: weft.v1.TrialDenial.permission:type_name -> weft.v1.Permission
+	2,  // 20: weft.v1.Traffic.GetTraffic:input_type -> weft.v1.GetTrafficRequest
+	12, // 21: weft.v1.Traffic.TapService:input_type -> weft.v1.TapServiceRequest
+	15, // 22: weft.v1.Traffic.SuggestRoles:input_type -> weft.v1.SuggestRolesRequest
+	18, // 23: weft.v1.Traffic.ListTrialDenials:input_type -> weft.v1.ListTrialDenialsRequest
+	3,  // 24: weft.v1.Traffic.GetTraffic:output_type -> weft.v1.TrafficReport
+	13, // 25: weft.v1.Traffic.TapService:output_type -> weft.v1.TapBatch
+	16, // 26: weft.v1.Traffic.SuggestRoles:output_type -> weft.v1.SuggestedRoles
+	19, // 27: weft.v1.Traffic.ListTrialDenials:output_type -> weft.v1.TrialDenials
+	24, // [24:28] is the sub-list for method output_type
+	20, // [20:24] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_traffic_proto_init() }
@@ -1537,14 +1922,14 @@ func file_weft_v1_traffic_proto_init() {
 		return
 	}
 	file_weft_v1_access_proto_init()
-	file_weft_v1_traffic_proto_msgTypes[3].OneofWrappers = []any{}
+	file_weft_v1_traffic_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_traffic_proto_rawDesc), len(file_weft_v1_traffic_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   15,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,9 +19,10 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Traffic_GetTraffic_FullMethodName   = "/weft.v1.Traffic/GetTraffic"
-	Traffic_TapService_FullMethodName   = "/weft.v1.Traffic/TapService"
-	Traffic_SuggestRoles_FullMethodName = "/weft.v1.Traffic/SuggestRoles"
+	Traffic_GetTraffic_FullMethodName       = "/weft.v1.Traffic/GetTraffic"
+	Traffic_TapService_FullMethodName       = "/weft.v1.Traffic/TapService"
+	Traffic_SuggestRoles_FullMethodName     = "/weft.v1.Traffic/SuggestRoles"
+	Traffic_ListTrialDenials_FullMethodName = "/weft.v1.Traffic/ListTrialDenials"
 )
 
 // TrafficClient is the client API for Traffic service.
@@ -39,6 +40,9 @@ type TrafficClient interface {
 	// Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
 	// administrator, enforced access control and feature level 5.
 	SuggestRoles(ctx context.Context, in *SuggestRolesRequest, opts ...grpc.CallOption) (*SuggestedRoles, error)
+	// Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
+	// access control and feature level 6.
+	ListTrialDenials(ctx context.Context, in *ListTrialDenialsRequest, opts ...grpc.CallOption) (*TrialDenials, error)
 }
 
 type trafficClient struct {
@@ -88,6 +92,16 @@ func (c *trafficClient) SuggestRoles(ctx context.Context, in *SuggestRolesReques
 	return out, nil
 }
 
+func (c *trafficClient) ListTrialDenials(ctx context.Context, in *ListTrialDenialsRequest, opts ...grpc.CallOption) (*TrialDenials, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TrialDenials)
+	err := c.cc.Invoke(ctx, Traffic_ListTrialDenials_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // TrafficServer is the server API for Traffic service.
 // All implementations must embed UnimplementedTrafficServer
 // for forward compatibility.
@@ -103,6 +117,9 @@ type TrafficServer interface {
 	// Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
 	// administrator, enforced access control and feature level 5.
 	SuggestRoles(context.Context, *SuggestRolesRequest) (*SuggestedRoles, error)
+	// Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
+	// access control and feature level 6.
+	ListTrialDenials(context.Context, *ListTrialDenialsRequest) (*TrialDenials, error)
 	mustEmbedUnimplementedTrafficServer()
 }
 
@@ -121,6 +138,9 @@ func (UnimplementedTrafficServer) TapService(*TapServiceRequest, grpc.ServerStre
 }
 func (UnimplementedTrafficServer) SuggestRoles(context.Context, *SuggestRolesRequest) (*SuggestedRoles, error) {
 	return nil, status.Error(codes.Unimplemented, "method SuggestRoles not implemented")
+}
+func (UnimplementedTrafficServer) ListTrialDenials(context.Context, *ListTrialDenialsRequest) (*TrialDenials, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListTrialDenials not implemented")
 }
 func (UnimplementedTrafficServer) mustEmbedUnimplementedTrafficServer() {}
 func (UnimplementedTrafficServer) testEmbeddedByValue()                 {}
@@ -190,6 +210,24 @@ func _Traffic_SuggestRoles_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Traffic_ListTrialDenials_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListTrialDenialsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TrafficServer).ListTrialDenials(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Traffic_ListTrialDenials_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TrafficServer).ListTrialDenials(ctx, req.(*ListTrialDenialsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Traffic_ServiceDesc is the grpc.ServiceDesc for Traffic service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -204,6 +242,10 @@ var Traffic_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SuggestRoles",
 			Handler:    _Traffic_SuggestRoles_Handler,
+		},
+		{
+			MethodName: "ListTrialDenials",
+			Handler:    _Traffic_ListTrialDenials_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -1,7 +1,7 @@
 //! Lists the recorded requests that trial roles would deny.
 
 use weft_cluster_base::ids::Millis;
-use weft_cluster_registry::access::{TrialRoles, without_secrets};
+use weft_cluster_registry::access::{Resource, TrialRoles, without_secrets};
 use weft_cluster_registry::policy::CallTarget;
 use weft_cluster_registry::registry::{State, names};
 use weft_proto::internal::v1::{AccessUse, CallExample, TrafficResponse};
@@ -50,7 +50,7 @@ pub fn trial_denials(
                 result.denials.push(TrialDenial {
                     principal: name.clone(),
                     permission: used.permission,
-                    resource: resource(used).to_string(),
+                    resource: resource_name(used),
                     call: used.example.as_ref().map(describe).unwrap_or_default(),
                     last_ms: used.last_ms,
                 });
@@ -67,6 +67,15 @@ fn is_allowed(registry: &State, roles: &TrialRoles<'_>, used: &AccessUse) -> boo
     let call = CallTarget { service, method, path };
     roles.allow(used.permission(), resource(used), Some(&call))
         || registry.service(&used.namespace, &used.name).is_some_and(|service| service.is_public(&call))
+}
+
+/// Unlike an error message, this neither quotes nor shortens a name. The ledger has validated it.
+fn resource_name(used: &AccessUse) -> String {
+    match resource(used) {
+        Resource::Topic(namespace, name) => format!("topic {namespace}/{name}"),
+        Resource::Service(namespace, name) => format!("service {namespace}/{name}"),
+        other => other.to_string(),
+    }
 }
 
 fn describe(CallExample { service, method, path }: &CallExample) -> String {

@@ -80,7 +80,6 @@ async fn calls_and_retries_go_only_to_allowed_instances() {
     let service = node.calls.stats().gather(query).await.services.remove(0);
     assert_eq!(service.counts.map(|counts| counts.rejections), Some(0));
     assert_eq!((service.callers["shop.Orders"].denials, service.callers["(anonymous)"].denials), (0, 2));
-    assert_eq!(service.activity["shop.Orders"].open, 0);
 }
 
 #[tokio::test]

@@ -28,6 +28,7 @@ fn a_denial_fails_its_caller_and_is_a_warning() {
     let mut callers = CallerTable::default();
     callers.deny(&Caller::authenticated("web", Credential::Certificate));
     callers.drain(&clock, 0);
+    assert_eq!(callers.activity()["web"].open, 0);
     let mut response = response(counts(5, 0), Vec::new());
     response.services[0].callers = callers.counts(clock.span(0, 60_000), true);
 

@@ -99,7 +99,12 @@ class Role(google.protobuf.message.Message):
     TOPICS_FIELD_NUMBER: builtins.int
     SERVICES_FIELD_NUMBER: builtins.int
     METHODS_FIELD_NUMBER: builtins.int
+    TRIAL_FIELD_NUMBER: builtins.int
     name: builtins.str
+    trial: builtins.bool
+    """A trial role grants nothing. Nodes record the permitted requests of its holders that their trial roles alone would
+    not allow, and `Traffic.ListTrialDenials` returns them. Requires feature level 6.
+    """
     @property
     def allows(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[global___Permission.ValueType]: ...
     @property
@@ -132,8 +137,9 @@ class Role(google.protobuf.message.Message):
         topics: collections.abc.Iterable[builtins.str] | None = ...,
         services: collections.abc.Iterable[builtins.str] | None = ...,
         methods: collections.abc.Iterable[builtins.str] | None = ...,
+        trial: builtins.bool = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["allows", b"allows", "methods", b"methods", "name", b"name", "namespaces", b"namespaces", "services", b"services", "topics", b"topics"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["allows", b"allows", "methods", b"methods", "name", b"name", "namespaces", b"namespaces", "services", b"services", "topics", b"topics", "trial", b"trial"]) -> None: ...
 
 global___Role = Role
 

@@ -759,6 +759,8 @@ class Instance(google.protobuf.message.Message):
     TTL_MS_FIELD_NUMBER: builtins.int
     THRIFT_FIELD_NUMBER: builtins.int
     HEALTH_SINCE_MS_FIELD_NUMBER: builtins.int
+    BUSY_FIELD_NUMBER: builtins.int
+    DRAINING_FIELD_NUMBER: builtins.int
     id: builtins.int
     address: builtins.str
     tls: builtins.bool
@@ -775,6 +777,12 @@ class Instance(google.protobuf.message.Message):
     """Lease duration in milliseconds; 0 if the instance has no lease."""
     health_since_ms: builtins.int
     """When the health status last changed, as Unix time in milliseconds; 0 if unknown."""
+    busy: builtins.bool
+    """Whether its health checks connect but time out. A busy instance is not `healthy`, but receives the calls for which
+    no healthy instance is eligible. Requires feature level 6.
+    """
+    draining: builtins.bool
+    """Whether it is shutting down, as the metadata key `weft.draining` declares. It receives calls as a busy one does."""
     @property
     def metadata(self) -> google.protobuf.internal.containers.ScalarMap[builtins.str, builtins.str]: ...
     @property
@@ -802,8 +810,10 @@ class Instance(google.protobuf.message.Message):
         ttl_ms: builtins.int = ...,
         thrift: global___ThriftInstance | None = ...,
         health_since_ms: builtins.int = ...,
+        busy: builtins.bool = ...,
+        draining: builtins.bool = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["check", b"check", "thrift", b"thrift"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["address", b"address", "check", b"check", "health_since_ms", b"health_since_ms", "healthy", b"healthy", "home", b"home", "id", b"id", "metadata", b"metadata", "reason", b"reason", "registered_ms", b"registered_ms", "thrift", b"thrift", "tls", b"tls", "ttl_ms", b"ttl_ms", "weight", b"weight", "zone", b"zone"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["address", b"address", "busy", b"busy", "check", b"check", "draining", b"draining", "health_since_ms", b"health_since_ms", "healthy", b"healthy", "home", b"home", "id", b"id", "metadata", b"metadata", "reason", b"reason", "registered_ms", b"registered_ms", "thrift", b"thrift", "tls", b"tls", "ttl_ms", b"ttl_ms", "weight", b"weight", "zone", b"zone"]) -> None: ...
 
 global___Instance = Instance

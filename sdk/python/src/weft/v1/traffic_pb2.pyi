@@ -126,6 +126,7 @@ class TrafficReport(google.protobuf.message.Message):
     NODES_FIELD_NUMBER: builtins.int
     MISSING_NODES_FIELD_NUMBER: builtins.int
     TRUNCATED_FIELD_NUMBER: builtins.int
+    BYPASSES_FIELD_NUMBER: builtins.int
     window_ms: builtins.int
     """The requested window, in milliseconds."""
     nodes: builtins.int
@@ -140,6 +141,12 @@ class TrafficReport(google.protobuf.message.Message):
     def missing_nodes(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___MissingNode]:
         """Nodes whose calls are missing."""
 
+    @property
+    def bypasses(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___Bypass]:
+        """With `details`: the connections of the last hour that did not pass through the mesh, as agents have reported them.
+        If the request names a service, only the connections to that service.
+        """
+
     def __init__(
         self,
         *,
@@ -148,10 +155,61 @@ class TrafficReport(google.protobuf.message.Message):
         nodes: builtins.int = ...,
         missing_nodes: collections.abc.Iterable[global___MissingNode] | None = ...,
         truncated: builtins.bool = ...,
+        bypasses: collections.abc.Iterable[global___Bypass] | None = ...,
     ) -> None: ...
-    def ClearField(self, field_name: typing.Literal["missing_nodes", b"missing_nodes", "nodes", b"nodes", "services", b"services", "truncated", b"truncated", "window_ms", b"window_ms"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["bypasses", b"bypasses", "missing_nodes", b"missing_nodes", "nodes", b"nodes", "services", b"services", "truncated", b"truncated", "window_ms", b"window_ms"]) -> None: ...
 
 global___TrafficReport = TrafficReport
+
+@typing.final
+class Bypass(google.protobuf.message.Message):
+    """The connections between a workload and one peer and port that did not pass through the workload's agent."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: builtins.int
+    WORKLOAD_FIELD_NUMBER: builtins.int
+    INBOUND_FIELD_NUMBER: builtins.int
+    PEER_FIELD_NUMBER: builtins.int
+    PORT_FIELD_NUMBER: builtins.int
+    SERVICE_FIELD_NUMBER: builtins.int
+    CONNECTIONS_FIELD_NUMBER: builtins.int
+    IDLE_MS_FIELD_NUMBER: builtins.int
+    PEER_NAME_FIELD_NUMBER: builtins.int
+    namespace: builtins.str
+    """The agent's namespace."""
+    workload: builtins.str
+    """The agent's principal, or the name of an anonymous caller as in `ServiceTraffic.callers`."""
+    inbound: builtins.bool
+    """Whether the peer connected to the workload."""
+    peer: builtins.str
+    """An IP address, or "(other)" for the peers beyond a limit."""
+    port: builtins.int
+    """The server's port, or 0 for several ports."""
+    service: builtins.str
+    """For an inbound connection to a port that the agent serves: the service."""
+    connections: builtins.int
+    """Number of connections since the peer was first listed."""
+    idle_ms: builtins.int
+    """Time since such a connection was last reported open, in milliseconds."""
+    peer_name: builtins.str
+    """"(host of SERVICE)" if instances are registered at the peer's address."""
+    def __init__(
+        self,
+        *,
+        namespace: builtins.str = ...,
+        workload: builtins.str = ...,
+        inbound: builtins.bool = ...,
+        peer: builtins.str = ...,
+        port: builtins.int = ...,
+        service: builtins.str = ...,
+        connections: builtins.int = ...,
+        idle_ms: builtins.int = ...,
+        peer_name: builtins.str = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["connections", b"connections", "idle_ms", b"idle_ms", "inbound", b"inbound", "namespace", b"namespace", "peer", b"peer", "peer_name", b"peer_name", "port", b"port", "service", b"service", "workload", b"workload"]) -> None: ...
+
+global___Bypass = Bypass
 
 @typing.final
 class MissingNode(google.protobuf.message.Message):
@@ -187,6 +245,7 @@ class TrafficStats(google.protobuf.message.Message):
     P50_US_FIELD_NUMBER: builtins.int
     P99_US_FIELD_NUMBER: builtins.int
     MEAN_US_FIELD_NUMBER: builtins.int
+    DENIALS_FIELD_NUMBER: builtins.int
     calls: builtins.int
     failures: builtins.int
     """Calls that ended with a server error, broke or timed out. Client errors such as HTTP 404 count as successes."""
@@ -203,6 +262,8 @@ class TrafficStats(google.protobuf.message.Message):
     """The 99th percentile of the same time."""
     mean_us: builtins.int
     """The mean of the same time."""
+    denials: builtins.int
+    """Callers only: the failures that were denials by roles or network rules. The statistics of the service omit them."""
     def __init__(
         self,
         *,
@@ -215,9 +276,10 @@ class TrafficStats(google.protobuf.message.Message):
         p50_us: builtins.int = ...,
         p99_us: builtins.int = ...,
         mean_us: builtins.int = ...,
+        denials: builtins.int = ...,
     ) -> None: ...
     def HasField(self, field_name: typing.Literal["_success_rate", b"_success_rate", "success_rate", b"success_rate"]) -> builtins.bool: ...
-    def ClearField(self, field_name: typing.Literal["_success_rate", b"_success_rate", "calls", b"calls", "calls_per_second", b"calls_per_second", "cancellations", b"cancellations", "failures", b"failures", "mean_us", b"mean_us", "p50_us", b"p50_us", "p99_us", b"p99_us", "rejections", b"rejections", "success_rate", b"success_rate"]) -> None: ...
+    def ClearField(self, field_name: typing.Literal["_success_rate", b"_success_rate", "calls", b"calls", "calls_per_second", b"calls_per_second", "cancellations", b"cancellations", "denials", b"denials", "failures", b"failures", "mean_us", b"mean_us", "p50_us", b"p50_us", "p99_us", b"p99_us", "rejections", b"rejections", "success_rate", b"success_rate"]) -> None: ...
     def WhichOneof(self, oneof_group: typing.Literal["_success_rate", b"_success_rate"]) -> typing.Literal["success_rate"] | None: ...
 
 global___TrafficStats = TrafficStats
@@ -593,3 +655,90 @@ class SuggestedRole(google.protobuf.message.Message):
     def ClearField(self, field_name: typing.Literal["granted_to", b"granted_to", "last_used_ms", b"last_used_ms", "role", b"role"]) -> None: ...
 
 global___SuggestedRole = SuggestedRole
+
+@typing.final
+class ListTrialDenialsRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    WINDOW_MS_FIELD_NUMBER: builtins.int
+    window_ms: builtins.int
+    """Ignores requests that were last made more than this many milliseconds ago. 0 includes all that are recorded."""
+    def __init__(
+        self,
+        *,
+        window_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["window_ms", b"window_ms"]) -> None: ...
+
+global___ListTrialDenialsRequest = ListTrialDenialsRequest
+
+@typing.final
+class TrialDenials(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    DENIALS_FIELD_NUMBER: builtins.int
+    ROLES_FIELD_NUMBER: builtins.int
+    PRINCIPALS_FIELD_NUMBER: builtins.int
+    NOTES_FIELD_NUMBER: builtins.int
+    COMPLETE_FIELD_NUMBER: builtins.int
+    complete: builtins.bool
+    """Whether all nodes responded, and no record was dropped at a limit."""
+    @property
+    def denials(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___TrialDenial]:
+        """The recorded requests that the current trial roles do not allow, sorted by principal."""
+
+    @property
+    def roles(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The names of the trial roles."""
+
+    @property
+    def principals(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """The observed principals that hold a trial role."""
+
+    @property
+    def notes(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.str]:
+        """Sentences on what the nodes could not observe."""
+
+    def __init__(
+        self,
+        *,
+        denials: collections.abc.Iterable[global___TrialDenial] | None = ...,
+        roles: collections.abc.Iterable[builtins.str] | None = ...,
+        principals: collections.abc.Iterable[builtins.str] | None = ...,
+        notes: collections.abc.Iterable[builtins.str] | None = ...,
+        complete: builtins.bool = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["complete", b"complete", "denials", b"denials", "notes", b"notes", "principals", b"principals", "roles", b"roles"]) -> None: ...
+
+global___TrialDenials = TrialDenials
+
+@typing.final
+class TrialDenial(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    PRINCIPAL_FIELD_NUMBER: builtins.int
+    PERMISSION_FIELD_NUMBER: builtins.int
+    RESOURCE_FIELD_NUMBER: builtins.int
+    CALL_FIELD_NUMBER: builtins.int
+    LAST_MS_FIELD_NUMBER: builtins.int
+    principal: builtins.str
+    permission: weft.v1.access_pb2.Permission.ValueType
+    """The permission that its trial roles lack."""
+    resource: builtins.str
+    """Such as "topic default/orders", "service default/http:shop" or "the cluster"."""
+    call: builtins.str
+    """For a call, the latest example: "shop.Cart/Get" or "GET /cart/7"."""
+    last_ms: builtins.int
+    """When the request was last made, as Unix time in milliseconds."""
+    def __init__(
+        self,
+        *,
+        principal: builtins.str = ...,
+        permission: weft.v1.access_pb2.Permission.ValueType = ...,
+        resource: builtins.str = ...,
+        call: builtins.str = ...,
+        last_ms: builtins.int = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["call", b"call", "last_ms", b"last_ms", "permission", b"permission", "principal", b"principal", "resource", b"resource"]) -> None: ...
+
+global___TrialDenial = TrialDenial

@@ -31,6 +31,11 @@ class TrafficStub(object):
                 request_serializer=weft_dot_v1_dot_traffic__pb2.SuggestRolesRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_traffic__pb2.SuggestedRoles.FromString,
                 )
+        self.ListTrialDenials = channel.unary_unary(
+                '/weft.v1.Traffic/ListTrialDenials',
+                request_serializer=weft_dot_v1_dot_traffic__pb2.ListTrialDenialsRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_traffic__pb2.TrialDenials.FromString,
+                )
 
 
 class TrafficServicer(object):
@@ -61,6 +66,14 @@ class TrafficServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListTrialDenials(self, request, context):
+        """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
+        access control and feature level 6.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_TrafficServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -78,6 +91,11 @@ def add_TrafficServicer_to_server(servicer, server):
                     servicer.SuggestRoles,
                     request_deserializer=weft_dot_v1_dot_traffic__pb2.SuggestRolesRequest.FromString,
                     response_serializer=weft_dot_v1_dot_traffic__pb2.SuggestedRoles.SerializeToString,
+            ),
+            'ListTrialDenials': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListTrialDenials,
+                    request_deserializer=weft_dot_v1_dot_traffic__pb2.ListTrialDenialsRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_traffic__pb2.TrialDenials.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -139,5 +157,22 @@ class Traffic(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Traffic/SuggestRoles',
             weft_dot_v1_dot_traffic__pb2.SuggestRolesRequest.SerializeToString,
             weft_dot_v1_dot_traffic__pb2.SuggestedRoles.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def ListTrialDenials(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Traffic/ListTrialDenials',
+            weft_dot_v1_dot_traffic__pb2.ListTrialDenialsRequest.SerializeToString,
+            weft_dot_v1_dot_traffic__pb2.TrialDenials.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

@@ -45,6 +45,14 @@ class TrafficStub:
     administrator, enforced access control and feature level 5.
     """
 
+    ListTrialDenials: grpc.UnaryUnaryMultiCallable[
+        weft.v1.traffic_pb2.ListTrialDenialsRequest,
+        weft.v1.traffic_pb2.TrialDenials,
+    ]
+    """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
+    access control and feature level 6.
+    """
+
 class TrafficAsyncStub:
     """Reports the calls to services, summed over all nodes. Any node can serve these requests. Below feature level 3, only
     the responding node's own calls are included.
@@ -70,6 +78,14 @@ class TrafficAsyncStub:
     ]
     """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
     administrator, enforced access control and feature level 5.
+    """
+
+    ListTrialDenials: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.traffic_pb2.ListTrialDenialsRequest,
+        weft.v1.traffic_pb2.TrialDenials,
+    ]
+    """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
+    access control and feature level 6.
     """
 
 class TrafficServicer(metaclass=abc.ABCMeta):
@@ -103,6 +119,16 @@ class TrafficServicer(metaclass=abc.ABCMeta):
     ) -> typing.Union[weft.v1.traffic_pb2.SuggestedRoles, collections.abc.Awaitable[weft.v1.traffic_pb2.SuggestedRoles]]:
         """Returns least-privilege roles for the requests that nodes have permitted. Changes nothing. Requires a cluster
         administrator, enforced access control and feature level 5.
+        """
+
+    @abc.abstractmethod
+    def ListTrialDenials(
+        self,
+        request: weft.v1.traffic_pb2.ListTrialDenialsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.traffic_pb2.TrialDenials, collections.abc.Awaitable[weft.v1.traffic_pb2.TrialDenials]]:
+        """Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
+        access control and feature level 6.
         """
 
 def add_TrafficServicer_to_server(servicer: TrafficServicer, server: typing.Union[grpc.Server, grpc.aio.Server]) -> None: ...

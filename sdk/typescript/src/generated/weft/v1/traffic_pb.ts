@@ -4,7 +4,7 @@
 
 import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { Role } from "./access_pb.js";
+import type { Permission, Role } from "./access_pb.js";
 import { file_weft_v1_access } from "./access_pb.js";
 import type { Message } from "@bufbuild/protobuf";
 
@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/traffic.proto.
  */
 export const file_weft_v1_traffic: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL3RyYWZmaWMucHJvdG8SB3dlZnQudjEibwoRR2V0VHJhZmZpY1JlcXVlc3QSEQoJbmFtZXNwYWNlGAEgASgJEg8KB3NlcnZpY2UYAiABKAkSEQoJd2luZG93X21zGAMgASgNEg8KB2RldGFpbHMYBCABKAgSEgoKc3Vic2V0X2tleRgFIAEoCSKcAQoNVHJhZmZpY1JlcG9ydBIpCghzZXJ2aWNlcxgBIAMoCzIXLndlZnQudjEuU2VydmljZVRyYWZmaWMSEQoJd2luZG93X21zGAIgASgNEg0KBW5vZGVzGAMgASgNEisKDW1pc3Npbmdfbm9kZXMYBCADKAsyFC53ZWZ0LnYxLk1pc3NpbmdOb2RlEhEKCXRydW5jYXRlZBgFIAEoCCIrCgtNaXNzaW5nTm9kZRIMCgRuYW1lGAEgASgJEg4KBnJlYXNvbhgCIAEoCSLRAQoMVHJhZmZpY1N0YXRzEg0KBWNhbGxzGAEgASgEEhAKCGZhaWx1cmVzGAIgASgEEhIKCnJlamVjdGlvbnMYAyABKAQSFQoNY2FuY2VsbGF0aW9ucxgEIAEoBBIYChBjYWxsc19wZXJfc2Vjb25kGAUgASgBEhkKDHN1Y2Nlc3NfcmF0ZRgGIAEoAUgAiAEBEg4KBnA1MF91cxgHIAEoBBIOCgZwOTlfdXMYCCABKAQSDwoHbWVhbl91cxgJIAEoBEIPCg1fc3VjY2Vzc19yYXRlItACCg5TZXJ2aWNlVHJhZmZpYxIRCgluYW1lc3BhY2UYASABKAkSDwoHc2VydmljZRgCIAEoCRIkCgVzdGF0cxgDIAEoCzIVLndlZnQudjEuVHJhZmZpY1N0YXRzEg8KB2ZhaWxpbmcYBCABKAgSKwoNb3Blbl9jaXJjdWl0cxgFIAMoCzIULndlZnQudjEuT3BlbkNpcmN1aXQSJwoHc3Vic2V0cxgGIAMoCzIWLndlZnQudjEuU3Vic2V0VHJhZmZpYxIrCglpbnN0YW5jZXMYByADKAsyGC53ZWZ0LnYxLkluc3RhbmNlVHJhZmZpYxIlCgZyb3V0ZXMYCCADKAsyFS53ZWZ0LnYxLk5hbWVkVHJhZmZpYxImCgdjYWxsZXJzGAkgAygLMhUud2VmdC52MS5OYW1lZFRyYWZmaWMSEQoJc2VydmVkX2J5GAogAygJIooBCgxOYW1lZFRyYWZmaWMSDAoEbmFtZRgBIAEoCRIkCgVzdGF0cxgCIAEoCzIVLndlZnQudjEuVHJhZmZpY1N0YXRzEg8KB2ZhaWxpbmcYAyABKAgSJwoKZW5jcnlwdGlvbhgEIAEoDjITLndlZnQudjEuRW5jcnlwdGlvbhIMCgRvcGVuGAUgASgNIiwKC09wZW5DaXJjdWl0Eg4KBm1ldGhvZBgBIAEoCRINCgVub2RlcxgCIAMoCSJYCg1TdWJzZXRUcmFmZmljEg4KBnN1YnNldBgBIAEoCRIRCglpbnN0YW5jZXMYAiABKA0SJAoFc3RhdHMYAyABKAsyFS53ZWZ0LnYxLlRyYWZmaWNTdGF0cyKSAQoPSW5zdGFuY2VUcmFmZmljEgoKAmlkGAEgASgEEg8KB2FkZHJlc3MYAiABKAkSJAoFc3RhdHMYAyABKAsyFS53ZWZ0LnYxLlRyYWZmaWNTdGF0cxIPCgdmYWlsaW5nGAQgASgIEhIKCmVqZWN0ZWRfYnkYBSADKAkSFwoPZWplY3Rpb25fcmVhc29uGAYgASgJIlwKEVRhcFNlcnZpY2VSZXF1ZXN0EhEKCW5hbWVzcGFjZRgBIAEoCRIPCgdzZXJ2aWNlGAIgASgJEg4KBm1ldGhvZBgDIAEoCRITCgtlcnJvcnNfb25seRgEIAEoCCJtCghUYXBCYXRjaBIjCgVjYWxscxgBIAMoCzIULndlZnQudjEuQ2FsbFN1bW1hcnkSDwoHZHJvcHBlZBgCIAEoBBIrCg1taXNzaW5nX25vZGVzGAMgAygLMhQud2VmdC52MS5NaXNzaW5nTm9kZSLZAQoLQ2FsbFN1bW1hcnkSDQoFYXRfbXMYASABKAMSDAoEbm9kZRgCIAEoCRIOCgZjYWxsZXIYAyABKAkSDgoGbWV0aG9kGAQgASgJEhAKCGluc3RhbmNlGAUgASgJEhAKCGF0dGVtcHRzGAYgASgNEiMKBnJlc3VsdBgHIAEoDjITLndlZnQudjEuQ2FsbFJlc3VsdBIMCgRjb2RlGAggASgJEhIKCmxhdGVuY3lfdXMYCSABKAQSDQoFdHJhY2UYCiABKAkSEwoLaHR0cF9zdGF0dXMYCyABKA0iPQoTU3VnZ2VzdFJvbGVzUmVxdWVzdBIRCgl3aW5kb3dfbXMYASABKAQSEwoLYWxsX21ldGhvZHMYAiABKAgiWAoOU3VnZ2VzdGVkUm9sZXMSJQoFcm9sZXMYASADKAsyFi53ZWZ0LnYxLlN1Z2dlc3RlZFJvbGUSDQoFbm90ZXMYAiADKAkSEAoIY29tcGxldGUYAyABKAgiVgoNU3VnZ2VzdGVkUm9sZRIbCgRyb2xlGAEgASgLMg0ud2VmdC52MS5Sb2xlEhIKCmdyYW50ZWRfdG8YAiADKAkSFAoMbGFzdF91c2VkX21zGAMgASgDKpsBCgpFbmNyeXB0aW9uEhoKFkVOQ1JZUFRJT05fVU5TUEVDSUZJRUQQABITCg9FTkNSWVBUSU9OX0ZVTEwQARIfChtFTkNSWVBUSU9OX1BMQUlOVEVYVF9DQUxMRVIQAhIhCh1FTkNSWVBUSU9OX1BMQUlOVEVYVF9JTlNUQU5DRRADEhgKFEVOQ1JZUFRJT05fUExBSU5URVhUEAQqxgEKCkNhbGxSZXN1bHQSGwoXQ0FMTF9SRVNVTFRfVU5TUEVDSUZJRUQQABIXChNDQUxMX1JFU1VMVF9TVUNDRVNTEAESFwoTQ0FMTF9SRVNVTFRfRkFJTFVSRRACEhgKFENBTExfUkVTVUxUX1JFSkVDVEVEEAMSGQoVQ0FMTF9SRVNVTFRfQ0FOQ0VMTEVEEAQSHAoYQ0FMTF9SRVNVTFRfQ0xJRU5UX0VSUk9SEAUSFgoSQ0FMTF9SRVNVTFRfREVOSUVEEAYy0QEKB1RyYWZmaWMSQAoKR2V0VHJhZmZpYxIaLndlZnQudjEuR2V0VHJhZmZpY1JlcXVlc3QaFi53ZWZ0LnYxLlRyYWZmaWNSZXBvcnQSPQoKVGFwU2VydmljZRIaLndlZnQudjEuVGFwU2VydmljZVJlcXVlc3QaES53ZWZ0LnYxLlRhcEJhdGNoMAESRQoMU3VnZ2VzdFJvbGVzEhwud2VmdC52MS5TdWdnZXN0Um9sZXNSZXF1ZXN0Ghcud2VmdC52MS5TdWdnZXN0ZWRSb2xlc0IxCgd3ZWZ0LnYxQgxUcmFmZmljUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z", [file_weft_v1_access]);
+  fileDesc("ChV3ZWZ0L3YxL3RyYWZmaWMucHJvdG8SB3dlZnQudjEibwoRR2V0VHJhZmZpY1JlcXVlc3QSEQoJbmFtZXNwYWNlGAEgASgJEg8KB3NlcnZpY2UYAiABKAkSEQoJd2luZG93X21zGAMgASgNEg8KB2RldGFpbHMYBCABKAgSEgoKc3Vic2V0X2tleRgFIAEoCSK/AQoNVHJhZmZpY1JlcG9ydBIpCghzZXJ2aWNlcxgBIAMoCzIXLndlZnQudjEuU2VydmljZVRyYWZmaWMSEQoJd2luZG93X21zGAIgASgNEg0KBW5vZGVzGAMgASgNEisKDW1pc3Npbmdfbm9kZXMYBCADKAsyFC53ZWZ0LnYxLk1pc3NpbmdOb2RlEhEKCXRydW5jYXRlZBgFIAEoCBIhCghieXBhc3NlcxgGIAMoCzIPLndlZnQudjEuQnlwYXNzIqQBCgZCeXBhc3MSEQoJbmFtZXNwYWNlGAEgASgJEhAKCHdvcmtsb2FkGAIgASgJEg8KB2luYm91bmQYAyABKAgSDAoEcGVlchgEIAEoCRIMCgRwb3J0GAUgASgNEg8KB3NlcnZpY2UYBiABKAkSEwoLY29ubmVjdGlvbnMYByABKAQSDwoHaWRsZV9tcxgIIAEoBBIRCglwZWVyX25hbWUYCSABKAkiKwoLTWlzc2luZ05vZGUSDAoEbmFtZRgBIAEoCRIOCgZyZWFzb24YAiABKAki4gEKDFRyYWZmaWNTdGF0cxINCgVjYWxscxgBIAEoBBIQCghmYWlsdXJlcxgCIAEoBBISCgpyZWplY3Rpb25zGAMgASgEEhUKDWNhbmNlbGxhdGlvbnMYBCABKAQSGAoQY2FsbHNfcGVyX3NlY29uZBgFIAEoARIZCgxzdWNjZXNzX3JhdGUYBiABKAFIAIgBARIOCgZwNTBfdXMYByABKAQSDgoGcDk5X3VzGAggASgEEg8KB21lYW5fdXMYCSABKAQSDwoHZGVuaWFscxgKIAEoBEIPCg1fc3VjY2Vzc19yYXRlItACCg5TZXJ2aWNlVHJhZmZpYxIRCgluYW1lc3BhY2UYASABKAkSDwoHc2VydmljZRgCIAEoCRIkCgVzdGF0cxgDIAEoCzIVLndlZnQudjEuVHJhZmZpY1N0YXRzEg8KB2ZhaWxpbmcYBCABKAgSKwoNb3Blbl9jaXJjdWl0cxgFIAMoCzIULndlZnQudjEuT3BlbkNpcmN1aXQSJwoHc3Vic2V0cxgGIAMoCzIWLndlZnQudjEuU3Vic2V0VHJhZmZpYxIrCglpbnN0YW5jZXMYByADKAsyGC53ZWZ0LnYxLkluc3RhbmNlVHJhZmZpYxIlCgZyb3V0ZXMYCCADKAsyFS53ZWZ0LnYxLk5hbWVkVHJhZmZpYxImCgdjYWxsZXJzGAkgAygLMhUud2VmdC52MS5OYW1lZFRyYWZmaWMSEQoJc2VydmVkX2J5GAogAygJIooBCgxOYW1lZFRyYWZmaWMSDAoEbmFtZRgBIAEoCRIkCgVzdGF0cxgCIAEoCzIVLndlZnQudjEuVHJhZmZpY1N0YXRzEg8KB2ZhaWxpbmcYAyABKAgSJwoKZW5jcnlwdGlvbhgEIAEoDjITLndlZnQudjEuRW5jcnlwdGlvbhIMCgRvcGVuGAUgASgNIiwKC09wZW5DaXJjdWl0Eg4KBm1ldGhvZBgBIAEoCRINCgVub2RlcxgCIAMoCSJYCg1TdWJzZXRUcmFmZmljEg4KBnN1YnNldBgBIAEoCRIRCglpbnN0YW5jZXMYAiABKA0SJAoFc3RhdHMYAyABKAsyFS53ZWZ0LnYxLlRyYWZmaWNTdGF0cyKSAQoPSW5zdGFuY2VUcmFmZmljEgoKAmlkGAEgASgEEg8KB2FkZHJlc3MYAiABKAkSJAoFc3RhdHMYAyABKAsyFS53ZWZ0LnYxLlRyYWZmaWNTdGF0cxIPCgdmYWlsaW5nGAQgASgIEhIKCmVqZWN0ZWRfYnkYBSADKAkSFwoPZWplY3Rpb25fcmVhc29uGAYgASgJIlwKEVRhcFNlcnZpY2VSZXF1ZXN0EhEKCW5hbWVzcGFjZRgBIAEoCRIPCgdzZXJ2aWNlGAIgASgJEg4KBm1ldGhvZBgDIAEoCRITCgtlcnJvcnNfb25seRgEIAEoCCJtCghUYXBCYXRjaBIjCgVjYWxscxgBIAMoCzIULndlZnQudjEuQ2FsbFN1bW1hcnkSDwoHZHJvcHBlZBgCIAEoBBIrCg1taXNzaW5nX25vZGVzGAMgAygLMhQud2VmdC52MS5NaXNzaW5nTm9kZSLZAQoLQ2FsbFN1bW1hcnkSDQoFYXRfbXMYASABKAMSDAoEbm9kZRgCIAEoCRIOCgZjYWxsZXIYAyABKAkSDgoGbWV0aG9kGAQgASgJEhAKCGluc3RhbmNlGAUgASgJEhAKCGF0dGVtcHRzGAYgASgNEiMKBnJlc3VsdBgHIAEoDjITLndlZnQudjEuQ2FsbFJlc3VsdBIMCgRjb2RlGAggASgJEhIKCmxhdGVuY3lfdXMYCSABKAQSDQoFdHJhY2UYCiABKAkSEwoLaHR0cF9zdGF0dXMYCyABKA0iPQoTU3VnZ2VzdFJvbGVzUmVxdWVzdBIRCgl3aW5kb3dfbXMYASABKAQSEwoLYWxsX21ldGhvZHMYAiABKAgiWAoOU3VnZ2VzdGVkUm9sZXMSJQoFcm9sZXMYASADKAsyFi53ZWZ0LnYxLlN1Z2dlc3RlZFJvbGUSDQoFbm90ZXMYAiADKAkSEAoIY29tcGxldGUYAyABKAgiVgoNU3VnZ2VzdGVkUm9sZRIbCgRyb2xlGAEgASgLMg0ud2VmdC52MS5Sb2xlEhIKCmdyYW50ZWRfdG8YAiADKAkSFAoMbGFzdF91c2VkX21zGAMgASgDIiwKF0xpc3RUcmlhbERlbmlhbHNSZXF1ZXN0EhEKCXdpbmRvd19tcxgBIAEoBCJ5CgxUcmlhbERlbmlhbHMSJQoHZGVuaWFscxgBIAMoCzIULndlZnQudjEuVHJpYWxEZW5pYWwSDQoFcm9sZXMYAiADKAkSEgoKcHJpbmNpcGFscxgDIAMoCRINCgVub3RlcxgEIAMoCRIQCghjb21wbGV0ZRgFIAEoCCJ6CgtUcmlhbERlbmlhbBIRCglwcmluY2lwYWwYASABKAkSJwoKcGVybWlzc2lvbhgCIAEoDjITLndlZnQudjEuUGVybWlzc2lvbhIQCghyZXNvdXJjZRgDIAEoCRIMCgRjYWxsGAQgASgJEg8KB2xhc3RfbXMYBSABKAMqmwEKCkVuY3J5cHRpb24SGgoWRU5DUllQVElPTl9VTlNQRUNJRklFRBAAEhMKD0VOQ1JZUFRJT05fRlVMTBABEh8KG0VOQ1JZUFRJT05fUExBSU5URVhUX0NBTExFUhACEiEKHUVOQ1JZUFRJT05fUExBSU5URVhUX0lOU1RBTkNFEAMSGAoURU5DUllQVElPTl9QTEFJTlRFWFQQBCrGAQoKQ2FsbFJlc3VsdBIbChdDQUxMX1JFU1VMVF9VTlNQRUNJRklFRBAAEhcKE0NBTExfUkVTVUxUX1NVQ0NFU1MQARIXChNDQUxMX1JFU1VMVF9GQUlMVVJFEAISGAoUQ0FMTF9SRVNVTFRfUkVKRUNURUQQAxIZChVDQUxMX1JFU1VMVF9DQU5DRUxMRUQQBBIcChhDQUxMX1JFU1VMVF9DTElFTlRfRVJST1IQBRIWChJDQUxMX1JFU1VMVF9ERU5JRUQQBjKeAgoHVHJhZmZpYxJACgpHZXRUcmFmZmljEhoud2VmdC52MS5HZXRUcmFmZmljUmVxdWVzdBoWLndlZnQudjEuVHJhZmZpY1JlcG9ydBI9CgpUYXBTZXJ2aWNlEhoud2VmdC52MS5UYXBTZXJ2aWNlUmVxdWVzdBoRLndlZnQudjEuVGFwQmF0Y2gwARJFCgxTdWdnZXN0Um9sZXMSHC53ZWZ0LnYxLlN1Z2dlc3RSb2xlc1JlcXVlc3QaFy53ZWZ0LnYxLlN1Z2dlc3RlZFJvbGVzEksKEExpc3RUcmlhbERlbmlhbHMSIC53ZWZ0LnYxLkxpc3RUcmlhbERlbmlhbHNSZXF1ZXN0GhUud2VmdC52MS5UcmlhbERlbmlhbHNCMQoHd2VmdC52MUIMVHJhZmZpY1Byb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw", [file_weft_v1_access]);
 
 /**
  * @generated from message weft.v1.GetTrafficRequest
@@ -101,6 +101,14 @@ export type TrafficReport = Message<"weft.v1.TrafficReport"> & {
    * @generated from field: bool truncated = 5;
    */
   truncated: boolean;
+
+  /**
+   * With `details`: the connections of the last hour that did not pass through the mesh, as agents have reported them.
+   * If the request names a service, only the connections to that service.
+   *
+   * @generated from field: repeated weft.v1.Bypass bypasses = 6;
+   */
+  bypasses: Bypass[];
 };
 
 /**
@@ -109,6 +117,83 @@ export type TrafficReport = Message<"weft.v1.TrafficReport"> & {
  */
 export const TrafficReportSchema: GenMessage<TrafficReport> = /*@__PURE__*/
   messageDesc(file_weft_v1_traffic, 1);
+
+/**
+ * The connections between a workload and one peer and port that did not pass through the workload's agent.
+ *
+ * @generated from message weft.v1.Bypass
+ */
+export type Bypass = Message<"weft.v1.Bypass"> & {
+  /**
+   * The agent's namespace.
+   *
+   * @generated from field: string namespace = 1;
+   */
+  namespace: string;
+
+  /**
+   * The agent's principal, or the name of an anonymous caller as in `ServiceTraffic.callers`.
+   *
+   * @generated from field: string workload = 2;
+   */
+  workload: string;
+
+  /**
+   * Whether the peer connected to the workload.
+   *
+   * @generated from field: bool inbound = 3;
+   */
+  inbound: boolean;
+
+  /**
+   * An IP address, or "(other)" for the peers beyond a limit.
+   *
+   * @generated from field: string peer = 4;
+   */
+  peer: string;
+
+  /**
+   * The server's port, or 0 for several ports.
+   *
+   * @generated from field: uint32 port = 5;
+   */
+  port: number;
+
+  /**
+   * For an inbound connection to a port that the agent serves: the service.
+   *
+   * @generated from field: string service = 6;
+   */
+  service: string;
+
+  /**
+   * Number of connections since the peer was first listed.
+   *
+   * @generated from field: uint64 connections = 7;
+   */
+  connections: bigint;
+
+  /**
+   * Time since such a connection was last reported open, in milliseconds.
+   *
+   * @generated from field: uint64 idle_ms = 8;
+   */
+  idleMs: bigint;
+
+  /**
+   * "(host of SERVICE)" if instances are registered at the peer's address.
+   *
+   * @generated from field: string peer_name = 9;
+   */
+  peerName: string;
+};
+
+/**
+ * Describes the message weft.v1.Bypass.
+ * Use `create(BypassSchema)` to create a new message.
+ */
+export const BypassSchema: GenMessage<Bypass> = /*@__PURE__*/
+  messageDesc(file_weft_v1_traffic, 2);
 
 /**
  * @generated from message weft.v1.MissingNode
@@ -132,7 +217,7 @@ export type MissingNode = Message<"weft.v1.MissingNode"> & {
  * Use `create(MissingNodeSchema)` to create a new message.
  */
 export const MissingNodeSchema: GenMessage<MissingNode> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 2);
+  messageDesc(file_weft_v1_traffic, 3);
 
 /**
  * The calls that ended in the window.
@@ -198,6 +283,13 @@ export type TrafficStats = Message<"weft.v1.TrafficStats"> & {
    * @generated from field: uint64 mean_us = 9;
    */
   meanUs: bigint;
+
+  /**
+   * Callers only: the failures that were denials by roles or network rules. The statistics of the service omit them.
+   *
+   * @generated from field: uint64 denials = 10;
+   */
+  denials: bigint;
 };
 
 /**
@@ -205,7 +297,7 @@ export type TrafficStats = Message<"weft.v1.TrafficStats"> & {
  * Use `create(TrafficStatsSchema)` to create a new message.
  */
 export const TrafficStatsSchema: GenMessage<TrafficStats> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 3);
+  messageDesc(file_weft_v1_traffic, 4);
 
 /**
  * @generated from message weft.v1.ServiceTraffic
@@ -283,7 +375,7 @@ export type ServiceTraffic = Message<"weft.v1.ServiceTraffic"> & {
  * Use `create(ServiceTrafficSchema)` to create a new message.
  */
 export const ServiceTrafficSchema: GenMessage<ServiceTraffic> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 4);
+  messageDesc(file_weft_v1_traffic, 5);
 
 /**
  * The calls of one route or caller. Each node tracks 100 of each per service, and counts the rest as "(other)".
@@ -328,7 +420,7 @@ export type NamedTraffic = Message<"weft.v1.NamedTraffic"> & {
  * Use `create(NamedTrafficSchema)` to create a new message.
  */
 export const NamedTrafficSchema: GenMessage<NamedTraffic> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 5);
+  messageDesc(file_weft_v1_traffic, 6);
 
 /**
  * @generated from message weft.v1.OpenCircuit
@@ -354,7 +446,7 @@ export type OpenCircuit = Message<"weft.v1.OpenCircuit"> & {
  * Use `create(OpenCircuitSchema)` to create a new message.
  */
 export const OpenCircuitSchema: GenMessage<OpenCircuit> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 6);
+  messageDesc(file_weft_v1_traffic, 7);
 
 /**
  * @generated from message weft.v1.SubsetTraffic
@@ -385,7 +477,7 @@ export type SubsetTraffic = Message<"weft.v1.SubsetTraffic"> & {
  * Use `create(SubsetTrafficSchema)` to create a new message.
  */
 export const SubsetTrafficSchema: GenMessage<SubsetTraffic> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 7);
+  messageDesc(file_weft_v1_traffic, 8);
 
 /**
  * @generated from message weft.v1.InstanceTraffic
@@ -435,7 +527,7 @@ export type InstanceTraffic = Message<"weft.v1.InstanceTraffic"> & {
  * Use `create(InstanceTrafficSchema)` to create a new message.
  */
 export const InstanceTrafficSchema: GenMessage<InstanceTraffic> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 8);
+  messageDesc(file_weft_v1_traffic, 9);
 
 /**
  * @generated from message weft.v1.TapServiceRequest
@@ -473,7 +565,7 @@ export type TapServiceRequest = Message<"weft.v1.TapServiceRequest"> & {
  * Use `create(TapServiceRequestSchema)` to create a new message.
  */
 export const TapServiceRequestSchema: GenMessage<TapServiceRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 9);
+  messageDesc(file_weft_v1_traffic, 10);
 
 /**
  * The first batch is sent as soon as the tap is active. Later ones follow when there is something to report.
@@ -506,7 +598,7 @@ export type TapBatch = Message<"weft.v1.TapBatch"> & {
  * Use `create(TapBatchSchema)` to create a new message.
  */
 export const TapBatchSchema: GenMessage<TapBatch> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 10);
+  messageDesc(file_weft_v1_traffic, 11);
 
 /**
  * One call, without its bodies, headers, key or query string.
@@ -593,7 +685,7 @@ export type CallSummary = Message<"weft.v1.CallSummary"> & {
  * Use `create(CallSummarySchema)` to create a new message.
  */
 export const CallSummarySchema: GenMessage<CallSummary> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 11);
+  messageDesc(file_weft_v1_traffic, 12);
 
 /**
  * @generated from message weft.v1.SuggestRolesRequest
@@ -619,7 +711,7 @@ export type SuggestRolesRequest = Message<"weft.v1.SuggestRolesRequest"> & {
  * Use `create(SuggestRolesRequestSchema)` to create a new message.
  */
 export const SuggestRolesRequestSchema: GenMessage<SuggestRolesRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 12);
+  messageDesc(file_weft_v1_traffic, 13);
 
 /**
  * @generated from message weft.v1.SuggestedRoles
@@ -650,7 +742,7 @@ export type SuggestedRoles = Message<"weft.v1.SuggestedRoles"> & {
  * Use `create(SuggestedRolesSchema)` to create a new message.
  */
 export const SuggestedRolesSchema: GenMessage<SuggestedRoles> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 13);
+  messageDesc(file_weft_v1_traffic, 14);
 
 /**
  * @generated from message weft.v1.SuggestedRole
@@ -680,7 +772,118 @@ export type SuggestedRole = Message<"weft.v1.SuggestedRole"> & {
  * Use `create(SuggestedRoleSchema)` to create a new message.
  */
 export const SuggestedRoleSchema: GenMessage<SuggestedRole> = /*@__PURE__*/
-  messageDesc(file_weft_v1_traffic, 14);
+  messageDesc(file_weft_v1_traffic, 15);
+
+/**
+ * @generated from message weft.v1.ListTrialDenialsRequest
+ */
+export type ListTrialDenialsRequest = Message<"weft.v1.ListTrialDenialsRequest"> & {
+  /**
+   * Ignores requests that were last made more than this many milliseconds ago. 0 includes all that are recorded.
+   *
+   * @generated from field: uint64 window_ms = 1;
+   */
+  windowMs: bigint;
+};
+
+/**
+ * Describes the message weft.v1.ListTrialDenialsRequest.
+ * Use `create(ListTrialDenialsRequestSchema)` to create a new message.
+ */
+export const ListTrialDenialsRequestSchema: GenMessage<ListTrialDenialsRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_traffic, 16);
+
+/**
+ * @generated from message weft.v1.TrialDenials
+ */
+export type TrialDenials = Message<"weft.v1.TrialDenials"> & {
+  /**
+   * The recorded requests that the current trial roles do not allow, sorted by principal.
+   *
+   * @generated from field: repeated weft.v1.TrialDenial denials = 1;
+   */
+  denials: TrialDenial[];
+
+  /**
+   * The names of the trial roles.
+   *
+   * @generated from field: repeated string roles = 2;
+   */
+  roles: string[];
+
+  /**
+   * The observed principals that hold a trial role.
+   *
+   * @generated from field: repeated string principals = 3;
+   */
+  principals: string[];
+
+  /**
+   * Sentences on what the nodes could not observe.
+   *
+   * @generated from field: repeated string notes = 4;
+   */
+  notes: string[];
+
+  /**
+   * Whether all nodes responded, and no record was dropped at a limit.
+   *
+   * @generated from field: bool complete = 5;
+   */
+  complete: boolean;
+};
+
+/**
+ * Describes the message weft.v1.TrialDenials.
+ * Use `create(TrialDenialsSchema)` to create a new message.
+ */
+export const TrialDenialsSchema: GenMessage<TrialDenials> = /*@__PURE__*/
+  messageDesc(file_weft_v1_traffic, 17);
+
+/**
+ * @generated from message weft.v1.TrialDenial
+ */
+export type TrialDenial = Message<"weft.v1.TrialDenial"> & {
+  /**
+   * @generated from field: string principal = 1;
+   */
+  principal: string;
+
+  /**
+   * The permission that its trial roles lack.
+   *
+   * @generated from field: weft.v1.Permission permission = 2;
+   */
+  permission: Permission;
+
+  /**
+   * Such as "topic default/orders", "service default/http:shop" or "the cluster".
+   *
+   * @generated from field: string resource = 3;
+   */
+  resource: string;
+
+  /**
+   * For a call, the latest example: "shop.Cart/Get" or "GET /cart/7".
+   *
+   * @generated from field: string call = 4;
+   */
+  call: string;
+
+  /**
+   * When the request was last made, as Unix time in milliseconds.
+   *
+   * @generated from field: int64 last_ms = 5;
+   */
+  lastMs: bigint;
+};
+
+/**
+ * Describes the message weft.v1.TrialDenial.
+ * Use `create(TrialDenialSchema)` to create a new message.
+ */
+export const TrialDenialSchema: GenMessage<TrialDenial> = /*@__PURE__*/
+  messageDesc(file_weft_v1_traffic, 18);
 
 /**
  * The use of TLS between a caller and a service. Connections between nodes always use it.
@@ -818,6 +1021,17 @@ export const Traffic: GenService<{
     methodKind: "unary";
     input: typeof SuggestRolesRequestSchema;
     output: typeof SuggestedRolesSchema;
+  },
+  /**
+   * Returns the permitted requests that the callers' trial roles would deny. Requires a cluster administrator, enforced
+   * access control and feature level 6.
+   *
+   * @generated from rpc weft.v1.Traffic.ListTrialDenials
+   */
+  listTrialDenials: {
+    methodKind: "unary";
+    input: typeof ListTrialDenialsRequestSchema;
+    output: typeof TrialDenialsSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_weft_v1_traffic, 0);
