@@ -125,7 +125,6 @@ fn the_last_administrator_cannot_be_locked_out() {
     let locked_out = "no administrator left";
     log.refused_with(grant("operator", "alice", true), ErrorCode::FailedPrecondition, locked_out);
     log.refused_with(delete_role("operator"), ErrorCode::FailedPrecondition, locked_out);
-    log.refused_with(set(Role { trial: true, ..operator.clone() }), ErrorCode::FailedPrecondition, locked_out);
     let narrow = Role { topics: vec!["orders".into()], ..operator };
     log.refused_with(set(narrow.clone()), ErrorCode::FailedPrecondition, locked_out);
     log.ok(grant(ADMIN, "bob", false));
@@ -324,7 +323,19 @@ fn trial_roles_and_busy_instances_need_level_6_and_keep_their_bytes() {
     golden("registry-trial-and-busy", &commands.map(|command| command.encode_to_vec()).concat());
 
     let mut log = upgraded();
+    log.refused_with(trial.clone(), ErrorCode::FeatureLevel, "level 6");
+    log.state.level = 6;
     log.ok(trial);
+    log.ok(set(Role {
+        namespaces: vec!["*".into()],
+        topics: vec![],
+        trial: true,
+        ..role("root", &[Permission::Admin])
+    }));
+    log.ok(grant("root", "bob", false));
+    log.ok(grant(ADMIN, "alice", false));
+    log.refused_with(grant(ADMIN, "alice", true), ErrorCode::FailedPrecondition, "no administrator left");
+    log.ok(delete_role("root"));
     assert!(State::from_proto(log.state.to_proto()).unwrap().has_trial_roles() && log.state.has_trial_roles());
     log.ok(delete_role("next"));
     assert!(!log.state.has_trial_roles());
