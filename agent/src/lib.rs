@@ -1,41 +1,55 @@
 //! The agent, which gives an unmodified workload an identity and TLS (ADR 036).
 //!
-//! It relays bytes and knows no policies. `outbound` carries each connection of the workload to a node in a tunnel. `inbound` accepts
-//! connections from nodes only, and `registration` keeps the workload's instances in the registry. All sockets come from a [`Host`], so
-//! the simulator runs the same code.
+//! It relays bytes and knows no policies. `outbound` carries each connection of the workload to a node in a tunnel, or in a `direct`
+//! connection to another agent, which a node admits on the `control` connection (ADR 046). `inbound` accepts connections from nodes and
+//! from those that they have admitted, and `registration` keeps the workload's instances in the registry. All sockets come from a
+//! [`Host`], so the simulator runs the same code.
 
-mod captured;
+mod bypasses;
+mod capture;
+mod control;
+mod direct;
+mod heartbeats;
 mod inbound;
-mod listeners;
 mod liveness;
-mod name_aliases;
 mod nodes;
 mod outbound;
 mod registration;
+mod services;
 mod socket;
-mod workload;
+mod socket_table;
+mod tunnel;
+mod weak_map;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, ConnectionPermit, Host, Listener, Tasks};
-use weft_sdk::{Client, HealthCheck, Tls};
+use weft_sdk::{Client, HealthCheck, Registration, Tls};
 
+pub use capture::{CaptureRules, RulesState, RulesUpdate, UpdateError};
 pub use outbound::Destination;
+pub use socket_table::SocketPair;
 pub use weft_tunnel::OWN_API;
 
-use captured::CaptureRouter;
+use bypasses::{BypassScope, MeshAddresses};
+use capture::CaptureRouter;
+use control::ControlConnection;
+use direct::DirectDialer;
 use inbound::InboundRelay;
 use nodes::NodeDialer;
+use services::ServiceDialer;
 
-/// The limits of each listener. Further connections wait in its backlog.
-const LIMITS: ConnectionLimits = ConnectionLimits { connections_max: 10_000, handshakes_max: 1_000 };
-/// The time in which all nodes learn of a deregistration.
+/// The limits of each listener for the workload. Further connections wait in its backlog.
+const UPSTREAM_LIMITS: ConnectionLimits = ConnectionLimits { connections_max: 10_000, handshakes_max: 1_000 };
+/// The limits of each listener for the mesh. Granted connections leave room for calls, health checks and heartbeats.
+const INBOUND_LIMITS: ConnectionLimits = ConnectionLimits { connections_max: 20_000, handshakes_max: 1_000 };
+/// The time in which all nodes learn of a deregistration, and in which a successor registers.
 const PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 /// An agent's settings, and its bound listeners.
@@ -56,6 +70,23 @@ pub struct Agent {
     pub inbound: Option<(Vec<Box<dyn Listener>>, Offer)>,
     /// How long open connections can delay a stop.
     pub drain_timeout: Duration,
+    /// The agent's access to its operating system, beyond a [`Host`].
+    pub platform: Platform,
+}
+
+/// The optional parts of an agent that depend on its operating system.
+#[derive(Default)]
+pub struct Platform {
+    /// The packet rules of transparent mode. Without them, the agent assumes that all connections are redirected.
+    pub rules: Option<Box<dyn CaptureRules>>,
+    /// Whether redirected connections must not leave the mesh.
+    pub closes_destinations: bool,
+    /// The host's TCP connections as they close. If this is set, the agent reports the connections that bypass the mesh.
+    pub closed_sockets: Option<mpsc::Receiver<SocketPair>>,
+    /// Further ports of the agent's process, whose connections are not bypasses.
+    pub own_ports: Vec<u16>,
+    /// Cancelled when another agent waits for the ports. A stopping agent then releases them.
+    pub successor: CancellationToken,
 }
 
 /// The instances that a workload offers.
@@ -87,6 +118,8 @@ pub struct ServedPort {
     pub check: HealthCheck,
     /// The metadata of this port's instance, in addition to [`Offer::metadata`].
     pub metadata: Vec<(String, String)>,
+    /// Whether each connection starts with a header of the PROXY protocol.
+    pub has_proxy_protocol: bool,
 }
 
 /// The reason why an agent cannot run.
@@ -106,75 +139,185 @@ impl Agent {
     /// # Errors
     /// Only for wrong settings. An unreachable cluster is retried.
     pub async fn run(self, host: Arc<dyn Host>, stop: CancellationToken) -> Result<(), AgentError> {
-        let listeners = Listeners { tasks: Tasks::new(host.clone()), connections: TaskTracker::new() };
-        let result = self.serve(host, &listeners, stop).await;
-        listeners.tasks.stop(PROPAGATION_TIME).await;
+        let tasks = AgentTasks {
+            all: Tasks::new(host.clone()),
+            connections: TaskTracker::new(),
+            released: CancellationToken::new(),
+        };
+        let result = self.serve(host, &tasks, stop).await;
+        tasks.all.stop(PROPAGATION_TIME).await;
         result
     }
 
     async fn serve(
-        self,
+        mut self,
         host: Arc<dyn Host>,
-        listeners: &Listeners,
+        tasks: &AgentTasks,
         stop: CancellationToken,
     ) -> Result<(), AgentError> {
-        let nodes = Arc::new(NodeDialer::new(host.clone(), &self)?);
-        listeners.tasks.spawn("nodes", nodes.clone().refresh_periodically());
-        listeners.tasks.spawn("node liveness", liveness::check_periodically(nodes.clone()));
-        listeners.tasks.spawn("token renewals", nodes.clone().renew_tokens());
-        let router = Arc::new(CaptureRouter::new(nodes.clone(), self.servers));
-        for (listener, destination) in self.upstreams {
-            let upstream = Arc::new(outbound::Upstream {
-                nodes: nodes.clone(),
-                router: router.clone(),
-                address: listener.local_addr(),
-                destination,
-            });
-            listeners.serve(listener, move |connection, permit| upstream.clone().relay(connection, permit));
-        }
-
-        let mut registrations = Vec::new();
+        let services = self.start_outbound(&host, tasks)?;
+        let mut served = None;
         if let Some((sockets, offer)) = self.inbound {
-            let inbound = Arc::new(InboundRelay::new(host, &offer)?);
-            listeners.tasks.spawn("node CAs", inbound.clone().trust(nodes.node_cas.subscribe()));
+            let inbound = Arc::new(InboundRelay::new(host, &offer, tasks.clone(), services.control.clone())?);
+            tasks.all.spawn("node CAs", inbound.clone().trust(services.nodes.node_cas.subscribe()));
             for listener in sockets {
                 let relay = inbound.clone();
-                listeners.serve(listener, move |connection, permit| relay.clone().relay(connection, permit));
+                tasks.accept(listener, INBOUND_LIMITS, move |connection, permit| {
+                    relay.clone().relay(connection, permit)
+                });
             }
-            registrations = registration::follow(&offer, &inbound, &self.zone, &stop).await?;
+            let registrations = registration::follow(&offer, &inbound, &self.zone, &stop).await?;
+            served = Some(ServedWorkload { offer, inbound, zone: self.zone, registrations });
         }
         stop.cancelled().await;
 
         // The listeners stay open, because a workload that finishes its requests may still make calls.
-        let draining = async {
-            if !registrations.is_empty() {
-                registration::close_all(registrations).await;
-                sleep(PROPAGATION_TIME).await;
-            }
-            listeners.connections.close();
-            listeners.connections.wait().await;
+        tasks.connections.close();
+        let successor = &self.platform.successor;
+        let release = async {
+            successor.cancelled().await;
+            tracing::info!("releasing the ports to another agent");
+            tasks.released.cancel();
+            std::future::pending().await
         };
-        if timeout(self.drain_timeout, draining).await.is_err() {
-            tracing::warn!(connections = listeners.connections.len(), "closing connections after the drain timeout");
+        let draining = async {
+            if let Some(served) = served.filter(|served| !served.registrations.is_empty()) {
+                served.withdraw(tasks, &services.control, self.drain_timeout).await;
+            }
+            tasks.connections.wait().await;
+        };
+        let drained = tokio::select! {
+            biased;
+            drained = timeout(self.drain_timeout, draining) => drained,
+            never = release => never,
+        };
+        if drained.is_err() {
+            tracing::warn!(connections = tasks.connections.len(), "closing connections after the drain timeout");
         }
         Ok(())
     }
+
+    /// Starts the connections to nodes, and the listeners for the workload.
+    fn start_outbound(&mut self, host: &Arc<dyn Host>, tasks: &AgentTasks) -> Result<Arc<ServiceDialer>, AgentError> {
+        let all = &tasks.all;
+        let nodes = Arc::new(NodeDialer::new(host.clone(), self)?);
+        all.spawn("nodes", nodes.clone().refresh_periodically());
+        all.spawn("node liveness", liveness::check_periodically(nodes.clone()));
+        all.spawn("token renewals", nodes.clone().renew_tokens());
+        let control = Arc::new(ControlConnection::new(nodes.clone()));
+        all.spawn("control", control.clone().run(all.clone()));
+        let mesh_addresses = Arc::<MeshAddresses>::default();
+        let direct = Arc::new(DirectDialer::new(nodes.clone(), all.clone(), mesh_addresses.clone()));
+        all.spawn("known agents", direct.clone().forget_unused());
+        let services = Arc::new(ServiceDialer { nodes, control, direct });
+
+        let router = Arc::new(CaptureRouter::new(
+            services.clone(),
+            all.clone(),
+            self.servers.clone(),
+            self.platform.rules.take(),
+            self.platform.closes_destinations,
+            mesh_addresses,
+        ));
+        let scope = self.bypass_scope();
+        if scope.is_whole_host {
+            all.spawn("packet rules", router.clone().follow_addresses());
+        }
+        if let Some(closed) = self.platform.closed_sockets.take() {
+            all.spawn("bypasses", bypasses::report_periodically(scope, closed, services.clone(), router.clone()));
+        }
+
+        for (listener, destination) in std::mem::take(&mut self.upstreams) {
+            let address = listener.local_addr();
+            let upstream = Arc::new(outbound::Upstream {
+                services: services.clone(),
+                router: router.clone(),
+                address,
+                destination,
+            });
+            let connections = tasks.connections.clone();
+            tasks.accept(listener, UPSTREAM_LIMITS, move |connection, permit| {
+                connections.track_future(upstream.clone().relay(connection, permit))
+            });
+        }
+        Ok(services)
+    }
+
+    fn bypass_scope(&self) -> BypassScope {
+        let mut scope = BypassScope {
+            own_ports: self.platform.own_ports.iter().copied().collect(),
+            is_whole_host: self.captures(),
+            ..BypassScope::default()
+        };
+        if let Some((listeners, offer)) = &self.inbound {
+            scope.own_ports.extend(listeners.iter().map(|listener| listener.local_addr().port()));
+            scope.served.extend(offer.ports.iter().map(|port| (port.address.port(), port.service.clone())));
+        }
+        scope
+    }
+
+    fn captures(&self) -> bool {
+        self.upstreams.iter().any(|(_, to)| matches!(to, Destination::Original))
+    }
 }
 
-struct Listeners {
-    tasks: Tasks,
+/// A workload whose instances may be registered.
+struct ServedWorkload {
+    offer: Offer,
+    inbound: Arc<InboundRelay>,
+    zone: String,
+    registrations: Vec<Registration>,
+}
+
+impl ServedWorkload {
+    /// Deregisters the instances. While open connections keep the agent running, they stay as a last resort, because no successor can
+    /// take over a service's only instance until then.
+    async fn withdraw(mut self, tasks: &AgentTasks, control: &ControlConnection, drain_timeout: Duration) {
+        // Older nodes would keep sending new calls to a draining instance.
+        if control.is_open() && !tasks.connections.is_empty() {
+            let within = drain_timeout.saturating_sub(PROPAGATION_TIME * 2);
+            let _ = timeout(within, tasks.released.run_until_cancelled(self.stay_as_last_resort(tasks))).await;
+        }
+
+        // If the successor has registered first, the instance stays.
+        if tasks.released.is_cancelled() {
+            sleep(PROPAGATION_TIME).await;
+        }
+        registration::close_all(self.registrations).await;
+        sleep(PROPAGATION_TIME).await;
+    }
+
+    async fn stay_as_last_resort(&mut self, tasks: &AgentTasks) {
+        let flag = Some(weft_common::instance_metadata::DRAINING_KEY);
+        let registering = registration::register_all(&self.offer, &self.inbound, &self.zone, flag);
+        if let Ok(Ok(draining)) = timeout(PROPAGATION_TIME * 3, registering).await {
+            self.registrations.extend(draining);
+            tasks.connections.wait().await;
+        }
+    }
+}
+
+/// The tasks of a running agent. Cheap to clone.
+#[derive(Clone)]
+struct AgentTasks {
+    all: Tasks,
+    /// The workload's connections, for which a stop waits.
     connections: TaskTracker,
+    /// Closes the listeners.
+    released: CancellationToken,
 }
 
-impl Listeners {
-    fn serve<F>(&self, listener: Box<dyn Listener>, relay: impl Fn(Connection, ConnectionPermit) -> F + Send + 'static)
-    where
+impl AgentTasks {
+    fn accept<F>(
+        &self,
+        listener: Box<dyn Listener>,
+        limits: ConnectionLimits,
+        serve: impl Fn(Connection, ConnectionPermit) -> F + Send + 'static,
+    ) where
         F: Future<Output = ()> + Send + 'static,
     {
-        let acceptor =
-            Acceptor::new("agent", listener, LIMITS, AcceptMetrics::default(), self.tasks.stopping().clone());
-        let connections = self.connections.clone();
-        let tracked = move |connection, permit, _| connections.track_future(relay(connection, permit));
-        self.tasks.spawn("accept", acceptor.serve(self.tasks.clone(), "connection", tracked));
+        let acceptor = Acceptor::new("agent", listener, limits, AcceptMetrics::default(), self.released.clone());
+        let serve = move |connection, permit, _| serve(connection, permit);
+        self.all.spawn("accept", acceptor.serve(self.all.clone(), "connection", serve));
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct NodeActivity {
 
 impl NodeActivity {
     /// Returns a tunnel whose reads and writes are recorded.
-    pub(crate) fn track(&self, tunnel: Box<dyn Io>) -> impl AsyncRead + AsyncWrite {
+    pub(crate) fn track(&self, tunnel: Box<dyn Io>) -> impl AsyncRead + AsyncWrite + Unpin {
         let tunnel = InspectReader::new(tunnel, |_: &[u8]| self.progress.store(RESPONDED, Ordering::Relaxed));
         InspectWriter::new(tunnel, |_: &[u8]| {
             self.progress.fetch_max(WAITING, Ordering::Relaxed);

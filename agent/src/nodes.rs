@@ -17,17 +17,19 @@ use tokio_rustls::TlsConnector;
 use weft_common::address::{connect_first, host_without_port};
 use weft_common::rng::SeededRng;
 use weft_host::{Host, Io};
-use weft_sdk::{ErrorCode, Tls};
-use weft_tunnel::{TunnelRequest, TunnelResponse};
+use weft_sdk::Tls;
+use weft_tunnel::messages::AgentInstance;
+use weft_tunnel::{AGENT_RELAY, CONTROL_API, TunnelRequest, TunnelResponse};
 
-use crate::liveness::{ActiveNodes, NodeActivity};
-use crate::name_aliases::NameAliases;
-use crate::{Agent, Destination, socket};
+use crate::capture::NameAliases;
+use crate::liveness::ActiveNodes;
+pub(crate) use crate::tunnel::{Tunnel, TunnelError};
+use crate::{Agent, socket};
 
 /// The timeout for connecting to a node, including TLS.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a node's response, before which it may try several instances.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between updates of the nodes, their CAs and the TLS files.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval between attempts after a failure.
@@ -38,29 +40,6 @@ const ATTEMPTS_PER_RANK: usize = 3;
 const RENEWAL_ROUNDS: u32 = 10;
 /// A destination that no service can have.
 const NO_ALIAS: &str = "0.0.0.0:0";
-
-/// The reason why there is no tunnel. The workload's bytes have not been sent.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum TunnelError {
-    /// The destination is neither an alias nor an address of an instance.
-    #[error("{0}")]
-    UnknownDestination(String),
-    /// Another node would respond in the same way.
-    #[error("{0}")]
-    Rejected(String),
-    /// The node works, but cannot call the service. Another node may be able to.
-    #[error("{0}")]
-    ServiceFailed(String),
-    /// Another node may work.
-    #[error("{0}")]
-    NodeFailed(String),
-}
-
-pub(crate) struct Tunnel {
-    pub(crate) io: Box<dyn Io>,
-    pub(crate) is_tcp_service: bool,
-    pub(crate) node: Arc<NodeActivity>,
-}
 
 pub(crate) struct NodeDialer {
     pub(crate) host: Arc<dyn Host>,
@@ -137,7 +116,7 @@ impl NodeDialer {
             template: TunnelRequest {
                 namespace: agent.namespace.clone(),
                 agent_id: agent_id.into(),
-                captures: agent.upstreams.iter().any(|(_, to)| matches!(to, Destination::Original)),
+                captures: agent.captures(),
                 ..TunnelRequest::default()
             },
             tls_files: agent.tls.clone(),
@@ -169,77 +148,111 @@ impl NodeDialer {
             Err(_) => false,
         };
         if !responds {
-            self.nodes.lock().failed.insert(address.to_owned());
+            self.mark_failed(address);
         }
         responds
     }
 
-    /// Opens a tunnel. The node advertises `broker_address` to a Kafka client.
-    pub(crate) async fn open(&self, destination: &str, broker_address: &str) -> Result<Tunnel, TunnelError> {
-        let request = TunnelRequest {
-            destination: destination.to_owned(),
-            broker_address: broker_address.to_owned(),
-            ..self.template.clone()
-        };
-        self.open_at_any(&request).await.map(|(tunnel, _)| tunnel)
+    /// Tries a node last until a probe finds that it works.
+    pub(crate) fn mark_failed(&self, address: &str) {
+        self.nodes.lock().failed.insert(address.to_owned());
     }
 
-    /// Opens a tunnel for a redirected connection. `name_aliases` are the aliases that resolve to its address.
-    pub(crate) async fn open_captured(
+    pub(crate) fn mark_cut_off(&self, error: &str) {
+        if !self.is_cut_off.swap(true, Ordering::Relaxed) {
+            tracing::warn!(error, "no node can resolve destinations; only the last known addresses stay in the mesh");
+        }
+    }
+
+    /// Returns the name under which other agents know this one.
+    pub(crate) fn caller_id(&self) -> Vec<u8> {
+        weft_tunnel::caller_id(&self.template.agent_id)
+    }
+
+    /// Opens a tunnel to the destination of `request`. `failure` is the error with which one node has already failed to reach it.
+    pub(crate) async fn open(
         &self,
-        address: SocketAddr,
-        name_aliases: Vec<String>,
+        request: &TunnelRequest,
+        failure: Option<TunnelError>,
     ) -> Result<Tunnel, TunnelError> {
-        let request = TunnelRequest { destination: address.to_string(), name_aliases, ..self.template.clone() };
-        self.open_at_any(&request).await.map(|(tunnel, _)| tunnel)
+        let TunnelRequest { namespace, agent_id, captures, .. } = self.template.clone();
+        let request = TunnelRequest { namespace, agent_id, captures, ..request.clone() };
+        let mut token = self.token.clone();
+        token.mark_unchanged();
+        let (address, io, response) = self.open_at_any(&request, failure).await?;
+        self.nodes.lock().used.insert(address.clone());
+        // A load balancer must detect the loss of the nodes behind it.
+        let node = if self.is_member(&address) { self.active.get_or_insert(&address) } else { Arc::default() };
+        Ok(Tunnel { io, is_tcp_service: response.is_tcp_service, node, token })
     }
 
-    async fn open_at_any(&self, request: &TunnelRequest) -> Result<(Tunnel, TunnelResponse), TunnelError> {
+    /// Opens a tunnel to the agent of an instance.
+    pub(crate) async fn open_to_agent(
+        &self,
+        instance: AgentInstance,
+        is_heartbeat: bool,
+    ) -> Result<Tunnel, TunnelError> {
+        let destination = AGENT_RELAY.to_owned();
+        self.open(&TunnelRequest { destination, instance: Some(instance), is_heartbeat, ..Default::default() }, None)
+            .await
+    }
+
+    /// Opens a control connection. Also returns the node's address, and the principal and groups that it has found.
+    pub(crate) async fn open_control(&self, token: String) -> Result<(String, Box<dyn Io>, Vec<String>), TunnelError> {
+        let request = TunnelRequest { destination: CONTROL_API.to_owned(), token, ..self.template.clone() };
+        let (address, io, response) = self.open_at_any(&request, None).await?;
+        Ok((address, io, response.identity))
+    }
+
+    async fn open_at_any(
+        &self,
+        request: &TunnelRequest,
+        mut service_failure: Option<TunnelError>,
+    ) -> Result<(String, Box<dyn Io>, TunnelResponse), TunnelError> {
         let candidates = self.nodes.lock().candidates(self.host.random_id());
         let mut failures = Vec::new();
-        let mut service_failure = None;
+        let mut denial = None;
         for address in candidates {
             match self.open_at(&address, request).await {
+                Ok((io, response)) => return Ok((address, io, response)),
                 Err(TunnelError::NodeFailed(reason)) => failures.push(reason),
+                // A new token may not have reached this node yet.
+                Err(error @ TunnelError::Unauthenticated(_)) => denial = Some(error),
                 // If two nodes cannot call the service, more attempts would only add to its load.
-                Err(error @ TunnelError::ServiceFailed(_)) if service_failure.is_none() => {
-                    service_failure = Some(error)
-                }
-                result => return result,
+                Err(error) if !error.is_final() && service_failure.is_none() => service_failure = Some(error),
+                Err(error) => return Err(error),
             }
         }
-        Err(service_failure.unwrap_or_else(|| TunnelError::NodeFailed(failures.join("; "))))
+        Err(service_failure.or(denial).unwrap_or_else(|| TunnelError::NodeFailed(failures.join("; "))))
     }
 
-    async fn open_at(&self, address: &str, request: &TunnelRequest) -> Result<(Tunnel, TunnelResponse), TunnelError> {
-        let failed = |reason: String| {
-            self.nodes.lock().failed.insert(address.to_owned());
-            TunnelError::NodeFailed(reason)
+    async fn open_at(
+        &self,
+        address: &str,
+        request: &TunnelRequest,
+    ) -> Result<(Box<dyn Io>, TunnelResponse), TunnelError> {
+        let result = match self.request(address, request).await {
+            Ok((io, response)) if response.error.is_none() => Ok((io, response)),
+            Ok((_, response)) => Err(match TunnelError::of(response).expect("it has an error") {
+                TunnelError::NodeFailed(reason) => TunnelError::NodeFailed(format!("{address}: {reason}")),
+                error => error,
+            }),
+            Err(error) => Err(TunnelError::NodeFailed(weft_sdk::explain(address, &error))),
         };
-        let (io, mut response) =
-            self.request(address, request).await.map_err(|error| failed(weft_sdk::explain(address, &error)))?;
-        self.nodes.lock().failed.remove(address);
-
-        let Some(error) = response.error.take() else {
-            if !request.destination.is_empty() {
-                self.nodes.lock().used.insert(address.to_owned());
-            }
-            // A load balancer must detect the loss of the nodes behind it.
-            let node = if self.is_member(address) { self.active.get_or_insert(address) } else { Arc::default() };
-            return Ok((Tunnel { io, is_tcp_service: response.is_tcp_service, node }, response));
-        };
-        Err(match error.code() {
-            ErrorCode::UnknownService => TunnelError::UnknownDestination(error.message),
-            ErrorCode::PermissionDenied | ErrorCode::NoInstance => TunnelError::Rejected(error.message),
-            _ if response.is_tcp_service => TunnelError::ServiceFailed(error.message),
-            _ => failed(format!("{address}: {}", error.message)),
-        })
+        match result {
+            Err(TunnelError::NodeFailed(_)) => self.mark_failed(address),
+            _ => drop(self.nodes.lock().failed.remove(address)),
+        }
+        result
     }
 
+    /// Sends the current token, unless the request has one.
     async fn request(&self, address: &str, request: &TunnelRequest) -> io::Result<(Box<dyn Io>, TunnelResponse)> {
         let mut io = timeout(CONNECT_TIMEOUT, self.connect(address)).await??;
-        let token = self.token.borrow().clone();
-        let request = TunnelRequest { token, ..request.clone() };
+        let mut request = request.clone();
+        if request.token.is_empty() {
+            request.token = self.token.borrow().clone();
+        }
         let response = timeout(RESPONSE_TIMEOUT, weft_tunnel::open(&mut io, &request)).await??;
         Ok((io, response))
     }
@@ -281,14 +294,17 @@ impl NodeDialer {
             if due <= Instant::now() {
                 match self.refresh().await {
                     Ok(()) => due = Instant::now() + REFRESH_INTERVAL,
-                    Err(error) => tracing::warn!(%error, "cannot list the cluster's nodes; retrying"),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot list the cluster's nodes; retrying");
+                        if self.template.captures && matches!(error, TunnelError::NodeFailed(_)) {
+                            self.mark_cut_off(&error.to_string());
+                        }
+                    }
                 }
             }
             sleep(RETRY_INTERVAL).await;
 
-            if self.is_cut_off.load(Ordering::Relaxed)
-                && !matches!(self.open(NO_ALIAS, "").await, Err(TunnelError::NodeFailed(_)))
-            {
+            if self.is_cut_off.load(Ordering::Relaxed) && self.can_resolve().await {
                 self.is_cut_off.store(false, Ordering::Relaxed);
             }
             let probed = self.nodes.lock().next_probe(self.host.random_id());
@@ -300,6 +316,16 @@ impl NodeDialer {
         }
     }
 
+    async fn can_resolve(&self) -> bool {
+        let request = TunnelRequest { destination: NO_ALIAS.to_owned(), ..self.template.clone() };
+        match self.open_at_any(&request, None).await {
+            Err(TunnelError::NodeFailed(_)) => false,
+            // An agent that knows nothing yet must not take a rejected token for an outage, and dial services in plaintext.
+            Err(TunnelError::Unauthenticated(_)) => self.destinations.lock().own_ports.is_empty(),
+            _ => true,
+        }
+    }
+
     pub(crate) async fn refresh(&self) -> Result<(), TunnelError> {
         if let Some(files) = self.tls_files.clone() {
             match self.host.run_blocking(move || files.config(&[])).await {
@@ -307,10 +333,13 @@ impl NodeDialer {
                 Err(error) => tracing::warn!(%error, "keeping the previous TLS certificates"),
             }
         }
-        let (_, cluster) = self.open_at_any(&self.template).await?;
+        let (.., cluster) = self.open_at_any(&self.template, None).await?;
         let aliases = cluster.captured_aliases.iter().filter_map(|alias| alias.parse().ok()).collect();
         self.name_aliases.replace(cluster.name_aliases);
-        *self.destinations.lock() = KnownDestinations { aliases, own_ports: cluster.own_ports };
+        let known = KnownDestinations { aliases, own_ports: cluster.own_ports };
+        if std::mem::replace(&mut *self.destinations.lock(), known).own_ports.is_empty() {
+            self.is_cut_off.store(false, Ordering::Relaxed);
+        }
         self.nodes.lock().members = cluster.zones;
         self.node_cas.send_replace(cluster.node_cas.iter().map(|ca| ca.to_vec().into()).collect());
         Ok(())

@@ -3,12 +3,15 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use tokio::io::{AsyncBufReadExt, BufReader};
 use weft_host::{Connection, ConnectionPermit, Io};
+use weft_tunnel::TunnelRequest;
 
-use crate::captured::CaptureRouter;
-use crate::nodes::{NodeDialer, Tunnel, TunnelError};
+use crate::capture::CaptureRouter;
+use crate::nodes::TunnelError;
+use crate::services::{MeshConnection, ServiceDialer};
 use crate::socket::PlainSocket;
 
 /// Where the connections of a listener go.
@@ -23,7 +26,7 @@ pub enum Destination {
 
 /// A listener that the workload connects to.
 pub(crate) struct Upstream {
-    pub(crate) nodes: Arc<NodeDialer>,
+    pub(crate) services: Arc<ServiceDialer>,
     pub(crate) router: Arc<CaptureRouter>,
     pub(crate) address: SocketAddr,
     pub(crate) destination: Destination,
@@ -35,27 +38,28 @@ impl Upstream {
     pub(crate) async fn relay(self: Arc<Self>, connection: Connection, permit: ConnectionPermit) {
         permit.complete_handshake();
         let Connection { io, remote } = connection;
-        let destination = match &self.destination {
-            Destination::Fixed(alias) => alias.clone(),
-            Destination::Original => remote.to_string(),
+        let (destination, in_mesh) = match &self.destination {
+            Destination::Fixed(alias) => (alias.clone(), None),
+            Destination::Original => (remote.to_string(), Some(self.router.mesh_addresses.track(remote))),
         };
-        let mut renewals = self.nodes.token.clone();
-        renewals.mark_unchanged();
 
         let mut socket = PlainSocket::new(io);
         // The buffer serves only to look at the first byte. Larger reads bypass it.
         let mut workload = BufReader::with_capacity(1, &mut socket.io);
         let ended = match Box::pin(self.open(&mut workload, remote)).await {
-            Ok(Some(tunnel)) => {
+            Ok(Some(MeshConnection::Direct(connection))) => connection.relay(workload).await,
+            Ok(Some(MeshConnection::Tunnel(tunnel))) => {
                 // The other protocols detect truncation themselves, and a reset could discard their last complete response.
                 socket.resets_on_drop = tunnel.is_tcp_service;
-                tokio::select! {
-                    biased;
-                    ended = weft_tunnel::relay_to_node(workload, tunnel.node.track(tunnel.io), renewals) => ended,
-                    () = tunnel.node.lost.cancelled() => Err(io::Error::other("its node is down")),
-                }
+                weft_host::limit_unsent(&***workload.get_ref());
+                tunnel.relay(workload, &AtomicBool::new(false)).await
             }
-            Ok(None) => self.relay_directly(workload, remote).await,
+            Ok(None) => {
+                if let Some(address) = in_mesh {
+                    address.leaves_mesh();
+                }
+                self.relay_directly(workload, remote).await
+            }
             Err(error) => {
                 return tracing::warn!(destination, %error, "cannot open a tunnel; closing the workload's connection");
             }
@@ -66,23 +70,33 @@ impl Upstream {
         }
     }
 
-    /// Opens a tunnel, or returns `None` if the connection leaves the mesh.
-    async fn open(&self, workload: &mut WorkloadStream<'_>, remote: SocketAddr) -> Result<Option<Tunnel>, TunnelError> {
+    /// Opens a connection through the mesh, or returns `None` if the workload's connection leaves it.
+    async fn open(
+        &self,
+        workload: &mut WorkloadStream<'_>,
+        remote: SocketAddr,
+    ) -> Result<Option<MeshConnection>, TunnelError> {
         if let Destination::Fixed(alias) = &self.destination {
-            return self.nodes.open(alias, &self.address.to_string()).await.map(Some);
+            return self.open_named(alias, self.address.to_string()).await.map(Some);
         }
         let Some(port) = self.router.own_port(remote).await? else { return self.router.open(remote).await };
         // In all of Weft's protocols the client speaks first. One that uses TLS has its own credentials.
         match workload.fill_buf().await {
             Ok([first]) if !weft_tls::begins_tls(*first) => {
-                self.nodes.open(&port.destination, &port.stable_address).await.map(Some)
+                self.open_named(&port.destination, port.stable_address).await.map(Some)
             }
             _ => Ok(None),
         }
     }
 
+    /// The node advertises `broker_address` to a Kafka client.
+    async fn open_named(&self, destination: &str, broker_address: String) -> Result<MeshConnection, TunnelError> {
+        let request = TunnelRequest { destination: destination.to_owned(), broker_address, ..TunnelRequest::default() };
+        self.services.open(&request).await
+    }
+
     async fn relay_directly(&self, workload: WorkloadStream<'_>, to: SocketAddr) -> io::Result<()> {
-        let mut server = PlainSocket::new(self.nodes.host.connect(to).await?.io);
+        let mut server = PlainSocket::new(self.services.nodes.host.connect(to).await?.io);
         weft_tunnel::relay(workload, &mut server.io).await?;
         server.close();
         Ok(())

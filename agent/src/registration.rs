@@ -22,7 +22,7 @@ pub(crate) async fn follow(
     while stop.run_until_cancelled(wait_for_serving(offer, true)).await.is_some() {
         let registrations = tokio::select! {
             biased;
-            registrations = register_all(offer, inbound, zone) => registrations?,
+            registrations = register_all(offer, inbound, zone, None) => registrations?,
             _ = stop.run_until_cancelled(wait_for_serving(offer, false)) => continue,
         };
         offer.registered.send_replace(true);
@@ -44,8 +44,13 @@ async fn wait_for_serving(offer: &Offer, wanted: bool) {
     }
 }
 
-/// Registers all ports, and retries while the cluster is unavailable.
-async fn register_all(offer: &Offer, inbound: &InboundRelay, zone: &str) -> Result<Vec<Registration>, Error> {
+/// Registers all ports, and retries while the cluster is unavailable. `flag` is a further metadata key.
+pub(crate) async fn register_all(
+    offer: &Offer,
+    inbound: &InboundRelay,
+    zone: &str,
+    flag: Option<&str>,
+) -> Result<Vec<Registration>, Error> {
     inbound.ready().await;
     let mut registering = Vec::new();
     for port in &offer.ports {
@@ -53,11 +58,29 @@ async fn register_all(offer: &Offer, inbound: &InboundRelay, zone: &str) -> Resu
         for (name, value) in offer.metadata.iter().chain(&port.metadata) {
             instance = instance.metadata(name, value);
         }
+        if let Some(flag) = flag {
+            instance = instance.metadata(flag, "true");
+        }
         let name = weft_tunnel::agent_tls_name(offer.client.namespace(), &port.service);
         let instance = instance.tls(&inbound.ca_pem, name).zone(zone).check(port.check.clone());
-        registering.push(register(offer, instance, &port.service));
+        registering.push(register_with_grants(offer, instance, &port.service));
     }
     try_join_all(registering).await
+}
+
+/// Nodes relay the connections of an instance whose metadata has no room to announce that its agent accepts grants.
+async fn register_with_grants(offer: &Offer, instance: InstanceBuilder, service: &str) -> Result<Registration, Error> {
+    if service.starts_with("tcp:") {
+        match register(offer, instance.clone().metadata(weft_common::instance_metadata::GRANTS_KEY, "true"), service)
+            .await
+        {
+            Err(error) if error.code() == ErrorCode::InvalidArgument => {
+                tracing::warn!(service, %error, "cannot register the workload for direct connections");
+            }
+            result => return result,
+        }
+    }
+    register(offer, instance, service).await
 }
 
 async fn register(offer: &Offer, instance: InstanceBuilder, service: &str) -> Result<Registration, Error> {

@@ -33,6 +33,7 @@ pub mod capacity;
 mod connect;
 pub mod descriptors;
 pub mod disk;
+mod fair_shares;
 mod hang_up;
 pub mod instants;
 pub mod production;
@@ -48,8 +49,9 @@ mod yield_once;
 
 pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, ConnectionPermit};
 pub use bundle::Bundle;
+pub use fair_shares::{FairShare, FairShares};
 pub use hang_up::hang_up;
-pub use production::{reset, set_keepalive, set_user_timeout};
+pub use production::{limit_unsent, reset, set_keepalive, set_user_timeout};
 pub use setting::{ConnectionSettings, InvalidSetting};
 pub use stage::Stage;
 pub use subtask::{Subtask, Unordered};

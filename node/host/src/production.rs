@@ -109,6 +109,19 @@ pub fn set_user_timeout(io: &dyn Io, timeout: Option<Duration>) {
     let _ = (io, timeout);
 }
 
+/// Makes a plain TCP socket on Linux buffer little unsent data. Has no effect on any other stream.
+///
+/// Otherwise it becomes writable only after a third of up to 4 MB has left, and a slow reader looks like a stalled one.
+pub fn limit_unsent(io: &dyn Io) {
+    #[cfg(target_os = "linux")]
+    if let Some(stream) = (io as &dyn Any).downcast_ref::<TcpStream>() {
+        // This fails only if the connection has already ended.
+        let _ = SockRef::from(stream).set_tcp_notsent_lowat(256 << 10);
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = io;
+}
+
 impl Host for Production {
     fn disk(&self) -> Arc<dyn Disk> {
         self.disk.clone()

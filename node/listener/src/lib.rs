@@ -25,6 +25,7 @@ mod budget;
 pub mod builtin;
 mod config;
 mod connection;
+mod control;
 mod event_source;
 mod grpc_checks;
 mod gzip;
@@ -64,12 +65,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use weft_auth::Authenticator;
 use weft_cluster_base::caller::Caller;
-use weft_host::{AcceptMetrics, Acceptor, BoxFuture, Connection, ConnectionPermit, Listener, Tasks, hang_up};
+use weft_host::{
+    AcceptMetrics, Acceptor, BoxFuture, Connection, ConnectionPermit, FairShares, Listener, Tasks, hang_up,
+};
 use weft_net::budget::MemoryBudget;
 use weft_net::forwarding::ForwardingCache;
 use weft_tls::ServerTls;
 
 pub use config::ApiConfig;
+pub use control::{CapturedAddresses, ControlAgent, ControlBackend, DirectConnection};
 pub use metrics::ListenerMetrics;
 pub use tunnel::{RequestsTarget, TcpCall, TunnelBackend, TunnelFrontend, TunnelRejection, TunnelTarget};
 
@@ -154,6 +158,10 @@ struct ListenerState {
     access: Authenticator,
     tunnels: Option<Arc<dyn TunnelBackend>>,
     renewals: renewals::TokenRenewals,
+    /// The tunnels of each workload.
+    tunnel_shares: FairShares,
+    /// The direct connections of each workload.
+    direct_shares: FairShares,
     proxies: proxies::TrustedProxies,
 }
 
@@ -190,6 +198,8 @@ impl ClientListener {
             access: routes.access,
             tunnels: routes.tunnels,
             renewals: renewals::TokenRenewals::default(),
+            tunnel_shares: FairShares::default(),
+            direct_shares: FairShares::default(),
             proxies,
             config,
         };
@@ -307,6 +317,9 @@ impl ClientListener {
             None => return listener.metrics.refused(RejectReason::Handshake),
         };
         client.peer.origin = origin;
+        if matches!(client.protocol, Protocol::Http1 | Protocol::Tunnel) {
+            weft_host::limit_unsent(&**weft_tls::beneath_tls(&mut client.io));
+        }
         let _records = client.peer.is_encrypted.then_some(records);
         let lacks_tls = !client.peer.is_encrypted && tls.is_some_and(|tls| !tls.allows_plaintext());
         match client.protocol {

@@ -10,24 +10,25 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
-use weft_host::{BoxFuture, Connection, ConnectionPermit, Io, Subtask, capacity, hang_up};
+use weft_host::{BoxFuture, Connection, ConnectionPermit, FairShare, Io, Subtask, capacity, hang_up};
 use weft_net::budget::MemoryGrant;
 use weft_proto::v1::{Error, ErrorCode};
 use weft_tls::PrefixedIo;
-use weft_tunnel::{OWN_API, TunnelIo, TunnelRequest, TunnelResponse};
+use weft_tunnel::{CONTROL_API, OWN_API, TunnelIo, TunnelRequest, TunnelResponse};
 
+use super::control::{ControlAgent, ControlBackend};
 use super::handshake::{DetectedConnection, Peer};
 use super::metrics::RejectReason;
 use super::origin::{Origin, Workload};
 use super::request::RequestGuard;
 use super::sniff::{Protocol, sniff};
-use super::{ClientListener, ConnectionSlot, PLAINTEXT_MESSAGE};
+use super::{ClientListener, ConnectionSlot, PLAINTEXT_MESSAGE, TLS_BUFFER_BYTES};
 
 /// The memory of a tunnel that is not served as HTTP: its relay's buffers, and the TLS records of its instance.
 const TUNNEL_BYTES: u64 = 64 << 10;
 
 /// Resolves the destinations of tunnels.
-pub trait TunnelBackend: Send + Sync {
+pub trait TunnelBackend: ControlBackend {
     /// Returns the nodes, their CAs, and the destinations that an agent captures.
     fn describe<'a>(
         &'a self,
@@ -40,6 +41,8 @@ pub trait TunnelBackend: Send + Sync {
         caller: Caller,
         request: &'a TunnelRequest,
     ) -> BoxFuture<'a, Result<TunnelTarget, TunnelRejection>>;
+    /// Counts a tunnel whose caller has no valid token or no role as a denied call to its destination.
+    fn record_denial<'a>(&'a self, caller: &'a Caller, request: &'a TunnelRequest) -> BoxFuture<'a, ()>;
 }
 
 /// Serves a connection in another protocol than HTTP.
@@ -71,6 +74,17 @@ pub struct TunnelRejection {
     pub is_tcp_service: bool,
 }
 
+impl TunnelRejection {
+    /// Returns the rejection for an error of a TCP service.
+    pub fn of_tcp_service(error: Error) -> TunnelRejection {
+        TunnelRejection { error, is_tcp_service: true }
+    }
+
+    pub(super) fn into_response(self) -> TunnelResponse {
+        TunnelResponse { error: Some(self.error), is_tcp_service: self.is_tcp_service, ..TunnelResponse::default() }
+    }
+}
+
 impl From<Error> for TunnelRejection {
     fn from(error: Error) -> TunnelRejection {
         TunnelRejection { error, is_tcp_service: false }
@@ -94,6 +108,12 @@ struct AdmittedTunnel {
     memory: MemoryGrant,
 }
 
+/// The reason why a tunnel is not admitted, with its caller as far as that is known.
+struct Refusal {
+    error: Error,
+    caller: Caller,
+}
+
 impl ClientListener {
     pub(super) async fn serve_tunnel(
         &self,
@@ -104,6 +124,7 @@ impl ClientListener {
     ) {
         let listener = &self.inner;
         let DetectedConnection { io, peer, first, .. } = client;
+        let certificate_time_left = weft_tls::certificate_time_left(&*io);
         let mut io = PrefixedIo::new(Bytes::copy_from_slice(first.bytes()), io);
         let request = timeout(listener.config.handshake_timeout, weft_tunnel::read_request(&mut io)).await;
         let (Ok(Ok(request)), Some(backend)) = (request, &listener.tunnels) else {
@@ -117,8 +138,29 @@ impl ClientListener {
         if request.destination.is_empty() {
             listener.renewals.offer(&request);
         }
+        // An outdated registry could deny a valid caller, whose agent would then close all its connections.
+        if request.destination == CONTROL_API
+            && let Err(rejection) = backend.check_current()
+        {
+            return finish(io, Err(rejection)).await;
+        }
         let tunnel = match self.admit_tunnel(&request, &peer).await {
             Ok(tunnel) => tunnel,
+            Err(Refusal { error, caller }) => {
+                if weft_auth::is_refusal(&error) {
+                    backend.record_denial(&caller, &request).await;
+                }
+                return finish(io, Err(error)).await;
+            }
+        };
+        if request.destination == CONTROL_API {
+            let caller = Caller { has_agent: true, ..tunnel.caller.clone().over(peer.is_encrypted) };
+            let expires_at = certificate_time_left.map(|left| tokio::time::Instant::now() + left);
+            let agent = ControlAgent { caller, request, certificate_expires_at: expires_at };
+            return Box::pin(self.serve_control(io, agent, backend.clone(), stop)).await;
+        }
+        let _share = match self.tunnel_share(&request, &tunnel.caller) {
+            Ok(share) => share,
             Err(rejection) => return finish(io, Err(rejection)).await,
         };
 
@@ -130,10 +172,7 @@ impl ClientListener {
         };
         let target = match target {
             Ok(target) => target,
-            Err(TunnelRejection { error, is_tcp_service }) => {
-                return finish(io, Ok(TunnelResponse { error: Some(error), is_tcp_service, ..Default::default() }))
-                    .await;
-            }
+            Err(rejection) => return finish(io, Ok(rejection.into_response())).await,
         };
         let response = TunnelResponse { is_tcp_service: matches!(target, TunnelTarget::Tcp(_)), ..Default::default() };
         if weft_tunnel::respond(&mut io, &response).await.is_err() {
@@ -148,6 +187,9 @@ impl ClientListener {
         let serving = async {
             match target {
                 TunnelTarget::Requests(target) => self.serve_tunnel_requests(io, peer, tunnel, target, stop).await,
+                TunnelTarget::Tcp(call) if request.is_heartbeat => {
+                    stop.run_until_cancelled(weft_tunnel::relay(io, call.io)).await;
+                }
                 TunnelTarget::Tcp(call) => self.relay_tunnel(io, call, tunnel).await,
                 TunnelTarget::Frontend(serve) => serve(Connection { io, remote: peer.remote }, permit).await,
             }
@@ -163,7 +205,30 @@ impl ClientListener {
         }
     }
 
-    async fn admit_tunnel(&self, request: &TunnelRequest, peer: &Peer) -> Result<AdmittedTunnel, Error> {
+    async fn admit_tunnel(&self, request: &TunnelRequest, peer: &Peer) -> Result<AdmittedTunnel, Refusal> {
+        let listener = &self.inner;
+        let anonymous = |error| Refusal { error, caller: Caller::anonymous().at(peer.remote) };
+        let (slot, memory) = self.reserve_tunnel().map_err(anonymous)?;
+
+        let token = Some(&*request.token).filter(|token| !token.is_empty());
+        if let Some(refresh) = listener.access.pending_refresh(token) {
+            refresh.await;
+        }
+        let caller = listener.access.caller(token, peer.certified.as_ref(), peer.remote).map_err(anonymous)?;
+        if let Err(error) = listener.access.check_known(&caller) {
+            return Err(Refusal { error, caller: caller.over(peer.is_encrypted) });
+        }
+
+        let destination = header_value(&request.destination).map_err(anonymous)?;
+        let workload = Workload {
+            caller: Caller { has_agent: true, ..listener.access.session_caller(&caller).over(peer.is_encrypted) },
+            namespace: header_value(&request.namespace).map_err(anonymous)?,
+            destination: Some(destination).filter(|destination| destination != OWN_API),
+        };
+        Ok(AdmittedTunnel { caller, workload, slot, memory })
+    }
+
+    fn reserve_tunnel(&self) -> Result<(ConnectionSlot, MemoryGrant), Error> {
         let listener = &self.inner;
         let overloaded = |reason, limit: &str, max: u64| {
             listener.metrics.refused(reason);
@@ -176,20 +241,24 @@ impl ClientListener {
             .budget
             .take(TUNNEL_BYTES)
             .ok_or_else(|| overloaded(RejectReason::Memory, "api.memory_max", listener.config.memory_max.as_u64()))?;
+        Ok((slot, memory))
+    }
 
-        let token = Some(&*request.token).filter(|token| !token.is_empty());
-        if let Some(refresh) = listener.access.pending_refresh(token) {
-            refresh.await;
+    /// Counts an admitted tunnel for its workload. A description of the cluster ends at once, and is not counted.
+    fn tunnel_share(&self, request: &TunnelRequest, caller: &Caller) -> Result<Option<FairShare>, Error> {
+        if request.destination.is_empty() {
+            return Ok(None);
         }
-        let caller = listener.access.caller(token, peer.certified.as_ref(), peer.remote)?;
-        listener.access.check_known(&caller)?;
-
-        let workload = Workload {
-            caller: Caller { has_agent: true, ..listener.access.session_caller(&caller).over(peer.is_encrypted) },
-            namespace: header_value(&request.namespace)?,
-            destination: Some(header_value(&request.destination)?).filter(|destination| destination != OWN_API),
+        let listener = &self.inner;
+        let free_slots = u64::from(listener.config.connections_max.saturating_sub(self.connections()));
+        let free_memory = listener.budget.left().max(0).unsigned_abs() / (TUNNEL_BYTES + TLS_BUFFER_BYTES);
+        let (limit, max) = match free_slots <= free_memory {
+            true => ("api.connections_max", listener.config.connections_max.into()),
+            false => ("api.memory_max", listener.config.memory_max.as_u64()),
         };
-        Ok(AdmittedTunnel { caller, workload, slot, memory })
+        // This tunnel already has its slot and memory.
+        let share = listener.tunnel_shares.take_for(caller, free_slots.min(free_memory) + 1, limit, max);
+        share.map(Some).inspect_err(|_| listener.metrics.refused(RejectReason::Connections))
     }
 
     async fn relay_tunnel(&self, io: Box<dyn Io>, mut call: TcpCall, tunnel: AdmittedTunnel) {

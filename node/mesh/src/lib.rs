@@ -36,6 +36,7 @@ mod failure;
 mod frames;
 mod hedge;
 mod home_node;
+mod host_watch;
 mod http1;
 mod http2;
 mod idle;
@@ -61,6 +62,7 @@ mod sampling;
 mod selection;
 mod shutdown;
 mod stats;
+mod tcp;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -85,7 +87,7 @@ use weft_cluster_routing::route;
 use weft_cluster_routing::shared_limits::SharedLimits;
 use weft_common::rng;
 use weft_host::instants::interval;
-use weft_host::{Host, Tasks};
+use weft_host::{FairShares, Host, Tasks};
 use weft_link::Links;
 use weft_net::budget::MemoryBudget;
 use weft_net::endpoint::Dialer;
@@ -118,7 +120,8 @@ pub use pushback::parse_retry_after;
 pub use run_limits::RunLimits;
 #[cfg(any(test, feature = "testing"))]
 pub use stats::ServiceLabel;
-pub use stats::{CallStats, ServiceMeter, TapSession};
+pub use stats::{CallStats, TapSession};
+pub use tcp::{TcpCaller, TcpConnection, TcpPath, accepts_grants};
 pub use thrift::{SessionCall, ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse, ThriftSession};
 pub use trusted::{Fence, TrustedHeaders, is_trusted_header};
 
@@ -201,6 +204,8 @@ pub struct CallRouter {
     waiting: AtomicUsize,
     /// Whether forwarded calls are rejected, because this node is about to close its links.
     is_stopping: AtomicBool,
+    /// The TCP connections that this node relays, by workload.
+    tcp_shares: FairShares,
     /// Limits the mirrored calls in flight.
     mirror_permits: Arc<Semaphore>,
     host: Arc<dyn Host>,
@@ -293,6 +298,7 @@ impl CallRouter {
             rng,
             waiting: AtomicUsize::new(0),
             is_stopping: AtomicBool::new(false),
+            tcp_shares: FairShares::default(),
             mirror_permits: Arc::new(Semaphore::new(mirror::MIRRORS_MAX)),
             host: host.clone(),
             started: Instant::now(),

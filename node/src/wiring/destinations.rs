@@ -29,7 +29,7 @@ fn may_call(view: &ClusterView, caller: &Caller, namespace: &str, service: &str)
     access::permits(view, caller, Permission::Call, Resource::Service(namespace, service))
 }
 
-fn configured_aliases(record: &ServiceRecord) -> impl Iterator<Item = &String> {
+pub(super) fn configured_aliases(record: &ServiceRecord) -> impl Iterator<Item = &String> {
     record.policies.iter().flat_map(|policy| &policy.aliases)
 }
 

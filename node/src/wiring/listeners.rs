@@ -71,6 +71,8 @@ pub(super) fn open(
         addresses: AddressVerifier::new(planes.dialer.clone()),
         ca_file: config.tls.ca.clone(),
         own_ports,
+        view: peers.view.clone(),
+        captured: super::captured_addresses::publish(peers.view.clone(), &tasks.for_clients()),
         kafka: kafka.clone(),
         thrift: thrift.clone(),
         stop: stopping.listeners.clone(),

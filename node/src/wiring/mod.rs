@@ -2,7 +2,9 @@
 
 mod api;
 mod auth;
+mod captured_addresses;
 mod destinations;
+mod direct_connections;
 mod instance_addresses;
 mod kafka;
 mod listeners;

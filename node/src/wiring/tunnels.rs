@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use http::HeaderValue;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_auth::AgentIdentity;
@@ -12,15 +13,17 @@ use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::registry::names;
+use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route;
 use weft_frontend_kafka::KafkaListener;
 use weft_frontend_thrift::{ThriftListener, ThriftTunnel};
 use weft_host::{BoxFuture, Host};
 use weft_listener::{RequestsTarget, TcpCall, TunnelBackend, TunnelRejection, TunnelTarget};
-use weft_mesh::{CallProxy, Http1Pool};
+use weft_mesh::{CallProxy, Http1Pool, TcpCaller, TcpConnection, TcpPath};
 use weft_proto::v1::{Error, ErrorCode};
-use weft_tunnel::{KAFKA_API, OWN_API, THRIFT_API, TunnelRequest, TunnelResponse};
+use weft_tunnel::{AGENT_RELAY, KAFKA_API, OWN_API, THRIFT_API, TunnelRequest, TunnelResponse};
 
+use super::captured_addresses::CapturedAddressFeed;
 use super::destinations::{self, TunnelDestination};
 use super::instance_addresses::AddressVerifier;
 use super::local::Ports;
@@ -32,6 +35,8 @@ pub(super) struct MeshTunnels {
     /// `tls.ca`. It is read for each request, so that agents follow a rotation.
     pub(super) ca_file: PathBuf,
     pub(super) own_ports: BTreeMap<u32, String>,
+    pub(super) view: watch::Receiver<Arc<ClusterView>>,
+    pub(super) captured: CapturedAddressFeed,
     pub(super) kafka: KafkaListener,
     pub(super) thrift: ThriftListener,
     pub(super) stop: CancellationToken,
@@ -61,7 +66,11 @@ impl MeshTunnels {
         }))
     }
 
-    async fn find_destination(&self, caller: &Caller, request: &TunnelRequest) -> Result<TunnelDestination, Error> {
+    pub(super) async fn find_destination(
+        &self,
+        caller: &Caller,
+        request: &TunnelRequest,
+    ) -> Result<TunnelDestination, Error> {
         let view = self.calls.view().clone();
         if let Some(found) = destinations::find(&view, &self.addresses, caller, request).await? {
             return Ok(found);
@@ -90,10 +99,20 @@ impl MeshTunnels {
                 .map_err(|_| error(ErrorCode::InvalidArgument, "the tunnel's alias has control characters"))?;
             return Ok(TunnelTarget::Requests(Some(RequestsTarget { destination, instance: caller.dialled_instance })));
         }
-        match self.calls.connect_tcp(caller, service, &request.agent_id).await {
-            Ok((io, ended)) => Ok(TunnelTarget::Tcp(TcpCall { io, ended })),
-            Err(error) => Err(TunnelRejection { error, is_tcp_service: true }),
-        }
+        let caller = TcpCaller { caller, agent_id: request.agent_id.clone(), certificate_expiry: None };
+        let connected = self.calls.connect_tcp(caller, service, false).await;
+        let TcpConnection { path, ended } = connected.map_err(TunnelRejection::of_tcp_service)?;
+        let TcpPath::Relayed(io) = path else { unreachable!("no direct path was requested") };
+        Ok(TunnelTarget::Tcp(TcpCall { io, ended: Box::pin(async move { drop(ended.await) }) }))
+    }
+
+    /// Connects to the agent of an instance, for a caller whose direct path to it is blocked.
+    async fn agent_target(&self, caller: &Caller, request: &TunnelRequest) -> Result<TunnelTarget, TunnelRejection> {
+        let instance = request.instance.clone().unwrap_or_default();
+        let io = self.calls.connect_to_agent(caller, &instance).await.map_err(TunnelRejection::of_tcp_service)?;
+        let (open, closed) = tokio::sync::oneshot::channel::<()>();
+        let io = Box::new(weft_net::endpoint::OpenConnection::new(io, open));
+        Ok(TunnelTarget::Tcp(TcpCall { io, ended: Box::pin(async move { drop(closed.await) }) }))
     }
 }
 
@@ -146,7 +165,17 @@ impl TunnelBackend for MeshTunnels {
                 (THRIFT_API, service) => {
                     Ok(self.thrift_target(ThriftTunnel { agent, service: service.to_owned(), is_alias: false }))
                 }
+                (AGENT_RELAY, "") => self.agent_target(&agent.caller, request).await,
                 _ => self.service_target(agent.caller, request).await,
+            }
+        })
+    }
+
+    fn record_denial<'a>(&'a self, caller: &'a Caller, request: &'a TunnelRequest) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let view = self.calls.view().clone();
+            if let Ok(Some(found)) = destinations::find(&view, &self.addresses, caller, request).await {
+                self.calls.record_denial(caller, found.service.record());
             }
         })
     }

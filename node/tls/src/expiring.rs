@@ -22,6 +22,10 @@ impl<T: Io> ExpiringIo<T> {
         ExpiringIo { io, end: Box::pin(sleep(left)) }
     }
 
+    pub(crate) fn time_left(&self) -> Duration {
+        self.end.deadline() - tokio::time::Instant::now()
+    }
+
     /// Returns the inner stream, or an error after the expiry. Registers the task to be woken at the expiry.
     fn open(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut T>> {
         match self.end.as_mut().poll(cx) {

@@ -1,6 +1,7 @@
 //! Reaches the socket of an encrypted connection, to set its options or to reset it.
 
 use std::any::Any;
+use std::time::Duration;
 
 use weft_host::Io;
 
@@ -21,6 +22,11 @@ pub fn beneath_tls(io: &mut Box<dyn Io>) -> &mut Box<dyn Io> {
     } else {
         io
     }
+}
+
+/// Returns the time until the client's certificate on a port's connection expires, if it has presented one.
+pub fn certificate_time_left(io: &dyn Io) -> Option<Duration> {
+    (io as &dyn Any).downcast_ref::<ExpiringIo<ServerStream>>().map(ExpiringIo::time_left)
 }
 
 fn is<T: Any>(io: &dyn Any) -> bool {

@@ -37,7 +37,7 @@ pub use credentials::{
     Certificate, Credentials, RootsError, check, credentials, load, load_server, name_of, read_certificates, roots,
     roots_in, server_file_errors, system_roots, unreadable_files, verify,
 };
-pub use layers::beneath_tls;
+pub use layers::{beneath_tls, certificate_time_left};
 pub use metrics::CertificateMetrics;
 pub use prefixed_io::PrefixedIo;
 pub use rollover::Rollover;

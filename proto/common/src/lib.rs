@@ -14,6 +14,7 @@ pub mod address;
 mod backoff;
 pub mod call_topics;
 mod feature;
+pub mod instance_metadata;
 pub mod rng;
 pub mod text;
 mod version;

@@ -3,7 +3,10 @@
 //! The agent sends [`PREFACE`] and a [`TunnelRequest`], and the node sends a [`TunnelResponse`]. After that the node's bytes are
 //! plain. The agent's stay in frames, so that it can renew its token on the same connection, whichever node a load balancer chose.
 //! A frame has one byte for its kind, and a big-endian length of three bytes.
+//!
+//! Control connections and grant channels carry only [`messages`], in both directions (ADR 046).
 
+pub mod messages;
 mod node_end;
 mod relay;
 #[cfg(test)]
@@ -27,6 +30,16 @@ pub const OWN_API: &str = "weft";
 pub const KAFKA_API: &str = "weft-kafka";
 /// The destination of clients of the Thrift listener. `/NAME` after it sets the service of calls that name none.
 pub const THRIFT_API: &str = "weft-thrift";
+/// The destination of an agent's control connection.
+pub const CONTROL_API: &str = "weft-control";
+/// The destination of a tunnel to another agent, if the direct path is blocked.
+pub const AGENT_RELAY: &str = "weft-agent";
+/// The ALPN identifier of a node's grant channel to an agent.
+pub const GRANTS_ALPN: &[u8] = b"weft-grants";
+/// The ALPN identifier of a connection that a node relays to an agent. It starts with a `PeerHello`.
+pub const RELAYED_ALPN: &[u8] = b"weft-relayed";
+/// The ALPN identifier of a connection between two agents. It starts with a `PeerHello`.
+pub const DIRECT_ALPN: &[u8] = b"weft-direct";
 /// The byte that an agent sends to a node after TLS, once it has verified the node and connected to its workload.
 pub const WORKLOAD_CONNECTED: u8 = 1;
 /// The end of the names in agents' certificates. A node presents its cluster certificate to an instance with such a name.
@@ -46,6 +59,19 @@ pub fn agent_tls_name(namespace: &str, service: &str) -> String {
     let digest = Sha256::digest(format!("{namespace}/{service}").as_bytes());
     let label = digest.iter().take(16).fold(0_u128, |label, byte| (label << 8) | u128::from(*byte));
     format!("{label:032x}{AGENT_DOMAIN}")
+}
+
+/// Returns the name under which other agents know the one with this secret ID.
+pub fn caller_id(agent_id: &[u8]) -> Vec<u8> {
+    Sha256::digest(agent_id)[..16].to_vec()
+}
+
+/// Sends `bytes` as the workload's data on an open tunnel.
+///
+/// # Errors
+/// The connection failed.
+pub async fn send_data(io: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    send(io, &[&header(DATA, bytes.len())[..], bytes].concat()).await
 }
 
 /// Sends the preface and `request`, and returns the node's response.
@@ -94,7 +120,8 @@ async fn read_message<M: Message + Default>(io: &mut (impl AsyncRead + Unpin), b
     Ok(M::decode(&*bytes)?)
 }
 
-fn message_frame(message: &impl Message) -> Vec<u8> {
+/// Returns a message with its frame's header.
+pub fn message_frame(message: &impl Message) -> Vec<u8> {
     [&header(MESSAGE, message.encoded_len())[..], &message.encode_to_vec()].concat()
 }
 

@@ -58,6 +58,57 @@ fn name_aliases_keep_their_bytes() {
 }
 
 #[test]
+fn messages_of_direct_connections_keep_their_bytes() {
+    use messages::*;
+    let instance = Some(AgentInstance { namespace: "n".into(), service: "s".into(), address: "a".into() });
+    let caller = Some(CallerIdentity {
+        principal: "p".into(),
+        groups: vec!["g".into()],
+        token_id: "t".into(),
+        until_ms: 1,
+        pod: "o".into(),
+        address: "a".into(),
+    });
+    let supervise = Supervise { instance: instance.clone(), caller: caller.clone(), token: "k".into() };
+    let route = DirectRoute { instance: instance.clone(), ca_pem: "c".into(), secret: "x".into() };
+    let captured =
+        CapturedChange { added: vec!["a".into()], removed: vec!["r".into()], continues: true, description_hash: 1 };
+    let instance_bytes = &b"\x09\x0a\x01n\x12\x01s\x1a\x01a"[..];
+    let caller_bytes = &b"\x11\x0a\x01p\x12\x01g\x1a\x01t\x20\x01\x2a\x01o\x32\x01a"[..];
+    let cases: [(Vec<u8>, &[&[u8]]); 7] = [
+        (
+            AgentMessage { id: 1, kind: Some(agent_message::Kind::Supervise(supervise)) }.encode_to_vec(),
+            &[b"\x08\x01\x22\x21\x0a", instance_bytes, b"\x12", caller_bytes, b"\x1a\x01k"],
+        ),
+        (
+            NodeMessage { id: 1, kind: Some(node_message::Kind::Granted(route)) }.encode_to_vec(),
+            &[b"\x08\x01\x12\x11\x0a", instance_bytes, b"\x12\x01c\x1a\x01x"],
+        ),
+        (
+            NodeMessage { id: 0, kind: Some(node_message::Kind::Captured(captured)) }.encode_to_vec(),
+            &[b"\x3a\x11\x0a\x01a\x12\x01r\x18\x01\x21\x01\0\0\0\0\0\0\0"],
+        ),
+        (
+            GrantRequest { id: 1, caller, caller_id: "i".into(), is_renewal: true }.encode_to_vec(),
+            &[b"\x08\x01\x12", caller_bytes, b"\x1a\x01i\x20\x01"],
+        ),
+        (
+            GrantResponse { id: 1, secret: "x".into(), failure: "f".into(), connections_max: 2 }.encode_to_vec(),
+            &[b"\x08\x01\x12\x01x\x1a\x01f\x20\x02"],
+        ),
+        (PeerHello { kind: Some(peer_hello::Kind::HeartbeatsOf("i".into())) }.encode_to_vec(), &[b"\x12\x01i"]),
+        (
+            TunnelRequest { instance, is_heartbeat: true, ..Default::default() }.encode_to_vec(),
+            &[b"\x42", instance_bytes, b"\x48\x01"],
+        ),
+    ];
+    for (encoded, golden) in cases {
+        assert_eq!(encoded, golden.concat());
+    }
+    assert_eq!(caller_id(b"")[..4], [0xe3, 0xb0, 0xc4, 0x42]);
+}
+
+#[test]
 fn fuzz_frames() {
     weft_fuzz::run(&[GOLDEN.to_vec()], |input| {
         if let Ok((_, data, token)) = decode(input) {

@@ -1,6 +1,8 @@
 //! A TCP service behind agents, while their node fails and their token expires.
 
 mod addresses;
+mod cable;
+mod direct;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -105,6 +107,7 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
         service: SERVICE.into(),
         address: address(SERVER_PORT),
         is_loopback_forced: true,
+        has_proxy_protocol: false,
         check: Default::default(),
         metadata: Vec::new(),
     }];
@@ -129,6 +132,7 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
         ],
         inbound: Some((vec![listen(INBOUND_PORT).await?], offer)),
         drain_timeout: ms(1_000),
+        platform: Default::default(),
     };
     tokio::spawn(agent.run(host.clone(), CancellationToken::new()));
     while !echoes(&mut host.connect(address(UPSTREAM_PORT)).await?).await {
@@ -136,6 +140,13 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
     }
     shared.phase.send_replace(Phase::Storm);
     Ok((admin, host, tokens))
+}
+
+/// Adds an instance without an agent, so that nodes relay all connections of the service.
+async fn relay_connections(admin: &Client) -> anyhow::Result<weft_sdk::Registration> {
+    let registration = admin.services().instance(SERVICE, &address(ALIASED_PORT).to_string()).register().await?;
+    sleep(ms(300)).await;
+    Ok(registration)
 }
 
 #[test]
@@ -162,37 +173,42 @@ fn new_connections_work_while_the_preferred_node_is_down() {
 
 #[test]
 fn only_a_token_of_the_same_principal_extends_a_connection() {
-    run_scenario(Plan { enforces_access: true, ..plan(755, ms(30_000), Vec::new()) }, |shared| async move {
-        let (admin, host, tokens) = start(&shared).await?;
-        for (successor, survives) in [("shop", true), ("other", false)] {
-            tokens.send_replace(token(&admin, "shop", 3_000).await?);
+    const RELAYED_SEED: u64 = 754;
+    for seed in [RELAYED_SEED, 755] {
+        run_scenario(Plan { enforces_access: true, ..plan(seed, ms(30_000), Vec::new()) }, |shared| async move {
+            let (admin, host, tokens) = start(&shared).await?;
+            let _relayed = if shared.seed() == RELAYED_SEED { Some(relay_connections(&admin).await?) } else { None };
+            for (successor, survives) in [("shop", true), ("other", false)] {
+                tokens.send_replace(token(&admin, "shop", 3_000).await?);
+                let mut connection = host.connect(address(UPSTREAM_PORT)).await?;
+                assert!(echoes(&mut connection).await);
+                let mut half_closed = host.connect(address(UPSTREAM_PORT)).await?;
+                assert!(echoes(&mut half_closed).await);
+                half_closed.io.shutdown().await?;
+                tokens.send_replace(token(&admin, successor, 600_000).await?);
+                sleep(ms(5_000)).await;
+                assert_eq!(echoes(&mut connection).await, survives, "{successor}");
+                assert_eq!(half_closed.io.read_u8().await.ok(), survives.then_some(LAST_BYTE), "{successor}");
+            }
+
             let mut connection = host.connect(address(UPSTREAM_PORT)).await?;
             assert!(echoes(&mut connection).await);
-            let mut half_closed = host.connect(address(UPSTREAM_PORT)).await?;
-            assert!(echoes(&mut half_closed).await);
-            half_closed.io.shutdown().await?;
-            tokens.send_replace(token(&admin, successor, 600_000).await?);
-            sleep(ms(5_000)).await;
-            assert_eq!(echoes(&mut connection).await, survives, "{successor}");
-            assert_eq!(half_closed.io.read_u8().await.ok(), survives.then_some(LAST_BYTE), "{successor}");
-        }
-
-        let mut connection = host.connect(address(UPSTREAM_PORT)).await?;
-        assert!(echoes(&mut connection).await);
-        admin.access().revoke("caller", "other").await?;
-        sleep(ms(1_000)).await;
-        assert!(!echoes(&mut connection).await, "the connection outlived its role");
-        Ok(())
-    });
+            admin.access().revoke("caller", "other").await?;
+            sleep(ms(1_000)).await;
+            assert!(!echoes(&mut connection).await, "the connection outlived its role");
+            Ok(())
+        });
+    }
 }
 
 #[test]
-fn a_connection_ends_if_its_node_stays_silent() {
+fn a_relayed_connection_ends_if_its_node_stays_silent() {
     const BRIEF_SEED: u64 = 758;
     for (seed, silence_ms) in [(BRIEF_SEED, 2_000), (759, 40_000)] {
         let faults = vec![(ms(1_000), Fault::Pause { node: 0, lasts: ms(silence_ms) })];
         run_scenario(Plan { enforces_access: true, ..plan(seed, ms(60_000), faults) }, |shared| async move {
-            let (_admin, host, _tokens) = start(&shared).await?;
+            let (admin, host, _tokens) = start(&shared).await?;
+            let _relayed = relay_connections(&admin).await?;
             let mut connection = host.connect(address(UPSTREAM_PORT)).await?;
             assert!(echoes(&mut connection).await);
             sleep(ms(1_200)).await;

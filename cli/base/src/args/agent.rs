@@ -23,10 +23,10 @@ pub struct Agent {
     /// CHECK is as in `weft service register`, and tcp by default. Repeatable.
     #[arg(long = "serve", value_name = "SERVICE=[IP:]PORT[,CHECK]", value_parser = parse_port)]
     pub ports: Vec<AgentPort>,
-    /// Address on which nodes connect to the ports of --serve.
+    /// Address on which nodes and other agents connect to the ports of --serve.
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:7410")]
     pub listen: SocketAddr,
-    /// Address at which nodes reach --listen. Default: the local address on the route to --server.
+    /// Address at which they reach --listen. Default: the local address on the route to --server.
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise: Option<String>,
     /// Availability zone of the application. The agent prefers the nodes there. Default: none.
@@ -44,6 +44,18 @@ pub struct Agent {
     /// With --print-rules, keep accepting direct connections to the ports of --serve.
     #[arg(long)]
     pub permissive: bool,
+    /// With --print-rules, refuse new TCP and UDP connections to all ports of the host, except for --listen and --open. This
+    /// includes SSH.
+    #[arg(long, conflicts_with = "permissive")]
+    pub close_ports: bool,
+    /// Refuse new TCP and UDP connections that would leave the mesh, except for DNS and --bypass. Give it to the agent and to
+    /// --print-rules.
+    #[arg(long, requires = "capture")]
+    pub close_destinations: bool,
+    /// TCP service of --serve whose connections start with a PROXY protocol v2 header, which has the caller's address and
+    /// principal. Repeatable.
+    #[arg(long, value_name = "SERVICE")]
+    pub proxy_protocol: Vec<String>,
     /// Time for which open connections can delay the exit after SIGTERM.
     #[arg(long, value_name = "TIME", default_value = "25s", value_parser = parse_time)]
     pub drain_timeout: Duration,

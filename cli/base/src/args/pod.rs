@@ -29,10 +29,10 @@ pub struct PodFlags {
     /// Install the rules of --print-rules for this user without the nft program, and exit. Requires NET_ADMIN.
     #[arg(long, value_name = "UID", conflicts_with = "print_rules")]
     pub install_rules: Option<u32>,
-    /// Port of --serve that the rules leave open for direct connections. Repeatable.
+    /// Port that the rules leave open for direct connections. Repeatable.
     #[arg(long = "open", value_name = "PORT")]
     pub open_ports: Vec<u16>,
-    /// Destination port whose outgoing connections the rules do not redirect. Repeatable.
+    /// Destination port whose outgoing connections the rules neither redirect nor refuse. Repeatable.
     #[arg(long = "bypass", value_name = "PORT")]
     pub bypass_ports: Vec<u16>,
     /// Address of the agent's Kubernetes pod. It replaces the IP address of --listen, and serves probes on port 7412.

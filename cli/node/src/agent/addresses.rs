@@ -45,7 +45,8 @@ pub(super) async fn listen_on_others(host: &dyn Host, bound: SocketAddr, ips: &[
         if *ip == bound.ip() || (bound.ip().is_unspecified() && (ip.is_ipv4() || bound.is_ipv6())) {
             continue;
         }
-        match host.listen(SocketAddr::new(*ip, bound.port())).await {
+        let address = SocketAddr::new(*ip, bound.port());
+        match super::handover::bind(address, || host.listen(address)).await {
             Ok(listener) => listeners.push(listener),
             Err(error) => tracing::warn!(%ip, %error, "cannot listen on an address; connections to it bypass the mesh"),
         }

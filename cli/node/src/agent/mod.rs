@@ -2,6 +2,8 @@
 
 mod addresses;
 mod capture;
+mod closed_sockets;
+mod handover;
 mod pod;
 mod rules;
 
@@ -12,7 +14,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use weft_agent::{Agent, AgentError, Destination, Offer, ServedPort};
+use weft_agent::{Agent, AgentError, CaptureRules, Destination, Offer, Platform, ServedPort};
 use weft_cli_base::args::{self, AgentPort};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
@@ -66,8 +68,8 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         let local = args.pod.pod_ip.map_or(args.listen, |ip| SocketAddr::new(ip, args.listen.port()));
         let listener = listen(&*host, local).await?;
         let bound = listener.local_addr();
-        let (address, own_ip) = match args.advertise {
-            Some(address) => (address, args.pod.pod_ip),
+        let (address, own_ip) = match &args.advertise {
+            Some(address) => (address.clone(), args.pod.pod_ip),
             None => {
                 let own = reachable_address(&*host, bound, &servers).await?;
                 (own.to_string(), Some(own.ip()))
@@ -76,13 +78,13 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         let ips = addresses::of_workload(args.listen.ip(), own_ip);
         let mut listeners = addresses::listen_on_others(&*host, bound, &ips).await;
         listeners.push(listener);
-        let ports = args.ports.into_iter().map(|port| served_port(port, &ips, &args.metadata)).collect();
+        let ports = args.ports.iter().map(|port| served_port(port.clone(), &ips, &args)).collect();
         inbound = Some((
             listeners,
             Offer {
                 client: target.lazy_client(REQUEST_TIMEOUT)?,
                 address,
-                metadata: args.metadata,
+                metadata: args.metadata.clone(),
                 ports,
                 serving: watch::channel(true).1,
                 registered: watch::Sender::new(false),
@@ -90,6 +92,9 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         ));
     }
 
+    let listeners =
+        upstreams.iter().map(|(listener, _)| listener).chain(inbound.iter().flat_map(|(listeners, _)| listeners));
+    let platform = platform(&args, listeners.map(|listener| listener.local_addr()).collect(), &stop)?;
     let mut agent = Agent {
         servers,
         tls,
@@ -99,12 +104,28 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         upstreams,
         inbound,
         drain_timeout: args.drain_timeout,
+        platform,
     };
     pod::attach(&mut agent, &args.pod, &host).await?;
     tracing::info!(namespace = agent.namespace, tls = agent.tls.is_some(), "the agent is listening");
+    // This fails only if systemd has gone.
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     agent.run(host, stop).await.map_err(|error| match error {
         AgentError::Client(error) => error.into(),
         AgentError::Certificate(error) => Failure::failed(error.to_string()),
+    })
+}
+
+/// `listening` has the addresses of the agent's listeners.
+fn platform(args: &args::Agent, listening: Vec<SocketAddr>, stop: &CancellationToken) -> Result<Platform, Failure> {
+    let rules = args.capture.filter(|_| cfg!(target_os = "linux")).map(rules::MarkerSender::new).transpose()?;
+    let has_connections = args.capture.is_some() || !args.ports.is_empty();
+    Ok(Platform {
+        rules: rules.map(|rules| Box::new(rules) as Box<dyn CaptureRules>),
+        closes_destinations: args.close_destinations,
+        closed_sockets: has_connections.then(closed_sockets::follow).flatten(),
+        own_ports: Vec::from_iter(args.pod.pod_ip.map(|_| weft_cli_kubernetes::lifecycle::PROBE_PORT)),
+        successor: handover::await_successor(listening, stop),
     })
 }
 
@@ -119,22 +140,31 @@ fn check_ports(args: &args::Agent) -> Result<(), Failure> {
             return Err(Failure::invalid(format!("--serve and --upstream both use {address}: move the upstream")));
         }
     }
+    for service in &args.proxy_protocol {
+        let port = args.ports.iter().find(|port| port.service == *service && service.starts_with(names::TCP));
+        if port.is_none() {
+            return Err(Failure::invalid(format!("--proxy-protocol names {service}: use a TCP service of --serve")));
+        }
+    }
     Ok(())
 }
 
-fn served_port(port: AgentPort, ips: &[IpAddr], metadata: &[(String, String)]) -> ServedPort {
+fn served_port(port: AgentPort, ips: &[IpAddr], args: &args::Agent) -> ServedPort {
     let AgentPort { service, address, is_loopback_forced, check } = port;
     ServedPort {
+        has_proxy_protocol: args.proxy_protocol.contains(&service),
         service,
         address,
         is_loopback_forced,
         check: HealthCheck { kind: Some(check), ..HealthCheck::default() },
-        metadata: Vec::from_iter(addresses::metadata(ips, address.port(), metadata)),
+        metadata: Vec::from_iter(addresses::metadata(ips, address.port(), &args.metadata)),
     }
 }
 
 async fn listen(host: &dyn Host, address: SocketAddr) -> Result<Box<dyn Listener>, Failure> {
-    host.listen(address).await.map_err(|error| Failure::failed(format!("cannot listen on {address}: {error}")))
+    handover::bind(address, || host.listen(address))
+        .await
+        .map_err(|error| Failure::failed(format!("cannot listen on {address}: {error}")))
 }
 
 /// Replaces a wildcard address with the local one on the route to a server.

@@ -1,80 +1,244 @@
-//! The nftables rules of transparent mode. They redirect a workload's connections, and refuse direct ones to its ports.
+//! The nftables rules of transparent mode. They redirect a workload's connections to the mesh, and refuse direct ones to its ports.
 
 mod netlink;
+mod text;
+mod updates;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use weft_cli_base::args::Agent;
 use weft_cli_base::failure::Failure;
 
+use updates::Marker;
+pub(super) use updates::MarkerSender;
+
 const TABLE: &str = "weft";
+/// The most addresses in a set.
+const SET_SIZE: u32 = 1 << 18;
+/// Unless an agent loads them again, the rules return to redirecting everything before they forget any address.
+const LOADED_TTL: Duration = Duration::from_secs(24 * 3_600);
+const ADDRESS_TTL: Duration = Duration::from_secs(25 * 3_600);
+/// A refusal does not outlast its agent for long.
+const REFUSAL_TTL: Duration = Duration::from_secs(3);
+/// Older kernels cannot delete an element from a rule, but all can let it expire.
+const EXPIRED: Duration = Duration::from_millis(1);
+
+const DNS_PORT: u16 = 53;
+const DHCP_CLIENT_PORTS: [u16; 2] = [68, 546];
+const DHCP_SERVER_PORTS: [u16; 2] = [67, 547];
 
 struct Chain {
     name: &'static str,
     kind: &'static str,
     hook: Hook,
     priority: i32,
-    rules: Vec<Rule>,
+    rules: Vec<Vec<Step>>,
 }
 
 /// The values are the kernel's.
 #[derive(Clone, Copy)]
 enum Hook {
     Input = 1,
+    Forward = 2,
     Output = 3,
 }
 
 #[derive(Clone, Copy)]
-enum Rule {
-    SkipUser(u32),
-    SkipPort(u16),
-    RedirectTo(u16),
-    RefusePort(u16),
+enum Protocol {
+    Tcp = 6,
+    Udp = 17,
+}
+
+#[derive(Clone, Copy)]
+enum Family {
+    Ipv4 = 2,
+    Ipv6 = 10,
+}
+
+#[derive(Clone, Copy)]
+enum Set {
+    /// The addresses and ports to redirect.
+    Mesh(Family),
+    /// The addresses and ports to refuse.
+    Refused(Family),
+    /// The families whose `Mesh` set is complete.
+    Loaded,
+}
+
+const FAMILIES: [Family; 2] = [Family::Ipv4, Family::Ipv6];
+const SETS: [Set; 5] = [
+    Set::Mesh(Family::Ipv4),
+    Set::Mesh(Family::Ipv6),
+    Set::Refused(Family::Ipv4),
+    Set::Refused(Family::Ipv6),
+    Set::Loaded,
+];
+
+/// A condition or an action of a rule.
+#[derive(Clone, Copy)]
+enum Step {
+    User(u32),
+    FromLoopback,
+    ToLoopback,
+    Is(Protocol),
+    IsNot(Protocol),
+    Port(Protocol, u16),
+    /// The first packet of a TCP connection, or any other.
+    Opens(bool),
+    /// The first packet of a UDP flow.
+    NewFlow,
+    Translated,
+    /// The port before translation.
+    OriginalPort(Protocol, u16),
+    Marker(Marker),
+    /// The packet's destination, or its family, is in the set.
+    In(Set, Protocol),
+    /// Puts a UDP packet's destination, or its family, into the set.
+    Keep(Set, Duration),
+    Return,
+    Drop,
+    Reset,
+    Reject,
+    Redirect(u16),
+}
+
+impl Set {
+    fn name(self) -> &'static str {
+        match self {
+            Set::Mesh(Family::Ipv4) => "mesh4",
+            Set::Mesh(Family::Ipv6) => "mesh6",
+            Set::Refused(Family::Ipv4) => "refused4",
+            Set::Refused(Family::Ipv6) => "refused6",
+            Set::Loaded => "loaded",
+        }
+    }
+
+    /// Returns `None` for the set of families.
+    fn family(self) -> Option<Family> {
+        match self {
+            Set::Mesh(family) | Set::Refused(family) => Some(family),
+            Set::Loaded => None,
+        }
+    }
 }
 
 /// `user` runs the agent, and is not redirected.
 fn chains(args: &Agent, user: u32) -> Vec<Chain> {
+    let filter = |name, hook, priority, rules| Chain { name, kind: "filter", hook, priority, rules };
     let mut chains = Vec::new();
     if let Some(port) = args.capture {
-        let mut rules = vec![Rule::SkipUser(user)];
-        rules.extend(args.pod.bypass_ports.iter().copied().map(Rule::SkipPort));
-        rules.push(Rule::RedirectTo(port));
+        // Both precede connection tracking and the host's own firewall.
+        chains.push(filter("updates", Hook::Output, -300, update_rules(user)));
+        chains.push(filter("refusals", Hook::Output, -300, refusal_rules()));
+        let rules = redirect_rules(args, user, port);
         chains.push(Chain { name: "outbound", kind: "nat", hook: Hook::Output, priority: -100, rules });
+        if args.close_destinations {
+            chains.push(filter("destinations", Hook::Output, 0, destination_rules(args, user, port)));
+        }
     }
     if !args.permissive {
-        let served: BTreeSet<u16> = args.ports.iter().map(|port| port.address.port()).collect();
-        let rules =
-            served.into_iter().filter(|port| !args.pod.open_ports.contains(port)).map(Rule::RefusePort).collect();
-        chains.push(Chain { name: "inbound", kind: "filter", hook: Hook::Input, priority: 0, rules });
+        chains.push(filter("inbound", Hook::Input, 0, inbound_rules(args)));
+    }
+    if args.close_ports {
+        chains.push(filter("published", Hook::Forward, 0, published_rules(args)));
     }
     chains
 }
 
+/// The rules through which the agent changes the sets. See [`updates`].
+fn update_rules(user: u32) -> Vec<Vec<Step>> {
+    let on = |marker, steps: &[Step]| [&[Step::User(user), Step::Marker(marker)], steps, &[Step::Drop]].concat();
+    let mut rules = vec![vec![Step::IsNot(Protocol::Udp), Step::Return]];
+    for family in FAMILIES {
+        rules.extend([
+            on(Marker::Add, &[Step::Keep(Set::Mesh(family), ADDRESS_TTL)]),
+            on(Marker::Remove, &[Step::Keep(Set::Mesh(family), EXPIRED)]),
+            on(Marker::Refuse, &[Step::Keep(Set::Refused(family), REFUSAL_TTL)]),
+            on(Marker::Admit, &[Step::Keep(Set::Refused(family), EXPIRED)]),
+            on(Marker::Load, &[Step::In(Set::Mesh(family), Protocol::Udp), Step::Keep(Set::Loaded, LOADED_TTL)]),
+        ]);
+    }
+    rules.extend([
+        on(Marker::Unload, &[Step::Keep(Set::Loaded, EXPIRED)]),
+        on(Marker::IsLoaded, &[Step::In(Set::Loaded, Protocol::Udp)]),
+        on(Marker::IsInstalled, &[]),
+    ]);
+    rules
+}
+
+fn refusal_rules() -> Vec<Vec<Step>> {
+    let mut rules = vec![vec![Step::Opens(false), Step::Return]];
+    rules.extend(FAMILIES.map(|family| vec![Step::In(Set::Refused(family), Protocol::Tcp), Step::Reset]));
+    rules
+}
+
+fn redirect_rules(args: &Agent, user: u32, capture: u16) -> Vec<Vec<Step>> {
+    // A host's first NAT rule starts connection tracking, which takes an open connection's next packet for a new one.
+    let mut skipped = vec![Step::User(user), Step::ToLoopback, Step::IsNot(Protocol::Tcp), Step::Opens(false)];
+    skipped.extend(args.pod.bypass_ports.iter().map(|port| Step::Port(Protocol::Tcp, *port)));
+
+    let mut rules = returns(skipped);
+    rules.extend(FAMILIES.map(|family| vec![Step::In(Set::Mesh(family), Protocol::Tcp), Step::Redirect(capture)]));
+    rules.push(vec![Step::In(Set::Loaded, Protocol::Tcp), Step::Return]);
+    rules.push(vec![Step::Is(Protocol::Tcp), Step::Redirect(capture)]);
+    rules
+}
+
+fn destination_rules(args: &Agent, user: u32, capture: u16) -> Vec<Vec<Step>> {
+    let mut open = vec![Step::User(user), Step::ToLoopback];
+    open.extend(args.pod.bypass_ports.iter().chain(&[DNS_PORT]).flat_map(|port| both_protocols(Step::Port, *port)));
+    open.extend(DHCP_SERVER_PORTS.map(|port| Step::Port(Protocol::Udp, port)));
+
+    let mut rules = returns(open);
+    rules.push(vec![Step::Translated, Step::Port(Protocol::Tcp, capture), Step::Return]);
+    rules.extend([vec![Step::Opens(true), Step::Reset], vec![Step::NewFlow, Step::Reject]]);
+    rules
+}
+
+fn inbound_rules(args: &Agent) -> Vec<Vec<Step>> {
+    let served: BTreeSet<u16> = args.ports.iter().map(|port| port.address.port()).collect();
+    let closed = served.into_iter().filter(|port| !args.pod.open_ports.contains(port));
+    let mut rules = returns([Step::FromLoopback]);
+    rules.extend(closed.map(|port| vec![Step::Port(Protocol::Tcp, port), Step::Reset]));
+    if args.close_ports {
+        rules.extend(returns(args.pod.open_ports.iter().flat_map(|port| both_protocols(Step::Port, *port))));
+        rules.extend(returns([Step::Port(Protocol::Tcp, args.listen.port())]));
+        rules.extend(returns(DHCP_CLIENT_PORTS.map(|port| Step::Port(Protocol::Udp, port))));
+        rules.extend([vec![Step::Opens(true), Step::Reset], vec![Step::NewFlow, Step::Reject]]);
+    }
+    rules
+}
+
+/// Closes the ports that the host forwards to containers.
+fn published_rules(args: &Agent) -> Vec<Vec<Step>> {
+    let mut rules = returns(args.pod.open_ports.iter().flat_map(|port| both_protocols(Step::OriginalPort, *port)));
+    rules.push(vec![Step::Translated, Step::Opens(true), Step::Reset]);
+    rules.push(vec![Step::Translated, Step::NewFlow, Step::Reject]);
+    rules
+}
+
+fn both_protocols(step: fn(Protocol, u16) -> Step, port: u16) -> [Step; 2] {
+    [step(Protocol::Tcp, port), step(Protocol::Udp, port)]
+}
+
+/// Returns a rule for each condition, which ends the chain.
+fn returns(conditions: impl IntoIterator<Item = Step>) -> Vec<Vec<Step>> {
+    conditions.into_iter().map(|condition| vec![condition, Step::Return]).collect()
+}
+
+fn sets(args: &Agent) -> &'static [Set] {
+    if args.capture.is_some() { &SETS } else { &[] }
+}
+
 /// Returns the commands for `nft -f`. They replace the rules of an earlier run.
 pub(super) fn commands(args: &Agent, user: u32) -> Vec<String> {
-    let mut commands = ["add", "delete", "add"].map(|verb| format!("{verb} table inet {TABLE}")).to_vec();
-    for Chain { name, kind, hook, priority, rules } in chains(args, user) {
-        let hook = match hook {
-            Hook::Input => "input",
-            Hook::Output => "output",
-        };
-        commands.push(format!("add chain inet {TABLE} {name} {{ type {kind} hook {hook} priority {priority}; }}"));
-        for rule in rules {
-            let rule = match rule {
-                Rule::SkipUser(user) => format!("meta skuid {user} return"),
-                Rule::SkipPort(port) => format!("tcp dport {port} return"),
-                Rule::RedirectTo(port) => format!("oifname != lo meta l4proto tcp redirect to :{port}"),
-                Rule::RefusePort(port) => format!("iifname != lo tcp dport {port} reject with tcp reset"),
-            };
-            commands.push(format!("add rule inet {TABLE} {name} {rule}"));
-        }
-    }
-    commands
+    text::commands(sets(args), &chains(args, user))
 }
 
 /// Has the effect of [`commands`], without the `nft` program, which Weft's image lacks.
 pub(super) fn install(args: &Agent, user: u32) -> Result<(), Failure> {
-    netlink::replace_table(&chains(args, user)).map_err(|error| {
+    netlink::replace_table(sets(args), &chains(args, user)).map_err(|error| {
         Failure::failed(format!(
             "cannot install the rules: {error}; this requires NET_ADMIN, and Linux 5.2 or later with nftables"
         ))

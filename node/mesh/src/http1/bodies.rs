@@ -158,6 +158,14 @@ pub struct PendingResponse {
 }
 
 impl PendingResponse {
+    /// Runs a call without a response body to its end.
+    pub(crate) async fn finish(mut self) -> Result<(), CallError> {
+        match self.work.take() {
+            Some(work) => work.await,
+            None => self.failure.take().map_or(Ok(()), Err),
+        }
+    }
+
     fn poll_piece<T>(&mut self, cx: &mut Context<'_>, take: fn(&mut Pieces) -> Option<T>) -> Poll<Option<T>> {
         if let Some(work) = &mut self.work
             && let Poll::Ready(ended) = work.as_mut().poll(cx)

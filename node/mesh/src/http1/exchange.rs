@@ -36,7 +36,7 @@ pub(super) async fn send(
     client: &mut impl CallClient<Http1Pool>,
 ) -> Result<(), CallError> {
     let result = match upgrade::is_requested(request.head()) {
-        _ if pool.is_tcp => Box::pin(super::tcp::send(pool, client)).await,
+        _ if pool.is_tcp => Box::pin(crate::tcp::send(pool, request.head(), client)).await,
         // Upgrades are long-lived and limited only by their clients' connections. Boxed, so that other calls' futures
         // stay small.
         true => Box::pin(upgrade::send(pool, request, trusted, client)).await,

@@ -10,7 +10,6 @@ mod interim;
 mod keep_alive;
 mod pool;
 mod request_body;
-mod tcp;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]

@@ -8,6 +8,7 @@ use weft_cluster_registry::registry::names;
 
 use http::{HeaderMap, Response};
 use tokio::time::{Instant, timeout};
+use weft_host::Io;
 use weft_net::endpoint::{AppProtocol, InstanceEndpoint, OpenConnection};
 use weft_proto::internal::v1::{CallProtocol, InstanceRecord};
 use weft_telemetry::GaugeGuard;
@@ -20,16 +21,19 @@ use crate::concurrency::ConcurrencyLimit;
 use crate::failure::CallError;
 use crate::idle::{ConnectionAge, Probe};
 use crate::protocol::DivisibleLimit;
+use crate::tcp::{GrantChannel, accepts_grants};
 use crate::trusted::TrustedHeaders;
 use crate::{PoolContext, Protocol};
 
 /// The HTTP/1.1 connections to one instance.
 pub struct Http1Pool {
-    id: InstanceId,
-    pub(super) endpoint: InstanceEndpoint,
+    pub(crate) id: InstanceId,
+    pub(crate) endpoint: InstanceEndpoint,
     /// Whether the instance belongs to a TCP service.
     pub(super) is_tcp: bool,
-    pub(super) shared: Arc<PoolContext>,
+    /// Set if the instance's agent accepts grants.
+    pub(crate) grants: Option<GrantChannel>,
+    pub(crate) shared: Arc<PoolContext>,
     pub(super) concurrency: ConcurrencyLimit,
     /// The idle connections, most recently used last.
     idle: Mutex<Vec<Connection>>,
@@ -57,6 +61,7 @@ impl Protocol for Http1Pool {
             id: InstanceId(instance.id),
             endpoint,
             is_tcp: instance.service.starts_with(names::TCP),
+            grants: accepts_grants(instance).then(GrantChannel::default),
             shared,
             concurrency,
             idle: Mutex::default(),
@@ -66,7 +71,11 @@ impl Protocol for Http1Pool {
     }
 
     fn matches_record(&self, instance: &InstanceRecord) -> bool {
-        self.endpoint.matches(instance)
+        self.endpoint.matches(instance) && self.grants.is_some() == accepts_grants(instance)
+    }
+
+    fn has_detected_state(&self) -> bool {
+        self.grants.as_ref().is_some_and(GrantChannel::is_in_use)
     }
 
     fn send(
@@ -160,7 +169,13 @@ impl Http1Pool {
         connection.map_err(|error| error.to_string())
     }
 
-    pub(super) async fn dial(&self, protocol: AppProtocol) -> Result<OpenConnection<GaugeGuard>, String> {
+    /// Opens a connection that counts as open until it is dropped.
+    pub(crate) async fn dial(&self, protocol: AppProtocol) -> Result<OpenConnection<GaugeGuard>, String> {
+        let io = self.connect(protocol).await?;
+        Ok(OpenConnection::new(io, GaugeGuard::new(self.shared.metrics.connections_open.clone())))
+    }
+
+    pub(crate) async fn connect(&self, protocol: AppProtocol) -> Result<Box<dyn Io>, String> {
         let metrics = &self.shared.metrics;
         let config = &self.shared.config;
         let within = config.connect_timeout;
@@ -169,7 +184,7 @@ impl Http1Pool {
         match opened.unwrap_or_else(|_| Err(format!("no connection within {within:?}"))) {
             Ok(opened) => {
                 metrics.connects.inc();
-                Ok(OpenConnection::new(opened.io, GaugeGuard::new(metrics.connections_open.clone())))
+                Ok(opened.io)
             }
             Err(reason) => {
                 metrics.connect_failures.inc();

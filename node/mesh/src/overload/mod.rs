@@ -59,6 +59,13 @@ impl ServiceLimits {
         let has_rate_limits = policies.iter().any(|policy| !policy.rate_limits.is_empty());
         (has_rate_limits || !slots.is_empty() || !breakers.is_empty()).then_some(ServiceLimits { slots, breakers })
     }
+
+    /// Counts a call that another node has admitted under the concurrency limits.
+    pub(super) fn adopt(&self, service: &Service, call: &CallSpec<'_>) -> Admission {
+        let policies = service.call_policy(&call.target(""));
+        let slots = policies.matching().filter_map(|(_, policy)| self.slots.get(&policy.method));
+        Admission(Box::new(AdmissionParts { pass: None, _slots: slots.map(CallSlots::occupy).collect() }))
+    }
 }
 
 /// Leaves one entry in `entries` for each of `policies`, and returns a copy.

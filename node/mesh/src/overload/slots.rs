@@ -70,6 +70,14 @@ impl CallSlots {
         }
         Ok(slot)
     }
+
+    /// Takes a slot for a call that is already running, even above the limit.
+    pub(super) fn occupy(self: &Arc<Self>) -> CallSlot {
+        let mut queue = self.0.lock();
+        queue.next_ticket += 1;
+        queue.in_flight += 1;
+        CallSlot { slots: self.clone(), ticket: queue.next_ticket, serial_key: None }
+    }
 }
 
 impl SlotQueue {

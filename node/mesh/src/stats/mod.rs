@@ -31,7 +31,7 @@ use weft_proto::v1::{Bypass, Permission};
 use weft_telemetry::decisions::DecisionLog;
 
 pub use gather::TapSession;
-pub use meters::ServiceMeter;
+pub(crate) use meters::ServiceMeter;
 pub(crate) use meters::{FinishedCall, InstanceMeter, is_denial};
 #[cfg_attr(not(any(test, feature = "testing")), expect(unreachable_pub, reason = "exported only for tests"))]
 pub use metrics::ServiceLabel;

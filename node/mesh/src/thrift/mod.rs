@@ -8,7 +8,6 @@ mod connection;
 mod exchange;
 mod format;
 mod head;
-mod host_watch;
 mod idle;
 mod oneway;
 mod pool;

@@ -13,13 +13,13 @@ use weft_proto::v1::{ErrorCode, ThriftInstance};
 use weft_telemetry::GaugeGuard;
 use weft_thrift_wire::Transport;
 
-use super::host_watch::WatchedConnection;
 use super::{ThriftPool, ThriftRequest, ThriftSession};
 use crate::attempt::{AttemptContext, AttemptStart, AttemptState};
 use crate::balancer::{BalancerPool, Member};
 use crate::buffered::ResponseBuffer;
 use crate::concurrency::stream_permit;
 use crate::direct::{is_host_scoped, shares_host};
+use crate::host_watch::WatchedConnection;
 use crate::instance_wait::InstanceWait;
 use crate::outcome::CallRecord;
 use crate::selection::Alternatives;

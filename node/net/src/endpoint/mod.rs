@@ -66,6 +66,10 @@ pub enum AppProtocol {
     Http1,
     /// A protocol without an ALPN identifier.
     Other,
+    /// The grant channel to an agent.
+    AgentGrants,
+    /// A granted connection to an agent.
+    AgentRelay,
 }
 
 /// Opens connections. Cheap to clone.
@@ -226,7 +230,7 @@ impl Dialer {
         protocol: AppProtocol,
     ) -> Result<Box<dyn Io>, DialError> {
         let mut io = self.handshake(io, endpoint, protocol).await?;
-        if endpoint.is_agent() {
+        if endpoint.is_agent() && !matches!(protocol, AppProtocol::AgentGrants | AppProtocol::AgentRelay) {
             match io.read_u8().await {
                 Ok(weft_tunnel::WORKLOAD_CONNECTED) => {}
                 Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
@@ -248,6 +252,8 @@ impl Dialer {
             AppProtocol::Http2 => &[weft_tls::HTTP2],
             AppProtocol::Http1 => &[weft_tls::HTTP1],
             AppProtocol::Other => &[],
+            AppProtocol::AgentGrants => &[weft_tunnel::GRANTS_ALPN],
+            AppProtocol::AgentRelay => &[weft_tunnel::RELAYED_ALPN],
         };
         let roots = self.trusted_roots(endpoint).map_err(DialError)?;
         let mut config = weft_tls::client(&self.host, roots, alpn).map_err(|error| DialError(error.to_string()))?;

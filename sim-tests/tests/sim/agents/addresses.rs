@@ -90,6 +90,7 @@ impl Members {
                 service: service.into(),
                 address: member(number),
                 is_loopback_forced: true,
+                has_proxy_protocol: false,
                 check: Default::default(),
                 metadata: vec![(ADDRESSES_KEY.into(), format!("{} {}", member(number), foreign(shared)))],
             };
@@ -130,6 +131,7 @@ impl Members {
             upstreams: Vec::new(),
             inbound: None,
             drain_timeout: ms(1_000),
+            platform: Default::default(),
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use socket2::{Socket, Type};
 
-use super::{Chain, Rule, TABLE};
+use super::{Chain, Family, Protocol, SET_SIZE, Set, Step, TABLE};
 
 const AF_NETLINK: i32 = 16;
 const NETLINK_NETFILTER: i32 = 12;
@@ -21,6 +21,7 @@ const NEW_TABLE: u16 = 0xa00;
 const DELETE_TABLE: u16 = 0xa02;
 const NEW_CHAIN: u16 = 0xa03;
 const NEW_RULE: u16 = 0xa06;
+const NEW_SET: u16 = 0xa09;
 
 const REQUEST: u16 = 1;
 const ACK: u16 = 4;
@@ -31,23 +32,40 @@ const NESTED: u16 = 0x8000;
 const META_IIFNAME: i32 = 6;
 const META_OIFNAME: i32 = 7;
 const META_SKUID: i32 = 10;
+const META_NFPROTO: i32 = 15;
 const META_L4PROTO: i32 = 16;
+const CT_STATE: i32 = 0;
+const CT_STATUS: i32 = 2;
+const CT_PROTO_DST: i32 = 12;
+const STATE_NEW: u32 = 8;
+const STATUS_DNAT: u32 = 0x20;
+const ORIGINAL_DIRECTION: u8 = 0;
 const VERDICT_REGISTER: i32 = 0;
 const REGISTER: i32 = 1;
+/// The registers that follow 4 and 16 bytes in [`REGISTER`].
+const REGISTER_AFTER_IPV4: i32 = 9;
+const REGISTER_AFTER_IPV6: i32 = 2;
 const EQUAL: i32 = 0;
 const NOT_EQUAL: i32 = 1;
+const NETWORK_HEADER: i32 = 1;
 const TRANSPORT_HEADER: i32 = 2;
+const DROP: i32 = 0;
 const RETURN: i32 = -5;
 const TCP_RESET: i32 = 1;
+const ICMP_OF_FAMILY: i32 = 2;
+const PORT_UNREACHABLE: u8 = 1;
 const PORT_SPECIFIED: i32 = 2;
-const TCP: &[u8] = &[6];
+const SET_IS_DYNAMIC_WITH_TIMEOUT: i32 = 0x30;
+const SET_UPDATE: i32 = 1;
+const SYN: u8 = 0x02;
+const SYN_AND_ACK: u8 = 0x12;
 const LOOPBACK: &[u8; 16] = b"lo\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
 /// Replaces the table, or changes nothing.
-pub(super) fn replace_table(chains: &[Chain]) -> io::Result<()> {
+pub(super) fn replace_table(sets: &[Set], chains: &[Chain]) -> io::Result<()> {
     let mut socket = Socket::new(AF_NETLINK.into(), Type::DGRAM, Some(NETLINK_NETFILTER.into()))?;
     socket.set_read_timeout(Some(Duration::from_secs(30)))?;
-    socket.send(&transaction(chains))?;
+    socket.send(&transaction(sets, chains))?;
 
     // The first response is the first error, or else the only acknowledgement. Its code follows a header of 16 bytes.
     let mut response = [0; 20];
@@ -59,12 +77,32 @@ pub(super) fn replace_table(chains: &[Chain]) -> io::Result<()> {
     }
 }
 
-fn transaction(chains: &[Chain]) -> Vec<u8> {
+fn transaction(sets: &[Set], chains: &[Chain]) -> Vec<u8> {
     let table = || string(1, TABLE);
     let mut batch = message(BATCH_BEGIN, 0, &[]);
     // Deleting a missing table would fail.
     for (kind, flags) in [(NEW_TABLE, CREATE), (DELETE_TABLE, 0), (NEW_TABLE, CREATE)] {
         batch.extend(message(kind, flags, &[table()]));
+    }
+
+    for (id, set) in (1..).zip(sets) {
+        // The types are those by which `nft` lists a set. It concatenates them in fields of 6 bits.
+        let (key_type, key_bytes) = match set.family() {
+            Some(Family::Ipv4) => (7 << 6 | 13, 8),
+            Some(Family::Ipv6) => (8 << 6 | 13, 20),
+            None => (2, 1),
+        };
+        // NFTA_SET_{TABLE, NAME, FLAGS, KEY_TYPE, KEY_LEN, DESC, ID}, NFTA_SET_DESC_SIZE
+        let attributes = [
+            table(),
+            string(2, set.name()),
+            number(3, SET_IS_DYNAMIC_WITH_TIMEOUT),
+            number(4, key_type),
+            number(5, key_bytes),
+            nested(9, &[number(1, SET_SIZE.cast_signed())]),
+            number(10, id),
+        ];
+        batch.extend(message(NEW_SET, CREATE, &attributes));
     }
 
     for chain in chains {
@@ -74,7 +112,8 @@ fn transaction(chains: &[Chain]) -> Vec<u8> {
         batch.extend(message(NEW_CHAIN, CREATE, &attributes));
         for rule in &chain.rules {
             // NFTA_RULE_{TABLE, CHAIN, EXPRESSIONS}
-            let attributes = [table(), string(2, chain.name), nested(4, &expressions(*rule))];
+            let steps: Vec<Vec<u8>> = rule.iter().copied().flat_map(expressions).collect();
+            let attributes = [table(), string(2, chain.name), nested(4, &steps)];
             batch.extend(message(NEW_RULE, CREATE | APPEND, &attributes));
         }
     }
@@ -85,38 +124,102 @@ fn transaction(chains: &[Chain]) -> Vec<u8> {
     batch
 }
 
-fn expressions(rule: Rule) -> Vec<Vec<u8>> {
-    // NFTA_DATA_VERDICT, NFTA_VERDICT_CODE
-    let skip = load(VERDICT_REGISTER, nested(2, &[number(1, RETURN)]));
-    match rule {
-        Rule::SkipUser(user) => vec![match_meta(META_SKUID, EQUAL, &user.to_ne_bytes()), skip],
-        Rule::SkipPort(port) => vec![match_port(port), skip],
-        Rule::RedirectTo(port) => vec![
-            match_meta(META_OIFNAME, NOT_EQUAL, LOOPBACK),
-            match_meta(META_L4PROTO, EQUAL, TCP),
+fn expressions(step: Step) -> Vec<Vec<u8>> {
+    let is = |protocol: Protocol| [meta(META_L4PROTO), compare(EQUAL, &[protocol as u8])].concat();
+    match step {
+        Step::User(user) => vec![meta(META_SKUID), compare(EQUAL, &user.to_ne_bytes())],
+        Step::FromLoopback => vec![meta(META_IIFNAME), compare(EQUAL, LOOPBACK)],
+        Step::ToLoopback => vec![meta(META_OIFNAME), compare(EQUAL, LOOPBACK)],
+        Step::Is(protocol) => vec![is(protocol)],
+        Step::IsNot(protocol) => vec![meta(META_L4PROTO), compare(NOT_EQUAL, &[protocol as u8])],
+        Step::Port(protocol, port) => {
+            vec![is(protocol), destination_port(REGISTER), compare(EQUAL, &port.to_be_bytes())]
+        }
+        Step::Opens(opens) => vec![
+            is(Protocol::Tcp),
+            payload(REGISTER, TRANSPORT_HEADER, 13, 1),
+            mask(&[SYN_AND_ACK]),
+            compare(if opens { EQUAL } else { NOT_EQUAL }, &[SYN]),
+        ],
+        Step::NewFlow => vec![is(Protocol::Udp), has_connection_flag(CT_STATE, STATE_NEW)],
+        Step::Translated => vec![has_connection_flag(CT_STATUS, STATUS_DNAT)],
+        Step::OriginalPort(protocol, port) => vec![
+            is(protocol),
+            // NFTA_CT_{DREG, KEY, DIRECTION}
+            expression("ct", &[number(1, REGISTER), number(2, CT_PROTO_DST), attribute(3, &[ORIGINAL_DIRECTION])]),
+            compare(EQUAL, &port.to_be_bytes()),
+        ],
+        Step::Marker(marker) => vec![
+            is(Protocol::Udp),
+            payload(REGISTER, TRANSPORT_HEADER, 4, 2),
+            compare(EQUAL, &marker.udp_length().to_be_bytes()),
+        ],
+        // NFTA_LOOKUP_{SET, SREG}
+        Step::In(set, protocol) => {
+            let is_protocol = set.family().map(|_| is(protocol)).unwrap_or_default();
+            vec![is_protocol, key(set), expression("lookup", &[string(1, set.name()), number(2, REGISTER)])]
+        }
+        // NFTA_DYNSET_{SET_NAME, OP, SREG_KEY, TIMEOUT}
+        Step::Keep(set, ttl) => {
+            let timeout = attribute(6, &(ttl.as_millis() as u64).to_be_bytes());
+            vec![
+                key(set),
+                expression("dynset", &[string(1, set.name()), number(3, SET_UPDATE), number(4, REGISTER), timeout]),
+            ]
+        }
+        Step::Return => vec![verdict(RETURN)],
+        Step::Drop => vec![verdict(DROP)],
+        // NFTA_REJECT_{TYPE, ICMP_CODE}
+        Step::Reset => vec![expression("reject", &[number(1, TCP_RESET)])],
+        Step::Reject => vec![expression("reject", &[number(1, ICMP_OF_FAMILY), attribute(2, &[PORT_UNREACHABLE])])],
+        Step::Redirect(port) => vec![
             // NFTA_DATA_VALUE, and NFTA_REDIR_{REG_PROTO_MIN, FLAGS}
             load(REGISTER, attribute(1, &port.to_be_bytes())),
             expression("redir", &[number(1, REGISTER), number(3, PORT_SPECIFIED)]),
         ],
-        Rule::RefusePort(port) => vec![
-            match_meta(META_IIFNAME, NOT_EQUAL, LOOPBACK),
-            match_port(port),
-            // NFTA_REJECT_TYPE
-            expression("reject", &[number(1, TCP_RESET)]),
-        ],
     }
 }
 
-fn match_port(port: u16) -> Vec<u8> {
-    // NFTA_PAYLOAD_{DREG, BASE, OFFSET, LEN}
-    let destination =
-        expression("payload", &[number(1, REGISTER), number(2, TRANSPORT_HEADER), number(3, 2), number(4, 2)]);
-    [match_meta(META_L4PROTO, EQUAL, TCP), destination, compare(EQUAL, &port.to_be_bytes())].concat()
+/// Loads the packet's key for a set, if it is of the set's family.
+fn key(set: Set) -> Vec<u8> {
+    let Some(family) = set.family() else { return meta(META_NFPROTO) };
+    let (address, port) = match family {
+        Family::Ipv4 => (payload(REGISTER, NETWORK_HEADER, 16, 4), destination_port(REGISTER_AFTER_IPV4)),
+        Family::Ipv6 => (payload(REGISTER, NETWORK_HEADER, 24, 16), destination_port(REGISTER_AFTER_IPV6)),
+    };
+    [meta(META_NFPROTO), compare(EQUAL, &[family as u8]), address, port].concat()
 }
 
-fn match_meta(key: i32, operator: i32, value: &[u8]) -> Vec<u8> {
+fn destination_port(register: i32) -> Vec<u8> {
+    payload(register, TRANSPORT_HEADER, 2, 2)
+}
+
+fn payload(register: i32, header: i32, offset: i32, bytes: i32) -> Vec<u8> {
+    // NFTA_PAYLOAD_{DREG, BASE, OFFSET, LEN}
+    expression("payload", &[number(1, register), number(2, header), number(3, offset), number(4, bytes)])
+}
+
+fn meta(key: i32) -> Vec<u8> {
     // NFTA_META_{DREG, KEY}
-    [expression("meta", &[number(1, REGISTER), number(2, key)]), compare(operator, value)].concat()
+    expression("meta", &[number(1, REGISTER), number(2, key)])
+}
+
+fn has_connection_flag(key: i32, flag: u32) -> Vec<u8> {
+    // NFTA_CT_{DREG, KEY}
+    [expression("ct", &[number(1, REGISTER), number(2, key)]), mask(&flag.to_ne_bytes()), compare(NOT_EQUAL, &[0; 4])]
+        .concat()
+}
+
+fn mask(bits: &[u8]) -> Vec<u8> {
+    // NFTA_BITWISE_{SREG, DREG, LEN, MASK, XOR}, NFTA_DATA_VALUE
+    let registers = [number(1, REGISTER), number(2, REGISTER), number(3, bits.len() as i32)];
+    let operands = [nested(4, &[attribute(1, bits)]), nested(5, &[attribute(1, &vec![0; bits.len()])])];
+    expression("bitwise", &[&registers[..], &operands].concat())
+}
+
+fn verdict(code: i32) -> Vec<u8> {
+    // NFTA_DATA_VERDICT, NFTA_VERDICT_CODE
+    load(VERDICT_REGISTER, nested(2, &[number(1, code)]))
 }
 
 fn compare(operator: i32, value: &[u8]) -> Vec<u8> {

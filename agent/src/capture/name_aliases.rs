@@ -42,16 +42,21 @@ impl NameAliases {
 
     /// Returns the aliases that resolve to `address`. Only those with its port are looked up.
     pub(crate) async fn resolving_to(&self, host: &Arc<dyn Host>, address: SocketAddr) -> Vec<String> {
-        let (aliases, lookups): (Vec<String>, Vec<Addresses>) = self.lookups(host, address.port()).into_iter().unzip();
+        let (aliases, lookups): (Vec<String>, Vec<Addresses>) =
+            self.lookups(host, &format!(":{}", address.port())).into_iter().unzip();
         let resolved = aliases.into_iter().zip(join_all(lookups).await);
         let matching = resolved.filter(|(_, addresses)| addresses.contains(&address));
         matching.map(|(alias, _)| alias).take(MATCHES_MAX).collect()
     }
 
-    fn lookups(&self, host: &Arc<dyn Host>, port: u16) -> Vec<(String, Addresses)> {
-        let suffix = format!(":{port}");
+    /// Returns the addresses of all aliases.
+    pub(crate) async fn addresses(&self, host: &Arc<dyn Host>) -> Vec<SocketAddr> {
+        join_all(self.lookups(host, "").into_iter().map(|(_, addresses)| addresses)).await.concat()
+    }
+
+    fn lookups(&self, host: &Arc<dyn Host>, suffix: &str) -> Vec<(String, Addresses)> {
         let mut lookups = Vec::new();
-        for (alias, last) in self.0.lock().iter_mut().filter(|(alias, _)| alias.ends_with(&suffix)) {
+        for (alias, last) in self.0.lock().iter_mut().filter(|(alias, _)| alias.ends_with(suffix)) {
             let lookup = match last.take() {
                 Some(lookup) if lookup.started_at.elapsed() < LOOKUP_TTL => lookup,
                 expired => {

@@ -10,15 +10,17 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use weft_host::{Host, Io};
+use weft_host::{Connection, Host};
+use weft_tunnel::messages::AgentInstance;
 
-use crate::{ServedPort, listeners};
+use crate::{Offer, ServedPort, socket_table};
 
 /// Reading the kernel's socket tables takes about a millisecond, so their result is reused for this long.
 const LISTENERS_TTL: Duration = Duration::from_secs(1);
 
 pub(crate) struct WorkloadPort {
-    service: String,
+    pub(crate) instance: AgentInstance,
+    pub(crate) has_proxy_protocol: bool,
     loopback: SocketAddr,
     is_loopback_forced: bool,
     /// The last address that was used instead of the host's own, and when it was chosen.
@@ -26,9 +28,14 @@ pub(crate) struct WorkloadPort {
 }
 
 impl WorkloadPort {
-    pub(crate) fn new(port: &ServedPort) -> WorkloadPort {
+    pub(crate) fn new(offer: &Offer, port: &ServedPort) -> WorkloadPort {
         WorkloadPort {
-            service: port.service.clone(),
+            instance: AgentInstance {
+                namespace: offer.client.namespace().to_owned(),
+                service: port.service.clone(),
+                address: offer.address.clone(),
+            },
+            has_proxy_protocol: port.has_proxy_protocol,
             loopback: port.address,
             is_loopback_forced: port.is_loopback_forced,
             fallback: Mutex::new(None),
@@ -37,23 +44,23 @@ impl WorkloadPort {
 
     /// Whether the service is a TCP service. The other protocols detect truncation themselves.
     pub(crate) fn is_tcp(&self) -> bool {
-        self.service.starts_with("tcp:")
+        self.instance.service.starts_with("tcp:")
     }
 
     /// Opens a connection for the node at `node`.
-    pub(crate) async fn connect(&self, host: &Arc<dyn Host>, node: SocketAddr) -> io::Result<Box<dyn Io>> {
+    pub(crate) async fn connect(&self, host: &Arc<dyn Host>, node: SocketAddr) -> io::Result<Connection> {
         if self.is_loopback_forced || node.ip().to_canonical().is_loopback() {
-            return Ok(host.connect(self.loopback).await?.io);
+            return host.connect(self.loopback).await;
         }
 
         let port = self.loopback.port();
         let refused = match host.connect(SocketAddr::new(host.source_ip(node)?.to_canonical(), port)).await {
-            Ok(connection) => return Ok(connection.io),
+            Ok(connection) => return Ok(connection),
             Err(error) => error,
         };
         // A refusal alone proves nothing: a server that is restarting would accept the next attempt, from loopback.
         let ip = self.fallback_ip(host).await?.ok_or(refused)?;
-        Ok(host.connect(SocketAddr::new(ip, port)).await?.io)
+        host.connect(SocketAddr::new(ip, port)).await
     }
 
     async fn fallback_ip(&self, host: &Arc<dyn Host>) -> io::Result<Option<IpAddr>> {
@@ -64,12 +71,12 @@ impl WorkloadPort {
         }
 
         let port = self.loopback.port();
-        let bound = host.run_blocking(move || listeners::addresses_of(port)).await?;
+        let bound = host.run_blocking(move || socket_table::addresses_of(port)).await?;
         let Some(ip) = choose_fallback(&bound, self.loopback.ip()) else { return Ok(None) };
         let previous = self.fallback.lock().replace((ip, Instant::now()));
         if ip.is_loopback() && previous.is_none_or(|(previous, _)| previous != ip) {
             tracing::warn!(
-                service = self.service,
+                service = self.instance.service,
                 port,
                 "the server listens only on loopback, so it treats all callers as local; make it listen on the host's address"
             );

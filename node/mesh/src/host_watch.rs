@@ -1,4 +1,4 @@
-//! Ends a session whose instance's host is lost, and never one whose server is only busy.
+//! Ends a Thrift session or a relayed TCP connection whose instance's host is lost, and never one whose server is only busy.
 //!
 //! Keepalive tells the two apart, but runs only while no data is pending. The user timeout covers pending data, but also expires if a
 //! live server does not read. It is therefore set only while the registry gives a second reason to doubt the instance.
@@ -18,11 +18,11 @@ use weft_host::Io;
 use weft_net::endpoint::socket;
 
 /// How long the host may be silent.
-const SILENCE_MAX: Duration = Duration::from_secs(25);
+const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// How often the instance's health is read. Watching the registry would wake every session at each change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A session's connection to its instance.
+/// A long-lived connection to an instance.
 pub(super) struct WatchedConnection {
     io: Box<dyn Io>,
     view: watch::Receiver<Arc<ClusterView>>,

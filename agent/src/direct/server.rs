@@ -1,0 +1,225 @@
+//! The two paths to the agent of one instance, and the heartbeats on them.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use rustls::ClientConfig;
+use rustls::client::Resumption;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+use weft_common::address::connect_first;
+use weft_host::{Connection, Io};
+use weft_tunnel::messages::{AgentInstance, PeerHello, peer_hello};
+use weft_tunnel::{DIRECT_ALPN, agent_tls_name};
+
+use super::DialContext;
+use crate::bypasses::MeshAddress;
+use crate::heartbeats::{self, HostWatch, Silence};
+use crate::nodes::Tunnel;
+use crate::socket;
+use crate::weak_map::WeakMap;
+
+/// The timeout for reaching the other host. The relay is used after it.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for the TLS handshake. With [`CONNECT_TIMEOUT`], it leaves time for the relay before a grant expires.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(4);
+/// A heartbeat without a response is repeated on a new connection, because TCP's own retransmissions back off.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A blocked path is probed at doubling intervals up to this one.
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
+const TLS_SESSIONS_MAX: usize = 32;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Path {
+    Direct,
+    Relayed,
+}
+
+pub(super) enum PeerStream {
+    Direct(Box<dyn Io>, MeshAddress),
+    Relayed(Tunnel),
+}
+
+impl PeerStream {
+    pub(super) fn path(&self) -> Path {
+        match self {
+            PeerStream::Direct(..) => Path::Direct,
+            PeerStream::Relayed(_) => Path::Relayed,
+        }
+    }
+
+    pub(super) async fn send_hello(&mut self, kind: peer_hello::Kind) -> io::Result<()> {
+        self.send(&weft_tunnel::message_frame(&PeerHello { kind: Some(kind) })).await
+    }
+
+    async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        match self {
+            PeerStream::Direct(io, _) => {
+                io.write_all(bytes).await?;
+                io.flush().await
+            }
+            PeerStream::Relayed(tunnel) => weft_tunnel::send_data(&mut tunnel.io, bytes).await,
+        }
+    }
+
+    async fn exchange_heartbeat(&mut self) -> io::Result<u8> {
+        self.send(&[0]).await?;
+        match self {
+            PeerStream::Direct(io, _) => io.read_u8().await,
+            PeerStream::Relayed(tunnel) => tunnel.io.read_u8().await,
+        }
+    }
+}
+
+pub(super) struct ServerAgent {
+    context: Arc<DialContext>,
+    instance: AgentInstance,
+    pub(super) ca_pem: String,
+    tls: Arc<ClientConfig>,
+    tls_name: ServerName<'static>,
+    /// Set until a probe finds the direct path open, so that the workload waits for it only once.
+    is_blocked: AtomicBool,
+    hosts: WeakMap<Path, HostWatch>,
+}
+
+impl ServerAgent {
+    pub(super) fn new(context: Arc<DialContext>, instance: AgentInstance, ca_pem: String) -> io::Result<ServerAgent> {
+        let roots = weft_tls::roots_in(&ca_pem).map_err(|reason| io::Error::other(format!("its CA {reason}")))?;
+        let mut tls =
+            weft_tls::client(&context.nodes.host, Arc::new(roots), &[DIRECT_ALPN]).map_err(io::Error::other)?;
+        tls.resumption = Resumption::in_memory_sessions(TLS_SESSIONS_MAX);
+        let tls_name = agent_tls_name(&instance.namespace, &instance.service).try_into().map_err(io::Error::other)?;
+        Ok(ServerAgent {
+            context,
+            instance,
+            ca_pem,
+            tls: Arc::new(tls),
+            tls_name,
+            is_blocked: AtomicBool::new(false),
+            hosts: WeakMap::default(),
+        })
+    }
+
+    /// Connects on the direct path if that works, and otherwise through a node.
+    pub(super) async fn connect(self: &Arc<Self>) -> io::Result<PeerStream> {
+        if self.is_blocked.load(Ordering::Relaxed) {
+            return self.connect_relayed(false).await;
+        }
+        let error = match self.connect_directly().await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => error,
+        };
+
+        let stream = Box::pin(self.connect_relayed(false)).await?;
+        if !self.is_blocked.swap(true, Ordering::Relaxed) {
+            let AgentInstance { service, address, .. } = &self.instance;
+            tracing::warn!(
+                service,
+                address,
+                %error,
+                "cannot reach an instance's agent, so a node relays its connections, which end when that node stops"
+            );
+            self.context.tasks.spawn("path probe", probe_until_open(Arc::downgrade(self)));
+        }
+        Ok(stream)
+    }
+
+    async fn connect_directly(&self) -> io::Result<PeerStream> {
+        self.secure(self.dial().await?).await
+    }
+
+    async fn dial(&self) -> io::Result<(Connection, MeshAddress)> {
+        let host = &self.context.nodes.host;
+        let dialling = async {
+            let addresses = match self.instance.address.parse() {
+                Ok(address) => vec![address],
+                Err(_) => host.resolve(&self.instance.address).await?,
+            };
+            let dial = |address| async move {
+                let in_mesh = self.context.mesh_addresses.track(address);
+                Ok((host.connect(address).await?, in_mesh))
+            };
+            connect_first(addresses, dial, sleep).await
+        };
+        timeout(CONNECT_TIMEOUT, dialling).await?
+    }
+
+    async fn secure(&self, (connection, in_mesh): (Connection, MeshAddress)) -> io::Result<PeerStream> {
+        weft_host::set_keepalive(&*connection.io, heartbeats::KEEPALIVE_SILENCE);
+        let connector = TlsConnector::from(self.tls.clone());
+        let handshake = connector.connect(self.tls_name.clone(), socket::for_tls(connection.io));
+        Ok(PeerStream::Direct(Box::new(timeout(HANDSHAKE_TIMEOUT, handshake).await??), in_mesh))
+    }
+
+    async fn connect_relayed(&self, is_heartbeat: bool) -> io::Result<PeerStream> {
+        let tunnel = self.context.nodes.open_to_agent(self.instance.clone(), is_heartbeat).await;
+        tunnel.map(PeerStream::Relayed).map_err(io::Error::other)
+    }
+
+    /// Each path has its own heartbeats, because either can fail alone.
+    pub(super) fn watch_host(self: &Arc<Self>, path: Path) -> Arc<HostWatch> {
+        let server = self.clone();
+        let watch = move |silence: Arc<Silence>| async move {
+            tokio::select! {
+                biased;
+                never = Box::pin(server.send_heartbeats(path, &silence)) => match never {},
+                () = silence.exceeded() => {}
+            }
+            let AgentInstance { service, address, .. } = &server.instance;
+            tracing::warn!(service, address, "an instance's host is lost; closing the connections to it");
+        };
+        let host = self.hosts.get_or_insert(path, HostWatch::is_alive, || HostWatch::start(&self.context.tasks, watch));
+        host.silence.end();
+        host
+    }
+
+    async fn send_heartbeats(&self, path: Path, silence: &Silence) -> Infallible {
+        sleep(heartbeats::INTERVAL).await;
+        loop {
+            let Err(error) = Box::pin(self.heartbeats_on_one_connection(path, silence)).await;
+            // A host that refuses connections is there. If its agent has gone, the connections to it end by themselves.
+            if error.kind() == io::ErrorKind::ConnectionRefused {
+                silence.end();
+            }
+            if error.kind() != io::ErrorKind::TimedOut {
+                sleep(heartbeats::INTERVAL).await;
+            }
+        }
+    }
+
+    async fn heartbeats_on_one_connection(&self, path: Path, silence: &Silence) -> io::Result<Infallible> {
+        let mut stream = match path {
+            Path::Direct => {
+                let dialled = self.dial().await?;
+                silence.end();
+                self.secure(dialled).await?
+            }
+            Path::Relayed => self.connect_relayed(true).await?,
+        };
+        stream.send_hello(peer_hello::Kind::HeartbeatsOf(self.context.nodes.caller_id().into())).await?;
+        loop {
+            timeout(HEARTBEAT_TIMEOUT, stream.exchange_heartbeat()).await??;
+            silence.end();
+            sleep(heartbeats::INTERVAL).await;
+        }
+    }
+}
+
+/// Ends when the direct path works, or the agent is forgotten.
+async fn probe_until_open(server: Weak<ServerAgent>) {
+    let mut interval = Duration::from_secs(1);
+    loop {
+        sleep(interval).await;
+        interval = (interval * 2).min(PROBE_INTERVAL_MAX);
+        let Some(server) = server.upgrade() else { return };
+        if server.connect_directly().await.is_ok() {
+            tracing::info!(address = server.instance.address, "an instance's agent is reachable again");
+            return server.is_blocked.store(false, Ordering::Relaxed);
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Admits the connections that nodes have granted.
+//!
+//! The agent connects to its workload before it confirms a grant, so the node can still choose another instance. The caller then
+//! claims that connection with the grant's secret.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncWriteExt, split};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::timeout;
+use weft_host::{Connection, FairShares, Host};
+use weft_tunnel::messages::{self, CallerIdentity, GrantRequest, GrantResponse, PeerHello, peer_hello};
+
+use super::callers::Callers;
+use super::workload::WorkloadPort;
+use super::{PeerTls, proxy_protocol};
+use crate::AgentTasks;
+use crate::control::ControlConnection;
+use crate::heartbeats::PeerIo;
+use crate::socket::PlainSocket;
+
+/// The most granted connections.
+const CONNECTIONS_MAX: u32 = 10_000;
+/// The time in which the workload must accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time in which the caller must claim it.
+const GRANT_TTL: Duration = Duration::from_secs(15);
+const QUEUE_MAX: usize = 256;
+
+/// Another agent's connection, or that of a node which relays for it.
+pub(super) struct Peer {
+    pub(super) io: PeerTls,
+    pub(super) remote: SocketAddr,
+    pub(super) is_relayed: bool,
+}
+
+/// A claimed connection, and a guard that keeps its place at the listener.
+type Claim = (Peer, oneshot::Sender<()>);
+
+pub(super) struct Grants {
+    host: Arc<dyn Host>,
+    tasks: AgentTasks,
+    callers: Callers,
+    unclaimed: Mutex<BTreeMap<Vec<u8>, oneshot::Sender<Claim>>>,
+    permits: Semaphore,
+    shares: FairShares,
+}
+
+impl Grants {
+    pub(super) fn new(host: Arc<dyn Host>, tasks: AgentTasks, control: Arc<ControlConnection>) -> Grants {
+        Grants {
+            host,
+            callers: Callers::new(tasks.clone(), control),
+            tasks,
+            unclaimed: Mutex::default(),
+            permits: Semaphore::new(CONNECTIONS_MAX as usize),
+            shares: FairShares::default(),
+        }
+    }
+
+    /// Serves the grant channel of the node at `node`.
+    pub(super) async fn serve_channel(
+        self: &Arc<Self>,
+        io: PeerTls,
+        port: &Arc<WorkloadPort>,
+        node: SocketAddr,
+    ) -> io::Result<()> {
+        let (mut from_node, to_node) = split(io);
+        let (responses, queue) = mpsc::channel(QUEUE_MAX);
+        let reading = async {
+            loop {
+                let request: GrantRequest = messages::read(&mut from_node).await?;
+                if request.is_renewal {
+                    self.callers.renew(&request, port);
+                    let response = GrantResponse { id: request.id, ..GrantResponse::default() };
+                    responses.send(response).await.map_err(io::Error::other)?;
+                } else {
+                    let granted = self.clone().grant(request, port.clone(), node, responses.clone());
+                    self.tasks.all.spawn("granted connection", self.tasks.connections.track_future(granted));
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.tasks.released.cancelled() => Ok(()),
+            ended = reading => ended,
+            ended = messages::write_all(to_node, queue) => ended,
+        }
+    }
+
+    pub(super) async fn serve_peer(&self, peer: Peer, hello: PeerHello) -> io::Result<()> {
+        match hello.kind {
+            Some(peer_hello::Kind::Secret(secret)) => {
+                let claim = self.unclaimed.lock().remove(&secret[..]);
+                let (open, closed) = oneshot::channel();
+                if claim.is_none_or(|claim| claim.send((peer, open)).is_err()) {
+                    return Err(io::Error::new(
+                        io::ErrorKind::PermissionDenied,
+                        "its grant is unknown, used or expired",
+                    ));
+                }
+                // Nothing is sent on the channel.
+                let _ = closed.await;
+                Ok(())
+            }
+            Some(peer_hello::Kind::HeartbeatsOf(caller_id)) => {
+                self.callers.return_heartbeats(peer, caller_id.to_vec()).await
+            }
+            None => Err(io::Error::other("its first message is unknown")),
+        }
+    }
+
+    /// Runs from a grant to the end of its connection.
+    async fn grant(
+        self: Arc<Self>,
+        request: GrantRequest,
+        port: Arc<WorkloadPort>,
+        node: SocketAddr,
+        responses: mpsc::Sender<GrantResponse>,
+    ) {
+        let mut response = GrantResponse { id: request.id, ..GrantResponse::default() };
+        let identity = request.caller.clone().unwrap_or_default();
+        let workload = workload_name(&identity);
+        let share = self.shares.take(&workload, self.permits.available_permits() as u64);
+        let (Some(_share), Ok(_permit)) = (share, self.permits.try_acquire()) else {
+            response.failure = format!("{workload} holds its share of the agent's {CONNECTIONS_MAX} connections");
+            response.connections_max = CONNECTIONS_MAX;
+            return drop(responses.send(response).await);
+        };
+
+        let permission = self.callers.admit(&request, &port);
+        let server = match Box::pin(timeout(CONNECT_TIMEOUT, port.connect(&self.host, node))).await {
+            Ok(Ok(server)) => server,
+            failed => {
+                response.failure =
+                    failed.map_or_else(|late| late.to_string(), |it| it.err().expect("it failed").to_string());
+                return drop(responses.send(response).await);
+            }
+        };
+        let Some((peer, _open)) = self.await_claim(response, responses).await else { return };
+
+        let remote = peer.remote;
+        let host = permission.as_ref().map(|_| self.callers.watch_host(&request, &peer));
+        let is_lost = &AtomicBool::new(false);
+        let relay = relay(peer, server, &port, &identity, is_lost);
+        let ended = match permission.zip(host) {
+            Some((permission, host)) => host.supervise(is_lost, permission.revoked.cancelled(), relay).await,
+            None => relay.await,
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%remote, %error, "an inbound connection failed");
+        }
+    }
+
+    async fn await_claim(&self, response: GrantResponse, responses: mpsc::Sender<GrantResponse>) -> Option<Claim> {
+        let mut secret = vec![0; 32];
+        self.host.entropy(&mut secret);
+        let (claim, claimed) = oneshot::channel();
+        self.unclaimed.lock().insert(secret.clone(), claim);
+
+        let claiming = async {
+            responses.send(GrantResponse { secret: secret.clone().into(), ..response }).await.ok()?;
+            claimed.await.ok()
+        };
+        let claim = timeout(GRANT_TTL, claiming).await.ok().flatten();
+        self.unclaimed.lock().remove(&secret);
+        claim
+    }
+}
+
+/// Returns a caller's principal, or its IP address if it has none.
+fn workload_name(identity: &CallerIdentity) -> String {
+    match identity.address.parse::<SocketAddr>() {
+        Ok(address) if identity.principal == "anonymous" => address.ip().to_string(),
+        _ => identity.principal.clone(),
+    }
+}
+
+async fn relay(
+    peer: Peer,
+    server: Connection,
+    port: &WorkloadPort,
+    identity: &CallerIdentity,
+    is_lost: &AtomicBool,
+) -> io::Result<()> {
+    let mut workload = PlainSocket::new(server.io);
+    if port.has_proxy_protocol {
+        let seen_by_node = identity.address.parse().ok().filter(|_| peer.is_relayed);
+        let header = proxy_protocol::header(seen_by_node.unwrap_or(peer.remote), server.remote, &identity.principal);
+        workload.io.write_all(&header).await?;
+    }
+    weft_tunnel::relay(PeerIo { io: peer.io, is_lost }, &mut workload.io).await?;
+    workload.close();
+    Ok(())
+}

@@ -1,0 +1,198 @@
+//! Accepts TLS connections from nodes and from the agents that they have admitted, and relays them to the workload.
+//!
+//! The certificate comes from a CA that exists only while the agent starts. Nodes trust it for this instance alone, so neither another
+//! agent nor the next owner of this address can pose as the workload.
+
+mod callers;
+mod grants;
+mod proxy_protocol;
+mod workload;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::CertificateDer;
+use rustls::{RootCertStore, ServerConfig};
+use tokio::io::AsyncWriteExt;
+use tokio::sync::watch;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
+use tokio_util::io::InspectWriter;
+use weft_host::{Connection, ConnectionPermit, Host, Io};
+use weft_tls::{Authority, ClientAuth, Credentials, IssuedCertificate, PkiError};
+use weft_tunnel::messages::{self, PeerHello};
+use weft_tunnel::{DIRECT_ALPN, GRANTS_ALPN, RELAYED_ALPN, WORKLOAD_CONNECTED, agent_tls_name};
+
+use crate::control::ControlConnection;
+use crate::socket::{self, PlainSocket};
+use crate::{AgentTasks, Offer, heartbeats};
+use grants::{Grants, Peer};
+use workload::WorkloadPort;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+type PeerTls = Box<TlsStream<Box<dyn Io>>>;
+
+pub(crate) struct InboundRelay {
+    host: Arc<dyn Host>,
+    tasks: AgentTasks,
+    pub(crate) ca_pem: String,
+    certificate: IssuedCertificate,
+    /// The workload's ports, by the TLS name that selects one.
+    ports: BTreeMap<String, Arc<WorkloadPort>>,
+    /// `None` until the cluster's CAs are known.
+    for_nodes: watch::Sender<Option<NodeConfigs>>,
+    /// Requests no certificate, because a grant authenticates the caller. It shares no TLS sessions with `for_nodes`.
+    for_agents: Arc<ServerConfig>,
+    grants: Arc<Grants>,
+}
+
+/// rustls rejects a client that offers only other ALPN identifiers than the server's, so calls need a configuration without any.
+#[derive(Clone)]
+pub(crate) struct NodeConfigs {
+    for_calls: Arc<ServerConfig>,
+    for_grants: Arc<ServerConfig>,
+}
+
+/// The purpose of a connection.
+enum Purpose {
+    /// A node's calls or health check.
+    Calls,
+    /// A node's grant channel.
+    Grants,
+    /// Another agent's connection, or its heartbeats.
+    Peer { hello: PeerHello, is_relayed: bool },
+}
+
+impl InboundRelay {
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        offer: &Offer,
+        tasks: AgentTasks,
+        control: Arc<ControlConnection>,
+    ) -> Result<InboundRelay, PkiError> {
+        let mut ports = BTreeMap::new();
+        for port in &offer.ports {
+            let name = agent_tls_name(offer.client.namespace(), &port.service);
+            ports.insert(name, Arc::new(WorkloadPort::new(offer, port)));
+        }
+        let authority = Authority::create(&*host, "agent")?;
+        let ca_pem = authority.issued().cert_pem;
+        let certificate = authority.issue(&*host, "agent", &Vec::from_iter(ports.keys().cloned()), &[])?;
+        let credentials = weft_tls::credentials(&ca_pem, &certificate)?;
+        let mut for_agents =
+            weft_tls::server(&host, &credentials, ClientAuth::Disabled, &[DIRECT_ALPN]).map_err(invalid)?;
+        for_agents.send_tls13_tickets = 2;
+        Ok(InboundRelay {
+            grants: Arc::new(Grants::new(host.clone(), tasks.clone(), control)),
+            host,
+            tasks,
+            ca_pem,
+            certificate,
+            ports,
+            for_nodes: watch::Sender::new(None),
+            for_agents: Arc::new(for_agents),
+        })
+    }
+
+    /// Accepts the certificates of each new value of `node_cas`.
+    pub(crate) async fn trust(self: Arc<Self>, mut node_cas: watch::Receiver<Vec<CertificateDer<'static>>>) {
+        node_cas.mark_changed();
+        while node_cas.changed().await.is_ok() {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(node_cas.borrow().iter().cloned());
+            if roots.is_empty() {
+                continue;
+            }
+            match self.node_configs(roots) {
+                Ok(configs) => drop(self.for_nodes.send_replace(Some(configs))),
+                Err(error) => tracing::warn!(%error, "cannot use the cluster's CAs"),
+            }
+        }
+    }
+
+    fn node_configs(&self, roots: RootCertStore) -> Result<NodeConfigs, PkiError> {
+        let credentials =
+            Credentials { roots: Arc::new(roots), ..weft_tls::credentials(&self.ca_pem, &self.certificate)? };
+        let mut for_calls =
+            weft_tls::server(&self.host, &credentials, ClientAuth::RequiredWithTls13, &[]).map_err(invalid)?;
+        // Nodes do not resume sessions with instances.
+        for_calls.send_tls13_tickets = 0;
+        let mut for_grants = for_calls.clone();
+        for_grants.alpn_protocols = vec![GRANTS_ALPN.to_vec(), RELAYED_ALPN.to_vec()];
+        Ok(NodeConfigs { for_calls: Arc::new(for_calls), for_grants: Arc::new(for_grants) })
+    }
+
+    /// Waits until nodes can be recognised.
+    pub(crate) async fn ready(&self) -> NodeConfigs {
+        let configs = self.for_nodes.subscribe().wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        configs.expect("the sender outlives the wait")
+    }
+
+    pub(crate) async fn relay(self: Arc<Self>, connection: Connection, permit: ConnectionPermit) {
+        let Connection { io, remote } = connection;
+        let ended = match permit.handshake(HANDSHAKE_TIMEOUT, Box::pin(self.accept(io))).await {
+            Some(Ok((io, purpose))) => self.serve(io, remote, purpose).await,
+            Some(Err(error)) => Err(error),
+            None => Err(io::ErrorKind::TimedOut.into()),
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%remote, %error, "an inbound connection failed");
+        }
+    }
+
+    /// The purpose follows from the configuration that the handshake has used, and so from how the client has authenticated.
+    async fn accept(&self, io: Box<dyn Io>) -> io::Result<(PeerTls, Purpose)> {
+        weft_host::set_keepalive(&*io, heartbeats::KEEPALIVE_SILENCE);
+        let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket::for_tls(io)).await?;
+        let alpn = start.client_hello().alpn().and_then(|mut offered| offered.next()).unwrap_or_default().to_vec();
+        let config = match &alpn[..] {
+            DIRECT_ALPN => self.for_agents.clone(),
+            GRANTS_ALPN | RELAYED_ALPN => self.ready().await.for_grants,
+            _ => self.ready().await.for_calls,
+        };
+
+        let mut io = Box::new(start.into_stream(config).await?);
+        let purpose = match &alpn[..] {
+            DIRECT_ALPN => Purpose::Peer { hello: messages::read(&mut io).await?, is_relayed: false },
+            RELAYED_ALPN => Purpose::Peer { hello: messages::read(&mut io).await?, is_relayed: true },
+            GRANTS_ALPN => Purpose::Grants,
+            _ => Purpose::Calls,
+        };
+        Ok((io, purpose))
+    }
+
+    async fn serve(&self, io: PeerTls, remote: SocketAddr, purpose: Purpose) -> io::Result<()> {
+        let port = io.get_ref().1.server_name().and_then(|name| self.ports.get(name));
+        let port = port.ok_or_else(|| io::Error::other("unknown TLS server name"))?;
+        match purpose {
+            Purpose::Calls => self.tasks.connections.track_future(self.relay_calls(io, port, remote)).await,
+            Purpose::Grants => Box::pin(self.grants.serve_channel(io, port, remote)).await,
+            Purpose::Peer { hello, is_relayed } => self.grants.serve_peer(Peer { io, remote, is_relayed }, hello).await,
+        }
+    }
+
+    /// The node sends nothing before the confirmation. If the workload is down, health checks therefore fail, and calls are retried.
+    async fn relay_calls(&self, mut node: PeerTls, port: &WorkloadPort, remote: SocketAddr) -> io::Result<()> {
+        let mut io = tokio::time::timeout(HANDSHAKE_TIMEOUT, port.connect(&self.host, remote)).await??.io;
+        if port.has_proxy_protocol {
+            io.write_all(&proxy_protocol::local_header()).await?;
+        }
+        node.write_u8(WORKLOAD_CONNECTED).await?;
+        node.flush().await?;
+
+        // A health check sends nothing, and a reset after each would fill the server's log.
+        let mut workload = PlainSocket { io, resets_on_drop: false };
+        let PlainSocket { io, resets_on_drop } = &mut workload;
+        weft_tunnel::relay(node, InspectWriter::new(io, |_| *resets_on_drop = port.is_tcp())).await?;
+        workload.close();
+        Ok(())
+    }
+}
+
+fn invalid(error: weft_tls::RustlsConfigError) -> PkiError {
+    PkiError::Invalid(error.to_string())
+}

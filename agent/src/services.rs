@@ -1,0 +1,42 @@
+//! Opens a connection through the mesh: a direct one if a node grants it, and otherwise a tunnel.
+
+use std::sync::Arc;
+
+use weft_tunnel::TunnelRequest;
+
+use crate::control::{ControlConnection, Decision};
+use crate::direct::{DirectConnection, DirectDialer};
+use crate::nodes::{NodeDialer, Tunnel, TunnelError};
+
+pub(crate) struct ServiceDialer {
+    pub(crate) nodes: Arc<NodeDialer>,
+    pub(crate) control: Arc<ControlConnection>,
+    pub(crate) direct: Arc<DirectDialer>,
+}
+
+pub(crate) enum MeshConnection {
+    Direct(DirectConnection),
+    Tunnel(Tunnel),
+}
+
+impl ServiceDialer {
+    /// Reads the request's destination, its broker address and its name aliases.
+    pub(crate) async fn open(&self, request: &TunnelRequest) -> Result<MeshConnection, TunnelError> {
+        // Weft's own APIs have no port in their names.
+        let is_own_api = request.destination.starts_with(weft_tunnel::OWN_API) && !request.destination.contains(':');
+        let decision = if is_own_api { Decision::Tunnel } else { self.control.open(request).await };
+        let failure = match decision {
+            Decision::Direct(route, supervised) => match self.direct.connect(route, supervised).await {
+                Ok(connection) => return Ok(MeshConnection::Direct(connection)),
+                Err(error) => Some(TunnelError::ServiceFailed(format!("cannot reach the instance's agent: {error}"))),
+            },
+            Decision::Failed(response) => match TunnelError::of(response) {
+                Some(error) if error.is_final() => return Err(error),
+                Some(error) if error.concerns_service() => Some(error),
+                _ => None,
+            },
+            Decision::Tunnel => None,
+        };
+        self.nodes.open(request, failure).await.map(MeshConnection::Tunnel)
+    }
+}

@@ -1,0 +1,113 @@
+//! Receives the kernel's notification for each TCP socket that closes in this network namespace. That needs no privilege.
+//!
+//! Source: the kernel's `linux/sock_diag.h` and `linux/inet_diag.h`.
+
+use std::net::{IpAddr, SocketAddr};
+
+use tokio::sync::mpsc;
+use weft_agent::SocketPair;
+
+const QUEUE_MAX: usize = 1_024;
+/// The netlink header, and an `inet_diag_msg` up to the end of its addresses.
+const MESSAGE_BYTES: usize = 56;
+const AF_INET: u8 = 2;
+const AF_INET6: u8 = 10;
+
+/// Returns `None` on systems other than Linux. If the kernel lacks the notifications, the receiver gets none.
+pub(super) fn follow() -> Option<mpsc::Receiver<SocketPair>> {
+    let (closed, receiver) = mpsc::channel(QUEUE_MAX);
+    #[cfg(target_os = "linux")]
+    tokio::spawn(async move {
+        if let Err(error) = linux::receive(closed).await {
+            tracing::warn!(%error, "cannot follow closed sockets, so brief connections that bypass the mesh are not reported");
+        }
+    });
+    cfg!(target_os = "linux").then_some(receiver)
+}
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use std::io;
+    use std::os::fd::{AsRawFd, OwnedFd};
+    use std::time::Duration;
+
+    use nix::sys::socket::{NetlinkAddr, bind};
+    use socket2::{Socket, Type};
+    use tokio::net::UnixDatagram;
+
+    use super::{MESSAGE_BYTES, SocketPair, mpsc, parse};
+
+    const AF_NETLINK: i32 = 16;
+    const NETLINK_SOCK_DIAG: i32 = 4;
+    /// The bits of SKNLGRP_INET_TCP_DESTROY and SKNLGRP_INET6_TCP_DESTROY.
+    const TCP_DESTROY_GROUPS: u32 = 0b101;
+    const ENOBUFS: i32 = 105;
+    /// Notifications are read in batches, so that each closed socket does not wake the agent.
+    const BATCH_PAUSE: Duration = Duration::from_millis(20);
+
+    pub(super) async fn receive(closed: mpsc::Sender<SocketPair>) -> io::Result<()> {
+        let socket = Socket::new(AF_NETLINK.into(), Type::DGRAM, Some(NETLINK_SOCK_DIAG.into()))?;
+        socket.set_nonblocking(true)?;
+        socket.set_recv_buffer_size(1 << 20)?;
+        bind(socket.as_raw_fd(), &NetlinkAddr::new(0, TCP_DESTROY_GROUPS))?;
+        // This type can receive from any datagram socket.
+        let mut socket = std::os::unix::net::UnixDatagram::from(OwnedFd::from(socket));
+        loop {
+            let polled = UnixDatagram::from_std(socket)?;
+            polled.readable().await?;
+            socket = polled.into_std()?;
+            tokio::time::sleep(BATCH_PAUSE).await;
+
+            let mut message = [0; MESSAGE_BYTES];
+            loop {
+                match socket.recv(&mut message) {
+                    Ok(length) => {
+                        if let Some(pair) = parse(&message[..length])
+                            && closed.send(pair).await.is_err()
+                        {
+                            return Ok(());
+                        }
+                    }
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                    // The kernel has dropped some.
+                    Err(error) if error.raw_os_error() == Some(ENOBUFS) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+    }
+}
+
+/// Returns `None` for a malformed message, and for a connection on loopback.
+#[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only Linux has the notifications"))]
+fn parse(message: &[u8]) -> Option<SocketPair> {
+    let body = message.get(16..MESSAGE_BYTES)?;
+    let address = |port_at: usize, ip_at: usize| {
+        let ip = match body[0] {
+            AF_INET => IpAddr::from(*body[ip_at..].first_chunk::<4>()?),
+            AF_INET6 => IpAddr::from(*body[ip_at..].first_chunk::<16>()?),
+            _ => return None,
+        };
+        Some(SocketAddr::new(ip.to_canonical(), u16::from_be_bytes(*body[port_at..].first_chunk()?)))
+    };
+    let pair = SocketPair { local: address(4, 8)?, remote: address(6, 24)? };
+    (!pair.remote.ip().is_loopback() && !pair.remote.ip().is_unspecified()).then_some(pair)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fuzz_notifications() {
+        let mut message = [0; MESSAGE_BYTES];
+        message[16..28].copy_from_slice(&[AF_INET, 7, 0, 0, 1, 0, 0, 80, 10, 0, 0, 1]);
+        message[40..44].copy_from_slice(&[10, 0, 0, 2]);
+        let expected = SocketPair { local: ([10, 0, 0, 1], 256).into(), remote: ([10, 0, 0, 2], 80).into() };
+        assert_eq!(parse(&message), Some(expected));
+
+        weft_fuzz::run(&[message.to_vec()], |input| {
+            assert!(parse(input).is_none_or(|pair| input.len() >= MESSAGE_BYTES && !pair.remote.ip().is_loopback()));
+        });
+    }
+}

@@ -1,0 +1,72 @@
+//! Writes rules in the syntax of the `nft` program.
+
+use super::{Chain, Family, Hook, Protocol, SET_SIZE, Set, Step, TABLE};
+
+pub(super) fn commands(sets: &[Set], chains: &[Chain]) -> Vec<String> {
+    let mut commands = ["add", "delete", "add"].map(|verb| format!("{verb} table inet {TABLE}")).to_vec();
+    for set in sets {
+        let key = match set.family() {
+            Some(Family::Ipv4) => "ipv4_addr . inet_service",
+            Some(Family::Ipv6) => "ipv6_addr . inet_service",
+            None => "nf_proto",
+        };
+        let name = set.name();
+        commands.push(format!("add set inet {TABLE} {name} {{ type {key}; flags dynamic,timeout; size {SET_SIZE}; }}"));
+    }
+
+    for Chain { name, kind, hook, priority, rules } in chains {
+        let hook = match hook {
+            Hook::Input => "input",
+            Hook::Forward => "forward",
+            Hook::Output => "output",
+        };
+        commands.push(format!("add chain inet {TABLE} {name} {{ type {kind} hook {hook} priority {priority}; }}"));
+        for rule in rules {
+            let steps: Vec<String> = rule.iter().copied().map(step).collect();
+            commands.push(format!("add rule inet {TABLE} {name} {}", steps.join(" ")));
+        }
+    }
+    commands
+}
+
+fn step(step: Step) -> String {
+    match step {
+        Step::User(user) => format!("meta skuid {user}"),
+        Step::FromLoopback => "iifname lo".into(),
+        Step::ToLoopback => "oifname lo".into(),
+        Step::Is(protocol) => format!("meta l4proto {}", name(protocol)),
+        Step::IsNot(protocol) => format!("meta l4proto != {}", name(protocol)),
+        Step::Port(protocol, port) => format!("{} dport {port}", name(protocol)),
+        Step::Opens(opens) => format!("tcp flags & (syn | ack) {} syn", if opens { "==" } else { "!=" }),
+        Step::NewFlow => "meta l4proto udp ct state new".into(),
+        Step::Translated => "ct status dnat".into(),
+        Step::OriginalPort(protocol, port) => format!("meta l4proto {} ct original proto-dst {port}", name(protocol)),
+        Step::Marker(marker) => format!("udp length {}", marker.udp_length()),
+        Step::In(set, protocol) => format!("{} @{}", key(set, protocol), set.name()),
+        Step::Keep(set, ttl) => {
+            let timeout =
+                if ttl.as_secs() > 0 { format!("{}s", ttl.as_secs()) } else { format!("{}ms", ttl.as_millis()) };
+            format!("update @{} {{ {} timeout {timeout} }}", set.name(), key(set, Protocol::Udp))
+        }
+        Step::Return => "return".into(),
+        Step::Drop => "drop".into(),
+        Step::Reset => "reject with tcp reset".into(),
+        Step::Reject => "reject".into(),
+        Step::Redirect(port) => format!("redirect to :{port}"),
+    }
+}
+
+fn key(set: Set, protocol: Protocol) -> String {
+    match set.family() {
+        Some(Family::Ipv4) => format!("ip daddr . {} dport", name(protocol)),
+        Some(Family::Ipv6) => format!("ip6 daddr . {} dport", name(protocol)),
+        None => "meta nfproto".into(),
+    }
+}
+
+fn name(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Tcp => "tcp",
+        Protocol::Udp => "udp",
+    }
+}

@@ -1,0 +1,85 @@
+//! Computes the addresses that agents redirect, once for all agents of this node.
+//!
+//! The set is the same for all namespaces and roles. An address that does not lead into the mesh only costs its connections a detour
+//! through their agent.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+use weft_cluster_registry::registry::claimed_addresses;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route::key_hash;
+use weft_common::rng::mix;
+use weft_host::Tasks;
+use weft_listener::CapturedAddresses;
+
+use super::destinations::configured_aliases;
+
+/// The pause after each computation, which batches the changes of a rollout.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The latest addresses. They are computed only while an agent follows them.
+#[derive(Clone)]
+pub(super) struct CapturedAddressFeed {
+    latest: watch::Sender<Option<CapturedAddresses>>,
+    subscribed: Arc<Notify>,
+}
+
+impl CapturedAddressFeed {
+    pub(super) fn subscribe(&self) -> watch::Receiver<Option<CapturedAddresses>> {
+        let receiver = self.latest.subscribe();
+        self.subscribed.notify_one();
+        receiver
+    }
+
+    async fn follow(self, mut views: watch::Receiver<Arc<ClusterView>>) {
+        loop {
+            if self.latest.is_closed() {
+                self.latest.send_replace(None);
+                self.subscribed.notified().await;
+            }
+            let view = views.borrow_and_update().clone();
+            let current = Some(compute(&view));
+            drop(view);
+            if *self.latest.borrow() != current {
+                self.latest.send_replace(current);
+            }
+
+            tokio::time::sleep(PAUSE).await;
+            if views.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Starts the task that follows `views` until the node stops.
+pub(super) fn publish(views: watch::Receiver<Arc<ClusterView>>, tasks: &Tasks) -> CapturedAddressFeed {
+    let feed = CapturedAddressFeed { latest: watch::Sender::new(None), subscribed: Arc::default() };
+    tasks.spawn("captured addresses", feed.clone().follow(views));
+    feed
+}
+
+fn compute(view: &ClusterView) -> CapturedAddresses {
+    let registry = &view.registry;
+    let mut addresses: BTreeSet<SocketAddr> = registry.instances().flat_map(|it| claimed_addresses(it)).collect();
+    let mut hash = 0;
+    for record in registry.services_all().map(|service| service.record()) {
+        let discovered = record.declaration.iter().flat_map(|declaration| &declaration.aliases);
+        addresses.extend(discovered.filter_map(|alias| alias.parse::<SocketAddr>().ok()));
+        for alias in configured_aliases(record) {
+            match alias.parse() {
+                Ok(address) => drop(addresses.insert(address)),
+                Err(_) => hash = mix(hash ^ key_hash(record.namespace.as_bytes())) ^ key_hash(alias.as_bytes()),
+            }
+        }
+    }
+    // A node that has restarted may have another IP address under the same name.
+    for node in registry.nodes() {
+        hash = mix(hash ^ key_hash(node.client_address.as_bytes())) ^ node.generation;
+    }
+    CapturedAddresses { addresses: Arc::new(addresses), description_hash: hash }
+}

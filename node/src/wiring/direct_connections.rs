@@ -1,0 +1,134 @@
+//! Connects agents' control connections to the mesh.
+
+use std::future::pending;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+use weft_api::error;
+use weft_cluster_base::Feature;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_base::ids::Millis;
+use weft_cluster_registry::access::{self, Resource};
+use weft_cluster_registry::registry::names;
+use weft_cluster_registry::view::ClusterView;
+use weft_cluster_routing::route;
+use weft_host::BoxFuture;
+use weft_listener::{CapturedAddresses, ControlAgent, ControlBackend, DirectConnection, TunnelRejection};
+use weft_mesh::{TcpCaller, TcpConnection, TcpPath, accepts_grants};
+use weft_proto::internal::v1::InstanceRecord;
+use weft_proto::v1::{Error, ErrorCode, Permission};
+use weft_tunnel::TunnelRequest;
+use weft_tunnel::messages::{AgentInstance, Bypass, CallerIdentity};
+
+use super::destinations::{self, TunnelDestination};
+use super::tunnels::MeshTunnels;
+
+impl TunnelDestination {
+    fn is_tcp(&self) -> bool {
+        self.service.record().name.starts_with(names::TCP)
+    }
+
+    /// Returns the instances that could get a connection now.
+    fn candidates<'a>(&'a self, view: &'a ClusterView) -> impl Iterator<Item = &'a InstanceRecord> {
+        let instances = view.registry.instances_of(&self.service).map(|instance| &**instance);
+        let dialled = instances.filter(|it| self.instance.as_deref().is_none_or(|address| address == it.address));
+        dialled.filter(|instance| instance.healthy || instance.is_busy)
+    }
+}
+
+impl MeshTunnels {
+    fn tcp_caller(&self, agent: &ControlAgent, caller: Caller) -> TcpCaller {
+        let time_left = agent.certificate_expires_at.map(|at| at - Instant::now());
+        let certificate_expiry =
+            time_left.map(|left| Millis(self.host.wall().0.saturating_add(left.as_millis() as i64)));
+        TcpCaller { caller, agent_id: agent.request.agent_id.clone(), certificate_expiry }
+    }
+}
+
+impl ControlBackend for MeshTunnels {
+    fn check_current(&self) -> Result<(), Error> {
+        let view = self.view.borrow();
+        if view.is_starting() || view.is_registry_stale() {
+            return Err(error(ErrorCode::NotReady, "this node has not caught up with its cluster"));
+        }
+        if !view.registry.supports(Feature::DirectConnections) {
+            let level = Feature::DirectConnections.level();
+            return Err(error(ErrorCode::UnknownService, format!("direct connections require feature level {level}")));
+        }
+        Ok(())
+    }
+
+    fn identity(&self, caller: &Caller) -> Vec<String> {
+        access::identity(&self.view.borrow(), caller)
+    }
+
+    fn open_direct<'a>(
+        &'a self,
+        agent: &'a ControlAgent,
+        caller: Caller,
+        request: &'a TunnelRequest,
+    ) -> BoxFuture<'a, Result<Option<DirectConnection>, TunnelRejection>> {
+        Box::pin(async move {
+            let found = self.find_destination(&caller, request).await?;
+            if !found.is_tcp() || !found.candidates(&self.view.borrow()).all(accepts_grants) {
+                return Ok(None);
+            }
+
+            let caller = self.tcp_caller(agent, Caller { dialled_instance: found.instance, ..caller });
+            let connected = self.calls.connect_tcp(caller, found.service, true).await;
+            let TcpConnection { path, ended } = connected.map_err(TunnelRejection::of_tcp_service)?;
+            let TcpPath::Direct(route, open) = path else { unreachable!("a direct path was requested") };
+            Ok(Some(DirectConnection { route, open, ended }))
+        })
+    }
+
+    fn probe<'a>(&'a self, caller: &'a Caller, request: &'a TunnelRequest) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let view = self.view.borrow().clone();
+            match destinations::find(&view, &self.addresses, caller, request).await {
+                Ok(Some(found)) if found.is_tcp() && found.candidates(&view).next().is_none() => {
+                    // The reason names instances.
+                    let record = found.service.record();
+                    access::check(&view, caller, Permission::Call, Resource::Service(&record.namespace, &record.name))?;
+                    Err(route::no_instance(&view, &found.service))
+                }
+                _ => Ok(()),
+            }
+        })
+    }
+
+    fn adopt<'a>(&'a self, agent: &'a ControlAgent, caller: Caller, to: &'a AgentInstance) -> BoxFuture<'a, Error> {
+        Box::pin(async move {
+            if !to.service.starts_with(names::TCP) {
+                return error(ErrorCode::PermissionDenied, "only TCP services have direct connections");
+            }
+            self.calls.adopt_tcp(&self.tcp_caller(agent, caller), to).await
+        })
+    }
+
+    fn watch<'a>(
+        &'a self,
+        agent: &'a ControlAgent,
+        caller: &'a CallerIdentity,
+        to: &'a AgentInstance,
+    ) -> BoxFuture<'a, Error> {
+        Box::pin(async move {
+            // Only a service's servers may learn who can call it.
+            let service = Resource::Service(&to.namespace, &to.service);
+            let mut views = self.view.clone();
+            if views.wait_for(|view| access::permits(view, &agent.caller, Permission::Serve, service)).await.is_err() {
+                return pending().await;
+            }
+            self.calls.watch_tcp(caller, to).await
+        })
+    }
+
+    fn captured_addresses(&self) -> watch::Receiver<Option<CapturedAddresses>> {
+        self.captured.subscribe()
+    }
+
+    fn record_bypasses(&self, agent: &ControlAgent, bypasses: Vec<Bypass>) {
+        let namespace = names::namespace_or_default(&agent.request.namespace);
+        self.calls.stats().record_bypasses(&agent.caller, namespace, bypasses);
+    }
+}
