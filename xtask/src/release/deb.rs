@@ -58,7 +58,7 @@ pub(super) fn package(weft: &[u8], pages: &Pages, root: &Path, time: u64) -> Res
     Ok(archive.into_inner()?)
 }
 
-/// Unpacks the package in `target/dist` with dpkg-deb, runs its binary, and checks its unit with `systemd-analyze`.
+/// Unpacks the package in `target/dist` with dpkg-deb, runs its binary, and checks its units with `systemd-analyze`.
 pub(crate) fn verify() -> Result<()> {
     let directory = empty_directory("unpacked")?;
     run(Command::new("dpkg-deb")
@@ -66,17 +66,19 @@ pub(crate) fn verify() -> Result<()> {
         .arg(target_directory().join("dist").join(file_name()))
         .arg(&directory))?;
     let weft = directory.join("usr/bin/weft");
-    let unit = directory.join("usr/lib/systemd/system/weft.service");
     run(Command::new(&weft).arg("--version"))?;
     // Without HOME, a user who is not in /etc/passwd must not be looked up in the other sources of /etc/nsswitch.conf.
     run(Command::new("unshare").args(["--map-user=54321", "env", "-i"]).arg(&weft).args(["context", "list"]))?;
-    // systemd checks that the unit's executable exists, so the unit must point to the unpacked one.
-    let text = fs::read_to_string(&unit).context("read the package's unit")?;
-    fs::write(&unit, text.replace("=/usr/bin/weft ", &format!("={} ", weft.display())))?;
-    let verified = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&unit).output()?;
-    // An unknown key causes only a warning, not a failure status.
-    let warnings = String::from_utf8_lossy(&verified.stderr);
-    ensure!(verified.status.success() && !warnings.contains("weft.service"), "systemd-analyze verify: {warnings}");
+    for name in ["weft.service", "weft-agent.service"] {
+        // systemd checks that the unit's executable exists, so the unit must point to the unpacked one.
+        let unit = directory.join("usr/lib/systemd/system").join(name);
+        let text = fs::read_to_string(&unit).with_context(|| format!("read the package's {name}"))?;
+        fs::write(&unit, text.replace("=/usr/bin/weft ", &format!("={} ", weft.display())))?;
+        let verified = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(&unit).output()?;
+        // An unknown key causes only a warning, not a failure status.
+        let warnings = String::from_utf8_lossy(&verified.stderr);
+        ensure!(verified.status.success() && !warnings.contains(name), "systemd-analyze verify: {warnings}");
+    }
     Ok(())
 }
 
@@ -87,6 +89,8 @@ fn files(weft: &[u8], pages: &Pages, root: &Path) -> Result<Vec<File>> {
         File::new("usr/bin/weft", 0o755, weft),
         File::new("etc/weft/weft.toml", 0o644, read("deploy/weft.toml")?),
         File::new("usr/lib/systemd/system/weft.service", 0o644, read("deploy/weft.service")?),
+        File::new("etc/default/weft-agent", 0o644, read("deploy/deb/weft-agent.default")?),
+        File::new("usr/lib/systemd/system/weft-agent.service", 0o644, read("deploy/weft-agent.service")?),
         File::new("usr/lib/sysusers.d/weft.conf", 0o644, read("deploy/deb/sysusers.conf")?),
         File::new("usr/share/doc/weft/copyright", 0o644, read("deploy/deb/copyright")?),
         File::new("usr/share/doc/weft/changelog.gz", 0o644, compressed(&read("CHANGELOG.md")?)?),
@@ -223,7 +227,7 @@ mod tests {
             assert!(data.contains_key(path), "{path} is not in {:?}", data.keys());
         }
         let control = unpacked(&parts["control.tar.gz"]);
-        assert_eq!(control["conffiles"].1, b"/etc/weft/weft.toml\n");
+        assert_eq!(control["conffiles"].1, b"/etc/default/weft-agent\n/etc/weft/weft.toml\n");
         for script in ["postinst", "prerm", "postrm"] {
             assert!(control[script].0 == 0o755 && control[script].1.starts_with(b"#!/bin/sh\nset -e\n"), "{script}");
         }
@@ -234,5 +238,7 @@ mod tests {
         let unit = text("usr/lib/systemd/system/weft.service");
         assert!(unit.contains("\nExecStart=/usr/bin/weft start --config /etc/weft/weft.toml\n"), "{unit}");
         assert!(unit.contains("\nUser=weft\n") && text("usr/lib/sysusers.d/weft.conf").contains("\nu weft "));
+        assert!(text("usr/lib/systemd/system/weft-agent.service").contains("\nUser=weft-agent\n"));
+        assert!(text("usr/lib/sysusers.d/weft.conf").contains("\nu weft-agent "));
     }
 }
