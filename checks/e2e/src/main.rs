@@ -52,6 +52,7 @@ mod steady_load;
 mod thrift;
 mod tls;
 mod tools;
+mod transparency;
 mod upgrade;
 mod web;
 
@@ -92,6 +93,8 @@ enum Check {
     Mesh(mesh::Args),
     /// An unmodified application with Redis and PostgreSQL, secured by agents in network namespaces. Needs root.
     Agents(agents::Args),
+    /// One table of TCP cases without agents and with them, the packet rules, and pgbench while nodes are down. Needs root.
+    Transparency(transparency::Args),
     /// The production checklist's deployment, through restarts, rotation, growth, a zone outage and a switch. Needs root.
     Deployment(deployment::Args),
     /// Idempotency keys and queued calls: their rules, a backup, and a bank whose totals stay exact through faults.
@@ -163,6 +166,7 @@ async fn main() -> ExitCode {
         Check::Web(args) => web::run(args).await.print(),
         Check::Mesh(args) => mesh::run(args).await.print(),
         Check::Agents(args) => agents::run(&args).print(),
+        Check::Transparency(args) => transparency::run(&args).print(),
         Check::Deployment(args) => deployment::run(&args).print(),
         Check::DurableCalls(args) => durable_calls::run(args).await.print(),
         Check::Sdk(args) => sdk::run(args).await.print(),

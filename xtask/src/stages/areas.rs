@@ -173,7 +173,12 @@ pub(super) const AREAS: &[Area] = &[
     // Code that everything uses.
     Area { paths: &["cluster/base", "proto", "proto/common", "stand-ins"], ..SAMPLE },
     // Clients.
-    Area { paths: &["agent", "proto/tunnel", "cli/node/src/agent"], scenarios: "agents", checks: &["agents"], ..NONE },
+    Area {
+        paths: &["agent", "proto/tunnel", "cli/node/src/agent"],
+        scenarios: "agents",
+        checks: &["agents", "transparency"],
+        ..NONE
+    },
     Area { paths: &["cli", "node/declarative"], checks: &["command-line"], ..NONE },
     Area {
         paths: &["backup"],

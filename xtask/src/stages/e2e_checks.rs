@@ -42,7 +42,7 @@ const CALLS_FAILED: &str = "calls failed: ";
 const WRONG_ROW_COUNT: &str = "the log holds ";
 
 /// The checks that need only the dev build. Long ones come first, so that short ones fill the gaps at the end.
-pub(super) const CHECKS: [Check; 27] = [
+pub(super) const CHECKS: [Check; 28] = [
     Check::new(
         "stories",
         Light,
@@ -85,6 +85,7 @@ pub(super) const CHECKS: [Check; 27] = [
     ),
     Check::new("durable-calls", Heavy, &[("key", "was applied twice")]).in_module("durable_calls"),
     Check::new("agents", Heavy, &[("permissive", "a direct connection was accepted")]),
+    Check::new("transparency", Heavy, &[("loopback", "the results differ")]),
     Check::new("access", Light, &[("open", "an unauthenticated publish: None")]),
     Check::new("observe", Light, &[("silent", "there is no span")]),
     Check::new("full", Light, &[("stay", "no disk is full")]),

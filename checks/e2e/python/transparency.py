@@ -1,0 +1,279 @@
+"""Runs one table of cases without agents and with them, and then the cases that need agents: transparency.py DIRECTORY FAULT."""
+
+import contextlib
+import json
+import os
+import socket
+import struct
+import subprocess
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import agents_site as site
+from agents_site import NODES, admin, healthy, ip, run, start, stop, until
+from cases import run_cases
+from transparency_app import FLOOD_BYTES, PORT, PROXY_PORT, STOPPED_PORT
+
+APP = f"{sys.executable} -B {Path(__file__).with_name('transparency_app.py')}"
+POSTGRES = f"{site.as_user(65534)} {max(Path('/usr/lib/postgresql').glob('*/bin'), default='')}"
+# `app0` is unplugged. `outside` never gets an agent.
+SERVERS = ["db", "app0", "outside"]
+FLAGS = {
+    "db": f"--serve tcp:app={PORT} --serve tcp:pg=5432 --serve tcp:stopped={STOPPED_PORT} --serve tcp:proxied={PROXY_PORT} --proxy-protocol tcp:proxied",
+    "app0": f"--serve tcp:lost={PORT} --capture 7411",
+    "front": "--capture 7411",
+}
+SERVICES = ["tcp:app", "tcp:pg", "tcp:proxied", "tcp:lost"]
+
+
+def ip6(host):
+    return "fd00::" + ip(host).rsplit(".", 1)[1]
+
+
+def connect(address, port=PORT, timeout=60):
+    return socket.create_connection((address, port), timeout)
+
+
+def ask(address, command, port=PORT):
+    with connect(address, port) as server, server.makefile("rb") as reader:
+        server.sendall(command + b"\n")
+        return reader.readline().strip()
+
+
+def outcome(action):
+    try:
+        return action()
+    except OSError as error:
+        return type(error).__name__
+
+
+def echoes(server):
+    return outcome(lambda: server.sendall(b"echo\n") or server.recv(99)) == b"echo\n"
+
+
+def is_local(address):
+    return ask(address, b"local")
+
+
+def refused(address):
+    # The agent learns from the first connection that a service is down.
+    outcome(lambda: ask(address, b"echo", STOPPED_PORT))
+    return [outcome(lambda port=port: connect(address, port).close()) for port in (STOPPED_PORT, 9)]
+
+
+def half_closed(address):
+    with connect(address) as server, server.makefile("rb") as reader:
+        server.sendall(b"count\n" + bytes(5 << 20))
+        server.shutdown(socket.SHUT_WR)
+        return reader.read()
+
+
+def reset_by_server(address):
+    return outcome(lambda: ask(address, b"reset"))
+
+
+def reset_by_client(address):
+    with connect(address) as server:
+        server.sendall(f"hold {address}\n".encode())
+        assert server.recv(99) == b"held\n"
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    return ask(address, f"end {address}".encode())
+
+
+def slow_reader(address):
+    with connect(address) as server, server.makefile("rb") as reader:
+        server.sendall(b"flood\n")
+        time.sleep(30)
+        return len(reader.read()) == FLOOD_BYTES
+
+
+TABLE = [is_local, refused, half_closed, reset_by_server, reset_by_client, slow_reader]
+
+
+def lost_host():
+    """Returns whether a client, and a server with pending data, learn of it within 25 s. Both set a timeout, as drivers do."""
+    with connect(ip("app0"), timeout=25) as server:
+        server.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 10_000)
+        server.sendall(f"dial {ip('db')}\n".encode())
+        assert server.recv(99) == b"dialled\n"
+        run("switch", "ip link set to-app0 nomaster")
+        began = time.monotonic()
+        try:
+            server.sendall(b"echo\n")
+            with contextlib.suppress(OSError):
+                server.recv(99)
+            client_learns = time.monotonic() - began < 25
+            ask(ip("db"), b"end lost")
+            return client_learns, time.monotonic() - began < 25
+        finally:
+            run("switch", "ip link set to-app0 master hub")
+
+
+def run_table():
+    addresses = [address(host) for host in ("db", "outside") for address in (ip, ip6)]
+    with ThreadPoolExecutor(64) as pool:
+        results = {f"{case.__name__} at {address}": pool.submit(outcome, lambda c=case, a=address: c(a)) for case in TABLE for address in addresses}
+        results["lost_host"] = pool.submit(lost_host)
+    return {name: result.result() for name, result in results.items()}
+
+
+class Site:
+    def __init__(self, fault):
+        site.create_network([*NODES, "db", "app0"])
+        for host in "front", *SERVERS, *NODES:
+            run(host, f"ip address add {ip6(host)}/64 dev eth0 nodad")
+        site.create_credentials(NODES)
+        self.nodes = {node: site.start_node(node) for node in NODES}
+        for host in SERVERS:
+            start(host, "server", APP)
+        run("db", "install -d -o 65534 pg")
+        run("db", f"{POSTGRES}/initdb -D pg -U shop --no-sync --no-locale")
+        Path("pg/pg_hba.conf").write_text("host all all all trust\n")
+        start("db", "postgres", f"{POSTGRES}/postgres -D pg -h 0.0.0.0 -k '' -F")
+        until(lambda: all(outcome(lambda host=host: ask(ip(host), b"echo")) == b"echo" for host in SERVERS))
+        self.without_agents = run_table()
+        self.earlier = connect(ip("outside"))
+
+        for node in NODES:
+            site.await_node(node)
+        admin("role set workload --allow serve --allow call --service 'tcp:*'")
+        site.issue_token("workload")
+        self.flags = dict(FLAGS)
+        if fault == "loopback":
+            self.flags["db"] = FLAGS["db"].replace("tcp:app=", "tcp:app=127.0.0.1:")
+        self.agents = {}
+        for host, flags in self.flags.items():
+            site.install_rules(host, flags)
+            self.start_agent(host)
+        until(lambda: all(map(healthy, SERVICES)) and all(self.is_redirected(host, "db") for host in ("front", "app0")))
+        until(lambda: self.is_redirected("front", "app0"))
+
+    def start_agent(self, host, more=""):
+        self.agents[host] = site.start_agent(host, "workload", f"{self.flags[host]} {more}")
+
+    def is_redirected(self, host, server):
+        rules = run(host, "nft list table inet weft")
+        return "ipv6 timeout" in rules and f"{ip(server)} . {PORT}" in rules
+
+
+def both_runs_of_the_table_agree(mesh):
+    assert mesh.without_agents["lost_host"] == (True, True), mesh.without_agents
+    with_agents = run_table()
+    differences = {name: (result, with_agents[name]) for name, result in mesh.without_agents.items() if with_agents[name] != result}
+    assert not differences, f"the results differ: {differences}"
+    assert echoes(mesh.earlier), "the rules cut an open connection"
+
+
+def both_ways_of_installing_give_the_same_rules(_):
+    flags = f"--capture 7411 --serve tcp:app={PORT} --open 22 --bypass 123 --close-ports --close-destinations"
+    listings = [
+        run("front", f"unshare --net sh -c '{install}; nft list ruleset'")
+        for install in (f"./weft agent {flags} --print-rules 7 | nft -f -", f"./weft agent {flags} --install-rules 7")
+    ]
+    assert "redirect" in listings[0]
+    assert listings[0] == listings[1], listings
+
+
+def a_server_learns_its_caller(_):
+    assert ask(ip("db"), b"caller", PROXY_PORT) == f"{ip('front')} workload".encode()
+
+
+def a_blocked_path_is_relayed(_):
+    run("db", "nft -f -", f"table inet block {{ chain input {{ type filter hook input priority 0; ip saddr {ip('front')} drop; }}; }}")
+    try:
+        assert ask(ip("db"), b"caller", PROXY_PORT) == f"{ip('front')} workload".encode()
+    finally:
+        run("db", "nft delete table inet block")
+
+
+def bypasses_are_reported_in_both_directions(_):
+    def reported():
+        return {(it["inbound"], it["peer"].split()[0], it["port"]) for it in json.loads(admin("service bypasses --json"))}
+
+    run("outside", f"bash -c ': < /dev/tcp/{ip('app0')}/{PROXY_PORT}'")
+    assert ask(ip("outside"), b"echo") == b"echo"
+    until(lambda: {(True, ip("outside"), PROXY_PORT), (False, ip("outside"), PORT)} <= reported(), 30)
+    assert not [it for it in reported() if it[2] in (5432, 7400, 7410, 7411)], reported()
+
+
+def pgbench_survives_a_rolling_restart_and_a_minute_without_nodes(mesh):
+    login = f"-h {ip('db')} -U shop postgres"
+    run("front", f"pgbench -i -q {login}")
+    pgbench = start("front", "pgbench", f"pgbench -c 4 -R 50 -T 600 {login}")
+    try:
+        until(lambda: run("front", f"psql -At {login}", "select count(*) > 50 from pgbench_history").strip() == "t")
+        for node in NODES:
+            stop(mesh.nodes[node])
+            mesh.nodes[node] = site.start_node(node)
+            site.await_node(node)
+        for node in NODES:
+            mesh.nodes[node].kill()
+        stop(mesh.agents["app0"])
+        mesh.start_agent("app0")
+        assert ask(ip("outside"), b"echo") == b"echo"
+        run("app0", f"bash -c ': < /dev/tcp/{ip('outside')}/{PORT}'")
+        time.sleep(60)
+        for node in NODES:
+            mesh.nodes[node] = site.start_node(node)
+        for node in NODES:
+            site.await_node(node)
+
+        def open_connections():
+            callers = json.loads(admin("service describe tcp:pg --json"))["traffic"]["callers"]
+            return sum(caller["open"] for caller in callers)
+
+        until(lambda: open_connections() == 4)
+        assert pgbench.poll() is None
+        assert "error" not in Path("front-pgbench.log").read_text()
+    finally:
+        pgbench.kill()
+
+
+def a_successor_takes_over_while_old_connections_go_on(mesh):
+    until(lambda: outcome(lambda: ask(ip("db"), b"echo")) == b"echo")
+    with connect(ip("db")) as old:
+        assert echoes(old)
+        predecessor = mesh.agents["db"]
+        predecessor.terminate()
+        mesh.start_agent("db")
+        until(lambda: "releasing the ports" in Path("db-workload.log").read_text())
+        time.sleep(5)
+        assert ask(ip("db"), b"echo") == b"echo"
+        assert echoes(old)
+    assert predecessor.wait(30) == 0
+    assert ask(ip("db"), b"echo") == b"echo"
+
+
+def strict_rules_close_all_other_ports_and_destinations(mesh):
+    def reaches(host, server, port):
+        command = site.command_at(host, f"bash -c 'exec 3<> /dev/tcp/{ip(server)}/{port}; echo echo >&3; read -u 3'")
+        return subprocess.run(command, capture_output=True, timeout=60, check=False).returncode == 0
+
+    flags = "--close-ports --close-destinations"
+    assert reaches("app0", "outside", PORT)
+    stop(mesh.agents["app0"])
+    site.install_rules("app0", f"{FLAGS['app0']} {flags}")
+    mesh.start_agent("app0", flags)
+    until(lambda: reaches("front", "app0", PORT) and reaches("app0", "db", PORT))
+    assert not reaches("app0", "outside", PORT)
+    assert "refused" in run("outside", f"bash -c ': 2>&1 < /dev/tcp/{ip('app0')}/{PROXY_PORT}; true'")
+
+
+CASES = [
+    both_runs_of_the_table_agree,
+    both_ways_of_installing_give_the_same_rules,
+    a_server_learns_its_caller,
+    a_blocked_path_is_relayed,
+    bypasses_are_reported_in_both_directions,
+    pgbench_survives_a_rolling_restart_and_a_minute_without_nodes,
+    a_successor_takes_over_while_old_connections_go_on,
+    strict_rules_close_all_other_ports_and_destinations,
+]
+
+if __name__ == "__main__":
+    os.chdir(sys.argv[1])
+    os.umask(0o022)
+    mesh = Site(sys.argv[2])
+    run_cases(CASES[:1] if sys.argv[2] == "loopback" else CASES, mesh)
