@@ -425,7 +425,7 @@ mod tests {
 
     #[test]
     fn newer_format_is_not_reported_as_corruption() {
-        let newer = br#"{"format":4,"version":"9.1.0","what":"else"}"#;
+        let newer = br#"{"format":5,"version":"9.1.0","what":"else"}"#;
         let refused = Manifest::read("b1", newer).expect_err("it is newer");
         assert!(matches!(&refused, Error::Refused(why) if why.contains("Weft 9.1.0")), "{refused}");
     }
