@@ -12,8 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use weft_tunnel::messages::Bypass;
 
-use crate::capture::CaptureRouter;
-use crate::services::ServiceDialer;
+use crate::capture::{CaptureRouter, NodeHosts};
 use crate::socket_table::{self, SocketPair, SocketTable};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -174,16 +173,18 @@ fn is_between_hosts(SocketPair { local, remote }: &SocketPair) -> bool {
 pub(crate) async fn report_periodically(
     scope: BypassScope,
     mut closed_sockets: mpsc::Receiver<SocketPair>,
-    services: Arc<ServiceDialer>,
     router: Arc<CaptureRouter>,
 ) {
+    let services = &router.services;
     let is_bypass = |pair: &SocketPair| is_between_hosts(pair) && !router.mesh_addresses.contains(pair.remote);
     let mut counter = BypassCounter { scope, ..BypassCounter::default() };
     loop {
         let due = Instant::now() + REPORT_INTERVAL;
         let mut closed = Vec::new();
         while let Ok(Some(pair)) = timeout_at(due, closed_sockets.recv()).await {
-            router.count_refusal(pair.remote);
+            if let Some(rules) = &router.rules {
+                rules.count_refusal(pair.remote);
+            }
             if closed.len() < SOCKETS_MAX && is_bypass(&pair) {
                 closed.push(pair);
             }
@@ -196,7 +197,7 @@ pub(crate) async fn report_periodically(
         };
         table.connections.retain(is_bypass);
         if counter.scope.is_whole_host {
-            counter.node_ips.extend(router.node_ips().await);
+            counter.node_ips.extend(router.hosts.resolve(NodeHosts::BACKGROUND_TTL).await.iter().map(|(ip, _)| *ip));
         }
         counter.count(&table, &closed);
         if !counter.counts.is_empty() && services.control.report_bypasses(counter.report()) {

@@ -38,7 +38,7 @@ pub use socket_table::SocketPair;
 pub use weft_tunnel::OWN_API;
 
 use bypasses::{BypassScope, MeshAddresses};
-use capture::CaptureRouter;
+use capture::{CaptureRouter, NodeHosts, RuleKeeper};
 use control::ControlConnection;
 use direct::DirectDialer;
 use inbound::InboundRelay;
@@ -211,20 +211,22 @@ impl Agent {
         all.spawn("known agents", direct.clone().forget_unused());
         let services = Arc::new(ServiceDialer { nodes, control, direct });
 
-        let router = Arc::new(CaptureRouter::new(
-            services.clone(),
-            all.clone(),
-            self.servers.clone(),
-            self.platform.rules.take(),
-            self.platform.closes_destinations,
+        let hosts = Arc::new(NodeHosts::new(services.nodes.clone(), self.servers.clone()));
+        let router = Arc::new(CaptureRouter {
+            services: services.clone(),
+            rules: self
+                .platform
+                .rules
+                .take()
+                .map(|rules| RuleKeeper::start(rules, services.clone(), hosts.clone(), all)),
+            hosts,
+            closes_destinations: self.platform.closes_destinations,
             mesh_addresses,
-        ));
-        let scope = self.bypass_scope();
-        if scope.is_whole_host {
-            all.spawn("packet rules", router.clone().follow_addresses());
-        }
+            reached: Default::default(),
+            started_at: tokio::time::Instant::now(),
+        });
         if let Some(closed) = self.platform.closed_sockets.take() {
-            all.spawn("bypasses", bypasses::report_periodically(scope, closed, services.clone(), router.clone()));
+            all.spawn("bypasses", bypasses::report_periodically(self.bypass_scope(), closed, router.clone()));
         }
 
         for (listener, destination) in std::mem::take(&mut self.upstreams) {

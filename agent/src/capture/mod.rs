@@ -1,13 +1,17 @@
 //! Transparent mode: which connections the packet rules redirect, and where those go.
 
 mod name_aliases;
+mod node_hosts;
 mod redirection;
 mod router;
+mod rule_keeper;
 
 use std::net::SocketAddr;
 
 pub(crate) use name_aliases::NameAliases;
+pub(crate) use node_hosts::NodeHosts;
 pub(crate) use router::CaptureRouter;
+pub(crate) use rule_keeper::RuleKeeper;
 
 /// The packet rules that redirect the workload's connections to the agent.
 pub trait CaptureRules: Send + Sync {

@@ -53,6 +53,11 @@ def echoes(server):
     return outcome(lambda: server.sendall(b"echo\n") or server.recv(99)) == b"echo\n"
 
 
+def reaches(host, server, port):
+    command = site.command_at(host, f"bash -c 'exec 3<> /dev/tcp/{ip(server)}/{port}; echo echo >&3; read -u 3'")
+    return subprocess.run(command, capture_output=True, timeout=60, check=False).returncode == 0
+
+
 def is_local(address):
     return ask(address, b"local")
 
@@ -121,7 +126,7 @@ def run_table():
 
 class Site:
     def __init__(self, fault):
-        site.create_network([*NODES, "db", "app0"])
+        site.create_network([*NODES, "db", "app0", "standby"])
         for host in "front", *SERVERS, *NODES:
             run(host, f"ip address add {ip6(host)}/64 dev eth0 nodad")
         site.create_credentials(NODES)
@@ -169,7 +174,7 @@ def both_runs_of_the_table_agree(mesh):
 def both_ways_of_installing_give_the_same_rules(_):
     flags = f"--capture 7411 --serve tcp:app={PORT} --open 22 --bypass 123 --close-ports --close-destinations"
     listings = [
-        run("front", f"unshare --net sh -c '{install}; nft list ruleset'")
+        run("front", f"unshare --net sh -c '{install}; {install}; nft list ruleset'")
         for install in (f"./weft agent {flags} --print-rules 7 | nft -f -", f"./weft agent {flags} --install-rules 7")
     ]
     assert "redirect" in listings[0]
@@ -211,7 +216,9 @@ def pgbench_survives_a_rolling_restart_and_a_minute_without_nodes(mesh):
         for node in NODES:
             mesh.nodes[node].kill()
         stop(mesh.agents["app0"])
+        site.install_rules("app0", FLAGS["app0"])
         mesh.start_agent("app0")
+        assert mesh.is_redirected("app0", "db")
         assert ask(ip("outside"), b"echo") == b"echo"
         run("app0", f"bash -c ': < /dev/tcp/{ip('outside')}/{PORT}'")
         time.sleep(60)
@@ -246,11 +253,16 @@ def a_successor_takes_over_while_old_connections_go_on(mesh):
     assert ask(ip("db"), b"echo") == b"echo"
 
 
-def strict_rules_close_all_other_ports_and_destinations(mesh):
-    def reaches(host, server, port):
-        command = site.command_at(host, f"bash -c 'exec 3<> /dev/tcp/{ip(server)}/{port}; echo echo >&3; read -u 3'")
-        return subprocess.run(command, capture_output=True, timeout=60, check=False).returncode == 0
+def a_first_agent_lets_connections_out_in_an_outage_but_not_with_wrong_settings(_):
+    for flags, leaves in (f"--server {site.urls(['n0']).replace('7400', '7499')}", True), ("--tls-ca cluster/ca.pem", False):
+        site.install_rules("standby", "--capture 7411")
+        agent = site.start_agent("standby", "workload", f"--capture 7411 {flags}")
+        until(lambda: "7411" in run("standby", "ss -ltn"))
+        assert reaches("standby", "outside", PORT) == leaves, flags
+        stop(agent)
 
+
+def strict_rules_close_all_other_ports_and_destinations(mesh):
     flags = "--close-ports --close-destinations"
     assert reaches("app0", "outside", PORT)
     stop(mesh.agents["app0"])
@@ -269,6 +281,7 @@ CASES = [
     bypasses_are_reported_in_both_directions,
     pgbench_survives_a_rolling_restart_and_a_minute_without_nodes,
     a_successor_takes_over_while_old_connections_go_on,
+    a_first_agent_lets_connections_out_in_an_outage_but_not_with_wrong_settings,
     strict_rules_close_all_other_ports_and_destinations,
 ]
 

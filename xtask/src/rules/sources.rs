@@ -64,7 +64,7 @@ impl Source {
 pub(super) fn routing_names_no_protocol(source: &Source, violations: &mut Vec<String>) {
     const PROTOCOLS: [&str; 6] = ["http", "http1", "h2", "http2", "tonic", "weft_thrift_wire"];
     let Some(inside) = source.path.strip_prefix("node/mesh/src/") else { return };
-    if ["http1/", "http2/", "thrift/"].iter().any(|directory| inside.starts_with(directory)) {
+    if ["http1/", "http2/", "tcp/", "thrift/"].iter().any(|directory| inside.starts_with(directory)) {
         return;
     }
     for (index, line) in source.lines.iter().enumerate() {

@@ -231,7 +231,7 @@ fn sets(args: &Agent) -> &'static [Set] {
     if args.capture.is_some() { &SETS } else { &[] }
 }
 
-/// Returns the commands for `nft -f`. They replace the rules of an earlier run.
+/// Returns the commands for `nft -f`. They replace the rules of an earlier run, and keep the addresses in its sets.
 pub(super) fn commands(args: &Agent, user: u32) -> Vec<String> {
     text::commands(sets(args), &chains(args, user))
 }

@@ -18,9 +18,9 @@ const FAMILY_INET: u8 = 1;
 const BATCH_BEGIN: u16 = 0x10;
 const BATCH_END: u16 = 0x11;
 const NEW_TABLE: u16 = 0xa00;
-const DELETE_TABLE: u16 = 0xa02;
 const NEW_CHAIN: u16 = 0xa03;
 const NEW_RULE: u16 = 0xa06;
+const DELETE_RULES: u16 = 0xa08;
 const NEW_SET: u16 = 0xa09;
 
 const REQUEST: u16 = 1;
@@ -61,7 +61,7 @@ const SYN: u8 = 0x02;
 const SYN_AND_ACK: u8 = 0x12;
 const LOOPBACK: &[u8; 16] = b"lo\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
-/// Replaces the table, or changes nothing.
+/// Replaces the table's rules, or changes nothing.
 pub(super) fn replace_table(sets: &[Set], chains: &[Chain]) -> io::Result<()> {
     let mut socket = Socket::new(AF_NETLINK.into(), Type::DGRAM, Some(NETLINK_NETFILTER.into()))?;
     socket.set_read_timeout(Some(Duration::from_secs(30)))?;
@@ -80,8 +80,7 @@ pub(super) fn replace_table(sets: &[Set], chains: &[Chain]) -> io::Result<()> {
 fn transaction(sets: &[Set], chains: &[Chain]) -> Vec<u8> {
     let table = || string(1, TABLE);
     let mut batch = message(BATCH_BEGIN, 0, &[]);
-    // Deleting a missing table would fail.
-    for (kind, flags) in [(NEW_TABLE, CREATE), (DELETE_TABLE, 0), (NEW_TABLE, CREATE)] {
+    for (kind, flags) in [(NEW_TABLE, CREATE), (DELETE_RULES, 0)] {
         batch.extend(message(kind, flags, &[table()]));
     }
 

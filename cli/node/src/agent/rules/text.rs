@@ -3,7 +3,7 @@
 use super::{Chain, Family, Hook, Protocol, SET_SIZE, Set, Step, TABLE};
 
 pub(super) fn commands(sets: &[Set], chains: &[Chain]) -> Vec<String> {
-    let mut commands = ["add", "delete", "add"].map(|verb| format!("{verb} table inet {TABLE}")).to_vec();
+    let mut commands = ["add", "flush"].map(|verb| format!("{verb} table inet {TABLE}")).to_vec();
     for set in sets {
         let key = match set.family() {
             Some(Family::Ipv4) => "ipv4_addr . inet_service",

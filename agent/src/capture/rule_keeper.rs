@@ -1,0 +1,169 @@
+//! Tells the packet rules which addresses lead into the mesh, and which of those are down.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+use weft_host::Tasks;
+use weft_tunnel::TunnelRequest;
+
+use super::redirection::Redirection;
+use super::{CaptureRules, NodeHosts, RulesState, RulesUpdate};
+use crate::bypasses::MeshAddress;
+use crate::control::Captured;
+use crate::services::ServiceDialer;
+
+/// The interval between checks for new rules, and for names that resolve differently.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The maximum number of addresses that are refused at one time.
+const REFUSED_MAX: usize = 64;
+/// The interval at which a node is asked whether a refused address has an instance again.
+const REFUSAL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(crate) struct RuleKeeper {
+    rules: Box<dyn CaptureRules>,
+    services: Arc<ServiceDialer>,
+    hosts: Arc<NodeHosts>,
+    tasks: Tasks,
+    redirection: Mutex<Redirection>,
+    /// The addresses of the name aliases and of Weft's own ports, once they are known.
+    resolved: watch::Sender<Option<BTreeSet<SocketAddr>>>,
+    lookup_wanted: Notify,
+    /// The addresses of TCP services without an instance, each with the request that reaches it.
+    refused: Mutex<BTreeMap<SocketAddr, TunnelRequest>>,
+}
+
+impl RuleKeeper {
+    pub(crate) fn start(
+        rules: Box<dyn CaptureRules>,
+        services: Arc<ServiceDialer>,
+        hosts: Arc<NodeHosts>,
+        tasks: &Tasks,
+    ) -> Arc<RuleKeeper> {
+        let keeper = Arc::new(RuleKeeper {
+            rules,
+            services,
+            hosts,
+            tasks: tasks.clone(),
+            redirection: Mutex::default(),
+            resolved: watch::Sender::new(None),
+            lookup_wanted: Notify::new(),
+            refused: Mutex::default(),
+        });
+        // A slow lookup must not delay the addresses that nodes send.
+        tasks.spawn("mesh addresses", keeper.clone().follow_addresses());
+        tasks.spawn("mesh names", keeper.clone().follow_names());
+        keeper
+    }
+
+    pub(super) fn state(&self) -> RulesState {
+        self.rules.state()
+    }
+
+    /// Loads new rules without waiting for the next check. Until then they redirect everything.
+    pub(super) async fn load_now(&self) {
+        if self.state() == RulesState::Unloaded && self.services.control.is_open() {
+            self.lookup_wanted.notify_one();
+            let mut resolved = self.resolved.subscribe();
+            let _ = timeout(CHECK_INTERVAL, async { resolved.wait_for(Option::is_some).await.is_ok() }).await;
+            self.update();
+        }
+    }
+
+    fn update(&self) {
+        let resolved = self.resolved.borrow();
+        let captured = self.services.control.captured.borrow();
+        let (Some(resolved), Some(captured)) = (&*resolved, &*captured) else { return };
+        let is_remote = |address: &&SocketAddr| !address.ip().is_loopback() && !address.ip().is_unspecified();
+        let wanted = resolved.union(&captured.addresses).filter(is_remote).copied().collect();
+        self.redirection.lock().update(&*self.rules, &wanted);
+    }
+
+    async fn follow_addresses(self: Arc<Self>) {
+        let mut captured = self.services.control.captured.subscribe();
+        while captured.changed().await.is_ok() {
+            self.update();
+        }
+    }
+
+    async fn follow_names(self: Arc<Self>) {
+        let hash_of = |captured: &Option<Captured>| captured.as_ref().map(|captured| captured.description_hash);
+        let ServiceDialer { nodes, control, .. } = &*self.services;
+        let mut captured = control.captured.subscribe();
+        let mut described = None;
+        loop {
+            let hash = hash_of(&captured.borrow());
+            if self.state() == RulesState::Fixed {
+                self.resolved.send_replace(None);
+            } else {
+                let mut ttl = NodeHosts::BACKGROUND_TTL;
+                if hash != described && control.is_open() && nodes.refresh().await.is_ok() {
+                    described = hash;
+                    ttl = Duration::ZERO;
+                }
+                if described.is_some() {
+                    self.resolved.send_replace(Some(self.resolve(ttl).await));
+                    self.update();
+                }
+            }
+
+            let changed = async { captured.wait_for(|captured| hash_of(captured) != hash).await.is_ok() };
+            tokio::select! {
+                biased;
+                true = changed => {}
+                () = self.lookup_wanted.notified() => {}
+                () = sleep(CHECK_INTERVAL) => {}
+            }
+        }
+    }
+
+    async fn resolve(&self, ttl: Duration) -> BTreeSet<SocketAddr> {
+        let nodes = &self.services.nodes;
+        let (aliases, hosts) = tokio::join!(nodes.name_aliases.addresses(&nodes.host), self.hosts.resolve(ttl));
+        let mut addresses = BTreeSet::from_iter(aliases);
+        for port in nodes.destinations.lock().own_ports.keys().filter_map(|port| u16::try_from(*port).ok()) {
+            addresses.extend(hosts.iter().map(|(ip, _)| SocketAddr::new(*ip, port)));
+        }
+        addresses
+    }
+
+    /// Refuses an address until its service is back. Clients try their next server after a refusal, but not after a reset.
+    pub(super) fn refuse(self: &Arc<Self>, address: SocketAddr, request: TunnelRequest, in_mesh: MeshAddress) {
+        let mut refused = self.refused.lock();
+        if refused.len() >= REFUSED_MAX || refused.contains_key(&address) || self.state() == RulesState::Fixed {
+            return;
+        }
+        if self.rules.update(RulesUpdate::Refuse(address)).is_ok() {
+            refused.insert(address, request.clone());
+            self.tasks.spawn("refusal", self.clone().refuse_while_down(address, request, in_mesh));
+        }
+    }
+
+    async fn refuse_while_down(self: Arc<Self>, address: SocketAddr, request: TunnelRequest, _in_mesh: MeshAddress) {
+        loop {
+            sleep(REFUSAL_INTERVAL).await;
+            let is_down = self.services.control.lacks_instance(&request).await;
+            if !is_down || self.rules.update(RulesUpdate::Refuse(address)).is_err() {
+                break;
+            }
+        }
+        // Otherwise the refusal expires by itself.
+        let _ = self.rules.update(RulesUpdate::Admit(address));
+        self.refused.lock().remove(&address);
+    }
+
+    /// Has a node count a connection that the rules have refused. The kernel reports its port as 0 if the socket was blocking.
+    pub(crate) fn count_refusal(&self, remote: SocketAddr) {
+        let is_meant =
+            |address: &SocketAddr| address.ip() == remote.ip() && [0, address.port()].contains(&remote.port());
+        let request = self.refused.lock().iter().find(|(address, _)| is_meant(address)).map(|(_, it)| it.clone());
+        if let Some(request) = request {
+            let control = self.services.control.clone();
+            self.tasks.spawn("refused connection", async move { drop(control.open(&request).await) });
+        }
+    }
+}
