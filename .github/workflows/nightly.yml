@@ -46,8 +46,8 @@ jobs:
           apt-get install --yes --no-install-recommends haproxy nftables postgresql redis-server tcpdump
       - if: matrix.name == 'end-to-end'
         uses: ./.github/actions/sdk-toolchains
-      # The check of backups installs MinIO from conda-forge.
-      - if: matrix.name == 'end-to-end'
+      # The checks install MinIO and Kubernetes from conda-forge.
+      - if: matrix.name == 'end-to-end' || matrix.name == 'system'
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

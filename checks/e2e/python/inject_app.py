@@ -19,7 +19,7 @@ from websockets.sync import client, server
 
 SECRET = "card-4111-1111"
 # While this file exists, the readiness probe fails.
-UNREADY = Path("/run/unready")
+UNREADY = Path("/tmp/unready")
 
 
 class Page(agents_app.Page):
@@ -39,7 +39,7 @@ def serve() -> None:
     rpc.start()
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain("/run/ports/mesh.pem", "/run/ports/mesh.key")
+    context.load_cert_chain("/site/tls.crt", "/site/tls.key")
     secure = ThreadingHTTPServer(("", 8443), Page)
     secure.socket = context.wrap_socket(secure.socket, server_side=True)
     for site in ThreadingHTTPServer(("", 8080), Page), secure:

@@ -1,4 +1,4 @@
-# An application that knows nothing of Weft. inject.py fills in the variables.
+# An application that knows nothing of Weft. Its image is built in kube/images.py.
 apiVersion: v1
 kind: List
 items:
@@ -18,10 +18,12 @@ spec:
       serviceAccountName: web
       automountServiceAccountToken: no
       securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000}
+      volumes: [{name: site, secret: {secretName: site}}]
       containers:
         - name: app
-          image: host
-          args: [$PYTHON, -B, $APP, serve]
+          image: images.test/apps:1
+          args: [python3, /app/inject_app.py, serve]
+          volumeMounts: [{name: site, mountPath: /site}]
           ports: [{name: site, containerPort: 8080}]
           startupProbe: {httpGet: {port: 8443, scheme: HTTPS}, periodSeconds: 1, timeoutSeconds: 9, failureThreshold: 120}
           livenessProbe: {grpc: {port: 8081, service: app}, timeoutSeconds: 9}
@@ -53,8 +55,8 @@ spec:
       serviceAccountName: db
       containers:
         - name: redis
-          image: host
-          args: [$REDIS, --save, "", --protected-mode, "no"]
+          image: images.test/apps:1
+          args: [redis-server, --save, "", --protected-mode, "no"]
           readinessProbe: {tcpSocket: {port: 6379}, periodSeconds: 1, timeoutSeconds: 9}
 ---
 {apiVersion: v1, kind: Service, metadata: {name: redis}, spec: {selector: {app: redis}, ports: [{port: 6379}]}}
@@ -70,8 +72,16 @@ spec:
       serviceAccountName: db
       containers:
         - name: postgres
-          image: host
-          args: [setpriv, --reuid=65534, $POSTGRES/postgres, -D, /run/pg, -h, 0.0.0.0, -k, "", -F]
+          image: images.test/apps:1
+          securityContext: {runAsUser: 999}
+          args:
+            - sh
+            - -ec
+            - |
+              initdb -D data -U postgres --no-sync --no-locale
+              echo 'host all all all trust' >> data/pg_hba.conf
+              exec postgres -D data -h 0.0.0.0 -k '' -F
+          readinessProbe: {exec: {command: [pg_isready, -h, 127.0.0.1]}, periodSeconds: 2, timeoutSeconds: 9}
 ---
 {apiVersion: v1, kind: Service, metadata: {name: pg}, spec: {selector: {app: pg}, ports: [{port: 5432}]}}
 ---
@@ -80,4 +90,4 @@ kind: Pod
 metadata: {name: front, labels: {app: front}}
 spec:
   serviceAccountName: front
-  containers: [{name: idle, image: host, args: [sleep, 1h]}]
+  containers: [{name: idle, image: images.test/apps:1, args: [sleep, 1h]}]

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 /// The error if `go` cannot be started.
-pub(crate) const MISSING: &str = "there is no Go (https://go.dev), which builds what this check needs";
+const MISSING: &str = "there is no Go (https://go.dev), which builds what this check needs";
 
 /// The source of a program.
 pub(crate) struct Source {
@@ -15,14 +15,12 @@ pub(crate) struct Source {
     pub(crate) module: String,
     /// Its package, or a file in this repository.
     pub(crate) package: String,
-    /// Additional linker flags.
-    pub(crate) linked: String,
 }
 
 impl Source {
     /// Selects a package of a module. `module` includes the version, as in a `go.mod`.
     pub(crate) fn of(module: &str, package: &str) -> Source {
-        Source { module: format!("go 1.24\n\nrequire {module}\n"), package: package.to_owned(), linked: String::new() }
+        Source { module: format!("go 1.24\n\nrequire {module}\n"), package: package.to_owned() }
     }
 }
 
@@ -48,13 +46,13 @@ pub(crate) fn build(program: &Path, source: impl FnOnce() -> Result<Source>) -> 
     eprintln!("building {name} from its Go module; that takes minutes, once");
     let directory = cache()?.join("build").join(name);
     fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
-    let Source { module, package, linked } = source()?;
+    let Source { module, package } = source()?;
     fs::write(directory.join("go.mod"), format!("module weft.dev/e2e/{name}\n\n{module}"))?;
     let mut command = Command::new("go");
     command.current_dir(&directory).env("GOFLAGS", "-mod=mod");
     // Rename at the end, so that an interrupted build leaves no partial program.
     let fresh = program.with_extension("new");
-    command.args(["build", "-trimpath", &format!("-ldflags=-s -w {linked}"), "-o"]).arg(&fresh).arg(&package);
+    command.args(["build", "-trimpath", "-ldflags=-s -w", "-o"]).arg(&fresh).arg(&package);
     let status = command.status().context(MISSING)?;
     ensure!(status.success(), "go build {package} ended with {status}");
     fs::rename(&fresh, program).with_context(|| format!("put {} in its place", program.display()))

@@ -3,7 +3,6 @@
 //! Code with unit tests also belongs here, so that the large executable is compiled only once.
 
 pub mod cluster;
-pub mod container;
 pub mod counter_store;
 pub mod exposition;
 pub mod machine;

@@ -133,7 +133,7 @@ enum Check {
     /// One disk and then all disks fill suddenly. No node exits, nothing is lost, and the cluster resumes once space is
     /// free.
     Full(full::Args),
-    /// The Helm chart on a real Kubernetes API: installation, crashes, rolling updates, scaling and a lost volume.
+    /// A real Kubernetes cluster: the Helm chart under load, injected agents, and declared objects.
     Kubernetes(kubernetes::Args),
     /// The Helm chart rendered without a cluster, with valid and invalid values.
     Chart,

@@ -46,7 +46,8 @@ impl Python {
         Ok(Python(own))
     }
 
-    fn command(&self, program: &str) -> Result<Command> {
+    /// Returns the command that runs a program of `checks/e2e/python`.
+    pub(crate) fn command(&self, program: &str) -> Result<Command> {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("python");
         let mut command = Command::new(&self.0);
         command.arg("-B").arg(directory.join(program));

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use crate::kubernetes::programs;
+use crate::kubernetes::helm;
 use crate::report::Report;
 use crate::{backup, console, examples, harness, http, json, observe, python_harness};
 
@@ -35,7 +35,7 @@ fn install_packages(report: &mut Report, is_wanted: impl Fn(&str) -> bool) -> Re
         examples::install_packages(&python)?;
     }
     if is_wanted("chart") {
-        programs::helm(&python)?;
+        helm::find(&python)?;
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ pub(super) struct Api {
     address: SocketAddr,
     tls: TlsConnector,
     token: Arc<str>,
-    /// The stub kubelet polls, and a handshake for each request would cost more than the pods.
+    /// The check polls, and a handshake for each request would cost more than the nodes.
     idle: Arc<Mutex<Vec<SendRequest<Full<Bytes>>>>>,
 }
 

@@ -9,10 +9,13 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::repository_file;
 use weft_e2e::machine::in_ci;
 
-use super::programs::{self, KUBERNETES};
+use super::helm;
 use crate::python::Python;
 use crate::report::Report;
 use crate::{harness, python_harness};
+
+/// The version whose schemas the manifests must match.
+const KUBERNETES: &str = "1.35.4";
 
 /// Runs the check.
 pub(crate) fn run() -> Report {
@@ -25,7 +28,7 @@ pub(crate) fn run() -> Report {
 
 fn start(report: &mut Report) -> Result<()> {
     let Some(python) = python_harness::find_python(report)? else { return Ok(()) };
-    match programs::helm(&python) {
+    match helm::find(&python) {
         Ok(Some(helm)) => return check(&helm, &python, report),
         Ok(None) => report.skip("there is no helm, and no Go (https://go.dev) that could build it"),
         Err(error) if in_ci() => return Err(error.context("build helm")),

@@ -12,8 +12,7 @@ use crate::python::Server;
 const NAMESPACE: &str = "shop";
 const NAME: &str = "echo";
 
-/// The Service and its endpoints. The stub kubelet can run only Weft's image, so the check creates the EndpointSlices
-/// itself, as Kubernetes allows for external programs.
+/// The Service and its endpoints. Its programs run outside pods, so the check creates the EndpointSlices itself.
 pub(super) struct DiscoveredService<'a> {
     api: &'a Api,
 }

@@ -1,29 +1,21 @@
-//! The Helm chart on a real Kubernetes API: installation, crashes, rolling updates, scaling and a lost volume.
+//! A real Kubernetes cluster of one machine, with the image of `deploy/Dockerfile`.
 //!
-//! The API server, controllers and scheduler are the real ones. The kubelet is a stub that starts each container's
-//! program as a process, with the pod's files, environment, volumes, DNS names and network.
+//! `python/kube_check.py` starts the cluster in new namespaces, and runs this program again inside them. The steps here
+//! operate the chart under load. The suites in `python/kube/suites` follow.
 
 mod api;
 pub(crate) mod chart;
-mod control_plane;
+mod cluster;
 mod discovered_service;
-mod inject;
-mod kubelet;
-mod network;
-mod pod;
-mod probes;
-pub(crate) mod programs;
+pub(crate) mod helm;
 mod release;
-mod services;
-mod sidecar;
-mod volumes;
 
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
-use tempfile::TempDir;
 use weft_e2e::cluster::{binary, largest_mib};
 
 use crate::containers::{IDLE, IDLE_MIB_MAX};
@@ -32,12 +24,13 @@ use crate::grpc::{SERVICE, callable};
 use crate::python::Python;
 use crate::report::Report;
 use crate::{harness, python_harness, steady_load};
-use control_plane::ControlPlane;
+use cluster::{Cluster, MACHINE_IP, ZONE, node_process, succeeds};
 use discovered_service::DiscoveredService;
-use kubelet::Machines;
-use network::{GATEWAY, Network};
-use programs::Programs;
 use release::Release;
+
+const SCRIPT: &str = "kube_check.py";
+/// Set inside the cluster's namespaces, to the directory with its files.
+const DIRECTORY_VARIABLE: &str = "WEFT_E2E_KUBERNETES";
 
 /// Faults to inject. Each must make the check fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -68,8 +61,6 @@ enum Step {
     Again,
     /// A second release in the same namespace, with all options.
     Other,
-    /// An application is secured with `weft inject`, on a release of its own.
-    Inject,
 }
 
 impl Step {
@@ -84,9 +75,13 @@ impl Step {
 pub(crate) struct Args {
     #[command(flatten)]
     frame: harness::Args<Break>,
-    /// Runs only these steps.
-    #[arg(long, value_enum)]
-    only: Vec<Step>,
+    /// Runs only these suites or cases of `python/kube/suites`, or these steps: evict, roll, scale, kill, services,
+    /// volume, again, other.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    only: Vec<String>,
+    /// Leaves the cluster running afterwards, for at most an hour.
+    #[arg(long)]
+    hold: bool,
     /// The `weft` of the next version. Defaults to the one that `cargo xtask release` built, or else to the current
     /// one.
     #[arg(long, value_name = "FILE")]
@@ -103,56 +98,67 @@ pub(crate) async fn run(args: Args) -> Report {
 }
 
 async fn prepared(args: &Args, report: &mut Report) -> Result<()> {
-    let parts = match network::possible().and_then(|()| Programs::find()) {
-        Ok(parts) => parts,
-        Err(error) => {
-            report.skip(&format!("no Kubernetes control plane can run here: {error:#}"));
-            return Ok(());
-        }
-    };
     let Some(python) = python_harness::find_python(report)? else { return Ok(()) };
-    network::enter()?;
-    let mut directory = TempDir::with_prefix("weft-e2e-kubernetes-").context("create a directory for the cluster")?;
-    if let Err(error) = run_with_control_plane(&parts, &python, &directory, args, report).await {
-        report.fail(format!("{error:#}"));
+    let Selection { steps, names, cases } = Selection::of(args, &python)?;
+    let Some(directory) = std::env::var_os(DIRECTORY_VARIABLE) else {
+        return restart_in_cluster(&python, args, report);
+    };
+
+    if !steps.is_empty() {
+        for (tag, program) in [("current", binary()?), ("next", next_version(args, report)?)] {
+            succeeds(python.command(SCRIPT)?.args(["image", tag]).arg(program))?;
+        }
+        let cluster = Cluster::connect(Path::new(&directory))?;
+        if let Err(error) = Box::pin(run_steps(&cluster, &steps, &python, args, report)).await {
+            report.fail(format!("{error:#}"));
+        }
+        cluster.failures().await?.into_iter().for_each(|failure| report.fail(failure));
     }
-    if args.frame.keep || !report.passed() {
-        directory.disable_cleanup(true);
-        eprintln!("directories and logs are kept in {}", directory.path().display());
+    if cases > 0 {
+        let fault = format!("--fault={}", args.frame.fault_name());
+        let script = python.program(SCRIPT, &[&["cases", &fault], &names[..]].concat())?;
+        report.cases(tokio::task::spawn_blocking(move || script.lines()).await??, cases);
     }
     Ok(())
 }
 
-async fn run_with_control_plane(
-    parts: &Programs,
-    python: &Python,
-    directory: &TempDir,
-    args: &Args,
-    report: &mut Report,
-) -> Result<()> {
-    let network = Network::open(directory.path()).await?;
-    let mut plane = ControlPlane::start(parts, directory.path()).await?;
-    let next = next_version(args, report)?;
-    let machines = Machines::new(plane.api.clone(), network, directory.path().to_owned(), next)?;
-    let mut running = tokio::spawn(machines.clone().run());
-    let checking = async {
-        if args.only != [Step::Inject] && args.frame.how != Some(Break::Permissive) {
-            Box::pin(check(&plane, &machines, python, args, report)).await?;
+/// The parts of the check that the arguments select.
+struct Selection<'a> {
+    steps: Vec<Step>,
+    /// The names of suites and cases.
+    names: Vec<&'a str>,
+    cases: usize,
+}
+
+impl<'a> Selection<'a> {
+    fn of(args: &'a Args, python: &Python) -> Result<Selection<'a>> {
+        let only: Vec<&str> = match args.frame.how {
+            Some(Break::Volumes) if args.only.is_empty() => vec!["volume"],
+            Some(Break::Permissive) if args.only.is_empty() => vec!["inject"],
+            _ => args.only.iter().map(String::as_str).collect(),
+        };
+        let is_selected =
+            |step: &Step| only.is_empty() || only.iter().any(|name| Step::from_str(name, false) == Ok(*step));
+        let steps = Step::value_variants().iter().copied().filter(is_selected).collect();
+        let names: Vec<&str> = only.iter().copied().filter(|name| Step::from_str(name, false).is_err()).collect();
+        let mut cases = 0;
+        if only.is_empty() || !names.is_empty() {
+            cases = succeeds(python.command(SCRIPT)?.arg("list").args(&names))?.lines().count();
         }
-        if args.only.is_empty() || args.only.contains(&Step::Inject) {
-            inject::check(parts, python, directory.path(), &args.frame.fault_name(), report).await?;
-        }
-        anyhow::Ok(())
-    };
-    let checked = tokio::select! {
-        checked = checking => checked,
-        ended = &mut running => ended?.context("run the machines"),
-    };
-    running.abort();
-    machines.end().await;
-    machines.take_errors().into_iter().for_each(|note| report.fail(note));
-    plane.check_alive()?;
-    checked
+        Ok(Selection { steps, names, cases })
+    }
+}
+
+/// Replaces this process with one that starts a cluster and runs this program in it. Returns if that is impossible.
+fn restart_in_cluster(python: &Python, args: &Args, report: &mut Report) -> Result<()> {
+    if let Err(error) = succeeds(python.command(SCRIPT)?.arg("prepare")) {
+        report.skip(&format!("no Kubernetes cluster can run here: {error:#}"));
+        return Ok(());
+    }
+    let mut command = python.command(SCRIPT)?;
+    command.arg("with-cluster").args(args.frame.keep.then_some("--keep")).args(args.hold.then_some("--hold"));
+    command.arg("--").arg(std::env::current_exe()?).args(std::env::args_os().skip(1));
+    Err(command.env("WEFT_BIN", binary()?).exec()).context("start Python")
 }
 
 /// The program of the next version.
@@ -164,31 +170,23 @@ fn next_version(args: &Args, report: &mut Report) -> Result<PathBuf> {
     Ok(next.unwrap_or(this))
 }
 
-async fn check(
-    plane: &ControlPlane,
-    machines: &Machines,
-    python: &Python,
-    args: &Args,
-    report: &mut Report,
-) -> Result<()> {
+async fn run_steps(cluster: &Cluster, steps: &[Step], python: &Python, args: &Args, report: &mut Report) -> Result<()> {
     let began = Instant::now();
-    let release = Release::install(plane, machines, 3).await?;
+    let release = Release::install(cluster, 3).await?;
     report.against_target("install_s", seconds(began), READY_S_MAX);
     tokio::time::sleep(IDLE).await;
-    let pods: Vec<u32> = machines.processes.lock().expect("no holder panics").values().copied().collect();
+    let pods = [node_process("weft-0")?, node_process("weft-1")?, node_process("weft-2")?];
     report.against_target("idle_memory_mib", largest_mib(&pods, "VmRSS")? as f64, IDLE_MIB_MAX as f64);
     release.test(release::NAME).await?;
     release.check_declared_objects().await?;
     let zones = release.zones().await?;
-    report.check(zones == kubelet::ZONES, || format!("the nodes report the zones {zones:?}"));
-    let servers = steady_load::servers(python, &machines.directory, &GATEWAY.to_string())?;
-    let offer = DiscoveredService::create(&plane.api, &servers).await?;
+    report.check(zones == [ZONE; 3], || format!("the nodes report the zones {zones:?}"));
+    let servers = steady_load::servers(python, &cluster.directory, &MACHINE_IP.to_string())?;
+    let offer = DiscoveredService::create(&cluster.api, &servers).await?;
     let load = Load::start(std::slice::from_ref(&release.address)).await?;
     load.wait_for_progress().await?;
 
-    let steps = Step::value_variants().iter().filter(|step| args.only.is_empty() || args.only.contains(step));
-    let (quiet, disruptive): (Vec<Step>, Vec<Step>) =
-        steps.filter(|step| **step != Step::Inject).partition(|step| step.is_graceful());
+    let (quiet, disruptive): (Vec<Step>, Vec<Step>) = steps.iter().partition(|step| step.is_graceful());
     let client_sees = [release.ip().await?];
     if !quiet.is_empty() {
         steady_load::load(python, &client_sees, None, report, async |report: &mut Report| {
@@ -208,7 +206,7 @@ async fn check(
             let [first, _] = &servers;
             offer.remove(first).await?;
             callable(&client_sees, SERVICE, 1).await.context("an endpoint is gone")?;
-            release.kill(&release.registry_leader().await?)?;
+            release.kill(&release.registry_leader().await?).await?;
             offer.add(first).await?;
             callable(&client_sees, SERVICE, 2).await.context("an endpoint was added while no node watched")?;
             release.wait_healthy(3).await
@@ -239,9 +237,9 @@ async fn timed(step: Step, load: &Load, report: &mut Report, taken: impl Future<
 /// Runs one step, and waits until the cluster is healthy.
 async fn run_step(step: Step, release: &Release<'_>, how: Option<Break>) -> Result<()> {
     match step {
-        // The caller runs these steps, because they need more than the release.
-        Step::Services | Step::Inject => {}
-        Step::Kill => release.kill("weft-1")?,
+        // The caller runs this step, because it needs more than the release.
+        Step::Services => {}
+        Step::Kill => release.kill("weft-1").await?,
         Step::Evict => {
             let id = release.id("weft-0").await?;
             // Retry as `kubectl drain` does, because the disruption budget may not yet reflect that all pods are back.

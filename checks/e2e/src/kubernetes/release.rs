@@ -8,8 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use weft_sdk::Client;
 
-use super::control_plane::ControlPlane;
-use super::kubelet::Machines;
+use super::cluster::{Cluster, IMAGE, node_process};
 use super::{CHANGE_MAX, chart};
 use crate::kafka::batch::WireBatch;
 use crate::kafka::connection::KafkaConnection;
@@ -23,8 +22,7 @@ const DECLARED_PARTITIONS: u8 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct Release<'a> {
-    plane: &'a ControlPlane,
-    machines: &'a Machines,
+    cluster: &'a Cluster,
     chart: String,
     /// The address of the Service that clients connect to.
     pub(super) address: String,
@@ -32,39 +30,39 @@ pub(super) struct Release<'a> {
 
 impl<'a> Release<'a> {
     /// Installs the chart with `replicas` nodes, and waits until all are ready.
-    pub(super) async fn install(
-        plane: &'a ControlPlane,
-        machines: &'a Machines,
-        replicas: usize,
-    ) -> Result<Release<'a>> {
+    pub(super) async fn install(cluster: &'a Cluster, replicas: usize) -> Result<Release<'a>> {
         let chart = chart::directory()?.display().to_string();
         let address = format!("{NAME}.{NAMESPACE}.svc:7400");
-        let release = Release { plane, machines, chart, address };
+        let release = Release { cluster, chart, address };
         release.install_as(NAME, &values(replicas)).await?;
         Ok(release)
     }
 
     async fn install_as(&self, name: &str, values: &Value) -> Result<()> {
-        let file = self.machines.directory.join(format!("{name}.json"));
+        let file = self.cluster.directory.join(format!("{name}.json"));
+        let mut values = values.clone();
+        values["image"] = json!({"repository": IMAGE, "tag": "current"});
+        // Five nodes must fit on one machine.
+        values["resources"] = json!({"requests": {"cpu": "100m", "memory": "256Mi"}});
         std::fs::write(&file, values.to_string())?;
         let file = file.display().to_string();
         let wait = format!("{}s", CHANGE_MAX.as_secs());
         let common = ["--namespace", NAMESPACE, "--create-namespace", "--wait", "--timeout", &wait];
-        self.plane.helm(&[&["install", name, &self.chart, "--values", &file], &common[..]].concat()).await.map(drop)
+        self.cluster.helm(&[&["install", name, &self.chart, "--values", &file], &common[..]].concat()).await.map(drop)
     }
 
     /// Runs `helm test`, which must pass.
     pub(super) async fn test(&self, name: &str) -> Result<()> {
-        self.plane.helm(&["test", name, "--namespace", NAMESPACE]).await.map(drop)
+        self.cluster.helm(&["test", name, "--namespace", NAMESPACE]).await.map(drop)
     }
 
     /// Runs `helm uninstall`, and waits until the release's pods are gone.
     async fn uninstall(&self, name: &str) -> Result<()> {
-        self.plane.helm(&["uninstall", name, "--namespace", NAMESPACE, "--wait"]).await?;
+        self.cluster.helm(&["uninstall", name, "--namespace", NAMESPACE, "--wait"]).await?;
         let path = format!("/api/v1/namespaces/{NAMESPACE}/pods");
         let selected = |pod: &Value| pod["metadata"]["labels"]["app.kubernetes.io/instance"] == name;
         self.until("the release's pods are gone", || async {
-            let left = self.plane.api.list(&path).await?.iter().filter(|pod| selected(pod)).count();
+            let left = self.cluster.api.list(&path).await?.iter().filter(|pod| selected(pod)).count();
             ensure!(left == 0, "{left} pods remain");
             Ok(())
         })
@@ -89,7 +87,7 @@ impl<'a> Release<'a> {
         let set = format!("certificates.caSecret=nowhere,tls.secretName={NAME}-ca");
         let arguments =
             ["install", "lacking", &self.chart, "--namespace", NAMESPACE, "--dry-run=server", "--set", &set];
-        let output = self.plane.helm(&arguments).await?;
+        let output = self.cluster.helm(&arguments).await?;
         let missing: Vec<&str> = output.lines().filter(|line| line.contains("is not there yet")).collect();
         ensure!(
             missing.len() == 1 && missing[0].contains("Secret nowhere"),
@@ -104,24 +102,24 @@ impl<'a> Release<'a> {
         for value in values {
             args.extend(["--set", value]);
         }
-        self.plane.helm(&args).await.map(drop)
+        self.cluster.helm(&args).await.map(drop)
     }
 
     /// Runs `helm rollback` to undo the last upgrade.
     pub(super) async fn roll_back(&self) -> Result<()> {
-        self.plane.helm(&["rollback", NAME, "--namespace", NAMESPACE]).await.map(drop)
+        self.cluster.helm(&["rollback", NAME, "--namespace", NAMESPACE]).await.map(drop)
     }
 
     /// Scales the StatefulSet, as `kubectl scale` does.
     pub(super) async fn scale(&self, replicas: usize) -> Result<()> {
-        let found = self.plane.api.patch(&set_path(), &json!({"spec": {"replicas": replicas}})).await?;
+        let found = self.cluster.api.patch(&set_path(), &json!({"spec": {"replicas": replicas}})).await?;
         ensure!(found, "there is no StatefulSet");
         Ok(())
     }
 
     /// Returns the Service's cluster IP and port, for clients outside pods, which cannot resolve its name.
     pub(super) async fn ip(&self) -> Result<String> {
-        let service = self.plane.api.get(&format!("/api/v1/namespaces/{NAMESPACE}/services/{NAME}")).await?;
+        let service = self.cluster.api.get(&format!("/api/v1/namespaces/{NAMESPACE}/services/{NAME}")).await?;
         let service = service.context("the Service does not exist")?;
         Ok(format!("{}:7400", service["spec"]["clusterIP"].as_str().context("the Service has no cluster IP")?))
     }
@@ -164,7 +162,7 @@ impl<'a> Release<'a> {
     pub(super) async fn evict(&self, pod: &str) -> Result<()> {
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
         let path = format!("{}/eviction", pod_path(pod));
-        match self.plane.api.request(Method::POST, &path, Some(&eviction)).await? {
+        match self.cluster.api.request(Method::POST, &path, Some(&eviction)).await? {
             (200..300, _) => Ok(()),
             (status, response) => bail!("{pod} was not evicted: {status} {}", response["message"]),
         }
@@ -172,7 +170,7 @@ impl<'a> Release<'a> {
 
     /// Returns a pod's UID, which distinguishes it from a replacement with the same name.
     pub(super) async fn id(&self, pod: &str) -> Result<Value> {
-        let found = self.plane.api.get(&pod_path(pod)).await?;
+        let found = self.cluster.api.get(&pod_path(pod)).await?;
         Ok(found.with_context(|| format!("there is no pod {pod}"))?["metadata"]["uid"].take())
     }
 
@@ -194,23 +192,25 @@ impl<'a> Release<'a> {
     }
 
     /// Sends SIGKILL to a pod's process.
-    pub(super) fn kill(&self, pod: &str) -> Result<()> {
-        let processes = self.machines.processes.lock().expect("no holder panics");
-        let id = processes.get(pod).copied().with_context(|| format!("{pod} is not running"))?;
+    pub(super) async fn kill(&self, pod: &str) -> Result<()> {
+        self.cluster.expect_kill(self.id(pod).await?.as_str().unwrap_or_default());
+        let id = node_process(pod)?;
         let id = i32::try_from(id).ok().and_then(Pid::from_raw).context("invalid process ID")?;
         Ok(kill_process(id, Signal::KILL)?)
     }
 
     /// Deletes the pods' volume claims, force-deletes the pods, and waits for their replacements.
     pub(super) async fn lose_volumes(&self, pods: &[&str]) -> Result<()> {
-        let api = &self.plane.api;
+        let api = &self.cluster.api;
         for pod in pods {
             let claim = format!("/api/v1/namespaces/{NAMESPACE}/persistentvolumeclaims/data-{pod}");
             api.delete(&claim, &json!({})).await?;
         }
         let mut lost = Vec::new();
         for pod in pods {
-            lost.push((pod, self.id(pod).await?));
+            let id = self.id(pod).await?;
+            self.cluster.expect_kill(id.as_str().unwrap_or_default());
+            lost.push((pod, id));
             api.delete(&pod_path(pod), &json!({"gracePeriodSeconds": 0})).await?;
         }
         for (pod, id) in lost {
@@ -256,7 +256,7 @@ impl<'a> Release<'a> {
     }
 
     async fn stateful_set(&self) -> Result<Value> {
-        self.plane.api.get(&set_path()).await?.context("the StatefulSet does not exist")
+        self.cluster.api.get(&set_path()).await?.context("the StatefulSet does not exist")
     }
 
     /// Polls `holds` until it succeeds. Fails with its last error after `CHANGE_MAX`.

@@ -1,50 +1,40 @@
-"""Secures inject_app.yaml with `weft inject`: inject.py DIRECTORY FAULT. It runs in the Kubernetes check's network."""
+"""An application that knows nothing of Weft, inject_app.yaml, secured with `weft inject`."""
 
 import json
-import os
 import shlex
-import shutil
 import ssl
 import subprocess
-import sys
 from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
-from string import Template
 
-from agents_site import until
-from cases import run_cases
 from inject_app import SECRET, UNREADY
 
-HERE = Path(__file__).resolve().parent
-APP = [sys.executable, "-B", str(HERE / "inject_app.py")]
-POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin"))
-MANIFEST = Template((HERE / "inject_app.yaml").read_text()).substitute(
-    PYTHON=APP[0], APP=APP[-1], POSTGRES=POSTGRES, REDIS=shutil.which("redis-server")
-)
-MODE = "--permissive" if sys.argv[2] == "permissive" else ""
-CA = "/run/ports/ca.pem"
+from .. import images, release
+from ..commands import attempt, fault, run, until
+from ..network import capture
 
-
-def attempt(command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-    return subprocess.run(shlex.split(command), input=stdin, capture_output=True, text=True, timeout=600, check=False)
-
-
-def run(command: str, stdin: str = "") -> str:
-    done = attempt(command, stdin)
-    assert done.returncode == 0, f"{command}: {done.stderr}"
-    return done.stdout
+APP = ["python3", "/app/inject_app.py"]
+MANIFEST = (Path(__file__).resolve().parents[2] / "inject_app.yaml").read_text()
+SERVER = "https://mesh.mesh.svc:7400"
+CA = "ports/ca.pem"
+WEFT = f"weft --server {SERVER} --tls-ca {CA} --namespace store"
 
 
 def kubectl(arguments: str, stdin: str = "") -> str:
-    return run(f"./kubectl -n store {arguments}", stdin)
+    return run(f"kubectl -n store {arguments}", stdin)
 
 
 def admin(arguments: str) -> str:
-    return run(f"./weft --namespace store --token-file admin.token {arguments}")
+    return run(f"{WEFT} --token-file admin.token {arguments}")
 
 
-def deploy(manifest: str, flags: str = MODE, namespace: str = "store") -> None:
-    kubectl(f"apply -n {namespace} -f -", run(f"./weft inject - {flags}", manifest))
+def inject(manifest: str, flags: str = "") -> str:
+    flags = "--permissive" if fault() == "permissive" else flags
+    return run(f"env WEFT_AGENT_SERVER={SERVER} WEFT_TLS_CA={CA} weft inject - --image {images.WEFT}:current {flags}", manifest)
+
+
+def deploy(manifest: str, namespace: str = "store") -> None:
+    kubectl(f"apply -n {namespace} -f -", inject(manifest))
 
 
 def pod_ips(app: str) -> list[str]:
@@ -52,8 +42,7 @@ def pod_ips(app: str) -> list[str]:
 
 
 def in_pod(app: str, command: str) -> str:
-    """Stands in for `kubectl exec`."""
-    return f"ip netns exec pod-{pod_ips(app)[0].split('.')[3]} {command}"
+    return f"kubectl exec -i -n {'bank' if app == 'teller' else 'store'} {app} -c idle -- {command}"
 
 
 def client(app: str, mode: str) -> str:
@@ -70,16 +59,21 @@ def status(connection: HTTPConnection, path: str) -> int:
     return connection.getresponse().status
 
 
-def install() -> None:
-    server = "https://mesh.mesh.svc:7400"
-    os.environ.update(HOME=str(Path.cwd()), KUBECONFIG="plane/kubeconfig", WEFT_SERVER=server, WEFT_AGENT_SERVER=server, WEFT_TLS_CA=CA)
+def grant_teller() -> None:
+    admin("role set teller --allow call --service http:web")
+    admin("grant add teller system:serviceaccount:bank:default")
+    until(lambda: run(client("teller", "status")) == "200\n")
+
+
+def setup() -> None:
     for namespace in "mesh", "store", "bank":
         kubectl(f"create namespace {namespace}")
-    run("./weft ca init --for-clients --dir /run/ports")
-    run("./weft ca issue mesh --dir /run/ports --dns *.mesh.svc --dns *.mesh-nodes.mesh.svc --dns localhost")
-    Path("admin.token").write_text(run("./weft token generate"))
-    files = f"tls.crt=/run/ports/mesh.pem,tls.key=/run/ports/mesh.key,ca.crt={CA}"
+    run("weft ca init --for-clients --dir ports")
+    run("weft ca issue mesh --dir ports --dns *.mesh.svc --dns *.mesh-nodes.mesh.svc --dns localhost")
+    Path("admin.token").write_text(run("weft token generate"))
+    files = f"tls.crt=ports/mesh.pem,tls.key=ports/mesh.key,ca.crt={CA}"
     kubectl(f"create secret generic ports -n mesh --from-file {files}")
+    kubectl(f"create secret generic site --from-file {files}")
     kubectl("create secret generic admin -n mesh --from-file token=admin.token")
 
     company = {"jwks": "https://kubernetes.default.svc/unavailable", "issuer": "https://id.example", "audience": "weft"}
@@ -89,50 +83,40 @@ def install() -> None:
         "access": {"enforce": True, "tokenSecret": "admin"},
         "agents": {"enabled": True, "namespaces": ["store"]},
         "public": {"enabled": True, "type": "ClusterIP", "tls": {"secretName": "ports"}},
-        "config": {"access": {"jwt": company}, "raft": {"shards": 2}, "storage": {"journal_slot_bytes": "4MiB", "ballast_bytes": 0}},
+        "config": {"access": {"jwt": company}},
     }
-    run(f"./helm install mesh {HERE}/../../../deploy/helm/weft -n mesh --wait -f -", json.dumps(values))
+    release.install("mesh", "mesh", values)
 
-    run("install -d -o 65534 /run/pg")
-    run(f"env -C /run setpriv --reuid=65534 {POSTGRES}/initdb -D pg -U postgres --no-sync --no-locale")
-    with Path("/run/pg/pg_hba.conf").open("a") as rules:
-        rules.write("host all all samenet trust\n")
+    spec = {"containers": [{"name": "idle", "image": images.APPS, "args": ["sleep", "1h"]}]}
+    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "teller", "labels": {"app": "teller"}}, "spec": spec}
+    deploy(json.dumps(pod), namespace="bank")
     deploy(MANIFEST)
     kubectl("wait --for condition=Available deployments --all --timeout 180s")
     kubectl("wait --for condition=Ready pods --all --timeout 180s")
+    kubectl("wait -n bank --for condition=Ready pod/teller --timeout 120s")
 
 
 def a_job_and_its_init_container_use_every_protocol_without_plaintext() -> None:
-    container = {"name": "calls", "image": "host", "args": [*APP, "calls"]}
+    container = {"name": "calls", "image": images.APPS, "args": [*APP, "calls"]}
     pod = {"serviceAccountName": "front", "restartPolicy": "Never", "containers": [container]}
     pod["initContainers"] = [{**container, "name": "init"}]
     job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "calls"}, "spec": {"backoffLimit": 0, "template": {"spec": pod}}}
-    with subprocess.Popen(shlex.split("tcpdump -i pods -Z root --immediate-mode -U -w packets"), stderr=subprocess.PIPE) as capture:
-        try:
-            capture.stderr.readline()
-            deploy(json.dumps(job))
-            kubectl("wait --for condition=Complete job/calls --timeout 120s")
-            # This request proves that the capture sees plaintext between pods, and that other destinations are reachable.
-            attempt(in_pod("front", f"redis-cli -h {pod_ips('web')[0]} -p 7412 echo not-a-secret"))
-            until(lambda: b"not-a-secret" in Path("packets").read_bytes())
-        finally:
-            capture.terminate()
-    assert SECRET.encode() not in Path("packets").read_bytes(), "the network carried plaintext"
+    with capture() as packets:
+        deploy(json.dumps(job))
+        kubectl("wait --for condition=Complete job/calls --timeout 120s")
+        # This request proves that the capture sees plaintext between pods, and that other destinations are reachable.
+        attempt(in_pod("front", f"redis-cli -h {pod_ips('web')[0]} -p 7412 echo not-a-secret"))
+        until(lambda: b"not-a-secret" in packets)
+    assert SECRET.encode() not in packets, "the network carried plaintext"
 
 
 def another_namespace_needs_a_role_and_cannot_connect_directly() -> None:
-    spec = {"containers": [{"name": "idle", "image": "host", "args": ["sleep", "1h"]}]}
-    pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "teller", "labels": {"app": "teller"}}, "spec": spec}
-    deploy(json.dumps(pod), namespace="bank")
-    kubectl("wait -n bank --for condition=Ready pod/teller --timeout 120s")
     assert run(client("teller", "status")) == "403\n"
-    for host in "redis.store", *pod_ips("redis"):
+    for host in "redis.store.svc", *pod_ips("redis"):
         ping = f"redis-cli -h {host} ping"
         assert "PONG" not in attempt(ping).stdout + attempt(in_pod("teller", ping)).stdout, "a direct connection was accepted"
 
-    admin("role set teller --allow call --service http:web")
-    admin("grant add teller system:serviceaccount:bank:default")
-    until(lambda: run(client("teller", "status")) == "200\n")
+    grant_teller()
 
 
 def network_policies_keep_their_meaning() -> None:
@@ -143,6 +127,7 @@ def network_policies_keep_their_meaning() -> None:
     def await_status(app: str, expected: int) -> None:
         until(lambda: run(client(app, "status")) == f"{expected}\n")
 
+    grant_teller()
     # No plugin enforces policies here, so only the nodes can exclude a caller.
     trusted = {"matchLabels": {"trusted": "yes"}}
     rule = {"from": [{"podSelector": trusted}, {"namespaceSelector": trusted}], "ports": [{"port": "site"}, {"port": 6379}]}
@@ -152,7 +137,7 @@ def network_policies_keep_their_meaning() -> None:
         ping = in_pod("front", "redis-cli -h redis.store ping")
         until(lambda: "PONG" not in attempt(ping).stdout)
         denial = "namespace store (trusted) do not allow ingress from pod store/front to pod store/web-"
-        assert any(denial in log.read_text() for log in Path().glob("mesh-?.log")), "no node has logged the denial"
+        assert denial in release.node_logs("mesh", "mesh"), "no node has logged the denial"
 
         kubectl("label pod front trusted=yes")
         await_status("front", 200)
@@ -176,18 +161,18 @@ def a_service_account_can_only_serve_its_own_services() -> None:
         ("vault", f"{register} http:web", "wrong audience"),
     ]:
         Path("web.token").write_text(kubectl(f"create token web --audience {audience}"))
-        denial = attempt(f"./weft --namespace store --token-file web.token {command}").stderr
+        denial = attempt(f"{WEFT} --token-file web.token {command}").stderr
         assert reason in denial, denial
 
 
 def calls_follow_the_probes() -> None:
     for path in "/app/livenessProbe", "/app/startupProbe", "/app/lifecycle/postStart":
         assert status(HTTPConnection(pod_ips("web")[0], 7412, timeout=60), path) == 200, path
-    UNREADY.touch()
+    kubectl(f"exec deployment/web -c app -- touch {UNREADY}")
     try:
         until(lambda: run(client("front", "status")) == "503\n")
     finally:
-        UNREADY.unlink()
+        kubectl(f"exec deployment/web -c app -- rm {UNREADY}")
     until(lambda: run(client("front", "status")) == "200\n")
 
 
@@ -196,7 +181,7 @@ def browsers_reach_only_public_routes() -> None:
         return status(HTTPSConnection("mesh-public.mesh.svc", timeout=60, context=ssl.create_default_context(cafile=CA)), "/")
 
     kubectl("annotate service web weft.dev/public=true")
-    until(lambda: any("require the permission admin" in log.read_text() for log in Path().glob("mesh-?.log")))
+    until(lambda: "require the permission admin" in release.node_logs("mesh", "mesh"))
     assert visit() == 404
     kubectl("annotate service web weft.dev/public-")
     admin("service configure http:web --public on")
@@ -226,14 +211,14 @@ def rolling_the_application_or_the_nodes_fails_no_call() -> None:
 
 
 def permissive_pods_also_accept_clients_without_agents() -> None:
-    kubectl("apply -l tier=cache -f -", run("./weft inject - --permissive", MANIFEST))
+    kubectl("apply -l tier=cache -f -", inject(MANIFEST, "--permissive"))
     await_rollout("redis")
-    ping = "redis-cli -h redis.store ping"
+    ping = "redis-cli -h redis.store.svc ping"
     assert run(ping) == run(in_pod("front", ping)) == "PONG\n"
 
 
 def installed_rules_equal_the_printed_ones_also_after_a_restart() -> None:
-    agent = "./weft agent --capture 7411 --serve a=80 --serve b=81 --open 81 --bypass 443"
+    agent = "weft agent --capture 7411 --serve a=80 --serve b=81 --open 81 --bypass 443"
     install_rules = f"setpriv --bounding-set -all,+net_admin {agent} --install-rules 7410"
     installed = run("unshare --net sh -e", f"{install_rules} --bypass 1; {install_rules}; nft list ruleset")
     assert installed == run("unshare --net sh -e", f"{agent} --print-rules 7410 | nft -f -; nft list ruleset"), installed
@@ -252,8 +237,3 @@ CASES = [
     permissive_pods_also_accept_clients_without_agents,
     installed_rules_equal_the_printed_ones_also_after_a_restart,
 ]
-
-if __name__ == "__main__":
-    os.chdir(sys.argv[1])
-    install()
-    run_cases(CASES)

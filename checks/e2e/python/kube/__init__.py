@@ -1,0 +1,1 @@
+"""The Kubernetes check: its cluster, its images, and in `suites` its cases."""
