@@ -20,7 +20,12 @@ use weft_sdk::{Client, Cluster};
 
 /// Interval between checks of the drain's progress and of the StatefulSet's size.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Attempts to read the StatefulSet's size. If all fail, the pod is assumed to be restarting and is not drained.
+/// How long reading the StatefulSet is retried. After that, the pod is assumed to be restarting and is not drained.
+///
+/// `helm uninstall` deletes the pod's role and service account. The API server caches a token for 10 s, so until then the
+/// uninstall looks like a missing permission.
+const FATE_WAIT_MAX: Duration = Duration::from_secs(12);
+/// Consecutive failed checks after which the pod stops without knowing whether that is safe.
 const ATTEMPTS_MAX: u32 = 3;
 
 pub async fn run(
@@ -33,12 +38,11 @@ pub async fn run(
     let balanced = Instant::now() + pause;
     let host = Arc::new(Production::new(Arc::new(OsDisk)));
     let set = StatefulSetPod::of(host, pod).await.map_err(|error| Failure::failed(error.to_string()))?;
+    let deadline = Instant::now() + FATE_WAIT_MAX;
     let mut fate = set.fate().await;
-    for _ in 1..ATTEMPTS_MAX {
-        if fate.is_err() {
-            sleep(POLL_INTERVAL).await;
-            fate = set.fate().await;
-        }
+    while fate.is_err() && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+        fate = set.fate().await;
     }
 
     if let Ok(PodFate::ScaledAway) = fate {
