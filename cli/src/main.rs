@@ -27,7 +27,7 @@ use weft_cli_client::{
     namespace, publish, request, schedule, schema, service, subscribe, tap, thrift, top, topic, transaction, user, why,
 };
 use weft_cli_kubernetes::inject;
-use weft_cli_node::{agent, bundle, ca, config, dev, pre_stop, recover, shard, start};
+use weft_cli_node::{agent, bundle, ca, config, controller, create_secrets, dev, pre_stop, recover, shard, start};
 use weft_host::threads;
 
 fn main() -> ExitCode {
@@ -98,7 +98,7 @@ fn command() -> clap::Command {
     let server = hidden(&["context", "server"]);
     // `weft thrift` connects to the Thrift listener at `--address`, not to `--server`.
     let command = command.mut_subcommand("thrift", |thrift| thrift.args(server));
-    ["dev", "start", "health", "ca", "config", "shard", "recover", "completion", "man", "version"]
+    ["dev", "start", "health", "ca", "config", "shard", "recover", "completion", "man", "version", "create-secrets"]
         .into_iter()
         .fold(command, |command, name| command.mut_subcommand(name, |subcommand| subcommand.args(all.clone())))
 }
@@ -178,6 +178,8 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Check(check) => check::run(check, &target, &mut output).await?,
         Command::Why { about, since } => why::run(&about, since, &target, &mut output).await?,
         Command::Health(health) => health::run(health, &mut output).await?,
+        Command::CreateSecrets(args) => create_secrets::run(args, &mut output).await?,
+        Command::Controller(args) => controller::run(&args.only_namespaces, &target).await?,
         Command::PreStop { pod, pause, wait } => pre_stop::run(&pod, pause, wait, &target, &mut output).await?,
         Command::Ca(command) => ca::run(command, &mut output)?,
         Command::Config(command) => config::run(command, &mut output)?,

@@ -47,7 +47,7 @@ use weft_storage::Storage;
 use crate::config::Config;
 
 // Re-exports for the CLI.
-pub use crate::kubernetes::{PodFate, StatefulSetError, StatefulSetPod};
+pub use crate::kubernetes::{KubernetesError, ObjectSetApi, PodFate, StatefulSetError, StatefulSetPod, create_secret};
 pub use weft_auth::{AccessFileError, read_admin_token};
 pub use weft_replicas::recover;
 pub use weft_telemetry::{LogError, LogLevels, set_version, start_log, version, version_with_commit};

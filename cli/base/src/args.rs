@@ -6,6 +6,7 @@ mod apply;
 mod backup;
 mod ca;
 mod call;
+mod chart;
 mod check;
 mod cluster;
 mod context;
@@ -49,6 +50,7 @@ pub use apply::{Apply, Export, RESOURCE_KINDS};
 pub use backup::Backup;
 pub use ca::{Ca, CaDirectories, Rotate};
 pub use call::Call;
+pub use chart::{Controller, CreateSecrets};
 pub use check::{Check, SupportBundle, Top};
 pub use cluster::{Cluster, Recover, Scrub, Upgrade};
 pub use context::Context;
@@ -292,6 +294,14 @@ pub enum Command {
         #[arg(long, value_name = "TIME", env = "PRE_STOP_WAIT", default_value = "0s", value_parser = parse_time)]
         wait: Duration,
     },
+    /// Generate the cluster CA and the admin token as Kubernetes Secrets.
+    ///
+    /// Creates them in the namespace of the pod that it runs in. Never changes an existing Secret.
+    CreateSecrets(CreateSecrets),
+    /// Apply the ObjectSets of the Kubernetes cluster.
+    ///
+    /// Runs in a pod until it gets SIGTERM, and reports the results in each set's status. Needs an admin token.
+    Controller(Controller),
     /// Create a certificate authority (CA) and issue certificates.
     #[command(subcommand)]
     Ca(Ca),

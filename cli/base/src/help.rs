@@ -6,7 +6,7 @@ use clap::Command;
 pub const GLOBAL_HEADING: &str = "Global options";
 
 /// Every top-level command under its heading, in display order.
-pub const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
+pub const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
     ("Run nodes", &["dev", "start", "config"]),
     (
         "Events",
@@ -27,7 +27,8 @@ pub const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Services", &["service", "call", "thrift", "agent", "inject"]),
-    ("Operations", &["cluster", "apply", "export", "backup", "mirror", "recover", "pre-stop"]),
+    ("Operations", &["cluster", "apply", "export", "backup", "mirror", "recover"]),
+    ("Run by the Helm chart", &["pre-stop", "create-secrets", "controller"]),
     ("Monitoring and troubleshooting", &["health", "check", "top", "tap", "flow", "why", "shard", "support-bundle"]),
     ("Security", &["token", "user", "role", "grant", "namespace", "ca"]),
     ("Client setup", &["context", "login", "completion", "man", "version"]),

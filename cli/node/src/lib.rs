@@ -4,6 +4,7 @@
 //! - [`config`] checks and prints the configuration, and [`ca`] issues certificates.
 //! - [`shard`] and [`recover`] read or change the data directory of a stopped node.
 //! - [`pre_stop`] drains a pod that Kubernetes removes, and [`bundle`] collects diagnostics.
+//! - The Helm chart also runs [`create_secrets`] and [`controller`].
 
 // These macros shadow the standard ones, and escape control characters.
 #[macro_use]
@@ -13,6 +14,8 @@ pub mod agent;
 pub mod bundle;
 pub mod ca;
 pub mod config;
+pub mod controller;
+pub mod create_secrets;
 pub mod dev;
 pub mod pre_stop;
 pub mod recover;

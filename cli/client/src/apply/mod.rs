@@ -10,6 +10,7 @@ mod groups;
 mod handlers;
 mod input;
 mod manifest;
+mod object_set;
 mod plan;
 mod prune;
 mod quotas;
@@ -39,6 +40,7 @@ use weft_common::Feature;
 use weft_sdk::Client;
 
 pub use self::export::run as export;
+pub use self::object_set::{ObjectSet, ObjectSetPlan, OwnedObject};
 pub(crate) use self::suggested_roles::write as write_suggested_roles;
 
 use self::manifest::{Definition, Manifest, NamespaceRules, ObjectId};
@@ -67,7 +69,13 @@ pub async fn run(args: Apply, flag: Option<&str>, target: &Target, output: &mut 
         let deletes_topics = args.delete_topics;
         let has_kafka_groups = deletes_topics && snapshot.registry.supports(Feature::Kafka);
         let kafka_topics = if has_kafka_groups { kafka_topics(&client, &manifest).await? } else { BTreeSet::new() };
-        prune = Some(PruneRules { deletes_topics, includes_roles: flag.is_none(), consumed_groups, kafka_topics });
+        prune = Some(PruneRules {
+            deletes_topics,
+            includes_roles: flag.is_none(),
+            consumed_groups,
+            kafka_topics,
+            only: None,
+        });
     }
     let options = PlanOptions { allow_empty_subsets: args.force, prune, environment: &|name| std::env::var(name).ok() };
     let plan = Plan::new(&manifest, snapshot, &options)?;

@@ -67,7 +67,7 @@ impl Plan {
             registry: snapshot.registry,
             topic_names: BTreeMap::new(),
         };
-        if stages.is_empty() {
+        if stages.is_empty() && options.prune.as_ref().is_none_or(|rules| rules.only.is_none()) {
             plan.warnings.push("the file defines no objects".to_owned());
         }
         for stage in stages.into_values() {

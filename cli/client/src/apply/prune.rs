@@ -30,6 +30,8 @@ pub(super) struct PruneRules {
     pub(super) consumed_groups: BTreeSet<ObjectId>,
     /// The topics for which a Kafka group with members has offsets.
     pub(super) kafka_topics: BTreeSet<ObjectId>,
+    /// If set, no other objects are deleted, and services stay as they are.
+    pub(super) only: Option<BTreeSet<ObjectId>>,
 }
 
 /// The result of comparing a registry with the files.
@@ -49,16 +51,25 @@ pub(super) fn omitted(manifest: &Manifest, registry: &State, rules: &PruneRules)
         defined.extend(definition.resource.topic().map(|topic| object(TOPICS, &id.namespace, topic)));
         defined.extend((id.kind == HANDLERS).then(|| ObjectId { kind: GROUPS, ..id.clone() }));
     }
+    if let Some(only) = &rules.only {
+        for topic in registry.topics_all() {
+            let groups = registry.groups_of(TopicId(topic.id)).map(|group| group_object(GROUPS, topic, &group.name));
+            defined
+                .extend(groups.chain([object(TOPICS, &topic.namespace, &topic.name)]).filter(|id| !only.contains(id)));
+        }
+    }
     let mut pruner = Pruner { registry, rules, defined, omitted: Omitted::default() };
     for namespace in &manifest.namespaces {
         pruner.prune_events(namespace);
-        registry.services(namespace).for_each(|service| pruner.prune_service(service));
+        if rules.only.is_none() {
+            registry.services(namespace).for_each(|service| pruner.prune_service(service));
+        }
         if manifest.kinds.contains(QUOTAS) && registry.quota(namespace).is_some() {
             let quota = Some(Quota { namespace: namespace.clone(), ..Quota::default() });
             pruner.delete(object(QUOTAS, namespace, ""), Command::SetQuota(SetQuota { quota }));
         }
     }
-    if rules.includes_roles && manifest.kinds.contains(ROLES) {
+    if rules.includes_roles && (manifest.kinds.contains(ROLES) || rules.only.is_some()) {
         for role in registry.roles().filter(|role| role.name != ADMIN) {
             pruner.delete(object(ROLES, "", &role.name), Command::DeleteRole(DeleteRole { name: role.name.clone() }));
         }
@@ -86,13 +97,14 @@ struct Pruner<'a> {
 impl Pruner<'_> {
     /// Plans a deletion, unless the files need the object.
     fn delete(&mut self, id: ObjectId, command: Command) {
-        if !self.defined.contains(&id) {
+        if !self.defined.contains(&id) && self.rules.only.as_ref().is_none_or(|only| only.contains(&id)) {
             self.omitted.deletions.push((id, command));
         }
     }
 
     fn keep(&mut self, id: &ObjectId, reason: &str) {
-        self.omitted.warnings.push(format!("{id}: it is not in the files, but is kept: {reason}"));
+        let source = if self.rules.only.is_some() { "spec" } else { "files" };
+        self.omitted.warnings.push(format!("{id}: it is not in the {source}, but is kept: {reason}"));
     }
 
     fn prune_events(&mut self, namespace: &str) {

@@ -1,4 +1,4 @@
-//! A read-only client for the API of the Kubernetes cluster that this process runs in.
+//! A client for the API of the Kubernetes cluster that this process runs in.
 
 pub(super) mod objects;
 mod watch;
@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, HOST, USER_AGENT};
-use http::{HeaderValue, Request, StatusCode};
-use http_body_util::{BodyExt, Empty};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
+use http::{HeaderValue, Method, Request, StatusCode};
+use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -35,16 +35,26 @@ const MESSAGE_BYTES_MAX: usize = 256 << 20;
 /// Maximum size of a token or of the CA's file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 const JSON: &str = "application/json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
 
-/// The reason why a request failed. Requests change nothing, so a retry is safe.
+/// The reason why a request to the Kubernetes API failed. A write may have taken effect, unless the error is a `Status`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ApiError {
+pub enum ApiError {
+    /// The server rejected the request.
     #[error("the Kubernetes API returned {code}: {message}")]
-    Status { code: u16, message: String },
+    Status {
+        /// The HTTP status.
+        code: u16,
+        /// The server's explanation.
+        message: String,
+    },
+    /// The connection failed or timed out.
     #[error("the Kubernetes API is unreachable: {0}")]
     Unreachable(String),
+    /// The response cannot be decoded.
     #[error("the response of the Kubernetes API is invalid: {0}")]
     Invalid(String),
+    /// The pod's credentials cannot be read.
     #[error("this process is not in a Kubernetes cluster, or has no service account: {0}")]
     NoAccount(String),
 }
@@ -125,19 +135,45 @@ impl ApiClient {
         }
     }
 
+    /// Creates (POST), replaces (PUT) or changes (PATCH, as a JSON merge patch) an object. Returns the stored object.
+    pub(super) async fn write<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        object: &serde_json::Value,
+    ) -> Result<T, ApiError> {
+        decode(&self.exchange(method, path, JSON, object.to_string().into()).await?.read_to_end().await?)
+    }
+
     /// Sends a GET request, and returns the body of a successful response.
     async fn request(&self, target: &str, media_types: &str) -> Result<ResponseBody, ApiError> {
-        let response = timeout(RESPONSE_TIMEOUT, self.send(target, media_types)).await;
+        self.exchange(Method::GET, target, media_types, Bytes::new()).await
+    }
+
+    async fn exchange(
+        &self,
+        method: Method,
+        target: &str,
+        media_types: &str,
+        body: Bytes,
+    ) -> Result<ResponseBody, ApiError> {
+        let response = timeout(RESPONSE_TIMEOUT, self.send(method, target, media_types, body)).await;
         let (status, body) =
             response.map_err(|_| unreachable(format!("no response within {RESPONSE_TIMEOUT:?}")))??;
-        if status == StatusCode::OK {
+        if status.is_success() {
             return Ok(body);
         }
         let Status { message, .. } = decode(&body.read_to_end().await?).unwrap_or_default();
         Err(ApiError::Status { code: status.as_u16(), message })
     }
 
-    async fn send(&self, target: &str, media_types: &str) -> Result<(StatusCode, ResponseBody), ApiError> {
+    async fn send(
+        &self,
+        method: Method,
+        target: &str,
+        media_types: &str,
+        body: Bytes,
+    ) -> Result<(StatusCode, ResponseBody), ApiError> {
         let disk = self.host.disk();
         let Account { server, authorization } = self.host.run_blocking(move || Account::read(&*disk)).await?;
         let dialer = Dialer::new(self.host.clone(), Path::new("")).map_err(unreachable)?;
@@ -149,12 +185,15 @@ impl ApiClient {
             pending().await
         }));
 
-        let request = Request::get(target)
+        let request = Request::builder()
+            .header(CONTENT_TYPE, if method == Method::PATCH { MERGE_PATCH } else { JSON })
+            .method(method)
+            .uri(target)
             .header(HOST, server.address)
             .header(USER_AGENT, "weft")
             .header(ACCEPT, media_types)
             .header(AUTHORIZATION, authorization)
-            .body(Empty::<Bytes>::new());
+            .body(Full::new(body));
         let response = sender.send_request(request.map_err(unreachable)?);
         let response = connection.drive(response).await.map_err(unreachable)?;
         Ok((response.status(), ResponseBody { body: response.into_body(), connection }))
