@@ -3,8 +3,7 @@
 # Number of nodes. When you lower it, the last pods move their data to the others before they exit.
 replicas: 3
 
-# Number of nodes that bootstrap the cluster. 0 uses `replicas` at install time, and keeps that number across upgrades.
-# Set it explicitly if a tool renders the chart without cluster access (Argo CD, `helm template`).
+# Number of nodes that bootstrap the cluster. 0 uses `replicas`. It has no effect afterwards.
 founders: 0
 
 image:
@@ -107,8 +106,13 @@ apply:
   waitSeconds: 240
   # Additional environment variables, such as the WEBHOOK_* variables of handlers.
   extraEnv: []
-  # Annotations of the Job's pod, for example to disable sidecar injection.
+  # Annotations of the pods of this Job and of the one that generates Secrets, for example to disable sidecar injection.
   podAnnotations: {}
+
+# Lets teams declare the objects of their namespaces; see docs/reference/object-sets.md.
+objectSets:
+  # Install the custom resource ObjectSet and its controller. Only one release in a Kubernetes cluster can.
+  enabled: false
 
 # Scheduled backups; see docs/operations/backup.md.
 backup:
@@ -145,7 +149,7 @@ mirror:
   extraVolumes: []
   extraVolumeMounts: []
 
-# The persistent volume of each node.
+# The persistent volume of each node. To change the size later, see "Grow the volumes" in docs/deploy/kubernetes.md.
 storage:
   size: 20Gi
   # Defaults to the cluster's default StorageClass.

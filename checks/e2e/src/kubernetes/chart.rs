@@ -119,7 +119,12 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
     let taken = [
         (
             json!({}),
-            vec!["replicas: 3", "kind: Secret", "WEFT_API__INSECURE", "metadata.labels['topology.kubernetes.io/zone']"],
+            vec![
+                "replicas: 3",
+                "--ca-secret=weft-ca",
+                "WEFT_API__INSECURE",
+                "metadata.labels['topology.kubernetes.io/zone']",
+            ],
         ),
         (json!({}), vec![&*namespace]),
         (json!({"networkPolicy": {"clients": [], "operators": [{"podSelector": {}}]}}), vec![&*no_clients]),
@@ -176,7 +181,7 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
         ),
         (
             json!({"access": {"enforce": true}}),
-            vec!["name: weft-admin", "WEFT_ACCESS__MODE, value: enforce", "token: d2VmdF"],
+            vec!["secretName: weft-admin", "WEFT_ACCESS__MODE, value: enforce", "--token-secret=weft-admin"],
         ),
         (json!({"access": {"enforce": true, "tokenSecret": "ours"}}), vec!["secretName: ours", "WEFT_TOKEN_FILE"]),
         (
@@ -249,6 +254,14 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
                 "operator: Exists\n      volumes:",
             ],
         ),
+        (
+            json!({"objectSets": {"enabled": true}, "access": {"enforce": true}, "config": {"kubernetes": {"namespaces": "a,b"}}}),
+            vec![
+                "name: objectsets.weft.dev",
+                "aggregate-to-edit",
+                "- controller\n            - \"--only-namespaces=a,b\"",
+            ],
+        ),
         (following, vec!["namespace: \"shop\"", "namespace: \"bank\"", "WEFT_KUBERNETES__NAMESPACES"]),
     ];
     let mut objects = 0;
@@ -257,6 +270,7 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
         let text = String::from_utf8_lossy(&output.stdout);
         let stderr = String::from_utf8_lossy(&output.stderr);
         report.check(output.status.success(), || format!("{values} is refused: {stderr}"));
+        report.check(render(&values)?.stdout == output.stdout, || format!("{values} renders differently each time"));
         for part in expected {
             report.check(text.contains(part), || format!("{values} leads to no `{part}`"));
         }

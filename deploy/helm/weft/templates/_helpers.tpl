@@ -118,7 +118,7 @@ volumeMounts:
 {{- end -}}
 {{- end -}}
 
-{{/* The bootstrap count is part of the pod template. Changing it would restart every pod, so the first value is kept. */}}
+{{/* The number of nodes that bootstrap the cluster. An upgrade keeps the first value. */}}
 {{- define "weft.founders" -}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "weft.fullname" .) -}}
 {{- $kept := dig "metadata" "annotations" "weft.dev/founders" "" $running -}}

@@ -7,6 +7,15 @@
 {{- /* `helm upgrade --reuse-values` omits new values. */}}
 {{- $safeStopSeconds := ternary .Values.safeStopSeconds 600 (hasKey .Values "safeStopSeconds") | int }}
 {{- include "weft.checkKafka" . }}
+# Without cluster access, this number follows `replicas`. In the pod template, it would restart every pod when you scale.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-bootstrap
+  labels: {{- include "weft.labels" . | nindent 4 }}
+data:
+  founders: {{ include "weft.founders" . | quote }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -116,7 +125,8 @@ spec:
             - {name: WEFT_NODE__ADVERTISE, value: "$(POD_NAME).{{ include "weft.nodes" . }}.{{ .Release.Namespace }}.svc:7400"}
             - {name: WEFT_NODE__SEEDS, value: "{{ include "weft.nodes" . }}.{{ .Release.Namespace }}.svc:7401"}
             - {name: WEFT_NODE__STOP_TIMEOUT, value: "{{ int .Values.stopSeconds }}s"}
-            - {name: WEFT_RAFT__BOOTSTRAP_EXPECT, value: {{ include "weft.founders" . | quote }}}
+            - name: WEFT_RAFT__BOOTSTRAP_EXPECT
+              valueFrom: {configMapKeyRef: {name: {{ $name }}-bootstrap, key: founders}}
             - {name: WEFT_TLS__CA, value: /etc/weft/ca.pem}
             - {name: WEFT_TLS__CERT, value: /certificate/$(POD_NAME).pem}
             - {name: WEFT_TLS__KEY, value: /certificate/$(POD_NAME).key}

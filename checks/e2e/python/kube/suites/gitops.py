@@ -1,0 +1,78 @@
+"""The chart as GitOps tools use it, its generated Secrets, and the manual's procedure for growing volumes."""
+
+import subprocess
+from pathlib import Path
+
+from .. import release
+from ..commands import CHART, REPOSITORY, attempt, get, run
+
+VALUES = {"replicas": 1, "access": {"enforce": True}}
+
+
+def setup() -> None:
+    """Each case installs its own release."""
+
+
+def secrets(namespace: str) -> list[dict[str, str]]:
+    return [release.secret(namespace, name) for name in ("weft-ca", "weft-admin")]
+
+
+def first_pod(namespace: str) -> str:
+    return get(f"pod weft-0 -n {namespace}")["metadata"]["uid"]
+
+
+def rendered_manifests_can_be_applied_again_and_again() -> None:
+    def sync(values: dict[str, object]) -> None:
+        """Like Argo CD, renders without cluster access, and runs the hook each time."""
+        manifests = release.helm(f"template weft {CHART} -n synced --skip-tests", values)
+        assert manifests == release.helm(f"template weft {CHART} -n synced --skip-tests", values)
+        run("kubectl delete job weft-secrets -n synced --ignore-not-found")
+        run("kubectl apply -n synced -f -", manifests)
+        run("kubectl wait job/weft-secrets -n synced --for condition=Complete --timeout 120s")
+        run("kubectl rollout status statefulset/weft -n synced --timeout 300s")
+
+    run("kubectl create namespace synced")
+    run("kubectl label namespace synced pod-security.kubernetes.io/enforce=restricted")
+    sync(VALUES)
+    before = secrets("synced"), first_pod("synced")
+    sync(VALUES | {"replicas": 2})
+    assert (secrets("synced"), first_pod("synced")) == before
+    assert "weft-1" in run("kubectl exec weft-0 -n synced -c weft -- weft cluster members")
+    run("kubectl delete statefulset weft -n synced")
+
+
+def an_upgrade_from_the_last_chart_and_its_rollback_keep_the_secrets() -> None:
+    last = max((REPOSITORY / "checks/compat/releases").iterdir(), key=lambda path: int(path.name))
+    commit = (last / "commit.txt").read_text().strip()
+    run(f"git -C {REPOSITORY} archive --output {Path.cwd()}/last.tar {commit} deploy/helm/weft")
+    run("tar -xf last.tar")
+    release.install("weft", "upgraded", VALUES, chart=Path("deploy/helm/weft"))
+    before = secrets("upgraded")
+    for change in f"upgrade weft {CHART} --reuse-values", "rollback weft", f"upgrade weft {CHART} --reset-then-reuse-values":
+        run(f"helm {change} -n upgraded --wait")
+        run("helm test weft -n upgraded")
+        assert secrets("upgraded") == before, change
+    run("helm uninstall weft -n upgraded")
+    assert secrets("upgraded") == before
+
+
+def growing_the_volumes_as_the_manual_says_restarts_no_pod() -> None:
+    release.install("weft", "bus", VALUES | {"storage": {"size": "1Gi"}})
+    pod = first_pod("bus")
+    section = (REPOSITORY / "docs/deploy/kubernetes.md").read_text().split("## Grow the volumes")[1]
+    subprocess.run(["sh", "-ec", section.split("```sh\n")[1].split("```")[0]], cwd=REPOSITORY, stdout=subprocess.DEVNULL, check=True)
+
+    run("kubectl rollout status statefulset/weft -n bus --timeout 120s")
+    assert first_pod("bus") == pod
+    assert get("pod weft-0 -n bus")["metadata"]["ownerReferences"][0]["uid"] == get("statefulset weft -n bus")["metadata"]["uid"]
+    for claim in get("pvc data-weft-0 -n bus"), get("statefulset weft -n bus")["spec"]["volumeClaimTemplates"][0]:
+        assert claim["spec"]["resources"]["requests"]["storage"] == "50Gi"
+    run("helm test weft -n bus")
+    assert attempt("kubectl get serviceaccount weft-secrets -n bus").returncode != 0, "the hook's permission remains"
+
+
+CASES = [
+    rendered_manifests_can_be_applied_again_and_again,
+    an_upgrade_from_the_last_chart_and_its_rollback_keep_the_secrets,
+    growing_the_volumes_as_the_manual_says_restarts_no_pod,
+]
