@@ -22,6 +22,9 @@ pub(super) const IMAGE: &str = "images.test/weft";
 const EXITS: &str =
     "jsonpath={.metadata.uid} {.metadata.name} {.status.containerStatuses[*]..terminated.exitCode}{'\\n'}";
 
+/// A node exits once its hook has removed it, which can kill the hook. The step checks that these have left the cluster.
+const SCALED_AWAY: [&str; 2] = ["weft-3", "weft-4"];
+
 pub(super) struct Cluster {
     pub(super) api: Api,
     pub(super) directory: PathBuf,
@@ -75,7 +78,8 @@ impl Cluster {
         }
         for event in events.iter().filter(|event| event["reason"] == "FailedPreStopHook") {
             let pod = &event["involvedObject"];
-            if !killed.contains(pod["uid"].as_str().unwrap_or_default()) {
+            let is_scaled_away = SCALED_AWAY.iter().any(|name| pod["name"] == *name);
+            if !is_scaled_away && !killed.contains(pod["uid"].as_str().unwrap_or_default()) {
                 failures.insert(format!("the preStop hook of {} failed", pod["name"]));
             }
         }

@@ -29,7 +29,6 @@ def admin(arguments: str) -> str:
 
 
 def inject(manifest: str, flags: str = "") -> str:
-    flags = "--permissive" if fault() == "permissive" else flags
     return run(f"env WEFT_AGENT_SERVER={SERVER} WEFT_TLS_CA={CA} weft inject - --image {images.WEFT}:current {flags}", manifest)
 
 
@@ -90,7 +89,11 @@ def setup() -> None:
     spec = {"containers": [{"name": "idle", "image": images.APPS, "args": ["sleep", "1h"]}]}
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "teller", "labels": {"app": "teller"}}, "spec": spec}
     deploy(json.dumps(pod), namespace="bank")
-    deploy(MANIFEST)
+    if fault() == "permissive":
+        kubectl("apply -l tier=cache -f -", inject(MANIFEST, "--permissive"))
+        kubectl("apply -l tier!=cache -f -", inject(MANIFEST))
+    else:
+        deploy(MANIFEST)
     kubectl("wait --for condition=Available deployments --all --timeout 180s")
     kubectl("wait --for condition=Ready pods --all --timeout 180s")
     kubectl("wait -n bank --for condition=Ready pod/teller --timeout 120s")
