@@ -9,10 +9,13 @@ use serde_json::{Value, json};
 use weft_e2e::cluster::repository_file;
 use weft_e2e::machine::in_ci;
 
-use super::programs::{self, KUBERNETES};
+use super::helm;
 use crate::python::Python;
 use crate::report::Report;
 use crate::{harness, python_harness};
+
+/// The version whose schemas the manifests must match.
+const KUBERNETES: &str = "1.35.4";
 
 /// Runs the check.
 pub(crate) fn run() -> Report {
@@ -25,7 +28,7 @@ pub(crate) fn run() -> Report {
 
 fn start(report: &mut Report) -> Result<()> {
     let Some(python) = python_harness::find_python(report)? else { return Ok(()) };
-    match programs::helm(&python) {
+    match helm::find(&python) {
         Ok(Some(helm)) => return check(&helm, &python, report),
         Ok(None) => report.skip("there is no helm, and no Go (https://go.dev) that could build it"),
         Err(error) if in_ci() => return Err(error.context("build helm")),
@@ -116,7 +119,12 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
     let taken = [
         (
             json!({}),
-            vec!["replicas: 3", "kind: Secret", "WEFT_API__INSECURE", "metadata.labels['topology.kubernetes.io/zone']"],
+            vec![
+                "replicas: 3",
+                "--ca-secret=weft-ca",
+                "WEFT_API__INSECURE",
+                "metadata.labels['topology.kubernetes.io/zone']",
+            ],
         ),
         (json!({}), vec![&*namespace]),
         (json!({"networkPolicy": {"clients": [], "operators": [{"podSelector": {}}]}}), vec![&*no_clients]),
@@ -173,7 +181,7 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
         ),
         (
             json!({"access": {"enforce": true}}),
-            vec!["name: weft-admin", "WEFT_ACCESS__MODE, value: enforce", "token: d2VmdF"],
+            vec!["secretName: weft-admin", "WEFT_ACCESS__MODE, value: enforce", "--token-secret=weft-admin"],
         ),
         (json!({"access": {"enforce": true, "tokenSecret": "ours"}}), vec!["secretName: ours", "WEFT_TOKEN_FILE"]),
         (
@@ -246,6 +254,14 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
                 "operator: Exists\n      volumes:",
             ],
         ),
+        (
+            json!({"objectSets": {"enabled": true}, "access": {"enforce": true}, "config": {"kubernetes": {"namespaces": "a,b"}}}),
+            vec![
+                "name: objectsets.weft.dev",
+                "aggregate-to-edit",
+                "- controller\n            - \"--only-namespaces=a,b\"",
+            ],
+        ),
         (following, vec!["namespace: \"shop\"", "namespace: \"bank\"", "WEFT_KUBERNETES__NAMESPACES"]),
     ];
     let mut objects = 0;
@@ -254,6 +270,7 @@ fn accepts_valid_values(render: Render<'_>, python: &Python, report: &mut Report
         let text = String::from_utf8_lossy(&output.stdout);
         let stderr = String::from_utf8_lossy(&output.stderr);
         report.check(output.status.success(), || format!("{values} is refused: {stderr}"));
+        report.check(render(&values)?.stdout == output.stdout, || format!("{values} renders differently each time"));
         for part in expected {
             report.check(text.contains(part), || format!("{values} leads to no `{part}`"));
         }
