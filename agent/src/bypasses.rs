@@ -63,7 +63,7 @@ impl MeshAddresses {
 }
 
 impl MeshAddress {
-    /// Records that a redirected connection is dialled directly.
+    /// Ends the use at once, as when a redirected connection is dialled directly.
     pub(crate) fn leaves_mesh(mut self) {
         self.lingers = false;
     }
@@ -176,7 +176,11 @@ pub(crate) async fn report_periodically(
     router: Arc<CaptureRouter>,
 ) {
     let services = &router.services;
-    let is_bypass = |pair: &SocketPair| is_between_hosts(pair) && !router.mesh_addresses.contains(pair.remote);
+    let is_bypass = |pair: &SocketPair| {
+        // The agent's end of a connection to a server that sees its caller's address.
+        let as_caller = SocketAddr::new(pair.remote.ip(), pair.local.port());
+        is_between_hosts(pair) && ![pair.remote, as_caller].iter().any(|it| router.mesh_addresses.contains(*it))
+    };
     let mut counter = BypassCounter { scope, ..BypassCounter::default() };
     loop {
         let due = Instant::now() + REPORT_INTERVAL;

@@ -55,6 +55,8 @@ pub(crate) struct ControlConnection {
 pub(crate) struct Captured {
     pub(crate) addresses: BTreeSet<SocketAddr>,
     pub(crate) description_hash: u64,
+    /// Some of the addresses that may lead to an instance or a TCP service that is down.
+    pub(crate) down: BTreeSet<SocketAddr>,
 }
 
 #[derive(Default)]
@@ -155,7 +157,7 @@ impl ControlConnection {
         Decision::Tunnel
     }
 
-    /// Returns whether a node confirms that a destination is a TCP service without an instance to call.
+    /// Returns whether a node confirms that a destination is an instance or a TCP service that is down.
     pub(crate) async fn lacks_instance(&self, destination: &TunnelRequest) -> bool {
         let Some(session) = self.current() else { return false };
         match session.request(self.next_id(), agent_message::Kind::Probe(destination.clone())).await {
@@ -352,6 +354,7 @@ impl ControlConnection {
             captured.addresses.remove(&address);
         }
         captured.description_hash = change.description_hash;
+        captured.down = change.down.iter().filter_map(|address| address.parse().ok()).collect();
         if !change.continues {
             self.captured.send_replace(Some(captured.clone()));
         }

@@ -33,15 +33,16 @@ use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, Connectio
 use weft_sdk::{Client, HealthCheck, Registration, Tls};
 
 pub use capture::{CaptureRules, RulesState, RulesUpdate, UpdateError};
+pub use inbound::SourceRules;
 pub use outbound::Destination;
-pub use socket_table::SocketPair;
+pub use socket_table::{SocketPair, listening_addresses};
 pub use weft_tunnel::OWN_API;
 
 use bypasses::{BypassScope, MeshAddresses};
 use capture::{CaptureRouter, NodeHosts, RuleKeeper};
 use control::ControlConnection;
 use direct::DirectDialer;
-use inbound::InboundRelay;
+use inbound::{CallerDialer, InboundRelay};
 use nodes::NodeDialer;
 use services::ServiceDialer;
 
@@ -51,6 +52,8 @@ const UPSTREAM_LIMITS: ConnectionLimits = ConnectionLimits { connections_max: 10
 const INBOUND_LIMITS: ConnectionLimits = ConnectionLimits { connections_max: 20_000, handshakes_max: 1_000 };
 /// The time in which all nodes learn of a deregistration, and in which a successor registers.
 const PROPAGATION_TIME: Duration = Duration::from_secs(1);
+/// The part of the drain timeout that is left for the deregistration.
+const DEREGISTRATION_TIME: Duration = Duration::from_millis(300);
 
 /// An agent's settings, and its bound listeners.
 pub struct Agent {
@@ -79,6 +82,8 @@ pub struct Agent {
 pub struct Platform {
     /// The packet rules of transparent mode. Without them, the agent assumes that all connections are redirected.
     pub rules: Option<Box<dyn CaptureRules>>,
+    /// The packet rules with which TCP servers see their callers' addresses.
+    pub source_rules: Option<Box<dyn SourceRules>>,
     /// Whether redirected connections must not leave the mesh.
     pub closes_destinations: bool,
     /// The host's TCP connections as they close. If this is set, the agent reports the connections that bypass the mesh.
@@ -116,8 +121,8 @@ pub struct ServedPort {
     pub is_loopback_forced: bool,
     /// The health check, which nodes run through the agent.
     pub check: HealthCheck,
-    /// The metadata of this port's instance, in addition to [`Offer::metadata`].
-    pub metadata: Vec<(String, String)>,
+    /// The metadata of this port's instance, in addition to [`Offer::metadata`]. A change registers the instance again.
+    pub metadata: watch::Receiver<Vec<(String, String)>>,
     /// Whether each connection starts with a header of the PROXY protocol.
     pub has_proxy_protocol: bool,
 }
@@ -155,10 +160,23 @@ impl Agent {
         tasks: &AgentTasks,
         stop: CancellationToken,
     ) -> Result<(), AgentError> {
-        let services = self.start_outbound(&host, tasks)?;
+        let mesh_addresses = Arc::<MeshAddresses>::default();
+        let services = self.start_outbound(&host, tasks, mesh_addresses.clone())?;
         let mut served = None;
         if let Some((sockets, offer)) = self.inbound {
-            let inbound = Arc::new(InboundRelay::new(host, &offer, tasks.clone(), services.control.clone())?);
+            let listen_ip = match &sockets[..] {
+                [only] => Some(only.local_addr().ip()).filter(|ip| !ip.is_unspecified() && !ip.is_loopback()),
+                _ => None,
+            };
+            let as_caller = self.platform.source_rules.map(|rules| CallerDialer { rules, mesh_addresses });
+            let inbound = Arc::new(InboundRelay::new(
+                host,
+                &offer,
+                listen_ip,
+                tasks.clone(),
+                services.control.clone(),
+                as_caller,
+            )?);
             tasks.all.spawn("node CAs", inbound.clone().trust(services.nodes.node_cas.subscribe()));
             for listener in sockets {
                 let relay = inbound.clone();
@@ -181,24 +199,29 @@ impl Agent {
             std::future::pending().await
         };
         let draining = async {
-            if let Some(served) = served.filter(|served| !served.registrations.is_empty()) {
-                served.withdraw(tasks, &services.control, self.drain_timeout).await;
+            match served.filter(|served| !served.registrations.is_empty()) {
+                Some(served) => served.withdraw(tasks, &services.control, self.drain_timeout).await,
+                None => tasks.connections.wait().await,
             }
-            tasks.connections.wait().await;
         };
-        let drained = tokio::select! {
+        tokio::select! {
             biased;
-            drained = timeout(self.drain_timeout, draining) => drained,
-            never = release => never,
-        };
-        if drained.is_err() {
+            _ = timeout(self.drain_timeout, draining) => {}
+            () = release => {}
+        }
+        if !tasks.connections.is_empty() {
             tracing::warn!(connections = tasks.connections.len(), "closing connections after the drain timeout");
         }
         Ok(())
     }
 
     /// Starts the connections to nodes, and the listeners for the workload.
-    fn start_outbound(&mut self, host: &Arc<dyn Host>, tasks: &AgentTasks) -> Result<Arc<ServiceDialer>, AgentError> {
+    fn start_outbound(
+        &mut self,
+        host: &Arc<dyn Host>,
+        tasks: &AgentTasks,
+        mesh_addresses: Arc<MeshAddresses>,
+    ) -> Result<Arc<ServiceDialer>, AgentError> {
         let all = &tasks.all;
         let nodes = Arc::new(NodeDialer::new(host.clone(), self)?);
         all.spawn("nodes", nodes.clone().refresh_periodically());
@@ -206,25 +229,23 @@ impl Agent {
         all.spawn("token renewals", nodes.clone().renew_tokens());
         let control = Arc::new(ControlConnection::new(nodes.clone()));
         all.spawn("control", control.clone().run(all.clone()));
-        let mesh_addresses = Arc::<MeshAddresses>::default();
         let direct = Arc::new(DirectDialer::new(nodes.clone(), all.clone(), mesh_addresses.clone()));
         all.spawn("known agents", direct.clone().forget_unused());
         let services = Arc::new(ServiceDialer { nodes, control, direct });
 
         let hosts = Arc::new(NodeHosts::new(services.nodes.clone(), self.servers.clone()));
-        let router = Arc::new(CaptureRouter {
-            services: services.clone(),
-            rules: self
-                .platform
-                .rules
-                .take()
-                .map(|rules| RuleKeeper::start(rules, services.clone(), hosts.clone(), all)),
-            hosts,
-            closes_destinations: self.platform.closes_destinations,
-            mesh_addresses,
-            reached: Default::default(),
-            started_at: tokio::time::Instant::now(),
-        });
+        let router =
+            Arc::new(CaptureRouter {
+                services: services.clone(),
+                rules: self.platform.rules.take().map(|rules| {
+                    RuleKeeper::start(rules, services.clone(), hosts.clone(), mesh_addresses.clone(), all)
+                }),
+                hosts,
+                closes_destinations: self.platform.closes_destinations,
+                mesh_addresses,
+                reached: Default::default(),
+                started_at: tokio::time::Instant::now(),
+            });
         if let Some(closed) = self.platform.closed_sockets.take() {
             all.spawn("bypasses", bypasses::report_periodically(self.bypass_scope(), closed, router.clone()));
         }
@@ -272,21 +293,30 @@ struct ServedWorkload {
 }
 
 impl ServedWorkload {
-    /// Deregisters the instances. While open connections keep the agent running, they stay as a last resort, because no successor can
-    /// take over a service's only instance until then.
+    /// Deregisters the instances, and waits for their connections.
+    ///
+    /// They stay as a last resort until just before the exit, because a restart cannot replace a service's only instance until then.
     async fn withdraw(mut self, tasks: &AgentTasks, control: &ControlConnection, drain_timeout: Duration) {
         // Older nodes would keep sending new calls to a draining instance.
-        if control.is_open() && !tasks.connections.is_empty() {
-            let within = drain_timeout.saturating_sub(PROPAGATION_TIME * 2);
+        if control.is_open() {
+            let within = drain_timeout.saturating_sub(DEREGISTRATION_TIME);
             let _ = timeout(within, tasks.released.run_until_cancelled(self.stay_as_last_resort(tasks))).await;
         }
+        let is_released = tasks.released.is_cancelled();
+        let has_drained = self.registrations.len() > self.offer.ports.len() && !is_released;
 
         // If the successor has registered first, the instance stays.
-        if tasks.released.is_cancelled() {
+        if is_released {
             sleep(PROPAGATION_TIME).await;
         }
         registration::close_all(self.registrations).await;
-        sleep(PROPAGATION_TIME).await;
+        if has_drained {
+            // A connection that has just arrived must not keep the only instance away for long.
+            let _ = timeout(PROPAGATION_TIME, tasks.connections.wait()).await;
+        } else {
+            sleep(PROPAGATION_TIME).await;
+            tasks.connections.wait().await;
+        }
     }
 
     async fn stay_as_last_resort(&mut self, tasks: &AgentTasks) {
@@ -294,6 +324,7 @@ impl ServedWorkload {
         let registering = registration::register_all(&self.offer, &self.inbound, &self.zone, flag);
         if let Ok(Ok(draining)) = timeout(PROPAGATION_TIME * 3, registering).await {
             self.registrations.extend(draining);
+            sleep(PROPAGATION_TIME).await;
             tasks.connections.wait().await;
         }
     }

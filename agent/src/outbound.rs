@@ -50,7 +50,7 @@ impl Upstream {
             Ok(Some(MeshConnection::Direct(connection))) => connection.relay(workload).await,
             Ok(Some(MeshConnection::Tunnel(tunnel))) => {
                 // The other protocols detect truncation themselves, and a reset could discard their last complete response.
-                socket.resets_on_drop = tunnel.is_tcp_service;
+                weft_host::set_reset_on_close(&***workload.get_ref(), tunnel.is_tcp_service);
                 weft_host::limit_unsent(&***workload.get_ref());
                 tunnel.relay(workload, &AtomicBool::new(false)).await
             }

@@ -1,9 +1,11 @@
 //! Keeps the workload's instances registered. Their home nodes decide from health checks whether they get calls.
 
-use std::future::pending;
+use std::future::{pending, ready};
 use std::time::Duration;
 
 use futures::future::{join_all, try_join_all};
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use weft_sdk::{Error, ErrorCode, InstanceBuilder, Registration};
 
@@ -20,14 +22,13 @@ pub(crate) async fn follow(
     stop: &CancellationToken,
 ) -> Result<Vec<Registration>, Error> {
     while stop.run_until_cancelled(wait_for_serving(offer, true)).await.is_some() {
-        let registrations = tokio::select! {
+        let mut registrations = Vec::new();
+        tokio::select! {
             biased;
-            registrations = register_all(offer, inbound, zone, None) => registrations?,
-            _ = stop.run_until_cancelled(wait_for_serving(offer, false)) => continue,
-        };
-        offer.registered.send_replace(true);
-
-        if stop.run_until_cancelled(wait_for_serving(offer, false)).await.is_none() {
+            error = keep_registered(offer, inbound, zone, &mut registrations) => return Err(error),
+            _ = stop.run_until_cancelled(wait_for_serving(offer, false)) => {}
+        }
+        if stop.is_cancelled() {
             offer.registered.send_replace(false);
             return Ok(registrations);
         }
@@ -35,6 +36,25 @@ pub(crate) async fn follow(
         offer.registered.send_replace(false);
     }
     Ok(Vec::new())
+}
+
+/// Registers all ports, and again whenever their metadata changes.
+async fn keep_registered(offer: &Offer, inbound: &InboundRelay, zone: &str, current: &mut Vec<Registration>) -> Error {
+    let mut metadata: Vec<_> = offer.ports.iter().map(|port| port.metadata.clone()).collect();
+    loop {
+        metadata.iter_mut().for_each(watch::Receiver::mark_unchanged);
+        match register_all(offer, inbound, zone, None).await {
+            // The new registrations have taken over the instances.
+            Ok(registrations) => close_all(std::mem::replace(current, registrations)).await,
+            Err(error) => return error,
+        }
+        offer.registered.send_replace(true);
+
+        let changes: FuturesUnordered<_> = metadata.iter_mut().map(watch::Receiver::changed).collect();
+        if !changes.any(|changed| ready(changed.is_ok())).await {
+            return pending().await;
+        }
+    }
 }
 
 async fn wait_for_serving(offer: &Offer, wanted: bool) {
@@ -55,7 +75,7 @@ pub(crate) async fn register_all(
     let mut registering = Vec::new();
     for port in &offer.ports {
         let mut instance = offer.client.services().instance(&port.service, &offer.address);
-        for (name, value) in offer.metadata.iter().chain(&port.metadata) {
+        for (name, value) in offer.metadata.iter().chain(&*port.metadata.borrow()) {
             instance = instance.metadata(name, value);
         }
         if let Some(flag) = flag {

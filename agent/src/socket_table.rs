@@ -23,20 +23,34 @@ pub(crate) struct SocketTable {
 }
 
 pub(crate) fn read() -> io::Result<SocketTable> {
+    read_while(|_| true)
+}
+
+/// Reads each file until `continues` rejects the table so far.
+fn read_while(continues: impl Fn(&SocketTable) -> bool) -> io::Result<SocketTable> {
     let mut table = SocketTable::default();
     // The second file is missing if IPv6 is disabled.
     let files = [Some(File::open("/proc/net/tcp")?), File::open("/proc/net/tcp6").ok()];
     for file in files.into_iter().flatten() {
         for line in BufReader::new(file).lines() {
             table.add(&line?);
+            if !continues(&table) {
+                table.connections.clear();
+                break;
+            }
         }
     }
     Ok(table)
 }
 
-/// Returns the IP addresses on which sockets listen with `port`.
-pub(crate) fn addresses_of(port: u16) -> io::Result<Vec<IpAddr>> {
-    Ok(read()?.listeners.iter().filter(|listener| listener.port() == port).map(SocketAddr::ip).collect())
+/// Returns the IP addresses on which this host's TCP sockets listen with `port`.
+///
+/// # Errors
+/// The system is not Linux, or `/proc` is not mounted.
+pub fn listening_addresses(port: u16) -> io::Result<Vec<IpAddr>> {
+    // Listeners come first.
+    let table = read_while(|table| table.connections.is_empty())?;
+    Ok(table.listeners.iter().filter(|listener| listener.port() == port).map(SocketAddr::ip).collect())
 }
 
 impl SocketTable {
@@ -80,7 +94,7 @@ mod tests {
     fn finds_a_listener_of_this_process() -> io::Result<()> {
         let listener = TcpListener::bind("127.0.1.2:0")?;
         let address = listener.local_addr()?;
-        assert!(addresses_of(address.port())?.contains(&address.ip()));
+        assert!(listening_addresses(address.port())?.contains(&address.ip()));
         Ok(())
     }
 

@@ -45,7 +45,7 @@ pub(crate) enum TunnelError {
     /// The token is not valid.
     #[error("{0}")]
     Unauthenticated(String),
-    /// No instance of a TCP service accepts connections. If the service `has_instance`, another node may reach it.
+    /// The dialled instance, or every instance of a TCP service, is down. If the service `has_instance`, another node may reach it.
     #[error("{reason}")]
     ServiceDown { reason: String, has_instance: bool },
     /// The node works, but cannot call the service. Another node may be able to.

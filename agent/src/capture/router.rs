@@ -122,7 +122,7 @@ impl CaptureRouter {
                     self.remember(address);
                 }
                 if let (Err(TunnelError::ServiceDown { .. }), Some(rules)) = (&result, &self.rules) {
-                    rules.refuse(address, request, self.mesh_addresses.track(address));
+                    rules.refuse(address, request);
                 }
                 result.map(Some)
             }

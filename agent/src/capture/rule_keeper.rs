@@ -13,7 +13,7 @@ use weft_tunnel::TunnelRequest;
 
 use super::redirection::Redirection;
 use super::{CaptureRules, NodeHosts, RulesState, RulesUpdate};
-use crate::bypasses::MeshAddress;
+use crate::bypasses::MeshAddresses;
 use crate::control::Captured;
 use crate::services::ServiceDialer;
 
@@ -28,12 +28,13 @@ pub(crate) struct RuleKeeper {
     rules: Box<dyn CaptureRules>,
     services: Arc<ServiceDialer>,
     hosts: Arc<NodeHosts>,
+    mesh_addresses: Arc<MeshAddresses>,
     tasks: Tasks,
     redirection: Mutex<Redirection>,
     /// The addresses of the name aliases and of Weft's own ports, once they are known.
     resolved: watch::Sender<Option<BTreeSet<SocketAddr>>>,
     lookup_wanted: Notify,
-    /// The addresses of TCP services without an instance, each with the request that reaches it.
+    /// The addresses that are down, each with the request that reaches it.
     refused: Mutex<BTreeMap<SocketAddr, TunnelRequest>>,
 }
 
@@ -42,12 +43,14 @@ impl RuleKeeper {
         rules: Box<dyn CaptureRules>,
         services: Arc<ServiceDialer>,
         hosts: Arc<NodeHosts>,
+        mesh_addresses: Arc<MeshAddresses>,
         tasks: &Tasks,
     ) -> Arc<RuleKeeper> {
         let keeper = Arc::new(RuleKeeper {
             rules,
             services,
             hosts,
+            mesh_addresses,
             tasks: tasks.clone(),
             redirection: Mutex::default(),
             resolved: watch::Sender::new(None),
@@ -85,8 +88,24 @@ impl RuleKeeper {
 
     async fn follow_addresses(self: Arc<Self>) {
         let mut captured = self.services.control.captured.subscribe();
+        let mut known_down = BTreeSet::new();
         while captured.changed().await.is_ok() {
             self.update();
+            let down = captured.borrow().as_ref().map(|captured| captured.down.clone()).unwrap_or_default();
+            for address in down.difference(&known_down) {
+                self.tasks.spawn("probe", self.clone().refuse_if_down(*address));
+            }
+            known_down = down;
+        }
+    }
+
+    /// The nodes' list has unverified claims, and the aliases of other namespaces.
+    async fn refuse_if_down(self: Arc<Self>, address: SocketAddr) {
+        let nodes = &self.services.nodes;
+        let name_aliases = nodes.name_aliases.resolving_to(&nodes.host, address).await;
+        let request = TunnelRequest { destination: address.to_string(), name_aliases, ..TunnelRequest::default() };
+        if self.services.control.lacks_instance(&request).await {
+            self.refuse(address, request);
         }
     }
 
@@ -132,21 +151,24 @@ impl RuleKeeper {
     }
 
     /// Refuses an address until its service is back. Clients try their next server after a refusal, but not after a reset.
-    pub(super) fn refuse(self: &Arc<Self>, address: SocketAddr, request: TunnelRequest, in_mesh: MeshAddress) {
+    pub(super) fn refuse(self: &Arc<Self>, address: SocketAddr, request: TunnelRequest) {
         let mut refused = self.refused.lock();
         if refused.len() >= REFUSED_MAX || refused.contains_key(&address) || self.state() == RulesState::Fixed {
             return;
         }
         if self.rules.update(RulesUpdate::Refuse(address)).is_ok() {
             refused.insert(address, request.clone());
-            self.tasks.spawn("refusal", self.clone().refuse_while_down(address, request, in_mesh));
+            self.tasks.spawn("refusal", self.clone().refuse_while_down(address, request));
         }
     }
 
-    async fn refuse_while_down(self: Arc<Self>, address: SocketAddr, request: TunnelRequest, _in_mesh: MeshAddress) {
+    async fn refuse_while_down(self: Arc<Self>, address: SocketAddr, request: TunnelRequest) {
+        let _in_mesh = self.mesh_addresses.track(address);
+        let control = &self.services.control;
         loop {
             sleep(REFUSAL_INTERVAL).await;
-            let is_down = self.services.control.lacks_instance(&request).await;
+            let is_listed = control.captured.borrow().as_ref().is_some_and(|it| it.down.contains(&address));
+            let is_down = (is_listed && control.is_open()) || control.lacks_instance(&request).await;
             if !is_down || self.rules.update(RulesUpdate::Refuse(address)).is_err() {
                 break;
             }

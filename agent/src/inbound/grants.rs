@@ -19,7 +19,7 @@ use weft_tunnel::messages::{self, CallerIdentity, GrantRequest, GrantResponse, P
 
 use super::callers::Callers;
 use super::workload::WorkloadPort;
-use super::{PeerTls, proxy_protocol};
+use super::{CallerDialer, PeerTls, proxy_protocol};
 use crate::AgentTasks;
 use crate::control::ControlConnection;
 use crate::heartbeats::PeerIo;
@@ -47,14 +47,21 @@ pub(super) struct Grants {
     host: Arc<dyn Host>,
     tasks: AgentTasks,
     callers: Callers,
+    as_caller: Option<CallerDialer>,
     unclaimed: Mutex<BTreeMap<Vec<u8>, oneshot::Sender<Claim>>>,
     permits: Semaphore,
     shares: FairShares,
 }
 
 impl Grants {
-    pub(super) fn new(host: Arc<dyn Host>, tasks: AgentTasks, control: Arc<ControlConnection>) -> Grants {
+    pub(super) fn new(
+        host: Arc<dyn Host>,
+        tasks: AgentTasks,
+        control: Arc<ControlConnection>,
+        as_caller: Option<CallerDialer>,
+    ) -> Grants {
         Grants {
+            as_caller,
             host,
             callers: Callers::new(tasks.clone(), control),
             tasks,
@@ -135,7 +142,9 @@ impl Grants {
         };
 
         let permission = self.callers.admit(&request, &port);
-        let server = match Box::pin(timeout(CONNECT_TIMEOUT, port.connect(&self.host, node))).await {
+        let caller = self.as_caller.as_ref().zip(identity.address.parse().ok().map(|it: SocketAddr| it.ip()));
+        let connecting = timeout(CONNECT_TIMEOUT, port.connect_as(&self.host, node, caller));
+        let (server, _in_mesh) = match Box::pin(connecting).await {
             Ok(Ok(server)) => server,
             failed => {
                 response.failure =

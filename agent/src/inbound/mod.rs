@@ -3,6 +3,7 @@
 //! The certificate comes from a CA that exists only while the agent starts. Nodes trust it for this instance alone, so neither another
 //! agent nor the next owner of this address can pose as the workload.
 
+mod caller_address;
 mod callers;
 mod grants;
 mod proxy_protocol;
@@ -10,7 +11,7 @@ mod workload;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,11 +25,13 @@ use tokio_util::io::InspectWriter;
 use weft_host::{Connection, ConnectionPermit, Host, Io};
 use weft_tls::{Authority, ClientAuth, Credentials, IssuedCertificate, PkiError};
 use weft_tunnel::messages::{self, PeerHello};
-use weft_tunnel::{DIRECT_ALPN, GRANTS_ALPN, RELAYED_ALPN, WORKLOAD_CONNECTED, agent_tls_name};
+use weft_tunnel::{CHECK_ALPN, DIRECT_ALPN, GRANTS_ALPN, RELAYED_ALPN, WORKLOAD_CONNECTED, agent_tls_name};
 
 use crate::control::ControlConnection;
 use crate::socket::{self, PlainSocket};
 use crate::{AgentTasks, Offer, heartbeats};
+pub(crate) use caller_address::CallerDialer;
+pub use caller_address::SourceRules;
 use grants::{Grants, Peer};
 use workload::WorkloadPort;
 
@@ -61,6 +64,8 @@ pub(crate) struct NodeConfigs {
 enum Purpose {
     /// A node's calls or health check.
     Calls,
+    /// A node's check whether the workload accepts connections.
+    Check,
     /// A node's grant channel.
     Grants,
     /// Another agent's connection, or its heartbeats.
@@ -71,13 +76,15 @@ impl InboundRelay {
     pub(crate) fn new(
         host: Arc<dyn Host>,
         offer: &Offer,
+        listen_ip: Option<IpAddr>,
         tasks: AgentTasks,
         control: Arc<ControlConnection>,
+        as_caller: Option<CallerDialer>,
     ) -> Result<InboundRelay, PkiError> {
         let mut ports = BTreeMap::new();
         for port in &offer.ports {
             let name = agent_tls_name(offer.client.namespace(), &port.service);
-            ports.insert(name, Arc::new(WorkloadPort::new(offer, port)));
+            ports.insert(name, Arc::new(WorkloadPort::new(offer, port, listen_ip)));
         }
         let authority = Authority::create(&*host, "agent")?;
         let ca_pem = authority.issued().cert_pem;
@@ -87,7 +94,7 @@ impl InboundRelay {
             weft_tls::server(&host, &credentials, ClientAuth::Disabled, &[DIRECT_ALPN]).map_err(invalid)?;
         for_agents.send_tls13_tickets = 2;
         Ok(InboundRelay {
-            grants: Arc::new(Grants::new(host.clone(), tasks.clone(), control)),
+            grants: Arc::new(Grants::new(host.clone(), tasks.clone(), control, as_caller)),
             host,
             tasks,
             ca_pem,
@@ -160,6 +167,7 @@ impl InboundRelay {
             DIRECT_ALPN => Purpose::Peer { hello: messages::read(&mut io).await?, is_relayed: false },
             RELAYED_ALPN => Purpose::Peer { hello: messages::read(&mut io).await?, is_relayed: true },
             GRANTS_ALPN => Purpose::Grants,
+            CHECK_ALPN => Purpose::Check,
             _ => Purpose::Calls,
         };
         Ok((io, purpose))
@@ -170,27 +178,49 @@ impl InboundRelay {
         let port = port.ok_or_else(|| io::Error::other("unknown TLS server name"))?;
         match purpose {
             Purpose::Calls => self.tasks.connections.track_future(self.relay_calls(io, port, remote)).await,
+            Purpose::Check => tokio::time::timeout(HANDSHAKE_TIMEOUT, self.check(io, port, remote)).await?,
             Purpose::Grants => Box::pin(self.grants.serve_channel(io, port, remote)).await,
             Purpose::Peer { hello, is_relayed } => self.grants.serve_peer(Peer { io, remote, is_relayed }, hello).await,
         }
     }
 
+    /// Relays nothing, because the server may trust this connection.
+    async fn check(&self, mut node: PeerTls, port: &WorkloadPort, remote: SocketAddr) -> io::Result<()> {
+        let mut io = port.connect_for_check(&self.host, remote).await?.io;
+        confirm(&mut node, port, &mut io).await?;
+        drop(node);
+        // Closing with an unread greeting would send a reset, which servers log.
+        io.shutdown().await?;
+        tokio::io::copy(&mut io, &mut tokio::io::sink()).await.map(drop)
+    }
+
     /// The node sends nothing before the confirmation. If the workload is down, health checks therefore fail, and calls are retried.
     async fn relay_calls(&self, mut node: PeerTls, port: &WorkloadPort, remote: SocketAddr) -> io::Result<()> {
         let mut io = tokio::time::timeout(HANDSHAKE_TIMEOUT, port.connect(&self.host, remote)).await??.io;
-        if port.has_proxy_protocol {
-            io.write_all(&proxy_protocol::local_header()).await?;
-        }
-        node.write_u8(WORKLOAD_CONNECTED).await?;
-        node.flush().await?;
+        confirm(&mut node, port, &mut io).await?;
 
-        // A health check sends nothing, and a reset after each would fill the server's log.
-        let mut workload = PlainSocket { io, resets_on_drop: false };
-        let PlainSocket { io, resets_on_drop } = &mut workload;
-        weft_tunnel::relay(node, InspectWriter::new(io, |_| *resets_on_drop = port.is_tcp())).await?;
-        workload.close();
-        Ok(())
+        if !port.is_tcp() {
+            return weft_tunnel::relay(node, io).await.map(drop);
+        }
+
+        // An older node's health check sends nothing, and a reset after each would fill the server's log.
+        let mut workload = PlainSocket::new(io);
+        let mut has_sent = false;
+        let relayed = weft_tunnel::relay(node, InspectWriter::new(&mut workload.io, |_| has_sent = true)).await;
+        if relayed.is_ok() || !has_sent {
+            workload.close();
+        }
+        relayed.map(drop)
     }
+}
+
+/// Starts the workload's connection, and tells the node that it is open.
+async fn confirm(node: &mut PeerTls, port: &WorkloadPort, workload: &mut Box<dyn Io>) -> io::Result<()> {
+    if port.has_proxy_protocol {
+        workload.write_all(&proxy_protocol::local_header()).await?;
+    }
+    node.write_u8(WORKLOAD_CONNECTED).await?;
+    node.flush().await
 }
 
 fn invalid(error: weft_tls::RustlsConfigError) -> PkiError {

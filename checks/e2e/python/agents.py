@@ -376,8 +376,8 @@ def a_queued_call_needs_its_token(_: Shop) -> None:
 
 def callers_are_local_only_to_a_server_on_loopback(_):
     assert "no password supplied" in run("front", f"sh -c 'psql -w -h {VIRTUAL} -U shop -l 2>&1 || true'")
-    assert f" addr={ip('db')}:" in run("front", f"redis-cli -h {VIRTUAL} client info")
-    for bind, seen in ("127.0.0.1", "127.0.0.1"), ("0.0.0.0", ip("db")):
+    assert f" addr={ip('front')}:" in run("front", f"redis-cli -h {VIRTUAL} client info")
+    for bind, seen in ("127.0.0.1", "127.0.0.1"), ("0.0.0.0", ip("front")):
         assert "OK" in run("db", f"redis-cli config set bind {bind}")
         assert f" addr={seen}:" in run("front", f"redis-cli -h {VIRTUAL} client info")
     assert "listens only on loopback" in Path("db-db.log").read_text()

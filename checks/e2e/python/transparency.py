@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from http.client import HTTPConnection
 from pathlib import Path
 
 import agents_site as site
@@ -62,9 +63,11 @@ def is_local(address):
     return ask(address, b"local")
 
 
+def sees_its_caller(address):
+    return ask(address, b"peer").decode() in (ip("front"), ip6("front"))
+
+
 def refused(address):
-    # The agent learns from the first connection that a service is down.
-    outcome(lambda: ask(address, b"echo", STOPPED_PORT))
     return [outcome(lambda port=port: connect(address, port).close()) for port in (STOPPED_PORT, 9)]
 
 
@@ -94,7 +97,7 @@ def slow_reader(address):
         return len(reader.read()) == FLOOD_BYTES
 
 
-TABLE = [is_local, refused, half_closed, reset_by_server, reset_by_client, slow_reader]
+TABLE = [is_local, sees_its_caller, refused, half_closed, reset_by_server, reset_by_client, slow_reader]
 
 
 def lost_host():
@@ -143,7 +146,7 @@ class Site:
 
         for node in NODES:
             site.await_node(node)
-        admin("role set workload --allow serve --allow call --service 'tcp:*'")
+        admin("role set workload --allow serve --allow call --service 'tcp:*' --service 'http:*'")
         site.issue_token("workload")
         self.flags = dict(FLAGS)
         if fault == "loopback":
@@ -153,7 +156,7 @@ class Site:
             site.install_rules(host, flags)
             self.start_agent(host)
         until(lambda: all(map(healthy, SERVICES)) and all(self.is_redirected(host, "db") for host in ("front", "app0")))
-        until(lambda: self.is_redirected("front", "app0"))
+        until(lambda: self.is_redirected("front", "app0") and f"{ip6('db')} . {STOPPED_PORT}" in run("front", "nft list set inet weft refused6"))
 
     def start_agent(self, host, more=""):
         self.agents[host] = site.start_agent(host, "workload", f"{self.flags[host]} {more}")
@@ -183,6 +186,69 @@ def both_ways_of_installing_give_the_same_rules(_):
 
 def a_server_learns_its_caller(_):
     assert ask(ip("db"), b"caller", PROXY_PORT) == f"{ip('front')} workload".encode()
+
+
+def health_checks_come_from_loopback(_):
+    assert ask(ip("db"), b"silent") == b"127.0.0.1"
+
+
+def a_port_without_connection_tracking_is_reached_from_its_own_host(_):
+    # The caller's host has a server on the same port.
+    run("db", "nft -f -", f"table inet raw {{ chain output {{ type filter hook output priority -300; tcp dport {PORT} notrack; }}; }}")
+    try:
+        with socket.create_server(("", PORT)):
+            assert ask(ip("db"), b"peer") == ip("db").encode()
+    finally:
+        run("db", "nft delete table inet raw")
+
+
+def a_killed_agent_resets_its_application(mesh):
+    for host in "front", "db":
+        until(lambda: outcome(lambda: ask(ip("db"), b"echo")) == b"echo")
+        with connect(ip("db")) as server:
+            server.sendall(f"hold {host}\n".encode())
+            assert server.recv(99) == b"held\n"
+            mesh.agents[host].kill()
+            assert outcome(lambda: server.recv(99)) == "ConnectionResetError"
+        mesh.start_agent(host)
+        until(lambda: outcome(lambda: ask(ip("db"), b"echo")) == b"echo")
+        assert ask(ip("db"), f"end {host}".encode()) == b"ConnectionResetError"
+
+
+def a_floating_address_leads_to_its_current_host(_):
+    floating = "192.0.2.99"
+    for host in "db", "app0":
+        run(host, f"ip address add {floating}/24 dev eth0")
+        for other in "front", *NODES:
+            run(other, "ip neighbour flush all")
+        until(lambda: f"{floating} . {PORT}" in run("front", "nft list set inet weft mesh4"))
+        until(lambda host=host: outcome(lambda: ask(floating, b"process")) == ask(ip(host), b"process"))
+        run(host, f"ip address del {floating}/24 dev eth0")
+        until(lambda: floating not in run("front", "nft list set inet weft mesh4"))
+
+
+def an_http_instance_has_only_its_own_address_and_is_refused_while_down(_):
+    second = "192.0.2.98"
+    run("standby", f"ip address add {second}/24 dev eth0")
+    servers = {}
+    for address in ip("standby"), second:
+        Path(address).mkdir()
+        Path(address, "name").write_text(address)
+        servers[address] = start("standby", "http", f"{sys.executable} -m http.server -p HTTP/1.1 -b {address} -d {address} 8000")
+    agent = site.start_agent("standby", "workload", "--serve http:files=8000")
+    until(lambda: healthy("http:files") and f"{ip('standby')} . 8000" in run("front", "nft list set inet weft mesh4"))
+    until(lambda: second not in run("front", "nft list set inet weft mesh4"))
+
+    clients = {address: HTTPConnection(address, 8000, timeout=30) for address in servers}
+    for address, client in clients.items():
+        until(lambda address=address: outcome(lambda: connect(address, 8000).close()) is None)
+        client.request("GET", "/name")
+        assert client.getresponse().read().decode() == address
+    for server in servers.values():
+        server.kill()
+    assert clients[ip("standby")].sock.recv(1) == b""
+    until(lambda: outcome(lambda: connect(ip("standby"), 8000).close()) == "ConnectionRefusedError")
+    stop(agent)
 
 
 def a_blocked_path_is_relayed(_):
@@ -277,6 +343,11 @@ CASES = [
     both_runs_of_the_table_agree,
     both_ways_of_installing_give_the_same_rules,
     a_server_learns_its_caller,
+    health_checks_come_from_loopback,
+    a_port_without_connection_tracking_is_reached_from_its_own_host,
+    a_killed_agent_resets_its_application,
+    a_floating_address_leads_to_its_current_host,
+    an_http_instance_has_only_its_own_address_and_is_refused_while_down,
     a_blocked_path_is_relayed,
     bypasses_are_reported_in_both_directions,
     pgbench_survives_a_rolling_restart_and_a_minute_without_nodes,

@@ -2,6 +2,7 @@
 
 import contextlib
 import ipaddress
+import os
 import queue
 import socket
 import struct
@@ -19,6 +20,8 @@ FLOOD_BYTES = 30 << 20
 ENDS = defaultdict(queue.Queue)
 # The connections of the command `dial`.
 DIALLED = []
+# The addresses from which a connection has sent nothing. MySQL blocks those.
+SILENT = set()
 
 
 def read_caller(reader):
@@ -44,13 +47,22 @@ def hold(client, name):
 def serve(client, has_header):
     with contextlib.suppress(OSError), client, client.makefile("rb") as reader:
         caller = read_caller(reader) if has_header else ""
+        peer = client.getpeername()[0].removeprefix("::ffff:")
+        if not reader.peek(1):
+            SILENT.add(peer)
         for line in reader:
             command, _, argument = line.decode().strip().partition(" ")
             response = command
             if command == "caller":
                 response = caller
             elif command == "local":
-                response = str(client.getpeername()[0] in ("::1", "::ffff:127.0.0.1"))
+                response = str(peer in ("::1", "127.0.0.1"))
+            elif command == "peer":
+                response = peer
+            elif command == "process":
+                response = str(os.getpid())
+            elif command == "silent":
+                response = " ".join(sorted(SILENT))
             elif command == "count":
                 response = str(len(reader.read()))
                 time.sleep(1)

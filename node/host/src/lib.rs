@@ -51,7 +51,7 @@ pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, ConnectionPermit};
 pub use bundle::Bundle;
 pub use fair_shares::{FairShare, FairShares};
 pub use hang_up::hang_up;
-pub use production::{limit_unsent, reset, set_keepalive, set_user_timeout};
+pub use production::{limit_unsent, reset, set_keepalive, set_reset_on_close, set_user_timeout};
 pub use setting::{ConnectionSettings, InvalidSetting};
 pub use stage::Stage;
 pub use subtask::{Subtask, Unordered};

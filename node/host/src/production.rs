@@ -82,10 +82,14 @@ fn tune(stream: &TcpStream, keepalive: &TcpKeepalive) -> io::Result<()> {
 
 /// Closes a plain TCP socket with a reset, so that the other end does not take the data so far for complete. Drops any other stream.
 pub fn reset(io: Box<dyn Io>) {
-    let io: Box<dyn Any> = io;
-    if let Some(stream) = io.downcast_ref::<TcpStream>() {
+    set_reset_on_close(&*io, true);
+}
+
+/// Sets whether closing a plain TCP socket resets it, also if the process is killed. Has no effect on any other stream.
+pub fn set_reset_on_close(io: &dyn Io, resets: bool) {
+    if let Some(stream) = (io as &dyn Any).downcast_ref::<TcpStream>() {
         // This fails only if the connection has already ended.
-        let _ = SockRef::from(stream).set_linger(Some(Duration::ZERO));
+        let _ = SockRef::from(stream).set_linger(resets.then_some(Duration::ZERO));
     }
 }
 

@@ -61,6 +61,8 @@ pub struct CapturedAddresses {
     pub addresses: Arc<BTreeSet<SocketAddr>>,
     /// Changes when the nodes or the aliases with a host name do.
     pub description_hash: u64,
+    /// Some of the addresses that may lead to an instance or a TCP service that is down.
+    pub down: Vec<SocketAddr>,
 }
 
 /// Decides on direct connections.
@@ -79,7 +81,7 @@ pub trait ControlBackend: Send + Sync {
         caller: Caller,
         request: &'a TunnelRequest,
     ) -> BoxFuture<'a, Result<Option<DirectConnection>, TunnelRejection>>;
-    /// Fails if the destination is a TCP service without an instance to call.
+    /// Fails if the destination is an instance or a TCP service that is down.
     fn probe<'a>(&'a self, caller: &'a Caller, request: &'a TunnelRequest) -> BoxFuture<'a, Result<(), Error>>;
     /// Counts an open connection of the agent. Resolves when `caller` may no longer have it.
     fn adopt<'a>(&'a self, agent: &'a ControlAgent, caller: Caller, to: &'a AgentInstance) -> BoxFuture<'a, Error>;
@@ -320,7 +322,7 @@ fn changes(sent: &BTreeSet<SocketAddr>, current: &CapturedAddresses) -> Vec<Capt
         let list = if sent.contains(address) { &mut change.removed } else { &mut change.added };
         list.push(address.to_string());
     }
-    changes.push(change);
+    changes.push(CapturedChange { down: current.down.iter().map(SocketAddr::to_string).collect(), ..change });
     changes
 }
 
@@ -332,7 +334,7 @@ mod tests {
     fn sends_only_the_difference_and_in_pieces() {
         let addresses =
             |ports: std::ops::Range<u16>| ports.map(|port| SocketAddr::from(([10, 0, 0, 1], port))).collect();
-        let current = CapturedAddresses { addresses: Arc::new(addresses(10..2_500)), description_hash: 7 };
+        let current = CapturedAddresses { addresses: Arc::new(addresses(10..2_500)), ..CapturedAddresses::default() };
         let summary = |sent: BTreeSet<SocketAddr>| -> Vec<_> {
             changes(&sent, &current).iter().map(|it| (it.removed.len(), it.added.len(), it.continues)).collect()
         };

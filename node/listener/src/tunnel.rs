@@ -1,6 +1,6 @@
 //! Serves an agent's tunnel as a connection with a fixed caller and destination.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -64,13 +64,15 @@ pub struct RequestsTarget {
     pub destination: HeaderValue,
     /// The registered address of the instance that the workload has dialled, if any.
     pub instance: Option<Arc<str>>,
+    /// Resolves when that instance is down. The tunnel then closes after its requests, so that the workload dials again.
+    pub went_down: BoxFuture<'static, ()>,
 }
 
 /// The reason why a tunnel does not reach its destination.
 pub struct TunnelRejection {
     /// The error for the agent.
     pub error: Error,
-    /// Whether the destination is a TCP service, which the error then concerns.
+    /// Whether the destination is a TCP service or one instance, which the error then concerns.
     pub is_tcp_service: bool,
 }
 
@@ -297,13 +299,23 @@ impl ClientListener {
 
         drop((tunnel.slot, tunnel.memory));
         let mut workload = tunnel.workload;
-        if let Some(RequestsTarget { destination, instance }) = target {
-            workload.destination = Some(destination);
-            workload.caller.dialled_instance = instance;
+        let mut went_down: BoxFuture<'static, ()> = Box::pin(pending());
+        if let Some(target) = target {
+            workload.destination = Some(target.destination);
+            workload.caller.dialled_instance = target.instance;
+            went_down = target.went_down;
         }
         // The application itself uses http://, and its server must not redirect it to https://.
         let peer = Peer { is_encrypted: false, origin: Origin::Agent(Arc::new(workload)), ..peer };
-        self.serve_client(DetectedConnection { io, peer, protocol, first }, stop).await;
+        let stop = stop.child_token();
+        let mut serving = pin!(self.serve_client(DetectedConnection { io, peer, protocol, first }, stop.clone()));
+        let mut supervision = Subtask::default();
+        tokio::select! {
+            biased;
+            () = poll_fn(|cx| supervision.poll(cx, |cx| went_down.as_mut().poll(cx))) => stop.cancel(),
+            () = &mut serving => return,
+        }
+        serving.await;
     }
 }
 

@@ -14,7 +14,7 @@ use weft_telemetry::GaugeGuard;
 use super::PoolContext;
 use super::failure::CallError;
 
-/// A body of unknown length that is still open after this long is a stream.
+/// A body that is still open after this long is a stream.
 pub(super) const STREAM_AFTER: Duration = Duration::from_secs(1);
 
 /// The room for a burst that each calling node asks for.
@@ -128,6 +128,28 @@ impl ConcurrencyLimit {
                      (calls.room_timeout)"
                 );
                 Err(overloaded(limit, max, message))
+            }
+        }
+    }
+
+    /// Exchanges a call's permit for a [`stream_permit`], or keeps it if the node has none.
+    ///
+    /// # Errors
+    /// `OVERLOADED` if streams would take the instance's last eighth too, as unread responses would from other callers.
+    pub(super) fn exchange_for_stream(
+        &self,
+        permit: OwnedSemaphorePermit,
+        shared: &PoolContext,
+    ) -> Result<OwnedSemaphorePermit, CallError> {
+        match stream_permit(shared) {
+            Some(for_stream) => Ok(for_stream),
+            None if self.available() >= self.size.load(Ordering::Relaxed) / 8 => Ok(permit),
+            None => {
+                const LIMIT: &str = "calls.connections_total_max";
+                let max = shared.config.connections_total_max;
+                shared.metrics.overloaded.inc();
+                let message = format!("this node cannot keep another slow response open ({LIMIT} is {max})");
+                Err(capacity::overloaded(LIMIT, max.into(), message).into())
             }
         }
     }

@@ -157,9 +157,26 @@ impl<'a, H: Head> Selection<'a, H> {
         })
     }
 
+    /// Returns the busy member that has the call's session. One that hangs loses it by being ejected.
+    fn busy_member_of_session(&self) -> Option<usize> {
+        let rotation = self.rotation;
+        let key = self.call.key?;
+        let index = (rotation.active()..rotation.members.len()).find(|index| {
+            let member = &rotation.members[*index];
+            member.instance.is_busy
+                && route::affinity::is_pinned(key, &member.instance)
+                && self.meets(member, Requirement::Available, 0)
+        })?;
+        (rotation.subsets.is_unrestricted() && has_sessions(&rotation.service)).then_some(index)
+    }
+
     fn eligible(&self) -> Result<EligibleMembers<'a>, Error> {
         if let Some(address) = &self.call.caller.dialled_instance {
             return self.dialled_member(address).map(EligibleMembers::One);
+        }
+
+        if let Some(index) = self.busy_member_of_session() {
+            return Ok(EligibleMembers::One(index));
         }
 
         let availability = |index: usize| {

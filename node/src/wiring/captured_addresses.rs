@@ -9,17 +9,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
-use weft_cluster_registry::registry::claimed_addresses;
+use weft_cluster_registry::registry::{State, claimed_addresses, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route::key_hash;
 use weft_common::rng::mix;
 use weft_host::Tasks;
 use weft_listener::CapturedAddresses;
+use weft_proto::internal::v1::InstanceRecord;
 
 use super::destinations::configured_aliases;
 
 /// The pause after each computation, which batches the changes of a rollout.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Agents learn of further addresses that are down from their first connection.
+const DOWN_MAX: usize = 32;
 
 /// The latest addresses. They are computed only while an agent follows them.
 #[derive(Clone)]
@@ -81,5 +84,19 @@ fn compute(view: &ClusterView) -> CapturedAddresses {
     for node in registry.nodes() {
         hash = mix(hash ^ key_hash(node.client_address.as_bytes())) ^ node.generation;
     }
-    CapturedAddresses { addresses: Arc::new(addresses), description_hash: hash }
+    CapturedAddresses { addresses: Arc::new(addresses), description_hash: hash, down: down_addresses(registry) }
+}
+
+/// Returns addresses of instances, and aliases of TCP services, that are down. Agents confirm each with a probe.
+fn down_addresses(registry: &State) -> Vec<SocketAddr> {
+    let is_up = |instance: &Arc<InstanceRecord>| instance.healthy || instance.is_busy;
+    let mut down = BTreeSet::new();
+    for service in registry.services_all() {
+        let claimed = registry.instances_of(service).filter(|it| !is_up(it)).flat_map(|it| claimed_addresses(it));
+        down.extend(claimed.filter(|address| !registry.instances_claiming(*address).any(is_up)));
+        if service.record().name.starts_with(names::TCP) && !registry.instances_of(service).any(is_up) {
+            down.extend(configured_aliases(service.record()).filter_map(|alias| alias.parse::<SocketAddr>().ok()));
+        }
+    }
+    down.into_iter().take(DOWN_MAX).collect()
 }

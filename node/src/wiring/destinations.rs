@@ -1,28 +1,71 @@
 //! Finds the service and the instance at the address that a workload has dialled.
 
 use std::collections::BTreeSet;
+use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use tokio::sync::watch;
 use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
 use weft_cluster_registry::registry::{Service, State, claimed_addresses, names};
 use weft_cluster_registry::view::ClusterView;
-use weft_proto::internal::v1::ServiceRecord;
+use weft_cluster_routing::route;
+use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
 use weft_proto::v1::{Error, ErrorCode, Permission};
 use weft_tunnel::TunnelRequest;
 
 use super::instance_addresses::{AddressVerifier, is_checked_at};
 
 /// The receiver of a workload's connection.
+#[derive(Clone)]
 pub(super) struct TunnelDestination {
     pub(super) service: Service,
     /// The registered address of the dialled instance, or `None` if any instance can serve the connection.
     pub(super) instance: Option<Arc<str>>,
     /// The value of the header `weft-destination` that selects the service.
     pub(super) header: String,
+}
+
+impl TunnelDestination {
+    pub(super) fn is_tcp(&self) -> bool {
+        self.service.record().name.starts_with(names::TCP)
+    }
+
+    /// Returns the instances that could get a connection now.
+    pub(super) fn candidates<'a>(&'a self, view: &'a ClusterView) -> impl Iterator<Item = &'a InstanceRecord> {
+        let instances = view.registry.instances_of(&self.service).map(|instance| &**instance);
+        let dialled = instances.filter(|it| self.instance.as_deref().is_none_or(|address| address == it.address));
+        dialled.filter(|instance| instance.healthy || instance.is_busy)
+    }
+
+    /// Fails if the workload would find its connection refused without Weft. Requests to an alias get an error response instead.
+    pub(super) fn check_up(&self, view: &ClusterView, caller: &Caller) -> Result<(), Error> {
+        if !(self.is_tcp() || self.instance.is_some()) || self.candidates(view).next().is_some() {
+            return Ok(());
+        }
+        // The reason names instances.
+        let record = self.service.record();
+        access::check(view, caller, Permission::Call, Resource::Service(&record.namespace, &record.name))?;
+        Err(route::no_instance(view, &self.service))
+    }
+
+    /// Resolves when the dialled instance is down or gone.
+    pub(super) async fn went_down(self, mut views: watch::Receiver<Arc<ClusterView>>) {
+        let record = self.service.record();
+        let is_down = |view: &Arc<ClusterView>| {
+            let service = view.registry.service(&record.namespace, &record.name).cloned();
+            service.is_none_or(|service| {
+                let now = TunnelDestination { service, instance: self.instance.clone(), header: String::new() };
+                now.candidates(view).next().is_none()
+            })
+        };
+        if self.instance.is_none() || views.wait_for(is_down).await.is_err() {
+            pending().await
+        }
+    }
 }
 
 fn may_call(view: &ClusterView, caller: &Caller, namespace: &str, service: &str) -> bool {

@@ -10,31 +10,15 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::names;
-use weft_cluster_registry::view::ClusterView;
-use weft_cluster_routing::route;
 use weft_host::BoxFuture;
 use weft_listener::{CapturedAddresses, ControlAgent, ControlBackend, DirectConnection, TunnelRejection};
 use weft_mesh::{TcpCaller, TcpConnection, TcpPath, accepts_grants};
-use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{Error, ErrorCode, Permission};
 use weft_tunnel::TunnelRequest;
 use weft_tunnel::messages::{AgentInstance, Bypass, CallerIdentity};
 
-use super::destinations::{self, TunnelDestination};
+use super::destinations;
 use super::tunnels::MeshTunnels;
-
-impl TunnelDestination {
-    fn is_tcp(&self) -> bool {
-        self.service.record().name.starts_with(names::TCP)
-    }
-
-    /// Returns the instances that could get a connection now.
-    fn candidates<'a>(&'a self, view: &'a ClusterView) -> impl Iterator<Item = &'a InstanceRecord> {
-        let instances = view.registry.instances_of(&self.service).map(|instance| &**instance);
-        let dialled = instances.filter(|it| self.instance.as_deref().is_none_or(|address| address == it.address));
-        dialled.filter(|instance| instance.healthy || instance.is_busy)
-    }
-}
 
 impl MeshTunnels {
     fn tcp_caller(&self, agent: &ControlAgent, caller: Caller) -> TcpCaller {
@@ -86,12 +70,7 @@ impl ControlBackend for MeshTunnels {
         Box::pin(async move {
             let view = self.view.borrow().clone();
             match destinations::find(&view, &self.addresses, caller, request).await {
-                Ok(Some(found)) if found.is_tcp() && found.candidates(&view).next().is_none() => {
-                    // The reason names instances.
-                    let record = found.service.record();
-                    access::check(&view, caller, Permission::Call, Resource::Service(&record.namespace, &record.name))?;
-                    Err(route::no_instance(&view, &found.service))
-                }
+                Ok(Some(found)) => found.check_up(&view, caller),
                 _ => Ok(()),
             }
         })

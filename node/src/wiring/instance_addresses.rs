@@ -20,6 +20,8 @@ use weft_tunnel::AGENT_DOMAIN;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a probe's result is reused. A floating IP address can move to another host.
 const PROBE_TTL: Duration = Duration::from_secs(5);
+/// The same for a probe that has failed without a timeout. The nodes may not have noticed the move yet.
+const FAILED_PROBE_TTL: Duration = Duration::from_secs(1);
 /// The maximum number of claims that are probed for one connection.
 const PROBES_MAX: usize = 8;
 
@@ -31,7 +33,7 @@ pub(super) struct AddressVerifier {
 #[derive(Clone, Copy)]
 struct Probe {
     has_passed: bool,
-    ended_at: Instant,
+    expires_at: Instant,
 }
 
 fn has_agent(instance: &InstanceRecord) -> bool {
@@ -72,16 +74,17 @@ impl AddressVerifier {
     async fn has_agent_at(&self, instance: &InstanceRecord, ip: IpAddr) -> bool {
         let key = (InstanceId(instance.id), ip);
         let known = self.probes.lock().get(&key).copied();
-        if let Some(probe) = known.filter(|probe| probe.ended_at.elapsed() < PROBE_TTL) {
+        if let Some(probe) = known.filter(|probe| Instant::now() < probe.expires_at) {
             return probe.has_passed;
         }
 
         let Some((_, port)) = names::host_and_port(&instance.address) else { return false };
         let address = SocketAddr::new(ip, port).to_string();
         let endpoint = InstanceEndpoint { address, ..InstanceEndpoint::of(instance) };
-        let result = match timeout(PROBE_TIMEOUT, self.dialer.verify(&endpoint)).await {
-            Ok(result) => result.map_err(String::from),
-            Err(_) => Err(format!("no response within {PROBE_TIMEOUT:?}")),
+        let (result, ttl) = match timeout(PROBE_TIMEOUT, self.dialer.verify(&endpoint)).await {
+            Ok(Ok(())) => (Ok(()), PROBE_TTL),
+            Ok(Err(error)) => (Err(error.into()), FAILED_PROBE_TTL),
+            Err(_) => (Err(format!("no response within {PROBE_TIMEOUT:?}")), PROBE_TTL),
         };
         if let Err(error) = &result {
             tracing::warn!(
@@ -94,8 +97,8 @@ impl AddressVerifier {
         }
 
         let mut probes = self.probes.lock();
-        probes.retain(|_, probe| probe.ended_at.elapsed() < PROBE_TTL);
-        probes.insert(key, Probe { has_passed: result.is_ok(), ended_at: Instant::now() });
+        probes.retain(|_, probe| Instant::now() < probe.expires_at);
+        probes.insert(key, Probe { has_passed: result.is_ok(), expires_at: Instant::now() + ttl });
         result.is_ok()
     }
 }

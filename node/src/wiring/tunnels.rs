@@ -86,7 +86,15 @@ impl MeshTunnels {
     }
 
     async fn service_target(&self, caller: Caller, request: &TunnelRequest) -> Result<TunnelTarget, TunnelRejection> {
-        let TunnelDestination { service, instance, header } = self.find_destination(&caller, request).await?;
+        let found = self.find_destination(&caller, request).await?;
+        if !found.is_tcp() {
+            // A denied request gets its response later.
+            let checked = found.check_up(&self.calls.view(), &caller);
+            checked
+                .or_else(|error| if weft_auth::is_refusal(&error) { Ok(()) } else { Err(error) })
+                .map_err(TunnelRejection::of_tcp_service)?;
+        }
+        let TunnelDestination { service, instance, header } = found.clone();
         let caller = Caller { dialled_instance: instance, ..caller };
 
         let record = service.record();
@@ -97,7 +105,9 @@ impl MeshTunnels {
         if !record.name.starts_with(names::TCP) {
             let destination = HeaderValue::try_from(header)
                 .map_err(|_| error(ErrorCode::InvalidArgument, "the tunnel's alias has control characters"))?;
-            return Ok(TunnelTarget::Requests(Some(RequestsTarget { destination, instance: caller.dialled_instance })));
+            let went_down = Box::pin(found.went_down(self.view.clone()));
+            let target = RequestsTarget { destination, instance: caller.dialled_instance, went_down };
+            return Ok(TunnelTarget::Requests(Some(target)));
         }
         let caller = TcpCaller { caller, agent_id: request.agent_id.clone(), certificate_expiry: None };
         let connected = self.calls.connect_tcp(caller, service, false).await;

@@ -38,6 +38,8 @@ pub const AGENT_RELAY: &str = "weft-agent";
 pub const GRANTS_ALPN: &[u8] = b"weft-grants";
 /// The ALPN identifier of a connection that a node relays to an agent. It starts with a `PeerHello`.
 pub const RELAYED_ALPN: &[u8] = b"weft-relayed";
+/// The ALPN identifier with which a node only checks that an agent's workload accepts connections. Older agents ignore it.
+pub const CHECK_ALPN: &[u8] = b"weft-check";
 /// The ALPN identifier of a connection between two agents. It starts with a `PeerHello`.
 pub const DIRECT_ALPN: &[u8] = b"weft-direct";
 /// The byte that an agent sends to a node after TLS, once it has verified the node and connected to its workload.

@@ -71,8 +71,13 @@ fn messages_of_direct_connections_keep_their_bytes() {
     });
     let supervise = Supervise { instance: instance.clone(), caller: caller.clone(), token: "k".into() };
     let route = DirectRoute { instance: instance.clone(), ca_pem: "c".into(), secret: "x".into() };
-    let captured =
-        CapturedChange { added: vec!["a".into()], removed: vec!["r".into()], continues: true, description_hash: 1 };
+    let captured = CapturedChange {
+        added: vec!["a".into()],
+        removed: vec!["r".into()],
+        continues: true,
+        description_hash: 1,
+        down: Vec::new(),
+    };
     let instance_bytes = &b"\x09\x0a\x01n\x12\x01s\x1a\x01a"[..];
     let caller_bytes = &b"\x11\x0a\x01p\x12\x01g\x1a\x01t\x20\x01\x2a\x01o\x32\x01a"[..];
     let cases: [(Vec<u8>, &[&[u8]]); 7] = [

@@ -109,7 +109,7 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
         is_loopback_forced: true,
         has_proxy_protocol: false,
         check: Default::default(),
-        metadata: Vec::new(),
+        metadata: watch::channel(Vec::new()).1,
     }];
     let offer = Offer {
         client: admin.clone(),

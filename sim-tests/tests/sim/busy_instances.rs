@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use turmoil::net::{TcpListener, TcpStream};
 use weft_proto::v1::health_check::Kind;
-use weft_proto::v1::{DescribeServiceRequest, HealthCheck, RegisterInstanceRequest};
+use weft_proto::v1::{Balance, ConfigureServiceRequest, DescribeServiceRequest, HealthCheck, RegisterInstanceRequest};
 use weft_sim::cluster::CLIENTS;
 use weft_sim::workload::{Phase, WorkloadContext};
 
@@ -52,6 +53,15 @@ async fn register(node: &str, port: u16, metadata: &[&str]) -> TestResult<bool> 
     Ok(connect(node).await?.register_instance(request).await?.into_inner().healthy)
 }
 
+async fn visit(node: &str, cookie: &str) -> TestResult<String> {
+    let mut stream = TcpStream::connect(node.parse::<SocketAddr>()?).await?;
+    let request = format!("GET /page HTTP/1.1\r\nhost: shop.example\r\ncookie: {cookie}\r\nconnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await?;
+    let mut response = String::new();
+    timeout(ms(2_000), stream.read_to_string(&mut response)).await??;
+    Ok(response)
+}
+
 /// Waits for the checks. Returns the instances' states, and the ports that respond to visitors through all nodes.
 async fn observe(nodes: &[String]) -> TestResult<String> {
     sleep(ms(3_000)).await;
@@ -66,17 +76,15 @@ async fn observe(nodes: &[String]) -> TestResult<String> {
 
     let mut responders = BTreeSet::new();
     for node in nodes.iter().cycle().take(30) {
-        let mut stream = TcpStream::connect(node.parse::<SocketAddr>()?).await?;
-        stream.write_all(b"GET /page HTTP/1.1\r\nhost: shop.example\r\nconnection: close\r\n\r\n").await?;
-        let mut response = String::new();
-        timeout(ms(2_000), stream.read_to_string(&mut response)).await??;
+        let response = visit(node, "").await?;
         let is_ok = response.starts_with("HTTP/1.1 200");
         responders.insert(if is_ok { &response[response.len() - 4..] } else { &response[9..12] }.to_owned());
     }
     Ok(Vec::from_iter(states.map(str::to_owned).chain(responders)).join(" "))
 }
 
-async fn operator(shared: WorkloadContext) -> turmoil::Result {
+/// Starts and registers the servers. Returns the flags that make them busy, and their tasks.
+async fn start(shared: &WorkloadContext) -> TestResult<([Arc<AtomicBool>; 2], Vec<JoinHandle<()>>)> {
     let nodes = &shared.servers[..3];
     let is_busy = PORTS.map(|_| Arc::<AtomicBool>::default());
     let mut servers = Vec::new();
@@ -93,6 +101,12 @@ async fn operator(shared: WorkloadContext) -> turmoil::Result {
         assert_eq!(registered, Some(true), "the first check finds the host name");
     }
     shared.phase.send_replace(Phase::Storm);
+    Ok((is_busy, servers))
+}
+
+async fn operator(shared: WorkloadContext) -> turmoil::Result {
+    let nodes = &shared.servers[..3];
+    let (is_busy, servers) = start(&shared).await?;
     assert_eq!(observe(nodes).await?, "healthy healthy 8001 8002");
 
     is_busy[0].store(true, Ordering::Relaxed);
@@ -116,4 +130,32 @@ fn busy_and_draining_instances_take_calls_only_as_a_last_resort() {
     for seed in seeds([971, 972]) {
         run_scenario(plan(seed, ms(40_000), Vec::new()), operator);
     }
+}
+
+#[test]
+fn a_session_stays_with_its_busy_instance() {
+    run_scenario(plan(973, ms(40_000), Vec::new()), |shared| async move {
+        let nodes = &shared.servers[..3];
+        let (is_busy, _servers) = start(&shared).await?;
+        let request = ConfigureServiceRequest {
+            service: SERVICE.into(),
+            balance: Balance::Keyed.into(),
+            call_keys: vec![format!("{SERVICE}=cookie:weft-affinity")],
+            set_call_keys: true,
+            ..Default::default()
+        };
+        connect(&nodes[0]).await?.configure_service(request).await?;
+        sleep(ms(1_000)).await;
+        let first = visit(&nodes[0], "").await?;
+        let cookie = first.split("set-cookie: ").nth(1).and_then(|it| it.split(';').next()).expect("a cookie");
+        let own = PORTS.iter().position(|port| first.ends_with(&port.to_string())).expect("a port");
+
+        is_busy[own].store(true, Ordering::Relaxed);
+        assert_eq!(observe(nodes).await?, ["busy healthy 8002", "healthy busy 8001"][own]);
+        for node in nodes {
+            let response = visit(node, cookie).await?;
+            assert!(response.ends_with(&PORTS[own].to_string()) && !response.contains("set-cookie"), "{response}");
+        }
+        Ok(())
+    });
 }

@@ -2,7 +2,10 @@
 
 use std::fs;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
 
+use tokio::sync::watch;
+use tokio::time::sleep;
 use weft_cluster_registry::registry::limits::{INSTANCE_METADATA_BYTES_MAX, INSTANCE_METADATA_MAX};
 use weft_cluster_registry::registry::{ADDRESSES_KEY, ADDRESSES_MAX};
 use weft_host::{Host, Listener};
@@ -10,6 +13,8 @@ use weft_host::{Host, Listener};
 /// The scope of an IPv6 address that other hosts can reach, and the flag of a short-lived one. The values are the kernel's.
 const GLOBAL_SCOPE: &str = "00";
 const TEMPORARY_FLAG: u32 = 1;
+/// The interval between checks of where the servers of a host with several addresses listen.
+const LISTENERS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the addresses at which other hosts can dial the workload: that of `--listen`, or all if that is a wildcard.
 ///
@@ -38,13 +43,56 @@ pub(super) fn of_workload(listen: IpAddr, own: Option<IpAddr>) -> Vec<IpAddr> {
     ips
 }
 
+/// Follows [`of_workload`], because a floating IP address moves between hosts. The agent listens on `bound` and on `initial`.
+pub(super) fn follow(
+    bound: SocketAddr,
+    initial: Vec<IpAddr>,
+    read: impl Fn() -> Vec<IpAddr> + Send + 'static,
+) -> watch::Receiver<Vec<IpAddr>> {
+    let (changes, ips) = watch::channel(initial.clone());
+    let refresh = move || {
+        let current: Vec<IpAddr> = read().into_iter().filter(|ip| covers(bound, *ip) || initial.contains(ip)).collect();
+        if *changes.borrow() != current {
+            tracing::info!(addresses = ?current, "the host's addresses have changed");
+            changes.send_replace(current);
+        }
+    };
+    tokio::spawn(async move {
+        if let Err(error) = on_each_change(refresh).await {
+            tracing::warn!(%error, "cannot follow the host's addresses, so connections to new ones bypass the mesh");
+        }
+    });
+    ips
+}
+
+#[cfg(target_os = "linux")]
+async fn on_each_change(refresh: impl Fn()) -> std::io::Result<()> {
+    const NETLINK_ROUTE: i32 = 0;
+    /// RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR of the kernel's `linux/rtnetlink.h`.
+    const ADDRESS_GROUPS: u32 = 0x110;
+
+    let notifications = super::notifications::Notifications::subscribe(NETLINK_ROUTE, ADDRESS_GROUPS)?;
+    loop {
+        while notifications.read(&mut [0])?.is_some() {}
+        refresh();
+        notifications.await_batch().await?;
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+async fn on_each_change(_: impl Fn()) -> std::io::Result<()> {
+    Ok(())
+}
+
+/// Returns whether a listener at `bound` accepts connections to `ip`.
+fn covers(bound: SocketAddr, ip: IpAddr) -> bool {
+    ip == bound.ip() || (bound.ip().is_unspecified() && (ip.is_ipv4() || bound.is_ipv6()))
+}
+
 /// Listens on those of `ips` that `bound` does not cover. Nodes verify an address by connecting to the agent there.
 pub(super) async fn listen_on_others(host: &dyn Host, bound: SocketAddr, ips: &[IpAddr]) -> Vec<Box<dyn Listener>> {
     let mut listeners = Vec::new();
-    for ip in ips {
-        if *ip == bound.ip() || (bound.ip().is_unspecified() && (ip.is_ipv4() || bound.is_ipv6())) {
-            continue;
-        }
+    for ip in ips.iter().filter(|ip| !covers(bound, **ip)) {
         let address = SocketAddr::new(*ip, bound.port());
         match super::handover::bind(address, || host.listen(address)).await {
             Ok(listener) => listeners.push(listener),
@@ -54,8 +102,61 @@ pub(super) async fn listen_on_others(host: &dyn Host, bound: SocketAddr, ips: &[
     listeners
 }
 
+/// Keeps a port's [`metadata`] in step with `ips`, and with the addresses on which its server listens.
+pub(super) fn follow_metadata(
+    mut ips: watch::Receiver<Vec<IpAddr>>,
+    port: u16,
+    others: Vec<(String, String)>,
+) -> watch::Receiver<Vec<(String, String)>> {
+    let read_listeners = move || weft_agent::listening_addresses(port).unwrap_or_default();
+    let entries = move |ips: &[IpAddr], listeners: &[IpAddr]| {
+        Vec::from_iter(metadata(&of_server(ips, listeners, port), port, &others))
+    };
+    let mut listeners = read_listeners();
+    let (changes, current) = watch::channel(entries(&ips.borrow_and_update(), &listeners));
+    tokio::spawn(async move {
+        loop {
+            let has_several = ips.borrow().len() > 1;
+            tokio::select! {
+                Ok(()) = ips.changed() => {}
+                () = sleep(LISTENERS_INTERVAL), if has_several => {
+                    // A server that restarts keeps its addresses.
+                    let now = read_listeners();
+                    if now.is_empty() || now == listeners {
+                        continue;
+                    }
+                    listeners = now;
+                }
+                else => return,
+            }
+            let entries = entries(&ips.borrow(), &listeners);
+            if *changes.borrow() != entries {
+                changes.send_replace(entries);
+            }
+        }
+    });
+    current
+}
+
+/// Returns those of `ips` that lead to the server which the agent reaches at the first one.
+///
+/// If that server listens on this very address, another server can have the same port at the host's other addresses.
+fn of_server(ips: &[IpAddr], listeners: &[IpAddr], port: u16) -> Vec<IpAddr> {
+    let Some(own) = ips.first().filter(|own| listeners.contains(own)) else { return ips.to_vec() };
+    let (served, others): (Vec<IpAddr>, _) = ips.iter().partition(|ip| *ip == own || ip.is_ipv4() != own.is_ipv4());
+    for ip in others.iter().filter(|ip| listeners.contains(ip)) {
+        tracing::warn!(
+            %ip,
+            port,
+            "another server may listen at this address, so connections to it bypass the mesh; give it an agent with --listen, or \
+             make one server listen on all addresses"
+        );
+    }
+    served
+}
+
 /// Returns the metadata that lists the addresses of a port, unless `others` leave no room for it.
-pub(super) fn metadata(ips: &[IpAddr], port: u16, others: &[(String, String)]) -> Option<(String, String)> {
+fn metadata(ips: &[IpAddr], port: u16, others: &[(String, String)]) -> Option<(String, String)> {
     if ips.is_empty() {
         return None;
     }
@@ -124,6 +225,14 @@ mod tests {
     fn a_specific_listen_address_is_the_only_one() {
         assert_eq!(of_workload(ip("10.0.0.7"), Some(ip("10.0.0.8"))), [ip("10.0.0.7")]);
         assert!(of_workload(ip("127.0.0.1"), None).is_empty());
+    }
+
+    #[test]
+    fn a_server_on_one_address_does_not_get_the_others_of_its_family() {
+        let ips = [ip("10.0.0.7"), ip("10.0.0.8"), ip("fd00::7")];
+        assert_eq!(of_server(&ips, &ips[..2], 80), [ips[0], ips[2]]);
+        assert_eq!(of_server(&ips, &[ip("0.0.0.0")], 80), ips);
+        assert_eq!(of_server(&ips, &[ip("127.0.0.1")], 80), ips);
     }
 
     #[test]

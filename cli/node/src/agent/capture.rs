@@ -10,7 +10,7 @@ use weft_cli_base::failure::Failure;
 use weft_host::{BoxFuture, Connection, Listener};
 
 /// Connection tracking forgets a half-closed connection after 60 s of silence, and its late response would be lost.
-const KEEPALIVE: TcpKeepalive =
+pub(super) const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(20)).with_interval(Duration::from_secs(20));
 
 /// The connections of a pool arrive together.

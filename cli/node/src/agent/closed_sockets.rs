@@ -1,4 +1,4 @@
-//! Receives the kernel's notification for each TCP socket that closes in this network namespace. That needs no privilege.
+//! Receives the kernel's notification for each TCP socket that closes in this network namespace.
 //!
 //! Source: the kernel's `linux/sock_diag.h` and `linux/inet_diag.h`.
 
@@ -18,7 +18,7 @@ pub(super) fn follow() -> Option<mpsc::Receiver<SocketPair>> {
     let (closed, receiver) = mpsc::channel(QUEUE_MAX);
     #[cfg(target_os = "linux")]
     tokio::spawn(async move {
-        if let Err(error) = linux::receive(closed).await {
+        if let Err(error) = receive(closed).await {
             tracing::warn!(%error, "cannot follow closed sockets, so brief connections that bypass the mesh are not reported");
         }
     });
@@ -26,53 +26,20 @@ pub(super) fn follow() -> Option<mpsc::Receiver<SocketPair>> {
 }
 
 #[cfg(target_os = "linux")]
-mod linux {
-    use std::io;
-    use std::os::fd::{AsRawFd, OwnedFd};
-    use std::time::Duration;
-
-    use nix::sys::socket::{NetlinkAddr, bind};
-    use socket2::{Socket, Type};
-    use tokio::net::UnixDatagram;
-
-    use super::{MESSAGE_BYTES, SocketPair, mpsc, parse};
-
-    const AF_NETLINK: i32 = 16;
+async fn receive(closed: mpsc::Sender<SocketPair>) -> std::io::Result<()> {
     const NETLINK_SOCK_DIAG: i32 = 4;
     /// The bits of SKNLGRP_INET_TCP_DESTROY and SKNLGRP_INET6_TCP_DESTROY.
     const TCP_DESTROY_GROUPS: u32 = 0b101;
-    const ENOBUFS: i32 = 105;
-    /// Notifications are read in batches, so that each closed socket does not wake the agent.
-    const BATCH_PAUSE: Duration = Duration::from_millis(20);
 
-    pub(super) async fn receive(closed: mpsc::Sender<SocketPair>) -> io::Result<()> {
-        let socket = Socket::new(AF_NETLINK.into(), Type::DGRAM, Some(NETLINK_SOCK_DIAG.into()))?;
-        socket.set_nonblocking(true)?;
-        socket.set_recv_buffer_size(1 << 20)?;
-        bind(socket.as_raw_fd(), &NetlinkAddr::new(0, TCP_DESTROY_GROUPS))?;
-        // This type can receive from any datagram socket.
-        let mut socket = std::os::unix::net::UnixDatagram::from(OwnedFd::from(socket));
-        loop {
-            let polled = UnixDatagram::from_std(socket)?;
-            polled.readable().await?;
-            socket = polled.into_std()?;
-            tokio::time::sleep(BATCH_PAUSE).await;
-
-            let mut message = [0; MESSAGE_BYTES];
-            loop {
-                match socket.recv(&mut message) {
-                    Ok(length) => {
-                        if let Some(pair) = parse(&message[..length])
-                            && closed.send(pair).await.is_err()
-                        {
-                            return Ok(());
-                        }
-                    }
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                    // The kernel has dropped some.
-                    Err(error) if error.raw_os_error() == Some(ENOBUFS) => {}
-                    Err(error) => return Err(error),
-                }
+    let notifications = super::notifications::Notifications::subscribe(NETLINK_SOCK_DIAG, TCP_DESTROY_GROUPS)?;
+    let mut message = [0; MESSAGE_BYTES];
+    loop {
+        notifications.await_batch().await?;
+        while let Some(length) = notifications.read(&mut message)? {
+            if let Some(pair) = parse(&message[..length])
+                && closed.send(pair).await.is_err()
+            {
+                return Ok(());
             }
         }
     }

@@ -4,6 +4,8 @@ mod addresses;
 mod capture;
 mod closed_sockets;
 mod handover;
+#[cfg(target_os = "linux")]
+mod notifications;
 mod pod;
 mod rules;
 
@@ -14,7 +16,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use weft_agent::{Agent, AgentError, CaptureRules, Destination, Offer, Platform, ServedPort};
+use weft_agent::{Agent, AgentError, CaptureRules, Destination, Offer, Platform, ServedPort, SourceRules};
 use weft_cli_base::args::{self, AgentPort};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
@@ -75,9 +77,12 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
                 (own.to_string(), Some(own.ip()))
             }
         };
-        let ips = addresses::of_workload(args.listen.ip(), own_ip);
+        let listen_ip = args.listen.ip();
+        let read_ips = move || addresses::of_workload(listen_ip, own_ip);
+        let ips = read_ips();
         let mut listeners = addresses::listen_on_others(&*host, bound, &ips).await;
         listeners.push(listener);
+        let ips = addresses::follow(bound, ips, read_ips);
         let ports = args.ports.iter().map(|port| served_port(port.clone(), &ips, &args)).collect();
         inbound = Some((
             listeners,
@@ -119,9 +124,12 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
 /// `listening` has the addresses of the agent's listeners.
 fn platform(args: &args::Agent, listening: Vec<SocketAddr>, stop: &CancellationToken) -> Result<Platform, Failure> {
     let rules = args.capture.filter(|_| cfg!(target_os = "linux")).map(rules::MarkerSender::new).transpose()?;
+    let has_source_rules = cfg!(target_os = "linux") && rules::translates_sources(args);
+    let source_rules = has_source_rules.then(|| rules::MarkerSender::new(args.listen.port().max(1))).transpose()?;
     let has_connections = args.capture.is_some() || !args.ports.is_empty();
     Ok(Platform {
         rules: rules.map(|rules| Box::new(rules) as Box<dyn CaptureRules>),
+        source_rules: source_rules.map(|rules| Box::new(rules) as Box<dyn SourceRules>),
         closes_destinations: args.close_destinations,
         closed_sockets: has_connections.then(closed_sockets::follow).flatten(),
         own_ports: Vec::from_iter(args.pod.pod_ip.map(|_| weft_cli_kubernetes::lifecycle::PROBE_PORT)),
@@ -149,7 +157,7 @@ fn check_ports(args: &args::Agent) -> Result<(), Failure> {
     Ok(())
 }
 
-fn served_port(port: AgentPort, ips: &[IpAddr], args: &args::Agent) -> ServedPort {
+fn served_port(port: AgentPort, ips: &watch::Receiver<Vec<IpAddr>>, args: &args::Agent) -> ServedPort {
     let AgentPort { service, address, is_loopback_forced, check } = port;
     ServedPort {
         has_proxy_protocol: args.proxy_protocol.contains(&service),
@@ -157,7 +165,7 @@ fn served_port(port: AgentPort, ips: &[IpAddr], args: &args::Agent) -> ServedPor
         address,
         is_loopback_forced,
         check: HealthCheck { kind: Some(check), ..HealthCheck::default() },
-        metadata: Vec::from_iter(addresses::metadata(ips, address.port(), &args.metadata)),
+        metadata: addresses::follow_metadata(ips.clone(), address.port(), args.metadata.clone()),
     }
 }
 

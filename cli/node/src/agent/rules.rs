@@ -1,6 +1,7 @@
 //! The nftables rules of transparent mode. They redirect a workload's connections to the mesh, and refuse direct ones to its ports.
 
 mod netlink;
+mod sources;
 mod text;
 mod updates;
 
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use weft_cli_base::args::Agent;
 use weft_cli_base::failure::Failure;
+use weft_cluster_registry::registry::names;
 
 use updates::Marker;
 pub(super) use updates::MarkerSender;
@@ -42,6 +44,7 @@ enum Hook {
     Input = 1,
     Forward = 2,
     Output = 3,
+    Postrouting = 4,
 }
 
 #[derive(Clone, Copy)]
@@ -92,6 +95,8 @@ enum Step {
     /// The port before translation.
     OriginalPort(Protocol, u16),
     Marker(Marker),
+    /// The packet is of this family, and has a TTL of 1.
+    LastHop(Family),
     /// The packet's destination, or its family, is in the set.
     In(Set, Protocol),
     /// Puts a UDP packet's destination, or its family, into the set.
@@ -101,6 +106,10 @@ enum Step {
     Reset,
     Reject,
     Redirect(u16),
+    /// Translates the destination to the packet's source.
+    ToSource(Family),
+    /// Translates the source to the original destination.
+    FromDestination(Family),
 }
 
 impl Set {
@@ -126,16 +135,23 @@ impl Set {
 /// `user` runs the agent, and is not redirected.
 fn chains(args: &Agent, user: u32) -> Vec<Chain> {
     let filter = |name, hook, priority, rules| Chain { name, kind: "filter", hook, priority, rules };
+    let nat = |name, hook, priority, rules| Chain { name, kind: "nat", hook, priority, rules };
     let mut chains = Vec::new();
     if let Some(port) = args.capture {
         // Both precede connection tracking and the host's own firewall.
         chains.push(filter("updates", Hook::Output, -300, update_rules(user)));
-        chains.push(filter("refusals", Hook::Output, -300, refusal_rules()));
-        let rules = redirect_rules(args, user, port);
-        chains.push(Chain { name: "outbound", kind: "nat", hook: Hook::Output, priority: -100, rules });
+        chains.push(filter("refusals", Hook::Output, -300, refusal_rules(user)));
+        chains.push(nat("outbound", Hook::Output, -100, redirect_rules(args, user, port)));
         if args.close_destinations {
             chains.push(filter("destinations", Hook::Output, 0, destination_rules(args, user, port)));
         }
+    }
+    if translates_sources(args) {
+        // Both translations precede those of a container runtime.
+        chains.push(nat("servers", Hook::Output, -110, source_rules(user, |family| vec![Step::ToSource(family)])));
+        let from_caller = |family| vec![Step::Translated, Step::FromDestination(family)];
+        chains.push(nat("callers", Hook::Postrouting, 90, source_rules(user, from_caller)));
+        chains.push(filter("untranslated", Hook::Output, -90, untranslated_rules(user)));
     }
     if !args.permissive {
         chains.push(filter("inbound", Hook::Input, 0, inbound_rules(args)));
@@ -144,6 +160,25 @@ fn chains(args: &Agent, user: u32) -> Vec<Chain> {
         chains.push(filter("published", Hook::Forward, 0, published_rules(args)));
     }
     chains
+}
+
+/// Returns whether the rules let a server see its callers' addresses. See [`sources`].
+pub(super) fn translates_sources(args: &Agent) -> bool {
+    args.ports.iter().any(|port| port.service.starts_with(names::TCP) && !port.is_loopback_forced)
+}
+
+/// Returns a rule for each family, which matches the connections that the agent opens for a caller.
+fn source_rules(user: u32, steps: impl Fn(Family) -> Vec<Step>) -> Vec<Vec<Step>> {
+    let rule = |family| [vec![Step::User(user), Step::Opens(true), Step::LastHop(family)], steps(family)].concat();
+    FAMILIES.map(rule).to_vec()
+}
+
+/// A host can exempt a port from connection tracking, and so from translation. Such a connection must not reach the caller's host.
+fn untranslated_rules(user: u32) -> Vec<Vec<Step>> {
+    let mut rules = returns([Step::Translated]);
+    rules.push(vec![Step::User(user), Step::Marker(Marker::TranslatesSources), Step::Drop]);
+    rules.extend(source_rules(user, |_| vec![Step::Reset]));
+    rules
 }
 
 /// The rules through which the agent changes the sets. See [`updates`].
@@ -167,8 +202,8 @@ fn update_rules(user: u32) -> Vec<Vec<Step>> {
     rules
 }
 
-fn refusal_rules() -> Vec<Vec<Step>> {
-    let mut rules = vec![vec![Step::Opens(false), Step::Return]];
+fn refusal_rules(user: u32) -> Vec<Vec<Step>> {
+    let mut rules = returns([Step::Opens(false), Step::User(user)]);
     rules.extend(FAMILIES.map(|family| vec![Step::In(Set::Refused(family), Protocol::Tcp), Step::Reset]));
     rules
 }

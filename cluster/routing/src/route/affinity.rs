@@ -16,7 +16,7 @@ use weft_proto::v1::{Balance, HeaderRoute};
 
 use super::balance::keyed_score;
 use super::http_key::cookies;
-use super::{Availability, RoutedCall, Subsets, callable, key_hash};
+use super::{Availability, RoutedCall, Subsets, callable, key_hash, last_resorts};
 
 /// The cookie that Weft generates if it is a service's key.
 pub const AFFINITY_COOKIE: &str = "weft-affinity";
@@ -57,11 +57,16 @@ pub fn assign_session(
     Some((session_key(view, service, value.as_bytes()), cookie.expect("it is ASCII")))
 }
 
-/// Returns whether `key` comes from the affinity cookie, and is pinned to no callable instance.
+/// Returns whether an affinity cookie with this key belongs to `instance`.
+pub fn is_pinned(key: u64, instance: &InstanceRecord) -> bool {
+    mix(key ^ address_hash(instance)) & HIGH_SCORE == HIGH_SCORE
+}
+
+/// Returns whether `key` comes from the affinity cookie, and is pinned to no callable or busy instance.
 fn has_lost_instance(view: &ClusterView, service: &Service, headers: &HeaderMap, key: u64) -> bool {
-    let is_pinned_to = |instance: &Arc<InstanceRecord>| mix(key ^ address_hash(instance)) & HIGH_SCORE == HIGH_SCORE;
+    let busy = last_resorts(view, service).filter(|instance| instance.is_busy);
     service.record().balance() == Balance::Keyed
-        && !callable(view, service).any(is_pinned_to)
+        && !callable(view, service).chain(busy).any(|instance| is_pinned(key, instance))
         && cookies(headers, AFFINITY_COOKIE).next().is_some_and(|value| session_key(view, service, value) == key)
 }
 
@@ -171,8 +176,7 @@ mod tests {
             *cookie = value.to_str().unwrap().split(';').next().unwrap().to_owned();
         }
         let key = assigned.map(|(key, _)| key).or(key).unwrap();
-        let is_pinned = |it: &&Arc<InstanceRecord>| mix(key ^ address_hash(it)) & HIGH_SCORE == HIGH_SCORE;
-        callable(view, service).find(is_pinned).expect("the session is pinned").id
+        callable(view, service).find(|it| is_pinned(key, it)).expect("the session is pinned").id
     }
 
     #[test]

@@ -96,6 +96,7 @@ fn app_protocol(record: &InstanceRecord) -> AppProtocol {
     match kind(record) {
         Some(Kind::HttpPath(_)) => AppProtocol::Http1,
         Some(Kind::ThriftMethod(_)) => AppProtocol::Other,
+        Some(Kind::Tcp(_)) | None if InstanceEndpoint::of(record).is_agent() => AppProtocol::AgentCheck,
         Some(Kind::Tcp(_)) | None if record.thrift.is_some() || record.service.starts_with(names::TCP) => {
             AppProtocol::Other
         }

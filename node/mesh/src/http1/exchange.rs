@@ -4,6 +4,7 @@ use std::error::Error;
 use std::future::{pending, ready};
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, TRANSFER_ENCODING};
@@ -18,7 +19,7 @@ use super::connection::ResponseBody;
 use super::pool::Http1Pool;
 use super::{HttpRequest, TIMEOUT, interim, request_body, upgrade};
 use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest, send_request_body};
-use crate::concurrency::{STREAM_AFTER, stream_permit};
+use crate::concurrency::STREAM_AFTER;
 use crate::failure::CallError;
 use crate::relay::{relay, while_connected};
 use crate::trusted::TrustedHeaders;
@@ -90,25 +91,25 @@ async fn send_request(
     });
     let mut upload = pin!(send_request_body(request, &mut parts, ended));
     let response = interim::forward_until(upload.as_mut(), begin, &interim, client).await?;
-    let stream_after = stream_after(&response.0).filter(|_| !response.2);
+    let stream_after = stream_after(&response.0);
     let response = pin!(ready(Ok(response)));
     let mut relaying = pin!(relay(upload, response, client));
-    let Some(stream_after) = stream_after else { return relaying.await };
+    // Most responses are complete at once, and need no timer.
+    if let Poll::Ready(result) = futures::poll!(relaying.as_mut()) {
+        return result;
+    }
     if let Ok(result) = Box::pin(timeout(stream_after, relaying.as_mut())).await {
         return result;
     }
-    let _permit = stream_permit(&pool.shared).unwrap_or(permit);
+    let _permit = pool.concurrency.exchange_for_stream(permit, &pool.shared)?;
     relaying.await
 }
 
-/// Returns the time after which an unfinished response counts as a stream, if it can be one.
-fn stream_after(response: &Response<()>) -> Option<Duration> {
-    if response.headers().contains_key(CONTENT_LENGTH) {
-        return None;
-    }
+/// Returns the time after which an unfinished response counts as a stream.
+fn stream_after(response: &Response<()>) -> Duration {
     let has_events =
         response.headers().get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"));
-    Some(if has_events { Duration::ZERO } else { STREAM_AFTER })
+    if has_events { Duration::ZERO } else { STREAM_AFTER }
 }
 
 /// A response body that is being relayed to the client.

@@ -70,6 +70,8 @@ pub enum AppProtocol {
     AgentGrants,
     /// A granted connection to an agent.
     AgentRelay,
+    /// A connection to an agent that carries no data.
+    AgentCheck,
 }
 
 /// Opens connections. Cheap to clone.
@@ -207,7 +209,7 @@ impl Dialer {
     pub fn verify<'a>(&'a self, endpoint: &'a InstanceEndpoint) -> BoxFuture<'a, Result<(), DialError>> {
         Box::pin(async move {
             let connection = self.host.connect_to(&endpoint.address).await.map_err(DialError)?;
-            self.handshake(connection.io, endpoint, AppProtocol::Other).await.map(drop)
+            self.handshake(connection.io, endpoint, AppProtocol::AgentCheck).await.map(drop)
         })
     }
 
@@ -254,6 +256,7 @@ impl Dialer {
             AppProtocol::Other => &[],
             AppProtocol::AgentGrants => &[weft_tunnel::GRANTS_ALPN],
             AppProtocol::AgentRelay => &[weft_tunnel::RELAYED_ALPN],
+            AppProtocol::AgentCheck => &[weft_tunnel::CHECK_ALPN],
         };
         let roots = self.trusted_roots(endpoint).map_err(DialError)?;
         let mut config = weft_tls::client(&self.host, roots, alpn).map_err(|error| DialError(error.to_string()))?;

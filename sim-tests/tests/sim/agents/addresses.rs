@@ -92,7 +92,11 @@ impl Members {
                 is_loopback_forced: true,
                 has_proxy_protocol: false,
                 check: Default::default(),
-                metadata: vec![(ADDRESSES_KEY.into(), format!("{} {}", member(number), foreign(shared)))],
+                metadata: watch::channel(vec![(
+                    ADDRESSES_KEY.into(),
+                    format!("{} {}", member(number), foreign(shared)),
+                )])
+                .1,
             };
             let is_named = number == MEMBERS - 1;
             let (registered, mut is_registered) = watch::channel(false);

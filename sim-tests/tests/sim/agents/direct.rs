@@ -8,7 +8,7 @@ use weft_sdk::traffic::GetTrafficRequest;
 
 use super::cable::Cable;
 use super::*;
-use crate::scenarios::random;
+use crate::scenarios::{random, settings};
 
 /// Makes the server send [`FLOOD_BYTES`] bytes.
 const FLOOD: u8 = 1;
@@ -126,7 +126,7 @@ impl Site {
             is_loopback_forced: true,
             has_proxy_protocol: true,
             check: Default::default(),
-            metadata: Vec::new(),
+            metadata: watch::channel(Vec::new()).1,
         };
         let (registered, mut is_registered) = watch::channel(false);
         let offer = Offer {
@@ -252,6 +252,32 @@ fn connections_that_another_node_admitted_count_towards_the_limit() {
         shop.open().await?;
         Ok(())
     });
+}
+
+#[test]
+fn a_workload_that_leaks_connections_leaves_room_for_another() {
+    for (seed, key, value) in [(786, "calls.connections_total_max", "16"), (787, "api.connections_max", "16")] {
+        run_scenario(Plan { settings: settings(&[(key, value)]), ..secured(seed, Vec::new()) }, |shared| async move {
+            let site = Site::start(&shared).await?;
+            tokio::spawn(echo(site.listen(ALIASED_PORT).await?));
+            let _relayed = relay_connections(&site.admin).await?;
+            let shop = site.shop().await?;
+            site.admin.access().grant("caller", "bank").await?;
+            let bank = site.caller("bank", UPSTREAM_PORT + 4).await?;
+            shared.phase.send_replace(Phase::Storm);
+
+            let mut leaked = Vec::new();
+            for _ in 0..80 {
+                let mut connection = shop.connect().await?;
+                if echoes(&mut connection).await {
+                    leaked.push(connection);
+                }
+            }
+            assert!((24..48).contains(&leaked.len()), "{}", leaked.len());
+            bank.open().await?;
+            Ok(())
+        });
+    }
 }
 
 #[test]

@@ -37,6 +37,10 @@ const META_L4PROTO: i32 = 16;
 const CT_STATE: i32 = 0;
 const CT_STATUS: i32 = 2;
 const CT_PROTO_DST: i32 = 12;
+const CT_DST_IP: i32 = 20;
+const CT_DST_IP6: i32 = 22;
+const SNAT: i32 = 0;
+const DNAT: i32 = 1;
 const STATE_NEW: u32 = 8;
 const STATUS_DNAT: u32 = 0x20;
 const ORIGINAL_DIRECTION: u8 = 0;
@@ -142,12 +146,13 @@ fn expressions(step: Step) -> Vec<Vec<u8>> {
         ],
         Step::NewFlow => vec![is(Protocol::Udp), has_connection_flag(CT_STATE, STATE_NEW)],
         Step::Translated => vec![has_connection_flag(CT_STATUS, STATUS_DNAT)],
-        Step::OriginalPort(protocol, port) => vec![
-            is(protocol),
-            // NFTA_CT_{DREG, KEY, DIRECTION}
-            expression("ct", &[number(1, REGISTER), number(2, CT_PROTO_DST), attribute(3, &[ORIGINAL_DIRECTION])]),
-            compare(EQUAL, &port.to_be_bytes()),
-        ],
+        Step::OriginalPort(protocol, port) => {
+            vec![is(protocol), original(CT_PROTO_DST), compare(EQUAL, &port.to_be_bytes())]
+        }
+        Step::LastHop(family) => {
+            let offset = if matches!(family, Family::Ipv4) { 8 } else { 7 };
+            vec![is_of(family), payload(REGISTER, NETWORK_HEADER, offset, 1), compare(EQUAL, &[1])]
+        }
         Step::Marker(marker) => vec![
             is(Protocol::Udp),
             payload(REGISTER, TRANSPORT_HEADER, 4, 2),
@@ -176,7 +181,27 @@ fn expressions(step: Step) -> Vec<Vec<u8>> {
             load(REGISTER, attribute(1, &port.to_be_bytes())),
             expression("redir", &[number(1, REGISTER), number(3, PORT_SPECIFIED)]),
         ],
+        Step::ToSource(family @ Family::Ipv4) => vec![payload(REGISTER, NETWORK_HEADER, 12, 4), nat(DNAT, family)],
+        Step::ToSource(family @ Family::Ipv6) => vec![payload(REGISTER, NETWORK_HEADER, 8, 16), nat(DNAT, family)],
+        Step::FromDestination(family @ Family::Ipv4) => vec![original(CT_DST_IP), nat(SNAT, family)],
+        Step::FromDestination(family @ Family::Ipv6) => vec![original(CT_DST_IP6), nat(SNAT, family)],
     }
+}
+
+fn is_of(family: Family) -> Vec<u8> {
+    [meta(META_NFPROTO), compare(EQUAL, &[family as u8])].concat()
+}
+
+/// Loads a field of the connection as it was before translation.
+fn original(key: i32) -> Vec<u8> {
+    // NFTA_CT_{DREG, KEY, DIRECTION}
+    expression("ct", &[number(1, REGISTER), number(2, key), attribute(3, &[ORIGINAL_DIRECTION])])
+}
+
+/// Translates to the loaded address.
+fn nat(kind: i32, family: Family) -> Vec<u8> {
+    // NFTA_NAT_{TYPE, FAMILY, REG_ADDR_MIN}
+    expression("nat", &[number(1, kind), number(2, family as i32), number(3, REGISTER)])
 }
 
 /// Loads the packet's key for a set, if it is of the set's family.
@@ -186,7 +211,7 @@ fn key(set: Set) -> Vec<u8> {
         Family::Ipv4 => (payload(REGISTER, NETWORK_HEADER, 16, 4), destination_port(REGISTER_AFTER_IPV4)),
         Family::Ipv6 => (payload(REGISTER, NETWORK_HEADER, 24, 16), destination_port(REGISTER_AFTER_IPV6)),
     };
-    [meta(META_NFPROTO), compare(EQUAL, &[family as u8]), address, port].concat()
+    [is_of(family), address, port].concat()
 }
 
 fn destination_port(register: i32) -> Vec<u8> {

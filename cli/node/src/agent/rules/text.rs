@@ -19,6 +19,7 @@ pub(super) fn commands(sets: &[Set], chains: &[Chain]) -> Vec<String> {
             Hook::Input => "input",
             Hook::Forward => "forward",
             Hook::Output => "output",
+            Hook::Postrouting => "postrouting",
         };
         commands.push(format!("add chain inet {TABLE} {name} {{ type {kind} hook {hook} priority {priority}; }}"));
         for rule in rules {
@@ -42,6 +43,8 @@ fn step(step: Step) -> String {
         Step::Translated => "ct status dnat".into(),
         Step::OriginalPort(protocol, port) => format!("meta l4proto {} ct original proto-dst {port}", name(protocol)),
         Step::Marker(marker) => format!("udp length {}", marker.udp_length()),
+        Step::LastHop(Family::Ipv4) => "ip ttl 1".into(),
+        Step::LastHop(Family::Ipv6) => "ip6 hoplimit 1".into(),
         Step::In(set, protocol) => format!("{} @{}", key(set, protocol), set.name()),
         Step::Keep(set, ttl) => {
             let timeout =
@@ -53,14 +56,22 @@ fn step(step: Step) -> String {
         Step::Reset => "reject with tcp reset".into(),
         Step::Reject => "reject".into(),
         Step::Redirect(port) => format!("redirect to :{port}"),
+        Step::ToSource(family) => format!("dnat {0} to {0} saddr", header(family)),
+        Step::FromDestination(family) => format!("snat {0} to ct original {0} daddr", header(family)),
     }
 }
 
 fn key(set: Set, protocol: Protocol) -> String {
     match set.family() {
-        Some(Family::Ipv4) => format!("ip daddr . {} dport", name(protocol)),
-        Some(Family::Ipv6) => format!("ip6 daddr . {} dport", name(protocol)),
+        Some(family) => format!("{} daddr . {} dport", header(family), name(protocol)),
         None => "meta nfproto".into(),
+    }
+}
+
+fn header(family: Family) -> &'static str {
+    match family {
+        Family::Ipv4 => "ip",
+        Family::Ipv6 => "ip6",
     }
 }
 

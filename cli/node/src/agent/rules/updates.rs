@@ -24,6 +24,9 @@ pub(super) enum Marker {
     Unload = 6,
     IsLoaded = 7,
     IsInstalled = 8,
+    TranslatesSources = 9,
+    /// No rule matches it, so only another firewall can drop it.
+    Ignored = 10,
 }
 
 impl Marker {
@@ -36,7 +39,7 @@ pub(in crate::agent) struct MarkerSender {
     ipv4: Socket,
     /// `None` if the system lacks IPv6.
     ipv6: Option<Socket>,
-    /// The port of `--capture`, to which markers without an address go.
+    /// A port of the agent, to which markers without an address go.
     port: u16,
 }
 
@@ -55,7 +58,8 @@ impl MarkerSender {
     fn send(&self, marker: Marker, to: SocketAddr) -> Result<(), UpdateError> {
         let to = SocketAddr::new(to.ip().to_canonical(), to.port());
         let socket = if to.is_ipv4() { Some(&self.ipv4) } else { self.ipv6.as_ref() };
-        match socket.ok_or(UpdateError::NoRoute)?.send_to(&[0; 8][..marker as usize], &to.into()) {
+        match socket.ok_or(UpdateError::NoRoute)?.send_to(&[0; Marker::Ignored as usize][..marker as usize], &to.into())
+        {
             Err(error) if error.raw_os_error() == Some(EPERM) => Ok(()),
             Err(error) if is_about_address(&error) => Err(UpdateError::NoRoute),
             _ => Err(UpdateError::NotApplied),
@@ -64,6 +68,11 @@ impl MarkerSender {
 
     fn send_locally(&self, marker: Marker, ip: impl Into<IpAddr>) -> Result<(), UpdateError> {
         self.send(marker, SocketAddr::new(ip.into(), self.port))
+    }
+
+    pub(super) fn has_source_rules(&self) -> bool {
+        let is_dropped = |marker| self.send_locally(marker, Ipv4Addr::LOCALHOST).is_ok();
+        is_dropped(Marker::TranslatesSources) && !is_dropped(Marker::Ignored)
     }
 
     /// Without `::1`, the rules keep redirecting all IPv6 connections.

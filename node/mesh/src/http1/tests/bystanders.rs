@@ -18,6 +18,7 @@ fn response(request: &[u8], port: u16) -> String {
     match String::from_utf8_lossy(request).split(' ').nth(1).expect("a path") {
         "/events" => format!("{ENDLESS}content-type: text/event-stream\r\n\r\n"),
         "/watch" => format!("{ENDLESS}\r\n"),
+        "/download" => "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n1".to_owned(),
         "/" => format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{port}"),
         _ => "HTTP/1.1 500 -\r\ncontent-length: 0\r\n\r\n".to_owned(),
     }
@@ -77,12 +78,25 @@ async fn idle_streams_neither_block_requests_nor_move_keys() {
     let node = start(CallsConfig { http_connections_max: 4, ..CallsConfig::default() }).await;
     let before = instances(&node).await;
     let mut streams = Vec::new();
-    for path in ["/events", "/watch"].repeat(10) {
+    for path in ["/events", "/watch", "/download"].repeat(10) {
         streams.push(tokio::spawn(get(node.calls.clone(), path, 0)));
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     assert_eq!(instances(&node).await, before);
     assert!(streams.iter().all(|stream| !stream.is_finished()));
+}
+
+#[tokio::test]
+async fn more_streams_than_a_node_can_hold_leave_room_for_requests() {
+    let node = start(CallsConfig { http_connections_max: 16, connections_total_max: 128, ..Default::default() }).await;
+    let before = instances(&node).await;
+    let mut streams = Vec::new();
+    for _ in 0..120 {
+        streams.push(tokio::spawn(get(node.calls.clone(), "/download", 0)));
+        tokio::time::sleep(Duration::from_millis(1_100)).await;
+    }
+    assert_eq!(instances(&node).await, before);
+    assert!(streams[..50].iter().all(|stream| !stream.is_finished()));
 }
 
 #[tokio::test]

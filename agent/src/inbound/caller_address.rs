@@ -1,0 +1,40 @@
+//! Lets a TCP server see its caller's IP address, if the host has packet rules for that.
+//!
+//! Redis Sentinel and Redis Cluster dial a member at the address that it came from, and databases grant rights by it.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+use weft_host::{BoxFuture, Connection};
+
+use crate::bypasses::{MeshAddress, MeshAddresses};
+
+/// Within a host, a connection opens or is refused at once, unless a firewall drops it or the server's backlog is full.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The packet rules that give a connection within this host another source address.
+pub trait SourceRules: Send + Sync {
+    /// Connects to a server of this host. Also returns the address that the server sees, which has the IP address `caller`.
+    ///
+    /// # Errors
+    /// `Unsupported` if the rules are not installed, or the addresses are of different families.
+    fn connect_as(&self, caller: IpAddr, server: SocketAddr) -> BoxFuture<'_, io::Result<(Connection, SocketAddr)>>;
+}
+
+pub(crate) struct CallerDialer {
+    pub(crate) rules: Box<dyn SourceRules>,
+    pub(crate) mesh_addresses: Arc<MeshAddresses>,
+}
+
+impl CallerDialer {
+    /// Both sockets seem to be connected to the caller's host. The guard keeps them out of the bypass reports.
+    pub(super) async fn connect(&self, caller: IpAddr, server: SocketAddr) -> io::Result<(Connection, MeshAddress)> {
+        let dialled = self.mesh_addresses.track(SocketAddr::new(caller, server.port()));
+        let (connection, source) = timeout(CONNECT_TIMEOUT, self.rules.connect_as(caller, server)).await??;
+        dialled.leaves_mesh();
+        Ok((connection, self.mesh_addresses.track(source)))
+    }
+}
