@@ -111,7 +111,10 @@ impl BypassCounter {
     fn count(&mut self, table: &SocketTable, closed: &[SocketPair]) {
         let listening: BTreeSet<u16> = table.listeners.iter().map(SocketAddr::port).collect();
         self.listening.extend(&listening);
-        for pair in closed.iter().chain(&table.connections) {
+        let pairs = closed.iter().chain(&table.connections);
+        // Both ends of a connection between two addresses of this host are listed.
+        let own_ips: BTreeSet<IpAddr> = pairs.clone().map(|pair| pair.local.ip()).collect();
+        for pair in pairs.filter(|pair| !own_ips.contains(&pair.remote.ip())) {
             if let Some(key) = self.edge(*pair)
                 && (self.counts.len() < SOCKETS_MAX || self.counts.contains_key(&key))
             {
@@ -124,7 +127,8 @@ impl BypassCounter {
 
     fn edge(&self, SocketPair { local, remote }: SocketPair) -> Option<EdgeKey> {
         let port = local.port();
-        if self.scope.own_ports.contains(&port) {
+        // Other agents usually have the same ports.
+        if self.scope.own_ports.contains(&port) || self.scope.own_ports.contains(&remote.port()) {
             return None;
         }
         if self.scope.served.contains_key(&port) || (self.scope.is_whole_host && self.listening.contains(&port)) {
@@ -235,7 +239,9 @@ mod tests {
         let listeners = [22, 80, 7410].map(|port| ([0; 4], port).into()).to_vec();
         let connections = vec![pair(22, 2, 40_000), pair(7410, 2, 40_001), pair(50_000, 9, 7400)];
         let table = SocketTable { listeners, connections };
-        let closed = [pair(80, 3, 40_002), pair(80, 3, 40_003), pair(50_001, 4, 443)];
+        let within_host = SocketPair { local: ([10, 0, 0, 5], 50_003).into(), remote: ([10, 0, 0, 1], 80).into() };
+        let ignored = [pair(50_002, 2, 7410), within_host, pair(80, 5, 50_003)];
+        let closed = [[pair(80, 3, 40_002), pair(80, 3, 40_003), pair(50_001, 4, 443)], ignored].concat();
 
         let mut on_shared_host = counter(false);
         on_shared_host.count(&table, &closed);
@@ -254,6 +260,6 @@ mod tests {
         let mut counter = counter(true);
         counter.count(&SocketTable::default(), &closed);
         let report = counter.report();
-        assert_eq!((report.len(), report.iter().map(|it| it.connections).sum::<u64>()), (ENTRIES_MAX, 511));
+        assert_eq!((report.len(), report.iter().map(|it| it.connections).sum::<u64>()), (ENTRIES_MAX, 509));
     }
 }

@@ -42,7 +42,7 @@ use bypasses::{BypassScope, MeshAddresses};
 use capture::{CaptureRouter, NodeHosts, RuleKeeper};
 use control::ControlConnection;
 use direct::DirectDialer;
-use inbound::{CallerDialer, InboundRelay};
+use inbound::{CallerDialer, Grants, InboundRelay};
 use nodes::NodeDialer;
 use services::ServiceDialer;
 
@@ -90,6 +90,8 @@ pub struct Platform {
     pub closed_sockets: Option<mpsc::Receiver<SocketPair>>,
     /// Further ports of the agent's process, whose connections are not bypasses.
     pub own_ports: Vec<u16>,
+    /// The process's limit of open files, if it has one.
+    pub descriptors_max: Option<u64>,
     /// Cancelled when another agent waits for the ports. A stopping agent then releases them.
     pub successor: CancellationToken,
 }
@@ -169,14 +171,9 @@ impl Agent {
                 _ => None,
             };
             let as_caller = self.platform.source_rules.map(|rules| CallerDialer { rules, mesh_addresses });
-            let inbound = Arc::new(InboundRelay::new(
-                host,
-                &offer,
-                listen_ip,
-                tasks.clone(),
-                services.control.clone(),
-                as_caller,
-            )?);
+            let control = services.control.clone();
+            let grants = Grants::new(host.clone(), tasks.clone(), control, as_caller, self.platform.descriptors_max);
+            let inbound = Arc::new(InboundRelay::new(host, &offer, listen_ip, tasks.clone(), grants)?);
             tasks.all.spawn("node CAs", inbound.clone().trust(services.nodes.node_cas.subscribe()));
             for listener in sockets {
                 let relay = inbound.clone();

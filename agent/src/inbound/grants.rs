@@ -43,30 +43,35 @@ pub(super) struct Peer {
 /// A claimed connection, and a guard that keeps its place at the listener.
 type Claim = (Peer, oneshot::Sender<()>);
 
-pub(super) struct Grants {
+pub(crate) struct Grants {
     host: Arc<dyn Host>,
     tasks: AgentTasks,
     callers: Callers,
     as_caller: Option<CallerDialer>,
     unclaimed: Mutex<BTreeMap<Vec<u8>, oneshot::Sender<Claim>>>,
+    connections_max: u32,
     permits: Semaphore,
     shares: FairShares,
 }
 
 impl Grants {
-    pub(super) fn new(
+    pub(crate) fn new(
         host: Arc<dyn Host>,
         tasks: AgentTasks,
         control: Arc<ControlConnection>,
         as_caller: Option<CallerDialer>,
+        descriptors_max: Option<u64>,
     ) -> Grants {
+        // Each connection has two descriptors, and a quarter of them stays for everything else.
+        let connections_max = descriptors_max.map_or(u64::MAX, |max| max / 8 * 3).min(CONNECTIONS_MAX.into()) as u32;
         Grants {
             as_caller,
             host,
             callers: Callers::new(tasks.clone(), control),
             tasks,
             unclaimed: Mutex::default(),
-            permits: Semaphore::new(CONNECTIONS_MAX as usize),
+            permits: Semaphore::new(connections_max as usize),
+            connections_max,
             shares: FairShares::default(),
         }
     }
@@ -136,8 +141,9 @@ impl Grants {
         let workload = workload_name(&identity);
         let share = self.shares.take(&workload, self.permits.available_permits() as u64);
         let (Some(_share), Ok(_permit)) = (share, self.permits.try_acquire()) else {
-            response.failure = format!("{workload} holds its share of the agent's {CONNECTIONS_MAX} connections");
-            response.connections_max = CONNECTIONS_MAX;
+            response.failure =
+                format!("{workload} holds its share of the agent's {} connections", self.connections_max);
+            response.connections_max = self.connections_max;
             return drop(responses.send(response).await);
         };
 

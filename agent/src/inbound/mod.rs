@@ -27,12 +27,12 @@ use weft_tls::{Authority, ClientAuth, Credentials, IssuedCertificate, PkiError};
 use weft_tunnel::messages::{self, PeerHello};
 use weft_tunnel::{CHECK_ALPN, DIRECT_ALPN, GRANTS_ALPN, RELAYED_ALPN, WORKLOAD_CONNECTED, agent_tls_name};
 
-use crate::control::ControlConnection;
 use crate::socket::{self, PlainSocket};
 use crate::{AgentTasks, Offer, heartbeats};
 pub(crate) use caller_address::CallerDialer;
 pub use caller_address::SourceRules;
-use grants::{Grants, Peer};
+pub(crate) use grants::Grants;
+use grants::Peer;
 use workload::WorkloadPort;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -78,8 +78,7 @@ impl InboundRelay {
         offer: &Offer,
         listen_ip: Option<IpAddr>,
         tasks: AgentTasks,
-        control: Arc<ControlConnection>,
-        as_caller: Option<CallerDialer>,
+        grants: Grants,
     ) -> Result<InboundRelay, PkiError> {
         let mut ports = BTreeMap::new();
         for port in &offer.ports {
@@ -94,7 +93,7 @@ impl InboundRelay {
             weft_tls::server(&host, &credentials, ClientAuth::Disabled, &[DIRECT_ALPN]).map_err(invalid)?;
         for_agents.send_tls13_tickets = 2;
         Ok(InboundRelay {
-            grants: Arc::new(Grants::new(host.clone(), tasks.clone(), control, as_caller)),
+            grants: Arc::new(grants),
             host,
             tasks,
             ca_pem,

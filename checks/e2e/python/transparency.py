@@ -251,6 +251,17 @@ def an_http_instance_has_only_its_own_address_and_is_refused_while_down(_):
     stop(agent)
 
 
+def a_served_port_is_closed_although_it_is_forwarded(_):
+    # `app0` stands for a container to which `db` forwards the port.
+    forward = f"ip daddr {ip('db')} tcp dport {STOPPED_PORT} dnat to {ip('app0')}:{PROXY_PORT}"
+    run("db", "tee /proc/sys/net/ipv4/ip_forward", "1")
+    run("db", "nft -f -", f"table ip containers {{ chain in {{ type nat hook prerouting priority -100; {forward}; }}; }}")
+    try:
+        assert "refused" in run("outside", f"timeout 20 bash -c ': 2>&1 < /dev/tcp/{ip('db')}/{STOPPED_PORT}; true'")
+    finally:
+        run("db", "nft delete table ip containers")
+
+
 def a_blocked_path_is_relayed(_):
     run("db", "nft -f -", f"table inet block {{ chain input {{ type filter hook input priority 0; ip saddr {ip('front')} drop; }}; }}")
     try:
@@ -348,6 +359,7 @@ CASES = [
     a_killed_agent_resets_its_application,
     a_floating_address_leads_to_its_current_host,
     an_http_instance_has_only_its_own_address_and_is_refused_while_down,
+    a_served_port_is_closed_although_it_is_forwarded,
     a_blocked_path_is_relayed,
     bypasses_are_reported_in_both_directions,
     pgbench_survives_a_rolling_restart_and_a_minute_without_nodes,

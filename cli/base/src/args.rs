@@ -238,7 +238,7 @@ pub enum Command {
     /// Give an unmodified application an identity and TLS.
     ///
     /// Runs beside the application until SIGTERM. It carries the application's connections to a node, with the identity
-    /// of --token-file, and accepts incoming connections only from nodes.
+    /// of --token-file, and accepts incoming connections only if a node admits them.
     Agent(Box<Agent>),
     /// Add the agent to Kubernetes manifests.
     ///

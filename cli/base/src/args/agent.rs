@@ -19,7 +19,8 @@ pub struct Agent {
     #[arg(long = "upstream", value_name = "[IP:]PORT=ALIAS", value_parser = parse_upstream)]
     pub upstreams: Vec<(SocketAddr, String)>,
     /// Service that the application offers on a port, such as tcp:redis=6379 or http:reviews=9080,http:/health.
-    /// Callers arrive from the host's own address, or from theirs if it is a TCP service with the agent's rules. With a loopback IP, they arrive from loopback, which many servers trust.
+    /// Callers arrive from the host's own address, or from theirs if it is a TCP service with the agent's rules.
+    /// IP must be a loopback address. Callers then arrive from loopback, which many servers trust.
     /// CHECK is as in `weft service register`, and tcp by default. Repeatable.
     #[arg(long = "serve", value_name = "SERVICE=[IP:]PORT[,CHECK]", value_parser = parse_port)]
     pub ports: Vec<AgentPort>,

@@ -49,7 +49,7 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
     let mut log = LogConfig::default();
     log.filter = std::env::var("WEFT_LOG__FILTER").unwrap_or(log.filter);
     weft_node::start_log(&log).map_err(Failure::invalid)?;
-    weft_host::descriptors::raise_limit();
+    let descriptors_max = weft_host::descriptors::raise_limit();
     let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
 
     let has_scheme = |scheme| target.servers.iter().any(|server| server.starts_with(scheme));
@@ -109,7 +109,7 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         upstreams,
         inbound,
         drain_timeout: args.drain_timeout,
-        platform,
+        platform: Platform { descriptors_max: Some(descriptors_max), ..platform },
     };
     pod::attach(&mut agent, &args.pod, &host).await?;
     tracing::info!(namespace = agent.namespace, tls = agent.tls.is_some(), "the agent is listening");
@@ -126,14 +126,16 @@ fn platform(args: &args::Agent, listening: Vec<SocketAddr>, stop: &CancellationT
     let rules = args.capture.filter(|_| cfg!(target_os = "linux")).map(rules::MarkerSender::new).transpose()?;
     let has_source_rules = cfg!(target_os = "linux") && rules::translates_sources(args);
     let source_rules = has_source_rules.then(|| rules::MarkerSender::new(args.listen.port().max(1))).transpose()?;
+    let probe_port = args.pod.pod_ip.map(|_| weft_cli_kubernetes::lifecycle::PROBE_PORT);
     let has_connections = args.capture.is_some() || !args.ports.is_empty();
     Ok(Platform {
         rules: rules.map(|rules| Box::new(rules) as Box<dyn CaptureRules>),
         source_rules: source_rules.map(|rules| Box::new(rules) as Box<dyn SourceRules>),
         closes_destinations: args.close_destinations,
         closed_sockets: has_connections.then(closed_sockets::follow).flatten(),
-        own_ports: Vec::from_iter(args.pod.pod_ip.map(|_| weft_cli_kubernetes::lifecycle::PROBE_PORT)),
+        own_ports: probe_port.into_iter().chain([args.listen.port()]).collect(),
         successor: handover::await_successor(listening, stop),
+        descriptors_max: None,
     })
 }
 

@@ -155,8 +155,6 @@ fn chains(args: &Agent, user: u32) -> Vec<Chain> {
     }
     if !args.permissive {
         chains.push(filter("inbound", Hook::Input, 0, inbound_rules(args)));
-    }
-    if args.close_ports {
         chains.push(filter("published", Hook::Forward, 0, published_rules(args)));
     }
     chains
@@ -231,11 +229,14 @@ fn destination_rules(args: &Agent, user: u32, capture: u16) -> Vec<Vec<Step>> {
     rules
 }
 
+/// Returns the served ports that other hosts must not reach directly.
+fn closed_ports(args: &Agent) -> BTreeSet<u16> {
+    args.ports.iter().map(|port| port.address.port()).filter(|port| !args.pod.open_ports.contains(port)).collect()
+}
+
 fn inbound_rules(args: &Agent) -> Vec<Vec<Step>> {
-    let served: BTreeSet<u16> = args.ports.iter().map(|port| port.address.port()).collect();
-    let closed = served.into_iter().filter(|port| !args.pod.open_ports.contains(port));
     let mut rules = returns([Step::FromLoopback]);
-    rules.extend(closed.map(|port| vec![Step::Port(Protocol::Tcp, port), Step::Reset]));
+    rules.extend(closed_ports(args).into_iter().map(|port| vec![Step::Port(Protocol::Tcp, port), Step::Reset]));
     if args.close_ports {
         rules.extend(returns(args.pod.open_ports.iter().flat_map(|port| both_protocols(Step::Port, *port))));
         rules.extend(returns([Step::Port(Protocol::Tcp, args.listen.port())]));
@@ -247,6 +248,11 @@ fn inbound_rules(args: &Agent) -> Vec<Vec<Step>> {
 
 /// Closes the ports that the host forwards to containers.
 fn published_rules(args: &Agent) -> Vec<Vec<Step>> {
+    if !args.close_ports {
+        let reset =
+            |port| vec![Step::Translated, Step::Opens(true), Step::OriginalPort(Protocol::Tcp, port), Step::Reset];
+        return closed_ports(args).into_iter().map(reset).collect();
+    }
     let mut rules = returns(args.pod.open_ports.iter().flat_map(|port| both_protocols(Step::OriginalPort, *port)));
     rules.push(vec![Step::Translated, Step::Opens(true), Step::Reset]);
     rules.push(vec![Step::Translated, Step::NewFlow, Step::Reject]);
