@@ -114,7 +114,13 @@ impl BypassCounter {
         let pairs = closed.iter().chain(&table.connections);
         // Both ends of a connection between two addresses of this host are listed.
         let own_ips: BTreeSet<IpAddr> = pairs.clone().map(|pair| pair.local.ip()).collect();
-        for pair in pairs.filter(|pair| !own_ips.contains(&pair.remote.ip())) {
+        // So are those of a connection that a predecessor has opened from a caller's address. They differ only in their ports.
+        let listed: BTreeSet<&SocketPair> = pairs.clone().collect();
+        let has_other_end = |SocketPair { local, remote }: &SocketPair| {
+            let (local, remote) = ((local.ip(), remote.port()).into(), (remote.ip(), local.port()).into());
+            listed.contains(&SocketPair { local, remote })
+        };
+        for pair in pairs.filter(|pair| !own_ips.contains(&pair.remote.ip()) && !has_other_end(pair)) {
             if let Some(key) = self.edge(*pair)
                 && (self.counts.len() < SOCKETS_MAX || self.counts.contains_key(&key))
             {
@@ -180,17 +186,19 @@ pub(crate) async fn report_periodically(
     router: Arc<CaptureRouter>,
 ) {
     let services = &router.services;
+    // The agent connects to a server from its host's address, or from that of a caller.
+    let is_to_own_server = |SocketPair { local, remote }: &SocketPair| {
+        remote.ip() == local.ip() || router.mesh_addresses.contains(SocketAddr::new(remote.ip(), local.port()))
+    };
     let is_bypass = |pair: &SocketPair| {
-        // The agent's end of a connection to a server that sees its caller's address.
-        let as_caller = SocketAddr::new(pair.remote.ip(), pair.local.port());
-        is_between_hosts(pair) && ![pair.remote, as_caller].iter().any(|it| router.mesh_addresses.contains(*it))
+        is_between_hosts(pair) && !is_to_own_server(pair) && !router.mesh_addresses.contains(pair.remote)
     };
     let mut counter = BypassCounter { scope, ..BypassCounter::default() };
     loop {
         let due = Instant::now() + REPORT_INTERVAL;
         let mut closed = Vec::new();
         while let Ok(Some(pair)) = timeout_at(due, closed_sockets.recv()).await {
-            if let Some(rules) = &router.rules {
+            if let Some(rules) = router.rules.as_ref().filter(|_| !is_to_own_server(&pair)) {
                 rules.count_refusal(pair.remote);
             }
             if closed.len() < SOCKETS_MAX && is_bypass(&pair) {
@@ -240,8 +248,9 @@ mod tests {
         let connections = vec![pair(22, 2, 40_000), pair(7410, 2, 40_001), pair(50_000, 9, 7400)];
         let table = SocketTable { listeners, connections };
         let within_host = SocketPair { local: ([10, 0, 0, 5], 50_003).into(), remote: ([10, 0, 0, 1], 80).into() };
-        let ignored = [pair(50_002, 2, 7410), within_host, pair(80, 5, 50_003)];
-        let closed = [[pair(80, 3, 40_002), pair(80, 3, 40_003), pair(50_001, 4, 443)], ignored].concat();
+        let ignored =
+            [pair(50_002, 2, 7410), within_host, pair(80, 5, 50_003), pair(80, 6, 50_004), pair(50_004, 6, 80)];
+        let closed = [&[pair(80, 3, 40_002), pair(80, 3, 40_003), pair(50_001, 4, 443)][..], &ignored].concat();
 
         let mut on_shared_host = counter(false);
         on_shared_host.count(&table, &closed);

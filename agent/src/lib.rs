@@ -244,7 +244,10 @@ impl Agent {
                 started_at: tokio::time::Instant::now(),
             });
         if let Some(closed) = self.platform.closed_sockets.take() {
-            all.spawn("bypasses", bypasses::report_periodically(self.bypass_scope(), closed, router.clone()));
+            let reporting = bypasses::report_periodically(self.bypass_scope(), closed, router.clone());
+            // A successor's connections would look like bypasses.
+            let reporting = tasks.released.clone().run_until_cancelled_owned(reporting);
+            all.spawn("bypasses", async move { reporting.await.unwrap_or_default() });
         }
 
         for (listener, destination) in std::mem::take(&mut self.upstreams) {
