@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use weft_tunnel::messages::Bypass;
 
+use crate::FLIPPED_PORT_BIT;
 use crate::capture::{CaptureRouter, NodeHosts};
 use crate::socket_table::{self, SocketPair, SocketTable};
 
@@ -117,8 +118,10 @@ impl BypassCounter {
         // So are those of a connection that a predecessor has opened from a caller's address. They differ only in their ports.
         let listed: BTreeSet<&SocketPair> = pairs.clone().collect();
         let has_other_end = |SocketPair { local, remote }: &SocketPair| {
-            let (local, remote) = ((local.ip(), remote.port()).into(), (remote.ip(), local.port()).into());
-            listed.contains(&SocketPair { local, remote })
+            let (own, other) = (local.port(), remote.port());
+            [(other ^ FLIPPED_PORT_BIT, own), (other, own ^ FLIPPED_PORT_BIT)].into_iter().any(|(own, other)| {
+                listed.contains(&SocketPair { local: (local.ip(), own).into(), remote: (remote.ip(), other).into() })
+            })
         };
         for pair in pairs.filter(|pair| !own_ips.contains(&pair.remote.ip()) && !has_other_end(pair)) {
             if let Some(key) = self.edge(*pair)
@@ -249,7 +252,7 @@ mod tests {
         let table = SocketTable { listeners, connections };
         let within_host = SocketPair { local: ([10, 0, 0, 5], 50_003).into(), remote: ([10, 0, 0, 1], 80).into() };
         let ignored =
-            [pair(50_002, 2, 7410), within_host, pair(80, 5, 50_003), pair(80, 6, 50_004), pair(50_004, 6, 80)];
+            [pair(50_002, 2, 7410), within_host, pair(80, 5, 50_003), pair(80, 6, 50_004), pair(50_004, 6, 32_848)];
         let closed = [&[pair(80, 3, 40_002), pair(80, 3, 40_003), pair(50_001, 4, 443)][..], &ignored].concat();
 
         let mut on_shared_host = counter(false);

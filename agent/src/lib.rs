@@ -33,7 +33,7 @@ use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, Connectio
 use weft_sdk::{Client, HealthCheck, Registration, Tls};
 
 pub use capture::{CaptureRules, RulesState, RulesUpdate, UpdateError};
-pub use inbound::SourceRules;
+pub use inbound::{FLIPPED_PORT_BIT, SourceRules};
 pub use outbound::Destination;
 pub use socket_table::{SocketPair, listening_addresses};
 pub use weft_tunnel::OWN_API;

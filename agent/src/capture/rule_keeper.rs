@@ -38,6 +38,20 @@ pub(crate) struct RuleKeeper {
     refused: Mutex<BTreeMap<SocketAddr, TunnelRequest>>,
 }
 
+/// Ends a refusal when it is dropped, also if the agent stops.
+struct Refusal<'a> {
+    keeper: &'a RuleKeeper,
+    address: SocketAddr,
+}
+
+impl Drop for Refusal<'_> {
+    fn drop(&mut self) {
+        // Otherwise the refusal expires by itself.
+        let _ = self.keeper.rules.update(RulesUpdate::Admit(self.address));
+        self.keeper.refused.lock().remove(&self.address);
+    }
+}
+
 impl RuleKeeper {
     pub(crate) fn start(
         rules: Box<dyn CaptureRules>,
@@ -117,7 +131,9 @@ impl RuleKeeper {
         loop {
             let hash = hash_of(&captured.borrow());
             if self.state() == RulesState::Fixed {
-                self.resolved.send_replace(None);
+                if self.resolved.send_replace(None).is_some() {
+                    tracing::error!("the packet rules are gone, so connections bypass the mesh; install them again");
+                }
             } else {
                 let mut ttl = NodeHosts::BACKGROUND_TTL;
                 if hash != described && control.is_open() && nodes.refresh().await.is_ok() {
@@ -164,6 +180,7 @@ impl RuleKeeper {
 
     async fn refuse_while_down(self: Arc<Self>, address: SocketAddr, request: TunnelRequest) {
         let _in_mesh = self.mesh_addresses.track(address);
+        let _refusal = Refusal { keeper: &self, address };
         let control = &self.services.control;
         loop {
             sleep(REFUSAL_INTERVAL).await;
@@ -173,9 +190,6 @@ impl RuleKeeper {
                 break;
             }
         }
-        // Otherwise the refusal expires by itself.
-        let _ = self.rules.update(RulesUpdate::Admit(address));
-        self.refused.lock().remove(&address);
     }
 
     /// Has a node count a connection that the rules have refused. The kernel reports its port as 0 if the socket was blocking.

@@ -15,6 +15,12 @@ use crate::bypasses::{MeshAddress, MeshAddresses};
 /// Within a host, a connection opens or is refused at once, unless a firewall drops it or the server's backlog is full.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// The agent dials the caller's address at the server's port with this bit flipped, and the rules flip it back.
+///
+/// Members of a cluster call each other at the same port. Connection tracking can apply a closed connection's translation to the
+/// next one with the same addresses, which would then reach the wrong host.
+pub const FLIPPED_PORT_BIT: u16 = 0x8000;
+
 /// The packet rules that give a connection within this host another source address.
 pub trait SourceRules: Send + Sync {
     /// Connects to a server of this host. Also returns the address that the server sees, which has the IP address `caller`.
@@ -32,7 +38,7 @@ pub(crate) struct CallerDialer {
 impl CallerDialer {
     /// Both sockets seem to be connected to the caller's host. The guard keeps them out of the bypass reports.
     pub(super) async fn connect(&self, caller: IpAddr, server: SocketAddr) -> io::Result<(Connection, MeshAddress)> {
-        let dialled = self.mesh_addresses.track(SocketAddr::new(caller, server.port()));
+        let dialled = self.mesh_addresses.track(SocketAddr::new(caller, server.port() ^ FLIPPED_PORT_BIT));
         let (connection, source) = timeout(CONNECT_TIMEOUT, self.rules.connect_as(caller, server)).await??;
         dialled.leaves_mesh();
         Ok((connection, self.mesh_addresses.track(source)))

@@ -30,7 +30,7 @@ use weft_tunnel::{CHECK_ALPN, DIRECT_ALPN, GRANTS_ALPN, RELAYED_ALPN, WORKLOAD_C
 use crate::socket::{self, PlainSocket};
 use crate::{AgentTasks, Offer, heartbeats};
 pub(crate) use caller_address::CallerDialer;
-pub use caller_address::SourceRules;
+pub use caller_address::{FLIPPED_PORT_BIT, SourceRules};
 pub(crate) use grants::Grants;
 use grants::Peer;
 use workload::WorkloadPort;

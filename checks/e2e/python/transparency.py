@@ -193,13 +193,28 @@ def health_checks_come_from_loopback(_):
 
 
 def a_port_without_connection_tracking_is_reached_from_its_own_host(_):
-    # The caller's host has a server on the same port.
-    run("db", "nft -f -", f"table inet raw {{ chain output {{ type filter hook output priority -300; tcp dport {PORT} notrack; }}; }}")
-    try:
-        with socket.create_server(("", PORT)):
-            assert ask(ip("db"), b"peer") == ip("db").encode()
-    finally:
-        run("db", "nft delete table inet raw")
+    for rule in f"tcp sport {PORT} notrack", f"ip daddr {ip('front')} notrack":
+        run("db", "nft -f -", f"table inet raw {{ chain output {{ type filter hook output priority -300; {rule}; }}; }}")
+        try:
+            # Nothing may reach the port that the agent dials at the caller's host.
+            with socket.create_server(("", PORT ^ 0x8000)):
+                assert ask(ip("db"), b"peer") == ip("db").encode()
+        finally:
+            run("db", "nft delete table inet raw")
+
+
+def a_connection_back_to_the_caller_does_not_inherit_a_translation(_):
+    # Connection tracking reuses the entry of a connection that its server has reset.
+    with connect(ip("db")) as server:
+        server.sendall(b"port\n")
+        port = int(server.recv(99))
+        server.sendall(b"reset\n")
+        assert outcome(lambda: server.recv(99)) == "ConnectionResetError"
+    with socket.create_server(("", PORT)) as own:
+        dial = f"import socket; socket.create_connection(({ip('front')!r}, {PORT}), 30, ({ip('db')!r}, {port})).send(b'x')"
+        run("db", f"{sys.executable} -", dial)
+        own.settimeout(10)
+        own.accept()[0].close()
 
 
 def a_killed_agent_resets_its_application(mesh):
@@ -260,6 +275,13 @@ def a_served_port_is_closed_although_it_is_forwarded(_):
         assert "refused" in run("outside", f"timeout 20 bash -c ': 2>&1 < /dev/tcp/{ip('db')}/{STOPPED_PORT}; true'")
     finally:
         run("db", "nft delete table ip containers")
+
+
+def an_agent_reports_that_its_rules_are_gone(_):
+    run("app0", "nft flush ruleset")
+    until(lambda: "the packet rules are gone" in Path("app0-workload.log").read_text(), 30)
+    site.install_rules("app0", FLAGS["app0"])
+    until(lambda: reaches("app0", "db", PORT))
 
 
 def a_blocked_path_is_relayed(_):
@@ -356,10 +378,12 @@ CASES = [
     a_server_learns_its_caller,
     health_checks_come_from_loopback,
     a_port_without_connection_tracking_is_reached_from_its_own_host,
+    a_connection_back_to_the_caller_does_not_inherit_a_translation,
     a_killed_agent_resets_its_application,
     a_floating_address_leads_to_its_current_host,
     an_http_instance_has_only_its_own_address_and_is_refused_while_down,
     a_served_port_is_closed_although_it_is_forwarded,
+    an_agent_reports_that_its_rules_are_gone,
     a_blocked_path_is_relayed,
     bypasses_are_reported_in_both_directions,
     pgbench_survives_a_rolling_restart_and_a_minute_without_nodes,

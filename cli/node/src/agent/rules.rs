@@ -106,7 +106,7 @@ enum Step {
     Reset,
     Reject,
     Redirect(u16),
-    /// Translates the destination to the packet's source.
+    /// Translates the destination to the packet's source, and restores the port.
     ToSource(Family),
     /// Translates the source to the original destination.
     FromDestination(Family),

@@ -7,6 +7,7 @@ use std::io::{self, Read};
 use std::time::Duration;
 
 use socket2::{Socket, Type};
+use weft_agent::FLIPPED_PORT_BIT;
 
 use super::{Chain, Family, Protocol, SET_SIZE, Set, Step, TABLE};
 
@@ -46,6 +47,7 @@ const STATUS_DNAT: u32 = 0x20;
 const ORIGINAL_DIRECTION: u8 = 0;
 const VERDICT_REGISTER: i32 = 0;
 const REGISTER: i32 = 1;
+const SECOND_REGISTER: i32 = 2;
 /// The registers that follow 4 and 16 bytes in [`REGISTER`].
 const REGISTER_AFTER_IPV4: i32 = 9;
 const REGISTER_AFTER_IPV6: i32 = 2;
@@ -181,10 +183,19 @@ fn expressions(step: Step) -> Vec<Vec<u8>> {
             load(REGISTER, attribute(1, &port.to_be_bytes())),
             expression("redir", &[number(1, REGISTER), number(3, PORT_SPECIFIED)]),
         ],
-        Step::ToSource(family @ Family::Ipv4) => vec![payload(REGISTER, NETWORK_HEADER, 12, 4), nat(DNAT, family)],
-        Step::ToSource(family @ Family::Ipv6) => vec![payload(REGISTER, NETWORK_HEADER, 8, 16), nat(DNAT, family)],
-        Step::FromDestination(family @ Family::Ipv4) => vec![original(CT_DST_IP), nat(SNAT, family)],
-        Step::FromDestination(family @ Family::Ipv6) => vec![original(CT_DST_IP6), nat(SNAT, family)],
+        Step::ToSource(family) => {
+            let (offset, bytes) = if matches!(family, Family::Ipv4) { (12, 4) } else { (8, 16) };
+            vec![
+                payload(REGISTER, NETWORK_HEADER, offset, bytes),
+                destination_port(SECOND_REGISTER),
+                bitwise(SECOND_REGISTER, &[0xff; 2], &FLIPPED_PORT_BIT.to_be_bytes()),
+                // NFTA_NAT_REG_PROTO_MIN
+                nat(DNAT, family, &[number(5, SECOND_REGISTER)]),
+            ]
+        }
+        Step::FromDestination(family) => {
+            vec![original(if matches!(family, Family::Ipv4) { CT_DST_IP } else { CT_DST_IP6 }), nat(SNAT, family, &[])]
+        }
     }
 }
 
@@ -199,9 +210,9 @@ fn original(key: i32) -> Vec<u8> {
 }
 
 /// Translates to the loaded address.
-fn nat(kind: i32, family: Family) -> Vec<u8> {
+fn nat(kind: i32, family: Family, further: &[Vec<u8>]) -> Vec<u8> {
     // NFTA_NAT_{TYPE, FAMILY, REG_ADDR_MIN}
-    expression("nat", &[number(1, kind), number(2, family as i32), number(3, REGISTER)])
+    expression("nat", &[&[number(1, kind), number(2, family as i32), number(3, REGISTER)], further].concat())
 }
 
 /// Loads the packet's key for a set, if it is of the set's family.
@@ -235,9 +246,13 @@ fn has_connection_flag(key: i32, flag: u32) -> Vec<u8> {
 }
 
 fn mask(bits: &[u8]) -> Vec<u8> {
+    bitwise(REGISTER, bits, &vec![0; bits.len()])
+}
+
+fn bitwise(register: i32, bits: &[u8], flipped: &[u8]) -> Vec<u8> {
     // NFTA_BITWISE_{SREG, DREG, LEN, MASK, XOR}, NFTA_DATA_VALUE
-    let registers = [number(1, REGISTER), number(2, REGISTER), number(3, bits.len() as i32)];
-    let operands = [nested(4, &[attribute(1, bits)]), nested(5, &[attribute(1, &vec![0; bits.len()])])];
+    let registers = [number(1, register), number(2, register), number(3, bits.len() as i32)];
+    let operands = [nested(4, &[attribute(1, bits)]), nested(5, &[attribute(1, flipped)])];
     expression("bitwise", &[&registers[..], &operands].concat())
 }
 

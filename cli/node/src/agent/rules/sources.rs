@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use socket2::SockRef;
 use tokio::net::TcpSocket;
-use weft_agent::SourceRules;
+use weft_agent::{FLIPPED_PORT_BIT, SourceRules};
 use weft_host::{BoxFuture, Connection};
 
 use super::MarkerSender;
@@ -36,7 +36,7 @@ impl SourceRules for MarkerSender {
             nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::IpBindAddressNoPort, &true)?;
             socket.bind(SocketAddr::new(server.ip(), 0))?;
 
-            let stream = socket.connect(SocketAddr::new(caller, server.port())).await?;
+            let stream = socket.connect(SocketAddr::new(caller, server.port() ^ FLIPPED_PORT_BIT)).await?;
             // If the rules were deleted in between, this has reached the caller's host.
             self.require_source_rules()?;
             let source = SocketAddr::new(caller, stream.local_addr()?.port());

@@ -1,5 +1,7 @@
 //! Writes rules in the syntax of the `nft` program.
 
+use weft_agent::FLIPPED_PORT_BIT;
+
 use super::{Chain, Family, Hook, Protocol, SET_SIZE, Set, Step, TABLE};
 
 pub(super) fn commands(sets: &[Set], chains: &[Chain]) -> Vec<String> {
@@ -56,7 +58,7 @@ fn step(step: Step) -> String {
         Step::Reset => "reject with tcp reset".into(),
         Step::Reject => "reject".into(),
         Step::Redirect(port) => format!("redirect to :{port}"),
-        Step::ToSource(family) => format!("dnat {0} to {0} saddr", header(family)),
+        Step::ToSource(family) => format!("dnat {0} to {0} saddr : tcp dport ^ {FLIPPED_PORT_BIT}", header(family)),
         Step::FromDestination(family) => format!("snat {0} to ct original {0} daddr", header(family)),
     }
 }
