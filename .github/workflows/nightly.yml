@@ -28,8 +28,9 @@ jobs:
             stages: --only sim
           - name: end-to-end
             stages: --only e2e sdk
+          # The kubelet's sandbox needs cgroup v1, which these runners lack. A release runs that stage on another host.
           - name: system
-            stages: --only system
+            stages: --only system --exclude 'system kubernetes'
     steps:
       - uses: actions/checkout@v4
         with:
