@@ -67,9 +67,24 @@ async fn with_source(
     if args.from.is_empty() && args.from_context.is_none() {
         return Err(Failure::invalid("the source is missing; pass --from, --from-context or --from-kafka"));
     }
-    let client = Target::new(context::complete(args.flags(), args.from_context.as_deref())?).lazy_client(TIMEOUT)?;
+    let from = Target::new(context::complete(args.flags(), args.from_context.as_deref())?);
+    if !matches!(action, SourceAction::Cancel { .. }) && is_less_protected(target, &from).await {
+        (options.on_notice)(
+            "warning: the standby does not enforce access control, so anyone can read the events that the source protects; set \
+             access.mode = \"enforce\" there",
+        );
+    }
+    let client = from.lazy_client(TIMEOUT)?;
     let source = WeftSource::new(client, &args.excluded_topics, options.on_notice.clone());
     Box::pin(perform(action, source, options, target, output)).await
+}
+
+async fn is_less_protected(standby: &Target, source: &Target) -> bool {
+    let is_open = async |target: &Target| {
+        let server = target.servers.first()?;
+        crate::check::admits_anonymous(target, server.split_once("://").map_or(server, |(_, address)| address)).await
+    };
+    tokio::join!(is_open(standby), is_open(source)) == (Some(true), Some(false))
 }
 
 async fn perform(

@@ -116,17 +116,20 @@ async fn transactions(target: &Target) -> Option<Finding> {
     warnings::open_transactions(&tokio::time::timeout(PROBE_TIMEOUT, transactions.list_open()).await.ok()?.ok()?)
 }
 
-/// Probes whether each node enforces access control, by listing the roles without credentials. A node that is
-/// unreachable, or requires a client certificate, gives no result.
+/// Returns whether a node lists its roles without credentials, or `None` if it is unreachable or requires a client certificate.
+pub(crate) async fn admits_anonymous(target: &Target, address: &str) -> Option<bool> {
+    let anonymous = target.anonymous_client(address, PROBE_TIMEOUT).ok()?;
+    match anonymous.access().roles().await.map_err(|error| error.code()) {
+        Ok(_) => Some(true),
+        Err(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied) => Some(false),
+        Err(_) => None,
+    }
+}
+
+/// Probes whether each node enforces access control.
 async fn access(members: &[Member], target: &Target) -> Option<Finding> {
-    let probe = async |member: &Member| {
-        let anonymous = target.anonymous_client(&member.client_address, PROBE_TIMEOUT).ok()?;
-        match anonymous.access().roles().await.map_err(|error| error.code()) {
-            Ok(_) => Some((member.name.clone(), true)),
-            Err(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied) => Some((member.name.clone(), false)),
-            Err(_) => None,
-        }
-    };
+    let probe =
+        async |member: &Member| Some((member.name.clone(), admits_anonymous(target, &member.client_address).await?));
     let probes: Vec<_> = members.iter().filter(|member| member.state() == MemberState::Alive).map(probe).collect();
     let results: Vec<_> = futures::stream::iter(probes).buffered(PROBES_AT_ONCE).collect().await;
     let names = |is_open: bool| {

@@ -65,7 +65,16 @@ pub(super) async fn check() -> Result<()> {
         copied.version == 1 && copied.definition == admin.schemas().describe("notes", None).await?.definition,
         "{copied:?}"
     );
-    mirror(&source, &standby, &[&["switch"], &run[3..]].concat())?.json().map(drop)
+    mirror(&source, &standby, &[&["switch"], &run[3..]].concat())?.json()?;
+    warns_of_an_open_standby(&standby, &standby_file).await
+}
+
+async fn warns_of_an_open_standby(source: &Cluster, token_file: &str) -> Result<()> {
+    let open = Cluster::start_with(1, &[("WEFT_RAFT__SHARDS", "2")]).await?;
+    let from = ["--name", "open", "--from", &source.addresses()[0], "--from-token-file", token_file];
+    let output = command()?.args(["--server", &open.addresses()[0], "mirror", "switch"]).args(from).output()?;
+    ensure!(String::from_utf8_lossy(&output.stderr).contains("does not enforce access control"), "{output:?}");
+    Ok(())
 }
 
 /// Starts a cluster whose administrator has a new token in `token_file`.
