@@ -58,6 +58,11 @@ impl MeshAddresses {
         MeshAddress { addresses: self.clone(), address, lingers: true }
     }
 
+    fn contains_ip(&self, ip: IpAddr) -> bool {
+        let all_ports = SocketAddr::new(ip, 0)..=SocketAddr::new(ip, u16::MAX);
+        self.0.lock().uses.range(all_ports).any(|(_, used)| is_in_use(used))
+    }
+
     fn contains(&self, address: SocketAddr) -> bool {
         self.0.lock().uses.get(&address).is_some_and(is_in_use)
     }
@@ -196,6 +201,18 @@ pub(crate) async fn report_periodically(
     let is_bypass = |pair: &SocketPair| {
         is_between_hosts(pair) && !is_to_own_server(pair) && !router.mesh_addresses.contains(pair.remote)
     };
+    // The kernel clears the remote port of a socket that its process resets, and often the local address.
+    let served: BTreeSet<u16> = scope.served.keys().copied().collect();
+    let is_reset_bypass = |SocketPair { local, remote }: &SocketPair| {
+        remote.port() == 0
+            && served.contains(&local.port())
+            && !router.mesh_addresses.contains_ip(remote.ip())
+            && services
+                .nodes
+                .host
+                .source_ip(SocketAddr::new(remote.ip(), local.port()))
+                .is_ok_and(|ip| ip != remote.ip())
+    };
     let mut counter = BypassCounter { scope, ..BypassCounter::default() };
     loop {
         let due = Instant::now() + REPORT_INTERVAL;
@@ -204,7 +221,7 @@ pub(crate) async fn report_periodically(
             if let Some(rules) = router.rules.as_ref().filter(|_| !is_to_own_server(&pair)) {
                 rules.count_refusal(pair.remote);
             }
-            if closed.len() < SOCKETS_MAX && is_bypass(&pair) {
+            if closed.len() < SOCKETS_MAX && (is_bypass(&pair) || is_reset_bypass(&pair)) {
                 closed.push(pair);
             }
         }

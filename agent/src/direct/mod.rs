@@ -4,6 +4,7 @@ mod server;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -56,18 +57,23 @@ impl DirectDialer {
 
     /// Connects to the agent that a node has granted a connection to. After an error, none of the workload's bytes were sent.
     pub(crate) async fn connect(&self, route: DirectRoute, supervised: Supervised) -> io::Result<DirectConnection> {
-        let server = self.server(route.instance.unwrap_or_default(), route.ca_pem)?;
+        let instance = route.instance.unwrap_or_default();
+        let address = match (route.dialled_ip.parse(), instance.address.parse::<SocketAddr>()) {
+            (Ok(ip), Ok(registered)) => SocketAddr::new(ip, registered.port()).to_string(),
+            _ => instance.address.clone(),
+        };
+        let server = self.server(instance, address, route.ca_pem)?;
         let mut stream = server.connect().await?;
         stream.send_hello(peer_hello::Kind::Secret(route.secret)).await?;
         Ok(DirectConnection { host: server.watch_host(stream.path()), stream, supervised })
     }
 
-    fn server(&self, instance: AgentInstance, ca_pem: String) -> io::Result<Arc<ServerAgent>> {
-        let key = (instance.address.clone(), instance.namespace.clone(), instance.service.clone());
+    fn server(&self, instance: AgentInstance, address: String, ca_pem: String) -> io::Result<Arc<ServerAgent>> {
+        let key = (address.clone(), instance.namespace.clone(), instance.service.clone());
         let mut servers = self.servers.lock();
         let agent = match servers.get(&key).filter(|known| known.agent.ca_pem == ca_pem) {
             Some(known) => known.agent.clone(),
-            None => Arc::new(ServerAgent::new(self.context.clone(), instance, ca_pem)?),
+            None => Arc::new(ServerAgent::new(self.context.clone(), instance, address, ca_pem)?),
         };
         servers.insert(key, KnownServer { agent: agent.clone(), used_at: Instant::now() });
         Ok(agent)

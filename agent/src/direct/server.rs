@@ -79,6 +79,8 @@ impl PeerStream {
 pub(super) struct ServerAgent {
     context: Arc<DialContext>,
     instance: AgentInstance,
+    /// The agent's address on the direct path.
+    address: String,
     pub(super) ca_pem: String,
     tls: Arc<ClientConfig>,
     tls_name: ServerName<'static>,
@@ -88,7 +90,12 @@ pub(super) struct ServerAgent {
 }
 
 impl ServerAgent {
-    pub(super) fn new(context: Arc<DialContext>, instance: AgentInstance, ca_pem: String) -> io::Result<ServerAgent> {
+    pub(super) fn new(
+        context: Arc<DialContext>,
+        instance: AgentInstance,
+        address: String,
+        ca_pem: String,
+    ) -> io::Result<ServerAgent> {
         let roots = weft_tls::roots_in(&ca_pem).map_err(|reason| io::Error::other(format!("its CA {reason}")))?;
         let mut tls =
             weft_tls::client(&context.nodes.host, Arc::new(roots), &[DIRECT_ALPN]).map_err(io::Error::other)?;
@@ -97,6 +104,7 @@ impl ServerAgent {
         Ok(ServerAgent {
             context,
             instance,
+            address,
             ca_pem,
             tls: Arc::new(tls),
             tls_name,
@@ -136,9 +144,9 @@ impl ServerAgent {
     async fn dial(&self) -> io::Result<(Connection, MeshAddress)> {
         let host = &self.context.nodes.host;
         let dialling = async {
-            let addresses = match self.instance.address.parse() {
+            let addresses = match self.address.parse() {
                 Ok(address) => vec![address],
-                Err(_) => host.resolve(&self.instance.address).await?,
+                Err(_) => host.resolve(&self.address).await?,
             };
             let dial = |address| async move {
                 let in_mesh = self.context.mesh_addresses.track(address);

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -21,6 +21,7 @@ use super::callers::Callers;
 use super::workload::WorkloadPort;
 use super::{CallerDialer, PeerTls, proxy_protocol};
 use crate::AgentTasks;
+use crate::bypasses::MeshAddress;
 use crate::control::ControlConnection;
 use crate::heartbeats::PeerIo;
 use crate::socket::PlainSocket;
@@ -148,17 +149,25 @@ impl Grants {
         };
 
         let permission = self.callers.admit(&request, &port);
-        let caller = self.as_caller.as_ref().zip(identity.address.parse().ok().map(|it: SocketAddr| it.ip()));
-        let connecting = timeout(CONNECT_TIMEOUT, port.connect_as(&self.host, node, caller));
-        let (server, _in_mesh) = match Box::pin(connecting).await {
-            Ok(Ok(server)) => server,
-            failed => {
-                response.failure =
-                    failed.map_or_else(|late| late.to_string(), |it| it.err().expect("it failed").to_string());
-                return drop(responses.send(response).await);
+        let seen_by_node = identity.address.parse().ok().map(|address: SocketAddr| address.ip());
+        let dialled = request.dialled_ip.parse().ok();
+        // Only the caller's own connection shows from where it reaches another address. No other instance could take that one anyway.
+        let mut server = None;
+        if dialled.is_none() {
+            match Box::pin(self.connect(&port, node, seen_by_node, None)).await {
+                Ok(connected) => server = Some(connected),
+                Err(error) => {
+                    return drop(responses.send(GrantResponse { failure: error.to_string(), ..response }).await);
+                }
             }
-        };
+        }
         let Some((peer, _open)) = self.await_claim(response, responses).await else { return };
+        if server.is_none() {
+            let caller = if peer.is_relayed { seen_by_node } else { Some(peer.remote.ip()) };
+            let connected = Box::pin(self.connect(&port, node, caller, dialled)).await;
+            server = connected.inspect_err(|error| tracing::debug!(%error, "cannot connect to the workload")).ok();
+        }
+        let Some((server, _in_mesh)) = server else { return };
 
         let remote = peer.remote;
         let host = permission.as_ref().map(|_| self.callers.watch_host(&request, &peer));
@@ -171,6 +180,17 @@ impl Grants {
         if let Err(error) = ended {
             tracing::debug!(%remote, %error, "an inbound connection failed");
         }
+    }
+
+    async fn connect(
+        &self,
+        port: &WorkloadPort,
+        node: SocketAddr,
+        caller: Option<IpAddr>,
+        dialled: Option<IpAddr>,
+    ) -> io::Result<(Connection, Option<MeshAddress>)> {
+        timeout(CONNECT_TIMEOUT, port.connect_as(&self.host, node, self.as_caller.as_ref().zip(caller), dialled))
+            .await?
     }
 
     async fn await_claim(&self, response: GrantResponse, responses: mpsc::Sender<GrantResponse>) -> Option<Claim> {

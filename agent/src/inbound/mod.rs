@@ -6,6 +6,7 @@
 mod caller_address;
 mod callers;
 mod grants;
+mod listeners;
 mod proxy_protocol;
 mod workload;
 

@@ -6,19 +6,14 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Once};
-use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::time::Instant;
 use weft_host::{Connection, Host};
 use weft_tunnel::messages::AgentInstance;
 
 use super::CallerDialer;
+use super::listeners::Listeners;
 use crate::bypasses::MeshAddress;
-use crate::{Offer, ServedPort, socket_table};
-
-/// Reading the kernel's socket tables takes about a millisecond, so their result is reused for this long.
-const LISTENERS_TTL: Duration = Duration::from_secs(1);
+use crate::{Offer, ServedPort};
 
 pub(crate) struct WorkloadPort {
     pub(crate) instance: AgentInstance,
@@ -27,8 +22,7 @@ pub(crate) struct WorkloadPort {
     is_loopback_forced: bool,
     /// The agent's address, unless it listens on all.
     listen_ip: Option<IpAddr>,
-    /// The last address that was used instead of the host's own, and when it was chosen.
-    fallback: Mutex<Option<(IpAddr, Instant)>>,
+    listeners: Listeners,
     untranslated_warning: Once,
 }
 
@@ -44,7 +38,7 @@ impl WorkloadPort {
             has_proxy_protocol: port.has_proxy_protocol,
             loopback: port.address,
             is_loopback_forced: port.is_loopback_forced,
-            fallback: Mutex::new(None),
+            listeners: Listeners::new(port.address),
             untranslated_warning: Once::new(),
         }
     }
@@ -66,12 +60,16 @@ impl WorkloadPort {
             return host.connect(self.loopback).await;
         }
 
-        let refused = match host.connect(self.own_address(host, node)?).await {
-            Ok(connection) => return Ok(connection),
+        let own = self.own_address(host, node)?;
+        let refused = match host.connect(own).await {
+            Ok(connection) => {
+                self.listeners.observe(host, own.ip()).await;
+                return Ok(connection);
+            }
             Err(error) => error,
         };
         // A refusal alone proves nothing: a server that is restarting would accept the next attempt, from loopback.
-        let ip = self.fallback_ip(host).await?.ok_or(refused)?;
+        let ip = self.listeners.fallback(host, own.ip()).await?.ok_or(refused)?;
         host.connect(SocketAddr::new(ip, self.loopback.port())).await
     }
 
@@ -79,30 +77,46 @@ impl WorkloadPort {
     ///
     /// It prefers loopback, because MySQL and MariaDB block any other address after 100 connections without a login.
     pub(crate) async fn connect_for_check(&self, host: &Arc<dyn Host>, node: SocketAddr) -> io::Result<Connection> {
-        match host.connect(self.loopback).await {
-            Ok(connection) => Ok(connection),
-            Err(_) => self.connect(host, node).await,
+        if !self.is_loopback_forced
+            && let Ok(own) = self.own_address(host, node)
+            && !self.listeners.has_left(host, own.ip()).await
+            && let Ok(connection) = host.connect(self.loopback).await
+        {
+            return Ok(connection);
         }
+        self.connect(host, node).await
     }
 
-    /// Opens a connection from the address `caller` if that is possible, and otherwise like [`WorkloadPort::connect`].
+    /// Opens a connection from the address `caller` to `dialled` as far as that is possible, and otherwise like [`WorkloadPort::connect`].
     pub(super) async fn connect_as(
         &self,
         host: &Arc<dyn Host>,
         node: SocketAddr,
         caller: Option<(&CallerDialer, IpAddr)>,
+        dialled: Option<IpAddr>,
     ) -> io::Result<(Connection, Option<MeshAddress>)> {
         let is_local = |ip: IpAddr| ip.to_canonical().is_loopback();
-        let caller = caller.filter(|(_, ip)| !self.is_loopback_forced && !is_local(node.ip()) && !is_local(*ip));
-        let Some((dialer, ip)) = caller else { return Ok((self.connect(host, node).await?, None)) };
+        if self.is_loopback_forced || is_local(node.ip()) {
+            return Ok((self.connect(host, node).await?, None));
+        }
+        let dialled = dialled.map(|ip| SocketAddr::new(ip, self.loopback.port()));
+        let connect = || async {
+            if let Some(dialled) = dialled
+                && let Ok(connection) = host.connect(dialled).await
+            {
+                return Ok(connection);
+            }
+            self.connect(host, node).await
+        };
+        let Some((dialer, ip)) = caller.filter(|(_, ip)| !is_local(*ip)) else { return Ok((connect().await?, None)) };
 
-        let server = self.own_address(host, node)?;
+        let server = dialled.map_or_else(|| self.own_address(host, node), Ok)?;
         let as_caller = || dialer.connect(ip.to_canonical(), server);
         let error = match as_caller().await {
             Ok((connection, in_mesh)) => return Ok((connection, Some(in_mesh))),
             Err(error) => error,
         };
-        let ordinary = self.connect(host, node).await?;
+        let ordinary = connect().await?;
         if error.kind() == io::ErrorKind::Unsupported || ordinary.remote != server {
             return Ok((ordinary, None));
         }
@@ -120,59 +134,6 @@ impl WorkloadPort {
                 });
                 Ok((ordinary, None))
             }
-        }
-    }
-
-    async fn fallback_ip(&self, host: &Arc<dyn Host>) -> io::Result<Option<IpAddr>> {
-        if let Some((ip, chosen_at)) = *self.fallback.lock()
-            && chosen_at.elapsed() < LISTENERS_TTL
-        {
-            return Ok(Some(ip));
-        }
-
-        let port = self.loopback.port();
-        let bound = host.run_blocking(move || socket_table::listening_addresses(port)).await?;
-        let Some(ip) = choose_fallback(&bound, self.loopback.ip()) else { return Ok(None) };
-        let previous = self.fallback.lock().replace((ip, Instant::now()));
-        if ip.is_loopback() && previous.is_none_or(|(previous, _)| previous != ip) {
-            tracing::warn!(
-                service = self.instance.service,
-                port,
-                "the server listens only on loopback, so it treats all callers as local; make it listen on the host's address"
-            );
-        }
-        Ok(Some(ip))
-    }
-}
-
-/// Chooses among the addresses that are `bound` to a port, after the host's own address has refused a connection.
-fn choose_fallback(bound: &[IpAddr], loopback: IpAddr) -> Option<IpAddr> {
-    if !bound.contains(&loopback) {
-        return None;
-    }
-    if bound.iter().all(IpAddr::is_loopback) {
-        return Some(loopback);
-    }
-    bound.iter().copied().find(|ip| !ip.is_loopback() && !ip.is_unspecified())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn loopback_is_used_only_if_the_server_listens_nowhere_else() {
-        let parse = |text: &str| text.parse::<IpAddr>().expect("an address");
-        for (bound, expected) in [
-            ("", None),
-            ("0.0.0.0", None),
-            ("127.0.1.1", None),
-            ("127.0.0.1 ::", None),
-            ("127.0.0.1 ::1", Some("127.0.0.1")),
-            ("127.0.0.1 192.0.2.7", Some("192.0.2.7")),
-        ] {
-            let addresses: Vec<IpAddr> = bound.split_whitespace().map(parse).collect();
-            assert_eq!(choose_fallback(&addresses, parse("127.0.0.1")), expected.map(parse), "{bound}");
         }
     }
 }

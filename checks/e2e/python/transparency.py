@@ -63,8 +63,8 @@ def is_local(address):
     return ask(address, b"local")
 
 
-def sees_its_caller(address):
-    return ask(address, b"peer").decode() in (ip("front"), ip6("front"))
+def both_addresses(address):
+    return ask(address, b"addresses")
 
 
 def refused(address):
@@ -97,7 +97,7 @@ def slow_reader(address):
         return len(reader.read()) == FLOOD_BYTES
 
 
-TABLE = [is_local, sees_its_caller, refused, half_closed, reset_by_server, reset_by_client, slow_reader]
+TABLE = [is_local, both_addresses, refused, half_closed, reset_by_server, reset_by_client, slow_reader]
 
 
 def lost_host():
@@ -238,6 +238,7 @@ def a_floating_address_leads_to_its_current_host(_):
             run(other, "ip neighbour flush all")
         until(lambda: f"{floating} . {PORT}" in run("front", "nft list set inet weft mesh4"))
         until(lambda host=host: outcome(lambda: ask(floating, b"process")) == ask(ip(host), b"process"))
+        assert ask(floating, b"addresses") == f"{ip('front')} ::ffff:{floating}".encode()
         run(host, f"ip address del {floating}/24 dev eth0")
         until(lambda: floating not in run("front", "nft list set inet weft mesh4"))
 
@@ -246,7 +247,7 @@ def an_http_instance_has_only_its_own_address_and_is_refused_while_down(_):
     second = "192.0.2.98"
     run("standby", f"ip address add {second}/24 dev eth0")
     servers = {}
-    for address in ip("standby"), second:
+    for address in ip("standby"), second, "127.0.0.1":
         Path(address).mkdir()
         Path(address, "name").write_text(address)
         servers[address] = start("standby", "http", f"{sys.executable} -m http.server -p HTTP/1.1 -b {address} -d {address} 8000")
@@ -254,16 +255,17 @@ def an_http_instance_has_only_its_own_address_and_is_refused_while_down(_):
     until(lambda: healthy("http:files") and f"{ip('standby')} . 8000" in run("front", "nft list set inet weft mesh4"))
     until(lambda: second not in run("front", "nft list set inet weft mesh4"))
 
-    clients = {address: HTTPConnection(address, 8000, timeout=30) for address in servers}
+    clients = {address: HTTPConnection(address, 8000, timeout=30) for address in (ip("standby"), second)}
     for address, client in clients.items():
         until(lambda address=address: outcome(lambda: connect(address, 8000).close()) is None)
         client.request("GET", "/name")
         assert client.getresponse().read().decode() == address
-    for server in servers.values():
-        server.kill()
+    servers[ip("standby")].kill()
     assert clients[ip("standby")].sock.recv(1) == b""
     until(lambda: outcome(lambda: connect(ip("standby"), 8000).close()) == "ConnectionRefusedError")
     stop(agent)
+    for server in servers.values():
+        server.kill()
 
 
 def a_served_port_is_closed_although_it_is_forwarded(_):
@@ -275,6 +277,12 @@ def a_served_port_is_closed_although_it_is_forwarded(_):
         assert "refused" in run("outside", f"timeout 20 bash -c ': 2>&1 < /dev/tcp/{ip('db')}/{STOPPED_PORT}; true'")
     finally:
         run("db", "nft delete table ip containers")
+
+
+def an_agent_does_not_start_as_another_user(_):
+    site.install_rules("standby", "--capture 7411")
+    assert "name another user" in run("standby", "timeout 30 sh -c './weft agent --capture 7411 2>&1; true'")
+    run("standby", "nft delete table inet weft")
 
 
 def an_agent_reports_that_its_rules_are_gone(_):
@@ -297,6 +305,12 @@ def bypasses_are_reported_in_both_directions(_):
         return {(it["inbound"], it["peer"].split()[0], it["port"]) for it in json.loads(admin("service bypasses --json"))}
 
     run("outside", f"bash -c ': < /dev/tcp/{ip('app0')}/{PROXY_PORT}'")
+    agent = site.start_agent("outside", "workload", f"--serve tcp:permissive={PORT}")
+    until(lambda: healthy("tcp:permissive"))
+    run("standby", f"bash -c 'exec 3<> /dev/tcp/{ip('outside')}/{PORT}; echo reset >&3; ! read -u 3'")
+    until(lambda: (True, ip("standby"), PORT) in reported(), 30)
+    stop(agent)
+    until(lambda: f"{ip('outside')} . {PORT}" not in run("front", "nft list set inet weft mesh4"))
     assert ask(ip("outside"), b"echo") == b"echo"
     until(lambda: {(True, ip("outside"), PROXY_PORT), (False, ip("outside"), PORT)} <= reported(), 30)
     assert not [it for it in reported() if it[2] in (5432, 7400, 7410, 7411)], reported()
@@ -383,6 +397,7 @@ CASES = [
     a_floating_address_leads_to_its_current_host,
     an_http_instance_has_only_its_own_address_and_is_refused_while_down,
     a_served_port_is_closed_although_it_is_forwarded,
+    an_agent_does_not_start_as_another_user,
     an_agent_reports_that_its_rules_are_gone,
     a_blocked_path_is_relayed,
     bypasses_are_reported_in_both_directions,

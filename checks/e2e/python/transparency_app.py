@@ -59,6 +59,8 @@ def serve(client, has_header):
                 response = str(peer in ("::1", "127.0.0.1"))
             elif command == "peer":
                 response = peer
+            elif command == "addresses":
+                response = f"{peer} {client.getsockname()[0]}"
             elif command == "port":
                 response = str(client.getpeername()[1])
             elif command == "process":

@@ -51,6 +51,12 @@ impl ConcurrencyLimit {
         }
     }
 
+    /// Leaves `reserved` of the calls to the owner of this limit.
+    pub(super) fn without(self, reserved: usize) -> ConcurrencyLimit {
+        self.resize(self.max - reserved);
+        self
+    }
+
     /// Returns how many more calls could start now.
     pub(super) fn available(&self) -> usize {
         self.permits.available_permits()
@@ -128,28 +134,6 @@ impl ConcurrencyLimit {
                      (calls.room_timeout)"
                 );
                 Err(overloaded(limit, max, message))
-            }
-        }
-    }
-
-    /// Exchanges a call's permit for a [`stream_permit`], or keeps it if the node has none.
-    ///
-    /// # Errors
-    /// `OVERLOADED` if streams would take the instance's last eighth too, as unread responses would from other callers.
-    pub(super) fn exchange_for_stream(
-        &self,
-        permit: OwnedSemaphorePermit,
-        shared: &PoolContext,
-    ) -> Result<OwnedSemaphorePermit, CallError> {
-        match stream_permit(shared) {
-            Some(for_stream) => Ok(for_stream),
-            None if self.available() >= self.size.load(Ordering::Relaxed) / 8 => Ok(permit),
-            None => {
-                const LIMIT: &str = "calls.connections_total_max";
-                let max = shared.config.connections_total_max;
-                shared.metrics.overloaded.inc();
-                let message = format!("this node cannot keep another slow response open ({LIMIT} is {max})");
-                Err(capacity::overloaded(LIMIT, max.into(), message).into())
             }
         }
     }

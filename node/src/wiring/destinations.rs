@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::pending;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -32,6 +32,13 @@ pub(super) struct TunnelDestination {
 impl TunnelDestination {
     pub(super) fn is_tcp(&self) -> bool {
         self.service.record().name.starts_with(names::TCP)
+    }
+
+    /// Returns the IP address of `request`, if it is another of the dialled instance's addresses than the registered one.
+    pub(super) fn other_ip(&self, request: &TunnelRequest) -> Option<IpAddr> {
+        let ip_of = |address: &str| address.parse().ok().map(|address: SocketAddr| address.ip());
+        let registered = ip_of(self.instance.as_deref()?)?;
+        ip_of(&request.destination).filter(|ip| *ip != registered)
     }
 
     /// Returns the instances that could get a connection now.

@@ -25,7 +25,7 @@ impl MeshTunnels {
         let time_left = agent.certificate_expires_at.map(|at| at - Instant::now());
         let certificate_expiry =
             time_left.map(|left| Millis(self.host.wall().0.saturating_add(left.as_millis() as i64)));
-        TcpCaller { caller, agent_id: agent.request.agent_id.clone(), certificate_expiry }
+        TcpCaller { caller, agent_id: agent.request.agent_id.clone(), certificate_expiry, dialled_ip: None }
     }
 }
 
@@ -58,7 +58,9 @@ impl ControlBackend for MeshTunnels {
                 return Ok(None);
             }
 
-            let caller = self.tcp_caller(agent, Caller { dialled_instance: found.instance, ..caller });
+            let dialled_ip = found.other_ip(request);
+            let caller = Caller { dialled_instance: found.instance, ..caller };
+            let caller = TcpCaller { dialled_ip, ..self.tcp_caller(agent, caller) };
             let connected = self.calls.connect_tcp(caller, found.service, true).await;
             let TcpConnection { path, ended } = connected.map_err(TunnelRejection::of_tcp_service)?;
             let TcpPath::Direct(route, open) = path else { unreachable!("a direct path was requested") };

@@ -109,7 +109,12 @@ impl MeshTunnels {
             let target = RequestsTarget { destination, instance: caller.dialled_instance, went_down };
             return Ok(TunnelTarget::Requests(Some(target)));
         }
-        let caller = TcpCaller { caller, agent_id: request.agent_id.clone(), certificate_expiry: None };
+        let caller = TcpCaller {
+            caller,
+            agent_id: request.agent_id.clone(),
+            certificate_expiry: None,
+            dialled_ip: found.other_ip(request),
+        };
         let connected = self.calls.connect_tcp(caller, service, false).await;
         let TcpConnection { path, ended } = connected.map_err(TunnelRejection::of_tcp_service)?;
         let TcpPath::Relayed(io) = path else { unreachable!("no direct path was requested") };

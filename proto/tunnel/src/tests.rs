@@ -70,7 +70,8 @@ fn messages_of_direct_connections_keep_their_bytes() {
         address: "a".into(),
     });
     let supervise = Supervise { instance: instance.clone(), caller: caller.clone(), token: "k".into() };
-    let route = DirectRoute { instance: instance.clone(), ca_pem: "c".into(), secret: "x".into() };
+    let route =
+        DirectRoute { instance: instance.clone(), ca_pem: "c".into(), secret: "x".into(), dialled_ip: String::new() };
     let captured = CapturedChange {
         added: vec!["a".into()],
         removed: vec!["r".into()],
@@ -94,7 +95,8 @@ fn messages_of_direct_connections_keep_their_bytes() {
             &[b"\x3a\x11\x0a\x01a\x12\x01r\x18\x01\x21\x01\0\0\0\0\0\0\0"],
         ),
         (
-            GrantRequest { id: 1, caller, caller_id: "i".into(), is_renewal: true }.encode_to_vec(),
+            GrantRequest { id: 1, caller, caller_id: "i".into(), is_renewal: true, dialled_ip: String::new() }
+                .encode_to_vec(),
             &[b"\x08\x01\x12", caller_bytes, b"\x1a\x01i\x20\x01"],
         ),
         (

@@ -124,6 +124,11 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
 /// `listening` has the addresses of the agent's listeners.
 fn platform(args: &args::Agent, listening: Vec<SocketAddr>, stop: &CancellationToken) -> Result<Platform, Failure> {
     let rules = args.capture.filter(|_| cfg!(target_os = "linux")).map(rules::MarkerSender::new).transpose()?;
+    if rules.as_ref().is_some_and(rules::MarkerSender::has_wrong_user) {
+        return Err(Failure::invalid(
+            "the packet rules name another user, and would redirect the agent's own connections: run it as that user",
+        ));
+    }
     let has_source_rules = cfg!(target_os = "linux") && rules::translates_sources(args);
     let source_rules = has_source_rules.then(|| rules::MarkerSender::new(args.listen.port().max(1))).transpose()?;
     let probe_port = args.pod.pod_ip.map(|_| weft_cli_kubernetes::lifecycle::PROBE_PORT);

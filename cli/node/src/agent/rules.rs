@@ -139,7 +139,7 @@ fn chains(args: &Agent, user: u32) -> Vec<Chain> {
     let mut chains = Vec::new();
     if let Some(port) = args.capture {
         // Both precede connection tracking and the host's own firewall.
-        chains.push(filter("updates", Hook::Output, -300, update_rules(user)));
+        chains.push(filter("updates", Hook::Output, -300, update_rules(user, port)));
         chains.push(filter("refusals", Hook::Output, -300, refusal_rules(user)));
         chains.push(nat("outbound", Hook::Output, -100, redirect_rules(args, user, port)));
         if args.close_destinations {
@@ -180,7 +180,7 @@ fn untranslated_rules(user: u32) -> Vec<Vec<Step>> {
 }
 
 /// The rules through which the agent changes the sets. See [`updates`].
-fn update_rules(user: u32) -> Vec<Vec<Step>> {
+fn update_rules(user: u32, capture: u16) -> Vec<Vec<Step>> {
     let on = |marker, steps: &[Step]| [&[Step::User(user), Step::Marker(marker)], steps, &[Step::Drop]].concat();
     let mut rules = vec![vec![Step::IsNot(Protocol::Udp), Step::Return]];
     for family in FAMILIES {
@@ -196,6 +196,12 @@ fn update_rules(user: u32) -> Vec<Vec<Step>> {
         on(Marker::Unload, &[Step::Keep(Set::Loaded, EXPIRED)]),
         on(Marker::IsLoaded, &[Step::In(Set::Loaded, Protocol::Udp)]),
         on(Marker::IsInstalled, &[]),
+        vec![
+            Step::ToLoopback,
+            Step::Port(Protocol::Udp, capture),
+            Step::Marker(Marker::IsInstalledForAnyone),
+            Step::Drop,
+        ],
     ]);
     rules
 }

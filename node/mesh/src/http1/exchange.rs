@@ -19,7 +19,7 @@ use super::connection::ResponseBody;
 use super::pool::Http1Pool;
 use super::{HttpRequest, TIMEOUT, interim, request_body, upgrade};
 use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest, send_request_body};
-use crate::concurrency::STREAM_AFTER;
+use crate::concurrency::{STREAM_AFTER, stream_permit};
 use crate::failure::CallError;
 use crate::relay::{relay, while_connected};
 use crate::trusted::TrustedHeaders;
@@ -57,7 +57,7 @@ async fn send_request(
     trusted: TrustedHeaders<'_>,
     client: &mut impl CallClient<Http1Pool>,
 ) -> Result<(), CallError> {
-    let permit = while_connected(client, pin!(pool.concurrency.acquire(&pool.shared, &pool.endpoint))).await??;
+    let permit = while_connected(client, pin!(pool.admit(trusted.caller))).await??;
     let mut head = to_instance(request.head(), trusted, request.time_left(Instant::now())?, pool);
     set_framing(&mut head, request.is_empty());
     let interim = interim::subscribe(&mut head);
@@ -101,7 +101,7 @@ async fn send_request(
     if let Ok(result) = Box::pin(timeout(stream_after, relaying.as_mut())).await {
         return result;
     }
-    let _permit = pool.concurrency.exchange_for_stream(permit, &pool.shared)?;
+    let _permit = stream_permit(&pool.shared).map_or(permit, Into::into);
     relaying.await
 }
 

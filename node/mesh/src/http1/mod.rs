@@ -10,6 +10,7 @@ mod interim;
 mod keep_alive;
 mod pool;
 mod request_body;
+mod reserve;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]

@@ -1,8 +1,13 @@
 //! Pools HTTP/1.1 connections to one instance: opened on demand and closed when idle.
 
+use futures::FutureExt;
+use futures::future::{Either, select};
 use parking_lot::Mutex;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::names;
 
@@ -16,6 +21,7 @@ use weft_telemetry::GaugeGuard;
 use super::connection::{Connection, Lease};
 use super::exchange;
 use super::head::HttpRequest;
+use super::reserve::{RequestPermit, Reserve};
 use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::concurrency::ConcurrencyLimit;
 use crate::failure::CallError;
@@ -34,7 +40,8 @@ pub struct Http1Pool {
     /// Set if the instance's agent accepts grants.
     pub(crate) grants: Option<GrantChannel>,
     pub(crate) shared: Arc<PoolContext>,
-    pub(super) concurrency: ConcurrencyLimit,
+    concurrency: ConcurrencyLimit,
+    reserve: Reserve,
     /// The idle connections, most recently used last.
     idle: Mutex<Vec<Connection>>,
     /// Whether a new connection has been slow to respond, as if it waited for another to close.
@@ -55,7 +62,9 @@ impl Protocol for Http1Pool {
     }
 
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Http1Pool> {
-        let concurrency = ConcurrencyLimit::new("calls.http_connections_max", shared.config.http_connections_max);
+        let max = shared.config.http_connections_max;
+        let reserve = Reserve::of(max);
+        let concurrency = ConcurrencyLimit::new("calls.http_connections_max", max).without(reserve.size());
         let endpoint = InstanceEndpoint::of(instance);
         Arc::new(Http1Pool {
             id: InstanceId(instance.id),
@@ -64,6 +73,7 @@ impl Protocol for Http1Pool {
             grants: accepts_grants(instance).then(GrantChannel::default),
             shared,
             concurrency,
+            reserve,
             idle: Mutex::default(),
             may_be_serial: AtomicBool::new(false),
             is_concurrent: AtomicBool::new(false),
@@ -96,7 +106,7 @@ impl Protocol for Http1Pool {
 
 impl DivisibleLimit for Http1Pool {
     fn total(&self) -> usize {
-        self.shared.config.http_connections_max
+        self.shared.config.http_connections_max - self.reserve.size()
     }
 
     fn demand(&self) -> usize {
@@ -105,7 +115,7 @@ impl DivisibleLimit for Http1Pool {
 
     fn resize(&self, part: usize) -> usize {
         let mut idle = self.idle.lock();
-        let excess = idle.len().saturating_sub(part);
+        let excess = idle.len().saturating_sub(part + if self.shared.is_borrower { 0 } else { self.reserve.size() });
         idle.drain(..excess);
         self.concurrency.resize(part)
     }
@@ -120,6 +130,25 @@ impl DivisibleLimit for Http1Pool {
 }
 
 impl Http1Pool {
+    /// Waits until the instance can take another request of `caller`.
+    ///
+    /// # Errors
+    /// As for [`ConcurrencyLimit::acquire`].
+    pub(super) async fn admit(&self, caller: &Caller) -> Result<RequestPermit, CallError> {
+        let reserved = || Box::pin(self.reserve.acquire(caller));
+        // Only the home node waits. If its queue is full, the reserve may still have room.
+        let mut permit = pin!(self.concurrency.acquire(&self.shared, &self.endpoint));
+        let permit = match futures::poll!(permit.as_mut()) {
+            Poll::Ready(Err(error)) if !self.shared.is_borrower => return reserved().now_or_never().ok_or(error),
+            Poll::Ready(permit) => permit,
+            Poll::Pending => match select(permit, reserved()).await {
+                Either::Left((permit, _)) => permit,
+                Either::Right((reserved, _)) => return Ok(reserved),
+            },
+        };
+        permit.map(RequestPermit::from)
+    }
+
     /// Returns an idle connection, or opens a new one.
     ///
     /// # Errors

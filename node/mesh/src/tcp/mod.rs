@@ -6,6 +6,7 @@
 mod grants;
 mod supervision;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -47,6 +48,8 @@ pub struct TcpCaller {
     pub agent_id: Bytes,
     /// When its client certificate expires.
     pub certificate_expiry: Option<Millis>,
+    /// The address of the instance that it has dialled, unless that is the registered one.
+    pub dialled_ip: Option<IpAddr>,
 }
 
 /// An admitted connection to an instance.
@@ -173,10 +176,16 @@ impl CallProxy<Http1Pool> {
 
     fn connect_request(&self, client: &TcpCaller, service: &Service, is_direct: bool) -> HttpRequest {
         let caller_id = if is_direct { weft_tunnel::caller_id(&client.agent_id).into() } else { Bytes::new() };
+        let dialled_ip = client.dialled_ip.map(|ip| ip.to_string()).unwrap_or_default();
         let mut head = Request::new(());
         *head.method_mut() = Method::CONNECT;
         head.extensions_mut().insert(ConnectOptions {
-            grant: GrantRequest { caller: Some(client.identity(&self.view())), caller_id, ..GrantRequest::default() },
+            grant: GrantRequest {
+                caller: Some(client.identity(&self.view())),
+                caller_id,
+                dialled_ip,
+                ..GrantRequest::default()
+            },
             namespace: service.record().namespace.clone(),
             service: service.record().name.clone(),
             view: self.router.view.clone(),
@@ -272,7 +281,12 @@ async fn direct_route(pool: &Http1Pool, options: &ConnectOptions) -> Result<Dire
         service: options.service.clone(),
         address: pool.endpoint.address.clone(),
     };
-    Ok(DirectRoute { instance: Some(instance), ca_pem: pool.endpoint.tls_ca_pem.clone(), secret })
+    Ok(DirectRoute {
+        instance: Some(instance),
+        ca_pem: pool.endpoint.tls_ca_pem.clone(),
+        secret,
+        dialled_ip: options.grant.dialled_ip.clone(),
+    })
 }
 
 /// Uses a grant if the instance's agent accepts them, so that it learns who the caller is.

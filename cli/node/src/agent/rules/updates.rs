@@ -25,8 +25,10 @@ pub(super) enum Marker {
     IsLoaded = 7,
     IsInstalled = 8,
     TranslatesSources = 9,
+    /// The only one that any user can send.
+    IsInstalledForAnyone = 10,
     /// No rule matches it, so only another firewall can drop it.
-    Ignored = 10,
+    Ignored = 11,
 }
 
 impl Marker {
@@ -73,6 +75,12 @@ impl MarkerSender {
     pub(super) fn has_source_rules(&self) -> bool {
         let is_dropped = |marker| self.send_locally(marker, Ipv4Addr::LOCALHOST).is_ok();
         is_dropped(Marker::TranslatesSources) && !is_dropped(Marker::Ignored)
+    }
+
+    /// Returns whether the rules would redirect this process's own connections.
+    pub(in crate::agent) fn has_wrong_user(&self) -> bool {
+        let is_dropped = |marker| self.send_locally(marker, Ipv4Addr::LOCALHOST).is_ok();
+        is_dropped(Marker::IsInstalledForAnyone) && !is_dropped(Marker::IsInstalled) && !is_dropped(Marker::Ignored)
     }
 
     /// Without `::1`, the rules keep redirecting all IPv6 connections.

@@ -18,6 +18,7 @@ fn response(request: &[u8], port: u16) -> String {
     match String::from_utf8_lossy(request).split(' ').nth(1).expect("a path") {
         "/events" => format!("{ENDLESS}content-type: text/event-stream\r\n\r\n"),
         "/watch" => format!("{ENDLESS}\r\n"),
+        "/poll" => String::new(),
         "/download" => "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n1".to_owned(),
         "/" => format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{port}"),
         _ => "HTTP/1.1 500 -\r\ncontent-length: 0\r\n\r\n".to_owned(),
@@ -49,8 +50,12 @@ async fn start(config: CallsConfig) -> MeshTestNode<Http1Pool> {
 }
 
 async fn get(calls: CallProxy<Http1Pool>, path: &'static str, key: u64) -> Option<Bytes> {
+    get_as(calls, Caller::anonymous(), path, key).await
+}
+
+async fn get_as(calls: CallProxy<Http1Pool>, caller: Caller, path: &'static str, key: u64) -> Option<Bytes> {
     let call = CallSpec {
-        caller: Caller::anonymous(),
+        caller,
         client: "",
         namespace: "",
         service: SERVICE,
@@ -87,16 +92,19 @@ async fn idle_streams_neither_block_requests_nor_move_keys() {
 }
 
 #[tokio::test]
-async fn more_streams_than_a_node_can_hold_leave_room_for_requests() {
-    let node = start(CallsConfig { http_connections_max: 16, connections_total_max: 128, ..Default::default() }).await;
-    let before = instances(&node).await;
-    let mut streams = Vec::new();
-    for _ in 0..120 {
-        streams.push(tokio::spawn(get(node.calls.clone(), "/download", 0)));
-        tokio::time::sleep(Duration::from_millis(1_100)).await;
+async fn one_workloads_long_polls_leave_room_for_other_workloads() {
+    let node = start(CallsConfig { waiting_max: 100, ..CallsConfig::default() }).await;
+    let named = |principal: &str| Caller { principal: principal.into(), ..Caller::anonymous() };
+    node.configure(|service| service.set_balance(Balance::RoundRobin));
+    let polls: Vec<_> = (0..1_500).map(|_| tokio::spawn(get_as(node.calls.clone(), named("a"), "/poll", 0))).collect();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let began = tokio::time::Instant::now();
+    for key in 0..20 {
+        assert!(get_as(node.calls.clone(), named("b"), "/", key).await.is_some(), "key {key}");
     }
-    assert_eq!(instances(&node).await, before);
-    assert!(streams[..50].iter().all(|stream| !stream.is_finished()));
+    assert!(began.elapsed() < Duration::from_secs(1));
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(polls.iter().filter(|poll| !poll.is_finished()).count(), 4 * 252);
 }
 
 #[tokio::test]

@@ -1,0 +1,128 @@
+//! Finds a server that does not listen on the host's own address.
+//!
+//! Another server can have the same port at another address, such as a private one on loopback. So a server that was seen at one
+//! address is looked for only there.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use weft_host::Host;
+
+use crate::socket_table;
+
+/// Reading the kernel's socket tables takes about a millisecond, so a fallback is reused for this long.
+const FALLBACK_TTL: Duration = Duration::from_secs(1);
+/// The interval at which they are read while the server responds.
+const OBSERVATION_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The sockets that listen on one port of this host.
+pub(super) struct Listeners {
+    loopback: SocketAddr,
+    seen: Mutex<Seen>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Seen {
+    /// The address of the server, if it has listened on a particular one other than loopback.
+    known: Option<IpAddr>,
+    /// Where it listens now, if not on all addresses.
+    current: Option<IpAddr>,
+    read_at: Option<Instant>,
+}
+
+impl Seen {
+    fn update(&mut self, bound: &[IpAddr], own: IpAddr, loopback: IpAddr) {
+        self.current = if bound.contains(&own) {
+            Some(own)
+        } else if bound.iter().any(IpAddr::is_unspecified) {
+            self.known = None;
+            None
+        } else if let Some(known) = self.known {
+            bound.contains(&known).then_some(known)
+        } else if bound.contains(&loopback) {
+            bound.iter().copied().find(|ip| !ip.is_loopback()).or(Some(loopback))
+        } else {
+            None
+        };
+        self.known = self.current.filter(|ip| !ip.is_loopback()).or(self.known);
+    }
+}
+
+impl Listeners {
+    pub(super) fn new(loopback: SocketAddr) -> Listeners {
+        Listeners { loopback, seen: Mutex::default() }
+    }
+
+    /// Notes where a server listens that has just responded.
+    pub(super) async fn observe(&self, host: &Arc<dyn Host>, own: IpAddr) {
+        let Seen { current, read_at, .. } = *self.seen.lock();
+        if current.is_some_and(|ip| ip != own) || read_at.is_none_or(|at| at.elapsed() >= OBSERVATION_INTERVAL) {
+            // Without the tables there is no fallback either.
+            let _ = self.read(host, own).await;
+        }
+    }
+
+    /// Returns whether the server has stopped listening on its address.
+    pub(super) async fn has_left(&self, host: &Arc<dyn Host>, own: IpAddr) -> bool {
+        self.read(host, own).await.is_ok_and(|seen| seen.known.is_some() && seen.current.is_none())
+    }
+
+    /// Returns where the server listens, after the host's `own` address has refused a connection.
+    pub(super) async fn fallback(&self, host: &Arc<dyn Host>, own: IpAddr) -> io::Result<Option<IpAddr>> {
+        let Seen { current, read_at, .. } = *self.seen.lock();
+        if current.is_some_and(|ip| ip != own) && read_at.is_some_and(|at| at.elapsed() < FALLBACK_TTL) {
+            return Ok(current);
+        }
+        Ok(self.read(host, own).await?.current)
+    }
+
+    async fn read(&self, host: &Arc<dyn Host>, own: IpAddr) -> io::Result<Seen> {
+        let port = self.loopback.port();
+        let bound = host.run_blocking(move || socket_table::listening_addresses(port)).await?;
+        let mut seen = self.seen.lock();
+        let previous = seen.current;
+        seen.update(&bound, own, self.loopback.ip());
+        seen.read_at = Some(Instant::now());
+        if seen.current != previous && seen.current.is_some_and(|ip| ip.is_loopback()) {
+            tracing::warn!(
+                port,
+                "a server listens only on loopback, so it treats all callers as local; make it listen on the host's address"
+            );
+        }
+        Ok(*seen)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_is_used_only_if_the_server_has_listened_nowhere_else() {
+        let parse = |text: &str| text.parse::<IpAddr>().expect("an address");
+        for (history, expected) in [
+            ("", None),
+            ("0.0.0.0", None),
+            ("127.0.1.1", None),
+            ("192.0.2.7", None),
+            ("127.0.0.1 ::", None),
+            ("127.0.0.1 ::1", Some("127.0.0.1")),
+            ("127.0.0.1 192.0.2.7", Some("192.0.2.7")),
+            ("0.0.0.0, 127.0.0.1", Some("127.0.0.1")),
+            ("127.0.0.1 192.0.2.1, 127.0.0.1", None),
+            ("127.0.0.1 192.0.2.7, , 127.0.0.1", None),
+            ("192.0.2.1, 127.0.0.1 192.0.2.7", None),
+        ] {
+            let mut seen = Seen::default();
+            for bound in history.split(',') {
+                let bound: Vec<IpAddr> = bound.split_whitespace().map(parse).collect();
+                seen.update(&bound, parse("192.0.2.1"), parse("127.0.0.1"));
+            }
+            assert_eq!(seen.current, expected.map(parse), "{history}");
+        }
+    }
+}
