@@ -59,7 +59,7 @@ enum Bench {
     Calls(calls::Args),
     /// Call a Thrift echo server directly, through one and two nodes, and through HAProxy in TCP mode.
     Thrift(calls::Args),
-    /// Compare calls through agent, node and agent with two Envoys over mutual TLS, and measure an idle agent's memory.
+    /// Compare calls through agent, node and agent with two Envoys, and database connections with two HAProxies, and measure an idle agent's memory.
     Agents(calls::agents::Args),
     /// Measure events, calls and files over HTTP, format conversion, and HTTP/1.1 proxying.
     Http(http::Args),

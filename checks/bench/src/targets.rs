@@ -49,6 +49,12 @@ const TARGETS: &[Target] = &[
     target("secured HTTP/1.1", "two Envoys", CPU_RATIO, AtMost(0.9)),
     target("secured", "two Envoys", "p50_us_ratio", AtMost(1.0)),
     target("secured", "idle agent", "private_mib", AtMost(8.0)),
+    target("direct Redis, open", "two HAProxies", CPU_RATIO, AtMost(1.0)),
+    target("direct Redis, open", "two HAProxies", "p50_us_ratio", AtMost(1.0)),
+    target("direct PostgreSQL, open", "two HAProxies", CPU_RATIO, AtMost(1.0)),
+    target("direct PostgreSQL, open", "two HAProxies", "p50_us_ratio", AtMost(1.0)),
+    target("direct", "new connections, two HAProxies", "p50_us_ratio", AtMost(1.5)),
+    target("direct", "idle agent", "private_mib", AtMost(8.0)),
     target("kill", "", "p50_ms", AtMost(200.0)),
     target("keyed call over gRPC", "", "events_per_s", AtLeast(2_000.0)),
 ];

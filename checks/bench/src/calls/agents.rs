@@ -52,7 +52,8 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         }
         let directory = TempDir::with_prefix("weft-bench-agents-").context("create a directory for certificates")?;
         let (_echo, echo) = start_echo(protocol)?;
-        let (cluster, agents) = start_weft(&directory.path().join("weft"), &echo, protocol).await?;
+        let service = if protocol == Protocol::Grpc { SERVICE } else { "http:echo" };
+        let (cluster, agents) = start_weft(&directory.path().join("weft"), &echo, service).await?;
         let mut own = ready_route("Weft", &agents, protocol).await?;
         let idle = format!("{prefix}, idle agent");
         parts.run(&idle, Duration::ZERO, || async { private_memory(&idle, &own.processes) }).await;
@@ -69,11 +70,12 @@ pub(crate) async fn run(args: Args) -> Result<()> {
             parts.run(&name, time * args.rounds * 2, || compare(&name, load, &routes, args.rounds, time)).await;
         }
     }
+    super::databases::run(&mut parts, args.rounds, time).await?;
     parts.end(targets::print_measures)
 }
 
 /// Starts a node with TLS and access control, the echo server's agent, and the client's.
-async fn start_weft(directory: &Path, echo: &str, protocol: Protocol) -> Result<(Cluster, Proxy)> {
+pub(super) async fn start_weft(directory: &Path, echo: &str, service: &str) -> Result<(Cluster, Proxy)> {
     let directory = directory.to_str().context("the directory name is not UTF-8")?;
     let [admin_token, token, ca, cert, key] =
         ["admin.token", "bench.token", "ca.pem", "node.pem", "node.key"].map(|it| format!("{directory}/{it}"));
@@ -93,7 +95,6 @@ async fn start_weft(directory: &Path, echo: &str, protocol: Protocol) -> Result<
     let server = format!("https://{}", cluster.addresses()[0]);
     let connection = ["--server", &server, "--tls-ca", &ca, "--token-file"];
     let admin = |command: &[&str]| weft(&[&connection[..], &[admin_token.as_str()], command].concat());
-    let service = if protocol == Protocol::Grpc { SERVICE } else { "http:echo" };
     admin(&["service", "configure", service, "--create", "--alias", "echo:80"])?;
     admin(&["role", "set", "bench", "--allow", "call", "--allow", "serve", "--service", service])?;
     fs::write(&token, admin(&["token", "create", "bench", "--role", "bench"])?)?;
@@ -120,7 +121,7 @@ async fn ready_route(name: &'static str, proxy: &Proxy, protocol: Protocol) -> R
 }
 
 /// Returns the largest anonymous memory among `pids`: heap, stacks and relocated data, which no other process shares.
-fn private_memory(name: &str, pids: &[u32]) -> Result<Vec<Figure>> {
+pub(super) fn private_memory(name: &str, pids: &[u32]) -> Result<Vec<Figure>> {
     let mut kib_max = 0.0;
     for pid in pids {
         let status = fs::read_to_string(format!("/proc/{pid}/status"))?;

@@ -1,6 +1,7 @@
 //! Call benchmarks: an echo server is called directly, through one node, through two nodes, and through other proxies.
 
 pub(crate) mod agents;
+mod databases;
 mod envoy;
 mod grpc;
 mod load;
