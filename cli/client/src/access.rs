@@ -140,7 +140,7 @@ pub async fn role(command: RoleCommand, target: &Target, output: &mut Output) ->
         }
         RoleCommand::Trial { since } => {
             let request = ListTrialDenialsRequest { window_ms: window_ms(since) };
-            crate::trial_roles::print(&client.traffic().trial_denials(request).await?, output)
+            crate::trial_roles::show(&client.traffic().trial_denials(request).await?, output)
         }
         RoleCommand::List => {
             let roles = access.roles().await?;

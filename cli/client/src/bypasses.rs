@@ -24,11 +24,11 @@ pub(crate) async fn list(client: &Client, all_namespaces: bool, output: &mut Out
     } else if report.bypasses.is_empty() {
         output.line("no agent has reported a connection that bypassed the mesh in the last hour")
     } else {
-        print(&report.bypasses, output)
+        show(&report.bypasses, output)
     }
 }
 
-pub(crate) fn print(bypasses: &[Bypass], output: &mut Output) -> Result<(), Failure> {
+pub(crate) fn show(bypasses: &[Bypass], output: &mut Output) -> Result<(), Failure> {
     let row = |bypass: &Bypass| {
         vec![
             bypass.namespace.clone(),

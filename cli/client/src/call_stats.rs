@@ -165,7 +165,7 @@ impl CallReport {
             if !report.bypasses.is_empty() {
                 output.line("")?;
                 output.line("connections of the last hour that bypassed the mesh:")?;
-                bypasses::print(&report.bypasses, output)?;
+                bypasses::show(&report.bypasses, output)?;
             }
             if let Some(state) = service_state(&traffic) {
                 output.line(format_args!("problems: {state}; see `weft why {service}`"))?;

@@ -7,7 +7,7 @@ use weft_cluster_registry::operate::check::{Finding, Verdict};
 use weft_common::text::escape;
 use weft_sdk::traffic::{TrialDenial, TrialDenials};
 
-pub(crate) fn print(trial: &TrialDenials, output: &mut Output) -> Result<(), Failure> {
+pub(crate) fn show(trial: &TrialDenials, output: &mut Output) -> Result<(), Failure> {
     if output.json {
         let denials = trial.denials.iter().map(|denial| {
             json!({
