@@ -19,7 +19,7 @@ use weft_host::{Io, Tasks};
 use weft_sdk::ErrorCode;
 use weft_tunnel::messages::{
     self, AgentInstance, AgentMessage, Bypass, BypassReport, CallerIdentity, CapturedChange, DirectRoute, NodeMessage,
-    Supervise, agent_message, node_message,
+    PodAgent, Supervise, agent_message, node_message,
 };
 use weft_tunnel::{TunnelRequest, TunnelResponse};
 
@@ -104,6 +104,18 @@ pub(crate) enum Decision {
     Failed(TunnelResponse),
 }
 
+/// The reason why an agent is not announced. A retry is safe.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AnnounceError {
+    #[error("no node of a cluster at feature level 6 responds")]
+    NoNode,
+    #[error("{0}")]
+    Unavailable(String),
+    /// It takes a change of settings or policies.
+    #[error("{0}")]
+    Rejected(String),
+}
+
 impl Supervised {
     /// Resolves with `UNAUTHENTICATED` or `PERMISSION_DENIED`.
     pub(crate) async fn revoked(&mut self) -> ErrorCode {
@@ -165,6 +177,24 @@ impl ControlConnection {
                 response.error.is_some_and(|error| error.code() == ErrorCode::NoInstance)
             }
             _ => false,
+        }
+    }
+
+    /// Has a node record this agent for the pod that its token names.
+    pub(crate) async fn announce(&self, agent: &PodAgent) -> Result<(), AnnounceError> {
+        let session = self.session().await.ok_or(AnnounceError::NoNode)?;
+        match session.request(self.next_id(), agent_message::Kind::Announce(agent.clone())).await {
+            Some(node_message::Kind::Failed(response)) => {
+                let error = response.error.unwrap_or_default();
+                match error.code() {
+                    ErrorCode::Unreachable | ErrorCode::PermissionDenied | ErrorCode::FailedPrecondition => {
+                        Err(AnnounceError::Rejected(error.message))
+                    }
+                    _ => Err(AnnounceError::Unavailable(error.message)),
+                }
+            }
+            Some(_) => Ok(()),
+            None => Err(AnnounceError::NoNode),
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! It relays bytes and knows no policies. `outbound` carries each connection of the workload to a node in a tunnel, or in a `direct`
 //! connection to another agent, which a node admits on the `control` connection (ADR 046). `inbound` accepts connections from nodes and
-//! from those that they have admitted, and `registration` keeps the workload's instances in the registry. All sockets come from a
-//! [`Host`], so the simulator runs the same code.
+//! from those that they have admitted, and `registration` keeps the workload's instances in the registry. In Kubernetes, `pod`
+//! announces the agent instead. All sockets come from a [`Host`], so the simulator runs the same code.
 
 mod bypasses;
 mod capture;
@@ -12,8 +12,10 @@ mod direct;
 mod heartbeats;
 mod inbound;
 mod liveness;
+mod lookups;
 mod nodes;
 mod outbound;
+mod pod;
 mod registration;
 mod services;
 mod socket;
@@ -35,6 +37,7 @@ use weft_sdk::{Client, HealthCheck, Registration, Tls};
 pub use capture::{CaptureRules, RulesState, RulesUpdate, UpdateError};
 pub use inbound::{FLIPPED_PORT_BIT, SourceRules};
 pub use outbound::Destination;
+pub use pod::{Pod, StrictPorts};
 pub use socket_table::{SocketPair, listening_addresses};
 pub use weft_tunnel::OWN_API;
 
@@ -42,7 +45,7 @@ use bypasses::{BypassScope, MeshAddresses};
 use capture::{CaptureRouter, NodeHosts, RuleKeeper};
 use control::ControlConnection;
 use direct::DirectDialer;
-use inbound::{CallerDialer, Grants, InboundRelay};
+use inbound::{CallerDialer, Grants, InboundRelay, ServerStarts, WorkloadPorts};
 use nodes::NodeDialer;
 use services::ServiceDialer;
 
@@ -71,6 +74,8 @@ pub struct Agent {
     pub upstreams: Vec<(Box<dyn Listener>, Destination)>,
     /// The listeners that nodes connect to, unless the workload is only a client.
     pub inbound: Option<(Vec<Box<dyn Listener>>, Offer)>,
+    /// The Kubernetes pod whose ports service discovery registers, instead of `inbound`.
+    pub pod: Option<Pod>,
     /// How long open connections can delay a stop.
     pub drain_timeout: Duration,
     /// The agent's access to its operating system, beyond a [`Host`].
@@ -150,6 +155,7 @@ impl Agent {
             all: Tasks::new(host.clone()),
             connections: TaskTracker::new(),
             released: CancellationToken::new(),
+            starts: Arc::new(ServerStarts::new(host.clone())),
         };
         let result = self.serve(host, &tasks, stop).await;
         tasks.all.stop(PROPAGATION_TIME).await;
@@ -164,23 +170,20 @@ impl Agent {
     ) -> Result<(), AgentError> {
         let mesh_addresses = Arc::<MeshAddresses>::default();
         let services = self.start_outbound(&host, tasks, mesh_addresses.clone())?;
+        let as_caller = self.platform.source_rules.map(|rules| CallerDialer { rules, mesh_addresses });
+        let control = services.control.clone();
+        let grants = Grants::new(host.clone(), tasks.clone(), control, as_caller, self.platform.descriptors_max);
+        let new_relay = |ports| InboundRelay::new(host, ports, tasks.clone(), grants);
         let mut served = None;
-        if let Some((sockets, offer)) = self.inbound {
-            let listen_ip = match &sockets[..] {
-                [only] => Some(only.local_addr().ip()).filter(|ip| !ip.is_unspecified() && !ip.is_loopback()),
-                _ => None,
-            };
-            let as_caller = self.platform.source_rules.map(|rules| CallerDialer { rules, mesh_addresses });
-            let control = services.control.clone();
-            let grants = Grants::new(host.clone(), tasks.clone(), control, as_caller, self.platform.descriptors_max);
-            let inbound = Arc::new(InboundRelay::new(host, &offer, listen_ip, tasks.clone(), grants)?);
-            tasks.all.spawn("node CAs", inbound.clone().trust(services.nodes.node_cas.subscribe()));
-            for listener in sockets {
-                let relay = inbound.clone();
-                tasks.accept(listener, INBOUND_LIMITS, move |connection, permit| {
-                    relay.clone().relay(connection, permit)
-                });
-            }
+        if let Some(pod) = self.pod {
+            let inbound = Arc::new(new_relay(WorkloadPorts::of_pod(&pod))?);
+            let agent = pod.announcement(inbound.ca_pem.clone());
+            inbound.start(vec![pod.listener], &services.nodes);
+            let announcing = pod::announce_periodically(agent, inbound, services.control.clone(), pod.status);
+            tasks.all.spawn("announcements", announcing);
+        } else if let Some((listeners, offer)) = self.inbound {
+            let inbound = Arc::new(new_relay(WorkloadPorts::of_offer(&offer, &listeners))?);
+            inbound.start(listeners, &services.nodes);
             let registrations = registration::follow(&offer, &inbound, &self.zone, &stop).await?;
             served = Some(ServedWorkload { offer, inbound, zone: self.zone, registrations });
         }
@@ -255,6 +258,7 @@ impl Agent {
             let upstream = Arc::new(outbound::Upstream {
                 services: services.clone(),
                 router: router.clone(),
+                starts: tasks.starts.clone(),
                 address,
                 destination,
             });
@@ -276,6 +280,7 @@ impl Agent {
             scope.own_ports.extend(listeners.iter().map(|listener| listener.local_addr().port()));
             scope.served.extend(offer.ports.iter().map(|port| (port.address.port(), port.service.clone())));
         }
+        scope.own_ports.extend(self.pod.iter().map(|pod| pod.listener.local_addr().port()));
         scope
     }
 
@@ -338,6 +343,7 @@ struct AgentTasks {
     connections: TaskTracker,
     /// Closes the listeners.
     released: CancellationToken,
+    starts: Arc<ServerStarts>,
 }
 
 impl AgentTasks {

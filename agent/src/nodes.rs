@@ -23,6 +23,7 @@ use weft_tunnel::{AGENT_RELAY, CONTROL_API, TunnelRequest, TunnelResponse};
 
 use crate::capture::NameAliases;
 use crate::liveness::ActiveNodes;
+use crate::lookups::LastLookups;
 pub(crate) use crate::tunnel::{Tunnel, TunnelError};
 use crate::{Agent, socket};
 
@@ -57,6 +58,7 @@ pub(crate) struct NodeDialer {
     tls_files: Option<Tls>,
     tls: Mutex<Option<Arc<ClientConfig>>>,
     nodes: Mutex<NodeList>,
+    lookups: LastLookups,
 }
 
 /// The destinations of redirected connections, as a node last described them.
@@ -120,8 +122,10 @@ impl NodeDialer {
                 namespace: agent.namespace.clone(),
                 agent_id: agent_id.into(),
                 captures: agent.captures(),
+                serves_pod: agent.pod.is_some(),
                 ..TunnelRequest::default()
             },
+            lookups: LastLookups::default(),
             tls_files: agent.tls.clone(),
             tls: Mutex::new(agent.tls.as_ref().map(|files| files.config(&[])).transpose()?),
             nodes: Mutex::new(NodeList {
@@ -178,8 +182,8 @@ impl NodeDialer {
         request: &TunnelRequest,
         failure: Option<TunnelError>,
     ) -> Result<Tunnel, TunnelError> {
-        let TunnelRequest { namespace, agent_id, captures, .. } = self.template.clone();
-        let request = TunnelRequest { namespace, agent_id, captures, ..request.clone() };
+        let TunnelRequest { namespace, agent_id, captures, serves_pod, .. } = self.template.clone();
+        let request = TunnelRequest { namespace, agent_id, captures, serves_pod, ..request.clone() };
         let mut token = self.token.clone();
         token.mark_unchanged();
         let (address, io, response) = self.open_at_any(&request, failure).await?;
@@ -255,7 +259,8 @@ impl NodeDialer {
 
     /// Sends the current token, unless the request has one.
     async fn request(&self, address: &str, request: &TunnelRequest) -> io::Result<(Box<dyn Io>, TunnelResponse)> {
-        let mut io = timeout(CONNECT_TIMEOUT, self.connect(address)).await??;
+        let connected = timeout(CONNECT_TIMEOUT, self.connect(address)).await.unwrap_or_else(|late| Err(late.into()));
+        let mut io = connected.inspect_err(|_| self.lookups.forget(address))?;
         let mut request = request.clone();
         if request.token.is_empty() {
             request.token = self.token.borrow().clone();
@@ -265,7 +270,26 @@ impl NodeDialer {
     }
 
     async fn connect(&self, address: &str) -> io::Result<Box<dyn Io>> {
-        let resolved = self.host.resolve(address).await?;
+        match self.connect_once(address).await {
+            // The node may have a certificate from a CA that was added to the file since it was read.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                self.read_tls_files().await;
+                self.connect_once(address).await
+            }
+            result => result,
+        }
+    }
+
+    async fn read_tls_files(&self) {
+        let Some(files) = self.tls_files.clone() else { return };
+        match self.host.run_blocking(move || files.config(&[])).await {
+            Ok(config) => *self.tls.lock() = Some(config),
+            Err(error) => tracing::warn!(%error, "keeping the previous TLS certificates"),
+        }
+    }
+
+    async fn connect_once(&self, address: &str) -> io::Result<Box<dyn Io>> {
+        let resolved = self.lookups.resolve(address, self.host.resolve(address)).await?;
         let io = connect_first(resolved, |at| self.host.connect(at), sleep).await?.io;
         let Some(config) = self.tls.lock().clone() else { return Ok(io) };
         let name = ServerName::try_from(host_without_port(address).to_owned()).map_err(io::Error::other)?;
@@ -332,12 +356,7 @@ impl NodeDialer {
     }
 
     pub(crate) async fn refresh(&self) -> Result<(), TunnelError> {
-        if let Some(files) = self.tls_files.clone() {
-            match self.host.run_blocking(move || files.config(&[])).await {
-                Ok(config) => *self.tls.lock() = Some(config),
-                Err(error) => tracing::warn!(%error, "keeping the previous TLS certificates"),
-            }
-        }
+        self.read_tls_files().await;
         let (.., cluster) = self.open_at_any(&self.template, None).await?;
         let aliases = cluster.captured_aliases.iter().filter_map(|alias| alias.parse().ok()).collect();
         self.name_aliases.replace(cluster.name_aliases);
@@ -365,7 +384,51 @@ fn is_rejection(result: &io::Result<(Box<dyn Io>, TunnelResponse)>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tokio_rustls::TlsAcceptor;
+    use weft_host::disk::OsDisk;
+    use weft_host::production::Production;
+    use weft_tls::{Authority, ClientAuth};
+
     use super::*;
+
+    #[tokio::test]
+    async fn trusts_a_ca_as_soon_as_it_is_in_the_file() {
+        let host: Arc<dyn Host> = Arc::new(Production::new(Arc::new(OsDisk)));
+        let [first, second] = ["first", "second"].map(|name| Authority::create(&*host, name).expect("a valid setup"));
+        let certificate = second.issue(&*host, "node", &[], &[[127, 0, 0, 1].into()]).expect("a valid setup");
+        let credentials = weft_tls::credentials(&second.issued().cert_pem, &certificate).expect("a valid setup");
+        let acceptor = TlsAcceptor::from(Arc::new(
+            weft_tls::server(&host, &credentials, ClientAuth::Disabled, &[]).expect("a valid setup"),
+        ));
+        let mut listener = host.listen(([127, 0, 0, 1], 0).into()).await.expect("a valid setup");
+        let address = listener.local_addr().to_string();
+        tokio::spawn(async move {
+            while let Ok(connection) = listener.accept().await {
+                let _ = acceptor.accept(connection.io).await;
+            }
+        });
+
+        let file = std::env::temp_dir().join(format!("weft-agent-ca-{:x}.pem", host.random_id()));
+        std::fs::write(&file, first.issued().cert_pem).expect("a valid setup");
+        let agent = Agent {
+            servers: Vec::new(),
+            tls: Some(Tls::default().ca_file(&file)),
+            token: watch::channel(String::new()).1,
+            namespace: String::new(),
+            zone: String::new(),
+            upstreams: Vec::new(),
+            inbound: None,
+            pod: None,
+            drain_timeout: Duration::ZERO,
+            platform: crate::Platform::default(),
+        };
+        let nodes = NodeDialer::new(host, &agent).expect("a valid setup");
+        let before = nodes.connect(&address).await.is_ok();
+        std::fs::write(&file, first.issued().cert_pem + &second.issued().cert_pem).expect("a valid setup");
+        let after = nodes.connect(&address).await.is_ok();
+        std::fs::remove_file(&file).expect("a valid setup");
+        assert_eq!((before, after), (false, true));
+    }
 
     #[test]
     fn tries_its_zone_first_and_failed_nodes_last() {

@@ -10,6 +10,7 @@ use weft_host::{Connection, ConnectionPermit, Io};
 use weft_tunnel::TunnelRequest;
 
 use crate::capture::CaptureRouter;
+use crate::inbound::ServerStarts;
 use crate::nodes::TunnelError;
 use crate::services::{MeshConnection, ServiceDialer};
 use crate::socket::PlainSocket;
@@ -28,6 +29,7 @@ pub enum Destination {
 pub(crate) struct Upstream {
     pub(crate) services: Arc<ServiceDialer>,
     pub(crate) router: Arc<CaptureRouter>,
+    pub(crate) starts: Arc<ServerStarts>,
     pub(crate) address: SocketAddr,
     pub(crate) destination: Destination,
 }
@@ -76,6 +78,7 @@ impl Upstream {
         workload: &mut WorkloadStream<'_>,
         remote: SocketAddr,
     ) -> Result<Option<MeshConnection>, TunnelError> {
+        self.starts.await_known().await;
         if let Destination::Fixed(alias) = &self.destination {
             return self.open_named(alias, self.address.to_string()).await.map(Some);
         }

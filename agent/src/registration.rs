@@ -38,11 +38,12 @@ pub(crate) async fn follow(
     Ok(Vec::new())
 }
 
-/// Registers all ports, and again whenever their metadata changes.
+/// Registers all ports, and again whenever their metadata changes or a server starts. Each registration includes a health check.
 async fn keep_registered(offer: &Offer, inbound: &InboundRelay, zone: &str, current: &mut Vec<Registration>) -> Error {
     let mut metadata: Vec<_> = offer.ports.iter().map(|port| port.metadata.clone()).collect();
     loop {
         metadata.iter_mut().for_each(watch::Receiver::mark_unchanged);
+        let starts = inbound.tasks.starts.count();
         match register_all(offer, inbound, zone, None).await {
             // The new registrations have taken over the instances.
             Ok(registrations) => close_all(std::mem::replace(current, registrations)).await,
@@ -51,8 +52,10 @@ async fn keep_registered(offer: &Offer, inbound: &InboundRelay, zone: &str, curr
         offer.registered.send_replace(true);
 
         let changes: FuturesUnordered<_> = metadata.iter_mut().map(watch::Receiver::changed).collect();
-        if !changes.any(|changed| ready(changed.is_ok())).await {
-            return pending().await;
+        tokio::select! {
+            biased;
+            true = changes.any(|changed| ready(changed.is_ok())) => {}
+            () = inbound.tasks.starts.await_next(starts) => {}
         }
     }
 }

@@ -1,12 +1,17 @@
 //! Opens a connection through the mesh: a direct one if a node grants it, and otherwise a tunnel.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::time::timeout;
 use weft_tunnel::TunnelRequest;
 
 use crate::control::{ControlConnection, Decision};
 use crate::direct::{DirectConnection, DirectDialer};
 use crate::nodes::{NodeDialer, Tunnel, TunnelError};
+
+/// If an instance's host has just been lost, each node would wait for it in turn. The workload believes that it is connected meanwhile.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct ServiceDialer {
     pub(crate) nodes: Arc<NodeDialer>,
@@ -22,6 +27,11 @@ pub(crate) enum MeshConnection {
 impl ServiceDialer {
     /// Reads the request's destination, its broker address and its name aliases.
     pub(crate) async fn open(&self, request: &TunnelRequest) -> Result<MeshConnection, TunnelError> {
+        let late = |_| TunnelError::NodeFailed(format!("no node has opened the connection within {OPEN_TIMEOUT:?}"));
+        timeout(OPEN_TIMEOUT, self.open_on_any_path(request)).await.map_err(late)?
+    }
+
+    async fn open_on_any_path(&self, request: &TunnelRequest) -> Result<MeshConnection, TunnelError> {
         // Weft's own APIs have no port in their names.
         let is_own_api = request.destination.starts_with(weft_tunnel::OWN_API) && !request.destination.contains(':');
         let decision = if is_own_api { Decision::Tunnel } else { self.control.open(request).await };

@@ -12,11 +12,13 @@ mod completion;
 mod man;
 mod version;
 
+use std::ffi::OsString;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches};
-use weft_cli_base::args::{Cli, Command};
+use weft_cli_base::args::{CNI_PROGRAM, Cli, Command};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::flag_names::TypedFlags;
 use weft_cli_base::output::{Output, wants_json};
@@ -32,7 +34,8 @@ use weft_host::threads;
 
 fn main() -> ExitCode {
     version::register();
-    let (cli, matches) = match command().try_get_matches().and_then(|matches| Ok((parse_matches(&matches)?, matches))) {
+    let matches = command().try_get_matches_from(arguments());
+    let (cli, matches) = match matches.and_then(|matches| Ok((parse_matches(&matches)?, matches))) {
         Ok(parsed) => parsed,
         Err(error) => return help_or_usage(&error),
     };
@@ -57,6 +60,14 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) if reads_settings => failure.report(json),
         Err(failure) => TypedFlags::new(&Cli::command(), &matches).reword(failure).report(json),
+    }
+}
+
+fn arguments() -> Vec<OsString> {
+    let arguments: Vec<OsString> = std::env::args_os().collect();
+    match arguments.first().and_then(|program| Path::new(program).file_name()) {
+        Some(name) if name == CNI_PROGRAM => ["weft", "cni", "plugin"].map(OsString::from).into(),
+        _ => arguments,
     }
 }
 
@@ -98,9 +109,22 @@ fn command() -> clap::Command {
     let server = hidden(&["context", "server"]);
     // `weft thrift` connects to the Thrift listener at `--address`, not to `--server`.
     let command = command.mut_subcommand("thrift", |thrift| thrift.args(server));
-    ["dev", "start", "health", "ca", "config", "shard", "recover", "completion", "man", "version", "create-secrets"]
-        .into_iter()
-        .fold(command, |command, name| command.mut_subcommand(name, |subcommand| subcommand.args(all.clone())))
+    [
+        "dev",
+        "start",
+        "health",
+        "ca",
+        "config",
+        "shard",
+        "recover",
+        "completion",
+        "man",
+        "version",
+        "create-secrets",
+        "cni",
+    ]
+    .into_iter()
+    .fold(command, |command, name| command.mut_subcommand(name, |subcommand| subcommand.args(all.clone())))
 }
 
 /// Treats an empty environment variable as unset, so that the flag's default applies.
@@ -180,6 +204,10 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Health(health) => health::run(health, &mut output).await?,
         Command::CreateSecrets(args) => create_secrets::run(args, &mut output).await?,
         Command::Controller(args) => controller::run(&args.only_namespaces, &target).await?,
+        #[cfg(target_os = "linux")]
+        Command::Cni(command) => weft_cli_node::cni::run(command, &mut output).await?,
+        #[cfg(not(target_os = "linux"))]
+        Command::Cni(_) => return Err(Failure::invalid("the CNI plugin runs only on Linux")),
         Command::PreStop { pod, pause, wait } => pre_stop::run(&pod, pause, wait, &target, &mut output).await?,
         Command::Ca(command) => ca::run(command, &mut output)?,
         Command::Config(command) => config::run(command, &mut output)?,

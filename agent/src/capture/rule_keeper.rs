@@ -182,8 +182,10 @@ impl RuleKeeper {
         let _in_mesh = self.mesh_addresses.track(address);
         let _refusal = Refusal { keeper: &self, address };
         let control = &self.services.control;
+        let mut captured = control.captured.subscribe();
         loop {
-            sleep(REFUSAL_INTERVAL).await;
+            // The list of addresses that are down may change sooner.
+            let _ = timeout(REFUSAL_INTERVAL, captured.changed()).await;
             let is_listed = control.captured.borrow().as_ref().is_some_and(|it| it.down.contains(&address));
             let is_down = (is_listed && control.is_open()) || control.lacks_instance(&request).await;
             if !is_down || self.rules.update(RulesUpdate::Refuse(address)).is_err() {

@@ -46,9 +46,13 @@ pub(super) struct Permission {
     _stop: DropGuard,
 }
 
+fn instance<'a>(request: &'a GrantRequest, port: &'a WorkloadPort) -> &'a AgentInstance {
+    request.instance.as_ref().unwrap_or(&port.instance)
+}
+
 fn permission_key(request: &GrantRequest, port: &WorkloadPort) -> PermissionKey {
     let CallerIdentity { principal, groups, .. } = request.caller.clone().unwrap_or_default();
-    (request.caller_id.to_vec(), port.instance.service.clone(), principal, groups)
+    (request.caller_id.to_vec(), instance(request, port).service.clone(), principal, groups)
 }
 
 impl Callers {
@@ -79,7 +83,7 @@ impl Callers {
         let (identity, identities) = watch::channel(request.caller.clone().unwrap_or_default());
         let revoked = CancellationToken::new();
         let stop = CancellationToken::new();
-        let denied = await_denial(self.control.clone(), identities, port.instance.clone());
+        let denied = await_denial(self.control.clone(), identities, instance(request, port).clone());
         let watching = stop.clone().run_until_cancelled_owned(denied);
         let verdict = revoked.clone();
         self.tasks.all.spawn("permission watch", async move {

@@ -31,11 +31,14 @@ struct Seen {
     known: Option<IpAddr>,
     /// Where it listens now, if not on all addresses.
     current: Option<IpAddr>,
+    /// Whether it listens on all addresses. A socket for IPv6 usually accepts IPv4 too.
+    is_on_all: bool,
     read_at: Option<Instant>,
 }
 
 impl Seen {
     fn update(&mut self, bound: &[IpAddr], own: IpAddr, loopback: IpAddr) {
+        self.is_on_all = bound.iter().any(|ip| ip.is_unspecified() && (ip.is_ipv6() || own.is_ipv4()));
         self.current = if bound.contains(&own) {
             Some(own)
         } else if bound.iter().any(IpAddr::is_unspecified) {
@@ -66,9 +69,13 @@ impl Listeners {
         }
     }
 
-    /// Returns whether the server has stopped listening on its address.
-    pub(super) async fn has_left(&self, host: &Arc<dyn Host>, own: IpAddr) -> bool {
-        self.read(host, own).await.is_ok_and(|seen| seen.known.is_some() && seen.current.is_none())
+    pub(super) async fn has_server(&self, host: &Arc<dyn Host>, own: IpAddr) -> bool {
+        self.read(host, own).await.is_ok_and(|seen| seen.is_on_all || seen.current.is_some())
+    }
+
+    /// Returns the address at which the server was seen, or else loopback.
+    pub(super) fn alternative(&self) -> SocketAddr {
+        self.seen.lock().known.map_or(self.loopback, |ip| SocketAddr::new(ip, self.loopback.port()))
     }
 
     /// Returns where the server listens, after the host's `own` address has refused a connection.

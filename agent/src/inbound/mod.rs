@@ -7,12 +7,13 @@ mod caller_address;
 mod callers;
 mod grants;
 mod listeners;
+mod ports;
 mod proxy_protocol;
+mod starts;
 mod workload;
 
-use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,17 +24,20 @@ use tokio::sync::watch;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::io::InspectWriter;
-use weft_host::{Connection, ConnectionPermit, Host, Io};
+use weft_host::{Connection, ConnectionPermit, Host, Io, Listener};
 use weft_tls::{Authority, ClientAuth, Credentials, IssuedCertificate, PkiError};
 use weft_tunnel::messages::{self, PeerHello};
-use weft_tunnel::{CHECK_ALPN, DIRECT_ALPN, GRANTS_ALPN, RELAYED_ALPN, WORKLOAD_CONNECTED, agent_tls_name};
+use weft_tunnel::{CHECK_ALPN, DIRECT_ALPN, GRANTS_ALPN, RELAYED_ALPN, WORKLOAD_CONNECTED};
 
+use crate::nodes::NodeDialer;
 use crate::socket::{self, PlainSocket};
-use crate::{AgentTasks, Offer, heartbeats};
+use crate::{AgentTasks, INBOUND_LIMITS, heartbeats};
 pub(crate) use caller_address::CallerDialer;
 pub use caller_address::{FLIPPED_PORT_BIT, SourceRules};
 pub(crate) use grants::Grants;
 use grants::Peer;
+pub(crate) use ports::WorkloadPorts;
+pub(crate) use starts::ServerStarts;
 use workload::WorkloadPort;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,11 +46,10 @@ type PeerTls = Box<TlsStream<Box<dyn Io>>>;
 
 pub(crate) struct InboundRelay {
     host: Arc<dyn Host>,
-    tasks: AgentTasks,
+    pub(crate) tasks: AgentTasks,
     pub(crate) ca_pem: String,
     certificate: IssuedCertificate,
-    /// The workload's ports, by the TLS name that selects one.
-    ports: BTreeMap<String, Arc<WorkloadPort>>,
+    ports: WorkloadPorts,
     /// `None` until the cluster's CAs are known.
     for_nodes: watch::Sender<Option<NodeConfigs>>,
     /// Requests no certificate, because a grant authenticates the caller. It shares no TLS sessions with `for_nodes`.
@@ -76,19 +79,13 @@ enum Purpose {
 impl InboundRelay {
     pub(crate) fn new(
         host: Arc<dyn Host>,
-        offer: &Offer,
-        listen_ip: Option<IpAddr>,
+        ports: WorkloadPorts,
         tasks: AgentTasks,
         grants: Grants,
     ) -> Result<InboundRelay, PkiError> {
-        let mut ports = BTreeMap::new();
-        for port in &offer.ports {
-            let name = agent_tls_name(offer.client.namespace(), &port.service);
-            ports.insert(name, Arc::new(WorkloadPort::new(offer, port, listen_ip)));
-        }
         let authority = Authority::create(&*host, "agent")?;
         let ca_pem = authority.issued().cert_pem;
-        let certificate = authority.issue(&*host, "agent", &Vec::from_iter(ports.keys().cloned()), &[])?;
+        let certificate = authority.issue(&*host, "agent", &ports.tls_names(), &[])?;
         let credentials = weft_tls::credentials(&ca_pem, &certificate)?;
         let mut for_agents =
             weft_tls::server(&host, &credentials, ClientAuth::Disabled, &[DIRECT_ALPN]).map_err(invalid)?;
@@ -105,8 +102,18 @@ impl InboundRelay {
         })
     }
 
+    /// Accepts connections until the agent releases its ports.
+    pub(crate) fn start(self: &Arc<Self>, listeners: Vec<Box<dyn Listener>>, nodes: &NodeDialer) {
+        self.tasks.all.spawn("node CAs", self.clone().trust(nodes.node_cas.subscribe()));
+        for listener in listeners {
+            let relay = self.clone();
+            self.tasks
+                .accept(listener, INBOUND_LIMITS, move |connection, permit| relay.clone().relay(connection, permit));
+        }
+    }
+
     /// Accepts the certificates of each new value of `node_cas`.
-    pub(crate) async fn trust(self: Arc<Self>, mut node_cas: watch::Receiver<Vec<CertificateDer<'static>>>) {
+    async fn trust(self: Arc<Self>, mut node_cas: watch::Receiver<Vec<CertificateDer<'static>>>) {
         node_cas.mark_changed();
         while node_cas.changed().await.is_ok() {
             let mut roots = RootCertStore::empty();
@@ -139,7 +146,7 @@ impl InboundRelay {
         configs.expect("the sender outlives the wait")
     }
 
-    pub(crate) async fn relay(self: Arc<Self>, connection: Connection, permit: ConnectionPermit) {
+    async fn relay(self: Arc<Self>, connection: Connection, permit: ConnectionPermit) {
         let Connection { io, remote } = connection;
         let ended = match permit.handshake(HANDSHAKE_TIMEOUT, Box::pin(self.accept(io))).await {
             Some(Ok((io, purpose))) => self.serve(io, remote, purpose).await,
@@ -174,19 +181,35 @@ impl InboundRelay {
     }
 
     async fn serve(&self, io: PeerTls, remote: SocketAddr, purpose: Purpose) -> io::Result<()> {
-        let port = io.get_ref().1.server_name().and_then(|name| self.ports.get(name));
-        let port = port.ok_or_else(|| io::Error::other("unknown TLS server name"))?;
+        let port = io.get_ref().1.server_name().and_then(|name| self.ports.select(name));
+        let port = port.ok_or_else(|| io::Error::other("unknown TLS server name"));
         match purpose {
-            Purpose::Calls => self.tasks.connections.track_future(self.relay_calls(io, port, remote)).await,
-            Purpose::Check => tokio::time::timeout(HANDSHAKE_TIMEOUT, self.check(io, port, remote)).await?,
-            Purpose::Grants => Box::pin(self.grants.serve_channel(io, port, remote)).await,
+            Purpose::Calls => self.tasks.connections.track_future(self.relay_calls(io, &*port?, remote)).await,
+            Purpose::Check => tokio::time::timeout(HANDSHAKE_TIMEOUT, self.check(io, &*port?, remote)).await?,
+            Purpose::Grants => Box::pin(self.grants.serve_channel(io, &port?, remote)).await,
+            // Its grant has selected the port.
             Purpose::Peer { hello, is_relayed } => self.grants.serve_peer(Peer { io, remote, is_relayed }, hello).await,
         }
     }
 
-    /// Relays nothing, because the server may trust this connection.
+    async fn connect(&self, port: &WorkloadPort, node: SocketAddr) -> io::Result<Box<dyn Io>> {
+        let connected = port.connect(&self.host, node).await;
+        if connected.is_err() && !port.is_of_pod() {
+            self.tasks.starts.mark_stopped(port.addresses(&self.host, node));
+        }
+        Ok(connected?.io)
+    }
+
+    /// Confirms that the workload accepts connections, and relays nothing.
     async fn check(&self, mut node: PeerTls, port: &WorkloadPort, remote: SocketAddr) -> io::Result<()> {
-        let mut io = port.connect_for_check(&self.host, remote).await?.io;
+        // The kubelet's probes decide whether a pod's application gets calls, so only its agent is checked.
+        // Connections would fill a busy server's backlog, and MySQL blocks an address after 100 of them without a login.
+        if port.is_of_pod() || port.has_listener(&self.host, remote).await {
+            node.write_u8(WORKLOAD_CONNECTED).await?;
+            return node.flush().await;
+        }
+
+        let mut io = self.connect(port, remote).await?;
         confirm(&mut node, port, &mut io).await?;
         drop(node);
         // Closing with an unread greeting would send a reset, which servers log.
@@ -196,7 +219,7 @@ impl InboundRelay {
 
     /// The node sends nothing before the confirmation. If the workload is down, health checks therefore fail, and calls are retried.
     async fn relay_calls(&self, mut node: PeerTls, port: &WorkloadPort, remote: SocketAddr) -> io::Result<()> {
-        let mut io = tokio::time::timeout(HANDSHAKE_TIMEOUT, port.connect(&self.host, remote)).await??.io;
+        let mut io = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.connect(port, remote)).await??;
         confirm(&mut node, port, &mut io).await?;
 
         if !port.is_tcp() {

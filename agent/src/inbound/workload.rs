@@ -1,10 +1,11 @@
 //! Connects to a port of the workload.
 //!
 //! Many servers trust callers on loopback: PostgreSQL asks them for no password. Connections therefore go to the host's own
-//! address, from that or the caller's, and use loopback only if the server listens nowhere else.
+//! address, from that or the caller's, and use loopback only if the server listens nowhere else. The ports of a Kubernetes pod are not
+//! chosen by its operator one by one, so those never use loopback.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Once};
 
 use weft_host::{Connection, Host};
@@ -16,10 +17,13 @@ use crate::bypasses::MeshAddress;
 use crate::{Offer, ServedPort};
 
 pub(crate) struct WorkloadPort {
+    /// Empty for a pod, whose grants name their instances.
     pub(crate) instance: AgentInstance,
     pub(crate) has_proxy_protocol: bool,
     loopback: SocketAddr,
     is_loopback_forced: bool,
+    /// For a pod, the only addresses to connect to. Otherwise empty.
+    pod_ips: Vec<IpAddr>,
     /// The agent's address, unless it listens on all.
     listen_ip: Option<IpAddr>,
     listeners: Listeners,
@@ -34,13 +38,33 @@ impl WorkloadPort {
                 namespace: offer.client.namespace().to_owned(),
                 service: port.service.clone(),
                 address: offer.address.clone(),
+                pod_port: 0,
             },
             has_proxy_protocol: port.has_proxy_protocol,
             loopback: port.address,
             is_loopback_forced: port.is_loopback_forced,
+            pod_ips: Vec::new(),
             listeners: Listeners::new(port.address),
             untranslated_warning: Once::new(),
         }
+    }
+
+    pub(super) fn of_pod(pod_ips: Vec<IpAddr>, port: u16) -> WorkloadPort {
+        assert!(!pod_ips.is_empty(), "a pod has an address");
+        WorkloadPort {
+            instance: AgentInstance::default(),
+            has_proxy_protocol: false,
+            loopback: (Ipv4Addr::LOCALHOST, port).into(),
+            is_loopback_forced: false,
+            listen_ip: pod_ips.first().copied(),
+            pod_ips,
+            listeners: Listeners::new((Ipv4Addr::LOCALHOST, port).into()),
+            untranslated_warning: Once::new(),
+        }
+    }
+
+    pub(super) fn is_of_pod(&self) -> bool {
+        !self.pod_ips.is_empty()
     }
 
     /// Whether the service is a TCP service. The other protocols detect truncation themselves.
@@ -56,6 +80,14 @@ impl WorkloadPort {
 
     /// Opens a connection for the node at `node`.
     pub(crate) async fn connect(&self, host: &Arc<dyn Host>, node: SocketAddr) -> io::Result<Connection> {
+        if let Some((last, others)) = self.pod_ips.split_last() {
+            for ip in others {
+                if let Ok(connection) = host.connect(SocketAddr::new(*ip, self.loopback.port())).await {
+                    return Ok(connection);
+                }
+            }
+            return host.connect(SocketAddr::new(*last, self.loopback.port())).await;
+        }
         if self.is_loopback_forced || node.ip().to_canonical().is_loopback() {
             return host.connect(self.loopback).await;
         }
@@ -73,18 +105,24 @@ impl WorkloadPort {
         host.connect(SocketAddr::new(ip, self.loopback.port())).await
     }
 
-    /// Opens a connection for a health check, which sends nothing.
-    ///
-    /// It prefers loopback, because MySQL and MariaDB block any other address after 100 connections without a login.
-    pub(crate) async fn connect_for_check(&self, host: &Arc<dyn Host>, node: SocketAddr) -> io::Result<Connection> {
-        if !self.is_loopback_forced
-            && let Ok(own) = self.own_address(host, node)
-            && !self.listeners.has_left(host, own.ip()).await
-            && let Ok(connection) = host.connect(self.loopback).await
-        {
-            return Ok(connection);
+    /// Returns whether the kernel lists the server's socket. It does not if the host forwards the port to a container.
+    pub(super) async fn has_listener(&self, host: &Arc<dyn Host>, node: SocketAddr) -> bool {
+        match self.own_address(host, node) {
+            Ok(own) if !self.is_loopback_forced => self.listeners.has_server(host, own.ip()).await,
+            _ => false,
         }
-        self.connect(host, node).await
+    }
+
+    /// Returns the addresses at which the server may listen.
+    pub(super) fn addresses(&self, host: &Arc<dyn Host>, node: SocketAddr) -> Vec<SocketAddr> {
+        match self.own_address(host, node) {
+            Ok(own) if !self.is_loopback_forced => {
+                let mut addresses = vec![own, self.listeners.alternative()];
+                addresses.dedup();
+                addresses
+            }
+            _ => vec![self.loopback],
+        }
     }
 
     /// Opens a connection from the address `caller` to `dialled` as far as that is possible, and otherwise like [`WorkloadPort::connect`].

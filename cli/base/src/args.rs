@@ -50,7 +50,7 @@ pub use apply::{Apply, Export, RESOURCE_KINDS};
 pub use backup::Backup;
 pub use ca::{Ca, CaDirectories, Rotate};
 pub use call::Call;
-pub use chart::{Controller, CreateSecrets};
+pub use chart::{CNI_PROGRAM, Cni, Controller, CreateSecrets};
 pub use check::{Check, SupportBundle, Top};
 pub use cluster::{Cluster, Recover, Scrub, Upgrade};
 pub use context::Context;
@@ -302,6 +302,9 @@ pub enum Command {
     ///
     /// Runs in a pod until it gets SIGTERM, and reports the results in each set's status. Needs an admin token.
     Controller(Controller),
+    /// Install the packet rules of injected pods from outside, as a CNI plugin.
+    #[command(subcommand)]
+    Cni(Cni),
     /// Create a certificate authority (CA) and issue certificates.
     #[command(subcommand)]
     Ca(Ca),
@@ -347,6 +350,7 @@ impl Command {
                 | Command::Thrift(_)
                 | Command::Health(_)
                 | Command::Ca(_)
+                | Command::Cni(_)
                 | Command::Config(_)
                 | Command::Shard(_)
                 | Command::Recover(_)

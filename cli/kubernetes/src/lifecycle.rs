@@ -1,10 +1,9 @@
-//! Ties an agent's registration to its pod's life.
+//! Responds to the kubelet: with the agent's own state, and with the results of the probes and hooks that it runs.
 //!
-//! The pod is registered while its readiness probes pass, and is ready only once it is registered. A rollout therefore never
-//! stops an old pod before the new one gets calls.
+//! With `--serve-pod`, Kubernetes alone decides whether the pod gets calls. With `--serve`, the pod is registered while its readiness
+//! probes pass, and is ready only once it is registered.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +20,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+use weft_common::pod_status::PodStatus;
 use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, ConnectionPermit, Listener, Tasks};
 
 use crate::probe::Probe;
@@ -39,7 +39,18 @@ const DEREGISTRATION_WAIT: Duration = Duration::from_secs(10);
 /// The time after that in which all nodes learn of it, and running calls finish.
 const CALLS_WAIT: Duration = Duration::from_secs(5);
 /// The longest time by which the agent delays an application's SIGTERM.
-pub(crate) const STOP_DELAY_SECONDS_MAX: u64 = DEREGISTRATION_WAIT.as_secs() + CALLS_WAIT.as_secs();
+pub const STOP_DELAY_SECONDS_MAX: u64 = DEREGISTRATION_WAIT.as_secs() + CALLS_WAIT.as_secs();
+
+/// How long the application's start waits for the agent's first announcement.
+const ANNOUNCEMENT_WAIT: Duration = Duration::from_secs(5);
+
+/// How a pod's ports become instances.
+pub enum Membership {
+    /// Service discovery registers them.
+    Discovered(watch::Receiver<PodStatus>),
+    /// The agent registers them, and sets this value while they are registered.
+    Registered(watch::Receiver<bool>),
+}
 
 /// The state of an agent's pod.
 pub struct PodLifecycle {
@@ -47,7 +58,8 @@ pub struct PodLifecycle {
     probes: BTreeMap<String, Probe>,
     state: Mutex<PodState>,
     serving: watch::Sender<bool>,
-    registered: watch::Receiver<bool>,
+    membership: Membership,
+    started_at: Instant,
 }
 
 #[derive(Default)]
@@ -75,11 +87,11 @@ impl ContainerReadiness {
 }
 
 impl PodLifecycle {
-    /// Takes the values of `--probe`, and whether the agent has registered the pod.
+    /// Takes the values of `--probe`.
     ///
     /// # Errors
     /// A probe is invalid.
-    pub fn new(ip: IpAddr, flags: &[String], registered: watch::Receiver<bool>) -> Result<Arc<PodLifecycle>> {
+    pub fn new(ip: IpAddr, flags: &[String], membership: Membership) -> Result<Arc<PodLifecycle>> {
         let mut probes = BTreeMap::new();
         let mut state = PodState::default();
         for flag in flags {
@@ -94,7 +106,8 @@ impl PodLifecycle {
             probes,
             state: Mutex::new(state),
             serving: watch::Sender::new(false),
-            registered,
+            membership,
+            started_at: Instant::now(),
         }))
     }
 
@@ -143,12 +156,18 @@ impl PodLifecycle {
         let service = service_fn(|request: Request<Incoming>| {
             let pod = self.clone();
             async move {
+                let path = request.uri().path();
                 let mut response = Response::new(String::new());
-                if let Err(error) = pod.handle(request.uri().path(), remote.ip()).await {
+                if let Err(error) = pod.handle(path, remote.ip()).await {
+                    // The kubelet ignores the status of a hook. Only a broken connection fails it.
+                    if is_hook(path) {
+                        eprintln!("the HTTP hook {path} has failed: {error:#}");
+                        return Err(error);
+                    }
                     *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
                     *response.body_mut() = format!("{error:#}\n");
                 }
-                Ok::<_, Infallible>(response)
+                Ok(response)
             }
         });
 
@@ -160,36 +179,64 @@ impl PodLifecycle {
 
     /// Anyone can reach this port, so nothing of a request is passed to the application, and only its status is returned.
     async fn handle(&self, path: &str, from: IpAddr) -> Result<()> {
-        match path.trim_start_matches('/') {
-            "started" => {}
-            "ready" => {
+        match (path.trim_start_matches('/'), &self.membership) {
+            ("started", Membership::Discovered(status)) => {
+                // A pod that gets ready before it is announced would get plaintext. An outage of Weft must not keep it from starting.
+                let has_tried = status.borrow().is_announced || status.borrow().failure.is_some();
+                ensure!(has_tried || self.started_at.elapsed() >= ANNOUNCEMENT_WAIT, "the agent is contacting a node");
+            }
+            ("started", Membership::Registered(_)) => {}
+            ("ready", Membership::Discovered(status)) => {
+                let PodStatus { is_announced, failure, .. } = status.borrow().clone();
+                ensure!(
+                    is_announced,
+                    "the agent is not announced: {}",
+                    failure.as_deref().unwrap_or("no node has responded")
+                );
+            }
+            ("ready", Membership::Registered(registered)) => {
                 ensure!(self.state.lock().is_listening, "the application accepts no connections on 127.0.0.1");
                 ensure!(*self.serving.borrow(), "the application is not ready");
-                ensure!(*self.registered.borrow(), "the pod is not registered; see the agent's log");
+                ensure!(*registered.borrow(), "the pod is not registered; see the agent's log");
             }
-            "deregister" => {
+            ("deregister", _) => {
                 ensure!(from == self.ip, "only the pod itself can deregister");
                 self.update(|state| state.is_terminating = true);
             }
-            "drained" => {
-                let mut registered = self.registered.clone();
+            ("drained", Membership::Discovered(status)) => {
+                let has_served = status.borrow().has_served;
+                if has_served {
+                    sleep(CALLS_WAIT).await;
+                }
+            }
+            ("drained", Membership::Registered(registered)) => {
+                let mut registered = registered.clone();
                 let deregistered = async move { registered.wait_for(|is_registered| !*is_registered).await.is_ok() };
                 let _ = timeout(DEREGISTRATION_WAIT, deregistered).await;
                 sleep(CALLS_WAIT).await;
             }
-            name => {
-                let probe = self.probes.get(name).context("there is no such probe")?;
-                let result = probe.run(self.ip).await;
-                self.update(|state| {
-                    if let Some(container) = state.containers.get_mut(name) {
-                        container.record(result.is_ok(), probe.threshold(result.is_ok()));
-                    }
-                });
-                result?;
-            }
+            (name, _) => self.run_probe(name).await?,
         }
         Ok(())
     }
+
+    async fn run_probe(&self, name: &str) -> Result<()> {
+        let probe = self.probes.get(name).context("there is no such probe")?;
+        if is_hook(name) {
+            return probe.run_as_hook(self.ip).await;
+        }
+        let result = probe.run(self.ip).await;
+        self.update(|state| {
+            if let Some(container) = state.containers.get_mut(name) {
+                container.record(result.is_ok(), probe.threshold(result.is_ok()));
+            }
+        });
+        result
+    }
+}
+
+fn is_hook(name: &str) -> bool {
+    name.ends_with("/lifecycle/postStart") || name.ends_with("/lifecycle/preStop")
 }
 
 /// Makes the agent of this pod deregister. A sidecar gets SIGTERM only after the application has exited, which is too late.
@@ -206,6 +253,25 @@ pub async fn deregister(ip: IpAddr) -> Result<()> {
 mod tests {
     use super::*;
 
+    #[tokio::test(start_paused = true)]
+    async fn an_outage_delays_the_start_but_only_an_announced_agent_is_ready() {
+        let ip = IpAddr::from([192, 0, 2, 1]);
+        let status = watch::Sender::new(PodStatus::default());
+        let pod = PodLifecycle::new(ip, &[], Membership::Discovered(status.subscribe())).unwrap();
+        pod.handle("/started", ip).await.unwrap_err();
+        sleep(ANNOUNCEMENT_WAIT).await;
+        pod.handle("/started", ip).await.unwrap();
+        pod.handle("/ready", ip).await.unwrap_err();
+
+        for (has_served, delay) in [(false, Duration::ZERO), (true, CALLS_WAIT)] {
+            status.send_replace(PodStatus { is_announced: true, failure: None, has_served });
+            pod.handle("/ready", ip).await.unwrap();
+            let began = Instant::now();
+            pod.handle("/drained", ip).await.unwrap();
+            assert_eq!(began.elapsed(), delay);
+        }
+    }
+
     #[tokio::test]
     async fn the_pod_gets_calls_while_its_probe_passes_and_it_is_not_terminating() {
         let application = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -214,7 +280,8 @@ mod tests {
         let probe = json!({"tcpSocket": {"port": address.port()}, "failureThreshold": 2, "timeoutSeconds": 60});
         let registered = watch::Sender::new(false);
         let [pod, deleted] = [(); 2].map(|()| {
-            PodLifecycle::new(address.ip(), &[format!("a/readinessProbe={probe}")], registered.subscribe()).unwrap()
+            let membership = Membership::Registered(registered.subscribe());
+            PodLifecycle::new(address.ip(), &[format!("a/readinessProbe={probe}")], membership).unwrap()
         });
         for pod in [&pod, &deleted] {
             pod.clone().await_ports(vec![address]).await;

@@ -4,8 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
-use http::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use http::header::{ACCEPT, CONNECTION, HOST, LOCATION, USER_AGENT};
+use http::{StatusCode, Uri};
 use http_body_util::{BodyExt, Limited};
 use hyper_util::rt::TokioIo;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -23,6 +24,8 @@ use weft_host::Io;
 
 /// The kubelet reads this much of a response.
 const BODY_BYTES_MAX: usize = 10 << 10;
+/// The kubelet makes this many requests for one probe.
+const REQUESTS_MAX: usize = 10;
 
 /// A probe in Kubernetes' form, with a numeric port. 0 selects Kubernetes' default.
 #[derive(Debug, Deserialize)]
@@ -46,7 +49,7 @@ enum ProbeAction {
     Grpc { port: u16, service: Option<String> },
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct HttpGet {
     port: u16,
@@ -55,7 +58,7 @@ struct HttpGet {
     http_headers: Option<Vec<HttpHeader>>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 struct HttpHeader {
     name: String,
     value: Option<String>,
@@ -72,13 +75,25 @@ impl Probe {
     }
 
     pub(crate) async fn run(&self, pod: IpAddr) -> Result<()> {
-        let limit = Duration::from_secs(self.timeout_seconds.max(1).into());
-        tokio::time::timeout(limit, Box::pin(self.attempt(pod))).await.context("no response")?
+        tokio::time::timeout(self.limit(), Box::pin(self.attempt(pod))).await.context("no response")?
+    }
+
+    /// Like the kubelet, accepts any response to an HTTP hook.
+    pub(crate) async fn run_as_hook(&self, pod: IpAddr) -> Result<()> {
+        let ProbeAction::HttpGet(get) = &self.action else { return self.run(pod).await };
+        tokio::time::timeout(self.limit(), Box::pin(get.follow(pod))).await.context("no response")?.map(drop)
+    }
+
+    fn limit(&self) -> Duration {
+        Duration::from_secs(self.timeout_seconds.max(1).into())
     }
 
     async fn attempt(&self, pod: IpAddr) -> Result<()> {
         match &self.action {
-            ProbeAction::HttpGet(get) => get.send(pod).await?,
+            ProbeAction::HttpGet(get) => {
+                let status = get.follow(pod).await?;
+                ensure!(status.is_success() || status.is_redirection(), "the status is {status}");
+            }
             ProbeAction::TcpSocket { port } => drop(TcpStream::connect((pod, *port)).await?),
             ProbeAction::Grpc { port, service } => {
                 let channel =
@@ -112,7 +127,44 @@ impl HttpGet {
         Ok(request)
     }
 
-    async fn send(&self, pod: IpAddr) -> Result<()> {
+    /// Returns the status after the redirects that stay in the pod, which the kubelet follows too.
+    async fn follow(&self, pod: IpAddr) -> Result<StatusCode> {
+        let mut get = self.clone();
+        for _ in 0..REQUESTS_MAX {
+            let head = get.send(pod).await?;
+            let is_redirect = matches!(head.status.as_u16(), 301..=303 | 307 | 308);
+            match head.headers.get(LOCATION).and_then(|location| get.redirected(pod, location.to_str().ok()?)) {
+                Some(next) if is_redirect => get = next,
+                _ => return Ok(head.status),
+            }
+        }
+        bail!("stopped after {REQUESTS_MAX} redirects")
+    }
+
+    /// Returns the request for a `Location`, or `None` if that is on another host.
+    fn redirected(&self, pod: IpAddr, location: &str) -> Option<HttpGet> {
+        let mut next = self.clone();
+        if location.starts_with("http://") || location.starts_with("https://") {
+            let uri: Uri = location.parse().ok()?;
+            if uri.host()?.trim_matches(['[', ']']).parse() != Ok(pod) {
+                return None;
+            }
+            let is_tls = uri.scheme_str() == Some("https");
+            next.port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
+            next.scheme = is_tls.then(|| "HTTPS".to_owned());
+            next.path = uri.path_and_query().map(ToString::to_string);
+        } else if location.starts_with("//") {
+            return None;
+        } else if location.starts_with('/') {
+            next.path = Some(location.to_owned());
+        } else {
+            let path = self.path.as_deref().unwrap_or_default().split('?').next().unwrap_or_default();
+            next.path = Some(format!("{}/{location}", path.rsplit_once('/').map_or("", |(directory, _)| directory)));
+        }
+        Some(next)
+    }
+
+    async fn send(&self, pod: IpAddr) -> Result<http::response::Parts> {
         let address = SocketAddr::new(pod, self.port);
         let mut io: Box<dyn Io> = Box::new(TcpStream::connect(address).await?);
         if self.scheme.as_deref() == Some("HTTPS") {
@@ -125,12 +177,10 @@ impl HttpGet {
 
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
         tokio::spawn(connection);
-        let response = sender.send_request(self.request(address)?).await?;
-        let status = response.status();
+        let (head, body) = sender.send_request(self.request(address)?).await?.into_parts();
         // Servers log an error if their response is not read.
-        let _ = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;
-        ensure!(status.is_success() || status.is_redirection(), "the status is {status}");
-        Ok(())
+        let _ = Limited::new(body, BODY_BYTES_MAX).collect().await;
+        Ok(head)
     }
 }
 
@@ -170,5 +220,26 @@ impl ServerCertVerifier for AnyCertificate {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         default_provider().signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn follows_only_the_redirects_that_stay_in_the_pod() {
+        let get = HttpGet { port: 8080, path: Some("/health/now?a=/b".into()), scheme: None, http_headers: None };
+        for (location, expected) in [
+            ("/login", Some((8080, "/login"))),
+            ("later", Some((8080, "/health/later"))),
+            ("https://192.0.2.1/secure?a", Some((443, "/secure?a"))),
+            ("http://192.0.2.2:8080/", None),
+            ("http://localhost:8080/", None),
+            ("//example.com/", None),
+        ] {
+            let next = get.redirected([192, 0, 2, 1].into(), location);
+            assert_eq!(next.as_ref().map(|next| (next.port, next.path.as_deref().unwrap())), expected, "{location}");
+        }
     }
 }

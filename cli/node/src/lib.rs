@@ -4,7 +4,7 @@
 //! - [`config`] checks and prints the configuration, and [`ca`] issues certificates.
 //! - [`shard`] and [`recover`] read or change the data directory of a stopped node.
 //! - [`pre_stop`] drains a pod that Kubernetes removes, and [`bundle`] collects diagnostics.
-//! - The Helm chart also runs [`create_secrets`] and [`controller`].
+//! - The Helm chart also runs [`create_secrets`], [`controller`] and, on Linux, `cni`.
 
 // These macros shadow the standard ones, and escape control characters.
 #[macro_use]
@@ -13,6 +13,8 @@ extern crate weft_cli_base;
 pub mod agent;
 pub mod bundle;
 pub mod ca;
+#[cfg(target_os = "linux")]
+pub mod cni;
 pub mod config;
 pub mod controller;
 pub mod create_secrets;

@@ -22,8 +22,8 @@ fullnameOverride: ""
 #     log: {format: json}
 #     kafka: {tls: {client_ca: /ports/ca.crt}}
 # `kubernetes: {services: true}` lets the nodes read Services, EndpointSlices and Pods in all namespaces, or only in those
-# listed in `namespaces: "shop,bank"`. With `pod_labels: false` they cannot read Pods. With `agents.enabled` they also read
-# NetworkPolicies, Namespaces and Pods there, unless `network_policies` is false.
+# listed in `namespaces: "shop,bank"`. With `pod_labels: false` they cannot read Pods. With `agents.enabled` they always read
+# Pods there, and NetworkPolicies and Namespaces unless `network_policies` is false.
 config: {}
 
 # Address family of the pod network: IPv4, or IPv6 for IPv6-only and IPv6-first clusters.
@@ -61,13 +61,30 @@ access:
   # once and keeps it, even after an uninstall.
   tokenSecret: ""
 
-# Pods from `weft inject`; see docs/deploy/sidecar-injection.md.
+# Pods with an agent; see docs/deploy/sidecar-injection.md.
 agents:
   # Enable service discovery, accept ServiceAccount tokens, and admit these pods from all namespaces. Requires tls.secretName
   # and access.enforce.
   enabled: false
-  # Namespaces whose pods may call the services of their own namespace. Each gets the role `workloads-NAMESPACE`.
+  # Namespaces whose pods may call the strict services of their own namespace. Each gets the role `workloads-NAMESPACE`.
   namespaces: []
+  # Whether to add agents to the new pods of namespaces with the label weft.dev/inject. With null, it is on unless
+  # config.kubernetes.namespaces is set.
+  webhook: null
+  # The image of those agents, and its pull secrets in the pods' namespaces. They default to those of the nodes.
+  image: ""
+  imagePullSecrets: []
+  # The resources of those agents. The CPU limit applies only to pods whose containers all have one. "" removes a value.
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+    limits: {cpu: 200m, memory: 256Mi}
+  # A DaemonSet installs the pods' packet rules, so that they pass Pod Security `restricted`. It needs the level `privileged`
+  # in the release's namespace.
+  cni:
+    enabled: false
+    # The machines' directories for CNI programs and for their configuration.
+    binDir: /opt/cni/bin
+    confDir: /etc/cni/net.d
 
 # The listener for browsers, which serves only public routes. Adds a Service that the NetworkPolicy does not restrict.
 public:

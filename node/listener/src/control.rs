@@ -19,8 +19,8 @@ use weft_net::budget::MemoryGrant;
 use weft_proto::v1::Error;
 use weft_tls::PrefixedIo;
 use weft_tunnel::messages::{
-    self, AgentInstance, AgentMessage, Bypass, CallerIdentity, CapturedChange, DirectRoute, NodeMessage, Supervise,
-    agent_message, node_message,
+    self, AgentInstance, AgentMessage, Bypass, CallerIdentity, CapturedChange, DirectRoute, NodeMessage, PodAgent,
+    Supervise, agent_message, node_message,
 };
 use weft_tunnel::{TunnelRequest, TunnelResponse};
 
@@ -92,6 +92,8 @@ pub trait ControlBackend: Send + Sync {
         caller: &'a CallerIdentity,
         to: &'a AgentInstance,
     ) -> BoxFuture<'a, Error>;
+    /// Records the agent of the pod that the caller's token names.
+    fn announce<'a>(&'a self, caller: &'a Caller, agent: PodAgent) -> BoxFuture<'a, Result<(), Error>>;
     /// Follows the addresses to redirect. They are `None` until they are known.
     fn captured_addresses(&self) -> watch::Receiver<Option<CapturedAddresses>>;
     /// Records the connections of the agent's host that bypass the mesh.
@@ -165,6 +167,12 @@ impl ControlSession {
                     Ok((entry, _)) => self.listener.inner.tasks.spawn("probe", self.clone().probe(id, request, entry)),
                     Err(error) => self.send(id, failed(error.into())).await,
                 },
+                Some(Kind::Announce(agent)) => match self.admit() {
+                    Ok((entry, _)) => {
+                        self.listener.inner.tasks.spawn("announcement", self.clone().announce(id, agent, entry));
+                    }
+                    Err(error) => self.send(id, failed(error.into())).await,
+                },
                 Some(Kind::Supervise(request)) => {
                     // Another node may have the memory for it.
                     let (entry, closed) = self.admit().map_err(|error| io::Error::other(error.message))?;
@@ -211,6 +219,7 @@ impl ControlSession {
             destination: request.destination,
             name_aliases: request.name_aliases,
             namespace: self.agent.request.namespace.clone(),
+            serves_pod: self.agent.request.serves_pod,
             ..TunnelRequest::default()
         }
     }
@@ -251,6 +260,14 @@ impl ControlSession {
         let response = match self.backend.probe(&self.agent.caller, &self.complete(request)).await {
             Ok(()) => node_message::Kind::Relay(true),
             Err(error) => failed(TunnelRejection::of_tcp_service(error)),
+        };
+        self.send(id, response).await;
+    }
+
+    async fn announce(self: Arc<Self>, id: u64, agent: PodAgent, _entry: OpenEntry) {
+        let response = match self.backend.announce(&self.agent.caller, agent).await {
+            Ok(()) => node_message::Kind::Relay(true),
+            Err(error) => failed(error.into()),
         };
         self.send(id, response).await;
     }

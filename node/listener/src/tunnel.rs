@@ -64,7 +64,8 @@ pub struct RequestsTarget {
     pub destination: HeaderValue,
     /// The registered address of the instance that the workload has dialled, if any.
     pub instance: Option<Arc<str>>,
-    /// Resolves when that instance is down. The tunnel then closes after its requests, so that the workload dials again.
+    /// Resolves when that instance is down, or the service has left the mesh. The tunnel then closes after its requests, so that the
+    /// workload dials again.
     pub went_down: BoxFuture<'static, ()>,
 }
 

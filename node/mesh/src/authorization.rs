@@ -26,7 +26,11 @@ pub(super) fn allowed_and_recorded(
     ledger: &AccessLedger,
 ) -> Result<(), Error> {
     let check = |on: Resource<'_>| {
-        access::check(view, &call.caller, Permission::Call, on)?;
+        if let Err(denial) = access::check(view, &call.caller, Permission::Call, on) {
+            // Without a service, the name that the call uses is the only one.
+            let service = if on == Resource::Anything { Resource::Service(call.namespace, call.service) } else { on };
+            return if access::needs_no_role(view, &call.caller, service) { Ok(()) } else { Err(denial) };
+        }
         ledger.record(view, &call.caller, Permission::Call, on);
         Ok(())
     };

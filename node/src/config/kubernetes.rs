@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use weft_host::InvalidSetting;
 
+use super::WebhookConfig;
 use super::sections::list_or_commas;
 
 /// Maximum number of entries in `kubernetes.namespaces`. Each namespace needs its own watches.
@@ -24,6 +25,8 @@ pub struct KubernetesConfig {
     pub network_policies: bool,
     /// The Weft namespace of a discovered Service.
     pub namespace_mapping: NamespaceMapping,
+    /// The admission webhook that adds agents to pods.
+    pub webhook: WebhookConfig,
 }
 
 /// How Kubernetes namespaces map to Weft's.
@@ -46,6 +49,7 @@ impl Default for KubernetesConfig {
             pod_labels: true,
             network_policies: true,
             namespace_mapping: NamespaceMapping::Auto,
+            webhook: WebhookConfig::default(),
         }
     }
 }
@@ -59,11 +63,12 @@ impl KubernetesConfig {
         self.namespaces.iter().map(|namespace| Some(namespace.as_str())).collect()
     }
 
-    /// Checks the namespace names.
+    /// Checks the namespace names and the webhook.
     ///
     /// # Errors
     /// Returns the first invalid key and its valid values.
     pub fn check(&self) -> Result<(), InvalidSetting> {
+        self.webhook.check()?;
         if self.namespaces.len() > NAMESPACES_MAX {
             let count = self.namespaces.len();
             return Err(InvalidSetting::new(

@@ -14,6 +14,7 @@ mod services;
 mod suggest;
 mod tls;
 mod value;
+mod webhook;
 
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,7 @@ pub use load::{Sources, load, load_collecting_errors};
 pub use sections::{NodeConfig, Role};
 pub use services::ServiceConfig;
 pub(crate) use tls::ListenersTls;
+pub use webhook::WebhookConfig;
 pub use weft_auth::AccessMode;
 pub use weft_telemetry::{LogConfig, LogFormat, TelemetryConfig};
 

@@ -1,4 +1,4 @@
-//! Kubernetes integration: service discovery, NetworkPolicies, and the requests of the commands that the Helm chart runs.
+//! Kubernetes integration: service discovery, NetworkPolicies, the webhook, and the requests of the commands that the Helm chart runs.
 
 mod api;
 mod metrics;
@@ -7,6 +7,7 @@ mod policies;
 mod secrets;
 mod services;
 mod set;
+mod webhook;
 
 pub use api::ApiError as KubernetesError;
 pub(crate) use metrics::Metrics;
@@ -15,3 +16,4 @@ pub(crate) use policies::NetworkPolicies;
 pub use secrets::create_secret;
 pub(crate) use services::run_discovery;
 pub use set::{PodFate, StatefulSetError, StatefulSetPod};
+pub(crate) use webhook::Webhook;

@@ -17,7 +17,7 @@ use weft_host::Tasks;
 use weft_listener::CapturedAddresses;
 use weft_proto::internal::v1::InstanceRecord;
 
-use super::destinations::configured_aliases;
+use super::destinations::{configured_aliases, discovered_aliases};
 
 /// The pause after each computation, which batches the changes of a rollout.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -71,8 +71,7 @@ fn compute(view: &ClusterView) -> CapturedAddresses {
     let mut addresses: BTreeSet<SocketAddr> = registry.instances().flat_map(|it| claimed_addresses(it)).collect();
     let mut hash = 0;
     for record in registry.services_all().map(|service| service.record()) {
-        let discovered = record.declaration.iter().flat_map(|declaration| &declaration.aliases);
-        addresses.extend(discovered.filter_map(|alias| alias.parse::<SocketAddr>().ok()));
+        addresses.extend(discovered_aliases(record).filter_map(|alias| alias.parse::<SocketAddr>().ok()));
         for alias in configured_aliases(record) {
             match alias.parse() {
                 Ok(address) => drop(addresses.insert(address)),

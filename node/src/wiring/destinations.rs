@@ -55,28 +55,63 @@ impl TunnelDestination {
         }
         // The reason names instances.
         let record = self.service.record();
-        access::check(view, caller, Permission::Call, Resource::Service(&record.namespace, &record.name))?;
+        if !may_call(view, caller, &record.namespace, &record.name) {
+            access::check(view, caller, Permission::Call, Resource::Service(&record.namespace, &record.name))?;
+        }
         Err(route::no_instance(view, &self.service))
     }
 
-    /// Resolves when the dialled instance is down or gone.
-    pub(super) async fn went_down(self, mut views: watch::Receiver<Arc<ClusterView>>) {
+    /// Resolves when the dialled instance is down or gone, or the dialled Kubernetes Service has left the mesh.
+    pub(super) async fn went_down(
+        self,
+        mut views: watch::Receiver<Arc<ClusterView>>,
+        caller: Caller,
+        serves_pod: bool,
+    ) {
         let record = self.service.record();
+        let had_agents = record.declaration.as_ref().is_some_and(|declaration| declaration.has_agents);
         let is_down = |view: &Arc<ClusterView>| {
             let service = view.registry.service(&record.namespace, &record.name).cloned();
             service.is_none_or(|service| {
+                if self.instance.is_none() {
+                    return is_dialled_directly(view, &caller, serves_pod, service.record(), &self.header);
+                }
                 let now = TunnelDestination { service, instance: self.instance.clone(), header: String::new() };
                 now.candidates(view).next().is_none()
             })
         };
-        if self.instance.is_none() || views.wait_for(is_down).await.is_err() {
+        if (self.instance.is_none() && !had_agents) || views.wait_for(is_down).await.is_err() {
             pending().await
         }
     }
 }
 
 fn may_call(view: &ClusterView, caller: &Caller, namespace: &str, service: &str) -> bool {
-    access::permits(view, caller, Permission::Call, Resource::Service(namespace, service))
+    let service = Resource::Service(namespace, service);
+    access::permits(view, caller, Permission::Call, service) || access::needs_no_role(view, caller, service)
+}
+
+/// Returns the aliases from service discovery whose connections agents redirect.
+pub(super) fn discovered_aliases(record: &ServiceRecord) -> impl Iterator<Item = &String> {
+    record.declaration.iter().filter(|it| it.has_agents || !it.is_implicit).flat_map(|it| &it.aliases)
+}
+
+/// Returns whether a caller dials the ClusterIP of a Kubernetes Service directly, because its pods have no agents.
+///
+/// An annotated Service stays in the mesh, except for pods that would only be denied there.
+fn is_dialled_directly(
+    view: &ClusterView,
+    caller: &Caller,
+    serves_pod: bool,
+    record: &ServiceRecord,
+    alias: &String,
+) -> bool {
+    let Some(declaration) = record.declaration.as_ref().filter(|it| !it.has_agents) else { return false };
+    let has_role =
+        || access::permits(view, caller, Permission::Call, Resource::Service(&record.namespace, &record.name));
+    alias.parse::<SocketAddr>().is_ok()
+        && declaration.aliases.contains(alias)
+        && (declaration.is_implicit || (serves_pod && declaration.servers.is_empty() && !has_role()))
 }
 
 pub(super) fn configured_aliases(record: &ServiceRecord) -> impl Iterator<Item = &String> {
@@ -89,8 +124,9 @@ pub(super) fn captured_addresses(view: &ClusterView, caller: &Caller, namespace:
     let mut addresses = Vec::new();
     for service in registry.services_all() {
         let record = service.record();
-        let discovered = record.declaration.iter().flat_map(|declaration| &declaration.aliases);
-        let aliases = configured_aliases(record).chain(discovered).filter(|alias| alias.parse::<SocketAddr>().is_ok());
+        let aliases = configured_aliases(record)
+            .chain(discovered_aliases(record))
+            .filter(|alias| alias.parse::<SocketAddr>().is_ok());
         addresses.extend(aliases.filter(|alias| registry.service_at(namespace, alias).is_some()).cloned());
 
         if may_call(view, caller, &record.namespace, &record.name) {
@@ -176,5 +212,8 @@ pub(super) async fn find(
     }
 
     let Some((service, alias)) = aliased? else { return Ok(None) };
+    if is_dialled_directly(view, caller, request.serves_pod, service.record(), alias) {
+        return Ok(None);
+    }
     Ok(Some(TunnelDestination { service: service.clone(), instance: None, header: alias.clone() }))
 }

@@ -10,15 +10,27 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::names;
+use weft_cluster_registry::view::ClusterView;
 use weft_host::BoxFuture;
 use weft_listener::{CapturedAddresses, ControlAgent, ControlBackend, DirectConnection, TunnelRejection};
 use weft_mesh::{TcpCaller, TcpConnection, TcpPath, accepts_grants};
 use weft_proto::v1::{Error, ErrorCode, Permission};
 use weft_tunnel::TunnelRequest;
-use weft_tunnel::messages::{AgentInstance, Bypass, CallerIdentity};
+use weft_tunnel::messages::{AgentInstance, Bypass, CallerIdentity, PodAgent};
 
 use super::destinations;
 use super::tunnels::MeshTunnels;
+
+fn is_server(view: &ClusterView, caller: &Caller, instance: &AgentInstance) -> bool {
+    let is_own_pod = access::bound_pod(caller).is_some_and(|(namespace, pod)| {
+        let service = view.registry.service(&instance.namespace, &instance.service);
+        let is_near =
+            namespace == instance.namespace || service.is_some_and(|it| it.instance_at(&instance.address).is_some());
+        is_near && view.registry.pod_agents_at(namespace, &instance.address).any(|agent| agent.pod == pod)
+    });
+    is_own_pod
+        || access::permits(view, caller, Permission::Serve, Resource::Service(&instance.namespace, &instance.service))
+}
 
 impl MeshTunnels {
     fn tcp_caller(&self, agent: &ControlAgent, caller: Caller) -> TcpCaller {
@@ -95,13 +107,16 @@ impl ControlBackend for MeshTunnels {
     ) -> BoxFuture<'a, Error> {
         Box::pin(async move {
             // Only a service's servers may learn who can call it.
-            let service = Resource::Service(&to.namespace, &to.service);
             let mut views = self.view.clone();
-            if views.wait_for(|view| access::permits(view, &agent.caller, Permission::Serve, service)).await.is_err() {
+            if views.wait_for(|view| is_server(view, &agent.caller, to)).await.is_err() {
                 return pending().await;
             }
             self.calls.watch_tcp(caller, to).await
         })
+    }
+
+    fn announce<'a>(&'a self, caller: &'a Caller, agent: PodAgent) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.announcements.record(caller, agent))
     }
 
     fn captured_addresses(&self) -> watch::Receiver<Option<CapturedAddresses>> {

@@ -40,8 +40,12 @@ fn has_agent(instance: &InstanceRecord) -> bool {
     instance.tls && instance.tls_name.ends_with(AGENT_DOMAIN)
 }
 
-/// Returns whether an instance's health checks reach its agent at `ip`, so that no probe is needed.
+/// Returns whether an instance's health checks reach its agent at `ip`, or Kubernetes has assigned the address, so that no probe is
+/// needed.
 pub(super) fn is_checked_at(instance: &InstanceRecord, ip: IpAddr) -> bool {
+    if instance.pod_port != 0 {
+        return true;
+    }
     (instance.healthy || instance.is_busy)
         && has_agent(instance)
         && instance.address.parse::<SocketAddr>().is_ok_and(|address| address.ip() == ip)

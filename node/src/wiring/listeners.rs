@@ -69,6 +69,11 @@ pub(super) fn open(
         calls: planes.calls.http.clone(),
         host: host.clone(),
         addresses: AddressVerifier::new(planes.dialer.clone()),
+        announcements: super::announcements::Announcements {
+            registry: peers.registry.clone(),
+            dialer: planes.dialer.clone(),
+            discovery: config.kubernetes.clone(),
+        },
         ca_file: config.tls.ca.clone(),
         own_ports,
         view: peers.view.clone(),

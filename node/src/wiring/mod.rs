@@ -1,5 +1,6 @@
 //! Starts a node in steps. Each step creates components and passes them to the next. No other module knows all components.
 
+mod announcements;
 mod api;
 mod auth;
 mod captured_addresses;
@@ -22,6 +23,7 @@ use weft_host::{Host, Tasks};
 use weft_telemetry::MetricsRegistry;
 
 use crate::config::Config;
+use crate::kubernetes::Webhook;
 use crate::ledger_keeper::LedgerKeeper;
 use crate::{Node, ShutdownSignals};
 use api::AdminApi;
@@ -66,6 +68,14 @@ pub(crate) async fn start(config: &Config, host: &Arc<dyn Host>, tasks: &Tasks, 
     let callers = AuthComponents::start(context, &peers, ledger.ledger.clone()).await?;
     let planes = DataPlanes::start(context, &storage, &peers, &callers, listening).await?;
     let api = AdminApi::new(context, &peers, &planes, callers, admin_token);
+    let webhook = Webhook {
+        host: host.clone(),
+        config: config.kubernetes.clone(),
+        certificate: config.tls.clone(),
+        registry: peers.registry.clone(),
+        stored_level: storage.identity().level,
+    };
+    webhook.start(&tasks.for_clients(), &metrics, reload.clone(), stopping.listeners.clone()).await?;
     let (client_listener, thrift, kafka) = listeners::open(context, ports, &peers, &planes, api);
 
     let Peers { links, gossip, replicas, .. } = peers;

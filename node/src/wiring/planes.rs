@@ -271,13 +271,20 @@ async fn start_kubernetes(
     let NodeContext { config, host, tasks, name, .. } = context;
     let metrics = kubernetes::Metrics::default();
     context.metrics.register(|registry| metrics.register(registry));
+    // Decoding a large list of pods must not delay Raft's threads.
     if config.kubernetes.services {
         let registry = peers.registry.clone();
         let settings = config.kubernetes.clone();
-        let discovery = kubernetes::run_discovery(host.clone(), instances.clone(), registry, settings, metrics.clone());
-        tasks.spawn("Kubernetes service discovery", discovery);
+        let discovery = kubernetes::run_discovery(
+            host.clone(),
+            instances.clone(),
+            registry,
+            settings,
+            config.access.service_accounts,
+            metrics.clone(),
+        );
+        tasks.for_clients().spawn("Kubernetes service discovery", discovery);
     }
-    // Decoding a large list of pods must not delay Raft's threads.
     let policies = NetworkPolicies::start(config, name, host, &tasks.for_clients(), peers.view.clone(), metrics).await;
     policies.context("kubernetes.network_policies")
 }

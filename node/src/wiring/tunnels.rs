@@ -23,6 +23,7 @@ use weft_mesh::{CallProxy, Http1Pool, TcpCaller, TcpConnection, TcpPath};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_tunnel::{AGENT_RELAY, KAFKA_API, OWN_API, THRIFT_API, TunnelRequest, TunnelResponse};
 
+use super::announcements::Announcements;
 use super::captured_addresses::CapturedAddressFeed;
 use super::destinations::{self, TunnelDestination};
 use super::instance_addresses::AddressVerifier;
@@ -32,6 +33,7 @@ pub(super) struct MeshTunnels {
     pub(super) calls: CallProxy<Http1Pool>,
     pub(super) host: Arc<dyn Host>,
     pub(super) addresses: AddressVerifier,
+    pub(super) announcements: Announcements,
     /// `tls.ca`. It is read for each request, so that agents follow a rotation.
     pub(super) ca_file: PathBuf,
     pub(super) own_ports: BTreeMap<u32, String>,
@@ -105,7 +107,7 @@ impl MeshTunnels {
         if !record.name.starts_with(names::TCP) {
             let destination = HeaderValue::try_from(header)
                 .map_err(|_| error(ErrorCode::InvalidArgument, "the tunnel's alias has control characters"))?;
-            let went_down = Box::pin(found.went_down(self.view.clone()));
+            let went_down = Box::pin(found.went_down(self.view.clone(), caller.clone(), request.serves_pod));
             let target = RequestsTarget { destination, instance: caller.dialled_instance, went_down };
             return Ok(TunnelTarget::Requests(Some(target)));
         }

@@ -301,7 +301,7 @@ pub(crate) fn is_authority(cert: &CertificateDer<'_>) -> bool {
 }
 
 /// Reads a PEM file. `hint` is appended to the error if it cannot be opened.
-pub(crate) fn read_pem(disk: &dyn Disk, path: &Path, hint: &str) -> Result<String, PkiError> {
+pub fn read_pem(disk: &dyn Disk, path: &Path, hint: &str) -> Result<String, PkiError> {
     let file = disk
         .open(path, OpenMode::Read)
         .map_err(|error| file_error(path, format!("cannot be opened: {error}{hint}")))?;

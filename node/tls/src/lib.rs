@@ -34,8 +34,8 @@ pub use authority::{Authority, IssuedCertificate, KeyAlgorithm};
 pub use client_certificate::ClientCertificate;
 pub use config::{ServerTlsConfig, TlsConfig};
 pub use credentials::{
-    Certificate, Credentials, RootsError, check, credentials, load, load_server, name_of, read_certificates, roots,
-    roots_in, server_file_errors, system_roots, unreadable_files, verify,
+    Certificate, Credentials, RootsError, check, credentials, load, load_server, name_of, read_certificates, read_pem,
+    roots, roots_in, server_file_errors, system_roots, unreadable_files, verify,
 };
 pub use layers::{beneath_tls, certificate_time_left};
 pub use metrics::CertificateMetrics;

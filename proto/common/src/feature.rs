@@ -204,4 +204,6 @@ features! {
     DirectConnections = 6,
     /// Roles that grant nothing, and report what they would deny.
     TrialRoles = 6,
+    /// The agents of Kubernetes pods announce themselves, and service discovery registers their ports.
+    PodAgents = 6,
 }

@@ -46,6 +46,8 @@ pub const DIRECT_ALPN: &[u8] = b"weft-direct";
 pub const WORKLOAD_CONNECTED: u8 = 1;
 /// The end of the names in agents' certificates. A node presents its cluster certificate to an instance with such a name.
 pub const AGENT_DOMAIN: &str = ".agent.weft.invalid";
+/// The port of the agent in a Kubernetes pod.
+pub const POD_AGENT_PORT: u16 = 7410;
 
 const MESSAGE: u8 = 0;
 const DATA: u8 = 1;
@@ -61,6 +63,16 @@ pub fn agent_tls_name(namespace: &str, service: &str) -> String {
     let digest = Sha256::digest(format!("{namespace}/{service}").as_bytes());
     let label = digest.iter().take(16).fold(0_u128, |label, byte| (label << 8) | u128::from(*byte));
     format!("{label:032x}{AGENT_DOMAIN}")
+}
+
+/// Returns the TLS name with which a node selects a port at the agent of a Kubernetes pod.
+pub fn pod_tls_name(port: u16) -> String {
+    format!("port-{port}{AGENT_DOMAIN}")
+}
+
+/// The inverse of [`pod_tls_name`].
+pub fn pod_port(tls_name: &str) -> Option<u16> {
+    tls_name.strip_prefix("port-")?.strip_suffix(AGENT_DOMAIN)?.parse().ok()
 }
 
 /// Returns the name under which other agents know the one with this secret ID.

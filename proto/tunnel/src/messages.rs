@@ -7,7 +7,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 pub use weft_proto::internal::v1::{
     AgentInstance, AgentMessage, BypassReport, CallerIdentity, CapturedChange, DirectRoute, GrantRequest,
-    GrantResponse, NodeMessage, PeerHello, Supervise, agent_message, node_message, peer_hello,
+    GrantResponse, NodeMessage, PeerHello, PodAgent, Supervise, agent_message, node_message, peer_hello,
 };
 pub use weft_proto::v1::{Bypass, Error};
 

@@ -58,9 +58,20 @@ fn name_aliases_keep_their_bytes() {
 }
 
 #[test]
+fn messages_of_pods_keep_their_bytes() {
+    use messages::*;
+    let announce = agent_message::Kind::Announce(PodAgent { address: "a".into(), ..PodAgent::default() });
+    assert_eq!(AgentMessage { id: 1, kind: Some(announce) }.encode_to_vec(), b"\x08\x01\x42\x03\x1a\x01a");
+    let instance = Some(AgentInstance { pod_port: 80, ..AgentInstance::default() });
+    assert_eq!(GrantRequest { instance, ..GrantRequest::default() }.encode_to_vec(), b"\x2a\x02\x20\x50");
+    assert_eq!(TunnelRequest { serves_pod: true, ..TunnelRequest::default() }.encode_to_vec(), b"\x50\x01");
+    assert_eq!(pod_tls_name(80), "port-80.agent.weft.invalid");
+}
+
+#[test]
 fn messages_of_direct_connections_keep_their_bytes() {
     use messages::*;
-    let instance = Some(AgentInstance { namespace: "n".into(), service: "s".into(), address: "a".into() });
+    let instance = Some(AgentInstance { namespace: "n".into(), service: "s".into(), address: "a".into(), pod_port: 0 });
     let caller = Some(CallerIdentity {
         principal: "p".into(),
         groups: vec!["g".into()],
@@ -95,7 +106,7 @@ fn messages_of_direct_connections_keep_their_bytes() {
             &[b"\x3a\x11\x0a\x01a\x12\x01r\x18\x01\x21\x01\0\0\0\0\0\0\0"],
         ),
         (
-            GrantRequest { id: 1, caller, caller_id: "i".into(), is_renewal: true, dialled_ip: String::new() }
+            GrantRequest { id: 1, caller, caller_id: "i".into(), is_renewal: true, ..GrantRequest::default() }
                 .encode_to_vec(),
             &[b"\x08\x01\x12", caller_bytes, b"\x1a\x01i\x20\x01"],
         ),

@@ -131,6 +131,7 @@ async fn start(shared: &WorkloadContext) -> anyhow::Result<(Client, Arc<dyn Host
             redirected(listen(CAPTURED_OTHER_PORT).await?, SERVER_PORT),
         ],
         inbound: Some((vec![listen(INBOUND_PORT).await?], offer)),
+        pod: None,
         drain_timeout: ms(1_000),
         platform: Default::default(),
     };

@@ -12,7 +12,7 @@ use super::parse_time;
 use super::service::parse_pair;
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("work").args(["upstreams", "ports", "capture", "deregister"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("work").args(["upstreams", "ports", "capture", "deregister", "serve_pod"]).required(true).multiple(true))]
 pub struct Agent {
     /// Loopback port that leads to a service's alias, such as 6379=redis:6379 or 127.0.1.2:9080=reviews:9080. The
     /// destinations `weft`, `weft-kafka` and `weft-thrift` are Weft's own APIs. Repeatable.
@@ -24,6 +24,17 @@ pub struct Agent {
     /// CHECK is as in `weft service register`, and tcp by default. Repeatable.
     #[arg(long = "serve", value_name = "SERVICE=[IP:]PORT[,CHECK]", value_parser = parse_port)]
     pub ports: Vec<AgentPort>,
+    /// Serve the ports of this Kubernetes pod that service discovery finds, instead of those of --serve. The token must be
+    /// bound to the pod.
+    #[arg(long, conflicts_with_all = ["ports", "advertise", "metadata", "permissive", "close_ports", "listen"])]
+    pub serve_pod: bool,
+    /// With --serve-pod, require a role of each caller, and refuse direct TCP connections except to the ports of --open. Give it
+    /// to the agent and to --print-rules.
+    #[arg(long, requires = "serve_pod")]
+    pub strict: bool,
+    /// With --strict, refuse direct connections only to this port. Repeatable. Default: all ports.
+    #[arg(long = "close", value_name = "PORT", requires = "strict")]
+    pub closed_ports: Vec<u16>,
     /// Address on which nodes and other agents connect to the ports of --serve.
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:7410")]
     pub listen: SocketAddr,

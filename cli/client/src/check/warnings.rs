@@ -12,6 +12,17 @@ use weft_sdk::{Balance, Service};
 /// How long a call that ran again under another token is reported.
 const TOKEN_CHANGE_REPORTED_FOR: Duration = Duration::from_secs(3_600);
 
+/// Reports the CA certificates that a node cannot update in Kubernetes. Pods may then fail to be created, or miss a rotation.
+pub(super) fn kubernetes_cas(page: &str) -> Option<Finding> {
+    let faults = value(page, "weft_kubernetes_ca_faults").filter(|faults| *faults > 0.0)?;
+    Some(Finding {
+        about: "kubernetes",
+        verdict: Verdict::Warn,
+        message: format!("the CA cannot be updated in {}", plural(faults, "object")),
+        remedy: "search this node's log for \"cannot update the CA\"".to_owned(),
+    })
+}
+
 /// Reports the faults of Kubernetes service discovery in a node's metrics. Only the registry leader has any.
 pub(super) fn kubernetes(page: &str) -> Option<Finding> {
     let faults = value(page, "weft_kubernetes_faults").filter(|faults| *faults > 0.0)?;
@@ -138,6 +149,8 @@ mod tests {
             kubernetes("weft_kubernetes_faults 2\n").expect("a finding").message,
             "service discovery has 2 faults"
         );
+        assert_eq!(kubernetes_cas("weft_kubernetes_ca_faults 0\n"), None);
+        assert!(kubernetes_cas("weft_kubernetes_ca_faults 1\n").expect("a finding").message.ends_with("1 object"));
     }
 
     #[test]

@@ -7,12 +7,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use weft_common::text::decode;
+use weft_injection::object::{items, text};
 
-use super::object::{items, text};
 use crate::yaml;
-
-/// The certificates become an annotation, and Kubernetes limits the size of those.
-const CA_BYTES_MAX: usize = 64 << 10;
 
 pub(super) fn objects(paths: &[PathBuf]) -> Result<Vec<Value>> {
     let mut objects = Vec::new();
@@ -83,15 +80,7 @@ fn flatten(mut object: Value, objects: &mut Vec<Value>) -> Result<()> {
     Ok(())
 }
 
-/// Returns only the certificates of a PEM file, because a private key must not end up in a manifest.
 pub(super) fn certificates(file: &Path) -> Result<String> {
-    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
-    const END: &str = "-----END CERTIFICATE-----";
-    let flag = format!("--tls-ca {}", file.display());
-    let pem = read(file).context(flag.clone())?;
-    let bodies = pem.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END));
-    let certificates: String = bodies.map(|(body, _)| format!("{BEGIN}{body}{END}\n")).collect();
-    ensure!(!certificates.is_empty(), "{flag} has no PEM certificate");
-    ensure!(certificates.len() <= CA_BYTES_MAX, "{flag} exceeds {CA_BYTES_MAX} bytes: pass only the nodes' CA");
-    Ok(certificates)
+    let pem = read(file).and_then(|pem| weft_injection::certificates(&pem));
+    pem.with_context(|| format!("--tls-ca {}", file.display()))
 }

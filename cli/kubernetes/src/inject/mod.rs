@@ -1,12 +1,8 @@
-//! `weft inject`: adds the agent to each workload, and marks the Services in front of them for discovery.
+//! `weft inject`: adds the agent to each workload of some manifests.
 
 mod input;
 mod object;
-mod probes;
 mod services;
-mod sidecar;
-
-use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -14,12 +10,24 @@ use weft_cli_base::args::Inject;
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
+use weft_injection::object::{annotation, items, text};
+use weft_injection::{AgentResources, AgentSettings, Mode, Warnings, is_excluded};
 
+use crate::probe::Probe;
 use crate::yaml;
-use object::{describe, is_excluded, template_pointer};
-use sidecar::AgentSettings;
+use object::{describe, template_pointer};
 
-type Warnings = BTreeSet<String>;
+/// The annotations that count only on a pod template.
+const POD_ANNOTATIONS: [&str; 8] = [
+    "open-ports",
+    "bypass-ports",
+    "agent-image",
+    "agent-pull-secrets",
+    "agent-cpu-request",
+    "agent-cpu-limit",
+    "agent-memory-request",
+    "agent-memory-limit",
+];
 
 /// Prints the changed manifests. After an error it prints none, so that no part of an application is deployed without agents.
 pub fn run(args: Inject, target: &Target, output: &mut Output) -> Result<(), Failure> {
@@ -28,7 +36,11 @@ pub fn run(args: Inject, target: &Target, output: &mut Output) -> Result<(), Fai
         image: args.image.unwrap_or_else(|| format!("weft:{}", weft_common::version())),
         server: args.agent_server,
         ca_pem: target.tls.ca().map(input::certificates).transpose().map_err(invalid)?,
-        is_permissive: args.permissive,
+        mode: if args.permissive { Mode::Permissive } else { Mode::Strict },
+        has_cni: args.cni,
+        pull_secrets: Vec::new(),
+        closable_ports: None,
+        resources: AgentResources::default(),
     };
     let mut objects = input::objects(&args.files).map_err(invalid)?;
     for warning in inject(&mut objects, &settings).map_err(invalid)? {
@@ -57,7 +69,6 @@ fn inject(objects: &mut [Value], settings: &AgentSettings) -> Result<Warnings> {
         inject_object(objects, index, settings, &mut own).context(name.clone())?;
         warnings.extend(own.iter().map(|warning| format!("{name}: {warning}")));
     }
-    warnings.extend(services::shared_identities(objects));
     Ok(warnings)
 }
 
@@ -72,19 +83,32 @@ fn inject_object(objects: &mut [Value], index: usize, settings: &AgentSettings, 
         return Ok(());
     };
 
-    for name in ["open-ports", "bypass-ports", "loopback-ports"] {
-        let is_misplaced = !pointer.is_empty() && !object::annotation(object, name).is_null();
+    for name in POD_ANNOTATIONS {
+        let is_misplaced = !pointer.is_empty() && !annotation(object, name).is_null();
         ensure!(!is_misplaced, "weft.dev/{name} has no effect here: move it to the pod template");
     }
 
     let mut pod = object.pointer(pointer).cloned().unwrap_or_default();
-    sidecar::remove(&mut pod)?;
+    weft_injection::remove(&mut pod)?;
     if !is_excluded(object) && !is_excluded(&pod) {
-        let namespace = object["metadata"]["namespace"].clone();
-        let offer = services::attach(objects, &namespace, &pod, warnings)?;
-        sidecar::add(&mut pod, &offer, settings, warnings)?;
+        let mut open = Warnings::new();
+        let closable = services::closable_ports(objects, &object["metadata"]["namespace"], &pod, &mut open);
+        if settings.mode == Mode::Strict {
+            warnings.append(&mut open);
+        }
+        weft_injection::add(&mut pod, &AgentSettings { closable_ports: Some(closable), ..settings.clone() }, warnings)?;
+        check_probes(&pod)?;
     }
     *objects[index].pointer_mut(pointer).context("it has no pod template")? = pod;
+    Ok(())
+}
+
+/// The API server no longer sees a redirected probe, so it cannot reject a malformed one.
+fn check_probes(pod: &Value) -> Result<()> {
+    let flags = items(&pod["spec"]["initContainers"]).iter().take(2).flat_map(|container| items(&container["args"]));
+    for (name, probe) in flags.filter_map(|flag| text(flag).strip_prefix("--probe=")?.split_once('=')) {
+        serde_json::from_str::<Probe>(probe).context(name.to_owned())?;
+    }
     Ok(())
 }
 

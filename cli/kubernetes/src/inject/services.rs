@@ -1,78 +1,62 @@
-//! Finds the Services in front of a pod, names their Weft services, and annotates them for discovery.
+//! Finds the ports that `weft inject` may close: those behind a Service whose clients can all have agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use weft_cluster_registry::registry::names;
+use weft_injection::object::{annotation, containers, items, port_number, text};
+use weft_injection::{Warnings, is_excluded};
 
-use super::Warnings;
-use super::object::{
-    annotate, annotation, annotation_items, containers, describe, is_excluded, items, port_number, service_account,
-    template_pointer, text,
-};
+use super::object::{describe, template_pointer};
 
-/// The ports that a pod offers.
-#[derive(Default)]
-pub(super) struct PodOffer {
-    /// By the name of the Weft service.
-    pub(super) services: BTreeMap<String, ServedPort>,
-    /// The ports that some clients can reach only directly, each with the reason.
-    pub(super) direct: BTreeMap<u16, String>,
-}
-
-pub(super) struct ServedPort {
-    pub(super) port: u16,
-    /// The value of `weft.dev/check`.
-    pub(super) check: Option<String>,
-}
-
-/// Returns the ports of a pod in `namespace`, and names its ServiceAccount in their Services.
-pub(super) fn attach(
-    objects: &mut [Value],
+/// Returns those ports of a pod in `namespace`, and warns of its other ports unless the user has listed them.
+pub(super) fn closable_ports(
+    objects: &[Value],
     namespace: &Value,
     pod: &Value,
     warnings: &mut Warnings,
-) -> Result<PodOffer> {
-    let mut offer = PodOffer::default();
-    for index in 0..objects.len() {
-        let service = &objects[index];
-        if !is_service(service) || !is_in(service, namespace) {
-            continue;
-        }
+) -> BTreeSet<u16> {
+    let mut served = BTreeSet::new();
+    // The ports that some clients can reach only directly, each with the reason.
+    let mut direct = BTreeMap::new();
+    for service in objects.iter().filter(|object| is_service(object) && is_in(object, namespace)) {
         let is_selected = selects(service, pod);
         if !is_selected && !may_select_later(objects, service, pod) {
             continue;
         }
-
-        let name = describe(service);
-        let unmeshed = if is_selected { reason_to_skip(service) } else { Some("selects labels that are set later") };
+        let skipped = if is_selected { reason_to_skip(service) } else { Some("selects labels that are set later") };
         for port in tcp_ports(service) {
-            let reason = unmeshed.or_else(|| outside_clients(objects, service, port));
-            offer.direct.extend(target_port(port, pod).zip(reason.map(|reason| format!("{name} {reason}"))));
-        }
-        if unmeshed.is_none() {
-            if service["spec"]["sessionAffinity"] == "ClientIP" || service["spec"]["internalTrafficPolicy"] == "Local" {
-                warnings.insert(format!("Weft ignores the sessionAffinity and internalTrafficPolicy of {name}"));
+            let Some(target) = target_port(port, pod) else { continue };
+            if skipped.is_none() {
+                served.insert(target);
             }
-            if annotation(service, "service").is_string() && annotation(service, "agents").is_null() {
-                warnings.insert(format!("if {name} is in the Weft namespace `default` now, it moves to its own"));
+            if let Some(reason) = skipped.or_else(|| outside_clients(objects, service, port)) {
+                direct.insert(target, format!("{} {reason}", describe(service)));
             }
-            serve(&mut objects[index], pod, &mut offer).context(name)?;
         }
     }
 
     for container in containers(pod) {
         for port in items(&container["ports"]).iter().filter(|port| is_tcp(port)) {
             let Some(number) = port_number(&port["containerPort"], container) else { continue };
-            if !offer.services.values().any(|served| served.port == number) {
-                offer.direct.entry(number).or_insert("no Service in the input leads to it".into());
+            if !served.contains(&number) {
+                direct.entry(number).or_insert("no Service in the input leads to it".into());
             } else if port_number(&port["hostPort"], container).is_some() {
-                offer.direct.insert(number, "it has a hostPort".into());
+                direct.insert(number, "it has a hostPort".into());
             }
         }
     }
-    Ok(offer)
+
+    let listed = annotation(pod, "open-ports").as_str();
+    if listed.is_none() {
+        served.retain(|port| !direct.contains_key(port));
+    }
+    for (port, reason) in direct {
+        let is_listed = listed.unwrap_or_default().split(',').any(|item| item.trim().parse() == Ok(port));
+        if !served.contains(&port) && !is_listed {
+            warnings.insert(format!("port {port} stays open to everyone, because {reason}"));
+        }
+    }
+    served
 }
 
 fn is_service(object: &Value) -> bool {
@@ -146,74 +130,4 @@ fn tcp_ports(service: &Value) -> impl Iterator<Item = &Value> {
 fn target_port(port: &Value, pod: &Value) -> Option<u16> {
     let target = Some(&port["targetPort"]).filter(|target| !target.is_null() && **target != 0);
     containers(pod).find_map(|container| port_number(target.unwrap_or(&port["port"]), container))
-}
-
-/// Finds a port by its name or number.
-fn find_port<'a>(service: &'a Value, selector: &str) -> Result<&'a Value> {
-    let is_only = selector.is_empty() && items(&service["spec"]["ports"]).len() == 1;
-    let found = tcp_ports(service)
-        .find(|port| is_only || port["name"] == selector || port["port"].as_u64() == selector.parse().ok());
-    found.with_context(|| format!("it has no TCP port {selector:?}: correct weft.dev/port or weft.dev/ports"))
-}
-
-/// Returns the prefix of the service name for a port. Any protocol works as TCP, so that is the default.
-fn protocol_prefix(port: &Value) -> &'static str {
-    let declared = port["appProtocol"].as_str().unwrap_or(text(&port["name"])).to_ascii_lowercase();
-    match declared.split('-').next() {
-        Some("grpc") if !declared.starts_with("grpc-web") => "",
-        Some("http" | "kubernetes.io/ws") => names::HTTP,
-        _ => names::TCP,
-    }
-}
-
-/// Adds a Service's ports to the offer of a pod that it selects. Names in existing annotations are kept.
-fn serve(service: &mut Value, pod: &Value, offer: &mut PodOffer) -> Result<()> {
-    let namespace = annotation(service, "namespace");
-    ensure!(
-        namespace.is_null() || *namespace == service["metadata"]["namespace"],
-        "a Service with agents cannot choose its Weft namespace: remove weft.dev/namespace"
-    );
-    if !tcp_ports(service).any(|port| target_port(port, pod).is_some()) {
-        return Ok(());
-    }
-
-    let mut named = Vec::new();
-    for name in annotation_items(service, "service") {
-        named.push((find_port(service, text(annotation(service, "port")).trim())?, name.to_owned()));
-    }
-    let primary = named.len();
-    for entry in annotation_items(service, "ports") {
-        let (selector, name) = entry.split_once('=').context("weft.dev/ports must list PORT=SERVICE")?;
-        named.push((find_port(service, selector.trim())?, name.trim().to_owned()));
-    }
-    // A port's ClusterIP leads to one service, so a port with several needs another for its unmodified clients.
-    let unaliased = if primary == 1 { 0 } else { primary };
-    for port in tcp_ports(service) {
-        if !named[unaliased..].iter().any(|(other, _)| other["port"] == port["port"]) {
-            let name = format!("{}{}", protocol_prefix(port), text(&service["metadata"]["name"]));
-            let is_taken = named.iter().any(|(_, other)| *other == name);
-            named.push((port, if is_taken { format!("{name}.{}", port["port"]) } else { name }));
-        }
-    }
-
-    for (index, (port, name)) in named.iter().enumerate() {
-        names::check_service("service", name)?;
-        let check = annotation(service, "check").as_str().filter(|_| index < primary.max(1)).map(str::to_owned);
-        offer.services.extend(target_port(port, pod).map(|port| (name.clone(), ServedPort { port, check })));
-    }
-    let ports = Vec::from_iter(named[primary..].iter().map(|(port, name)| format!("{}={name}", port["port"])));
-    let accounts = BTreeSet::from_iter(annotation_items(service, "agents").into_iter().chain([service_account(pod)]));
-    let accounts = Vec::from_iter(accounts).join(",");
-    annotate(service, "agents", accounts)?;
-    annotate(service, "ports", ports.join(","))
-}
-
-/// Returns a warning for each Service that every pod without its own ServiceAccount could serve.
-pub(super) fn shared_identities(objects: &[Value]) -> impl Iterator<Item = String> {
-    objects.iter().filter(|object| annotation_items(object, "agents").contains(&"default")).map(|service| {
-        format!(
-            "{}: any pod with the ServiceAccount `default` can serve it; give its pods their own",
-            describe(service)
-        )
-    })
 }

@@ -4,7 +4,6 @@ use clap::Parser;
 use weft_cli_base::args::Cli;
 use weft_common::rng::SeededRng;
 
-use super::object::{annotation, items, text};
 use super::*;
 
 const APP: &str = "
@@ -39,7 +38,16 @@ spec:
 ";
 
 fn settings(is_permissive: bool) -> AgentSettings {
-    AgentSettings { image: "weft:1".into(), server: "https://weft:1".into(), ca_pem: Some("CA".into()), is_permissive }
+    AgentSettings {
+        image: "weft:1".into(),
+        pull_secrets: Vec::new(),
+        server: "https://weft:1".into(),
+        ca_pem: Some("CA".into()),
+        mode: if is_permissive { Mode::Permissive } else { Mode::Strict },
+        closable_ports: None,
+        has_cni: false,
+        resources: AgentResources::default(),
+    }
 }
 
 fn injected(manifest: &str) -> Result<(Vec<Value>, Warnings)> {
@@ -55,12 +63,11 @@ fn flags<'a>(objects: &'a [Value], index: usize, prefix: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn serves_each_tcp_port_and_leaves_the_rest_alone() {
+fn closes_each_served_tcp_port_and_leaves_the_rest_alone() {
     let (objects, warnings) = injected(APP).unwrap();
     assert_eq!(warnings, Warnings::new());
-    assert_eq!(annotation(&objects[1], "ports"), "80=http:web,81=web,82=tcp:web,83=tcp:web.83");
-    assert_eq!(annotation(&objects[1], "agents"), "web");
-    assert_eq!(flags(&objects, 1, "--serve="), ["http:web=8080", "tcp:web=82", "tcp:web.83=83", "web=81"]);
+    assert_eq!(objects[1], input::parse(APP).unwrap()[1]);
+    assert_eq!(flags(&objects, 0, "--close="), ["81", "82", "83", "8080"]);
     assert!(!flags(&objects, 1, "--probe=").concat().contains('$'));
     for index in [0, 1] {
         Cli::try_parse_from([vec!["weft"], flags(&objects, index, ""), vec!["--pod-ip=::1"]].concat()).unwrap();
@@ -75,6 +82,12 @@ fn serves_each_tcp_port_and_leaves_the_rest_alone() {
         spec["containers"][0]["livenessProbe"],
         json!({"grpc": null, "httpGet": redirected, "periodSeconds": 7})
     );
+}
+
+#[test]
+fn the_patch_matches_the_agent() {
+    assert_eq!(weft_injection::PROBE_PORT, crate::lifecycle::PROBE_PORT);
+    assert_eq!(weft_injection::STOP_DELAY_SECONDS_MAX, crate::lifecycle::STOP_DELAY_SECONDS_MAX);
 }
 
 #[test]
@@ -114,14 +127,14 @@ fn a_port_stays_open_with_a_warning_if_clients_can_only_reach_it_directly() {
     ] {
         let manifest = format!("{APP}---\napiVersion: v1\nmetadata: {{name: other}}\n{other}");
         let (objects, warnings) = injected(&manifest).unwrap();
-        assert_eq!((flags(&objects, 0, "--open="), warnings.len()), (vec!["81"], 1), "{other}");
+        assert_eq!((flags(&objects, 0, "--close="), warnings.len()), (vec!["82", "83", "8080"], 1), "{other}");
         for closed in [
             manifest.replace("{labels:", "{annotations: {weft.dev/open-ports: ''}, labels:"),
             manifest
                 .replace("name: other", "name: other, namespace: bank")
                 .replace("{name: web}", "{name: web, namespace: shop}"),
         ] {
-            assert_eq!(flags(&injected(&closed).unwrap().0, 0, "--open="), [""; 0], "{closed}");
+            assert_eq!(flags(&injected(&closed).unwrap().0, 0, "--close="), ["81", "82", "83", "8080"], "{closed}");
         }
     }
 }
@@ -133,7 +146,7 @@ fn rejects_a_pod_that_it_cannot_secure_unless_that_is_excluded() {
         ("futureField: 1", "securityContext: {runAsUser: 7410}", "the agent's user"),
         ("8080", "7411", "the agent's ports"),
         ("migrate", "istio-proxy", "already has"),
-        ("port: site,", "port: typo,", "app/readinessProbe"),
+        ("port: site,", "port: site, httpHeaders: 7,", "app/readinessProbe"),
     ] {
         let manifest = APP.replace(old, new);
         let error = format!("{:#}", injected(&manifest).unwrap_err());
@@ -168,7 +181,9 @@ fn the_result_does_not_depend_on_earlier_injections() {
         damage(&mut once[1]["spec"]["ports"], rng);
         let mut twice = once.clone();
         if inject(&mut once, &settings(false)).is_ok() {
-            inject(&mut twice, &AgentSettings { image: "old".into(), ..settings(rng.below(2) == 0) }).unwrap();
+            let earlier =
+                AgentSettings { image: "old".into(), has_cni: rng.below(2) == 0, ..settings(rng.below(2) == 0) };
+            inject(&mut twice, &earlier).unwrap();
             inject(&mut twice, &settings(false)).unwrap();
             assert_eq!(once, twice, "seed {seed}");
             accepted += 1;

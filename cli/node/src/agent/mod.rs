@@ -7,7 +7,7 @@ mod handover;
 #[cfg(target_os = "linux")]
 mod notifications;
 mod pod;
-mod rules;
+pub(crate) mod rules;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -97,8 +97,11 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         ));
     }
 
+    let pod = if args.serve_pod { Some(pod::of(&args, &*host).await?) } else { None };
+
     let listeners =
         upstreams.iter().map(|(listener, _)| listener).chain(inbound.iter().flat_map(|(listeners, _)| listeners));
+    let listeners = listeners.chain(pod.iter().map(|pod| &pod.listener));
     let platform = platform(&args, listeners.map(|listener| listener.local_addr()).collect(), &stop)?;
     let mut agent = Agent {
         servers,
@@ -108,6 +111,7 @@ pub async fn run(args: args::Agent, target: &Target, output: &mut Output) -> Res
         zone: args.zone.unwrap_or_default(),
         upstreams,
         inbound,
+        pod,
         drain_timeout: args.drain_timeout,
         platform: Platform { descriptors_max: Some(descriptors_max), ..platform },
     };
@@ -132,7 +136,7 @@ fn platform(args: &args::Agent, listening: Vec<SocketAddr>, stop: &CancellationT
     let has_source_rules = cfg!(target_os = "linux") && rules::translates_sources(args);
     let source_rules = has_source_rules.then(|| rules::MarkerSender::new(args.listen.port().max(1))).transpose()?;
     let probe_port = args.pod.pod_ip.map(|_| weft_cli_kubernetes::lifecycle::PROBE_PORT);
-    let has_connections = args.capture.is_some() || !args.ports.is_empty();
+    let has_connections = args.capture.is_some() || !args.ports.is_empty() || args.serve_pod;
     Ok(Platform {
         rules: rules.map(|rules| Box::new(rules) as Box<dyn CaptureRules>),
         source_rules: source_rules.map(|rules| Box::new(rules) as Box<dyn SourceRules>),

@@ -1,20 +1,38 @@
-//! Connects an agent that `weft inject` has added to its pod's probes.
+//! Connects an injected agent to its pod: its addresses, and its probes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use weft_agent::Agent;
-use weft_cli_base::args::PodFlags;
+use weft_agent::{Agent, Pod, StrictPorts};
+use weft_cli_base::args::{self, PodFlags};
 use weft_cli_base::failure::Failure;
-use weft_cli_kubernetes::lifecycle::{self, PROBE_PORT, PodLifecycle};
+use weft_cli_kubernetes::lifecycle::{self, Membership, PROBE_PORT, PodLifecycle};
 use weft_host::{Host, Tasks};
 
-/// Serves the kubelet's probes, and makes the registration follow them. Does nothing outside a pod.
+/// Returns the pod of `--serve-pod`.
+pub(super) async fn of(args: &args::Agent, host: &dyn Host) -> Result<Pod, Failure> {
+    let Some(ip) = args.pod.pod_ip.filter(|ip| !ip.to_canonical().is_loopback() && !ip.is_unspecified()) else {
+        return Err(Failure::invalid("--serve-pod requires the pod's address: set --pod-ip"));
+    };
+    let strict = StrictPorts { closed: args.closed_ports.clone(), open: args.pod.open_ports.clone() };
+    Ok(Pod {
+        listener: super::listen(host, SocketAddr::new(ip, args.listen.port())).await?,
+        ips: super::addresses::of_workload(args.listen.ip(), Some(ip)),
+        strict: args.strict.then_some(strict),
+        status: watch::Sender::default(),
+    })
+}
+
+/// Serves the kubelet's probes, and makes the registration of `--serve` follow them. Does nothing outside a pod.
 pub(super) async fn attach(agent: &mut Agent, flags: &PodFlags, host: &Arc<dyn Host>) -> Result<(), Failure> {
     let Some(ip) = flags.pod_ip else { return Ok(()) };
     let registered = watch::Sender::new(false);
-    let pod = PodLifecycle::new(ip, &flags.probes, registered.subscribe());
+    let membership = match &agent.pod {
+        Some(pod) => Membership::Discovered(pod.status.subscribe()),
+        None => Membership::Registered(registered.subscribe()),
+    };
+    let pod = PodLifecycle::new(ip, &flags.probes, membership);
     let pod = pod.map_err(|error| Failure::invalid(format!("{error:#}")))?;
 
     let listener = super::listen(&**host, SocketAddr::new(ip, PROBE_PORT)).await?;

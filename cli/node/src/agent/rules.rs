@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use weft_cli_base::args::Agent;
 use weft_cli_base::failure::Failure;
+use weft_cli_kubernetes::lifecycle::PROBE_PORT;
 use weft_cluster_registry::registry::names;
 
 use updates::Marker;
-pub(super) use updates::MarkerSender;
+pub(crate) use updates::MarkerSender;
 
 const TABLE: &str = "weft";
 /// The most addresses in a set.
@@ -153,7 +154,9 @@ fn chains(args: &Agent, user: u32) -> Vec<Chain> {
         chains.push(nat("callers", Hook::Postrouting, 90, source_rules(user, from_caller)));
         chains.push(filter("untranslated", Hook::Output, -90, untranslated_rules(user)));
     }
-    if !args.permissive {
+    if args.strict {
+        chains.push(filter("inbound", Hook::Input, 0, pod_rules(args)));
+    } else if !args.permissive && !args.serve_pod {
         chains.push(filter("inbound", Hook::Input, 0, inbound_rules(args)));
         chains.push(filter("published", Hook::Forward, 0, published_rules(args)));
     }
@@ -162,7 +165,7 @@ fn chains(args: &Agent, user: u32) -> Vec<Chain> {
 
 /// Returns whether the rules let a server see its callers' addresses. See [`sources`].
 pub(super) fn translates_sources(args: &Agent) -> bool {
-    args.ports.iter().any(|port| port.service.starts_with(names::TCP) && !port.is_loopback_forced)
+    args.serve_pod || args.ports.iter().any(|port| port.service.starts_with(names::TCP) && !port.is_loopback_forced)
 }
 
 /// Returns a rule for each family, which matches the connections that the agent opens for a caller.
@@ -252,6 +255,20 @@ fn inbound_rules(args: &Agent) -> Vec<Vec<Step>> {
     rules
 }
 
+fn pod_rules(args: &Agent) -> Vec<Vec<Step>> {
+    let own = [args.listen.port(), PROBE_PORT];
+    let mut rules = returns([Step::FromLoopback]);
+    rules.extend(returns(own.iter().chain(&args.pod.open_ports).map(|port| Step::Port(Protocol::Tcp, *port))));
+    // A closed port's number may also be the local one of an outgoing connection.
+    rules.extend(
+        args.closed_ports.iter().map(|port| vec![Step::Opens(true), Step::Port(Protocol::Tcp, *port), Step::Reset]),
+    );
+    if args.closed_ports.is_empty() {
+        rules.push(vec![Step::Opens(true), Step::Reset]);
+    }
+    rules
+}
+
 /// Closes the ports that the host forwards to containers.
 fn published_rules(args: &Agent) -> Vec<Vec<Step>> {
     if !args.close_ports {
@@ -284,7 +301,7 @@ pub(super) fn commands(args: &Agent, user: u32) -> Vec<String> {
 }
 
 /// Has the effect of [`commands`], without the `nft` program, which Weft's image lacks.
-pub(super) fn install(args: &Agent, user: u32) -> Result<(), Failure> {
+pub(crate) fn install(args: &Agent, user: u32) -> Result<(), Failure> {
     netlink::replace_table(sets(args), &chains(args, user)).map_err(|error| {
         Failure::failed(format!(
             "cannot install the rules: {error}; this requires NET_ADMIN, and Linux 5.2 or later with nftables"

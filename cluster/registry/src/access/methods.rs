@@ -5,7 +5,8 @@ use weft_cluster_base::errors::error;
 use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 
 use super::{
-    Resource, allows, authentication_required, check_registry_is_current, decide, groups, roles, suggest_grant,
+    Resource, allows, authentication_required, check_registry_is_current, decide, groups, needs_no_role, roles,
+    suggest_grant,
 };
 use crate::policy::{CallTarget, MethodPattern};
 use crate::registry::names::shown;
@@ -31,6 +32,7 @@ pub fn check_call(
     let who = &caller.principal;
     if roles(&view.registry, who, groups(view, caller)?).any(permits)
         || view.registry.service(namespace, service).is_some_and(|service| service.is_public(target))
+        || needs_no_role(view, caller, on)
     {
         return Ok(());
     }
@@ -55,6 +57,7 @@ pub fn may_call_all(view: &ClusterView, caller: &Caller, namespace: &str, servic
     !view.enforces_access
         || caller.credential == Credential::Node
         || groups(view, caller).is_ok_and(|groups| roles(&view.registry, &caller.principal, groups).any(permits))
+        || needs_no_role(view, caller, Resource::Service(namespace, service))
 }
 
 pub(super) fn covers(role: &Role, target: &CallTarget<'_>) -> bool {

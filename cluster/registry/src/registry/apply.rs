@@ -128,6 +128,8 @@ impl State {
             Command::DrainNode(command) => self.drain_node(command),
             Command::RemoveNode(command) => self.remove_node(command),
             Command::EdgesLost(command) => self.edges_lost(command),
+            Command::AnnounceAgent(agent) => self.announce_agent(agent),
+            Command::ForgetAgents(command) => self.forget_agents(command),
             Command::AnnounceKafkaBroker(command) => self.announce_kafka_broker(command),
             Command::CreateTopic(command) => self.create_topic(command),
             Command::ConfigureTopic(command) => self.configure_topic(command),

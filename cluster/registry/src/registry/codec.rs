@@ -59,6 +59,7 @@ impl State {
             tokens: records(&self.tokens),
             quotas: records(&self.quotas),
             kafka_brokers: records(&self.kafka_brokers),
+            pod_agents: records(&self.pod_agents),
             answered: self.recent_outcomes.records().cloned().collect(),
             applied: self.applied.map(|at| LogId { term: at.term, index: at.index }),
         }
@@ -207,6 +208,7 @@ impl State {
             }
             new.insert_instance(instance);
         }
+        state.pod_agents.into_iter().for_each(|agent| new.put_pod_agent(agent));
         for table in state.slot_tables {
             new.load_slot_table(table)?;
         }

@@ -72,6 +72,15 @@ pub(super) fn level_of(command: &Command) -> u32 {
         // An older node would create the topic without its deduplication window or retention.
         Command::CreateTopic(create) if create.dedup_window_ms > 0 || create.retention.is_some() => 2,
         Command::RegisterNode(register) if register.node.as_ref().is_some_and(|node| node.edge) => 2,
+        Command::AnnounceAgent(_) | Command::ForgetAgents(_) => Feature::PodAgents.level(),
+        Command::PutInstance(put) if put.instance.as_ref().is_some_and(|instance| instance.pod_port != 0) => {
+            Feature::PodAgents.level()
+        }
+        Command::DeclareService(declare)
+            if declare.declaration.iter().any(|it| it.has_agents || it.is_permissive || it.is_implicit) =>
+        {
+            Feature::PodAgents.level()
+        }
         Command::InstanceHealth(health) if health.flips.iter().any(|flip| flip.is_busy) => {
             Feature::DirectConnections.level()
         }

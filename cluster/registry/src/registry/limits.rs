@@ -137,6 +137,12 @@ pub const INSTANCE_METADATA_MAX: usize = 64;
 pub const INSTANCE_METADATA_BYTES_MAX: usize = 16 << 10;
 /// Bytes of the certificates that an instance's registration may carry: 64 KiB.
 pub const INSTANCE_CA_BYTES_MAX: usize = 64 << 10;
+/// The maximum number of Kubernetes pods whose agents are announced.
+pub const POD_AGENTS_MAX: usize = 50_000;
+/// The maximum size of the CA that a pod's agent announces.
+pub const POD_AGENT_CA_BYTES_MAX: usize = 1 << 10;
+/// The maximum number of open and closed ports that a pod's agent announces.
+pub const POD_AGENT_PORTS_MAX: usize = 256;
 /// Characters of a service's name or of a gRPC service name.
 pub const SERVICE_CHARS_MAX: usize = 255;
 /// The shortest lease of an instance, in milliseconds.

@@ -33,6 +33,7 @@ pub mod names;
 mod nodes;
 mod observers;
 mod placement;
+mod pod_agents;
 mod quotas;
 mod recent_outcomes;
 mod recover;
@@ -71,6 +72,7 @@ pub use handlers::{HANDLE, HANDLE_BATCH, HandlerError, check_handler, check_sign
 pub use level::command;
 pub use mirrors::{continues_topic, mirrored_topic};
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
+pub use pod_agents::is_port_open;
 pub use release_1::{effective_ack_deadline_ms, migrate_group, stored_group_settings};
 pub use schedules::schedule_partition;
 pub use services::{
@@ -133,6 +135,7 @@ pub struct State {
     quotas: OrdMap<String, Arc<QuotaRecord>>,
     // By node name.
     kafka_brokers: OrdMap<String, Arc<KafkaBrokerRecord>>,
+    pod_agents: OrdMap<pod_agents::Key, Arc<weft_proto::internal::v1::PodAgent>>,
     recent_outcomes: recent_outcomes::RecentOutcomes,
     history: history::History,
     last_backup: Millis,

@@ -129,6 +129,19 @@ pub fn check_service(kind: &str, name: &str) -> Result<(), CheckError> {
     }
 }
 
+/// The start of the name of a service for pods' ports that no Kubernetes Service leads to. No Service's name has an underscore.
+const POD_PORT: &str = "tcp:pod_port.";
+
+/// Returns the name of the service for a port of pods that no Kubernetes Service leads to.
+pub fn pod_port_service(port: u16) -> String {
+    format!("{POD_PORT}{port}")
+}
+
+/// The inverse of [`pod_port_service`].
+pub fn pod_port_of(service: &str) -> Option<u16> {
+    service.strip_prefix(POD_PORT)?.parse().ok()
+}
+
 /// Whether a service uses gRPC. Other services' names have a protocol prefix.
 pub fn is_grpc(service: &str) -> bool {
     !service.contains(':')

@@ -26,6 +26,7 @@ impl State {
             Command::ConfigureTopic(configure) => configure.encoded_len(),
             Command::CreateSchedule(create) => create.encoded_len(),
             Command::ConfigureService(configure) => configure.encoded_len(),
+            Command::AnnounceAgent(agent) => agent.encoded_len(),
             _ => 0,
         };
         if added_bytes > SMALL_RECORD_BYTES { Err(full("registry bytes", REGISTRY_BYTES_MAX)) } else { Ok(()) }

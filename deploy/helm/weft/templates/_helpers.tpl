@@ -145,6 +145,7 @@ volumeMounts:
 {{- if (.Values.public).enabled -}}
 {{- $instead = merge $instead (dict "api.public_listen" "public.port" "api.public_tls.cert" "public.tls" "api.public_tls.key" "public.tls") -}}
 {{- end -}}
+{{- if hasPrefix "kubernetes.webhook." .key }}{{ $_ := set $instead .key "agents" }}{{ end -}}
 {{- if hasKey $instead .key -}}
 {{- fail (printf "config.%s is set by the chart: remove it and use the value %s" .key (get $instead .key)) -}}
 {{- else if has .key (list "node.name" "node.dir" "node.listen" "node.peer_listen" "node.admin_listen" "node.advertise" "node.seeds") -}}
@@ -184,6 +185,9 @@ rejects an environment variable that is listed twice. */}}
 {{- end -}}
 {{- $_ := set $config "access.service_accounts" true -}}
 {{- $_ := set $config "kubernetes.services" true -}}
+{{- if include "weft.webhookPort" . -}}
+{{- range $key, $value := include "weft.webhookConfig" . | fromJson }}{{ $_ := set $config (print "kubernetes.webhook." $key) $value }}{{ end -}}
+{{- end -}}
 {{- else if (.Values.agents).namespaces -}}
 {{- fail "agents.namespaces has no effect without agents.enabled: set both or neither" -}}
 {{- end -}}
@@ -208,6 +212,42 @@ rejects an environment variable that is listed twice. */}}
 {{- end -}}
 {{- end -}}
 {{- toJson $config -}}
+{{- end -}}
+
+{{/* The webhook's port, or nothing if it is disabled. Private GKE clusters let the API server reach only this port and 443.
+By default, a release that is confined to some namespaces has no webhook, and so needs no cluster-wide permission. */}}
+{{- define "weft.webhookPort" -}}
+{{- $agents := default dict .Values.agents -}}
+{{- $isWanted := ternary $agents.webhook (empty (.Values.config.kubernetes).namespaces) (kindIs "bool" $agents.webhook) -}}
+{{- if and $agents.enabled $isWanted }}10250{{ end -}}
+{{- end -}}
+
+{{- define "weft.webhookName" -}}
+{{ .Release.Namespace }}-{{ include "weft.fullname" . }}-inject
+{{- end -}}
+
+{{/* The keys of the configuration table `kubernetes.webhook`, as JSON. */}}
+{{- define "weft.webhookConfig" -}}
+{{- $agents := .Values.agents -}}
+{{- $any := ternary "[::]" "0.0.0.0" (eq (default "IPv4" .Values.ipFamily) "IPv6") -}}
+{{- $keys := dict "listen" (printf "%s:%s" $any (include "weft.webhookPort" .)) "name" (include "weft.webhookName" .) -}}
+{{- $_ := set $keys "cni" (not (empty ($agents.cni).enabled)) -}}
+{{- $_ := set $keys "agent_image" (default (include "weft.image" .) $agents.image) -}}
+{{- $_ := set $keys "agent_server" (printf "%s:7400" (include "weft.host" .)) -}}
+{{- $_ := set $keys "agent_ca" "/ports/ca.crt" -}}
+{{- $secrets := list -}}
+{{- range default .Values.imagePullSecrets $agents.imagePullSecrets }}{{ $secrets = append $secrets .name }}{{ end -}}
+{{- if $secrets }}{{ $_ := set $keys "agent_pull_secrets" (join "," $secrets) }}{{ end -}}
+{{- /* After `--reuse-values` from an earlier chart, the value is absent, and the nodes use the same defaults. */ -}}
+{{- with $resources := $agents.resources -}}
+{{- range $kind := list "request" "limit" -}}
+{{- range $resource := list "cpu" "memory" -}}
+{{- $quantity := get (default dict (get $resources (print $kind "s"))) $resource -}}
+{{- $_ := set $keys (printf "agent_%s_%s" $resource $kind) (default "" $quantity) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $keys -}}
 {{- end -}}
 
 {{/* The port of the public listener, or nothing if it is disabled. */}}

@@ -67,7 +67,7 @@ rules:
   {{- /* Both keys are absent by default, also after an upgrade with --reuse-values. */}}
   {{- if $appliesPolicies }}
   {{- include "weft.policyRules" $ | nindent 2 }}
-  {{- else if ne (toString $asked.pod_labels) "false" }}
+  {{- else if or ($.Values.agents).enabled (ne (toString $asked.pod_labels) "false") }}
   - apiGroups: [""]
     resources: [pods]
     verbs: [list, watch]

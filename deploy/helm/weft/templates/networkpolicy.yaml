@@ -54,6 +54,11 @@ spec:
             matchLabels:
               weft.dev/agent: "true"
     {{- end }}
+    {{- if include "weft.webhookPort" . }}
+    # A managed API server is not a pod, so this rule admits all peers.
+    - ports:
+        - {port: webhook, protocol: TCP}
+    {{- end }}
     {{- if (.Values.public).enabled }}
     - ports:
         - {port: public, protocol: TCP}

@@ -7,6 +7,10 @@
 {{- /* `helm upgrade --reuse-values` omits new values. */}}
 {{- $safeStopSeconds := ternary .Values.safeStopSeconds 600 (hasKey .Values "safeStopSeconds") | int }}
 {{- include "weft.checkKafka" . }}
+{{- $webhookNames := "" }}
+{{- if include "weft.webhookPort" . }}
+{{- $webhookNames = printf ", --dns, %s-inject.%s.svc, --dns, %s-inject-any.%s.svc" $name .Release.Namespace $name .Release.Namespace }}
+{{- end }}
 # Without cluster access, this number follows `replicas`. In the pod template, it would restart every pod when you scale.
 apiVersion: v1
 kind: ConfigMap
@@ -87,7 +91,7 @@ spec:
         - name: certificate
           image: {{ include "weft.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          args: [ca, issue, $(POD_NAME), --dir, /ca, --out, /certificate, --replace, --days, {{ .Values.certificates.nodeDays | int | quote }}]
+          args: [ca, issue, $(POD_NAME), --dir, /ca, --out, /certificate, --replace, --days, {{ .Values.certificates.nodeDays | int | quote }}{{ $webhookNames }}]
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -185,6 +189,9 @@ spec:
             {{- end }}
             {{- with include "weft.publicPort" . }}
             - {name: public, containerPort: {{ . }}}
+            {{- end }}
+            {{- with include "weft.webhookPort" . }}
+            - {name: webhook, containerPort: {{ . }}}
             {{- end }}
             - {name: admin, containerPort: 7403}
           # The node reads its disk before it opens the port. Probes never need TLS. Without their own grace period, a hung node

@@ -31,7 +31,7 @@ const PREFACE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Why a health check failed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum CheckError {
-    /// The instance accepted the connection, but did not respond in time.
+    /// The instance accepted the connection or is a ready pod, but did not respond in time.
     Unanswered(String),
     /// An HTTP server returned a status with which frameworks reject an unknown `Host`.
     HostRejected(String),
@@ -117,7 +117,12 @@ async fn check_connection(
     let timeout_ms = record.check.as_ref().map_or(CHECK_TIMEOUT_MS_DEFAULT, |check| check.timeout_ms);
     let deadline = Instant::now() + Duration::from_millis(timeout_ms.into());
     let timed_out = || format!("no response within {timeout_ms} ms");
-    let io = timeout_at(deadline, connecting).await.map_err(|_| timed_out())??;
+    let io = match timeout_at(deadline, connecting).await {
+        Ok(connected) => connected?,
+        // Kubernetes removes a pod that is lost, so the agent of one that it lists is probably just short of CPU time.
+        Err(_) if record.pod_port != 0 => return Err(CheckError::Unanswered(timed_out())),
+        Err(_) => return Err(timed_out().into()),
+    };
     timeout_at(deadline, exchange(io, record, host)).await.map_err(|_| CheckError::Unanswered(timed_out()))?
 }
 

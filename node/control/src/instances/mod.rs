@@ -203,7 +203,8 @@ impl InstanceManager {
         let known =
             state.service(&put.namespace, &put.service).and_then(|service| service.instance_at(&instance.address));
         let was_alive = known.and_then(|id| state.instance(id)).is_some_and(|known| known.healthy || known.is_busy);
-        instance.is_busy = was_alive && checked.as_ref().is_err_and(|failure| failure.is_unanswered);
+        instance.is_busy =
+            (was_alive || instance.pod_port != 0) && checked.as_ref().is_err_and(|failure| failure.is_unanswered);
         instance.healthy = checked.is_ok();
         instance.reason = match checked {
             Ok(()) => check::protocol_mismatch_hint(&inner.dialer, instance).await.unwrap_or_default(),

@@ -6,7 +6,7 @@
 mod grants;
 mod supervision;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -78,6 +78,18 @@ pub(crate) struct ConnectOptions {
     view: watch::Receiver<Arc<ClusterView>>,
 }
 
+impl ConnectOptions {
+    fn grant_at(&self, pool: &Http1Pool) -> GrantRequest {
+        let instance = AgentInstance {
+            namespace: self.namespace.clone(),
+            service: self.service.clone(),
+            address: pool.endpoint.address.clone(),
+            pod_port: weft_tunnel::pod_port(&pool.endpoint.tls_name).unwrap_or_default().into(),
+        };
+        GrantRequest { instance: Some(instance), ..self.grant.clone() }
+    }
+}
+
 #[derive(Clone)]
 struct Handover(Arc<Mutex<Option<TcpPath>>>);
 
@@ -126,8 +138,21 @@ fn connect_call<'a>(caller: Caller, namespace: &'a str, service: &'a str) -> Cal
 }
 
 fn find_instance<'a>(view: &'a ClusterView, instance: &AgentInstance) -> Option<&'a Arc<InstanceRecord>> {
-    let service = view.registry.service(&instance.namespace, &instance.service)?;
-    view.registry.instance(service.instance_at(&instance.address)?)
+    let registry = &view.registry;
+    let service = registry.service(&instance.namespace, &instance.service);
+    if let Some(id) = service.and_then(|service| service.instance_at(&instance.address)) {
+        return registry.instance(id);
+    }
+
+    // A pod keeps its connections when it leaves a Service. Its port is then an instance of another service.
+    let agent: SocketAddr = instance.address.parse().ok()?;
+    let mut claimants = registry.instances_claiming(SocketAddr::new(agent.ip(), instance.pod_port.try_into().ok()?));
+    claimants.find(|it| it.pod_port != 0 && it.namespace == instance.namespace && accepts_grants(it))
+}
+
+/// Returns `caller` as a client of one instance.
+fn dialling(caller: Caller, instance: &AgentInstance) -> Caller {
+    Caller { dialled_instance: Some(instance.address.as_str().into()), ..caller }
 }
 
 impl CallProxy<Http1Pool> {
@@ -204,7 +229,9 @@ impl CallProxy<Http1Pool> {
     ) -> BoxFuture<'a, Result<Box<dyn Io>, Error>> {
         Box::pin(async move {
             let service = Resource::Service(&target.namespace, &target.service);
-            access::check(&self.view(), caller, Permission::Call, service)?;
+            if !access::needs_no_role(&self.view(), &dialling(caller.clone(), target), service) {
+                access::check(&self.view(), caller, Permission::Call, service)?;
+            }
             let found = self.find_newest_instance(target).await?;
             let missing = || error(ErrorCode::NoInstance, "the instance is no longer registered");
             let instance = found.filter(|instance| accepts_grants(instance)).ok_or_else(missing)?;
@@ -275,18 +302,10 @@ async fn direct_route(pool: &Http1Pool, options: &ConnectOptions) -> Result<Dire
     let Some(grants) = &pool.grants else {
         return Err(CallError::refused(ErrorCode::FailedPrecondition, "the instance accepts no direct connections"));
     };
-    let secret = grants.request(pool, &options.grant).await?;
-    let instance = AgentInstance {
-        namespace: options.namespace.clone(),
-        service: options.service.clone(),
-        address: pool.endpoint.address.clone(),
-    };
-    Ok(DirectRoute {
-        instance: Some(instance),
-        ca_pem: pool.endpoint.tls_ca_pem.clone(),
-        secret,
-        dialled_ip: options.grant.dialled_ip.clone(),
-    })
+    let grant = options.grant_at(pool);
+    let secret = grants.request(pool, &grant).await?;
+    let GrantRequest { instance, dialled_ip, .. } = grant;
+    Ok(DirectRoute { instance, ca_pem: pool.endpoint.tls_ca_pem.clone(), secret, dialled_ip })
 }
 
 /// Uses a grant if the instance's agent accepts them, so that it learns who the caller is.
@@ -294,7 +313,7 @@ async fn dial(pool: &Http1Pool, options: &ConnectOptions) -> Result<Box<dyn Io>,
     let Some(grants) = &pool.grants else {
         return pool.connect(AppProtocol::Other).await.map_err(CallError::unreachable);
     };
-    let secret = grants.request(pool, &options.grant).await?;
+    let secret = grants.request(pool, &options.grant_at(pool)).await?;
     let mut io = pool.connect(AppProtocol::AgentRelay).await.map_err(CallError::unreachable)?;
     let hello = PeerHello { kind: Some(peer_hello::Kind::Secret(secret)) };
     messages::write(&mut io, &hello).await.map_err(|error| CallError::unreachable(error.to_string()))?;

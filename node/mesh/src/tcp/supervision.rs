@@ -17,7 +17,7 @@ use weft_proto::v1::Error;
 use weft_telemetry::GaugeGuard;
 use weft_tunnel::messages::{AgentInstance, CallerIdentity, GrantRequest};
 
-use super::{TcpCaller, connect_call, find_instance};
+use super::{TcpCaller, connect_call, dialling, find_instance};
 use crate::instance_stats::SessionLoad;
 use crate::overload::Admission;
 use crate::stats::ServiceMeter;
@@ -44,7 +44,7 @@ impl CallProxy<Http1Pool> {
     /// Takes over an open connection of `client`. Resolves when it is no longer permitted.
     pub fn adopt_tcp<'a>(&'a self, client: &'a TcpCaller, target: &'a AgentInstance) -> BoxFuture<'a, Error> {
         Box::pin(async move {
-            let call = connect_call(client.caller.clone(), &target.namespace, &target.service);
+            let call = connect_call(dialling(client.caller.clone(), target), &target.namespace, &target.service);
             let adopted = async {
                 let _adopted = self.router.adopt(&call, target);
                 self.renew(client, target).await
@@ -67,7 +67,7 @@ impl CallProxy<Http1Pool> {
     /// Resolves when the caller that a server's agent has reported may no longer reach it.
     pub fn watch_tcp<'a>(&'a self, caller: &'a CallerIdentity, target: &'a AgentInstance) -> BoxFuture<'a, Error> {
         Box::pin(async move {
-            let call = connect_call(caller_of(caller), &target.namespace, &target.service);
+            let call = connect_call(dialling(caller_of(caller), target), &target.namespace, &target.service);
             self.router.revoked(&call, target).await
         })
     }
@@ -81,6 +81,7 @@ impl CallProxy<Http1Pool> {
                 caller: Some(client.identity(&self.view())),
                 caller_id: weft_tunnel::caller_id(&client.agent_id).into(),
                 is_renewal: true,
+                instance: Some(target.clone()),
                 ..GrantRequest::default()
             };
             let pool = self.pool(&instance);

@@ -107,7 +107,8 @@ impl InstanceEndpoint {
             address: instance.address.clone(),
             tls: instance.tls,
             tls_ca_pem: instance.tls_ca_pem.clone(),
-            tls_name: match instance.tls_name.ends_with(weft_tunnel::AGENT_DOMAIN) {
+            // Whoever registers an instance chooses its TLS name, so that must not select a port at an agent.
+            tls_name: match instance.tls_name.ends_with(weft_tunnel::AGENT_DOMAIN) && instance.pod_port == 0 {
                 true => weft_tunnel::agent_tls_name(&instance.namespace, &instance.service),
                 false => instance.tls_name.clone(),
             },
@@ -304,5 +305,14 @@ mod tests {
         };
         let services = [("shop", "tcp:redis"), ("shop", "tcp:other"), ("other", "tcp:redis")];
         assert_eq!(services.map(selects_redis), [true, false, false]);
+    }
+
+    #[test]
+    fn only_service_discovery_selects_the_port_of_a_pod() {
+        let selected = |pod_port| {
+            let record = InstanceRecord { tls_name: weft_tunnel::pod_tls_name(80), pod_port, ..Default::default() };
+            weft_tunnel::pod_port(&InstanceEndpoint::of(&record).tls_name)
+        };
+        assert_eq!([selected(80), selected(0)], [Some(80), None]);
     }
 }

@@ -36,6 +36,8 @@ const MESSAGE_BYTES_MAX: usize = 256 << 20;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
+/// JSON is valid YAML.
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
 
 /// The reason why a request to the Kubernetes API failed. A write may have taken effect, unless the error is a `Status`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -142,12 +144,23 @@ impl ApiClient {
         path: &str,
         object: &serde_json::Value,
     ) -> Result<T, ApiError> {
-        decode(&self.exchange(method, path, JSON, object.to_string().into()).await?.read_to_end().await?)
+        let body = RequestBody {
+            media_type: if method == Method::PATCH { MERGE_PATCH } else { JSON },
+            bytes: object.to_string().into(),
+        };
+        decode(&self.exchange(method, path, JSON, body).await?.read_to_end().await?)
+    }
+
+    /// Creates or updates an object by server-side apply. Unlike the permission to POST, the one for this can name the object.
+    pub(super) async fn apply(&self, path: &str, object: &serde_json::Value) -> Result<(), ApiError> {
+        let body = RequestBody { media_type: APPLY_PATCH, bytes: object.to_string().into() };
+        let target = format!("{path}?fieldManager=weft&force=true");
+        self.exchange(Method::PATCH, &target, JSON, body).await?.read_to_end().await.map(drop)
     }
 
     /// Sends a GET request, and returns the body of a successful response.
     async fn request(&self, target: &str, media_types: &str) -> Result<ResponseBody, ApiError> {
-        self.exchange(Method::GET, target, media_types, Bytes::new()).await
+        self.exchange(Method::GET, target, media_types, RequestBody { media_type: JSON, bytes: Bytes::new() }).await
     }
 
     async fn exchange(
@@ -155,7 +168,7 @@ impl ApiClient {
         method: Method,
         target: &str,
         media_types: &str,
-        body: Bytes,
+        body: RequestBody,
     ) -> Result<ResponseBody, ApiError> {
         let response = timeout(RESPONSE_TIMEOUT, self.send(method, target, media_types, body)).await;
         let (status, body) =
@@ -172,7 +185,7 @@ impl ApiClient {
         method: Method,
         target: &str,
         media_types: &str,
-        body: Bytes,
+        body: RequestBody,
     ) -> Result<(StatusCode, ResponseBody), ApiError> {
         let disk = self.host.disk();
         let Account { server, authorization } = self.host.run_blocking(move || Account::read(&*disk)).await?;
@@ -186,14 +199,14 @@ impl ApiClient {
         }));
 
         let request = Request::builder()
-            .header(CONTENT_TYPE, if method == Method::PATCH { MERGE_PATCH } else { JSON })
+            .header(CONTENT_TYPE, body.media_type)
             .method(method)
             .uri(target)
             .header(HOST, server.address)
             .header(USER_AGENT, "weft")
             .header(ACCEPT, media_types)
             .header(AUTHORIZATION, authorization)
-            .body(Full::new(body));
+            .body(Full::new(body.bytes));
         let response = sender.send_request(request.map_err(unreachable)?);
         let response = connection.drive(response).await.map_err(unreachable)?;
         Ok((response.status(), ResponseBody { body: response.into_body(), connection }))
@@ -211,6 +224,11 @@ impl Connection {
             done = work => done,
         }
     }
+}
+
+struct RequestBody {
+    media_type: &'static str,
+    bytes: Bytes,
 }
 
 struct ResponseBody {

@@ -37,6 +37,11 @@ pub(crate) fn text(field: &Option<String>) -> &str {
     field.as_deref().unwrap_or_default()
 }
 
+/// Returns whether a port's `protocol` is TCP, which is the default.
+pub(crate) fn is_tcp(protocol: &Option<String>) -> bool {
+    matches!(text(protocol), "" | "TCP")
+}
+
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ObjectMeta {
@@ -90,6 +95,8 @@ pub(crate) struct ServiceSpec {
     #[serde(rename = "clusterIPs")]
     pub(crate) cluster_ips: Option<Vec<String>>,
     pub(crate) ip_families: Option<Vec<String>>,
+    pub(crate) session_affinity: Option<String>,
+    pub(crate) internal_traffic_policy: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -98,6 +105,7 @@ pub(crate) struct ServicePort {
     pub(crate) name: Option<String>,
     pub(crate) port: i32,
     pub(crate) protocol: Option<String>,
+    pub(crate) app_protocol: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -124,6 +132,7 @@ impl Resource for EndpointSlice {
 pub(crate) struct EndpointPort {
     pub(crate) name: Option<String>,
     pub(crate) port: Option<i32>,
+    pub(crate) protocol: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -189,6 +198,7 @@ impl Resource for Pod {
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct PodSpec {
     pub(crate) host_network: bool,
+    pub(crate) service_account_name: Option<String>,
     #[serde(deserialize_with = "null_as_default")]
     pub(crate) containers: Vec<Container>,
     pub(crate) init_containers: Vec<Container>,

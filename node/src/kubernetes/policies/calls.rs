@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use weft_api::error;
-use weft_cluster_base::caller::{Caller, Credential};
-use weft_cluster_registry::access::SERVICE_ACCOUNT;
+use weft_cluster_base::caller::Caller;
+use weft_cluster_registry::access::{SERVICE_ACCOUNT, bound_pod};
 use weft_cluster_registry::registry::{claimed_addresses, names};
 use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
 use weft_proto::v1::{Error, ErrorCode};
@@ -21,12 +21,6 @@ pub(super) fn covers(caller: &Caller) -> bool {
 
 fn account_namespace(caller: &Caller) -> Option<&str> {
     Some(caller.principal.strip_prefix(SERVICE_ACCOUNT)?.split_once(':')?.0)
-}
-
-/// Returns the namespace and name of the pod that the caller's token is bound to.
-fn bound_pod(caller: &Caller) -> Option<(&str, &str)> {
-    let Credential::Claims(claims) = &caller.credential else { return None };
-    account_namespace(caller).zip(claims.pod.as_deref())
 }
 
 /// A call from a caller that [`covers`] accepts.
@@ -111,7 +105,8 @@ impl<'a> Call<'a> {
     }
 
     fn has_injected_servers(self) -> bool {
-        self.service.declaration.as_ref().is_some_and(|declaration| !declaration.servers.is_empty())
+        self.instance.is_some_and(|instance| instance.pod_port != 0)
+            || self.service.declaration.as_ref().is_some_and(|it| it.has_agents || !it.servers.is_empty())
     }
 
     fn server_has_agent(self) -> bool {
@@ -126,6 +121,9 @@ impl<'a> Call<'a> {
         let instance = self.instance?;
         if !self.server_has_agent() {
             return names::host_and_port(&instance.address).map(|(_, port)| port);
+        }
+        if instance.pod_port != 0 {
+            return instance.pod_port.try_into().ok();
         }
         let mut served = server.pod.and_then(|pod| pod.facts).into_iter().flat_map(|pod| &pod.served_ports);
         match served.find(|(service, _)| *service == instance.service) {

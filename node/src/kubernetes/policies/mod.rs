@@ -35,6 +35,7 @@ use denials::RecentDenials;
 use follow::WatchStates;
 use inventory::{Inventory, Scope};
 use own_ports::NodePod;
+pub(super) use pod::PodFacts;
 
 /// The topic of the findings in `weft check`.
 const TOPIC: &str = "network policies";

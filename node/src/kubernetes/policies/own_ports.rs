@@ -4,14 +4,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use weft_cluster_registry::operate::check::{Finding, Verdict};
+use weft_tunnel::POD_AGENT_PORT;
 
 use super::TOPIC;
 use super::inventory::Inventory;
 use super::rules::{Connection, Direction, NAMESPACE_NAME, Party, Truth};
 use crate::kubernetes::api::objects::{AGENT_LABEL, Labels};
 
-/// The port on which an injected agent accepts the nodes' connections.
-const AGENT_PORT: u16 = 7410;
 /// The labels by which the chart selects its pods.
 const NODE_LABELS: [&str; 2] = ["app.kubernetes.io/name", "app.kubernetes.io/instance"];
 
@@ -39,8 +38,8 @@ pub(super) fn findings(inventory: &Inventory, own: &NodePod) -> Vec<Finding> {
         let node = inventory.party_named(&own.namespace, &own.name, None);
         let agent = inventory.party_named(&pod.namespace, &pod.name, node.ip);
         let mut needed = vec![Connection { from: agent, to: node, port: Some(own.client_port) }];
-        if !pod.served_ports.is_empty() {
-            needed.push(Connection { from: node, to: agent, port: Some(AGENT_PORT) });
+        if !pod.served_ports.is_empty() || (pod.is_discovered && !pod.declared_ports.is_empty()) {
+            needed.push(Connection { from: node, to: agent, port: Some(POD_AGENT_PORT) });
         }
 
         for connection in needed {

@@ -192,6 +192,14 @@ fn an_agent_that_was_not_injected_reports_the_original_port() {
 }
 
 #[test]
+fn a_discovered_instance_has_the_port_of_its_endpoint() {
+    for (pod_port, expected) in [(8080, None), (9090, Some(PermissionDenied))] {
+        let instance = InstanceRecord { pod_port, ..agent_instance(1) };
+        assert_eq!(failure(&shop(), &agent(Some("cart-0"), 2), &instance), expected, "{pod_port}");
+    }
+}
+
+#[test]
 fn the_printed_rules_open_the_blocked_ports_and_nothing_else() {
     let mut inventory = shop();
     let labels = json!({"app.kubernetes.io/name": "weft", "statefulset.kubernetes.io/pod-name": "weft-0"});

@@ -1,35 +1,49 @@
 //! Computes the instances that Services and EndpointSlices define, and the registry changes that they require.
 
+mod instances;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use weft_cluster_base::Feature;
 use weft_cluster_base::ids::InstanceId;
-use weft_cluster_registry::registry::State;
+use weft_cluster_registry::registry::{Service as RegisteredService, State};
 use weft_proto::internal::v1::{
     ConfigureService, DeclareService, InstanceRecord, PutInstance, ServiceDeclaration, ServiceRecord,
 };
 
+use super::agents::Agents;
+use super::endpoints;
 use super::labels::{PodLabels, add_labels};
-use super::offer::{PREFIX, ServiceOffer};
+use super::membership::{EndpointSummary, is_member};
+use super::offer::{PREFIX, ServiceOffer, excludes_agents};
 use super::settings::AnnotatedSettings;
 use super::tenancy::Tenancy;
-use crate::config::ServiceConfig;
-use crate::kubernetes::api::objects::{AGENT_LABEL, Endpoint, EndpointSlice, Labels, Service, text};
+use crate::kubernetes::api::objects::{EndpointSlice, Service, text};
+use instances::Source;
 
 /// The metadata key that marks an instance as coming from Kubernetes. Its value names the Service. Such an instance is
 /// deregistered when its endpoint disappears.
 pub(super) const ORIGIN: &str = "weft.dev/kubernetes";
 /// The label by which a slice names its Service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// The zone of an endpoint that has none. It matches the default of `node.zone`.
-const ZONE_DEFAULT: &str = "default";
 
 /// The namespace and name of a service.
-type ServiceKey = (String, String);
+pub(super) type ServiceKey = (String, String);
 /// The namespace, service and address of an instance.
 type InstanceKey = (String, String, String);
+
+/// The facts that the desired state depends on, besides Services and EndpointSlices.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    pub(super) labels: PodLabels<'a>,
+    pub(super) agents: &'a Agents<'a>,
+    pub(super) tenancy: Tenancy<'a>,
+    /// For how long each service has been in [`DesiredState::leaving`].
+    pub(super) leaving_for: &'a dyn Fn(&ServiceKey) -> Duration,
+}
 
 /// The services and instances that Kubernetes defines.
 #[derive(Debug, Default)]
@@ -50,6 +64,14 @@ pub(super) struct DesiredState {
     pub(super) services: BTreeMap<ServiceKey, ServiceDeclaration>,
     /// Kubernetes namespaces that have not been read yet. Their existing registrations are left unchanged.
     pub(super) unread: BTreeSet<String>,
+    /// The services whose last agent has gone.
+    pub(super) leaving: BTreeSet<ServiceKey>,
+    /// Whether a service enters the mesh once it has instances, so that their changes require another reconciliation.
+    pub(super) awaits_instances: bool,
+    /// The endpoints of the services that have or had agents.
+    summaries: BTreeMap<ServiceKey, EndpointSummary>,
+    /// The Services that get a new implicit service. One that it replaces, as when a port is renamed, stays until it has instances.
+    renaming: BTreeSet<String>,
 }
 
 /// The instances to deregister and to register so that the registry matches the desired state.
@@ -70,32 +92,48 @@ pub(super) fn is_annotated(service: &Service) -> bool {
 }
 
 impl DesiredState {
-    /// Reads all Services, and the endpoints of those that are annotated.
-    pub(super) fn of(
-        services: &[Arc<Service>],
-        slices: &[Arc<EndpointSlice>],
-        pods: PodLabels<'_>,
-        tenancy: Tenancy<'_>,
-    ) -> DesiredState {
+    /// Reads the Services that are annotated or have agents, and the other ports of pods with agents.
+    pub(super) fn of(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>], context: Context<'_>) -> DesiredState {
+        let Context { agents, tenancy, .. } = context;
         let mut by_service: BTreeMap<(&str, &str), Vec<&EndpointSlice>> = BTreeMap::new();
         for slice in slices {
             let name = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SERVICE_NAME));
             let name = name.map(String::as_str).unwrap_or_default();
             by_service.entry((text(&slice.metadata.namespace), name)).or_default().push(slice);
         }
+        let declarations = tenancy.registered.services_all().flat_map(|service| &service.record().declaration);
+        let members: BTreeSet<&String> = declarations.filter(|it| is_member(it)).flat_map(|it| &it.origins).collect();
+
         let mut wanted = DesiredState::default();
-        for service in services.iter().filter(|service| is_annotated(service)) {
+        let mut offers = Vec::new();
+        for service in services {
             let namespace = text(&service.metadata.namespace);
             let name = text(&service.metadata.name);
             let slices = by_service.get(&(namespace, name)).map(Vec::as_slice).unwrap_or_default();
             let origin = format!("{namespace}/{name}");
-            let added = ServiceOffer::of(service).and_then(|offers| {
-                offers.into_iter().try_for_each(|offer| wanted.add(offer, service, slices, pods, tenancy))
-            });
-            if let Err(fault) = added {
+            let has_agents =
+                !excludes_agents(service) && (members.contains(&origin) || agents.are_behind(namespace, slices));
+            if !has_agents && !is_annotated(service) {
+                continue;
+            }
+            let source = Source { service, slices, has_agents };
+            match ServiceOffer::of(service, has_agents) {
+                Ok(own) => offers.extend(own.into_iter().map(|offer| (offer, source))),
+                Err(fault) => drop(wanted.faults.insert(origin, fault)),
+            }
+        }
+        // An implicit service must not take a name from an annotation.
+        offers.sort_by_key(|(offer, _)| offer.implicit_port.is_some());
+        for (offer, source) in offers {
+            let origin = source.origin();
+            if !wanted.faults.contains_key(&origin)
+                && let Err(fault) = wanted.add(offer, source, context)
+            {
                 wanted.faults.insert(origin, fault);
             }
         }
+        wanted.decide_membership(context);
+        wanted.add_pod_ports(slices, context);
 
         let routed = routed_hosts(tenancy.registered);
         for ((namespace, name), declaration) in &mut wanted.services {
@@ -121,19 +159,20 @@ impl DesiredState {
     ///
     /// # Errors
     /// Names the invalid annotation and its valid values.
-    fn add(
-        &mut self,
-        mut offer: ServiceOffer<'_>,
-        service: &Service,
-        slices: &[&EndpointSlice],
-        pods: PodLabels<'_>,
-        tenancy: Tenancy<'_>,
-    ) -> Result<(), String> {
-        let namespace = text(&service.metadata.namespace);
+    fn add(&mut self, mut offer: ServiceOffer<'_>, source: Source<'_>, context: Context<'_>) -> Result<(), String> {
+        let tenancy = context.tenancy;
+        let namespace = source.namespace();
+        if let Some(port) = offer.implicit_port
+            && self.services.contains_key(&(namespace.to_owned(), offer.names[0].clone()))
+        {
+            offer.names[0] = format!("{}.{port}", offer.names[0]);
+        }
+        let endpoints = endpoints::of_port(source.service, source.slices, &offer.port);
+        offer.servers.extend(source.registering_principals(&offer, &endpoints, context.agents));
         if !offer.servers.is_empty() {
             tenancy.registered.require(Feature::Workloads).map_err(|error| error.message)?;
         }
-        let origin = &format!("{namespace}/{}", text(&service.metadata.name));
+        let origin = &source.origin();
         if let Err(denial) = tenancy.place(namespace, &mut offer) {
             // A fault would keep the instances that the Service already has there.
             self.warnings.insert(origin.clone(), denial);
@@ -144,24 +183,8 @@ impl DesiredState {
         }
 
         let templates = offer.templates()?;
-        for (mut put, pod) in instances(&offer, service, slices)? {
-            let instance = put.instance.get_or_insert_default();
-            let key = (put.namespace.clone(), put.service.clone(), instance.address.clone());
-            let labels = pod.map(|pod| pods(namespace, pod));
-            if !offer.servers.is_empty() && labels.as_ref().is_some_and(|labels| may_have_agent(labels.as_ref())) {
-                continue;
-            }
-            match labels {
-                Some(Some(labels)) => {
-                    let omitted = add_labels(&mut instance.metadata, labels);
-                    self.truncated.extend((omitted > 0).then(|| origin.to_owned()));
-                }
-                Some(None) => drop(self.unlabelled.insert(key.clone())),
-                None => {}
-            }
-            self.instances.insert(key, put);
-        }
         for put in templates {
+            self.add_instances(&put, &offer, &endpoints, source, context);
             let known = self.settings.entry((put.namespace.clone(), put.service.clone()));
             let known = known.or_insert_with(|| Ok(AnnotatedSettings::default()));
             if let Ok(settings) = known
@@ -172,6 +195,7 @@ impl DesiredState {
             let routes: Vec<String> = put.grpc_services.into_iter().filter(|name| *name != put.service).collect();
             let declaration = self.services.entry((put.namespace, put.service)).or_default();
             declaration.origins.push(origin.to_owned());
+            declaration.is_implicit = offer.implicit_port.is_some();
             declaration.routes.extend(routes);
             declaration.aliases.extend(tenancy.aliases(namespace, &offer));
             declaration.servers.extend(offer.servers.iter().cloned());
@@ -212,8 +236,11 @@ impl DesiredState {
     /// Returns the declarations that differ from the registered ones. Withdrawals come first, because they free routes.
     pub(super) fn declarations(&self, registered: &State) -> Vec<DeclareService> {
         let mut withdrawals = Vec::new();
+        // Callers would connect directly between the withdrawal of an alias and its next declaration.
+        let mut last = Vec::new();
         let mut changed = self.services.clone();
-        for record in registered.services_all().map(|service| service.record()) {
+        for service in registered.services_all() {
+            let record = service.record();
             let Some(current) = &record.declaration else { continue };
             let key = (record.namespace.clone(), record.name.clone());
             // The recorded keys change only after the settings have, so that no removed setting is forgotten.
@@ -226,11 +253,19 @@ impl DesiredState {
             }
             if current.origins.iter().any(|origin| self.is_unknown(origin)) || changed.get(&key) == Some(current) {
                 changed.remove(&key);
-            } else if !changed.contains_key(&key) && !matches!(configuration, Ok(Some(_))) {
-                withdrawals.push((key, None));
+            } else if !changed.contains_key(&key)
+                && !matches!(configuration, Ok(Some(_)))
+                && !current.origins.iter().any(|origin| self.renaming.contains(origin))
+            {
+                let remainder = remainder(current, service, registered);
+                if remainder.as_ref() != Some(current) {
+                    let list = if current.has_agents { &mut last } else { &mut withdrawals };
+                    list.push((key, remainder));
+                }
             }
         }
-        let commands = withdrawals.into_iter().chain(changed.into_iter().map(|(key, wanted)| (key, Some(wanted))));
+        let changed = changed.into_iter().map(|(key, wanted)| (key, Some(wanted)));
+        let commands = withdrawals.into_iter().chain(changed).chain(last);
         commands.map(|((namespace, service), declaration)| DeclareService { namespace, service, declaration }).collect()
     }
 
@@ -251,7 +286,7 @@ impl DesiredState {
                         missing.remove(&key);
                     }
                 }
-                None if self.is_unknown(origin) => {}
+                None if self.is_unknown(origin) || self.renaming.contains(origin) => {}
                 None => changes.gone.push(InstanceId(instance.id)),
             }
         }
@@ -260,10 +295,16 @@ impl DesiredState {
     }
 }
 
-/// An agent registers its pod itself, which must never get plaintext calls as well. A selected pod has at least one label, so
-/// none means that they are unknown.
-fn may_have_agent(labels: Option<&Labels>) -> bool {
-    labels.is_none_or(|labels| labels.is_empty() || labels.contains_key(AGENT_LABEL))
+/// Returns the part of a withdrawn declaration that must stay until the service's instances are gone. Without it, the open
+/// connections of callers without a role would be revoked.
+fn remainder(
+    current: &ServiceDeclaration,
+    service: &RegisteredService,
+    registered: &State,
+) -> Option<ServiceDeclaration> {
+    let is_discovered = registered.instances_of(service).all(|instance| instance.metadata.contains_key(ORIGIN));
+    (current.is_permissive && service.instances().len() > 0 && is_discovered)
+        .then(|| ServiceDeclaration { is_permissive: true, ..ServiceDeclaration::default() })
 }
 
 /// Returns the namespaces and hosts of all HTTP routes.
@@ -291,69 +332,11 @@ fn settings(instance: &InstanceRecord) -> InstanceRecord {
         service: String::new(),
         home: 0,
         healthy: false,
+        is_busy: false,
         reason: String::new(),
         registered_ms: 0,
         health_since_ms: 0,
         ..instance.clone()
-    }
-}
-
-/// Returns the instances of one Service, each with the name of its pod if it has one.
-///
-/// # Errors
-/// Names the invalid annotation and its valid values.
-fn instances<'a>(
-    offer: &ServiceOffer<'_>,
-    service: &Service,
-    slices: &[&'a EndpointSlice],
-) -> Result<Vec<(PutInstance, Option<&'a str>)>, String> {
-    let mut endpoints = Vec::new();
-    // In a dual-stack cluster each pod appears once per address family, so only the Service's primary family is used.
-    let family = service.spec.as_ref().and_then(|spec| spec.ip_families.as_ref()?.first());
-    for slice in slices.iter().filter(|slice| family.is_none_or(|family| slice.address_type == *family)) {
-        let port = slice.ports.iter().flatten().find(|port| text(&port.name) == offer.port);
-        let Some(port) = port.and_then(|port| u16::try_from(port.port?).ok()) else { continue };
-        endpoints.extend(slice.endpoints.iter().filter_map(|endpoint| {
-            let ip: IpAddr = endpoint.addresses.first()?.parse().ok()?;
-            Some((Readiness::of(endpoint)?, SocketAddr::new(ip, port), endpoint))
-        }));
-    }
-
-    let best = endpoints.iter().map(|(readiness, ..)| *readiness).max();
-    let mut found = Vec::new();
-    for (_, address, endpoint) in endpoints.into_iter().filter(|(readiness, ..)| Some(*readiness) == best) {
-        let pod = endpoint.target_ref.as_ref().filter(|target| text(&target.kind) == "Pod");
-        for name in &offer.names {
-            let put = ServiceConfig {
-                name: name.clone(),
-                address: address.to_string(),
-                zone: endpoint.zone.clone().unwrap_or_else(|| ZONE_DEFAULT.into()),
-                ..offer.instance.clone()
-            }
-            .registration()?;
-            found.push((put, pod.map(|pod| text(&pod.name))));
-        }
-    }
-    Ok(found)
-}
-
-/// Whether an endpoint can take requests. As with kube-proxy, terminating pods get them only while no pod is ready.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Readiness {
-    ServingWhileTerminating,
-    Ready,
-}
-
-impl Readiness {
-    /// Returns `None` if the endpoint cannot take requests.
-    fn of(endpoint: &Endpoint) -> Option<Readiness> {
-        let conditions = endpoint.conditions.clone().unwrap_or_default();
-        let is_serving = conditions.serving.unwrap_or(true);
-        match conditions.terminating.unwrap_or(false) {
-            true => is_serving.then_some(Readiness::ServingWhileTerminating),
-            // `ready` is true without `serving` if the Service sets publishNotReadyAddresses.
-            false => conditions.ready.unwrap_or(is_serving).then_some(Readiness::Ready),
-        }
     }
 }
 

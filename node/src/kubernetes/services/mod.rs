@@ -1,8 +1,11 @@
-//! Registers annotated Kubernetes Services as Weft services. The current registry leader watches the Services and their endpoints,
+//! Registers Kubernetes Services that are annotated or have agents as Weft services. The current registry leader watches the Services and their endpoints,
 //! and updates instances and service settings as they change.
 
+mod agents;
 mod desired;
+mod endpoints;
 mod labels;
+mod membership;
 mod offer;
 mod settings;
 mod tenancy;
@@ -21,12 +24,13 @@ use weft_control::instances::InstanceManager;
 use weft_host::Host;
 use weft_host::instants::interval;
 use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{ForgetAgents, PodAgent};
 use weft_registry::RegistryHandle;
 
 use super::Metrics;
 use super::api::ApiClient;
 use crate::config::{KubernetesConfig, NamespaceMapping};
-use desired::{DesiredState, InstanceChanges};
+use desired::{DesiredState, InstanceChanges, ServiceKey};
 use tenancy::Tenancy;
 use watch::ClusterWatch;
 
@@ -41,6 +45,10 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CHANGES_MAX: usize = 32;
 /// How long a declaration or a change of settings may take to commit.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an announcement may match no pod. The kubelet publishes a pod's address some seconds after its agent has started.
+const UNMATCHED_MS_MAX: i64 = 60_000;
+/// The most agents that one command forgets.
+const FORGOTTEN_MAX: usize = 256;
 
 /// Runs for the node's lifetime, and reconciles the registry with the Kubernetes Services whenever this node leads the
 /// registry.
@@ -49,16 +57,24 @@ pub(crate) async fn run_discovery(
     instances: InstanceManager,
     registry: RegistryHandle,
     config: KubernetesConfig,
+    serves_agents: bool,
     metrics: Metrics,
 ) {
     registry.ready().await;
-    let client = ApiClient::new(host);
+    let client = ApiClient::new(host.clone());
     loop {
         if registry.acting() {
-            let cluster = ClusterWatch::watch(&client, &config, &metrics);
-            Reconciler { instances: &instances, registry: &registry, metrics: &metrics, faults: BTreeMap::new() }
-                .run(cluster, config.namespace_mapping)
-                .await;
+            let cluster = ClusterWatch::watch(&client, &config, serves_agents, &metrics);
+            Reconciler {
+                host: &*host,
+                instances: &instances,
+                registry: &registry,
+                metrics: &metrics,
+                faults: BTreeMap::new(),
+                leaving_since: BTreeMap::new(),
+            }
+            .run(cluster, config.namespace_mapping)
+            .await;
             metrics.instances.set(0);
             metrics.faults.set(0);
         }
@@ -67,11 +83,13 @@ pub(crate) async fn run_discovery(
 }
 
 struct Reconciler<'a> {
+    host: &'a dyn Host,
     instances: &'a InstanceManager,
     registry: &'a RegistryHandle,
     metrics: &'a Metrics,
     /// The errors that have already been logged, by Service or instance.
     faults: BTreeMap<String, String>,
+    leaving_since: BTreeMap<ServiceKey, Instant>,
 }
 
 impl Reconciler<'_> {
@@ -81,18 +99,51 @@ impl Reconciler<'_> {
         let mut ticks = interval(BATCH_INTERVAL);
         let mut changed = true;
         let mut compared = Instant::now();
+        let mut compared_with = self.registry.state();
+        let mut awaits_instances = false;
         while self.registry.acting() {
             tokio::select! {
-                () = cluster.changed() => changed = true,
-                _ = ticks.tick() => if changed || compared.elapsed() >= RESYNC_INTERVAL {
-                    let wanted = cluster.wanted(Tenancy { registered: &self.registry.state(), mapping });
-                    if let Some(wanted) = wanted {
-                        self.reconcile(wanted, cluster.pod_faults().collect()).await;
-                    }
-                    changed = false;
-                    compared = Instant::now();
-                },
+                () = cluster.changed() => {
+                    changed = true;
+                    continue;
+                }
+                _ = ticks.tick() => {}
             }
+
+            let registered = self.registry.state();
+            changed |= !registered.has_pod_agents_of(&compared_with);
+            changed |= awaits_instances && registered.instances_since(&compared_with).next().is_some();
+            if !changed && compared.elapsed() < RESYNC_INTERVAL {
+                continue;
+            }
+            let leaving_for = |key: &ServiceKey| self.leaving_since.get(key).map_or(Duration::ZERO, Instant::elapsed);
+            let wanted = cluster.wanted(Tenancy { registered: &registered, mapping }, &leaving_for);
+            compared_with = registered;
+            if let Some((wanted, unmatched)) = wanted {
+                awaits_instances = wanted.awaits_instances;
+                self.leaving_since.retain(|key, _| wanted.leaving.contains(key));
+                for key in &wanted.leaving {
+                    self.leaving_since.entry(key.clone()).or_insert_with(Instant::now);
+                }
+                self.reconcile(wanted, cluster.pod_faults().collect()).await;
+                self.forget(unmatched).await;
+            }
+            changed = false;
+            compared = Instant::now();
+        }
+    }
+
+    /// Removes the announcements of pods that are gone.
+    async fn forget(&self, mut agents: Vec<PodAgent>) {
+        agents.retain(|agent| self.host.wall().0.saturating_sub(agent.announced_ms) >= UNMATCHED_MS_MAX);
+        agents.truncate(FORGOTTEN_MAX);
+        if agents.is_empty() {
+            return;
+        }
+        agents.iter_mut().for_each(|agent| agent.ca_pem.clear());
+        let forget = command(Command::ForgetAgents(ForgetAgents { agents }));
+        if let Err(error) = self.registry.propose(&self.registry.node_caller(), forget, PROPOSE_TIMEOUT).await {
+            tracing::warn!(error = error.message, "cannot forget the agents of deleted pods; retrying");
         }
     }
 
@@ -106,17 +157,7 @@ impl Reconciler<'_> {
         let InstanceChanges { gone, put } = wanted.changes(&self.registry.state());
         let instances = self.instances;
         let own = self.registry.node_caller();
-        let removed = futures::stream::iter(gone).map(|id| {
-            let own = &own;
-            async move {
-                let done = instances.deregister(own, id).await;
-                if done.is_ok() {
-                    tracing::info!(instance = %id, "deregistered an instance whose endpoint in Kubernetes is gone");
-                }
-                (format!("instance {id}"), done)
-            }
-        });
-        let removed: Vec<_> = removed.buffer_unordered(CHANGES_MAX).collect().await;
+        // Registrations come first, so that a changed selector never leaves a service without an instance.
         let registered = futures::stream::iter(put).map(|put| async move {
             let address = put.instance.as_ref().map(|it| it.address.clone()).unwrap_or_default();
             let subject = format!("{} at {address}", put.service);
@@ -132,6 +173,17 @@ impl Reconciler<'_> {
             (subject, done.map(drop))
         });
         let registered: Vec<_> = registered.buffer_unordered(CHANGES_MAX).collect().await;
+        let removed = futures::stream::iter(gone).map(|id| {
+            let own = &own;
+            async move {
+                let done = instances.deregister(own, id).await;
+                if done.is_ok() {
+                    tracing::info!(instance = %id, "deregistered an instance whose endpoint in Kubernetes is gone");
+                }
+                (format!("instance {id}"), done)
+            }
+        });
+        let removed: Vec<_> = removed.buffer_unordered(CHANGES_MAX).collect().await;
         let rejected =
             removed.into_iter().chain(registered).filter_map(|(subject, done)| Some((subject, done.err()?.message)));
         let truncated = wanted.truncated.iter().map(|origin| {

@@ -1,4 +1,4 @@
-//! Parses the annotations that make a Kubernetes Service one or more Weft services.
+//! Turns a Kubernetes Service into Weft services: those that its annotations name and, with agents, one for each other TCP port.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use weft_proto::internal::v1::PutInstance;
 use super::desired::ORIGIN;
 use super::settings::{AnnotatedSettings, is_setting, setting_names};
 use crate::config::ServiceConfig;
-use crate::kubernetes::api::objects::{Service, ServicePort, text};
+use crate::kubernetes::api::objects::{Service, ServicePort, is_tcp, text};
 
 /// The prefix of Weft's annotations.
 pub(super) const PREFIX: &str = "weft.dev/";
@@ -34,14 +34,18 @@ pub(super) struct ServiceOffer<'a> {
     pub(super) aliases: Vec<String>,
     /// The principals of the pods' agents.
     pub(super) servers: Vec<String>,
+    /// The port's number, if no annotation names the service.
+    pub(super) implicit_port: Option<i32>,
     /// The annotations that are service settings, or misspellings of those, without the prefix.
     settings: Vec<(&'a str, &'a str)>,
 }
 
 impl<'a> ServiceOffer<'a> {
+    /// Returns the named offers, followed by the implicit ones if the Service `has_agents`.
+    ///
     /// # Errors
     /// Names the invalid annotation and its valid values. Errors in settings are left to [`Self::settings`].
-    pub(super) fn of(service: &'a Service) -> Result<Vec<ServiceOffer<'a>>, String> {
+    pub(super) fn of(service: &'a Service, has_agents: bool) -> Result<Vec<ServiceOffer<'a>>, String> {
         let metadata = &service.metadata;
         let annotations: BTreeMap<&str, &str> = metadata
             .annotations
@@ -58,7 +62,7 @@ impl<'a> ServiceOffer<'a> {
         }
         let value = |key: &str| annotations.get(key).copied().unwrap_or_default();
         let names: Vec<String> = items(value("service")).map(str::to_owned).collect();
-        if names.is_empty() && value("ports").is_empty() {
+        if names.is_empty() && value("ports").is_empty() && !has_agents {
             let message = "names no service: use its full gRPC name, such as shop.Cart, or http:NAME for HTTP";
             return Err(format!("{PREFIX}service {message}"));
         }
@@ -90,6 +94,7 @@ impl<'a> ServiceOffer<'a> {
                 servers: items(value("agents"))
                     .map(|account| format!("{SERVICE_ACCOUNT}{namespace}:{account}"))
                     .collect(),
+                implicit_port: None,
                 settings: Vec::new(),
             }
         };
@@ -103,10 +108,27 @@ impl<'a> ServiceOffer<'a> {
             let (selector, name) = entry.split_once('=').ok_or_else(invalid)?;
             offers.push(offer(vec![name.trim().to_owned()], port(ports, selector.trim()).map_err(|_| invalid())?));
         }
+        // A ClusterIP leads to one service, so a port with several needs another for its unmodified clients.
+        let is_named = |port: &ServicePort| offers.iter().any(|it| it.port == text(&port.name) && it.names.len() == 1);
+        let unnamed =
+            Vec::from_iter(ports.iter().filter(|port| has_agents && is_tcp(&port.protocol) && !is_named(port)));
+        let is_sticky = service.spec.as_ref().is_some_and(|spec| text(&spec.session_affinity) == "ClientIP");
+        for port in unnamed {
+            let prefix = if is_sticky { names::TCP } else { protocol_prefix(port) };
+            offers
+                .push(ServiceOffer { implicit_port: Some(port.port), ..offer(vec![format!("{prefix}{name}")], port) });
+        }
+
         if let Some(first) = offers.first_mut() {
             first.instance.grpc_services = routes(&first.names, value("host"), value("path"))?;
             value("check").clone_into(&mut first.instance.check);
             first.settings = settings;
+        }
+        // All connections of one agent then reach the same pod.
+        for offer in offers.iter_mut().filter(|offer| is_sticky && offer.implicit_port.is_some()) {
+            if !offer.settings.iter().any(|(key, _)| *key == "balance") {
+                offer.settings.push(("balance", "keyed"));
+            }
         }
         Ok(offers)
     }
@@ -129,6 +151,22 @@ impl<'a> ServiceOffer<'a> {
             ServiceConfig { name: name.clone(), address: "10.0.0.1:80".into(), ..self.instance.clone() }.registration()
         };
         self.names.iter().map(template).collect()
+    }
+}
+
+/// Returns whether a Service's annotations keep it from using the agents of its pods.
+pub(super) fn excludes_agents(service: &Service) -> bool {
+    let value = |key: &str| Some(service.metadata.annotations.as_ref()?.get(&format!("{PREFIX}{key}"))?.trim());
+    value("inject") == Some("false") || value("tls") == Some("true")
+}
+
+/// Returns the prefix of the service name for a port. Any protocol works as TCP, so that is the default.
+fn protocol_prefix(port: &ServicePort) -> &'static str {
+    let declared = port.app_protocol.as_deref().unwrap_or(text(&port.name)).to_ascii_lowercase();
+    match declared.split('-').next() {
+        Some("grpc") if !declared.starts_with("grpc-web") => "",
+        Some("http" | "kubernetes.io/ws") => names::HTTP,
+        _ => names::TCP,
     }
 }
 

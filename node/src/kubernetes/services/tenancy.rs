@@ -32,10 +32,10 @@ impl Tenancy<'_> {
     /// The offer claims a namespace or a service that it cannot have.
     pub(super) fn place(self, own: &str, offer: &mut ServiceOffer<'_>) -> Result<(), String> {
         let named = &offer.instance.namespace;
-        if offer.servers.is_empty() && !self.separates() {
+        if offer.servers.is_empty() && offer.implicit_port.is_none() && !self.separates() {
             return offer.names.iter().try_for_each(|name| self.check_guest(own, named, name));
         }
-        if !named.is_empty() && named != own {
+        if !named.is_empty() && named != own && offer.implicit_port.is_none() {
             return Err(format!(
                 "{PREFIX}namespace is `{named}`, but this Service belongs to `{own}`: remove the annotation; only a Service \
                  without agents can choose, if kubernetes.namespace_mapping is `shared`"
@@ -51,7 +51,8 @@ impl Tenancy<'_> {
             return Ok(());
         };
         let declaration = record.declaration.clone().unwrap_or_default();
-        let is_directed = record.policies.iter().any(|policy| policy.public || !policy.aliases.is_empty());
+        let is_directed =
+            declaration.has_agents || record.policies.iter().any(|policy| policy.public || !policy.aliases.is_empty());
         let is_member = declaration.origins.iter().any(|origin| namespace_of(origin) == own);
         if record.namespace == own || (declaration.servers.is_empty() && (is_member || !is_directed)) {
             return Ok(());

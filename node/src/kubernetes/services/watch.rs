@@ -1,18 +1,23 @@
-//! Watches Services, EndpointSlices and the labels of Pods.
+//! Watches Services, EndpointSlices and Pods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
 use prometheus_client::metrics::counter::Counter;
+use weft_proto::internal::v1::PodAgent;
 
-use super::desired::{DesiredState, is_annotated};
+use super::agents::Agents;
+use super::desired::{Context, DesiredState, ServiceKey};
+use super::offer::PREFIX;
 use super::tenancy::Tenancy;
 use crate::config::KubernetesConfig;
 use crate::kubernetes::Metrics;
-use crate::kubernetes::api::objects::{EndpointSlice, Labels, PodMetadata, Resource, Service, text};
+use crate::kubernetes::api::objects::{EndpointSlice, Labels, Pod, PodMetadata, Resource, Service, text};
 use crate::kubernetes::api::{ApiClient, Event, watch};
+use crate::kubernetes::policies::PodFacts;
 
 /// The watched objects of the Kubernetes cluster.
 pub(super) struct ClusterWatch {
@@ -20,12 +25,15 @@ pub(super) struct ClusterWatch {
     /// Each change has the index of its scope. A broken watch restarts automatically.
     changes: SelectAll<BoxStream<'static, (usize, Change)>>,
     errors: Counter,
+    uses_labels: bool,
+    serves_agents: bool,
 }
 
 enum Change {
     Service(Event<Service>),
     Slice(Event<EndpointSlice>),
-    Pod(Event<PodMetadata>),
+    Pod(Event<Pod>),
+    PodMetadata(Event<PodMetadata>),
 }
 
 /// The objects of one namespace, or of all.
@@ -33,8 +41,8 @@ struct Scope {
     namespace: Option<String>,
     services: Watched<Service>,
     slices: Watched<EndpointSlice>,
-    /// `None` if `kubernetes.pod_labels` is off.
-    pods: Option<Watched<PodMetadata>>,
+    /// `None` if neither their labels nor their agents are needed.
+    pods: Option<Watched<PodFacts>>,
 }
 
 impl Scope {
@@ -60,9 +68,9 @@ fn key(object: &impl Resource) -> (String, String) {
     (text(&metadata.namespace).to_owned(), text(&metadata.name).to_owned())
 }
 
-impl<K: Resource> Watched<K> {
+impl<T> Watched<T> {
     /// `reduce` removes the parts of an object that discovery does not need.
-    fn apply(&mut self, event: Event<K>, reduce: fn(&mut K), namespace: Option<&str>, errors: &Counter) {
+    fn apply<K: Resource>(&mut self, event: Event<K>, reduce: fn(K) -> T, namespace: Option<&str>, errors: &Counter) {
         let added = match event {
             Event::Listed(objects) => {
                 self.objects.clear();
@@ -79,39 +87,47 @@ impl<K: Resource> Watched<K> {
             }
             Event::Resumed => return,
         };
-        for mut object in added {
-            reduce(&mut object);
-            self.objects.insert(key(&object), Arc::new(object));
+        for object in added {
+            self.objects.insert(key(&object), Arc::new(reduce(object)));
         }
     }
 }
 
-/// Keeps only the names of Services without Weft's annotations.
-fn reduce_service(service: &mut Service) {
-    if !is_annotated(service) {
-        service.spec = None;
-        service.metadata.annotations = None;
-    }
+/// Drops annotations that discovery does not read. `kubectl apply` stores a copy of the object in one.
+fn reduce_service(mut service: Service) -> Service {
+    service
+        .metadata
+        .annotations
+        .iter_mut()
+        .for_each(|annotations| annotations.retain(|key, _| key.starts_with(PREFIX)));
+    service
 }
 
 impl ClusterWatch {
-    pub(super) fn watch(client: &ApiClient, config: &KubernetesConfig, metrics: &Metrics) -> ClusterWatch {
+    pub(super) fn watch(
+        client: &ApiClient,
+        config: &KubernetesConfig,
+        serves_agents: bool,
+        metrics: &Metrics,
+    ) -> ClusterWatch {
         let mut scopes = Vec::new();
         let mut changes = SelectAll::new();
         for (index, namespace) in config.scopes().into_iter().enumerate() {
             changes.push(watch(client, namespace).map(move |event| (index, Change::Service(event))).boxed());
             changes.push(watch(client, namespace).map(move |event| (index, Change::Slice(event))).boxed());
-            if config.pod_labels {
+            if serves_agents {
                 changes.push(watch(client, namespace).map(move |event| (index, Change::Pod(event))).boxed());
+            } else if config.pod_labels {
+                changes.push(watch(client, namespace).map(move |event| (index, Change::PodMetadata(event))).boxed());
             }
             scopes.push(Scope {
                 namespace: namespace.map(str::to_owned),
                 services: Watched::default(),
                 slices: Watched::default(),
-                pods: config.pod_labels.then(Watched::default),
+                pods: (serves_agents || config.pod_labels).then(Watched::default),
             });
         }
-        ClusterWatch { scopes, changes, errors: metrics.errors.clone() }
+        ClusterWatch { scopes, changes, errors: metrics.errors.clone(), uses_labels: config.pod_labels, serves_agents }
     }
 
     /// Waits for the next change, and applies it. Cancelling loses no change.
@@ -121,36 +137,50 @@ impl ClusterWatch {
         let namespace = namespace.as_deref();
         match change {
             Change::Service(event) => services.apply(event, reduce_service, namespace, &self.errors),
-            Change::Slice(event) => slices.apply(event, |_| {}, namespace, &self.errors),
-            Change::Pod(event) => {
-                pods.get_or_insert_default().apply(
-                    event,
-                    |pod| pod.metadata.annotations = None,
-                    namespace,
-                    &self.errors,
-                );
+            Change::Slice(event) => slices.apply(event, |slice| slice, namespace, &self.errors),
+            Change::Pod(event) => pods.get_or_insert_default().apply(event, PodFacts::of, namespace, &self.errors),
+            Change::PodMetadata(event) => {
+                let facts = |pod: PodMetadata| PodFacts::of(Pod { metadata: pod.metadata, ..Pod::default() });
+                pods.get_or_insert_default().apply(event, facts, namespace, &self.errors);
             }
         }
     }
 
-    /// Returns the desired state of the namespaces that have been read, or `None` while a watch of all namespaces has
-    /// not been read.
-    pub(super) fn wanted(&self, tenancy: Tenancy<'_>) -> Option<DesiredState> {
-        let (read, unread): (Vec<&Scope>, Vec<&Scope>) = self.scopes.iter().partition(|scope| scope.is_read());
-        let unread = unread.into_iter().map(|scope| scope.namespace.clone()).collect::<Option<_>>()?;
+    /// Returns the desired state of the namespaces that have been read, and the announcements there that match no pod. Returns
+    /// `None` while a watch of all namespaces has not been read.
+    pub(super) fn wanted(
+        &self,
+        tenancy: Tenancy<'_>,
+        leaving_for: &dyn Fn(&ServiceKey) -> Duration,
+    ) -> Option<(DesiredState, Vec<PodAgent>)> {
+        // Without their pods, agents would seem to be gone.
+        let mut declarations = tenancy.registered.services_all().flat_map(|service| &service.record().declaration);
+        let has_agents = tenancy.registered.pod_agents().next().is_some() || declarations.any(|it| it.is_implicit);
+        let needs_pods = self.serves_agents && has_agents;
+        let is_read = |scope: &&Scope| scope.is_read() && (!needs_pods || scope.pods.iter().any(|pods| pods.is_listed));
+        let (read, unread): (Vec<&Scope>, Vec<&Scope>) = self.scopes.iter().partition(is_read);
+        let unread: BTreeSet<String> =
+            unread.into_iter().map(|scope| scope.namespace.clone()).collect::<Option<_>>()?;
+
         let services: Vec<_> = read.iter().flat_map(|scope| scope.services.objects.values()).cloned().collect();
         let slices: Vec<_> = read.iter().flat_map(|scope| scope.slices.objects.values()).cloned().collect();
-        Some(DesiredState {
-            unread,
-            ..DesiredState::of(&services, &slices, &|namespace, pod| self.labels(namespace, pod), tenancy)
-        })
+        let pods = read.iter().flat_map(|scope| &scope.pods).flat_map(|pods| pods.objects.values());
+        let agents = Agents::join(pods.map(Arc::as_ref), tenancy.registered);
+        let unmatched = agents.unmatched.iter().copied().filter(|agent| !unread.contains(&agent.namespace));
+        let unmatched = unmatched.cloned().collect();
+
+        let labels = |namespace: &str, pod: &str| self.labels(namespace, pod);
+        let mut wanted =
+            DesiredState::of(&services, &slices, Context { labels: &labels, agents: &agents, tenancy, leaving_for });
+        wanted.unread = unread;
+        Some((wanted, unmatched))
     }
 
     fn labels(&self, namespace: &str, pod: &str) -> Option<Labels> {
         let scope = self.scopes.iter().find(|scope| scope.namespace.as_ref().is_none_or(|own| own == namespace))?;
-        let Some(pods) = &scope.pods else { return Some(Labels::new()) };
+        let (Some(pods), true) = (&scope.pods, self.uses_labels) else { return Some(Labels::new()) };
         let pod = pods.objects.get(&(namespace.to_owned(), pod.to_owned()))?;
-        Some(pod.metadata.labels.clone().unwrap_or_default())
+        Some(pod.labels.clone())
     }
 
     /// Returns a fault for each scope whose Services can be listed, but not its pods.

@@ -134,6 +134,7 @@ impl Members {
             zone: String::new(),
             upstreams: Vec::new(),
             inbound: None,
+            pod: None,
             drain_timeout: ms(1_000),
             platform: Default::default(),
         }

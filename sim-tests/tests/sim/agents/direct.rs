@@ -161,6 +161,7 @@ impl Site {
             zone: "z0".into(),
             upstreams: Vec::new(),
             inbound: None,
+            pod: None,
             drain_timeout: ms(25_000),
             platform: Default::default(),
         }

@@ -149,7 +149,7 @@ async fn create_services(client: &Client, dice: &mut Dice, instance: &str) -> Re
 async fn create_access(client: &Client, dice: &mut Dice) -> Result<()> {
     let permissions =
         [Permission::Publish, Permission::Subscribe, Permission::Call, Permission::Register, Permission::Admin];
-    let is_level_3 = client.cluster().status().await?.feature_level >= 3;
+    let level = client.cluster().status().await?.feature_level;
     for number in 0..dice.within(1..4) {
         let mut patterns = |pattern: &str| if dice.flip() { vec![pattern.to_owned()] } else { Vec::new() };
         let mut role = Role {
@@ -160,10 +160,11 @@ async fn create_access(client: &Client, dice: &mut Dice) -> Result<()> {
             allows: vec![dice.pick(&permissions).into()],
             ..Role::default()
         };
-        if is_level_3 && dice.flip() {
+        if level >= 3 && dice.flip() {
             role.allows = vec![Permission::Call.into()];
             role.services = vec!["*".into()];
             role.methods = vec!["get".into(), "GET /cart".into()];
+            role.trial = level >= 6 && dice.flip();
         }
         let role = client.access().set_role(role).await?;
         client.access().grant(&role.name, dice.pick(&["alice", "group:ops", "anonymous"])).await?;

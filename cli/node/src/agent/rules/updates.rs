@@ -37,7 +37,7 @@ impl Marker {
     }
 }
 
-pub(in crate::agent) struct MarkerSender {
+pub(crate) struct MarkerSender {
     ipv4: Socket,
     /// `None` if the system lacks IPv6.
     ipv6: Option<Socket>,
@@ -46,7 +46,7 @@ pub(in crate::agent) struct MarkerSender {
 }
 
 impl MarkerSender {
-    pub(in crate::agent) fn new(port: u16) -> io::Result<MarkerSender> {
+    pub(crate) fn new(port: u16) -> io::Result<MarkerSender> {
         // A datagram that no rule drops does not pass a router.
         let ipv4 = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
         ipv4.set_ttl_v4(1)?;

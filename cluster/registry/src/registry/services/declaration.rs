@@ -85,7 +85,7 @@ impl State {
 fn check_declaration(namespace: &str, service: &str, declaration: &ServiceDeclaration) -> Result<(), Error> {
     names::check("namespace", namespace).map_err(invalid)?;
     names::check_service("service", service).map_err(invalid)?;
-    let ServiceDeclaration { origins, routes, settings, aliases, servers } = declaration;
+    let ServiceDeclaration { origins, routes, settings, aliases, servers, .. } = declaration;
     if aliases.len() + servers.len() > NAMES_MAX
         || aliases.iter().chain(servers).any(|name| name.len() > NODE_TEXT_BYTES_MAX)
     {

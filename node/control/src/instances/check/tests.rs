@@ -228,3 +228,12 @@ async fn checks_tls_instance_over_tls() {
         assert_eq!(result.is_ok(), passes, "{result:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_ready_pod_whose_agent_is_slow_counts_as_busy() {
+    for (pod_port, is_busy) in [(0, false), (80, true)] {
+        let record = InstanceRecord { pod_port, ..record(Kind::Tcp(true)) };
+        let result = check_connection(std::future::pending(), &record, "").await;
+        assert_eq!(matches!(result, Err(CheckError::Unanswered(_))), is_busy, "{result:?}");
+    }
+}

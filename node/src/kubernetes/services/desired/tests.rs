@@ -8,7 +8,9 @@ use weft_proto::v1::health_check::Kind;
 
 use super::*;
 use crate::config::NamespaceMapping;
+use crate::kubernetes::api::objects::{AGENT_LABEL, Labels};
 
+mod agents;
 mod metadata_and_settings;
 mod tenants;
 
@@ -30,7 +32,21 @@ fn slice(name: &str, family: &str, endpoints: Value) -> Arc<EndpointSlice> {
 }
 
 fn unlabelled(services: &[Arc<Service>], slices: &[Arc<EndpointSlice>]) -> DesiredState {
-    DesiredState::of(services, slices, &|_, _| None, tenancy(&registry(&[])))
+    without_agents(services, slices, &|_, _| None, &registry(&[]))
+}
+
+fn without_agents(
+    services: &[Arc<Service>],
+    slices: &[Arc<EndpointSlice>],
+    labels: PodLabels<'_>,
+    registered: &State,
+) -> DesiredState {
+    let agents = &Agents::default();
+    DesiredState::of(
+        services,
+        slices,
+        Context { labels, agents, tenancy: tenancy(registered), leaving_for: &|_| Duration::ZERO },
+    )
 }
 
 fn tenancy(registered: &State) -> Tenancy<'_> {

@@ -20,14 +20,14 @@ fn cart(name: &str, annotations: &[(&str, &str)]) -> Arc<Service> {
 
 fn with_pod(services: &[Arc<Service>], pod_labels: Option<Labels>) -> DesiredState {
     let endpoints = json!([{"addresses": ["10.1.0.1"], "targetRef": {"kind": "Pod", "name": "cart-0"}}]);
-    DesiredState::of(
+    without_agents(
         services,
         &[slice("cart", "IPv4", endpoints)],
         &|namespace, pod| {
             assert_eq!((namespace, pod), ("shop", "cart-0"));
             pod_labels.clone()
         },
-        tenancy(&registry(&[])),
+        &registry(&[]),
     )
 }
 

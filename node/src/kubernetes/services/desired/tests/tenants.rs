@@ -25,7 +25,7 @@ fn cart(namespace: &str, more: &[(&str, &str)]) -> Arc<Service> {
 /// Declares the Services until nothing changes, and returns the problems.
 fn discover(services: &[Arc<Service>], state: &mut State) -> String {
     for _ in 0..3 {
-        let wanted = DesiredState::of(services, &[], &|_, _| None, tenancy(state));
+        let wanted = without_agents(services, &[], &|_, _| None, state);
         let declarations = wanted.declarations(state);
         if declarations.is_empty() {
             return wanted.faults.into_values().chain(wanted.warnings.into_values()).collect();
@@ -105,7 +105,7 @@ fn a_service_with_agents_has_neither_their_plaintext_endpoints_nor_guests() {
         "injected" => Some(Labels::from([(AGENT_LABEL.into(), "true".into())])),
         _ => None,
     };
-    let wanted = DesiredState::of(&services, &[slice("cart", "IPv4", endpoints.collect())], &labels, tenancy(&state));
+    let wanted = without_agents(&services, &[slice("cart", "IPv4", endpoints.collect())], &labels, &state);
     assert_eq!(
         Vec::from_iter(wanted.instances.keys().map(|(.., address)| address)),
         ["10.1.0.1:8081", "10.1.0.1:8080"]

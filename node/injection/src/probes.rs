@@ -1,47 +1,36 @@
 //! Redirects a container's probes and HTTP hooks to the agent, and back.
 
-use std::collections::BTreeSet;
-
-use anyhow::{Context, Result};
 use serde_json::{Map, Value, json};
 
-use super::object::{port_number, text};
-use crate::lifecycle::PROBE_PORT;
-use crate::probe::Probe;
+use crate::PROBE_PORT;
+use crate::object::{port_number, text};
 
 /// The JSON pointers of a container's probes and hooks.
 const HANDLERS: [&str; 5] =
     ["/startupProbe", "/livenessProbe", "/readinessProbe", "/lifecycle/postStart", "/lifecycle/preStop"];
 const ACTIONS: [&str; 3] = ["httpGet", "tcpSocket", "grpc"];
-/// The settings that the agent needs. The API server fills in these defaults, so omitting them would restart pods when their live
-/// objects are injected again.
-const SETTINGS: [(&str, u64); 3] = [("timeoutSeconds", 1), ("successThreshold", 1), ("failureThreshold", 3)];
 /// Hooks have no timeout of their own.
-const HOOK_SECONDS_MAX: u32 = 86_400;
+const HOOK_SECONDS_MAX: u64 = 86_400;
 
-/// Redirects the handlers that use a `closed` port, and the readiness probe, whose results the agent needs. Returns the agent's flags.
-pub(super) fn redirect(container: &mut Value, closed: &BTreeSet<u16>) -> Result<Vec<String>> {
+/// Redirects the handlers that use a closed port. Returns the agent's flags.
+pub(crate) fn redirect(container: &mut Value, is_closed: impl Fn(u16) -> bool) -> Vec<String> {
     let original = container.clone();
     let mut flags = Vec::new();
     for pointer in HANDLERS {
         let Some(handler) = container.pointer_mut(pointer) else { continue };
         let Some(action) = ACTIONS.into_iter().find(|action| handler[action].is_object()) else { continue };
         let name = format!("{}{pointer}", text(&original["name"]));
-        let port = port_number(&handler[action]["port"], &original);
-        let port = port.with_context(|| format!("{name} names no port of its container"))?;
-        if !text(&handler[action]["host"]).is_empty() || !(closed.contains(&port) || pointer == "/readinessProbe") {
+        // The kubelet fails such a probe, with or without an agent.
+        let Some(port) = port_number(&handler[action]["port"], &original) else { continue };
+        if !text(&handler[action]["host"]).is_empty() || !is_closed(port) {
             continue;
         }
 
-        let mut probe = json!({action: handler[action]});
-        for (key, default) in SETTINGS {
-            probe[key] = handler[key].as_u64().filter(|value| *value != 0).unwrap_or(default).into();
-        }
+        // The API server fills in the default, so omitting it would restart pods when their live objects are injected again.
+        let timeout = handler["timeoutSeconds"].as_u64().unwrap_or_default().max(1);
+        let timeout = if pointer.starts_with("/lifecycle") { HOOK_SECONDS_MAX } else { timeout };
+        let mut probe = json!({action: handler[action], "timeoutSeconds": timeout});
         probe[action]["port"] = port.into();
-        if pointer.starts_with("/lifecycle") {
-            probe["timeoutSeconds"] = HOOK_SECONDS_MAX.into();
-        }
-        serde_json::from_value::<Probe>(probe.clone()).context(name.clone())?;
         // Kubernetes would expand `$(NAME)` in an argument.
         flags.push(format!("--probe={name}={}", probe.to_string().replace('$', "\\u0024")));
 
@@ -49,11 +38,11 @@ pub(super) fn redirect(container: &mut Value, closed: &BTreeSet<u16>) -> Result<
         handler[action] = Value::Null;
         handler["httpGet"] = json!({"path": format!("/{name}"), "port": PROBE_PORT, "scheme": "HTTP"});
     }
-    Ok(flags)
+    flags
 }
 
 /// Undoes [`redirect`], given the agent's flags. Handlers that were replaced in the meantime stay.
-pub(super) fn restore(container: &mut Value, flags: &[Value]) {
+pub(crate) fn restore(container: &mut Value, flags: &[Value]) {
     for pointer in HANDLERS {
         let prefix = format!("--probe={}{pointer}=", text(&container["name"]));
         if let Some(saved) = flags.iter().find_map(|flag| text(flag).strip_prefix(&prefix))

@@ -1,0 +1,88 @@
+//! Announces the agent of a Kubernetes pod. Service discovery then registers the pod's ports, and nodes name one for each
+//! connection (ADR 048).
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+use weft_common::pod_status::PodStatus;
+use weft_host::Listener;
+use weft_tunnel::messages::PodAgent;
+
+use crate::control::{AnnounceError, ControlConnection};
+use crate::inbound::InboundRelay;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Repeating an announcement costs a node one lookup. It restores one that the registry has lost.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The Kubernetes pod that an agent serves.
+pub struct Pod {
+    /// The listener that nodes connect to, at the pod's first address.
+    pub listener: Box<dyn Listener>,
+    /// The pod's addresses. The agent connects to the application at no other.
+    pub ips: Vec<IpAddr>,
+    /// The ports that refuse direct connections, or `None` if the pod is permissive.
+    pub strict: Option<StrictPorts>,
+    /// Set by the agent.
+    pub status: watch::Sender<PodStatus>,
+}
+
+/// The ports of a pod that refuse direct connections. Their callers need a role.
+pub struct StrictPorts {
+    /// Empty for all ports.
+    pub closed: Vec<u16>,
+    /// The exceptions.
+    pub open: Vec<u16>,
+}
+
+impl Pod {
+    pub(crate) fn announcement(&self, ca_pem: String) -> PodAgent {
+        let mut agent = PodAgent { address: self.listener.local_addr().to_string(), ca_pem, ..PodAgent::default() };
+        if let Some(StrictPorts { closed, open }) = &self.strict {
+            agent.is_strict = true;
+            agent.closed_ports = closed.iter().copied().map(u32::from).collect();
+            agent.open_ports = open.iter().copied().map(u32::from).collect();
+        }
+        agent
+    }
+}
+
+/// Never returns.
+pub(crate) async fn announce_periodically(
+    agent: PodAgent,
+    inbound: Arc<InboundRelay>,
+    control: Arc<ControlConnection>,
+    statuses: watch::Sender<PodStatus>,
+) {
+    // The node connects back at once.
+    inbound.ready().await;
+    let mut pause = Duration::ZERO;
+    loop {
+        let result = control.announce(&agent).await;
+        pause = match result {
+            Ok(()) => REPEAT_INTERVAL,
+            // A NetworkPolicy often keeps nodes from a pod that only makes calls.
+            Err(AnnounceError::Rejected(_)) => (pause * 2).clamp(RETRY_INTERVAL, REPEAT_INTERVAL),
+            Err(AnnounceError::NoNode | AnnounceError::Unavailable(_)) => RETRY_INTERVAL,
+        };
+
+        let failure = result.err().map(|error| error.to_string());
+        let previous = statuses.borrow().clone();
+        match &failure {
+            None if !previous.is_announced => tracing::info!("announced the pod's agent"),
+            Some(error) if failure != previous.failure => {
+                tracing::warn!(error, "cannot announce the pod's agent; retrying");
+            }
+            _ => {}
+        }
+
+        statuses.send_modify(|status| {
+            status.is_announced |= failure.is_none();
+            status.failure = failure;
+        });
+        sleep(pause).await;
+    }
+}

@@ -1,0 +1,108 @@
+//! The calls between Kubernetes pods that need no role. A pod could make them without Weft, so a role would protect nothing.
+
+use weft_cluster_base::caller::{Caller, Credential};
+
+use super::{Resource, SERVICE_ACCOUNT, groups};
+use crate::registry::{is_port_open, names};
+use crate::view::ClusterView;
+
+/// Returns the namespace and name of the pod that the caller's token is bound to.
+pub fn bound_pod(caller: &Caller) -> Option<(&str, &str)> {
+    let Credential::Claims(claims) = &caller.credential else { return None };
+    let (namespace, _) = caller.principal.strip_prefix(SERVICE_ACCOUNT)?.split_once(':')?;
+    Some((namespace, claims.pod.as_deref()?))
+}
+
+/// Returns whether the caller is the agent of a pod, and calls ports that also accept direct connections.
+///
+/// Only agents qualify, because nodes apply NetworkPolicies to all of their calls.
+pub fn needs_no_role(view: &ClusterView, caller: &Caller, on: Resource<'_>) -> bool {
+    let Resource::Service(namespace, service) = on else { return false };
+    if !caller.has_agent || bound_pod(caller).is_none() || groups(view, caller).is_err() {
+        return false;
+    }
+
+    // The pods of such a service have nothing in common but a port number.
+    if let Some(port) = names::pod_port_of(service) {
+        let Some(address) = &caller.dialled_instance else { return false };
+        let mut agents = view.registry.pod_agents_at(namespace, address).peekable();
+        return agents.peek().is_some() && agents.all(|agent| is_port_open(agent, port));
+    }
+    match view.registry.service(namespace, service) {
+        Some(service) => service.record().declaration.as_ref().is_some_and(|declaration| declaration.is_permissive),
+        // No new call can reach it, and open connections must survive when their Service leaves the mesh.
+        None => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use weft_cluster_base::caller::Claims;
+    use weft_cluster_base::ids::Millis;
+    use weft_proto::internal::v1::{PodAgent, RegistryState, ServiceDeclaration, ServiceRecord};
+
+    use super::super::{check_call, tests};
+    use super::*;
+    use crate::policy::CallTarget;
+    use crate::registry::State;
+
+    fn cluster() -> ClusterView {
+        let service = |name: &str, is_permissive| ServiceRecord {
+            namespace: "shop".into(),
+            name: name.into(),
+            declaration: Some(ServiceDeclaration { is_permissive, ..Default::default() }),
+            ..Default::default()
+        };
+        let agent = |address: &str, is_strict| PodAgent {
+            namespace: "shop".into(),
+            address: address.into(),
+            is_strict,
+            ..Default::default()
+        };
+        let state = RegistryState {
+            services: vec![service("tcp:open", true), service("tcp:closed", false), service("tcp:pod_port.1", true)],
+            pod_agents: vec![agent("10.0.0.1:7410", false), agent("10.0.0.2:7410", true)],
+            ..Default::default()
+        };
+        ClusterView {
+            registry: Arc::new(State::from_proto(state).expect("a good state")),
+            ..tests::view(Vec::new(), &[])
+        }
+    }
+
+    fn pod(principal: &str, pod: Option<&str>, until: i64) -> Caller {
+        let claims = Claims { pod: pod.map(Into::into), until: Millis(until), ..Claims::default() };
+        Caller { has_agent: true, ..Caller::authenticated(principal, Credential::Claims(Arc::new(claims))) }
+    }
+
+    fn may_call(caller: &Caller, service: &str) -> bool {
+        check_call(&cluster(), caller, "shop", service, &CallTarget { service, method: "CONNECT", path: "" }).is_ok()
+    }
+
+    #[test]
+    fn only_the_agent_of_a_pod_calls_open_ports_without_a_role() {
+        const ACCOUNT: &str = "system:serviceaccount:bank:default";
+        let agent = pod(ACCOUNT, Some("teller"), 1);
+        assert!(may_call(&agent, "tcp:open") && !may_call(&agent, "tcp:closed"));
+        for other in [
+            Caller { has_agent: false, ..agent.clone() },
+            pod(ACCOUNT, None, 1),
+            pod(ACCOUNT, Some("teller"), 0),
+            pod("alice", Some("teller"), 1),
+        ] {
+            assert!(!may_call(&other, "tcp:open"), "{other:?}");
+        }
+
+        for (dialled, expected) in [
+            (Some("10.0.0.1:7410"), true),
+            (Some("10.0.0.2:7410"), false),
+            (Some("10.0.0.3:7410"), false),
+            (None, false),
+        ] {
+            let caller = Caller { dialled_instance: dialled.map(Into::into), ..agent.clone() };
+            assert_eq!(may_call(&caller, "tcp:pod_port.1"), expected, "{dialled:?}");
+        }
+    }
+}

@@ -1,0 +1,108 @@
+{{- define "weft.caRules" -}}
+# Server-side apply creates and updates this one ConfigMap, which has the client CA.
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [weft-client-ca]
+  verbs: [list, create, patch]
+{{- end }}
+{{- if include "weft.webhookPort" . }}
+{{- $name := include "weft.fullname" . }}
+{{- $global := include "weft.webhookName" . }}
+{{- $namespaces := list }}
+{{- range compact (splitList "," (default "" (.Values.config.kubernetes).namespaces)) }}
+{{- $namespaces = append $namespaces (trim .) }}
+{{- end }}
+{{- /* The API server does not retry a webhook. It asks a ready node first, and then any node, so that neither a restart nor the
+loss of a quorum keeps pods from being created. */}}
+{{- $routes := list (dict "suffix" "inject" "failure" "Ignore") (dict "suffix" "inject-any" "failure" "Fail") }}
+{{- range $routes }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-{{ .suffix }}
+  labels: {{- include "weft.labels" $ | nindent 4 }}
+spec:
+  {{- if eq .failure "Fail" }}
+  publishNotReadyAddresses: true
+  {{- end }}
+  selector: {{- include "weft.selector" $ | nindent 4 }}
+  ports:
+    # During an upgrade, only the pods that serve the webhook have a port of this name.
+    - {name: https, port: 443, targetPort: webhook}
+{{- end }}
+---
+# The nodes fill in each caBundle.
+apiVersion: admissionregistration.k8s.io/v1
+kind: MutatingWebhookConfiguration
+metadata:
+  name: {{ $global }}
+  labels: {{- include "weft.labels" . | nindent 4 }}
+webhooks:
+  {{- range $mode, $label := dict "permissive" "true" "strict" "strict" }}
+  {{- range $routes }}
+  - name: {{ $mode }}.{{ .suffix }}.weft.dev
+    admissionReviewVersions: [v1]
+    sideEffects: None
+    failurePolicy: {{ .failure }}
+    timeoutSeconds: 10
+    clientConfig:
+      service: {name: {{ $name }}-{{ .suffix }}, namespace: {{ $.Release.Namespace | quote }}, path: /{{ $mode }}, port: 443}
+    rules:
+      - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE], scope: Namespaced}
+    namespaceSelector:
+      matchExpressions:
+        - {key: weft.dev/inject, operator: In, values: [{{ $label | quote }}]}
+        # The nodes need the pods of these namespaces in order to start.
+        - {key: kubernetes.io/metadata.name, operator: NotIn, values: [kube-system, {{ $.Release.Namespace | quote }}]}
+        {{- with $namespaces }}
+        - {key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}
+        {{- end }}
+    matchConditions:
+      - name: has-no-agent
+        expression: "!has(object.spec.initContainers) || !object.spec.initContainers.exists(it, it.name == 'weft-agent')"
+      - name: is-not-excluded
+        expression: "object.metadata.?annotations[?'weft.dev/inject'].orValue('') != 'false'"
+  {{- end }}
+  {{- end }}
+{{- /* The empty name stands for the ClusterRole. */}}
+{{- range $namespace := prepend $namespaces "" }}
+{{- $kind := ternary "Role" "ClusterRole" (ne $namespace "") }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}
+metadata:
+  name: {{ $global }}
+  {{- with $namespace }}
+  namespace: {{ . | quote }}
+  {{- end }}
+  labels: {{- include "weft.labels" $ | nindent 4 }}
+rules:
+  {{- if not $namespace }}
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [mutatingwebhookconfigurations]
+    resourceNames: [{{ $global }}]
+    verbs: [get, update]
+  {{- end }}
+  {{- if not $namespaces }}
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [list]
+  {{- end }}
+  {{- if or $namespace (not $namespaces) }}
+  {{- include "weft.caRules" $ | nindent 2 }}
+  {{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata:
+  name: {{ $global }}
+  {{- with $namespace }}
+  namespace: {{ . | quote }}
+  {{- end }}
+  labels: {{- include "weft.labels" $ | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: {{ $global }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ $.Release.Namespace | quote }}}
+{{- end }}
+{{- end }}

@@ -1,0 +1,132 @@
+//! Examples of the patch. The tests of `weft inject` check its properties on damaged manifests.
+
+use serde_json::{Value, json};
+
+use super::object::{items, text};
+use super::*;
+
+fn settings(mode: Mode) -> AgentSettings {
+    AgentSettings {
+        image: "weft:1".into(),
+        pull_secrets: vec!["registry".into()],
+        server: "https://weft:1".into(),
+        ca_pem: Some("CA".into()),
+        mode,
+        closable_ports: None,
+        has_cni: false,
+        resources: AgentResources::default(),
+    }
+}
+
+fn pod(annotations: &Value) -> Value {
+    let app =
+        json!({"name": "app", "livenessProbe": {"tcpSocket": {"port": 80}}, "readinessProbe": {"grpc": {"port": 81}}});
+    json!({"metadata": {"annotations": annotations}, "spec": {"containers": [app], "imagePullSecrets": [{"name": "own"}]}})
+}
+
+fn patched(mut pod: Value, settings: &AgentSettings) -> Value {
+    add(&mut pod, settings, &mut Warnings::new()).unwrap();
+    pod
+}
+
+/// Returns the arguments of the init container at `index`.
+fn arguments(pod: &Value, index: usize) -> String {
+    Vec::from_iter(items(&pod["spec"]["initContainers"][index]["args"]).iter().map(text)).join(" ")
+}
+
+#[test]
+fn permissive_mode_closes_no_port_and_changes_no_probe() {
+    for (mode, annotations) in [(Mode::Permissive, json!({})), (Mode::Strict, json!({"weft.dev/inject": "permissive"}))]
+    {
+        let original = pod(&annotations);
+        let mut pod = patched(original.clone(), &settings(mode));
+        assert_eq!(arguments(&pod, 0), "agent --install-rules=7410 --serve-pod --capture=7411");
+        assert!(
+            !arguments(&pod, 1).contains("--strict") && pod["spec"]["initContainers"][1]["readinessProbe"].is_null()
+        );
+        pod["spec"]["containers"][0].as_object_mut().unwrap().remove("lifecycle").unwrap();
+        assert_eq!(pod["spec"]["containers"], original["spec"]["containers"]);
+    }
+}
+
+#[test]
+fn strict_mode_redirects_the_probes_of_closed_ports() {
+    for (mode, inject) in [(Mode::Strict, "true"), (Mode::Permissive, "strict")] {
+        let pod = patched(pod(&json!({"weft.dev/inject": inject, "weft.dev/open-ports": "81"})), &settings(mode));
+        assert!(
+            arguments(&pod, 0).ends_with("--strict --open=81") && arguments(&pod, 1).contains("--strict --open=81")
+        );
+        let app = &pod["spec"]["containers"][0];
+        assert_eq!(app["livenessProbe"]["httpGet"]["port"], PROBE_PORT);
+        assert_eq!(app["readinessProbe"], json!({"grpc": {"port": 81}}));
+    }
+}
+
+#[test]
+fn a_second_patch_changes_nothing() {
+    for (mode, has_cni) in [(Mode::Permissive, true), (Mode::Strict, false)] {
+        let settings = AgentSettings { has_cni, ..settings(mode) };
+        let once = patched(pod(&Value::Null), &settings);
+        assert_eq!(patched(once.clone(), &settings), once);
+    }
+}
+
+#[test]
+fn with_the_cni_plugin_no_container_is_privileged() {
+    let settings = AgentSettings { has_cni: true, ..settings(Mode::Strict) };
+    let pod = patched(pod(&json!({"weft.dev/bypass-ports": "443"})), &settings);
+    let rules = "--serve-pod --capture=7411 --strict --bypass=443";
+    assert_eq!(pod["metadata"]["annotations"][RULES_ANNOTATION], rules);
+    assert_eq!(arguments(&pod, 0), format!("cni wait --rules={rules}"));
+    for container in items(&pod["spec"]["initContainers"]) {
+        let security = &container["securityContext"];
+        assert_eq!((&security["runAsNonRoot"], &security["capabilities"]), (&json!(true), &json!({"drop": ["ALL"]})));
+    }
+}
+
+#[test]
+fn annotations_override_the_image_and_the_resources() {
+    let settings = settings(Mode::Permissive);
+    let plain = patched(pod(&json!({})), &settings);
+    assert_eq!(plain["spec"]["imagePullSecrets"], json!([{"name": "own"}, {"name": "registry"}]));
+    assert_eq!(plain["spec"]["initContainers"][1]["resources"]["limits"], json!({"memory": "256Mi"}));
+    let mut limited = pod(&json!({}));
+    limited["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "2"}});
+    assert_eq!(patched(limited, &settings)["spec"]["initContainers"][1]["resources"]["limits"]["cpu"], "200m");
+
+    let annotations = json!({
+        "weft.dev/agent-image": "mirror/weft:2", "weft.dev/agent-pull-secrets": "own, mirror",
+        "weft.dev/agent-cpu-limit": "1.5", "weft.dev/agent-memory-limit": "", "weft.dev/agent-memory-request": "1Gi",
+    });
+    let pod = patched(pod(&annotations), &settings);
+    assert_eq!(pod["spec"]["imagePullSecrets"], json!([{"name": "own"}, {"name": "mirror"}]));
+    for container in items(&pod["spec"]["initContainers"]) {
+        assert_eq!(container["image"], "mirror/weft:2");
+        assert_eq!(
+            container["resources"],
+            json!({"requests": {"cpu": "10m", "memory": "1Gi"}, "limits": {"cpu": "1.5"}})
+        );
+    }
+}
+
+#[test]
+fn warns_of_a_misspelled_mode() {
+    let mut warnings = Warnings::new();
+    add(&mut pod(&json!({"weft.dev/inject": "Strict"})), &settings(Mode::Permissive), &mut warnings).unwrap();
+    assert!(warnings.first().is_some_and(|warning| warning.contains("has no effect")), "{warnings:?}");
+}
+
+#[test]
+fn rejects_invalid_annotations() {
+    for (name, value) in [
+        ("weft.dev/agent-cpu-limit", json!(1)),
+        ("weft.dev/agent-cpu-limit", json!("-1")),
+        ("weft.dev/agent-memory-limit", json!("64MB")),
+        ("weft.dev/agent-memory-limit", json!("inf")),
+        ("weft.dev/open-ports", json!("http")),
+        ("weft.dev/bypass-ports", json!("65536")),
+    ] {
+        let error = add(&mut pod(&json!({name: value})), &settings(Mode::Strict), &mut Warnings::new()).unwrap_err();
+        assert!(error.to_string().starts_with(name), "{error}");
+    }
+}
