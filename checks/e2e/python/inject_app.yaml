@@ -31,7 +31,12 @@ spec:
             httpGet: {port: site, path: "ready?deep=1", httpHeaders: [{name: Host, value: probe.example}]}
             periodSeconds: 1
             timeoutSeconds: 9
-          lifecycle: {postStart: {httpGet: {port: site}}}
+          # An HTTP hook fails unless its port is open, and the next container starts only after this hook.
+          lifecycle: {postStart: {exec: {command: [curl, --retry, "120", --retry-delay, "1", --retry-connrefused, "127.0.0.1:8080"]}}}
+        - name: hooked
+          image: images.test/apps:1
+          args: [sh, -c, "trap exit TERM; sleep 1h & wait"]
+          lifecycle: {postStart: {httpGet: {port: 8080}}}
 ---
 apiVersion: v1
 kind: Service

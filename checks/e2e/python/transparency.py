@@ -188,8 +188,23 @@ def a_server_learns_its_caller(_):
     assert ask(ip("db"), b"caller", PROXY_PORT) == f"{ip('front')} workload".encode()
 
 
-def health_checks_come_from_loopback(_):
-    assert ask(ip("db"), b"silent") == b"127.0.0.1"
+def health_checks_do_not_connect(_):
+    assert ask(ip("db"), b"silent") == b""
+
+
+def a_server_that_has_just_started_can_be_called_back(mesh):
+    # It invites a call, as a new member of a cluster does. `app0` makes one attempt.
+    stop(mesh.agents["front"])
+    mesh.start_agent("front", f"--serve tcp:member={PORT}")
+    try:
+        for _ in range(3):
+            until(lambda: f"{ip('front')} . {PORT}" in run("app0", "nft list set inet weft refused4"))
+            with socket.create_server(("", PORT)), connect(ip("app0")) as member:
+                member.sendall(f"call {ip('front')}\n".encode())
+                assert member.recv(99) == b"call\n"
+    finally:
+        stop(mesh.agents["front"])
+        mesh.start_agent("front")
 
 
 def a_port_without_connection_tracking_is_reached_from_its_own_host(_):
@@ -390,9 +405,10 @@ CASES = [
     both_runs_of_the_table_agree,
     both_ways_of_installing_give_the_same_rules,
     a_server_learns_its_caller,
-    health_checks_come_from_loopback,
+    health_checks_do_not_connect,
     a_port_without_connection_tracking_is_reached_from_its_own_host,
     a_connection_back_to_the_caller_does_not_inherit_a_translation,
+    a_server_that_has_just_started_can_be_called_back,
     a_killed_agent_resets_its_application,
     a_floating_address_leads_to_its_current_host,
     an_http_instance_has_only_its_own_address_and_is_refused_while_down,

@@ -77,6 +77,8 @@ def serve(client, has_header):
                 DIALLED[-1].sendall(b"hold lost\n")
                 DIALLED[-1].recv(5)
                 response = "dialled"
+            elif command == "call":
+                socket.create_connection((argument, PORT)).close()
             elif command == "reset":
                 return client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             elif command == "flood":

@@ -191,10 +191,13 @@ def create_dns() -> None:
     labels = {"k8s-app": "kube-dns"}
     corefile = ".:53 {\n errors\n kubernetes cluster.local in-addr.arpa ip6.arpa {\n  pods insecure\n  ttl 30\n }\n cache 30\n}\n"
     mounts = [{"name": "config", "mountPath": "/config"}]
+    container = {"name": "coredns", "image": images.COREDNS, "args": ["-conf", "/config/Corefile"], "volumeMounts": mounts}
+    # As in kubeadm. Without a request, other pods starve it on a busy machine.
+    container["resources"] = {"requests": {"cpu": "100m"}}
     pod = {
         "serviceAccountName": "coredns",
         "volumes": [{"name": "config", "configMap": {"name": "coredns"}}],
-        "containers": [{"name": "coredns", "image": images.COREDNS, "args": ["-conf", "/config/Corefile"], "volumeMounts": mounts}],
+        "containers": [container],
     }
     ports = [{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53}]
     deployment = {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}}

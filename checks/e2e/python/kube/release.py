@@ -6,13 +6,17 @@ from pathlib import Path
 from typing import Any
 
 from . import images
-from .commands import CHART, get, run
+from .cluster import CNI_CONFIGURATION, CNI_PROGRAMS
+from .commands import CHART, REPOSITORY, apply, get, resource, run
 
 SMALL = {
     "image": {"repository": images.WEFT, "tag": "current"},
     "resources": {"requests": {"cpu": "50m", "memory": "64Mi"}},
     "config": {"raft": {"shards": 2}, "storage": {"journal_slot_bytes": "4MiB", "ballast_bytes": 0}},
 }
+# The values that `agents.enabled` requires, and those of `agents.cni`.
+WITH_AGENTS = {"tls": {"secretName": "ports"}, "access": {"enforce": True}}
+CNI = {"enabled": True, "binDir": str(CNI_PROGRAMS), "confDir": str(CNI_CONFIGURATION)}
 
 
 def helm(command: str, values: dict[str, Any]) -> str:
@@ -32,3 +36,24 @@ def secret(namespace: str, name: str) -> dict[str, str]:
 
 def node_logs(name: str, namespace: str) -> str:
     return run(f"kubectl logs --namespace {namespace} --selector app.kubernetes.io/instance={name} --container weft --tail=-1")
+
+
+def last_chart() -> Path:
+    """Extracts the chart of the last release into the working directory."""
+    last = max((REPOSITORY / "checks/compat/releases").iterdir(), key=lambda path: int(path.name))
+    commit = (last / "commit.txt").read_text().strip()
+    run(f"git -C {REPOSITORY} archive --output {Path.cwd()}/last.tar {commit} deploy/helm/weft")
+    run("tar -xf last.tar")
+    return Path("deploy/helm/weft")
+
+
+def issue_client_certificate(authority: str) -> None:
+    """Creates a CA in the directory `authority`, and a certificate for the client port of the release `weft` in `bus`."""
+    run(f"weft ca init --for-clients --dir {authority}")
+    run(f"weft ca issue weft --dir {authority} --dns weft.bus.svc --dns *.weft-nodes.bus.svc --dns localhost")
+
+
+def store_client_certificate(namespace: str, authority: str, *, trusted: list[str]) -> None:
+    files = {"tls.crt": [f"{authority}/weft.pem"], "tls.key": [f"{authority}/weft.key"], "ca.crt": [f"{it}/ca.pem" for it in trusted]}
+    data = {key: "".join(Path(path).read_text() for path in paths) for key, paths in files.items()}
+    apply(resource("v1", "Secret", "ports", stringData=data), namespace=namespace)

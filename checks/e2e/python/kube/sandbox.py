@@ -69,6 +69,9 @@ def child_cgroups(name: str) -> Iterator[list[Path]]:
             if controllers == "cpuset":
                 for setting in "cpuset.cpus", "cpuset.mems":
                     (parent / name / setting).write_text((parent / setting).read_text())
+            if "cpu" in controllers.split(","):
+                # By default, the whole cluster would get as much of a busy machine as one other process.
+                (parent / name / "cpu.shares").write_text("4096")
         yield children
     finally:
         for child in children:

@@ -78,6 +78,7 @@ fn check(helm: &Path, python: &Python, report: &mut Report) -> Result<()> {
     accepts_valid_values(&render, python, report)?;
     exposes_kafka_as_configured(&render, python, report)?;
     serves_agents_and_browsers(&render, python, report)?;
+    registers_the_webhook(&render, python, report)?;
     rejects_invalid_values(&render, report)?;
     accepts_unusual_names_and_versions(helm, &chart, python, report)?;
     accepts_manual_commands(helm, &chart, report)
@@ -362,6 +363,56 @@ fn serves_agents_and_browsers(render: Render<'_>, python: &Python, report: &mut 
     Ok(())
 }
 
+/// Each case has the values of `agents`, the nodes' namespaces, and the texts that must and must not be rendered.
+fn registers_the_webhook(render: Render<'_>, python: &Python, report: &mut Report) -> Result<()> {
+    let registration = "kind: MutatingWebhookConfiguration";
+    let own =
+        json!({"image": "a/b:1", "resources": {"limits": {"cpu": 1.5, "memory": null}}, "cni": {"enabled": true}});
+    let cases = [
+        (
+            json!({}),
+            "",
+            vec![registration, "[kube-system, \"default\"]", "--dns, weft-inject-any.default.svc", "{port: webhook,"],
+            vec!["caBundle:", "kind: DaemonSet"],
+        ),
+        (json!({"webhook": false}), "", vec![], vec![registration, "10250", "configmaps"]),
+        (json!({}), "shop", vec!["[pods]"], vec![registration, "kind: ClusterRole"]),
+        (json!({"webhook": true}), "shop, 7", vec![r#"values: ["shop","7"]"#, "[weft-client-ca]"], vec![]),
+        (
+            own,
+            "",
+            vec![
+                "kind: DaemonSet",
+                "CNI\n              value: \"true\"",
+                "AGENT_IMAGE\n              value: \"a/b:1\"",
+                "CPU_LIMIT\n              value: \"1.5\"",
+                "MEMORY_LIMIT\n              value: \"\"",
+            ],
+            vec![],
+        ),
+    ];
+    for (mut agents, namespaces, present, absent) in cases {
+        agents["enabled"] = true.into();
+        let values = json!({
+            "agents": agents, "config": {"kubernetes": {"namespaces": namespaces}},
+            "tls": {"secretName": "ports"}, "access": {"enforce": true},
+        });
+        let output = render(&values)?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        report.check(output.status.success(), || format!("{values} is refused: {stderr}"));
+        report.check(render(&values)?.stdout == output.stdout, || format!("{values} renders differently each time"));
+        for part in present {
+            report.check(text.contains(part), || format!("{values} leads to no `{part}`"));
+        }
+        for part in absent {
+            report.check(!text.contains(part), || format!("{values} leads to `{part}`"));
+        }
+        python.manifests(&text, KUBERNETES)?.1.into_iter().for_each(|fault| report.fail(format!("{values}: {fault}")));
+    }
+    Ok(())
+}
+
 fn rejects_invalid_values(render: Render<'_>, report: &mut Report) -> Result<()> {
     let exposed = |external: Value, kafka: Value| {
         json!({
@@ -379,6 +430,9 @@ fn rejects_invalid_values(render: Render<'_>, report: &mut Report) -> Result<()>
         (json!({"apply": {"deleteTopics": true}}), "apply.prune"),
         (json!({"agents": {"enabled": true}}), "tls.secretName and access.enforce"),
         (json!({"public": {"enabled": true, "port": 9092}, "kafka": {"enabled": true}}), "public.port"),
+        (json!({"agents": {"cni": {"enabled": true}}}), "without agents.enabled"),
+        (json!({"agents": {"resources": {"limits": {"memory": "lots"}}}}), "memory"),
+        (json!({"config": {"kubernetes": {"webhook": {"cni": true}}}}), "use the value agents"),
         (json!({"replicas": 0}), "replicas"),
         (json!({"replica": 3}), "replica"),
         (json!({"config": {"lnk": {"mtu": 1400}}}), "lnk"),

@@ -1,7 +1,6 @@
 """The chart as GitOps tools use it, its generated Secrets, and the manual's procedure for growing volumes."""
 
 import subprocess
-from pathlib import Path
 
 from .. import release
 from ..commands import CHART, REPOSITORY, attempt, get, run
@@ -42,11 +41,7 @@ def rendered_manifests_can_be_applied_again_and_again() -> None:
 
 
 def an_upgrade_from_the_last_chart_and_its_rollback_keep_the_secrets() -> None:
-    last = max((REPOSITORY / "checks/compat/releases").iterdir(), key=lambda path: int(path.name))
-    commit = (last / "commit.txt").read_text().strip()
-    run(f"git -C {REPOSITORY} archive --output {Path.cwd()}/last.tar {commit} deploy/helm/weft")
-    run("tar -xf last.tar")
-    release.install("weft", "upgraded", VALUES, chart=Path("deploy/helm/weft"))
+    release.install("weft", "upgraded", VALUES, chart=release.last_chart())
     before = secrets("upgraded")
     for change in f"upgrade weft {CHART} --reuse-values", "rollback weft", f"upgrade weft {CHART} --reset-then-reuse-values":
         run(f"helm {change} -n upgraded --wait")

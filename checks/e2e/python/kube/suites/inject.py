@@ -169,7 +169,7 @@ def a_service_account_can_only_serve_its_own_services() -> None:
 
 
 def calls_follow_the_probes() -> None:
-    for path in "/app/livenessProbe", "/app/startupProbe", "/app/lifecycle/postStart":
+    for path in "/app/livenessProbe", "/app/startupProbe", "/hooked/lifecycle/postStart":
         assert status(HTTPConnection(pod_ips("web")[0], 7412, timeout=60), path) == 200, path
     kubectl(f"exec deployment/web -c app -- touch {UNREADY}")
     try:
