@@ -152,6 +152,7 @@ pub(super) const CLUSTER_LIMITS: &[(&str, u64)] = &[
     ("Slots of all owned services", registry::SLOTS_TOTAL_MAX as u64),
     ("Instances", registry::INSTANCES_MAX as u64),
     ("Instances of a service", registry::INSTANCES_PER_SERVICE_MAX as u64),
+    ("Kubernetes pods with agents", registry::POD_AGENTS_MAX as u64),
     ("gRPC service names of a service", registry::GRPC_SERVICES_MAX as u64),
     ("Metadata entries of an instance", registry::INSTANCE_METADATA_MAX as u64),
     ("Bytes of metadata of an instance", registry::INSTANCE_METADATA_BYTES_MAX as u64),

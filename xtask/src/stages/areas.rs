@@ -168,7 +168,7 @@ pub(super) const AREAS: &[Area] = &[
     },
     Area { paths: &["node/telemetry"], checks: &["observe", "faults --only why"], ..NONE },
     Area { paths: &["node/console"], checks: &["console"], ..NONE },
-    Area { paths: &["node/src/kubernetes"], checks: &[KUBERNETES], ..NONE },
+    Area { paths: &["node/src/kubernetes", "node/injection"], checks: &[KUBERNETES], ..NONE },
     Area { paths: &["node"], scenarios: "drain edges", seeds: true, checks: &["command-line", "observe"], ..NONE },
     // Code that everything uses.
     Area { paths: &["cluster/base", "proto", "proto/common", "stand-ins"], ..SAMPLE },
