@@ -25,8 +25,9 @@ use weft_cli_base::output::{Output, wants_json};
 use weft_cli_base::server::Target;
 use weft_cli_base::{context, help};
 use weft_cli_client::{
-    access, apply, backup, call, check, cluster, event, file, flow, get, group, handler, health, lock, login, mirror,
-    namespace, publish, request, schedule, schema, service, subscribe, tap, thrift, top, topic, transaction, user, why,
+    access, apply, backup, bench, call, check, cluster, event, file, flow, get, group, handler, health, lock, login,
+    mirror, namespace, publish, request, schedule, schema, service, subscribe, tap, thrift, top, topic, transaction,
+    user, why,
 };
 use weft_cli_kubernetes::inject;
 use weft_cli_node::{agent, bundle, ca, config, controller, create_secrets, dev, pre_stop, recover, shard, start};
@@ -190,6 +191,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Export(args) => apply::export(args, &target, &mut output).await?,
         Command::Mirror(command) => mirror::run(*command, &target, &mut output).await?,
         Command::Backup(command) => backup::run(command, &target, &mut output).await?,
+        Command::Bench(command) => bench::run(command, &target, &mut output).await?,
         Command::Service(command) => service::run(command, &target, &mut output).await?,
         Command::Call(call) => call::run(call, &target, &mut output).await?,
         Command::Thrift(command) => thrift::run(command, &target, &mut output).await?,

@@ -4,14 +4,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use bytes::Bytes;
 use weft_e2e::cluster::Cluster;
-use weft_sdk::{Client, Event};
+pub(crate) use weft_load::{Events, KEYS};
+use weft_sdk::Client;
 
 /// Partitions of every topic.
 pub(crate) const PARTITIONS: u32 = 8;
-/// The number of distinct event keys.
-pub(crate) const KEYS: u64 = 10_000;
 /// The default of `storage.journal_slots`.
 const JOURNAL_FILES: u32 = 4;
 /// How long new nodes may take to pre-write them.
@@ -47,25 +45,6 @@ pub(crate) async fn topic(client: &Client, name: &str) -> Result<String> {
 pub(crate) fn unique_name(prefix: &str) -> String {
     static NEXT: AtomicU32 = AtomicU32::new(1);
     format!("{prefix}-{}", NEXT.fetch_add(1, Ordering::Relaxed))
-}
-
-/// Generates events of one size. Keys and data are built in advance, so that the benchmark measures Weft and not the
-/// generator.
-pub(crate) struct Events {
-    keys: Vec<Bytes>,
-    data: Bytes,
-}
-
-impl Events {
-    pub(crate) fn of(event_bytes: usize) -> Events {
-        let keys = (0..KEYS).map(|key| format!("key-{key}").into()).collect();
-        Events { keys, data: vec![b'x'; event_bytes].into() }
-    }
-
-    pub(crate) fn make(&self, number: u64) -> Event {
-        let key = self.keys[(number % KEYS) as usize].clone();
-        Event { key, data: self.data.clone(), ..Event::default() }
-    }
 }
 
 /// Formats a size, such as `16 KiB` or `128 B`.

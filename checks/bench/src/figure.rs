@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
 use weft_e2e::cluster::Cluster;
+pub(crate) use weft_load::micros;
 
 use crate::process::Cpu;
 
@@ -74,11 +75,6 @@ impl From<Figure> for Vec<Figure> {
     fn from(figure: Figure) -> Vec<Figure> {
         vec![figure]
     }
-}
-
-/// A histogram of microseconds, up to 10 minutes.
-pub(crate) fn micros() -> Result<Histogram<u64>> {
-    Histogram::new_with_bounds(1, 600_000_000, 3).context("a histogram")
 }
 
 /// Measures the wall time of an interval, and the CPU time that the servers and this process use during it.

@@ -1,6 +1,7 @@
 //! The CLI against real nodes, and the signal handling of the processes that it starts.
 
 mod apply;
+mod bench;
 mod connection_limit;
 mod files;
 mod lock;
@@ -53,6 +54,7 @@ pub(crate) async fn run() -> Report {
             note(&mut report, "the members of a group", options::members(&cluster.addresses()[0]).await);
             note(&mut report, "the quickstart, twice", options::quickstart(&cluster.addresses()[0]));
             note(&mut report, "the processes of a lock", lock::nothing_outlives_it(&cluster.addresses()[0]));
+            note(&mut report, "benchmarks", bench::cleans_up(&cluster.addresses()[0]));
             note(&mut report, "the version", version::is_reported(&cluster.addresses()[0]));
             note(&mut report, "a node that gets a SIGHUP", hang_up(&mut cluster).await);
         }

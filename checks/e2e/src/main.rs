@@ -19,7 +19,6 @@ mod access;
 mod agents;
 mod backup;
 mod behaviour;
-mod bytes_codec;
 mod command_line;
 mod console;
 mod containers;

@@ -4,6 +4,7 @@ mod access;
 mod agent;
 mod apply;
 mod backup;
+mod bench;
 mod ca;
 mod call;
 mod chart;
@@ -48,6 +49,7 @@ pub use access::{Grant, Permission, Role, Token, TokenFlags};
 pub use agent::{Agent, AgentPort};
 pub use apply::{Apply, Export, RESOURCE_KINDS};
 pub use backup::Backup;
+pub use bench::{Bench, BenchCall, BenchConsume, BenchPublish, LoadFlags};
 pub use ca::{Ca, CaDirectories, Rotate};
 pub use call::Call;
 pub use chart::{CNI_PROGRAM, Cni, Controller, CreateSecrets};
@@ -231,6 +233,12 @@ pub enum Command {
     /// Exits with status 1 if any result is `bad`. A `warn` result works now, but will fail later or after another
     /// failure.
     Check(Check),
+    /// Measure the cluster's throughput and latency.
+    ///
+    /// Puts real load on the cluster, with a temporary topic or service that it removes again. Exits with status 1 if
+    /// any request fails.
+    #[command(subcommand)]
+    Bench(Bench),
     /// Show live rates for nodes, topics, groups and services.
     ///
     /// On a terminal the display is full-screen: Tab selects the next table, the arrow keys scroll, and q quits.

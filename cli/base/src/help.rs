@@ -27,7 +27,7 @@ pub const COMMAND_GROUPS: [(&str, &[&str]); 8] = [
         ],
     ),
     ("Services", &["service", "call", "thrift", "agent", "inject"]),
-    ("Operations", &["cluster", "apply", "export", "backup", "mirror", "recover"]),
+    ("Operations", &["cluster", "apply", "export", "backup", "mirror", "recover", "bench"]),
     ("Run by the Helm chart", &["pre-stop", "create-secrets", "controller", "cni"]),
     ("Monitoring and troubleshooting", &["health", "check", "top", "tap", "flow", "why", "shard", "support-bundle"]),
     ("Security", &["token", "user", "role", "grant", "namespace", "ca"]),

@@ -2,7 +2,7 @@
 //!
 //! Each module's `run` takes its arguments, the `Target` to connect to and the `Output` for results, and calls the
 //! cluster through `weft-sdk`, or a node's admin port through [`admin_port`]. The commands run on one thread, apart
-//! from blocking reads of input. The crate does not link the node, so a change to the mesh or the broker does not
+//! from `bench` and blocking reads of input. The crate does not link the node, so a change to the mesh or the broker does not
 //! rebuild it.
 
 // These macros shadow the standard ones, and escape control characters.
@@ -13,6 +13,7 @@ pub mod access;
 pub mod admin_port;
 pub mod apply;
 pub mod backup;
+pub mod bench;
 mod bypasses;
 pub mod call;
 mod call_stats;

@@ -88,7 +88,7 @@ async fn measure(
     let before = Cpu::of(pids)?;
     let started = Instant::now();
     let client = || async {
-        let mut latencies = micros()?;
+        let mut latencies = micros();
         let mut open = None;
         while started.elapsed() < time {
             let began = Instant::now();

@@ -1,5 +1,6 @@
 //! The workloads that a client runs against one route.
 
+use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -8,12 +9,16 @@ use futures::future::try_join_all;
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
+use weft_load::LoadPlan;
 
 use super::grpc::{self, EchoClient, GrpcChannel};
 use super::thrift::{self, Wire};
-use crate::closed_loop::{LoadClient, gather, run_closed_loop};
+use crate::closed_loop::{LoadClient, gather, run_closed_loop, run_load};
 use crate::figure::micros;
 use crate::http1::PostClient;
+
+/// The number of calls at a fixed rate that can be in flight.
+const RATE_IN_FLIGHT_MAX: usize = 1_024;
 
 #[derive(Clone, Copy)]
 pub(super) enum Load {
@@ -35,7 +40,10 @@ pub(super) async fn run(load: Load, address: &str, time: Duration) -> Result<His
         Load::Unary { connections, in_flight, bytes } => {
             run_closed_loop(callers(address, connections, in_flight, bytes).await?, time).await
         }
-        Load::Rate(per_second) => rate(address, per_second, time).await,
+        Load::Rate(per_second) => {
+            let plan = LoadPlan { warm_up: Duration::ZERO, duration: time, rate: NonZeroU32::new(per_second) };
+            run_load(callers(address, 4, RATE_IN_FLIGHT_MAX, 100).await?, plan).await
+        }
         Load::Chat { streams } => chat(address, streams, time).await,
         Load::Thrift { wire, connections, bytes } => {
             let connect = (0..connections).map(|_| thrift::connect(address, wire, bytes));
@@ -80,26 +88,6 @@ impl<C: GrpcChannel> LoadClient for Caller<C> {
     }
 }
 
-async fn rate(address: &str, per_second: u32, time: Duration) -> Result<Histogram<u64>> {
-    let connections = connections(address, 4).await?;
-    let data = Bytes::from(vec![b'x'; 100]);
-    let started = Instant::now();
-    let mut tasks = JoinSet::new();
-    for number in 0..(f64::from(per_second) * time.as_secs_f64()) as u32 {
-        let due = started + Duration::from_secs(1) * number / per_second;
-        tokio::time::sleep_until(due.into()).await;
-        let mut echo = connections[number as usize % 4].clone();
-        let data = data.clone();
-        tasks.spawn(async move {
-            let mut measured = micros()?;
-            echo.unary(data).await?;
-            measured.saturating_record(due.elapsed().as_micros() as u64);
-            Ok(measured)
-        });
-    }
-    gather(tasks).await
-}
-
 async fn chat(address: &str, streams: usize, time: Duration) -> Result<Histogram<u64>> {
     let connections = connections(address, 4).await?;
     let data = Bytes::from(vec![b'x'; 100]);
@@ -109,7 +97,7 @@ async fn chat(address: &str, streams: usize, time: Duration) -> Result<Histogram
         let data = data.clone();
         tasks.spawn(async move {
             let (send, mut responses) = echo.chat().await?;
-            let mut measured = micros()?;
+            let mut measured = micros();
             let end = Instant::now() + time;
             while Instant::now() < end {
                 let sent = Instant::now();

@@ -19,7 +19,7 @@ const VERSION: &str = "?v=";
 
 /// Loads the page and then each of its assets, on a new connection each time.
 pub(super) async fn first_page(cluster: &Cluster) -> Result<Figure> {
-    let mut times = micros()?;
+    let mut times = micros();
     let mut bytes = 0;
     for node in cluster.admin_addresses().iter().cycle().take(LOADS) {
         let began = Instant::now();

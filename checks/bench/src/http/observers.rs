@@ -56,7 +56,7 @@ pub(super) async fn observers(cluster: &Cluster, client: &Client, time: Duration
     }
     producer.close().await?;
     waits_for("all observers to have all events");
-    let mut behind = micros()?;
+    let mut behind = micros();
     while let Some(observed) = observing.join_next().await {
         observed??.into_iter().for_each(|(micros, events)| behind.saturating_record_n(micros, events));
     }

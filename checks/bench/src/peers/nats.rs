@@ -168,7 +168,7 @@ impl Nats {
             // Return the connection, to keep it open until every event has been observed.
             schedule.each(|number| Ok(publisher.write_all(&event(number))?)).map(|()| publisher)
         });
-        let mut histogram = micros()?;
+        let mut histogram = micros();
         let mut observed = 0;
         while observed < schedule.count {
             let message = observer.next().await?;
@@ -199,7 +199,7 @@ async fn keep_in_flight(
     let mut output = Vec::new();
     let end = Instant::now() + time;
     // A stream acknowledges a connection's publishes in order. With several streams, the percentiles are approximate.
-    let mut histogram = micros()?;
+    let mut histogram = micros();
     let mut sent = VecDeque::new();
     loop {
         let now = Instant::now();

@@ -34,7 +34,7 @@ pub(crate) async fn bulk(
     let name = name(event_bytes, batch_bytes);
     let topic = topic(client, &unique_name("bulk")).await?;
     let producer = client.producer(&topic).batch_bytes(batch_bytes).open().await?;
-    let mut load = Load { producer, events: Events::of(event_bytes), number: 0, micros: micros()? };
+    let mut load = Load { producer, events: Events::of(event_bytes), number: 0, micros: micros() };
     load.run(time / 5).await?;
     let before = load.producer.flush().await?.events;
     load.micros.reset();

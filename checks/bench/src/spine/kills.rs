@@ -28,7 +28,7 @@ pub(super) async fn kills(cluster: &mut Cluster, count: u32) -> Result<Figure> {
 pub(crate) async fn kills_at(cluster: &mut Cluster, topic: &str, partitions: u32, count: u32) -> Result<Figure> {
     let servers = cluster.addresses();
     let events = Events::of(128);
-    let mut histogram = micros()?;
+    let mut histogram = micros();
     for kill in 0..count {
         let partition = kill % partitions;
         let victim = owner(cluster, topic, partition).await?;

@@ -1,5 +1,6 @@
 //! Latency: one publish at a time, and from publish to delivery at a fixed rate.
 
+use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -19,9 +20,9 @@ pub(crate) const END_TO_END: &str = "end to end at 5,000/s";
 
 pub(crate) const EVENT_BYTES: usize = 128;
 /// The publish rate of the open-loop benchmark.
-const OPEN_LOOP_PER_S: u32 = 5_000;
+const OPEN_LOOP_PER_S: NonZeroU32 = NonZeroU32::new(5_000).expect("it is not 0");
 /// The number of initial open-loop events that are not measured.
-const WARM_UP: u64 = OPEN_LOOP_PER_S as u64 / 2;
+const WARM_UP: u64 = OPEN_LOOP_PER_S.get() as u64 / 2;
 
 /// Measures unary publishes, one at a time.
 pub(super) async fn unary(cluster: &Cluster, client: &Client, time: Duration) -> Result<Figure> {
@@ -56,7 +57,7 @@ async fn one_by_one(
 ) -> Result<Figure> {
     quiet_disk().await?;
     waits_for("a receipt");
-    let mut histogram = micros()?;
+    let mut histogram = micros();
     let mut figure = Figure::new(name);
     let meter = CostMeter::begin(cluster)?;
     let until = Instant::now() + time;
@@ -83,7 +84,7 @@ pub(crate) async fn end_to_end(cluster: &Cluster, client: &Client, time: Duratio
     let handle = Handle::current();
     // Send from a dedicated thread, because Tokio's timer resolution is as coarse as the latency being measured.
     let sender = std::thread::spawn(move || send(schedule, &producer, &handle));
-    let mut histogram = micros()?;
+    let mut histogram = micros();
     for _ in 0..schedule.count {
         let observed = observer.next().await?.context("the observer's stream ended")?;
         schedule.arrived(observed.event()?.id.parse().context("the number of an event")?, &mut histogram);
@@ -109,7 +110,7 @@ fn send(schedule: Schedule, producer: &Producer, runtime: &Handle) -> Result<()>
 /// When each event of the open loop is due.
 #[derive(Clone, Copy)]
 pub(crate) struct Schedule {
-    started: Instant,
+    times: weft_load::Schedule,
     /// The number of events, including the warm-up.
     pub(crate) count: u64,
 }
@@ -117,13 +118,14 @@ pub(crate) struct Schedule {
 impl Schedule {
     /// Returns a schedule that starts now and has `time` worth of measured events.
     pub(crate) fn new(time: Duration) -> Schedule {
-        Schedule { started: Instant::now(), count: u64::from(OPEN_LOOP_PER_S) * time.as_secs() + WARM_UP }
+        let times = weft_load::Schedule::new(Instant::now(), OPEN_LOOP_PER_S);
+        Schedule { times, count: u64::from(OPEN_LOOP_PER_S.get()) * time.as_secs() + WARM_UP }
     }
 
     /// Calls `send` with each event's number when it is due. Blocks the thread in between.
     pub(crate) fn each(&self, mut send: impl FnMut(u64) -> Result<()>) -> Result<()> {
         (0..self.count).try_for_each(|number| {
-            std::thread::sleep(self.due(number).saturating_duration_since(Instant::now()));
+            std::thread::sleep(self.times.due(number).saturating_duration_since(Instant::now()));
             send(number)
         })
     }
@@ -131,11 +133,7 @@ impl Schedule {
     /// Records the time since an event was due, unless it belongs to the warm-up.
     pub(crate) fn arrived(&self, number: u64, micros: &mut Histogram<u64>) {
         if number >= WARM_UP {
-            micros.saturating_record(self.due(number).elapsed().as_micros() as u64);
+            micros.saturating_record(self.times.due(number).elapsed().as_micros() as u64);
         }
-    }
-
-    fn due(&self, number: u64) -> Instant {
-        self.started + Duration::from_secs(1) * u32::try_from(number).unwrap_or(u32::MAX) / OPEN_LOOP_PER_S
     }
 }

@@ -114,7 +114,7 @@ async fn publish(
     begin: Instant,
     end: Instant,
 ) -> Result<Histogram<u64>> {
-    let mut histogram = micros()?;
+    let mut histogram = micros();
     let mut pending = FuturesUnordered::new();
     let mut number = first;
     while Instant::now() < end {

@@ -74,7 +74,7 @@ async fn one_by_one(
     while Instant::now() < warm_up {
         send().await?;
     }
-    let mut histogram: Histogram<u64> = micros()?;
+    let mut histogram: Histogram<u64> = micros();
     let mut figure = Figure::new(name);
     let meter = CostMeter::begin(cluster)?;
     let until = Instant::now() + time;

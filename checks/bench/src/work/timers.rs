@@ -34,7 +34,7 @@ pub(super) async fn delayed(cluster: &Cluster, client: &Client) -> Result<Figure
     producer.close().await?;
     ensure!(now_us()? / 1_000 < start_ms, "it took more than {AHEAD:?} to publish {WAITING} delayed events");
     waits_for("delayed events");
-    let mut histogram = micros()?;
+    let mut histogram = micros();
     let mut figure = Figure::new(DELAYED);
     let meter = CostMeter::begin(cluster)?;
     for _ in 0..WAITING {

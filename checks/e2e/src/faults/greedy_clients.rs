@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use tonic::Streaming;
 use tonic::transport::Channel;
 use weft_e2e::cluster::{Cluster, largest_mib};
+use weft_load::BytesCodec;
 use weft_proto::v1::events_client::EventsClient;
 use weft_proto::v1::{
     AckFrame, Event, OffsetRange, PublishEvents, PublishOpen, PublishRequest, PublishStreamRequest,
@@ -20,8 +21,6 @@ use weft_proto::v1::{
     subscribe_request, subscribe_response,
 };
 use weft_sdk::{Ack, Client};
-
-use crate::bytes_codec::BytesCodec;
 
 const TOPIC: &str = "greedy";
 /// How long one node may take to lead all of the topic's shards.

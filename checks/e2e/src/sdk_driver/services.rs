@@ -12,13 +12,13 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tonic::Status;
 use tonic::body::Body;
+use weft_load::BytesCodec;
 use weft_proto::v1::{SlotEpoch, SubmitCallRequest};
 use weft_sdk::{Client, SlotWatch};
 
 use super::command::Command;
 use super::events::{decode, encode};
 use super::{Signal, print};
-use crate::bytes_codec::BytesCodec;
 
 pub(super) async fn serve(client: Client, command: Command, stop: Signal) -> Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;

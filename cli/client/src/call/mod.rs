@@ -156,7 +156,7 @@ pub(super) async fn describe(
 }
 
 /// The message of an error with those of its causes.
-fn chain(error: tonic::transport::Error) -> String {
+pub(super) fn chain(error: tonic::transport::Error) -> String {
     format!("{:#}", anyhow::Error::from(error))
 }
 
@@ -282,7 +282,7 @@ async fn feed(
     reading.await.map_err(|error| Failure::failed(error.to_string()))?
 }
 
-fn message(of: &MessageDescriptor, value: Value) -> Result<DynamicMessage, Failure> {
+pub(super) fn message(of: &MessageDescriptor, value: Value) -> Result<DynamicMessage, Failure> {
     let options = DeserializeOptions::new().deny_unknown_fields(true);
     DynamicMessage::deserialize_with_options(of.clone(), value, &options)
         .map_err(|error| Failure::invalid(format!("not a valid {}: {error}", of.full_name())))
