@@ -1,16 +1,18 @@
 //! The patch that adds the agent to a Kubernetes pod. The nodes' webhook and `weft inject` both apply it.
 //!
-//! It does no I/O, and reads neither the pod's name nor any other object.
+//! It does no I/O, and does not read the pod's name.
 
 mod containers;
 pub mod object;
 mod patch;
 mod probes;
+mod quantity;
 mod resources;
 
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
+use serde_json::Value;
 
 pub use patch::{add, has_agent, is_excluded, remove, unsupported_platform};
 pub use resources::AgentResources;
@@ -62,6 +64,8 @@ pub struct AgentSettings {
     pub has_cni: bool,
     /// The agent's requests and limits.
     pub resources: AgentResources,
+    /// The LimitRanges of the pod's namespace, which those must fit.
+    pub limit_ranges: Vec<Value>,
 }
 
 /// Returns only the certificates of a PEM file, because a private key must not end up in a manifest.

@@ -135,12 +135,13 @@ pub fn add(pod: &mut Value, settings: &AgentSettings, warnings: &mut Warnings) -
             flags.extend(probes::redirect(container, |port| closed.contains(port)));
         }
     }
-    if matches!(text(&pod["spec"]["restartPolicy"]), "" | "Always") {
+    if matches!(text(&pod["spec"]["restartPolicy"]), "" | "Always") && pod["spec"]["terminationGracePeriodSeconds"] != 0
+    {
         delay_stop(pod)?;
     }
 
     let image = annotation_text(pod, "agent-image")?.unwrap_or(&settings.image);
-    let template = containers::template(image, &settings.resources.for_pod(pod)?);
+    let template = containers::template(image, &settings.resources.for_pod(pod, &settings.limit_ranges)?);
     let rules = containers::rules(template.clone(), &rule_flags, settings);
     // Both come first, so that the application's init containers can already make calls.
     list_mut(pod, "initContainers")?.splice(..0, [rules, containers::agent(template, flags, settings)]);

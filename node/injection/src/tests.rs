@@ -15,6 +15,7 @@ fn settings(mode: Mode) -> AgentSettings {
         closable_ports: None,
         has_cni: false,
         resources: AgentResources::default(),
+        limit_ranges: Vec::new(),
     }
 }
 
@@ -129,4 +130,35 @@ fn rejects_invalid_annotations() {
         let error = add(&mut pod(&json!({name: value})), &settings(Mode::Strict), &mut Warnings::new()).unwrap_err();
         assert!(error.to_string().starts_with(name), "{error}");
     }
+}
+
+#[test]
+fn the_default_resources_fit_the_pod_and_its_namespace() {
+    let burstable = json!({"requests": {"cpu": "500m"}, "limits": {"cpu": 1, "memory": "1Gi"}});
+    let guaranteed = json!({"requests": {"cpu": "1000m"}, "limits": {"cpu": 1, "memory": "1Gi"}});
+    let resources_in = |container: &Value, pod_level: Value, range: Value| {
+        let pod = json!({"spec": {"containers": [{"name": "app", "resources": container}], "resources": pod_level}});
+        let limit_ranges = vec![json!({"spec": {"limits": [{"type": "Pod", "min": {"cpu": 9}}, range]}})];
+        let pod = patched(pod, &AgentSettings { limit_ranges, ..settings(Mode::Permissive) });
+        let resources = &pod["spec"]["initContainers"][1]["resources"];
+        let quantities = ["cpu", "memory"].map(|name| ["requests", "limits"].map(|kind| text(&resources[kind][name])));
+        quantities.concat().join(" ")
+    };
+    for (field, bounds, expected) in [
+        ("default", json!({"cpu": 1}), "10m 200m 32Mi 256Mi"),
+        ("min", json!({"cpu": "100m", "memory": "500Mi"}), "100m 200m 500Mi 500Mi"),
+        ("max", json!({"cpu": "100m", "memory": "24Mi"}), "10m 100m 24Mi 24Mi"),
+        ("maxLimitRequestRatio", json!({"cpu": 3, "memory": "4"}), "67m 200m 65536Ki 256Mi"),
+    ] {
+        assert_eq!(resources_in(&burstable, Value::Null, json!({"type": "Container", field: bounds})), expected);
+    }
+    assert_eq!(resources_in(&guaranteed, Value::Null, Value::Null), "200m 200m 256Mi 256Mi");
+    assert_eq!(resources_in(&burstable, json!({"limits": {"memory": "1Gi"}}), Value::Null), "10m 200m  ");
+}
+
+#[test]
+fn a_pod_without_a_grace_period_gets_none() {
+    let mut original = pod(&json!({}));
+    original["spec"]["terminationGracePeriodSeconds"] = 0.into();
+    assert_eq!(patched(original, &settings(Mode::Permissive))["spec"]["terminationGracePeriodSeconds"], 0);
 }

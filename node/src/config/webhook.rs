@@ -66,6 +66,7 @@ impl WebhookConfig {
             ca_pem: Some(ca_pem),
             mode,
             closable_ports: None,
+            limit_ranges: Vec::new(),
             has_cni: self.cni,
             resources: self.resources(),
         }

@@ -41,6 +41,7 @@ pub fn run(args: Inject, target: &Target, output: &mut Output) -> Result<(), Fai
         pull_secrets: Vec::new(),
         closable_ports: None,
         resources: AgentResources::default(),
+        limit_ranges: Vec::new(),
     };
     let mut objects = input::objects(&args.files).map_err(invalid)?;
     for warning in inject(&mut objects, &settings).map_err(invalid)? {
@@ -96,7 +97,11 @@ fn inject_object(objects: &mut [Value], index: usize, settings: &AgentSettings, 
         if settings.mode == Mode::Strict {
             warnings.append(&mut open);
         }
-        weft_injection::add(&mut pod, &AgentSettings { closable_ports: Some(closable), ..settings.clone() }, warnings)?;
+        let is_range =
+            |it: &&Value| it["kind"] == "LimitRange" && services::is_in(it, &object["metadata"]["namespace"]);
+        let limit_ranges = objects.iter().filter(is_range).cloned().collect();
+        let settings = AgentSettings { closable_ports: Some(closable), limit_ranges, ..settings.clone() };
+        weft_injection::add(&mut pod, &settings, warnings)?;
         check_probes(&pod)?;
     }
     *objects[index].pointer_mut(pointer).context("it has no pod template")? = pod;

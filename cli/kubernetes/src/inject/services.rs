@@ -64,7 +64,7 @@ fn is_service(object: &Value) -> bool {
 }
 
 /// An object without a namespace gets one from `kubectl`, so it can be in any.
-fn is_in(object: &Value, namespace: &Value) -> bool {
+pub(super) fn is_in(object: &Value, namespace: &Value) -> bool {
     let own = text(&object["metadata"]["namespace"]);
     own.is_empty() || text(namespace).is_empty() || own == text(namespace)
 }

@@ -45,6 +45,7 @@ fn settings(is_permissive: bool) -> AgentSettings {
         ca_pem: Some("CA".into()),
         mode: if is_permissive { Mode::Permissive } else { Mode::Strict },
         closable_ports: None,
+        limit_ranges: Vec::new(),
         has_cni: false,
         resources: AgentResources::default(),
     }

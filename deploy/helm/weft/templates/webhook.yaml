@@ -1,9 +1,13 @@
-{{- define "weft.caRules" -}}
+{{- define "weft.namespaceRules" -}}
 # Server-side apply creates and updates this one ConfigMap, which has the client CA.
 - apiGroups: [""]
   resources: [configmaps]
   resourceNames: [weft-client-ca]
   verbs: [list, create, patch]
+# The agent's resources must fit them.
+- apiGroups: [""]
+  resources: [limitranges]
+  verbs: [list]
 {{- end }}
 {{- if include "weft.webhookPort" . }}
 {{- $name := include "weft.fullname" . }}
@@ -90,7 +94,7 @@ rules:
     verbs: [list]
   {{- end }}
   {{- if or $namespace (not $namespaces) }}
-  {{- include "weft.caRules" $ | nindent 2 }}
+  {{- include "weft.namespaceRules" $ | nindent 2 }}
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -1,6 +1,6 @@
 //! The admission webhook that adds the agent to the new pods of labelled namespaces.
 //!
-//! A response depends only on the request and on this node's files, so a node serves it without a quorum.
+//! A response depends only on the request, this node's files and the Kubernetes API, so a node serves it without a quorum.
 
 mod authorities;
 mod review;
@@ -9,23 +9,31 @@ mod server;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use serde_json::Value;
 use tokio::sync::Notify;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use weft_cluster_base::Feature;
 use weft_host::{Host, Tasks};
+use weft_injection::object::items;
 use weft_registry::RegistryHandle;
 use weft_telemetry::MetricsRegistry;
 use weft_tls::{CertificateMetrics, HTTP1, ServerTls, ServerTlsConfig, TlsConfig};
 
+use super::api::ApiClient;
 use crate::config::KubernetesConfig;
 use authorities::CaPublisher;
 use server::WebhookServer;
+
+/// Well below the time for which the API server waits for the webhook.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Default)]
 struct WebhookMetrics {
@@ -97,6 +105,22 @@ impl Webhook {
     /// Returns whether the cluster is known to reject the agents of the patch. A new cluster has no level yet.
     fn awaits_finalization(&self) -> bool {
         (1..Feature::PodAgents.level()).contains(&self.registry.state().level().max(self.stored_level))
+    }
+
+    /// Returns no LimitRanges if they cannot be read, because most pods need none to be admitted.
+    async fn limit_ranges(&self, namespace: &str) -> Vec<Value> {
+        // Anyone can send a review, so the name must not lead to another path.
+        if namespace.is_empty() || !namespace.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+            return Vec::new();
+        }
+        let path = format!("/api/v1/namespaces/{namespace}/limitranges?resourceVersion=0");
+        match timeout(LOOKUP_TIMEOUT, ApiClient::new(self.host.clone()).get::<Value>(&path)).await {
+            Ok(Ok(list)) => items(&list.unwrap_or_default()["items"]).to_vec(),
+            failure => {
+                tracing::debug!(namespace, ?failure, "cannot read a namespace's LimitRanges");
+                Vec::new()
+            }
+        }
     }
 
     async fn client_ca(&self) -> Result<String> {

@@ -13,21 +13,26 @@ struct Review {
     request: ReviewRequest,
 }
 
+/// The request to admit one pod.
 #[derive(Deserialize)]
-struct ReviewRequest {
+pub(super) struct ReviewRequest {
     uid: String,
+    #[serde(default)]
+    pub(super) namespace: String,
     object: Value,
 }
 
-/// Returns the result for the metrics, and the response. `settings` may have the reason why no pod can get an agent.
-pub(super) fn respond(
-    body: &[u8],
-    settings: Result<AgentSettings, String>,
-) -> serde_json::Result<(&'static str, Value)> {
-    let Review { request: ReviewRequest { uid, object } } = serde_json::from_slice(body)?;
-    let (result, mut response) = decide(object, settings);
-    response["uid"] = uid.into();
-    Ok((result, json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response})))
+impl ReviewRequest {
+    pub(super) fn parse(body: &[u8]) -> serde_json::Result<ReviewRequest> {
+        serde_json::from_slice(body).map(|Review { request }| request)
+    }
+
+    /// Returns the result for the metrics, and the response. `settings` may have the reason why no pod can get an agent.
+    pub(super) fn respond(self, settings: Result<AgentSettings, String>) -> (&'static str, Value) {
+        let (result, mut response) = decide(self.object, settings);
+        response["uid"] = self.uid.into();
+        (result, json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response}))
+    }
 }
 
 fn decide(mut pod: Value, settings: Result<AgentSettings, String>) -> (&'static str, Value) {
@@ -59,6 +64,10 @@ mod tests {
 
     fn settings() -> AgentSettings {
         WebhookConfig::default().agent_settings(Mode::Strict, "CA".into())
+    }
+
+    fn respond(body: &[u8], settings: Result<AgentSettings, String>) -> serde_json::Result<(&'static str, Value)> {
+        Ok(ReviewRequest::parse(body)?.respond(settings))
     }
 
     fn review(pod: &Value) -> Vec<u8> {

@@ -15,10 +15,11 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, Listener, Tasks};
-use weft_injection::Mode;
+use weft_injection::{AgentSettings, Mode};
 use weft_tls::ServerTls;
 
-use super::{Webhook, WebhookMetrics, review};
+use super::review::ReviewRequest;
+use super::{Webhook, WebhookMetrics};
 
 /// The API server accepts requests of up to 3 MiB.
 const BODY_BYTES_MAX: usize = 3 << 20;
@@ -83,14 +84,18 @@ impl WebhookServer {
         let body = Limited::new(request.into_body(), BODY_BYTES_MAX).collect().await.map_err(|error| {
             (StatusCode::BAD_REQUEST, format!("cannot read a review of at most {BODY_BYTES_MAX} bytes: {error}"))
         })?;
+        let review = ReviewRequest::parse(&body.to_bytes())
+            .map_err(|error| (StatusCode::BAD_REQUEST, format!("the request is not an AdmissionReview: {error}")))?;
         let settings = match self.webhook.client_ca().await {
             _ if self.webhook.awaits_finalization() => Err(NOT_FINALIZED.to_owned()),
-            Ok(ca_pem) => Ok(self.webhook.config.webhook.agent_settings(mode, ca_pem)),
+            Ok(ca_pem) => Ok(AgentSettings {
+                limit_ranges: self.webhook.limit_ranges(&review.namespace).await,
+                ..self.webhook.config.webhook.agent_settings(mode, ca_pem)
+            }),
             Err(error) => Err(format!("{error:#}")),
         };
 
-        let (result, response) = review::respond(&body.to_bytes(), settings)
-            .map_err(|error| (StatusCode::BAD_REQUEST, format!("the request is not an AdmissionReview: {error}")))?;
+        let (result, response) = review.respond(settings);
         self.metrics.count_admission(result);
         Ok(response)
     }
