@@ -27,6 +27,7 @@ mod config;
 mod connection;
 mod control;
 mod event_source;
+mod fallback;
 mod grpc_checks;
 mod gzip;
 mod handshake;
@@ -74,6 +75,7 @@ use weft_tls::ServerTls;
 
 pub use config::ApiConfig;
 pub use control::{CapturedAddresses, ControlAgent, ControlBackend, DirectConnection};
+pub use fallback::TcpFallback;
 pub use metrics::ListenerMetrics;
 pub use tunnel::{RequestsTarget, TcpCall, TunnelBackend, TunnelFrontend, TunnelRejection, TunnelTarget};
 

@@ -17,6 +17,7 @@ use weft_tls::PrefixedIo;
 use weft_tunnel::{CONTROL_API, OWN_API, TunnelIo, TunnelRequest, TunnelResponse};
 
 use super::control::{ControlAgent, ControlBackend};
+use super::fallback::TcpFallback;
 use super::handshake::{DetectedConnection, Peer};
 use super::metrics::RejectReason;
 use super::origin::{Origin, Workload};
@@ -67,6 +68,8 @@ pub struct RequestsTarget {
     /// Resolves when that instance is down, or the service has left the mesh. The tunnel then closes after its requests, so that the
     /// workload dials again.
     pub went_down: BoxFuture<'static, ()>,
+    /// Set if only the name of a port suggests the service's protocol.
+    pub fallback: Option<Box<TcpFallback>>,
 }
 
 /// The reason why a tunnel does not reach its destination.
@@ -279,7 +282,7 @@ impl ClientListener {
         mut io: Box<dyn Io>,
         peer: Peer,
         tunnel: AdmittedTunnel,
-        target: Option<RequestsTarget>,
+        mut target: Option<RequestsTarget>,
         stop: CancellationToken,
     ) {
         let stopped = async {
@@ -293,6 +296,15 @@ impl ClientListener {
             () = stopped => return,
         };
         let Ok(Ok((protocol, first))) = sniffed else { return };
+        if let Some(fallback) = target.as_mut().and_then(|target| target.fallback.take())
+            && fallback.takes(protocol, &first)
+        {
+            let io = Box::new(PrefixedIo::new(Bytes::copy_from_slice(first.bytes()), io));
+            return match fallback.connect.await {
+                Ok(call) => Box::pin(self.relay_tunnel(io, call, tunnel)).await,
+                Err(error) => tracing::debug!(reason = error.message, "cannot relay a workload's connection"),
+            };
+        }
         if !matches!(protocol, Protocol::Http1 | Protocol::Http2) {
             tracing::debug!(destination = ?tunnel.workload.destination, "a workload sent neither HTTP nor gRPC");
             return self.inner.metrics.refused(RejectReason::Protocol);

@@ -9,7 +9,7 @@ use super::balancer::Member;
 use super::body::{BodySource, CallClient, ReplayableRequest};
 use super::direct::Reach;
 use super::failure::CallError;
-use super::{CallProxy, Protocol, TrustedHeaders};
+use super::{CallProxy, Head, Protocol, TrustedHeaders};
 
 impl<P: Protocol> CallProxy<P> {
     /// Sends a request to `member` on the shortest path that can take it.
@@ -23,8 +23,9 @@ impl<P: Protocol> CallProxy<P> {
         request: &mut ReplayableRequest<'_, P, impl BodySource<P>>,
         client: &mut impl CallClient<P>,
     ) -> Result<(), CallError> {
-        let path = self.direct_path(member).await;
-        let own = (member.reach == Reach::Local).then(|| self.pool(&member.instance));
+        let is_local = member.reach == Reach::Local || request.head().is_connection();
+        let path = if is_local { None } else { self.direct_path(member).await };
+        let own = is_local.then(|| self.pool(&member.instance));
         if let Some(pool) = own.as_ref().or(path.as_ref().map(|path| &path.pool)) {
             let result = send(pool, TrustedHeaders::of(caller), request, client).await;
             if !path.as_ref().is_some_and(|path| self.falls_back(path, &result)) || !request.is_replayable() {

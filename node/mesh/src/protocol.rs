@@ -87,6 +87,11 @@ pub trait Head: Sized + Send + Sync {
         CallProtocol::Unspecified
     }
 
+    /// Returns whether the request stands for a TCP connection, which no other node can make for this one.
+    fn is_connection(&self) -> bool {
+        false
+    }
+
     /// Returns a copy of a request with this trace context, or `None` if the protocol cannot carry it.
     fn traced(&self, _trace: &Trace) -> Option<Self> {
         None

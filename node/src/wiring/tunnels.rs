@@ -12,13 +12,13 @@ use weft_auth::AgentIdentity;
 use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::registry::names;
+use weft_cluster_registry::registry::{Service, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route;
 use weft_frontend_kafka::KafkaListener;
 use weft_frontend_thrift::{ThriftListener, ThriftTunnel};
 use weft_host::{BoxFuture, Host};
-use weft_listener::{RequestsTarget, TcpCall, TunnelBackend, TunnelRejection, TunnelTarget};
+use weft_listener::{RequestsTarget, TcpCall, TcpFallback, TunnelBackend, TunnelRejection, TunnelTarget};
 use weft_mesh::{CallProxy, Http1Pool, TcpCaller, TcpConnection, TcpPath};
 use weft_proto::v1::{Error, ErrorCode};
 use weft_tunnel::{AGENT_RELAY, KAFKA_API, OWN_API, THRIFT_API, TunnelRequest, TunnelResponse};
@@ -104,23 +104,37 @@ impl MeshTunnels {
             let agent = AgentIdentity { caller, namespace: record.namespace.as_str().into() };
             return Ok(self.thrift_target(ThriftTunnel { agent, service: name.to_owned(), is_alias: true }));
         }
-        if !record.name.starts_with(names::TCP) {
-            let destination = HeaderValue::try_from(header)
-                .map_err(|_| error(ErrorCode::InvalidArgument, "the tunnel's alias has control characters"))?;
-            let went_down = Box::pin(found.went_down(self.view.clone(), caller.clone(), request.serves_pod));
-            let target = RequestsTarget { destination, instance: caller.dialled_instance, went_down };
-            return Ok(TunnelTarget::Requests(Some(target)));
-        }
-        let caller = TcpCaller {
-            caller,
+        let tcp_caller = TcpCaller {
+            caller: caller.clone(),
             agent_id: request.agent_id.clone(),
             certificate_expiry: None,
             dialled_ip: found.other_ip(request),
         };
-        let connected = self.calls.connect_tcp(caller, service, false).await;
-        let TcpConnection { path, ended } = connected.map_err(TunnelRejection::of_tcp_service)?;
-        let TcpPath::Relayed(io) = path else { unreachable!("no direct path was requested") };
-        Ok(TunnelTarget::Tcp(TcpCall { io, ended: Box::pin(async move { drop(ended.await) }) }))
+        if found.is_tcp() {
+            let call = self.relayed_call(tcp_caller, service).await;
+            return call.map(TunnelTarget::Tcp).map_err(TunnelRejection::of_tcp_service);
+        }
+
+        let destination = HeaderValue::try_from(header)
+            .map_err(|_| error(ErrorCode::InvalidArgument, "the tunnel's alias has control characters"))?;
+        let went_down = Box::pin(found.went_down(self.view.clone(), caller.clone(), request.serves_pod));
+        let fallback = service.is_implicit().then(|| TcpFallback {
+            is_grpc: names::is_grpc(&record.name),
+            is_tls_only: !record.declaration.as_ref().is_some_and(|declaration| declaration.is_permissive),
+            connect: self.relayed_call(tcp_caller, service.clone()),
+        });
+        let fallback = fallback.map(Box::new);
+        let target = RequestsTarget { destination, instance: caller.dialled_instance, went_down, fallback };
+        Ok(TunnelTarget::Requests(Some(target)))
+    }
+
+    fn relayed_call(&self, caller: TcpCaller, service: Service) -> BoxFuture<'static, Result<TcpCall, Error>> {
+        let connecting = self.calls.connect_tcp(caller, service, false);
+        Box::pin(async move {
+            let TcpConnection { path, ended } = connecting.await?;
+            let TcpPath::Relayed(io) = path else { unreachable!("no direct path was requested") };
+            Ok(TcpCall { io, ended: Box::pin(async move { drop(ended.await) }) })
+        })
     }
 
     /// Connects to the agent of an instance, for a caller whose direct path to it is blocked.

@@ -47,6 +47,11 @@ impl Service {
         &self.record
     }
 
+    /// Returns whether service discovery has chosen its name and protocol, because no annotation does.
+    pub fn is_implicit(&self) -> bool {
+        self.record.declaration.as_ref().is_some_and(|declaration| declaration.is_implicit)
+    }
+
     /// Returns the gRPC service names that calls can use. Empty for other protocols.
     pub fn grpc_services(&self) -> &[String] {
         if names::is_grpc(&self.record.name) { &self.record.grpc_services } else { &[] }

@@ -18,6 +18,7 @@ use super::bodies::HttpBodySource;
 use super::connection::ResponseBody;
 use super::pool::Http1Pool;
 use super::{HttpRequest, TIMEOUT, interim, request_body, upgrade};
+use crate::Head;
 use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest, send_request_body};
 use crate::concurrency::{STREAM_AFTER, stream_permit};
 use crate::failure::CallError;
@@ -37,7 +38,9 @@ pub(super) async fn send(
     client: &mut impl CallClient<Http1Pool>,
 ) -> Result<(), CallError> {
     let result = match upgrade::is_requested(request.head()) {
-        _ if pool.is_tcp => Box::pin(crate::tcp::send(pool, request.head(), client)).await,
+        _ if pool.is_tcp || request.head().is_connection() => {
+            Box::pin(crate::tcp::send(pool, request.head(), client)).await
+        }
         // Upgrades are long-lived and limited only by their clients' connections. Boxed, so that other calls' futures
         // stay small.
         true => Box::pin(upgrade::send(pool, request, trusted, client)).await,

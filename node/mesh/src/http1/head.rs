@@ -25,6 +25,10 @@ impl Head for HttpRequest {
         Fields { path, authority: "", status: 0, headers: std::iter::once(method).chain(target).chain(headers) }
     }
 
+    fn is_connection(&self) -> bool {
+        self.0.method() == http::Method::CONNECT && self.0.extensions().get::<crate::tcp::ConnectOptions>().is_some()
+    }
+
     fn traced(&self, trace: &Trace) -> Option<Self> {
         self.0.traced(trace).map(HttpRequest)
     }

@@ -156,7 +156,7 @@ fn dialling(caller: Caller, instance: &AgentInstance) -> Caller {
 }
 
 impl CallProxy<Http1Pool> {
-    /// Connects to an instance of a TCP service. After an error, no instance has received anything.
+    /// Opens a TCP connection to an instance of a service. After an error, no instance has received anything.
     ///
     /// If `is_direct`, only instances that [`accepts_grants`] can take the connection.
     pub fn connect_tcp(

@@ -20,7 +20,11 @@ pub(super) fn resolve(registry: &State, head: &mut Request<()>) -> Result<Option
     let is_grpc = |service: &&Service| names::is_grpc(&service.record().name);
     let service = match destination.as_ref().map(|value| value.to_str().unwrap_or_default()) {
         Some(address) => {
-            let service = registry.service_of_destination(namespace, address).filter(is_grpc);
+            // Kubernetes ports with the name `http` often serve gRPC too.
+            let is_named_by_port =
+                |service: &&Service| service.is_implicit() && service.record().name.starts_with(names::HTTP);
+            let service =
+                registry.service_of_destination(namespace, address).filter(|it| is_grpc(it) || is_named_by_port(it));
             Some(service.ok_or_else(|| route::unknown_alias("gRPC service", namespace, address))?)
         }
         None => head.uri().authority().and_then(|it| registry.service_at(namespace, it.as_str())).filter(is_grpc),
@@ -35,7 +39,5 @@ pub(super) fn resolve(registry: &State, head: &mut Request<()>) -> Result<Option
 pub(super) fn redirect<'a>(call: &mut CallSpec<'a>, service: &'a Service) {
     call.namespace = &service.record().namespace;
     let names = service.grpc_services();
-    if let Some(name) = names.iter().find(|name| *name == call.service).or(names.first()) {
-        call.service = name;
-    }
+    call.service = names.iter().find(|name| *name == call.service).or(names.first()).unwrap_or(&service.record().name);
 }
