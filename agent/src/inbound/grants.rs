@@ -182,15 +182,16 @@ impl Grants {
         }
     }
 
-    async fn connect(
+    /// Connects from the address of the caller, or else of the node. Apache treats a connection from its own address as local.
+    pub(super) async fn connect(
         &self,
         port: &WorkloadPort,
         node: SocketAddr,
         caller: Option<IpAddr>,
         dialled: Option<IpAddr>,
     ) -> io::Result<(Connection, Option<MeshAddress>)> {
-        timeout(CONNECT_TIMEOUT, port.connect_as(&self.host, node, self.as_caller.as_ref().zip(caller), dialled))
-            .await?
+        let source = self.as_caller.as_ref().map(|dialer| (dialer, caller.unwrap_or(node.ip())));
+        timeout(CONNECT_TIMEOUT, port.connect_as(&self.host, node, source, dialled)).await?
     }
 
     async fn await_claim(&self, response: GrantResponse, responses: mpsc::Sender<GrantResponse>) -> Option<Claim> {

@@ -29,6 +29,7 @@ use weft_tls::{Authority, ClientAuth, Credentials, IssuedCertificate, PkiError};
 use weft_tunnel::messages::{self, PeerHello};
 use weft_tunnel::{CHECK_ALPN, DIRECT_ALPN, GRANTS_ALPN, RELAYED_ALPN, WORKLOAD_CONNECTED};
 
+use crate::bypasses::MeshAddress;
 use crate::nodes::NodeDialer;
 use crate::socket::{self, PlainSocket};
 use crate::{AgentTasks, INBOUND_LIMITS, heartbeats};
@@ -192,12 +193,13 @@ impl InboundRelay {
         }
     }
 
-    async fn connect(&self, port: &WorkloadPort, node: SocketAddr) -> io::Result<Box<dyn Io>> {
-        let connected = port.connect(&self.host, node).await;
+    /// The guard keeps the connection out of the bypass reports.
+    async fn connect(&self, port: &WorkloadPort, node: SocketAddr) -> io::Result<(Box<dyn Io>, Option<MeshAddress>)> {
+        let connected = self.grants.connect(port, node, None, None).await;
         if connected.is_err() && !port.is_of_pod() {
             self.tasks.starts.mark_stopped(port.addresses(&self.host, node));
         }
-        Ok(connected?.io)
+        connected.map(|(connection, in_mesh)| (connection.io, in_mesh))
     }
 
     /// Confirms that the workload accepts connections, and relays nothing.
@@ -209,7 +211,7 @@ impl InboundRelay {
             return node.flush().await;
         }
 
-        let mut io = self.connect(port, remote).await?;
+        let (mut io, _in_mesh) = self.connect(port, remote).await?;
         confirm(&mut node, port, &mut io).await?;
         drop(node);
         // Closing with an unread greeting would send a reset, which servers log.
@@ -219,7 +221,7 @@ impl InboundRelay {
 
     /// The node sends nothing before the confirmation. If the workload is down, health checks therefore fail, and calls are retried.
     async fn relay_calls(&self, mut node: PeerTls, port: &WorkloadPort, remote: SocketAddr) -> io::Result<()> {
-        let mut io = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.connect(port, remote)).await??;
+        let (mut io, _in_mesh) = self.connect(port, remote).await?;
         confirm(&mut node, port, &mut io).await?;
 
         if !port.is_tcp() {

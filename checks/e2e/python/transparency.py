@@ -275,6 +275,9 @@ def an_http_instance_has_only_its_own_address_and_is_refused_while_down(_):
         until(lambda address=address: outcome(lambda: connect(address, 8000).close()) is None)
         client.request("GET", "/name")
         assert client.getresponse().read().decode() == address
+    # Apache's `Require local` admits a connection from the server's own address.
+    peers = run("standby", f"ss -Htn state established src {ip('standby')}:8000").split()[3::4]
+    assert peers and not any(peer.startswith(f"{ip('standby')}:") for peer in peers), peers
     servers[ip("standby")].kill()
     assert clients[ip("standby")].sock.recv(1) == b""
     until(lambda: outcome(lambda: connect(ip("standby"), 8000).close()) == "ConnectionRefusedError")

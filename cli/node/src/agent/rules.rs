@@ -11,7 +11,6 @@ use std::time::Duration;
 use weft_cli_base::args::Agent;
 use weft_cli_base::failure::Failure;
 use weft_cli_kubernetes::lifecycle::PROBE_PORT;
-use weft_cluster_registry::registry::names;
 
 use updates::Marker;
 pub(crate) use updates::MarkerSender;
@@ -165,7 +164,7 @@ fn chains(args: &Agent, user: u32) -> Vec<Chain> {
 
 /// Returns whether the rules let a server see its callers' addresses. See [`sources`].
 pub(super) fn translates_sources(args: &Agent) -> bool {
-    args.serve_pod || args.ports.iter().any(|port| port.service.starts_with(names::TCP) && !port.is_loopback_forced)
+    args.serve_pod || args.ports.iter().any(|port| !port.is_loopback_forced)
 }
 
 /// Returns a rule for each family, which matches the connections that the agent opens for a caller.
