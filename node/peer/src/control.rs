@@ -81,6 +81,10 @@ async fn dispatch(dispatcher: &PeerDispatcher, from: NodeId, request: Request) -
             let is_shared = instances.release_here(InstanceId(lease.instance), holder).await?;
             Response::ReleaseLease(ReleaseLeaseAnswer { is_shared })
         }
+        Request::CheckInstance(check) => {
+            instances.check_here(InstanceId(check.instance));
+            done
+        }
         Request::Loans(request) => Response::Loans(match request.protocol() {
             CallProtocol::Http => dispatcher.calls.http.lend(from, &request),
             _ => dispatcher.calls.grpc.lend(from, &request),
@@ -192,6 +196,12 @@ mod tests {
         assert_eq!(ControlRequest { request }.encode_to_vec(), [130, 25, 12, 8, 2, 18, 8, 8, 3, 16, 9, 24, 8, 32, 1]);
         let response = Some(Response::Loans(LoansResponse { granted: vec![9] }));
         assert_eq!(ControlResponse { response }.encode_to_vec(), [130, 25, 3, 10, 1, 9]);
+    }
+
+    #[test]
+    fn the_request_for_a_check_does_not_change() {
+        let request = Some(Request::CheckInstance(weft_proto::internal::v1::CheckInstance { instance: 3 }));
+        assert_eq!(ControlRequest { request }.encode_to_vec(), [138, 25, 2, 8, 3]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod leases;
 mod metrics;
 mod reclaim;
 mod thrift;
+mod urgent;
 mod watch;
 
 use std::collections::BTreeSet;
@@ -54,9 +55,6 @@ const REHOME_PAUSE: Duration = Duration::from_millis(500);
 const REHOMED_MAX: usize = 1_000;
 /// Capacity of the monitor task's queue of renewals and check results.
 const MESSAGES_MAX: usize = 1_024;
-/// Maximum number of instances queued for an immediate check after a failed call. Further ones wait for their regular
-/// check.
-const URGENT_CHECKS_MAX: usize = 10_000;
 
 /// Manages service instances on this node. Cheap to clone.
 #[derive(Clone)]
@@ -79,6 +77,8 @@ struct Inner {
     registrations: Semaphore,
     urgent_checks: Mutex<BTreeSet<InstanceId>>,
     urgent_check_requested: Notify,
+    /// The instances whose home nodes were just asked for a check.
+    reported: Mutex<BTreeSet<InstanceId>>,
     leaving: AtomicBool,
 }
 
@@ -123,6 +123,7 @@ impl InstanceManager {
             messages,
             urgent_checks: Mutex::default(),
             urgent_check_requested: Notify::new(),
+            reported: Mutex::default(),
             leaving: AtomicBool::new(false),
         };
         let instances = InstanceManager { inner: Arc::new(inner) };
@@ -140,19 +141,6 @@ impl InstanceManager {
     /// Returns the metrics.
     pub fn metrics(&self) -> &InstanceMetrics {
         &self.inner.metrics
-    }
-
-    /// Reports that a call could not reach a local instance. Never blocks.
-    ///
-    /// The instance is checked immediately, and one failed check removes it from the load-balancing pool.
-    pub fn failed(&self, id: InstanceId, reason: &str) {
-        let inner = &self.inner;
-        let mut urgent = inner.urgent_checks.lock();
-        if urgent.len() < URGENT_CHECKS_MAX && urgent.insert(id) {
-            tracing::debug!(instance = %id, reason, "a call could not reach an instance");
-            inner.metrics.doubts.inc();
-            inner.urgent_check_requested.notify_one();
-        }
     }
 
     /// Registers an instance or updates its settings. This node becomes its home, unless it is drained.
