@@ -9,9 +9,11 @@ mod membership;
 mod offer;
 mod settings;
 mod tenancy;
+mod unreachable;
 mod watch;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,20 +67,47 @@ pub(crate) async fn run_discovery(
     loop {
         if registry.acting() {
             let cluster = ClusterWatch::watch(&client, &config, serves_agents, &metrics);
-            Reconciler {
+            let reconciler = Reconciler {
                 host: &*host,
                 instances: &instances,
                 registry: &registry,
                 metrics: &metrics,
                 faults: BTreeMap::new(),
                 leaving_since: BTreeMap::new(),
+            };
+            tokio::select! {
+                biased;
+                () = reconciler.run(cluster, config.namespace_mapping) => {}
+                never = forget_unreachable(&*host, &registry) => match never {},
             }
-            .run(cluster, config.namespace_mapping)
-            .await;
             metrics.instances.set(0);
             metrics.faults.set(0);
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn forget_unreachable(host: &dyn Host, registry: &RegistryHandle) -> Infallible {
+    loop {
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        let agents = unreachable::find(host, &registry.state()).await;
+        for PodAgent { namespace, pod, .. } in &agents {
+            tracing::warn!(namespace, pod, "nodes cannot reach a pod's agent, so connections to it bypass the mesh");
+        }
+        forget(registry, agents).await;
+    }
+}
+
+/// Removes announcements.
+async fn forget(registry: &RegistryHandle, mut agents: Vec<PodAgent>) {
+    agents.truncate(FORGOTTEN_MAX);
+    if agents.is_empty() {
+        return;
+    }
+    agents.iter_mut().for_each(|agent| agent.ca_pem.clear());
+    let forget = command(Command::ForgetAgents(ForgetAgents { agents }));
+    if let Err(error) = registry.propose(&registry.node_caller(), forget, PROPOSE_TIMEOUT).await {
+        tracing::warn!(error = error.message, "cannot forget the agents of pods; retrying");
     }
 }
 
@@ -119,31 +148,18 @@ impl Reconciler<'_> {
             let leaving_for = |key: &ServiceKey| self.leaving_since.get(key).map_or(Duration::ZERO, Instant::elapsed);
             let wanted = cluster.wanted(Tenancy { registered: &registered, mapping }, &leaving_for);
             compared_with = registered;
-            if let Some((wanted, unmatched)) = wanted {
+            if let Some((wanted, mut unmatched)) = wanted {
                 awaits_instances = wanted.awaits_instances;
                 self.leaving_since.retain(|key, _| wanted.leaving.contains(key));
                 for key in &wanted.leaving {
                     self.leaving_since.entry(key.clone()).or_insert_with(Instant::now);
                 }
                 self.reconcile(wanted, cluster.pod_faults().collect()).await;
-                self.forget(unmatched).await;
+                unmatched.retain(|agent| self.host.wall().0.saturating_sub(agent.announced_ms) >= UNMATCHED_MS_MAX);
+                forget(self.registry, unmatched).await;
             }
             changed = false;
             compared = Instant::now();
-        }
-    }
-
-    /// Removes the announcements of pods that are gone.
-    async fn forget(&self, mut agents: Vec<PodAgent>) {
-        agents.retain(|agent| self.host.wall().0.saturating_sub(agent.announced_ms) >= UNMATCHED_MS_MAX);
-        agents.truncate(FORGOTTEN_MAX);
-        if agents.is_empty() {
-            return;
-        }
-        agents.iter_mut().for_each(|agent| agent.ca_pem.clear());
-        let forget = command(Command::ForgetAgents(ForgetAgents { agents }));
-        if let Err(error) = self.registry.propose(&self.registry.node_caller(), forget, PROPOSE_TIMEOUT).await {
-            tracing::warn!(error = error.message, "cannot forget the agents of deleted pods; retrying");
         }
     }
 
