@@ -4,6 +4,7 @@ They know nothing of Weft, and never retry a request.
 """
 
 import contextlib
+import itertools
 import signal
 import socket
 import socketserver
@@ -27,6 +28,7 @@ LINGER = 5
 HTTP_PORT, GRPC_PORT, TCP_PORT, SECOND_HTTP_PORT, LOOPBACK_PORT = range(8080, 8085)
 
 stopping = threading.Event()
+failures = itertools.count(1)
 
 
 class Page(BaseHTTPRequestHandler):
@@ -45,8 +47,10 @@ class Page(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.send_response({"/moved": 302, "/failing": 500}.get(self.path, 200))
         self.send_header("location", "failing")
-        self.send_header("content-length", "0")
+        body = f"{socket.gethostname()} {next(failures)}".encode() if self.path == "/failing" else b""
+        self.send_header("content-length", str(len(body)))
         self.end_headers()
+        self.wfile.write(body)
 
     def log_message(self, *_: object) -> None:
         pass
@@ -97,7 +101,8 @@ def post_once(host: str) -> None:
 
 def exchange_line(host: str) -> None:
     with socket.create_connection((host, TCP_PORT), TIMEOUT) as connection, connection.makefile() as lines:
-        connection.sendall(f"{SECRET}\n".encode())
+        # No HTTP request starts with a brace.
+        connection.sendall(f"{{{SECRET}}}\n".encode())
         if not lines.readline():
             raise ConnectionError("closed without a response")
 

@@ -24,6 +24,7 @@ use weft_proto::v1::ErrorCode;
 
 use super::body::{self, H2RequestBody};
 use super::handshake::Peer;
+use super::origin::Origin;
 use super::request::{self, RequestGuard};
 use super::stream_windows::TrackedWindow;
 use super::{ApiConfig, ListenerState, budget, event_source, query_token};
@@ -88,7 +89,11 @@ where
         // Without access control, authentication leaves the header in place.
         request.headers_mut().remove(weft_auth::TOKEN);
     }
-    let within = listener.config.body_timeout;
+    let within = match peer.origin {
+        // An application may pause an upload, as it could without its agent.
+        Origin::Agent(_) => listener.config.body_timeout.max(listener.config.idle_timeout),
+        Origin::ClientPort | Origin::PublicPort => listener.config.body_timeout,
+    };
     let mut request = request.map(|body| Body::new(TimeoutBody { body, within, timer: None }));
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(peer.scheme());

@@ -260,7 +260,9 @@ impl CallRouter {
     fn retry_plan<'a>(&self, rotation: &'a BalancerPool, call: &CallSpec<'_>, path: &str) -> RetryPlan<'a> {
         let service = &rotation.service;
         let idempotent = !call.once && (call.idempotent || service.is_idempotent(call.service, call.method));
-        RetryPlan::new(call.policy(service, path).retry(), idempotent, self.shared.config.attempts_max)
+        let plan = RetryPlan::new(call.policy(service, path).retry(), idempotent, self.shared.config.attempts_max);
+        // A label on a namespace must not make an application run a request twice.
+        if service.is_implicit() { plan.without_default_statuses() } else { plan }
     }
 
     /// Converts a time to the clock of balancing and outlier detection.

@@ -86,7 +86,7 @@ impl<'a, P: Protocol, C: CallClient<P>> ResponseGate<'a, P, C> {
     }
 
     fn has_retryable_status(&self) -> bool {
-        self.progress.status.is_some_and(|status| self.context.plan.statuses().contains(status))
+        self.progress.status.is_some_and(|status| self.context.plan.retries(status))
     }
 
     /// Returns whether a response's status comes after its headers. A client that is still sending may be waiting for

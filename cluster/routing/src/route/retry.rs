@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_cluster_registry::policy::RetryStatuses;
+use weft_cluster_registry::policy::{ResponseStatus, RetryStatuses};
 use weft_proto::v1::RetryPolicy;
 
 const BACKOFF_MS_DEFAULT: u32 = 25;
@@ -43,6 +43,7 @@ pub struct RetryPlan<'a> {
     pub idempotent: bool,
     /// Maximum number of attempts, including the first.
     pub attempts_max: u32,
+    retries_responses: bool,
 }
 
 impl<'a> RetryPlan<'a> {
@@ -50,12 +51,19 @@ impl<'a> RetryPlan<'a> {
     pub fn new(policy: Option<&'a RetryPolicy>, idempotent: bool, attempts_max_default: u32) -> RetryPlan<'a> {
         let attempts_max = policy.map(|policy| policy.attempts_max).filter(|max| *max > 0);
         let attempts_max = attempts_max.unwrap_or(attempts_max_default);
-        RetryPlan { policy: policy.filter(|_| idempotent), idempotent, attempts_max }
+        RetryPlan { policy: policy.filter(|_| idempotent), idempotent, attempts_max, retries_responses: true }
     }
 
-    /// Returns the statuses that are retried.
-    pub fn statuses(&self) -> RetryStatuses {
-        self.policy.and_then(|policy| RetryStatuses::parse(&policy.statuses).ok()).unwrap_or_default()
+    /// Passes every response of an instance to the client, unless the call has a policy.
+    #[must_use]
+    pub fn without_default_statuses(self) -> RetryPlan<'a> {
+        RetryPlan { retries_responses: self.policy.is_some(), ..self }
+    }
+
+    /// Returns whether a response with this status is retried.
+    pub fn retries(&self, status: ResponseStatus) -> bool {
+        let statuses = self.policy.and_then(|policy| RetryStatuses::parse(&policy.statuses).ok());
+        self.retries_responses && statuses.unwrap_or_default().contains(status)
     }
 
     /// Returns whether an error response may be retried at an instance that the call has already tried. That multiplies

@@ -40,6 +40,7 @@ pub struct Http1Pool {
     /// Set if the instance's agent accepts grants.
     pub(crate) grants: Option<GrantChannel>,
     pub(crate) shared: Arc<PoolContext>,
+    requests_max: usize,
     concurrency: ConcurrencyLimit,
     reserve: Reserve,
     /// The idle connections, most recently used last.
@@ -62,7 +63,11 @@ impl Protocol for Http1Pool {
     }
 
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Http1Pool> {
-        let max = shared.config.http_connections_max;
+        let mut max = shared.config.http_connections_max;
+        // A pod took any number of requests before it had an agent.
+        if instance.pod_port != 0 {
+            max = max.max(shared.config.connections_total_max as usize / 2);
+        }
         let reserve = Reserve::of(max);
         let concurrency = ConcurrencyLimit::new("calls.http_connections_max", max).without(reserve.size());
         let endpoint = InstanceEndpoint::of(instance);
@@ -72,6 +77,7 @@ impl Protocol for Http1Pool {
             is_tcp: instance.service.starts_with(names::TCP),
             grants: accepts_grants(instance).then(GrantChannel::default),
             shared,
+            requests_max: max,
             concurrency,
             reserve,
             idle: Mutex::default(),
@@ -106,7 +112,7 @@ impl Protocol for Http1Pool {
 
 impl DivisibleLimit for Http1Pool {
     fn total(&self) -> usize {
-        self.shared.config.http_connections_max - self.reserve.size()
+        self.requests_max - self.reserve.size()
     }
 
     fn demand(&self) -> usize {

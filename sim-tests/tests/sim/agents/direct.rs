@@ -50,6 +50,8 @@ struct Site {
     visits: Visits,
     /// Stops the server's agent.
     stop: CancellationToken,
+    /// Closes the server's own listener.
+    stop_server: CancellationToken,
 }
 
 /// A workload with its own agent.
@@ -90,8 +92,14 @@ impl Site {
         admin.access().grant("other", "anonymous").await?;
 
         let host: Arc<dyn Host> = SimHost::new(NodeControl::new(CLIENTS, 1));
-        let site =
-            Site { admin, host, servers: shared.servers.clone(), visits: Visits::default(), stop: Default::default() };
+        let site = Site {
+            admin,
+            host,
+            servers: shared.servers.clone(),
+            visits: Visits::default(),
+            stop: Default::default(),
+            stop_server: Default::default(),
+        };
         site.configure(None).await?;
         site.start_server().await?;
         Ok(site)
@@ -114,11 +122,11 @@ impl Site {
     async fn start_server(&self) -> anyhow::Result<()> {
         let mut listener = self.listen(SERVER_PORT).await?;
         let visits = self.visits.clone();
-        tokio::spawn(async move {
+        tokio::spawn(self.stop_server.clone().run_until_cancelled_owned(async move {
             while let Ok(connection) = listener.accept().await {
                 tokio::spawn(serve(connection.io, visits.clone()));
             }
-        });
+        }));
 
         let port = ServedPort {
             service: SERVICE.into(),
@@ -466,4 +474,30 @@ fn a_stopping_agent_serves_the_only_instance_until_it_exits() {
         assert!(site.admin.services().describe(SERVICE).await?.instances.is_empty());
         Ok(())
     });
+}
+
+#[test]
+fn one_failed_connection_through_any_node_marks_a_stopped_server() {
+    const FIRST_SEED: u64 = 786;
+    for seed in FIRST_SEED..FIRST_SEED + 3 {
+        run_scenario(secured(seed, Vec::new()), |shared| async move {
+            let site = Site::start(&shared).await?;
+            site.admin.access().grant("caller", "shop").await?;
+            let token = watch::channel(site.token("shop", 3_600_000).await?).1;
+            let upstreams = vec![(site.listen(UPSTREAM_PORT).await?, Destination::Fixed(ALIAS.into()))];
+            let agent = Agent { upstreams, zone: format!("z{}", shared.seed() - FIRST_SEED), ..site.agent(token) };
+            tokio::spawn(agent.run(site.host.clone(), CancellationToken::new()));
+            sleep(ms(5_000)).await;
+            shared.phase.send_replace(Phase::Storm);
+            assert!(echoes(&mut site.host.connect(address(UPSTREAM_PORT)).await?).await);
+
+            site.stop_server.cancel();
+            sleep(ms(1)).await;
+            assert!(!echoes(&mut site.host.connect(address(UPSTREAM_PORT)).await?).await);
+            // The regular checks need several seconds.
+            sleep(ms(700)).await;
+            assert!(!site.admin.services().describe(SERVICE).await?.instances[0].healthy);
+            Ok(())
+        });
+    }
 }

@@ -318,6 +318,33 @@ def a_policy_that_blocks_the_nodes_locks_nobody_out() -> None:
             apply(policy, namespace="back")
             await_mesh("cart.back")
 
+        policy["spec"]["ingress"].pop()
+        apply(policy, namespace="back")
+        until(lambda: post("cart.back").endswith("nobody 200"))
+
+
+def the_name_of_a_port_changes_neither_its_protocol_nor_its_errors() -> None:
+    clear()
+    swapped = [{"name": "http", "port": GRPC_PORT}, {"name": "grpc", "port": 80, "targetPort": HTTP_PORT}]
+    cart = server("cart")
+    cart["spec"]["replicas"] = 2
+    deploy(cart, service("cart"), service("odd", ports=[*swapped, {"name": "http-lines", "port": TCP_PORT}], selector={"app": "cart"}))
+    await_mesh("cart.back")
+    until(lambda: admin("service list").count("2 of 2") >= 6)
+    time.sleep(3)
+    with no_failed_call("odd.back"):
+        time.sleep(2)
+    assert "odd" in admin("service list") and "CONNECT" in admin("service stats odd")
+
+    # Apache's `Require local` admits a client with the server's own address.
+    name, _, client_address, *_ = post("cart.back").split()
+    assert client_address != get(f"pod {name} -n back")["status"]["podIP"]
+
+    # Each pod counts its failed requests.
+    counts = [attempt(in_client("client", "curl -s cart.back/failing")).stdout for _ in range(4)]
+    last_counts = dict(count.split() for count in counts)
+    assert sum(map(int, last_counts.values())) == 4, counts
+
 
 def relayed_hooks_and_probes_fail_as_they_do_without_an_agent() -> None:
     def reasons(app: str) -> str:
@@ -430,6 +457,7 @@ CASES = [
     only_closed_ports_need_a_role,
     network_policies_apply_to_relayed_and_direct_connections,
     a_policy_that_blocks_the_nodes_locks_nobody_out,
+    the_name_of_a_port_changes_neither_its_protocol_nor_its_errors,
     relayed_hooks_and_probes_fail_as_they_do_without_an_agent,
     pods_of_release_5_serve_until_a_rollout_replaces_them,
     calls_to_a_cluster_ip_need_no_dns,

@@ -120,6 +120,16 @@ def annotations_override_the_values_of_the_chart() -> None:
     assert "use a quantity" in create("invalid", "restricted", {"weft.dev/agent-cpu-limit": "much"}).stderr
 
 
+def the_agent_fits_a_limit_range() -> None:
+    limits = [{"type": "Container", "min": {"memory": "500Mi"}, "max": {"memory": "1Gi"}}]
+    apply(resource("v1", "LimitRange", "large", spec={"limits": limits}), namespace="open")
+    try:
+        until(lambda: '"1Gi"' in create("trial", "open", flags="--dry-run=server").stdout)
+        assert admitted("open")["initContainers"][1]["resources"]["requests"]["memory"] == "500Mi"
+    finally:
+        run("kubectl delete limitrange large -n open")
+
+
 def weft_inject_applies_the_same_patch() -> None:
     own = {"weft.dev/agent-pull-secrets": "registry", "weft.dev/agent-cpu-request": "20m", "weft.dev/agent-cpu-limit": "100m"}
     own |= {"weft.dev/agent-memory-request": "40Mi", "weft.dev/agent-memory-limit": "80Mi"}
@@ -181,6 +191,7 @@ CASES = [
     a_pod_that_starts_before_the_cni_plugin_recovers,
     an_application_cannot_have_its_rules_replaced,
     annotations_override_the_values_of_the_chart,
+    the_agent_fits_a_limit_range,
     weft_inject_applies_the_same_patch,
     the_webhook_admits_any_peer_and_rejects_invalid_requests,
     one_restarted_node_serves_the_webhook_without_a_quorum,
