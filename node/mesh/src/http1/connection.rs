@@ -22,6 +22,7 @@ use weft_net::endpoint::OpenConnection;
 use weft_net::http1::{DEFAULT_IDLE_TIMEOUT, RESPONSE_HEADERS_MAX};
 use weft_telemetry::GaugeGuard;
 
+use super::handshakes::{HandshakeClient, is_challenge};
 use super::instance_io::{InstanceIo, RequestLineRewriter};
 use super::keep_alive;
 use super::pool::Http1Pool;
@@ -112,11 +113,18 @@ pub(super) struct Lease {
     is_last: bool,
     /// When the connection was opened, unless it has responded promptly.
     opened: Option<Instant>,
+    /// Set if the request authenticates the connection.
+    client: Option<Box<HandshakeClient>>,
 }
 
 impl Lease {
-    pub(super) fn new(connection: Connection, pool: Arc<Http1Pool>, opened: Option<Instant>) -> Lease {
-        Lease { connection: Some(connection), pool, is_last: false, opened }
+    pub(super) fn new(
+        connection: Connection,
+        pool: Arc<Http1Pool>,
+        opened: Option<Instant>,
+        client: Option<Box<HandshakeClient>>,
+    ) -> Lease {
+        Lease { connection: Some(connection), pool, is_last: false, opened, client }
     }
 
     /// Sends a request and waits for its response headers.
@@ -136,6 +144,7 @@ impl Lease {
         };
         self.opened.take_if(|opened| opened.elapsed() < BLOCKED_AFTER || closes());
         self.is_last |= response.body().is_end_stream() && announces_body(response.headers());
+        self.is_last |= self.client.is_some() && !is_challenge(response.status(), response.headers());
         if let Some(connection) = &mut self.connection {
             connection.idle_timeout = keep_alive::idle_timeout(response.headers());
         }
@@ -168,7 +177,10 @@ impl Drop for Lease {
         // After a response without a body, hyper has not been polled since it ended. `is_quiet` does that.
         if connection.is_quiet() {
             connection.age.mark_idle(Instant::now());
-            self.pool.keep(connection);
+            match self.client.take() {
+                Some(client) => self.pool.handshakes.keep(client, connection),
+                None => self.pool.keep(connection),
+            }
         }
     }
 }

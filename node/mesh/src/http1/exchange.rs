@@ -16,6 +16,7 @@ use weft_proto::v1::ErrorCode;
 
 use super::bodies::HttpBodySource;
 use super::connection::ResponseBody;
+use super::handshakes::HandshakeClient;
 use super::pool::Http1Pool;
 use super::{HttpRequest, TIMEOUT, interim, request_body, upgrade};
 use crate::Head;
@@ -69,7 +70,7 @@ async fn send_request(
     let (mut parts, body) = request_body::body(whole);
     let timer = request.timer.clone();
     let begin = pin!(async {
-        let mut lease = pool.lease().await?;
+        let mut lease = pool.lease(HandshakeClient::of(head.headers(), trusted.caller)).await?;
         if let Some(timer) = &timer {
             timer.start();
         }

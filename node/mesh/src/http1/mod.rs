@@ -3,6 +3,7 @@
 pub(super) mod bodies;
 mod connection;
 mod exchange;
+mod handshakes;
 mod head;
 mod hop_by_hop;
 mod instance_io;

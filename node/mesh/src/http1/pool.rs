@@ -20,6 +20,7 @@ use weft_telemetry::GaugeGuard;
 
 use super::connection::{Connection, Lease};
 use super::exchange;
+use super::handshakes::{HandshakeClient, Handshakes};
 use super::head::HttpRequest;
 use super::reserve::{RequestPermit, Reserve};
 use crate::body::{BodySource, CallClient, ReplayableRequest};
@@ -45,6 +46,7 @@ pub struct Http1Pool {
     reserve: Reserve,
     /// The idle connections, most recently used last.
     idle: Mutex<Vec<Connection>>,
+    pub(super) handshakes: Handshakes,
     /// Whether a new connection has been slow to respond, as if it waited for another to close.
     may_be_serial: AtomicBool,
     /// Whether two connections that the instance had served were open at once.
@@ -81,6 +83,7 @@ impl Protocol for Http1Pool {
             concurrency,
             reserve,
             idle: Mutex::default(),
+            handshakes: Handshakes::default(),
             may_be_serial: AtomicBool::new(false),
             is_concurrent: AtomicBool::new(false),
         })
@@ -107,6 +110,7 @@ impl Protocol for Http1Pool {
         self.concurrency.decay();
         let now = Instant::now();
         self.idle.lock().retain_mut(|it| healthy && !it.is_expired(now) && it.is_quiet());
+        self.handshakes.sweep(now);
     }
 }
 
@@ -159,16 +163,17 @@ impl Http1Pool {
     ///
     /// # Errors
     /// `UNREACHABLE` if none can be opened, or `OVERLOADED` if the home node must take the call. Nothing has been sent then.
-    pub(super) async fn lease(self: &Arc<Self>) -> Result<Lease, CallError> {
-        if let Some(connection) = self.take_idle() {
-            return Ok(Lease::new(connection, self.clone(), None));
+    pub(super) async fn lease(self: &Arc<Self>, client: Option<Box<HandshakeClient>>) -> Result<Lease, CallError> {
+        let waiting = client.as_ref().and_then(|client| self.handshakes.take(client));
+        if let Some(connection) = waiting.or_else(|| self.take_idle()) {
+            return Ok(Lease::new(connection, self.clone(), None, client));
         }
         if !self.shared.may_connect() {
             return Err(CallError::over_loan());
         }
         // Boxed, so that it does not enlarge the future of calls that reuse a connection.
         let connection = Box::pin(self.open()).await.map_err(CallError::unreachable)?;
-        Ok(Lease::new(connection, self.clone(), Some(Instant::now())))
+        Ok(Lease::new(connection, self.clone(), Some(Instant::now()), client))
     }
 
     /// Returns a connection to the pool.

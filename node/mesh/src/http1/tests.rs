@@ -25,6 +25,7 @@ use crate::{BufferedResponse, CallError, CallSpec, CallsConfig};
 
 mod bystanders;
 mod compatibility;
+mod handshakes;
 mod ownership;
 mod retries;
 

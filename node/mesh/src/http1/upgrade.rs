@@ -20,6 +20,7 @@ use tokio_util::io::ReaderStream;
 use super::bodies::HttpBodySource;
 use super::connection::ResponseBody;
 use super::exchange::{failure, reason, set_framing, to_instance};
+use super::handshakes::HandshakeClient;
 use super::pool::Http1Pool;
 use super::{HttpRequest, request_body};
 use crate::body::{BodyPart, BodySink, BodySource, CallClient, ReplayableRequest, send_request_body};
@@ -46,7 +47,7 @@ pub(super) async fn send(
     set_framing(&mut head, true);
     let (upgraded, opened) = oneshot::channel();
     let begin = async {
-        let mut lease = pool.lease().await?;
+        let mut lease = pool.lease(HandshakeClient::of(head.headers(), trusted.caller)).await?;
         let result = lease.send_request(head.map(|()| request_body::body(Some(Vec::new())).1)).await;
         let mut response = result.map_err(|error| failure(&error))?;
         let mut reply = Response::new(());
