@@ -24,7 +24,7 @@ use weft_proto::v1::{Error, ErrorCode, Permission, Role};
 pub use command::{audit_action, audit_object, dead_letter_resources, required_permission};
 pub use metadata::{MetadataScope, check_metadata, check_topic_metadata, metadata_scope};
 pub use methods::{check_call, may_call_all};
-pub use pods::{bound_pod, needs_no_role};
+pub use pods::{bound_pod, is_open_to, needs_no_role};
 pub use services::to_register;
 pub use token::{Token, is_token, without_secrets};
 pub use trial::{TrialRoles, trial_roles};

@@ -3,7 +3,7 @@
 use weft_cluster_base::caller::{Caller, Credential};
 
 use super::{Resource, SERVICE_ACCOUNT, groups};
-use crate::registry::{is_port_open, names};
+use crate::registry::{State, is_port_open, names};
 use crate::view::ClusterView;
 
 /// Returns the namespace and name of the pod that the caller's token is bound to.
@@ -35,6 +35,21 @@ pub fn needs_no_role(view: &ClusterView, caller: &Caller, on: Resource<'_>) -> b
     }
 }
 
+/// Returns whether the pods of a ServiceAccount could call an instance of a service without a role.
+pub fn is_open_to(registry: &State, principal: &str, namespace: &str, service: &str) -> bool {
+    let Some(service) = registry.service(namespace, service) else { return false };
+    let record = service.record();
+    let is_open = match names::pod_port_of(&record.name) {
+        Some(port) => {
+            let mut agents =
+                registry.instances_of(service).flat_map(|it| registry.pod_agents_at(namespace, &it.address));
+            agents.any(|agent| is_port_open(agent, port))
+        }
+        None => record.declaration.as_ref().is_some_and(|declaration| declaration.is_permissive),
+    };
+    is_open && principal.starts_with(SERVICE_ACCOUNT)
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -46,7 +61,6 @@ mod tests {
     use super::super::{check_call, tests};
     use super::*;
     use crate::policy::CallTarget;
-    use crate::registry::State;
 
     fn cluster() -> ClusterView {
         let service = |name: &str, is_permissive| ServiceRecord {

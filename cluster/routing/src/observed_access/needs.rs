@@ -1,4 +1,4 @@
-//! Turns one principal's uses into the contents of its roles. They never permit more than its current roles.
+//! Turns one principal's uses into the contents of its roles. They never permit more than it can do now.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,6 +78,7 @@ impl<'a> PrincipalNeeds<'a> {
         for used in uses {
             match used.permission() {
                 Permission::Unspecified => needs.add_metadata(used),
+                Permission::Call if needs.is_open(used) => needs.add_call(used, all_methods),
                 wants if !access::permits(view, &needs.caller, wants, resource(used)) => needs.has_revoked_uses = true,
                 Permission::Call if used.scope() == AccessScope::Service => needs.add_call(used, all_methods),
                 // Service discovery permits it, and a role would outlast that.
@@ -92,6 +93,12 @@ impl<'a> PrincipalNeeds<'a> {
     /// Returns whether the principal has administered the cluster.
     pub(super) fn administers(&self) -> bool {
         self.roles.keys().any(|key| key.permission == Permission::Admin && key.namespace == names::ALL_NAMESPACES)
+    }
+
+    /// Returns whether a call went to a permissive pod. It needs a role once that pod is strict.
+    fn is_open(&self, used: &AccessUse) -> bool {
+        used.scope() == AccessScope::Service
+            && access::is_open_to(&self.view.registry, &self.caller.principal, &used.namespace, &used.name)
     }
 
     fn role(&mut self, permission: Permission, namespace: &str, service: &str, last_ms: i64) -> &mut RoleContent {
@@ -142,7 +149,7 @@ impl<'a> PrincipalNeeds<'a> {
         }
 
         let wanted = if all_methods { ALL_METHODS } else { &used.method };
-        let mut methods = BTreeSet::new();
+        let mut methods = BTreeSet::from_iter(self.is_open(used).then(|| wanted.to_owned()));
         for role in self.held.iter().filter(|role| covers_service(role, used)) {
             methods.extend(role.methods.is_empty().then(|| wanted.to_owned()));
             let is_http = used.name.starts_with(names::HTTP);

@@ -230,3 +230,21 @@ fn the_stored_and_peer_formats_do_not_change() {
     response.access.as_mut().unwrap().dropped_ms = 7;
     weft_fuzz::golden("control-observed-access", &[request.encode_to_vec(), response.encode_to_vec()].concat());
 }
+
+#[test]
+fn a_pod_gets_a_role_for_the_permissive_services_that_it_has_called_without_one() {
+    const ACCOUNT: &str = "system:serviceaccount:default:web";
+    let mut state = view(Vec::new()).registry.to_proto();
+    let open = state.services.iter_mut().find(|service| service.name == "tcp:db").unwrap();
+    open.declaration.get_or_insert_default().is_permissive = true;
+    let view = ClusterView { registry: Arc::new(State::from_proto(state).unwrap()), ..view(Vec::new()) };
+
+    let ledger = AccessLedger::open(&[], START);
+    for (principal, service) in [(ACCOUNT, "tcp:db"), (ACCOUNT, "shop.Cart"), ("alice", "tcp:db")] {
+        let target = CallTarget { service, method: "CONNECT", path: "" };
+        ledger.record_call(&view, &app(principal), view.registry.service("", service).unwrap(), &target);
+    }
+    let [role] = &suggest(&view, &ledger).roles[..] else { panic!("not one role") };
+    assert_eq!(role.granted_to, [ACCOUNT]);
+    assert_eq!(role.role.as_ref().unwrap().services, ["tcp:db"]);
+}
