@@ -30,8 +30,8 @@ const FINALIZER: &str = "weft.dev/objects";
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// The same, while one of its sets waits for the cluster or for consumers.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Changes of a namespace are collected for this long. That also limits the passes that one team can cause.
-const BATCH_INTERVAL: Duration = Duration::from_millis(250);
+/// Changes of a namespace are collected for this long, so that a pass sees all sets of one deployment.
+const BATCH_INTERVAL: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs until SIGTERM. If `namespaces` is not empty, the sets of all others are rejected.
@@ -92,10 +92,12 @@ impl Controller<'_> {
         let mut interval = None;
         for index in 0..sets.len() {
             let others = sets.iter().enumerate().filter(|(other, _)| *other != index).map(|(_, set)| set);
+            let remaining = others.clone().filter(|set| set["metadata"]["deletionTimestamp"].is_null());
+            let foreign_specs: Vec<Value> = remaining.map(|set| set["spec"].clone()).collect();
             let foreign: Vec<_> =
                 others.flat_map(|set| status::owned(set).into_iter().map(|it| (name_of(set), it))).collect();
             let span = tracing::error_span!("apply", namespace, set = name_of(&sets[index]));
-            match self.reconcile(namespace, &mut sets[index], &foreign).instrument(span).await {
+            match self.reconcile(namespace, &mut sets[index], &foreign, &foreign_specs).instrument(span).await {
                 Ok(wait) => interval = Some(wait.min(interval.unwrap_or(wait))),
                 // The write may have claimed objects, so the remaining sets wait for a new list.
                 Err(error) => {
@@ -113,6 +115,7 @@ impl Controller<'_> {
         namespace: &str,
         set: &mut Value,
         foreign: &[(String, OwnedObject)],
+        foreign_specs: &[Value],
     ) -> Result<Duration, KubernetesError> {
         let is_deleted = !set["metadata"]["deletionTimestamp"].is_null();
         let mut owned = status::owned(set);
@@ -120,7 +123,8 @@ impl Controller<'_> {
             return self.set_finalizer(set, false).await.map(|()| RESYNC_INTERVAL);
         }
         let is_applied = status::is_applied(set);
-        let declared = ObjectSet { namespace, spec: &set["spec"], is_deleted, is_applied, owned: &owned, foreign };
+        let declared =
+            ObjectSet { namespace, spec: &set["spec"], is_deleted, is_applied, owned: &owned, foreign, foreign_specs };
         let planned = match self.namespaces.is_empty() || self.namespaces.iter().any(|it| it.trim() == namespace) {
             true => declared.plan(&self.client).await,
             false => {

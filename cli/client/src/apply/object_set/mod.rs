@@ -56,6 +56,8 @@ pub struct ObjectSet<'a> {
     pub owned: &'a [OwnedObject],
     /// The objects of the namespace's other sets, each with the name of its set.
     pub foreign: &'a [(String, OwnedObject)],
+    /// The specs of those sets. They take over the objects that they define and this set has removed.
+    pub foreign_specs: &'a [Json],
 }
 
 /// The validated changes of a set.
@@ -160,7 +162,12 @@ impl ObjectSet<'_> {
 
     /// Returns the objects that the set owns, no longer defines, and may delete. It releases the other ones that it no longer defines.
     fn deletable(&self, manifest: &Manifest, registry: &State, warnings: &mut Vec<String>) -> BTreeSet<ObjectId> {
-        let defined: BTreeSet<ObjectId> = manifest.definitions.iter().map(Definition::id).collect();
+        let mut defined: BTreeSet<ObjectId> = manifest.definitions.iter().map(Definition::id).collect();
+        for spec in self.foreign_specs {
+            if let Ok(foreign) = confine::document(self.namespace, spec).and_then(|document| self.parse(&document)) {
+                defined.extend(foreign.definitions.iter().map(Definition::id).filter(|id| id.kind != SERVICES));
+            }
+        }
         let mut removed: BTreeSet<ObjectId> = self.owned.iter().filter_map(|object| self.id(object)).collect();
         removed.retain(|id| !defined.contains(id) && (id.kind != ROLES || self.may_change_role(registry, &id.name)));
 

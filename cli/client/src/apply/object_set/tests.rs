@@ -25,6 +25,7 @@ struct Shop {
     registry: State,
     /// The status of each set.
     owned: BTreeMap<&'static str, Vec<OwnedObject>>,
+    foreign_specs: Vec<Json>,
     consumers: PruneRules,
     is_deleted: bool,
     is_applied: bool,
@@ -40,6 +41,7 @@ impl Shop {
         let mut shop = Shop {
             registry,
             owned: BTreeMap::new(),
+            foreign_specs: Vec::new(),
             consumers: PruneRules::default(),
             is_deleted: false,
             is_applied: false,
@@ -63,7 +65,15 @@ impl Shop {
         let foreign: Vec<_> =
             others.flat_map(|(set, objects)| objects.iter().map(|it| (set.to_string(), it.clone()))).collect();
         let Shop { is_deleted, is_applied, .. } = *self;
-        let set = ObjectSet { namespace: "shop", spec, is_deleted, is_applied, owned: &owned, foreign: &foreign };
+        let set = ObjectSet {
+            namespace: "shop",
+            spec,
+            is_deleted,
+            is_applied,
+            owned: &owned,
+            foreign: &foreign,
+            foreign_specs: &self.foreign_specs,
+        };
         let planned = set.document().and_then(|it| set.plan_with(it, snapshot(&self.registry), self.consumers.clone()));
         let planned = planned.map_err(|failure| failure.message)?;
 
@@ -302,4 +312,16 @@ fn no_mixture_of_valid_and_escaping_entries_changes_what_others_own() {
         assert_eq!(others(&shop), before, "{spec}");
     }
     assert!(accepted > 50, "only {accepted} specs were valid");
+}
+
+#[test]
+fn a_group_moves_to_another_set_without_being_deleted() {
+    let mut shop = Shop::new();
+    let group = json!({"groups": [{"topic": "manual", "name": "reports"}]});
+    shop.apply("a", &group).unwrap();
+    shop.foreign_specs.push(group.clone());
+    assert_eq!(shop.apply("a", &json!({})).unwrap(), [""; 0]);
+    shop.foreign_specs.clear();
+    assert_eq!(shop.apply("b", &group).unwrap(), [""; 0]);
+    assert_eq!(shop.apply("b", &json!({})).unwrap(), ["- group manual/reports"]);
 }
