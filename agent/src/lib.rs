@@ -179,7 +179,8 @@ impl Agent {
             let inbound = Arc::new(new_relay(WorkloadPorts::of_pod(&pod))?);
             let agent = pod.announcement(inbound.ca_pem.clone());
             inbound.start(vec![pod.listener], &services.nodes);
-            let announcing = pod::announce_periodically(agent, inbound, services.control.clone(), pod.status);
+            let announcing =
+                pod::announce_periodically(agent, pod.listening_ports, inbound, services.control.clone(), pod.status);
             tasks.all.spawn("announcements", announcing);
         } else if let Some((listeners, offer)) = self.inbound {
             let inbound = Arc::new(new_relay(WorkloadPorts::of_offer(&offer, &listeners))?);

@@ -1,6 +1,7 @@
 //! Announces the agent of a Kubernetes pod. Service discovery then registers the pod's ports, and nodes name one for each
 //! connection (ADR 048).
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,8 @@ pub struct Pod {
     pub ips: Vec<IpAddr>,
     /// The ports that refuse direct connections, or `None` if the pod is permissive.
     pub strict: Option<StrictPorts>,
+    /// The ports on which the application listens.
+    pub listening_ports: watch::Receiver<BTreeSet<u16>>,
     /// Set by the agent.
     pub status: watch::Sender<PodStatus>,
 }
@@ -52,7 +55,8 @@ impl Pod {
 
 /// Never returns.
 pub(crate) async fn announce_periodically(
-    agent: PodAgent,
+    mut agent: PodAgent,
+    mut listening_ports: watch::Receiver<BTreeSet<u16>>,
     inbound: Arc<InboundRelay>,
     control: Arc<ControlConnection>,
     statuses: watch::Sender<PodStatus>,
@@ -61,6 +65,7 @@ pub(crate) async fn announce_periodically(
     inbound.ready().await;
     let mut pause = Duration::ZERO;
     loop {
+        agent.listening_ports = listening_ports.borrow_and_update().iter().copied().map(u32::from).collect();
         let result = control.announce(&agent).await;
         pause = match result {
             Ok(()) => REPEAT_INTERVAL,
@@ -83,6 +88,10 @@ pub(crate) async fn announce_periodically(
             status.is_announced |= failure.is_none();
             status.failure = failure;
         });
-        sleep(pause).await;
+        tokio::select! {
+            biased;
+            Ok(()) = listening_ports.changed() => {}
+            () = sleep(pause) => {}
+        }
     }
 }

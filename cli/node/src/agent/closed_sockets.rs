@@ -10,8 +10,8 @@ use weft_agent::SocketPair;
 const QUEUE_MAX: usize = 1_024;
 /// The netlink header, and an `inet_diag_msg` up to the end of its addresses.
 const MESSAGE_BYTES: usize = 56;
-const AF_INET: u8 = 2;
-const AF_INET6: u8 = 10;
+pub(super) const AF_INET: u8 = 2;
+pub(super) const AF_INET6: u8 = 10;
 
 /// Returns `None` on systems other than Linux. If the kernel lacks the notifications, the receiver gets none.
 pub(super) fn follow() -> Option<mpsc::Receiver<SocketPair>> {
@@ -48,6 +48,11 @@ async fn receive(closed: mpsc::Sender<SocketPair>) -> std::io::Result<()> {
 /// Returns `None` for a malformed message, and for a connection on loopback.
 #[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only Linux has the notifications"))]
 fn parse(message: &[u8]) -> Option<SocketPair> {
+    socket_pair(message).filter(|pair| !pair.remote.ip().is_loopback() && !pair.remote.ip().is_unspecified())
+}
+
+/// Returns the addresses in the kernel's message about a socket.
+pub(super) fn socket_pair(message: &[u8]) -> Option<SocketPair> {
     let body = message.get(16..MESSAGE_BYTES)?;
     let address = |port_at: usize, ip_at: usize| {
         let ip = match body[0] {
@@ -57,8 +62,7 @@ fn parse(message: &[u8]) -> Option<SocketPair> {
         };
         Some(SocketAddr::new(ip.to_canonical(), u16::from_be_bytes(*body[port_at..].first_chunk()?)))
     };
-    let pair = SocketPair { local: address(4, 8)?, remote: address(6, 24)? };
-    (!pair.remote.ip().is_loopback() && !pair.remote.ip().is_unspecified()).then_some(pair)
+    Some(SocketPair { local: address(4, 8)?, remote: address(6, 24)? })
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ mod addresses;
 mod capture;
 mod closed_sockets;
 mod handover;
+mod listening_ports;
 #[cfg(target_os = "linux")]
 mod notifications;
 mod pod;

@@ -20,6 +20,7 @@ pub(super) async fn of(args: &args::Agent, host: &dyn Host) -> Result<Pod, Failu
         listener: super::listen(host, SocketAddr::new(ip, args.listen.port())).await?,
         ips: super::addresses::of_workload(args.listen.ip(), Some(ip)),
         strict: args.strict.then_some(strict),
+        listening_ports: super::listening_ports::follow(),
         status: watch::Sender::default(),
     })
 }

@@ -143,6 +143,8 @@ pub const POD_AGENTS_MAX: usize = 50_000;
 pub const POD_AGENT_CA_BYTES_MAX: usize = 1 << 10;
 /// The maximum number of open and closed ports that a pod's agent announces.
 pub const POD_AGENT_PORTS_MAX: usize = 256;
+/// The maximum number of listening ports that a pod's agent announces.
+pub const POD_LISTENING_PORTS_MAX: usize = 64;
 /// Characters of a service's name or of a gRPC service name.
 pub const SERVICE_CHARS_MAX: usize = 255;
 /// The shortest lease of an instance, in milliseconds.

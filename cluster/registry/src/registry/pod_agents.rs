@@ -6,7 +6,9 @@ use std::sync::Arc;
 use weft_proto::internal::v1::{ForgetAgents, PodAgent};
 
 use super::apply::{CommandResult, DONE, full, invalid};
-use super::limits::{NODE_TEXT_BYTES_MAX, POD_AGENT_CA_BYTES_MAX, POD_AGENT_PORTS_MAX, POD_AGENTS_MAX};
+use super::limits::{
+    NODE_TEXT_BYTES_MAX, POD_AGENT_CA_BYTES_MAX, POD_AGENT_PORTS_MAX, POD_AGENTS_MAX, POD_LISTENING_PORTS_MAX,
+};
 use super::{State, names};
 
 /// The namespace, the address and the pod. A pod's successor can have the same name, or the same address.
@@ -49,9 +51,11 @@ impl State {
         }
         if agent.ca_pem.len() > POD_AGENT_CA_BYTES_MAX
             || agent.closed_ports.len() + agent.open_ports.len() > POD_AGENT_PORTS_MAX
+            || agent.listening_ports.len() > POD_LISTENING_PORTS_MAX
         {
             return Err(invalid(format!(
-                "an agent can announce a CA of {POD_AGENT_CA_BYTES_MAX} bytes, and {POD_AGENT_PORTS_MAX} open and closed ports"
+                "an agent can announce a CA of {POD_AGENT_CA_BYTES_MAX} bytes, {POD_AGENT_PORTS_MAX} open and closed ports, and \
+                 {POD_LISTENING_PORTS_MAX} listening ports"
             )));
         }
         if self.pod_agents.len() >= POD_AGENTS_MAX && !self.pod_agents.contains_key(&key(agent)) {
@@ -96,6 +100,7 @@ mod tests {
             closed_ports: vec![80, 81],
             open_ports: vec![81],
             announced_ms: 0,
+            listening_ports: vec![82],
         }
     }
 
@@ -121,6 +126,7 @@ mod tests {
             PodAgent { address: "host:7410".into(), ..agent("a") },
             PodAgent { ca_pem: "x".repeat(POD_AGENT_CA_BYTES_MAX + 1), ..agent("a") },
             PodAgent { open_ports: vec![1; POD_AGENT_PORTS_MAX], ..agent("a") },
+            PodAgent { listening_ports: vec![1; POD_LISTENING_PORTS_MAX + 1], ..agent("a") },
         ] {
             assert!(State::default().announce_agent(&invalid).is_err(), "{invalid:?}");
         }

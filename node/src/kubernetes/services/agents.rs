@@ -85,11 +85,13 @@ impl<'a> Agents<'a> {
         }
     }
 
-    /// Returns the TCP ports that announced pods declare, or that a Service leads to.
+    /// Returns the TCP ports that announced pods declare or listen on, or that a Service leads to.
     pub(super) fn ports(&self, slices: &[&'a EndpointSlice]) -> Vec<(AnnouncedPod<'a>, u16)> {
         let mut ports = BTreeSet::new();
         for (key, announced) in &self.announced {
             ports.extend(announced.pod.declared_ports.iter().map(|port| (*key, *port)));
+            let listening = announced.agent.listening_ports.iter().filter_map(|port| u16::try_from(*port).ok());
+            ports.extend(listening.map(|port| (*key, port)));
         }
         for slice in slices {
             let targets = slice.ports.iter().flatten().filter(|port| is_tcp(&port.protocol));

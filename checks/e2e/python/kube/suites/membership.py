@@ -195,7 +195,8 @@ def calls_follow_exec_probes_readiness_gates_and_labels() -> None:
 
 def pod_addresses_are_encrypted_and_loopback_stays_private() -> None:
     clear()
-    declared = [{"containerPort": port} for port in (SECOND_HTTP_PORT, LOOPBACK_PORT)]
+    # Neither the pod nor a Service declares the second HTTP port.
+    declared = [{"containerPort": LOOPBACK_PORT}]
     leak = service("leak", selector={"app": "peer"}, ports=[{"port": 1, "targetPort": LOOPBACK_PORT}])
     deploy(server("peer", ports=declared), service("peer", clusterIP="None", ports=PORTS[1:]), leak)
     name, ip = pod_of("peer")
