@@ -78,17 +78,20 @@ impl Greeter for GreeterService {
     }
 }
 
-pub(super) async fn greeters(cluster: &Cluster) -> Result<Vec<GreeterClient<Channel>>> {
+pub(super) async fn greeters(cluster: &Cluster) -> Result<Vec<GreeterCaller>> {
     let mut all = Vec::new();
     for node in cluster.addresses().iter().cycle().take(IN_FLIGHT) {
-        all.push(GreeterClient::new(weft_sdk::channel(node, &Tls::default(), None, CONNECT_TIMEOUT).await?));
+        let channel = weft_sdk::channel(node, &Tls::default(), None, CONNECT_TIMEOUT).await?;
+        all.push(GreeterCaller(GreeterClient::new(channel)));
     }
     Ok(all)
 }
 
-impl LoadClient for GreeterClient<Channel> {
+pub(super) struct GreeterCaller(pub(super) GreeterClient<Channel>);
+
+impl LoadClient for GreeterCaller {
     async fn send_request(&mut self, _: usize) -> Result<()> {
-        self.greet(GreetRequest { name: "you".into() }).await?;
+        self.0.greet(GreetRequest { name: "you".into() }).await?;
         Ok(())
     }
 }

@@ -37,7 +37,7 @@ pub(super) async fn all(cluster: &Cluster, time: Duration) -> Result<Vec<Figure>
     register(cluster).await?;
     weft(&["--server", &cluster.addresses()[0], "service", "configure", SERVICE, "--idempotency-window", "1h"])?;
     let clients = async || {
-        let connections = greeters(cluster).await?.into_iter().map(KeyedClient);
+        let connections = greeters(cluster).await?.into_iter().map(|caller| KeyedClient(caller.0));
         Ok(connections.flat_map(|client| vec![client; CALLS_PER_CONNECTION]).collect::<Vec<_>>())
     };
     Ok(vec![measured(cluster, "keyed call over gRPC", clients, 1, time).await?])
