@@ -46,9 +46,16 @@ pub(super) fn is_checked_at(instance: &InstanceRecord, ip: IpAddr) -> bool {
     if instance.pod_port != 0 {
         return true;
     }
-    (instance.healthy || instance.is_busy)
-        && has_agent(instance)
-        && instance.address.parse::<SocketAddr>().is_ok_and(|address| address.ip() == ip)
+    (instance.healthy || instance.is_busy) && is_registered_at(instance, ip)
+}
+
+/// Returns whether an instance was healthy at `ip` after its last registration, and no longer is.
+fn has_failed_at(instance: &InstanceRecord, ip: IpAddr) -> bool {
+    !instance.healthy && instance.health_since_ms > instance.registered_ms && is_registered_at(instance, ip)
+}
+
+fn is_registered_at(instance: &InstanceRecord, ip: IpAddr) -> bool {
+    has_agent(instance) && instance.address.parse::<SocketAddr>().is_ok_and(|address| address.ip() == ip)
 }
 
 impl AddressVerifier {
@@ -71,8 +78,11 @@ impl AddressVerifier {
         for instance in &probed {
             probes.push(self.has_agent_at(instance, ip));
         }
-        let position = join_all(probes).await.into_iter().position(|has_passed| has_passed)?;
-        Some(probed[position])
+        match join_all(probes).await.into_iter().position(|has_passed| has_passed) {
+            Some(position) => Some(probed[position]),
+            // Its callers must be refused, and not fall back to plaintext.
+            None => claimants.iter().copied().find(|instance| has_failed_at(instance, ip)),
+        }
     }
 
     async fn has_agent_at(&self, instance: &InstanceRecord, ip: IpAddr) -> bool {
@@ -96,7 +106,7 @@ impl AddressVerifier {
                 service = instance.service,
                 address = endpoint.address,
                 error,
-                "an instance's agent does not respond at one of its addresses, so connections to that address bypass the mesh"
+                "an instance's agent does not respond at one of its addresses, so connections to that address fail or bypass the mesh"
             );
         }
 
@@ -104,5 +114,27 @@ impl AddressVerifier {
         probes.retain(|_, probe| Instant::now() < probe.expires_at);
         probes.insert(key, Probe { has_passed: result.is_ok(), expires_at: Instant::now() + ttl });
         result.is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_instance_keeps_only_an_address_at_which_it_was_healthy() {
+        let lost = InstanceRecord {
+            address: "10.0.0.1:7410".into(),
+            tls: true,
+            tls_name: format!("db{AGENT_DOMAIN}"),
+            registered_ms: 1,
+            health_since_ms: 2,
+            ..InstanceRecord::default()
+        };
+        let own = IpAddr::from([10, 0, 0, 1]);
+        assert!(has_failed_at(&lost, own) && !has_failed_at(&lost, [10, 0, 0, 2].into()));
+        for registered_ms in [2, 3] {
+            assert!(!has_failed_at(&InstanceRecord { registered_ms, ..lost.clone() }, own), "it may never have passed");
+        }
     }
 }
