@@ -232,7 +232,7 @@ impl Agent {
         all.spawn("control", control.clone().run(all.clone()));
         let direct = Arc::new(DirectDialer::new(nodes.clone(), all.clone(), mesh_addresses.clone()));
         all.spawn("known agents", direct.clone().forget_unused());
-        let services = Arc::new(ServiceDialer { nodes, control, direct });
+        let services = Arc::new(ServiceDialer { nodes, control, direct, last_pods: Default::default() });
 
         let hosts = Arc::new(NodeHosts::new(services.nodes.clone(), self.servers.clone()));
         let router =

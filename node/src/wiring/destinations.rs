@@ -10,11 +10,11 @@ use weft_api::error;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::limits::NAMESPACE_DEFAULT;
-use weft_cluster_registry::registry::{Service, State, claimed_addresses, names};
+use weft_cluster_registry::registry::{Service, State, claimed_addresses, is_draining, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::route;
 use weft_proto::internal::v1::{InstanceRecord, ServiceRecord};
-use weft_proto::v1::{Error, ErrorCode, Permission};
+use weft_proto::v1::{Balance, Error, ErrorCode, Permission};
 use weft_tunnel::TunnelRequest;
 
 use super::instance_addresses::{AddressVerifier, is_checked_at};
@@ -46,6 +46,15 @@ impl TunnelDestination {
         let instances = view.registry.instances_of(&self.service).map(|instance| &**instance);
         let dialled = instances.filter(|it| self.instance.as_deref().is_none_or(|address| address == it.address));
         dialled.filter(|instance| instance.healthy || instance.is_busy)
+    }
+
+    /// Returns the pod that the caller reached last, if it still serves a Kubernetes Service with session affinity. Hashing alone would
+    /// move some callers to each new pod.
+    pub(super) fn affine_pod(&self, view: &ClusterView, request: &TunnelRequest) -> Option<Arc<str>> {
+        let last = &request.instance.as_ref()?.address;
+        let has_affinity = self.service.is_implicit() && self.service.record().balance() == Balance::Keyed;
+        (has_affinity && self.candidates(view).any(|pod| pod.address == *last && !is_draining(pod)))
+            .then(|| last.as_str().into())
     }
 
     /// Fails if the workload would find its connection refused without Weft. Requests to an alias get an error response instead.

@@ -71,7 +71,8 @@ impl ControlBackend for MeshTunnels {
             }
 
             let dialled_ip = found.other_ip(request);
-            let caller = Caller { dialled_instance: found.instance, ..caller };
+            let dialled_instance = found.instance.clone().or_else(|| found.affine_pod(&self.view.borrow(), request));
+            let caller = Caller { dialled_instance, ..caller };
             let caller = TcpCaller { dialled_ip, ..self.tcp_caller(agent, caller) };
             let connected = self.calls.connect_tcp(caller, found.service, true).await;
             let TcpConnection { path, ended } = connected.map_err(TunnelRejection::of_tcp_service)?;

@@ -347,6 +347,18 @@ def the_name_of_a_port_changes_neither_its_protocol_nor_its_errors() -> None:
     assert sum(map(int, last_counts.values())) == 4, counts
 
 
+def session_affinity_survives_scaling() -> None:
+    clear()
+    names = [f"cart{number}" for number in range(8)]
+    deploy(server("cart"), *(service(name, selector={"app": "cart"}, ports=PORTS[2:], sessionAffinity="ClientIP") for name in names))
+    until(lambda: admin("service list").count("keyed") == len(names))
+    time.sleep(3)
+    (first,) = {line(f"{name}.back") for name in names}
+    run("kubectl scale deployment cart -n back --replicas 4")
+    until(lambda: admin("service list").count("4 of 4") >= len(names))
+    assert {line(f"{name}.back") for name in names} == {first}
+
+
 def relayed_hooks_and_probes_fail_as_they_do_without_an_agent() -> None:
     def reasons(app: str) -> str:
         return run(f"kubectl get events -n back --field-selector involvedObject.name={pod_of(app)[0]} -o custom-columns=:reason,:message")
@@ -459,6 +471,7 @@ CASES = [
     network_policies_apply_to_relayed_and_direct_connections,
     a_policy_that_blocks_the_nodes_locks_nobody_out,
     the_name_of_a_port_changes_neither_its_protocol_nor_its_errors,
+    session_affinity_survives_scaling,
     relayed_hooks_and_probes_fail_as_they_do_without_an_agent,
     pods_of_release_5_serve_until_a_rollout_replaces_them,
     calls_to_a_cluster_ip_need_no_dns,
