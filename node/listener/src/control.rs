@@ -213,11 +213,12 @@ impl ControlSession {
         let _ = self.outgoing.send(NodeMessage { id, kind: Some(kind) }).await;
     }
 
-    /// Takes only the destination from the agent's message.
+    /// Takes only the destination and its last pod from the agent's message.
     fn complete(&self, request: TunnelRequest) -> TunnelRequest {
         TunnelRequest {
             destination: request.destination,
             name_aliases: request.name_aliases,
+            instance: request.instance,
             namespace: self.agent.request.namespace.clone(),
             serves_pod: self.agent.request.serves_pod,
             ..TunnelRequest::default()

@@ -333,9 +333,9 @@ def the_name_of_a_port_changes_neither_its_protocol_nor_its_errors() -> None:
     await_mesh("cart.back")
     until(lambda: admin("service list").count("2 of 2") >= 6)
     time.sleep(3)
-    with no_failed_call("odd.back"):
+    with capture() as packets, no_failed_call("odd.back"):
         time.sleep(2)
-    assert "odd" in admin("service list") and "CONNECT" in admin("service stats odd")
+    assert SECRET.encode() not in packets, "the network carried plaintext"
 
     # Apache's `Require local` admits a client with the server's own address.
     name, _, client_address, *_ = post("cart.back").split()
