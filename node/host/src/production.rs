@@ -157,6 +157,7 @@ impl Host for Production {
     fn connect<'a>(&'a self, to: SocketAddr) -> BoxFuture<'a, io::Result<Connection>> {
         Box::pin(async move {
             let stream = TcpStream::connect(to).await?;
+            refuse_self_connection(&stream, to)?;
             tune(&stream, &keepalive(KEEPALIVE_IDLE, KEEPALIVE_TIMEOUT))?;
             Ok(Connection { io: Box::new(stream), remote: to })
         })
@@ -284,9 +285,31 @@ fn usable(reported: usize) -> usize {
     if cfg!(target_os = "linux") { reported / 2 } else { reported }
 }
 
+/// A socket connects to itself if the kernel gives it the port of a local server that is down. An ordinary close would then keep the
+/// server from binding that port for a minute.
+fn refuse_self_connection(stream: &TcpStream, to: SocketAddr) -> io::Result<()> {
+    if stream.local_addr()? == to {
+        crate::set_reset_on_close(stream, true);
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    #[cfg(target_os = "linux")]
+    async fn a_connection_to_itself_is_refused_and_frees_its_port() -> io::Result<()> {
+        let socket = tokio::net::TcpSocket::new_v4()?;
+        socket.bind(([127, 0, 0, 1], 0).into())?;
+        let address = socket.local_addr()?;
+        let stream = socket.connect(address).await?;
+        assert!(refuse_self_connection(&stream, address).is_err());
+        drop(stream);
+        tokio::net::TcpSocket::new_v4()?.bind(address)
+    }
 
     #[test]
     fn blocking_work_that_a_shutdown_cancels_never_resolves() {
