@@ -170,7 +170,11 @@ impl Agent {
     ) -> Result<(), AgentError> {
         let mesh_addresses = Arc::<MeshAddresses>::default();
         let services = self.start_outbound(&host, tasks, mesh_addresses.clone())?;
-        let as_caller = self.platform.source_rules.map(|rules| CallerDialer { rules, mesh_addresses });
+        let as_caller = self.platform.source_rules.map(|rules| CallerDialer {
+            rules,
+            mesh_addresses,
+            translated_ports: Default::default(),
+        });
         let control = services.control.clone();
         let grants = Grants::new(host.clone(), tasks.clone(), control, as_caller, self.platform.descriptors_max);
         let new_relay = |ports| InboundRelay::new(host, ports, tasks.clone(), grants);

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use weft_tunnel::TunnelRequest;
 
 use super::{NodeHosts, RuleKeeper, RulesState};
@@ -21,6 +21,9 @@ const LOOKUP_TTL: Duration = Duration::from_secs(5);
 const REACHED_MAX: usize = 4_096;
 /// How long a new agent waits for a node before it assumes an outage. A new host's network may not be ready at once.
 const FIRST_CONTACT_WAIT: Duration = Duration::from_secs(5);
+/// How long a connection that was accepted waits for a server that is down.
+const START_WAIT: Duration = Duration::from_secs(1);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct CaptureRouter {
@@ -122,11 +125,28 @@ impl CaptureRouter {
                     self.remember(address);
                 }
                 if let (Err(TunnelError::ServiceDown { .. }), Some(rules)) = (&result, &self.rules) {
-                    rules.refuse(address, request);
+                    rules.refuse(address, request.clone());
+                    if matches!(result, Err(TunnelError::ServiceDown { has_instance: false, .. }))
+                        && self.starts_soon(&request).await
+                    {
+                        return self.services.open(&request).await.map(Some);
+                    }
                 }
                 result.map(Some)
             }
         }
+    }
+
+    /// Waits briefly for a server that has just started. The workload's `connect` has succeeded, so it would not try again as it does
+    /// after a refusal.
+    async fn starts_soon(&self, request: &TunnelRequest) -> bool {
+        let started = async {
+            sleep(START_POLL_INTERVAL).await;
+            while self.services.control.lacks_instance(request).await {
+                sleep(START_POLL_INTERVAL).await;
+            }
+        };
+        self.services.control.is_open() && timeout(START_WAIT, started).await.is_ok()
     }
 
     fn remember(&self, address: SocketAddr) {

@@ -2,18 +2,22 @@
 //!
 //! Redis Sentinel and Redis Cluster dial a member at the address that it came from, and databases grant rights by it.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use weft_host::{BoxFuture, Connection};
 
 use crate::bypasses::{MeshAddress, MeshAddresses};
 
 /// Within a host, a connection opens or is refused at once, unless a firewall drops it or the server's backlog is full.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
+/// For a port that was reached in this way before, a full backlog is the likelier cause. The kernel tries again after a second.
+const BACKLOG_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// The agent dials the caller's address at the server's port with this bit flipped, and the rules flip it back.
 ///
@@ -33,13 +37,18 @@ pub trait SourceRules: Send + Sync {
 pub(crate) struct CallerDialer {
     pub(crate) rules: Box<dyn SourceRules>,
     pub(crate) mesh_addresses: Arc<MeshAddresses>,
+    /// The ports whose connections the rules have translated.
+    pub(crate) translated_ports: Mutex<BTreeSet<u16>>,
 }
 
 impl CallerDialer {
     /// Both sockets seem to be connected to the caller's host. The guard keeps them out of the bypass reports.
     pub(super) async fn connect(&self, caller: IpAddr, server: SocketAddr) -> io::Result<(Connection, MeshAddress)> {
         let dialled = self.mesh_addresses.track(SocketAddr::new(caller, server.port() ^ FLIPPED_PORT_BIT));
-        let (connection, source) = timeout(CONNECT_TIMEOUT, self.rules.connect_as(caller, server)).await??;
+        let within =
+            if self.translated_ports.lock().contains(&server.port()) { BACKLOG_TIMEOUT } else { CONNECT_TIMEOUT };
+        let (connection, source) = timeout(within, self.rules.connect_as(caller, server)).await??;
+        self.translated_ports.lock().insert(server.port());
         dialled.leaves_mesh();
         Ok((connection, self.mesh_addresses.track(source)))
     }

@@ -29,7 +29,9 @@ use crate::socket::PlainSocket;
 /// The most granted connections.
 const CONNECTIONS_MAX: u32 = 10_000;
 /// The time in which the workload must accept a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time for which a grant waits for that. A server with a full backlog is busy, and the node must not take it for dead.
+const REFUSAL_WAIT: Duration = Duration::from_millis(300);
 /// The time in which the caller must claim it.
 const GRANT_TTL: Duration = Duration::from_secs(15);
 const QUEUE_MAX: usize = 256;
@@ -152,22 +154,29 @@ impl Grants {
         let seen_by_node = identity.address.parse().ok().map(|address: SocketAddr| address.ip());
         let dialled = request.dialled_ip.parse().ok();
         // Only the caller's own connection shows from where it reaches another address. No other instance could take that one anyway.
+        let mut connecting = Box::pin(self.connect(&port, node, seen_by_node, None));
         let mut server = None;
         if dialled.is_none() {
-            match Box::pin(self.connect(&port, node, seen_by_node, None)).await {
-                Ok(connected) => server = Some(connected),
-                Err(error) => {
+            match timeout(REFUSAL_WAIT, &mut connecting).await {
+                Ok(Err(error)) => {
                     return drop(responses.send(GrantResponse { failure: error.to_string(), ..response }).await);
                 }
+                connected => server = connected.ok(),
             }
         }
         let Some((peer, _open)) = self.await_claim(response, responses).await else { return };
-        if server.is_none() {
+        if dialled.is_some() {
             let caller = if peer.is_relayed { seen_by_node } else { Some(peer.remote.ip()) };
-            let connected = Box::pin(self.connect(&port, node, caller, dialled)).await;
-            server = connected.inspect_err(|error| tracing::debug!(%error, "cannot connect to the workload")).ok();
+            connecting = Box::pin(self.connect(&port, node, caller, dialled));
         }
-        let Some((server, _in_mesh)) = server else { return };
+        let connected = match server {
+            Some(connected) => connected,
+            None => connecting.await,
+        };
+        let (server, _in_mesh) = match connected {
+            Ok(connected) => connected,
+            Err(error) => return tracing::debug!(%error, "cannot connect to the workload"),
+        };
 
         let remote = peer.remote;
         let host = permission.as_ref().map(|_| self.callers.watch_host(&request, &peer));

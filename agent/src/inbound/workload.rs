@@ -8,10 +8,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Once};
 
+use tokio::time::timeout;
 use weft_host::{Connection, Host};
 use weft_tunnel::messages::AgentInstance;
 
 use super::CallerDialer;
+use super::caller_address::CONNECT_TIMEOUT;
 use super::listeners::Listeners;
 use crate::bypasses::MeshAddress;
 use crate::{Offer, ServedPort};
@@ -126,6 +128,7 @@ impl WorkloadPort {
     }
 
     /// Opens a connection from the address `caller` to `dialled` as far as that is possible, and otherwise like [`WorkloadPort::connect`].
+    /// Waits without a limit while the server's backlog is full.
     pub(super) async fn connect_as(
         &self,
         host: &Arc<dyn Host>,
@@ -150,11 +153,19 @@ impl WorkloadPort {
 
         let server = dialled.map_or_else(|| self.own_address(host, node), Ok)?;
         let as_caller = || dialer.connect(ip.to_canonical(), server);
-        let error = match as_caller().await {
-            Ok((connection, in_mesh)) => return Ok((connection, Some(in_mesh))),
-            Err(error) => error,
+        let (error, ordinary) = loop {
+            let error = match as_caller().await {
+                Ok((connection, in_mesh)) => return Ok((connection, Some(in_mesh))),
+                Err(error) => error,
+            };
+            if error.kind() != io::ErrorKind::TimedOut {
+                break (error, connect().await?);
+            }
+            // If an ordinary connection is slow too, the server's backlog is full.
+            if let Ok(ordinary) = timeout(CONNECT_TIMEOUT, connect()).await {
+                break (error, ordinary?);
+            }
         };
-        let ordinary = connect().await?;
         if error.kind() == io::ErrorKind::Unsupported || ordinary.remote != server {
             return Ok((ordinary, None));
         }
@@ -162,6 +173,7 @@ impl WorkloadPort {
         match as_caller().await {
             Ok((connection, in_mesh)) => Ok((connection, Some(in_mesh))),
             Err(error) => {
+                dialer.translated_ports.lock().remove(&server.port());
                 self.untranslated_warning.call_once(|| {
                     tracing::warn!(
                         service = self.instance.service,

@@ -207,6 +207,34 @@ def a_server_that_has_just_started_can_be_called_back(mesh):
         mesh.start_agent("front")
 
 
+def a_full_backlog_delays_connections(mesh):
+    stop(mesh.agents["front"])
+    site.install_rules("front", f"{FLAGS['front']} --serve tcp:member={PORT}")
+    mesh.start_agent("front", f"--serve tcp:member={PORT}")
+    try:
+        with socket.create_server(("", PORT), backlog=1) as server:
+            until(lambda: healthy("tcp:member") and f"{ip('front')} . {PORT}" not in run("app0", "nft list set inet weft refused4"))
+            until(lambda: mesh.is_redirected("app0", "front"))
+            for _ in range(5):
+                assert ask(ip("app0"), f"send {ip('front')}".encode()) == b"send"
+            # Longer than two nodes wait for an instance.
+            time.sleep(8)
+            server.settimeout(30)
+            peers = []
+            for _ in range(20):
+                client, (peer, _) = server.accept()
+                with client:
+                    peers += [peer] if client.recv(99) else []
+                if len(peers) == 5:
+                    break
+            assert peers == [ip("app0")] * 5, peers
+    finally:
+        stop(mesh.agents["front"])
+        site.install_rules("front", FLAGS["front"])
+        mesh.start_agent("front")
+        until(lambda: outcome(lambda: ask(ip("db"), b"echo")) == b"echo")
+
+
 def a_port_without_connection_tracking_is_reached_from_its_own_host(_):
     for rule in f"tcp sport {PORT} notrack", f"ip daddr {ip('front')} notrack":
         run("db", "nft -f -", f"table inet raw {{ chain output {{ type filter hook output priority -300; {rule}; }}; }}")
@@ -266,6 +294,7 @@ def an_http_instance_has_only_its_own_address_and_is_refused_while_down(_):
         Path(address).mkdir()
         Path(address, "name").write_text(address)
         servers[address] = start("standby", "http", f"{sys.executable} -m http.server -p HTTP/1.1 -b {address} -d {address} 8000")
+    site.install_rules("standby", "--serve http:files=8000 --permissive")
     agent = site.start_agent("standby", "workload", "--serve http:files=8000")
     until(lambda: healthy("http:files") and f"{ip('standby')} . 8000" in run("front", "nft list set inet weft mesh4"))
     until(lambda: second not in run("front", "nft list set inet weft mesh4"))
@@ -409,6 +438,7 @@ CASES = [
     both_ways_of_installing_give_the_same_rules,
     a_server_learns_its_caller,
     health_checks_do_not_connect,
+    a_full_backlog_delays_connections,
     a_port_without_connection_tracking_is_reached_from_its_own_host,
     a_connection_back_to_the_caller_does_not_inherit_a_translation,
     a_server_that_has_just_started_can_be_called_back,

@@ -18,7 +18,7 @@ STOPPED_PORT = 9002
 FLOOD_BYTES = 30 << 20
 # How each connection with the command `hold NAME` has ended.
 ENDS = defaultdict(queue.Queue)
-# The connections of the command `dial`.
+# The connections of the commands `dial` and `send`.
 DIALLED = []
 # The addresses from which a connection has sent nothing. MySQL blocks those.
 SILENT = set()
@@ -77,6 +77,9 @@ def serve(client, has_header):
                 DIALLED[-1].sendall(b"hold lost\n")
                 DIALLED[-1].recv(5)
                 response = "dialled"
+            elif command == "send":
+                DIALLED.append(socket.create_connection((argument, PORT)))
+                DIALLED[-1].sendall(b"hello")
             elif command == "call":
                 socket.create_connection((argument, PORT)).close()
             elif command == "reset":
