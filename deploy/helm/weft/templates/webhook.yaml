@@ -9,6 +9,15 @@
   resources: [limitranges]
   verbs: [list]
 {{- end }}
+{{- /* Only a user who has installed the webhook can be expected to list all pods. */}}
+{{- if and (not (.Values.agents).enabled) (lookup "v1" "Service" .Release.Namespace (printf "%s-inject" (include "weft.fullname" .))) }}
+{{- $server := printf "--server=%s:7400" (include "weft.host" .) }}
+{{- range (lookup "v1" "Pod" "" "").items }}
+{{- if and (contains $server (toJson .spec.initContainers)) (has .status.phase (list "Pending" "Running")) }}
+{{- fail (printf "the pod %s/%s still has an agent, whose calls would fail without agents.enabled: first remove the label weft.dev/inject from all namespaces, and restart their pods" .metadata.namespace .metadata.name) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- if include "weft.webhookPort" . }}
 {{- $name := include "weft.fullname" . }}
 {{- $global := include "weft.webhookName" . }}

@@ -54,6 +54,11 @@ def an_upgrade_from_the_last_chart_adds_the_webhook() -> None:
     assert "violates PodSecurity" in create("privileged", "restricted").stderr
 
 
+def agents_cannot_be_disabled_while_a_pod_has_one() -> None:
+    done = attempt(f"helm upgrade weft {CHART} -n bus --reuse-values --set agents.enabled=false --dry-run=server")
+    assert "open/first still has an agent" in done.stderr, done.stderr
+
+
 def the_nodes_can_change_no_other_config_map() -> None:
     node = "kubectl -n open --as system:serviceaccount:bus:weft"
     other = json.dumps(resource("v1", "ConfigMap", "other"))
@@ -187,6 +192,7 @@ def one_restarted_node_serves_the_webhook_without_a_quorum() -> None:
 
 CASES = [
     an_upgrade_from_the_last_chart_adds_the_webhook,
+    agents_cannot_be_disabled_while_a_pod_has_one,
     the_nodes_can_change_no_other_config_map,
     a_pod_that_starts_before_the_cni_plugin_recovers,
     an_application_cannot_have_its_rules_replaced,
