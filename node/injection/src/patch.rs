@@ -44,7 +44,8 @@ impl ClosedPorts {
 
 /// Returns whether an object has opted out of injection.
 pub fn is_excluded(object: &Value) -> bool {
-    annotation(object, "inject") == "false"
+    // The key of the namespace's label, which users of other meshes also put on pods.
+    annotation(object, "inject") == "false" || object["metadata"]["labels"]["weft.dev/inject"] == "false"
 }
 
 /// Returns whether this or an earlier release has patched a pod.

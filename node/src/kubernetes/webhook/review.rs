@@ -101,6 +101,7 @@ mod tests {
     fn a_pod_that_cannot_have_an_agent_is_skipped_or_denied() {
         for (section, key, value, expected, explanation) in [
             ("metadata", "annotations", json!({"weft.dev/inject": "false"}), "skipped", ""),
+            ("metadata", "labels", json!({"weft.dev/inject": "false"}), "skipped", ""),
             ("spec", "hostNetwork", json!(true), "skipped", "hostNetwork"),
             ("spec", "securityContext", json!({"runAsUser": 7410}), "denied", "weft.dev/inject"),
             ("metadata", "annotations", json!({"weft.dev/agent-cpu-limit": "much"}), "denied", "agent-cpu-limit"),
