@@ -86,15 +86,18 @@ fn compute(view: &ClusterView) -> CapturedAddresses {
     CapturedAddresses { addresses: Arc::new(addresses), description_hash: hash, down: down_addresses(registry) }
 }
 
-/// Returns addresses of instances, and aliases of TCP services, that are down. Agents confirm each with a probe.
+/// Returns addresses of instances, aliases of TCP services and ClusterIPs that are down. Agents confirm each with a probe.
 fn down_addresses(registry: &State) -> Vec<SocketAddr> {
     let is_up = |instance: &Arc<InstanceRecord>| instance.healthy || instance.is_busy;
     let mut down = BTreeSet::new();
     for service in registry.services_all() {
         let claimed = registry.instances_of(service).filter(|it| !is_up(it)).flat_map(|it| claimed_addresses(it));
         down.extend(claimed.filter(|address| !registry.instances_claiming(*address).any(is_up)));
-        if service.record().name.starts_with(names::TCP) && !registry.instances_of(service).any(is_up) {
-            down.extend(configured_aliases(service.record()).filter_map(|alias| alias.parse::<SocketAddr>().ok()));
+        let record = service.record();
+        if (record.name.starts_with(names::TCP) || service.is_implicit()) && !registry.instances_of(service).any(is_up)
+        {
+            let aliases = configured_aliases(record).chain(discovered_aliases(record));
+            down.extend(aliases.filter_map(|alias| alias.parse::<SocketAddr>().ok()));
         }
     }
     down.into_iter().take(DOWN_MAX).collect()

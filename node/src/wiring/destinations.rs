@@ -57,9 +57,11 @@ impl TunnelDestination {
             .then(|| last.as_str().into())
     }
 
-    /// Fails if the workload would find its connection refused without Weft. Requests to an alias get an error response instead.
+    /// Fails if the workload would find its connection refused without Weft. Requests to a configured alias get an error response
+    /// instead.
     pub(super) fn check_up(&self, view: &ClusterView, caller: &Caller) -> Result<(), Error> {
-        if !(self.is_tcp() || self.instance.is_some()) || self.candidates(view).next().is_some() {
+        let is_refused_while_down = self.is_tcp() || self.instance.is_some() || self.service.is_implicit();
+        if !is_refused_while_down || self.candidates(view).next().is_some() {
             return Ok(());
         }
         // The reason names instances.
@@ -205,8 +207,10 @@ pub(super) async fn find(
             let ServiceRecord { namespace, name, .. } = service.record();
             claimants.retain(|it| name.starts_with(names::TCP) && it.namespace == *namespace && it.service == *name);
         }
-        // One port can be an instance of several services.
-        claimants.sort_by_cached_key(|it| !may_call(view, caller, &it.namespace, &it.service));
+        // One port can be an instance of several services. Its server may rely on the headers that only HTTP and gRPC services get.
+        claimants.sort_by_cached_key(|it| {
+            (!may_call(view, caller, &it.namespace, &it.service), it.service.starts_with(names::TCP))
+        });
 
         if let Some(instance) = verifier.choose(&claimants, address.ip()).await
             && let Some(service) = registry.service(&instance.namespace, &instance.service)

@@ -1,6 +1,7 @@
 """Services, selectors, labels, ports, probes and NetworkPolicies keep their meaning in pods with agents. No ServiceAccount has a role."""
 
 import contextlib
+import errno
 import json
 import os
 import shlex
@@ -347,6 +348,24 @@ def the_name_of_a_port_changes_neither_its_protocol_nor_its_errors() -> None:
     assert sum(map(int, last_counts.values())) == 4, counts
 
 
+def a_service_without_ready_pods_refuses_a_new_pods_first_connection() -> None:
+    clear()
+    apply(server("cart", readinessProbe=shop.probe(tcpSocket={"port": 9})), service("cart"), namespace="back")
+    until(lambda: all(name in admin("service list") for name in ("http:cart", "tcp:cart")))
+    time.sleep(3)
+    # What `until nc -z` does in an init container.
+    script = f"import socket; print([socket.socket().connect_ex(('cart.back', port)) for port in (80, {GRPC_PORT}, {TCP_PORT})])"
+    spec = shop.pod("waiting", ["python3", "-c", script])["spec"] | {"restartPolicy": "Never"}
+    metadata = {"name": "waiting", "annotations": {"weft.dev/inject": "permissive"}}
+    apply(resource("v1", "Pod", "waiting", metadata=metadata, spec=spec), namespace="front")
+    try:
+        until(lambda: get("pod waiting -n front")["status"]["phase"] == "Succeeded")
+        assert "weft-agent" in run("kubectl get pod waiting -n front -o jsonpath={.spec.initContainers[*].name}")
+        assert run("kubectl logs waiting -n front -c app").strip() == str([errno.ECONNREFUSED] * 3)
+    finally:
+        run("kubectl delete pod waiting -n front")
+
+
 def session_affinity_survives_scaling() -> None:
     clear()
     names = [f"cart{number}" for number in range(8)]
@@ -471,6 +490,7 @@ CASES = [
     network_policies_apply_to_relayed_and_direct_connections,
     a_policy_that_blocks_the_nodes_locks_nobody_out,
     the_name_of_a_port_changes_neither_its_protocol_nor_its_errors,
+    a_service_without_ready_pods_refuses_a_new_pods_first_connection,
     session_affinity_survives_scaling,
     relayed_hooks_and_probes_fail_as_they_do_without_an_agent,
     pods_of_release_5_serve_until_a_rollout_replaces_them,
