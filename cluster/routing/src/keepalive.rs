@@ -41,7 +41,8 @@ pub enum Effect {
 pub struct Keepalive {
     period: Duration,
     check_at: Instant,
-    silent_checks_max: u32,
+    /// `None` if silence only causes pings.
+    silent_checks_max: Option<u32>,
     read_bytes: u64,
     silent_checks: u32,
     resets: usize,
@@ -57,12 +58,18 @@ impl Keepalive {
         Keepalive {
             period,
             check_at: now,
-            silent_checks_max: u32::try_from(looks_max).unwrap_or(u32::MAX),
+            silent_checks_max: Some(u32::try_from(looks_max).unwrap_or(u32::MAX)),
             read_bytes: 0,
             silent_checks: 0,
             resets: 0,
             draining: false,
         }
+    }
+
+    /// Starts monitoring a connection whose socket fails if the peer's host does not acknowledge a ping. A silent instance is then only
+    /// busy, and keeps its calls.
+    pub fn pings_only(now: Instant, interval: Duration) -> Keepalive {
+        Keepalive { silent_checks_max: None, ..Keepalive::new(now, interval, Duration::ZERO) }
     }
 
     /// Processes one input and appends the resulting actions to `effects`.
@@ -90,10 +97,10 @@ impl Keepalive {
             return;
         }
         self.silent_checks = self.silent_checks.saturating_add(1);
-        match self.silent_checks {
-            looks if looks >= self.silent_checks_max => effects.push(Effect::Close),
-            looks if looks >= 2 * CHECKS_PER_INTERVAL => self.drain(effects),
-            looks if looks >= CHECKS_PER_INTERVAL => effects.push(Effect::Ping),
+        match (self.silent_checks, self.silent_checks_max) {
+            (looks, Some(max)) if looks >= max => effects.push(Effect::Close),
+            (looks, Some(_)) if looks >= 2 * CHECKS_PER_INTERVAL => self.drain(effects),
+            (looks, _) if looks >= CHECKS_PER_INTERVAL => effects.push(Effect::Ping),
             _ => {}
         }
     }
@@ -153,5 +160,16 @@ mod tests {
             (Reset(10), &[]),
             (Check { read_bytes: 8 }, &[]),
         ]);
+    }
+
+    #[test]
+    fn a_silent_instance_keeps_a_connection_that_its_socket_watches() {
+        let mut keepalive = Keepalive::pings_only(testing::origin(), Duration::from_secs(2));
+        let mut effects = Vec::new();
+        for _ in 0..100 {
+            keepalive.handle(keepalive.next_deadline(), Input::Check { read_bytes: 0 }, &mut effects);
+        }
+        effects.dedup();
+        assert_eq!(effects, [Effect::Ping]);
     }
 }

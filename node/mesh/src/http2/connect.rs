@@ -52,7 +52,12 @@ pub(super) async fn open(endpoint: &InstanceEndpoint, shared: &PoolContext) -> R
 }
 
 async fn open_now(endpoint: &InstanceEndpoint, shared: &PoolContext) -> Result<Opened, String> {
-    let Connection { io, remote } = shared.dialer.open(endpoint, AppProtocol::Http2).await?;
+    let Connection { mut io, remote } = shared.dialer.open(endpoint, AppProtocol::Http2).await?;
+    if endpoint.is_agent() {
+        let socket = weft_net::endpoint::socket(&mut io);
+        weft_host::set_keepalive(&**socket, shared.config.keepalive_timeout);
+        weft_host::set_user_timeout(&**socket, Some(shared.config.keepalive_timeout));
+    }
     handshake(io, remote, &shared.config).await.map_err(|reason| format!("the HTTP/2 handshake failed: {reason}"))
 }
 

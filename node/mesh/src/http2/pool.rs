@@ -295,7 +295,11 @@ impl Http2Pool {
         let id = self.id;
         let config = &self.shared.config;
         let now = Instant::now().into_std();
-        let keepalive = Keepalive::new(now, config.keepalive_interval, config.keepalive_timeout);
+        let keepalive = match self.endpoint.is_agent() {
+            // A server whose event loop is blocked answers no ping, and a client without an agent would wait for it.
+            true => Keepalive::pings_only(now, config.keepalive_interval),
+            false => Keepalive::new(now, config.keepalive_interval, config.keepalive_timeout),
+        };
         drop(self);
         let closing = connection_closing(&pool, &connection);
         let freed = || pool.upgrade().iter().for_each(|pool| pool.freed.notify_waiters());
