@@ -36,6 +36,11 @@ pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Er
     }
 }
 
+/// Returns whether a proxy has already named the request's client.
+pub(super) fn is_forwarded(headers: &HeaderMap) -> bool {
+    headers.contains_key(FORWARDED_FOR) || headers.contains_key(FORWARDED)
+}
+
 /// Rewrites a client's request headers for the service. `hops` is the number of passes through Weft, including this
 /// one. `switches` is true for a protocol upgrade.
 pub(super) fn to_service(

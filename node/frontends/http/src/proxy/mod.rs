@@ -111,7 +111,10 @@ impl Proxy {
         });
         let interim = head.extensions.remove::<InterimResponses>();
         self.calls.restrict_to_feature_level(&mut head.extensions);
-        let mut head = head::to_service(head, caller.remote, forwarding, options.hops + 1, pending_upgrade.is_some());
+        // A server that trusts a number of proxies would take the last of them for the visitor.
+        let is_transparent = found.is_implicit && caller.has_agent && head::is_forwarded(&head.headers);
+        let remote = if is_transparent { None } else { caller.remote };
+        let mut head = head::to_service(head, remote, forwarding, options.hops + 1, pending_upgrade.is_some());
         if found.is_external {
             weft_mesh::remove_origin_headers(head.0.headers_mut());
         }

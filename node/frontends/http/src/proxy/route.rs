@@ -24,6 +24,8 @@ pub(super) struct HttpRoute {
     pub(super) key: Result<Option<RequestKey>, Box<Error>>,
     pub(super) has_affinity_cookie: bool,
     pub(super) is_external: bool,
+    /// Whether only its pods' agents have brought the service into the mesh.
+    pub(super) is_implicit: bool,
 }
 
 /// Returns the service that has the request's destination or host as an alias, or else a route for it.
@@ -46,5 +48,6 @@ pub(super) fn find(view: &ClusterView, method: &Method, uri: &Uri, headers: &Hea
         key: http_key::read(view, service, uri, headers),
         has_affinity_cookie: service.http_keys().any(|key| key == HttpKey::Cookie(AFFINITY_COOKIE)),
         is_external: service.is_external(),
+        is_implicit: service.is_implicit(),
     })
 }
