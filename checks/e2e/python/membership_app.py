@@ -47,7 +47,7 @@ class Page(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.send_response({"/moved": 302, "/failing": 500}.get(self.path, 200))
         self.send_header("location", "failing")
-        body = f"{socket.gethostname()} {next(failures)}".encode() if self.path == "/failing" else b""
+        body = f"{socket.gethostname()} {next(failures)}".encode() if self.path == "/failing" else self.headers.get("x-forwarded-for", "").encode()
         self.send_header("content-length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::{ADDRESSES_KEY, State, names};
@@ -9,7 +10,7 @@ use weft_common::instance_metadata::GRANTS_KEY;
 use weft_proto::internal::v1::{PodAgent, PutInstance};
 
 use super::endpoints::{PortEndpoint, pod_of};
-use crate::kubernetes::api::objects::{EndpointSlice, is_tcp, text};
+use crate::kubernetes::api::objects::{EndpointSlice, ObjectReference, is_tcp, text};
 use crate::kubernetes::policies::PodFacts;
 
 /// The namespace and name of a pod.
@@ -62,6 +63,22 @@ impl<'a> Agents<'a> {
             }
         }
         agents
+    }
+
+    /// Names the pods of the endpoints that have only an address, as those of a Service without a selector do.
+    pub(super) fn complete(&self, slice: &mut Arc<EndpointSlice>) {
+        for index in 0..slice.endpoints.len() {
+            let endpoint = &slice.endpoints[index];
+            let (None, Some(Ok(ip))) = (&endpoint.target_ref, endpoint.addresses.first().map(|ip| ip.parse())) else {
+                continue;
+            };
+            let namespace = text(&slice.metadata.namespace);
+            let mut pods = self.announced.values().map(|announced| announced.pod);
+            if let Some(pod) = pods.find(|pod| pod.ips.contains(&ip) && pod.namespace == namespace) {
+                let target = ObjectReference { kind: Some("Pod".into()), name: Some(pod.name.clone()) };
+                Arc::make_mut(slice).endpoints[index].target_ref = Some(target);
+            }
+        }
     }
 
     /// Returns whether any endpoint in a Service's slices has an agent that could serve it.

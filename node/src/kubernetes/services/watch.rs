@@ -163,9 +163,12 @@ impl ClusterWatch {
             unread.into_iter().map(|scope| scope.namespace.clone()).collect::<Option<_>>()?;
 
         let services: Vec<_> = read.iter().flat_map(|scope| scope.services.objects.values()).cloned().collect();
-        let slices: Vec<_> = read.iter().flat_map(|scope| scope.slices.objects.values()).cloned().collect();
+        let mut slices: Vec<_> = read.iter().flat_map(|scope| scope.slices.objects.values()).cloned().collect();
         let pods = read.iter().flat_map(|scope| &scope.pods).flat_map(|pods| pods.objects.values());
         let agents = Agents::join(pods.map(Arc::as_ref), tenancy.registered);
+        for slice in &mut slices {
+            agents.complete(slice);
+        }
         let unmatched = agents.unmatched.iter().copied().filter(|agent| !unread.contains(&agent.namespace));
         let unmatched = unmatched.cloned().collect();
 

@@ -342,6 +342,8 @@ def the_name_of_a_port_changes_neither_its_protocol_nor_its_errors() -> None:
     name, _, client_address, *_ = post("cart.back").split()
     assert client_address != get(f"pod {name} -n back")["status"]["podIP"]
 
+    assert run(in_client("client", "curl -s -H x-forwarded-for:203.0.113.9 cart.back")) == "203.0.113.9"
+
     # Each pod counts its failed requests.
     counts = [attempt(in_client("client", "curl -s cart.back/failing")).stdout for _ in range(4)]
     last_counts = dict(count.split() for count in counts)
@@ -364,6 +366,15 @@ def a_service_without_ready_pods_refuses_a_new_pods_first_connection() -> None:
         assert run("kubectl logs waiting -n front -c app").strip() == str([errno.ECONNREFUSED] * 3)
     finally:
         run("kubectl delete pod waiting -n front")
+
+
+def a_service_without_a_selector_uses_the_agent_at_its_address() -> None:
+    clear()
+    deploy(server("cart"), resource("v1", "Service", "manual", spec={"ports": PORTS[:1]}))
+    endpoints = {"addressType": "IPv4", "endpoints": [{"addresses": [pod_of("cart")[1]]}], "ports": [{"name": "http", "port": HTTP_PORT}]}
+    metadata = {"name": "manual", "labels": {"kubernetes.io/service-name": "manual"}}
+    apply(resource("discovery.k8s.io/v1", "EndpointSlice", "manual", metadata=metadata, **endpoints), namespace="back")
+    await_mesh("manual.back")
 
 
 def session_affinity_survives_scaling() -> None:
@@ -491,6 +502,7 @@ CASES = [
     a_policy_that_blocks_the_nodes_locks_nobody_out,
     the_name_of_a_port_changes_neither_its_protocol_nor_its_errors,
     a_service_without_ready_pods_refuses_a_new_pods_first_connection,
+    a_service_without_a_selector_uses_the_agent_at_its_address,
     session_affinity_survives_scaling,
     relayed_hooks_and_probes_fail_as_they_do_without_an_agent,
     pods_of_release_5_serve_until_a_rollout_replaces_them,
