@@ -35,7 +35,7 @@ use weft_host::{AcceptMetrics, Acceptor, Connection, ConnectionLimits, Connectio
 use weft_sdk::{Client, HealthCheck, Registration, Tls};
 
 pub use capture::{CaptureRules, RulesState, RulesUpdate, UpdateError};
-pub use inbound::{FLIPPED_PORT_BIT, SourceRules};
+pub use inbound::{FLIPPED_PORT_BIT, ListListeners, SourceRules};
 pub use outbound::Destination;
 pub use pod::{Pod, StrictPorts};
 pub use socket_table::{SocketPair, listening_addresses};
@@ -93,6 +93,8 @@ pub struct Platform {
     pub closes_destinations: bool,
     /// The host's TCP connections as they close. If this is set, the agent reports the connections that bypass the mesh.
     pub closed_sockets: Option<mpsc::Receiver<SocketPair>>,
+    /// Lists the host's listening sockets cheaply. Without it, the agent dials a stopped server to learn of its start.
+    pub list_listeners: Option<ListListeners>,
     /// Further ports of the agent's process, whose connections are not bypasses.
     pub own_ports: Vec<u16>,
     /// The process's limit of open files, if it has one.
@@ -155,7 +157,7 @@ impl Agent {
             all: Tasks::new(host.clone()),
             connections: TaskTracker::new(),
             released: CancellationToken::new(),
-            starts: Arc::new(ServerStarts::new(host.clone())),
+            starts: Arc::new(ServerStarts::new(host.clone(), self.platform.list_listeners)),
         };
         let result = self.serve(host, &tasks, stop).await;
         tasks.all.stop(PROPAGATION_TIME).await;

@@ -30,8 +30,8 @@ use crate::socket::PlainSocket;
 const CONNECTIONS_MAX: u32 = 10_000;
 /// The time in which the workload must accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time for which a grant waits for that. A server with a full backlog is busy, and the node must not take it for dead.
-const REFUSAL_WAIT: Duration = Duration::from_millis(300);
+/// The time for which a node waits for that. A server with a full backlog is busy, and the node must not take it for dead.
+pub(super) const REFUSAL_WAIT: Duration = Duration::from_millis(300);
 /// The time in which the caller must claim it.
 const GRANT_TTL: Duration = Duration::from_secs(15);
 const QUEUE_MAX: usize = 256;

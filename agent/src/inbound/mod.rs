@@ -36,8 +36,9 @@ use crate::{AgentTasks, INBOUND_LIMITS, heartbeats};
 pub(crate) use caller_address::CallerDialer;
 pub use caller_address::{FLIPPED_PORT_BIT, SourceRules};
 pub(crate) use grants::Grants;
-use grants::Peer;
+use grants::{Peer, REFUSAL_WAIT};
 pub(crate) use ports::WorkloadPorts;
+pub use starts::ListListeners;
 pub(crate) use starts::ServerStarts;
 use workload::WorkloadPort;
 
@@ -196,8 +197,11 @@ impl InboundRelay {
     /// The guard keeps the connection out of the bypass reports.
     async fn connect(&self, port: &WorkloadPort, node: SocketAddr) -> io::Result<(Box<dyn Io>, Option<MeshAddress>)> {
         let connected = self.grants.connect(port, node, None, None).await;
-        if connected.is_err() && !port.is_of_pod() {
-            self.tasks.starts.mark_stopped(port.addresses(&self.host, node));
+        match &connected {
+            // A port that the host forwards to a container has no listener.
+            Ok((connection, _)) => self.tasks.starts.mark_started(connection.remote.port()),
+            Err(_) if port.is_of_pod() => {}
+            Err(_) => self.tasks.starts.mark_stopped(port.addresses(&self.host, node)),
         }
         connected.map(|(connection, in_mesh)| (connection.io, in_mesh))
     }
@@ -207,12 +211,12 @@ impl InboundRelay {
         // The kubelet's probes decide whether a pod's application gets calls, so only its agent is checked.
         // Connections would fill a busy server's backlog, and MySQL blocks an address after 100 of them without a login.
         if port.is_of_pod() || port.has_listener(&self.host, remote).await {
-            node.write_u8(WORKLOAD_CONNECTED).await?;
-            return node.flush().await;
+            return confirm(&mut node).await;
         }
 
         let (mut io, _in_mesh) = self.connect(port, remote).await?;
-        confirm(&mut node, port, &mut io).await?;
+        confirm(&mut node).await?;
+        announce(port, &mut io).await?;
         drop(node);
         // Closing with an unread greeting would send a reset, which servers log.
         io.shutdown().await?;
@@ -221,8 +225,14 @@ impl InboundRelay {
 
     /// The node sends nothing before the confirmation. If the workload is down, health checks therefore fail, and calls are retried.
     async fn relay_calls(&self, mut node: PeerTls, port: &WorkloadPort, remote: SocketAddr) -> io::Result<()> {
-        let (mut io, _in_mesh) = self.connect(port, remote).await?;
-        confirm(&mut node, port, &mut io).await?;
+        let mut connecting = Box::pin(self.connect(port, remote));
+        let prompt = tokio::time::timeout(REFUSAL_WAIT, &mut connecting).await.ok().transpose()?;
+        confirm(&mut node).await?;
+        let (mut io, _in_mesh) = match prompt {
+            Some(connected) => connected,
+            None => connecting.await?,
+        };
+        announce(port, &mut io).await?;
 
         if !port.is_tcp() {
             return weft_tunnel::relay(node, io).await.map(drop);
@@ -239,13 +249,18 @@ impl InboundRelay {
     }
 }
 
-/// Starts the workload's connection, and tells the node that it is open.
-async fn confirm(node: &mut PeerTls, port: &WorkloadPort, workload: &mut Box<dyn Io>) -> io::Result<()> {
+/// Tells the node that the workload has not refused its connection.
+async fn confirm(node: &mut PeerTls) -> io::Result<()> {
+    node.write_u8(WORKLOAD_CONNECTED).await?;
+    node.flush().await
+}
+
+/// Starts a connection that has no caller of its own.
+async fn announce(port: &WorkloadPort, workload: &mut Box<dyn Io>) -> io::Result<()> {
     if port.has_proxy_protocol {
         workload.write_all(&proxy_protocol::local_header()).await?;
     }
-    node.write_u8(WORKLOAD_CONNECTED).await?;
-    node.flush().await
+    Ok(())
 }
 
 fn invalid(error: weft_tls::RustlsConfigError) -> PkiError {

@@ -17,8 +17,12 @@ const PROPAGATION_TIME: Duration = Duration::from_millis(250);
 /// The longest delay of the workload's own connections.
 const DELAY_MAX: Duration = Duration::from_millis(800);
 
+/// Returns the addresses of the host's listening TCP sockets, without blocking.
+pub type ListListeners = fn() -> std::io::Result<Vec<SocketAddr>>;
+
 pub(crate) struct ServerStarts {
     host: Arc<dyn Host>,
+    list_listeners: Option<ListListeners>,
     /// The addresses at which each stopped server may start, by its port.
     stopped: watch::Sender<BTreeMap<u16, Vec<SocketAddr>>>,
     /// The number of starts, and the number of them that callers know of.
@@ -26,8 +30,8 @@ pub(crate) struct ServerStarts {
 }
 
 impl ServerStarts {
-    pub(crate) fn new(host: Arc<dyn Host>) -> ServerStarts {
-        ServerStarts { host, stopped: watch::Sender::default(), counts: watch::Sender::default() }
+    pub(crate) fn new(host: Arc<dyn Host>, list_listeners: Option<ListListeners>) -> ServerStarts {
+        ServerStarts { host, list_listeners, stopped: watch::Sender::default(), counts: watch::Sender::default() }
     }
 
     /// Records that a node was told of a server that accepts no connections at these addresses, which have one port.
@@ -37,13 +41,28 @@ impl ServerStarts {
         }
     }
 
+    /// Records that the server with this port accepts connections.
+    pub(super) fn mark_started(&self, port: u16) {
+        if self.stopped.send_if_modified(|stopped| stopped.remove(&port).is_some()) {
+            self.counts.send_modify(|(starts, _)| *starts += 1);
+        }
+    }
+
+    /// Connects only if it must, because some servers accept just one connection.
     async fn probe(&self) {
         let addresses: Vec<SocketAddr> = self.stopped.borrow().values().flatten().copied().collect();
+        if addresses.is_empty() {
+            return;
+        }
+        let listeners = self.list_listeners.and_then(|list| list().ok());
         for address in addresses {
-            if let Ok(Ok(_)) = timeout(PROBE_INTERVAL, self.host.connect(address)).await
-                && self.stopped.send_if_modified(|stopped| stopped.remove(&address.port()).is_some())
-            {
-                self.counts.send_modify(|(starts, _)| *starts += 1);
+            let serves = |it: &SocketAddr| *it == address || (it.ip().is_unspecified() && it.port() == address.port());
+            let has_started = match &listeners {
+                Some(listeners) => listeners.iter().any(serves),
+                None => matches!(timeout(PROBE_INTERVAL, self.host.connect(address)).await, Ok(Ok(_))),
+            };
+            if has_started {
+                self.mark_started(address.port());
             }
         }
     }

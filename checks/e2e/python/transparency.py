@@ -199,9 +199,13 @@ def a_server_that_has_just_started_can_be_called_back(mesh):
     try:
         for _ in range(3):
             until(lambda: f"{ip('front')} . {PORT}" in run("app0", "nft list set inet weft refused4"))
-            with socket.create_server(("", PORT)), connect(ip("app0")) as member:
-                member.sendall(f"call {ip('front')}\n".encode())
-                assert member.recv(99) == b"call\n"
+            with socket.create_server(("", PORT)) as server, connect(ip("app0")) as member:
+                member.sendall(f"send {ip('front')}\n".encode())
+                assert member.recv(99) == b"send\n"
+                # Some servers accept only one connection.
+                server.settimeout(30)
+                with server.accept()[0] as first:
+                    assert first.recv(99) == b"hello"
     finally:
         stop(mesh.agents["front"])
         mesh.start_agent("front")

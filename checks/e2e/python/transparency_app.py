@@ -80,8 +80,6 @@ def serve(client, has_header):
             elif command == "send":
                 DIALLED.append(socket.create_connection((argument, PORT)))
                 DIALLED[-1].sendall(b"hello")
-            elif command == "call":
-                socket.create_connection((argument, PORT)).close()
             elif command == "reset":
                 return client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             elif command == "flood":

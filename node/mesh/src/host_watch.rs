@@ -18,7 +18,7 @@ use weft_host::Io;
 use weft_net::endpoint::socket;
 
 /// How long the host may be silent.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// How often the instance's health is read. Watching the registry would wake every session at each change.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 

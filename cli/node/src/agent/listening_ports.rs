@@ -1,9 +1,10 @@
-//! Follows the TCP ports on which a pod's application listens. Kubernetes does not require a pod to declare them.
+//! Lists the listening TCP sockets, and follows those of a pod. Kubernetes does not require a pod to declare its ports.
 //!
 //! Source: the kernel's `linux/inet_diag.h`. Unlike `/proc/net/tcp`, such a dump does not visit all connections of the machine.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ pub(super) fn follow() -> watch::Receiver<BTreeSet<u16>> {
     tokio::spawn(async move {
         let mut previous = BTreeSet::new();
         while !known.is_closed() {
-            match read() {
+            match reachable_ports() {
                 Ok(current) => {
                     known.send_if_modified(|known| add(known, &(&current & &previous)));
                     previous = current;
@@ -66,22 +67,28 @@ fn add(known: &mut BTreeSet<u16>, listening: &BTreeSet<u16>) -> bool {
     is_changed
 }
 
+/// Returns the application's ports that other pods could connect to.
+fn reachable_ports() -> io::Result<BTreeSet<u16>> {
+    let reachable = list()?.into_iter().filter(|it| !it.ip().is_loopback() && !AGENT_PORTS.contains(&it.port()));
+    Ok(reachable.map(|listener| listener.port()).collect())
+}
+
 /// Does not block, because the kernel produces each part of a dump when it is read.
-fn read() -> io::Result<BTreeSet<u16>> {
+pub(super) fn list() -> io::Result<Vec<SocketAddr>> {
     let mut socket = Socket::new(Domain::from(AF_NETLINK), Type::DGRAM, Some(Protocol::from(NETLINK_SOCK_DIAG)))?;
     socket.set_nonblocking(true)?;
-    let mut ports = BTreeSet::new();
+    let mut listeners = Vec::new();
     let mut response = vec![0; RESPONSE_BYTES];
     for family in [AF_INET, AF_INET6] {
         socket.send(&request(family))?;
         loop {
             let length = socket.read(&mut response)?;
-            if parse(&response[..length], &mut ports)? == Dump::Complete {
+            if parse(&response[..length], &mut listeners)? == Dump::Complete {
                 break;
             }
         }
     }
-    Ok(ports)
+    Ok(listeners)
 }
 
 fn request(family: u8) -> [u8; REQUEST_BYTES] {
@@ -100,20 +107,15 @@ enum Dump {
     Complete,
 }
 
-/// Adds the ports in one datagram that other pods could connect to.
-fn parse(mut messages: &[u8], ports: &mut BTreeSet<u16>) -> io::Result<Dump> {
+/// Adds the sockets in one datagram.
+fn parse(mut messages: &[u8], listeners: &mut Vec<SocketAddr>) -> io::Result<Dump> {
     while let Some(&[a, b, c, d, e, f, ..]) = messages.first_chunk::<HEADER_BYTES>() {
         match u16::from_ne_bytes([e, f]) {
             NLMSG_DONE => return Ok(Dump::Complete),
             SOCK_DIAG_BY_FAMILY => {}
             _ => return Err(io::Error::new(io::ErrorKind::Unsupported, "the kernel does not list TCP sockets")),
         }
-        if let Some(local) = socket_pair(messages).map(|pair| pair.local)
-            && !local.ip().is_loopback()
-            && !AGENT_PORTS.contains(&local.port())
-        {
-            ports.insert(local.port());
-        }
+        listeners.extend(socket_pair(messages).map(|pair| pair.local));
         let length = (u32::from_ne_bytes([a, b, c, d]) as usize).max(HEADER_BYTES);
         messages = messages.get(length.next_multiple_of(4)..).unwrap_or_default();
     }
@@ -130,7 +132,7 @@ mod tests {
     fn lists_listeners_except_on_loopback() -> io::Result<()> {
         let open = std::net::TcpListener::bind("0.0.0.0:0")?;
         let private = std::net::TcpListener::bind("127.0.0.1:0")?;
-        let ports = read()?;
+        let ports = reachable_ports()?;
         assert!(ports.contains(&open.local_addr()?.port()) && !ports.contains(&private.local_addr()?.port()));
         Ok(())
     }
@@ -148,8 +150,8 @@ mod tests {
     #[test]
     fn fuzz_dumps() {
         weft_fuzz::run(&[[request(AF_INET), request(AF_INET6)].concat()], |input| {
-            let mut ports = BTreeSet::new();
-            assert!(parse(input, &mut ports).is_err() || ports.len() <= input.len() / HEADER_BYTES);
+            let mut listeners = Vec::new();
+            assert!(parse(input, &mut listeners).is_err() || listeners.len() <= input.len() / HEADER_BYTES);
         });
     }
 }

@@ -143,6 +143,7 @@ fn platform(args: &args::Agent, listening: Vec<SocketAddr>, stop: &CancellationT
         source_rules: source_rules.map(|rules| Box::new(rules) as Box<dyn SourceRules>),
         closes_destinations: args.close_destinations,
         closed_sockets: has_connections.then(closed_sockets::follow).flatten(),
+        list_listeners: cfg!(target_os = "linux").then_some(listening_ports::list),
         own_ports: probe_port.into_iter().chain([args.listen.port()]).collect(),
         successor: handover::await_successor(listening, stop),
         descriptors_max: None,

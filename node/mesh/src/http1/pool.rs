@@ -26,6 +26,7 @@ use super::reserve::{RequestPermit, Reserve};
 use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::concurrency::ConcurrencyLimit;
 use crate::failure::CallError;
+use crate::host_watch::SILENCE_MAX;
 use crate::idle::{ConnectionAge, Probe};
 use crate::protocol::DivisibleLimit;
 use crate::tcp::{GrantChannel, accepts_grants};
@@ -222,8 +223,12 @@ impl Http1Pool {
         let opened = timeout(within, self.shared.dialer.open(&self.endpoint, protocol)).await;
         let opened = opened.map(|dialed| dialed.map_err(String::from));
         match opened.unwrap_or_else(|_| Err(format!("no connection within {within:?}"))) {
-            Ok(opened) => {
+            Ok(mut opened) => {
                 metrics.connects.inc();
+                // The keepalive of a client with an agent ends at its own host.
+                if self.endpoint.is_agent() {
+                    weft_host::set_keepalive(&**weft_net::endpoint::socket(&mut opened.io), SILENCE_MAX);
+                }
                 Ok(opened.io)
             }
             Err(reason) => {
