@@ -36,9 +36,9 @@ pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Er
     }
 }
 
-/// Returns whether a proxy has already named the request's client.
+/// Returns whether a proxy has already described the request's origin.
 pub(super) fn is_forwarded(headers: &HeaderMap) -> bool {
-    headers.contains_key(FORWARDED_FOR) || headers.contains_key(FORWARDED)
+    [FORWARDED_FOR, FORWARDED, FORWARDED_PROTO, FORWARDED_HOST].iter().any(|name| headers.contains_key(name))
 }
 
 /// Rewrites a client's request headers for the service. `hops` is the number of passes through Weft, including this
