@@ -1,6 +1,6 @@
 //! Finds the NetworkPolicies that keep agents and nodes from reaching each other.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use weft_cluster_registry::operate::check::{Finding, Verdict};
@@ -61,7 +61,15 @@ fn missing_rule(connection: Connection<'_>, direction: Direction) -> Option<Miss
     let pod = isolated.pod?;
     let port = connection.port?;
     let list = if direction == Direction::Egress { "to" } else { "from" };
-    let rule = json!({list: [selectors(peer)?], "ports": [{"port": port}]}).to_string();
+    let mut peers = vec![selectors(peer)?];
+    let mut ports = BTreeSet::from([port]);
+    // Without a path between agents, each TCP connection is relayed, and ends with its node.
+    if pod.facts.is_some_and(|facts| facts.is_discovered) {
+        peers.push(json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {AGENT_LABEL: "true"}}}));
+        ports.insert(POD_AGENT_PORT);
+    }
+    let rule =
+        json!({list: peers, "ports": Vec::from_iter(ports.iter().map(|port| json!({"port": port})))}).to_string();
     Some(MissingRule { namespace: pod.namespace, policies: pod.isolating_policies(direction), direction, port, rule })
 }
 
