@@ -32,6 +32,8 @@ pub(super) struct EndpointSummary {
 pub(super) struct Registered<'a> {
     pub(super) declaration: Option<&'a ServiceDeclaration>,
     pub(super) has_callable_instance: bool,
+    /// Whether a ready endpoint without an agent fails the nodes' checks.
+    pub(super) has_unreachable_endpoint: bool,
     /// Whether an instance does not come from discovery, so that roles may be its only protection.
     pub(super) has_other_instance: bool,
     /// For how long [`Membership::Leaving`] has been the result.
@@ -95,8 +97,11 @@ impl EndpointSummary {
         // Callers could reach a ready endpoint directly, for example if a NetworkPolicy admits them but not the nodes.
         let had_agents = current.is_some_and(|current| current.has_agents);
         let is_reachable_directly = if had_agents { self.has_ready_without_agent } else { self.has_ready };
-        wanted.has_agents = has_agents && (registered.has_callable_instance || !is_reachable_directly);
         wanted.is_permissive = is_permissive && !registered.has_other_instance;
+        // In a rollout, the first pod with an agent would otherwise get the calls of all others.
+        let misses_endpoints = wanted.is_implicit && wanted.is_permissive && registered.has_unreachable_endpoint;
+        wanted.has_agents =
+            has_agents && (registered.has_callable_instance || !is_reachable_directly) && !misses_endpoints;
         membership
     }
 }

@@ -142,6 +142,7 @@ impl DesiredState {
             let registered = Registered {
                 declaration: service.and_then(|service| service.record().declaration.as_ref()),
                 has_callable_instance: instances().any(|instance| is_in_service(instance)),
+                has_unreachable_endpoint: instances().any(|it| !it.tls && !it.healthy && !it.is_busy),
                 has_other_instance: instances().any(|instance| !instance.metadata.contains_key(ORIGIN)),
                 leaving_for: (context.leaving_for)(key),
             };

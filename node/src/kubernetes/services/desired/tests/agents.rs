@@ -154,13 +154,19 @@ fn a_service_is_in_the_mesh_from_its_first_agent_to_its_last() {
 }
 
 #[test]
-fn callers_stay_outside_until_nodes_can_call_an_instance() {
+fn callers_stay_outside_until_nodes_can_call_every_ready_pod() {
     let mut shop = Shop { reaches_plain_pods: false, ..Shop::new() };
     shop.start(1, &[]);
     shop.start_announced(2, false);
-    for (conditions, has_agents) in [(UNREADY, false), (READY, true), (TERMINATING, false)] {
-        shop.select(&[(1, READY), (2, conditions)]);
-        assert_eq!(shop.flags(), Some((has_agents, true)), "{conditions}");
+    for (plain, injected, has_agents) in [
+        (READY, UNREADY, false),
+        (READY, READY, false),
+        (TERMINATING, READY, true),
+        (READY, READY, false),
+        (READY, TERMINATING, false),
+    ] {
+        shop.select(&[(1, plain), (2, injected)]);
+        assert_eq!(shop.flags(), Some((has_agents, true)), "{plain} {injected}");
     }
 }
 
