@@ -173,10 +173,10 @@ def calls_follow_the_probes() -> None:
         assert status(HTTPConnection(pod_ips("web")[0], 7412, timeout=60), path) == 200, path
     kubectl(f"exec deployment/web -c app -- touch {UNREADY}")
     try:
-        until(lambda: run(client("front", "status")) == "503\n")
+        until(lambda: "ConnectionRefusedError" in attempt(client("front", "status")).stderr)
     finally:
         kubectl(f"exec deployment/web -c app -- rm {UNREADY}")
-    until(lambda: run(client("front", "status")) == "200\n")
+    until(lambda: attempt(client("front", "status")).stdout == "200\n")
 
 
 def browsers_reach_only_public_routes() -> None:
