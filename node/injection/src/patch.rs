@@ -128,6 +128,10 @@ pub fn add(pod: &mut Value, settings: &AgentSettings, warnings: &mut Warnings) -
         warnings.insert(format!("Prometheus cannot scrape port {port}, unless weft.dev/open-ports lists it"));
     }
 
+    if pod["spec"]["dnsPolicy"] == "Default" {
+        warnings.insert("with dnsPolicy Default, the agent cannot resolve the nodes: use ClusterFirst".into());
+    }
+
     let mut flags = [vec!["--serve-pod".to_owned(), format!("--capture={CAPTURE_PORT}")], closed.flags()].concat();
     let mut rule_flags = flags.clone();
     rule_flags.extend(annotated_ports(pod, "bypass-ports")?.iter().map(|port| format!("--bypass={port}")));

@@ -162,3 +162,12 @@ fn a_pod_without_a_grace_period_gets_none() {
     original["spec"]["terminationGracePeriodSeconds"] = 0.into();
     assert_eq!(patched(original, &settings(Mode::Permissive))["spec"]["terminationGracePeriodSeconds"], 0);
 }
+
+#[test]
+fn warns_of_a_pod_that_does_not_use_the_clusters_dns() {
+    let mut pod = pod(&json!({}));
+    pod["spec"]["dnsPolicy"] = "Default".into();
+    let mut warnings = Warnings::new();
+    add(&mut pod, &settings(Mode::Permissive), &mut warnings).unwrap();
+    assert!(warnings.iter().any(|warning| warning.contains("dnsPolicy")), "{warnings:?}");
+}
