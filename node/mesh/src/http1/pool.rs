@@ -23,6 +23,7 @@ use super::exchange;
 use super::handshakes::{HandshakeClient, Handshakes};
 use super::head::HttpRequest;
 use super::reserve::{RequestPermit, Reserve};
+use crate::CallsConfig;
 use crate::body::{BodySource, CallClient, ReplayableRequest};
 use crate::concurrency::ConcurrencyLimit;
 use crate::failure::CallError;
@@ -54,6 +55,15 @@ pub struct Http1Pool {
     is_concurrent: AtomicBool,
 }
 
+/// Returns an instance's limit of concurrent requests. An application had none before it got an agent, so only a chosen limit applies to it.
+fn requests_max(config: &CallsConfig, has_agent: bool) -> usize {
+    let max = config.http_connections_max;
+    if has_agent && max == CallsConfig::default().http_connections_max {
+        return max.max(config.connections_total_max as usize / 2);
+    }
+    max
+}
+
 impl Protocol for Http1Pool {
     type Request = HttpRequest;
     type Response = Response<()>;
@@ -66,14 +76,10 @@ impl Protocol for Http1Pool {
     }
 
     fn new(instance: &InstanceRecord, shared: Arc<PoolContext>) -> Arc<Http1Pool> {
-        let mut max = shared.config.http_connections_max;
-        // A pod took any number of requests before it had an agent.
-        if instance.pod_port != 0 {
-            max = max.max(shared.config.connections_total_max as usize / 2);
-        }
+        let endpoint = InstanceEndpoint::of(instance);
+        let max = requests_max(&shared.config, endpoint.is_agent());
         let reserve = Reserve::of(max);
         let concurrency = ConcurrencyLimit::new("calls.http_connections_max", max).without(reserve.size());
-        let endpoint = InstanceEndpoint::of(instance);
         Arc::new(Http1Pool {
             id: InstanceId(instance.id),
             endpoint,
@@ -242,5 +248,20 @@ impl Http1Pool {
     pub(super) fn failed(&self, reason: &str) {
         tracing::debug!(instance = %self.id, reason, "an instance cannot be reached");
         (self.shared.failed)(self.id, reason);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_agent_raises_only_the_default_limit() {
+        let default = CallsConfig::default();
+        let chosen = CallsConfig { http_connections_max: 8, ..CallsConfig::default() };
+        assert_eq!(
+            [requests_max(&default, false), requests_max(&default, true), requests_max(&chosen, true)],
+            [256, 2_048, 8]
+        );
     }
 }
