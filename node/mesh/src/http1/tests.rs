@@ -36,6 +36,21 @@ fn request(method: Method, path: &'static str) -> HttpRequest {
     HttpRequest(request.body(()).expect("a head"))
 }
 
+fn get_call(caller: Caller) -> CallSpec<'static> {
+    CallSpec {
+        caller,
+        client: "",
+        namespace: "",
+        service: SERVICE,
+        method: "GET",
+        deadline: None,
+        idempotent: false,
+        once: false,
+        key: None,
+        hops: 0,
+    }
+}
+
 async fn send(
     node: &MeshTestNode<Http1Pool>,
     method: Method,

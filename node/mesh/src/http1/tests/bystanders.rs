@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use weft_cluster_base::caller::Caller;
 use weft_proto::v1::Balance;
 
-use super::request;
-use crate::testing::{MemoryNet, MeshTestNode, SERVICE, authority, record, view};
+use super::{get_call, request};
+use crate::testing::{MemoryNet, MeshTestNode, authority, record, view};
 use crate::{CallProxy, CallSpec, CallsConfig, Http1Pool};
 
 fn response(request: &[u8], port: u16) -> String {
@@ -54,18 +54,7 @@ async fn get(calls: CallProxy<Http1Pool>, path: &'static str, key: u64) -> Optio
 }
 
 async fn get_as(calls: CallProxy<Http1Pool>, caller: Caller, path: &'static str, key: u64) -> Option<Bytes> {
-    let call = CallSpec {
-        caller,
-        client: "",
-        namespace: "",
-        service: SERVICE,
-        method: "GET",
-        deadline: None,
-        idempotent: false,
-        once: false,
-        key: Some(key),
-        hops: 0,
-    };
+    let call = CallSpec { key: Some(key), ..get_call(caller) };
     Some(calls.exchange(&call, &request(Method::GET, path), Bytes::new()).await.ok()?.data)
 }
 

@@ -8,9 +8,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use weft_cluster_base::caller::Caller;
 use weft_host::Io;
 
-use super::request;
-use crate::testing::{MemoryNet, MeshTestNode, SERVICE, authority, record, view};
-use crate::{CallSpec, CallsConfig, Http1Pool};
+use super::{get_call, request};
+use crate::testing::{MemoryNet, MeshTestNode, authority, record, view};
+use crate::{CallsConfig, Http1Pool};
 
 /// Logs a connection in if it carries `NTLM hello-USER` and then `NTLM proof-USER`. Responds with its user.
 async fn serve(mut io: impl Io) {
@@ -39,18 +39,7 @@ async fn user_of(node: &MeshTestNode<Http1Pool>, client: &str, authorization: Op
     let headers = head.0.headers_mut();
     headers.insert("x-forwarded-for", client.parse().expect("a value"));
     headers.extend(authorization.map(|value| (http::header::AUTHORIZATION, value.parse().expect("a value"))));
-    let call = CallSpec {
-        caller: Caller::anonymous(),
-        client: "",
-        namespace: "",
-        service: SERVICE,
-        method: "GET",
-        deadline: None,
-        idempotent: false,
-        once: false,
-        key: None,
-        hops: 0,
-    };
+    let call = get_call(Caller::anonymous());
     node.calls.exchange(&call, &head, Bytes::new()).await.expect("a response").data
 }
 
