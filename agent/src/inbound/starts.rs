@@ -34,7 +34,7 @@ impl ServerStarts {
         ServerStarts { host, list_listeners, stopped: watch::Sender::default(), counts: watch::Sender::default() }
     }
 
-    /// Records that a node was told of a server that accepts no connections at these addresses, which have one port.
+    /// Records that a server has refused a connection. It may start at any of `addresses`, which all have the same port.
     pub(super) fn mark_stopped(&self, addresses: Vec<SocketAddr>) {
         if let Some(port) = addresses.first().map(SocketAddr::port) {
             self.stopped.send_modify(|stopped| drop(stopped.insert(port, addresses)));

@@ -61,6 +61,7 @@ pub struct ApiConfig {
     #[serde(with = "humantime_serde")]
     pub stream_write_timeout: Duration,
     /// An HTTP request fails if no part of its body arrives for this long. Does not apply to gRPC.
+    /// Requests from agents use `api.idle_timeout` if that is longer.
     #[serde(with = "humantime_serde")]
     pub body_timeout: Duration,
     /// Origins allowed to make cross-origin (CORS) requests, such as `https://shop.example`. `*` allows all origins.

@@ -50,6 +50,7 @@ pub struct CallsConfig {
     #[serde(with = "humantime_serde")]
     pub thrift_idle_timeout: Duration,
     /// Maximum number of connections per HTTP instance. Each carries one request at a time, and further requests wait.
+    /// With the default, an instance with an agent gets half of `calls.connections_total_max`.
     pub http_connections_max: usize,
     /// How long a call waits for capacity on the connections to an instance before it is rejected.
     #[serde(with = "humantime_serde")]
