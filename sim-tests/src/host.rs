@@ -13,6 +13,7 @@ use rand::{Rng as _, RngExt as _, SeedableRng};
 use tokio_util::sync::CancellationToken;
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::registry::limits::FEATURE_LEVEL;
+use weft_host::threads::Threads;
 use weft_host::{BlockingWork, BoxFuture, Connection, Disk, Host, Listener, SocketBuffers, Workers};
 
 use crate::disk::SimDisk;
@@ -113,6 +114,13 @@ impl NodeControl {
         if roll < loss { 0 } else { 1 + u32::from(roll >= 1000 - double) }
     }
 
+    /// Draws the thread counts of one process. All its tasks share a thread, but the counts decide how many connections it opens to
+    /// each peer, so those differ between peers and change with a restart.
+    fn draw_threads(&self) -> Threads {
+        let (lanes, workers) = [(1, 1), (1, 2), (2, 4), (3, 3)][self.rng().random_range(0..4)];
+        Threads { lanes, workers }
+    }
+
     /// Draws the latency of one piece of disk work: usually zero, occasionally up to 60 ms.
     fn disk_delay(&self) -> Duration {
         let mut rng = self.rng();
@@ -132,12 +140,14 @@ pub(crate) struct Aborted;
 pub struct SimHost {
     control: Arc<NodeControl>,
     disk: Arc<dyn Disk>,
+    threads: Threads,
 }
 
 impl SimHost {
     /// Creates the host for a newly started process.
     pub fn new(control: Arc<NodeControl>) -> Arc<SimHost> {
-        Arc::new(SimHost { disk: control.disk.mount(), control })
+        let threads = control.draw_threads();
+        Arc::new(SimHost { disk: control.disk.mount(), control, threads })
     }
 }
 
@@ -180,6 +190,10 @@ impl Host for SimHost {
 
     fn resolve<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
         Box::pin(async move { resolve(name).map(|at| vec![at]) })
+    }
+
+    fn threads(&self) -> Threads {
+        self.threads
     }
 
     fn wall(&self) -> Millis {

@@ -40,6 +40,7 @@ pub mod production;
 mod setting;
 pub mod stage;
 mod subtask;
+pub mod task_times;
 pub mod tasks;
 pub mod testing;
 pub mod threads;
@@ -51,7 +52,7 @@ pub use accept::{AcceptMetrics, Acceptor, ConnectionLimits, ConnectionPermit};
 pub use bundle::Bundle;
 pub use fair_shares::{FairShare, FairShares};
 pub use hang_up::hang_up;
-pub use production::{limit_unsent, reset, set_keepalive, set_reset_on_close, set_user_timeout};
+pub use production::{limit_unsent, move_to_this_runtime, reset, set_keepalive, set_reset_on_close, set_user_timeout};
 pub use setting::{ConnectionSettings, InvalidSetting};
 pub use stage::Stage;
 pub use subtask::{Subtask, Unordered};
@@ -105,10 +106,12 @@ pub type BlockingWork = Box<dyn FnOnce() + Send>;
 /// The threads that run a task. Each set has its own run queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Workers {
-    /// The first Raft thread, for work that other nodes wait for: links and their pings, gossip, the registry, storage
-    /// and probes.
+    /// The control thread, for small work that other nodes wait for: links and their pings, gossip and probes. With a single Raft
+    /// thread, it is that thread.
     #[default]
     Core,
+    /// The thread of the journal's task and of storage maintenance. With a single Raft thread, it is that thread.
+    Storage,
     /// The Raft thread of the group with this number, which runs its replica and leader tasks. Groups are spread over
     /// the threads.
     Lane(u64),
@@ -166,6 +169,11 @@ pub trait Host: Send + Sync + 'static {
     /// The runtime of these workers, for libraries that spawn tasks of their own. Only `Tasks` calls it.
     fn runtime(&self, _of: Workers) -> tokio::runtime::Handle {
         tokio::runtime::Handle::current()
+    }
+
+    /// The number of threads of each kind, over which callers spread their tasks and connections. It never changes.
+    fn threads(&self) -> threads::Threads {
+        threads::Threads::SINGLE
     }
 
     /// Aborts the process immediately, because after an I/O error or a hung disk its responses cannot be trusted. In

@@ -34,7 +34,7 @@ impl Production {
     }
 
     /// Creates a host for a node that serves clients, with separate Raft threads and client workers. The calling
-    /// runtime, which must come from [`threads::lane`](super::threads::lane), is the first Raft thread.
+    /// runtime, which must come from [`threads::lane`](super::threads::lane), is the control thread.
     ///
     /// # Errors
     /// Fails if the threads cannot be created.
@@ -126,6 +126,19 @@ pub fn limit_unsent(io: &dyn Io) {
     let _ = io;
 }
 
+/// Makes the calling runtime poll a plain TCP socket. Otherwise the runtime that accepted it is woken for all of its traffic. Any
+/// other stream is returned unchanged.
+///
+/// # Errors
+/// Fails if the socket cannot be registered.
+pub fn move_to_this_runtime(io: Box<dyn Io>) -> io::Result<Box<dyn Io>> {
+    if !(&*io as &dyn Any).is::<TcpStream>() {
+        return Ok(io);
+    }
+    let stream = (io as Box<dyn Any>).downcast::<TcpStream>().expect("its type was checked");
+    Ok(Box::new(TcpStream::from_std(stream.into_std()?)?))
+}
+
 impl Host for Production {
     fn disk(&self) -> Arc<dyn Disk> {
         self.disk.clone()
@@ -207,6 +220,10 @@ impl Host for Production {
 
     fn runtime(&self, of: Workers) -> Handle {
         self.runtimes.as_ref().map_or_else(Handle::current, |runtimes| runtimes.of(of).clone())
+    }
+
+    fn threads(&self) -> Threads {
+        self.runtimes.as_ref().map_or(Threads::SINGLE, Runtimes::threads)
     }
 
     fn abort(&self, reason: &str) -> ! {

@@ -92,6 +92,15 @@ pub fn enable() {
     ENABLED.store(true, Ordering::Relaxed);
 }
 
+pub(crate) fn is_enabled() -> bool {
+    ENABLED.load(Ordering::Relaxed)
+}
+
+/// Returns the CPU time of this thread, in nanoseconds.
+pub(crate) fn thread_cpu_ns() -> u64 {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default().as_nanos() as u64
+}
+
 /// Returns each stage's name and its user and system CPU time since [`enable`]. Returns nothing before that call.
 pub fn spent() -> impl Iterator<Item = (&'static str, Duration)> {
     let counted = Stage::ALL.into_iter().filter(|_| ENABLED.load(Ordering::Relaxed));
@@ -100,7 +109,7 @@ pub fn spent() -> impl Iterator<Item = (&'static str, Duration)> {
 
 /// Ends this thread's stage, begins the next, and returns the one that has ended.
 fn switch(next: Option<Stage>) -> Option<Stage> {
-    let now = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default().as_nanos() as u64;
+    let now = thread_cpu_ns();
     let (ended, since) = CURRENT.replace((next, now));
     if let Some(stage) = ended {
         SPENT[stage as usize].fetch_add(now.saturating_sub(since), Ordering::Relaxed);

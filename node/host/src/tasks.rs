@@ -12,7 +12,7 @@ use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
 use super::capacity::CapacityMonitor;
-use super::{Host, Workers};
+use super::{Host, Workers, task_times};
 
 /// Spawns tasks and knows when all have ended. Cheap to clone.
 #[derive(Clone)]
@@ -81,7 +81,7 @@ impl Tasks {
         let stops = self.is_stopping.clone();
         let task = self.capacity.scope(task);
         let task = UntilStop { task, stopped, stops, waits: false }.instrument(tracing::debug_span!("task", name));
-        self.host.spawn(workers, Box::pin(self.tracker.track_future(task)));
+        self.host.spawn(workers, task_times::measure(name, Box::pin(self.tracker.track_future(task))));
     }
 
     /// Spawns a task that the node cannot run without. If it ends before `stop`, the node stops.

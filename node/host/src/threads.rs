@@ -1,5 +1,5 @@
 //! The threads of a production node: Raft threads (lanes) for work that other nodes wait for, and workers for client
-//! traffic.
+//! traffic. A node with several Raft threads also has a control thread and a storage thread.
 //!
 //! Source: docs/adr/007-threads.md.
 
@@ -28,6 +28,9 @@ pub struct Threads {
 }
 
 impl Threads {
+    /// One thread of each kind.
+    pub const SINGLE: Threads = Threads { lanes: 1, workers: 1 };
+
     /// Replaces each 0 with the default for this number of CPUs.
     fn for_processors(self, processors: usize) -> Threads {
         let or = |given: usize, default: usize| if given == 0 { default } else { given };
@@ -86,28 +89,52 @@ fn runtime(workers: &'static str, count: usize) -> io::Result<Runtime> {
 /// With a single runtime, a flood of client work could delay responses to pings until peers declare this node dead. The
 /// system's scheduler is fair between threads.
 pub(super) struct Runtimes {
+    control: Handle,
+    storage: Handle,
     lanes: Vec<Handle>,
     clients: Handle,
 }
 
 impl Runtimes {
-    /// Starts the runtimes. The calling runtime becomes the first Raft thread.
+    /// Starts the runtimes. The calling runtime becomes the control thread.
     pub(super) fn start(threads: Threads) -> io::Result<Runtimes> {
-        // The runtimes are leaked, because they last as long as the process.
-        let lasting = |runtime: Runtime| Box::leak(Box::new(runtime)).handle().clone();
         let Threads { lanes, workers } = threads.for_processors(processors());
-        let more = (1..lanes).map(|_| lane().map(lasting));
-        let lanes = std::iter::once(Ok(Handle::current())).chain(more).collect::<io::Result<_>>()?;
-        Ok(Runtimes { lanes, clients: lasting(runtime("weft-clients", workers)?) })
+        let control = Handle::current();
+        let clients = leak(runtime("weft-clients", workers)?);
+        // On so few cores, more threads would only add wake-ups to each commit.
+        if lanes == 1 {
+            return Ok(Runtimes { storage: control.clone(), lanes: vec![control.clone()], control, clients });
+        }
+        rename_worker(&control, "weft-control");
+        let storage = leak(runtime("weft-storage", 1)?);
+        let lanes = (0..lanes).map(|_| lane().map(leak)).collect::<io::Result<_>>()?;
+        Ok(Runtimes { control, storage, lanes, clients })
     }
 
     pub(super) fn of(&self, workers: Workers) -> &Handle {
         match workers {
-            Workers::Core => &self.lanes[0],
+            Workers::Core => &self.control,
+            Workers::Storage => &self.storage,
             Workers::Lane(group) => &self.lanes[(group % self.lanes.len() as u64) as usize],
             Workers::Clients => &self.clients,
         }
     }
+
+    pub(super) fn threads(&self) -> Threads {
+        Threads { lanes: self.lanes.len(), workers: self.clients.metrics().num_workers() }
+    }
+}
+
+/// Keeps a runtime for as long as the process lasts.
+fn leak(runtime: Runtime) -> Handle {
+    Box::leak(Box::new(runtime)).handle().clone()
+}
+
+/// Changes the name that Linux shows for the only worker of a runtime, which starts before the configuration is read.
+#[allow(clippy::disallowed_methods, reason = "this module implements the I/O abstraction")]
+fn rename_worker(runtime: &Handle, name: &'static str) {
+    // Other systems lack this file.
+    runtime.spawn(async move { drop(std::fs::write("/proc/thread-self/comm", name)) });
 }
 
 #[cfg(test)]
@@ -142,13 +169,14 @@ mod tests {
         assert_eq!(given.for_processors(2), given);
     }
 
-    #[test]
-    fn groups_are_spread_over_the_lanes_with_the_tasks_that_libraries_spawn_for_them() {
+    /// Returns the threads of groups 0, 1, 2 and 4, and then those of control, storage and clients.
+    fn threads_of_tasks(lanes: usize) -> Vec<std::thread::ThreadId> {
         lane().expect("there are threads").block_on(async {
-            let host = Production::serving(Arc::new(OsDisk), Threads { lanes: 3, workers: 1 });
+            let host = Production::serving(Arc::new(OsDisk), Threads { lanes, workers: 1 });
             let tasks = Tasks::new(Arc::new(host.expect("there are threads")));
             let mut threads = Vec::new();
-            for workers in [0, 1, 2, 4].map(Workers::Lane).into_iter().chain([Workers::Core, Workers::Clients]) {
+            let others = [Workers::Core, Workers::Storage, Workers::Clients];
+            for workers in [0, 1, 2, 4].map(Workers::Lane).into_iter().chain(others) {
                 let tasks = tasks.on(workers);
                 let (sender, receiver) = tokio::sync::oneshot::channel();
                 tasks.spawn("ours", async move { sender.send(std::thread::current().id()).expect("it is awaited") });
@@ -156,8 +184,21 @@ mod tests {
                 threads.push(receiver.await.expect("it runs"));
                 assert_eq!(theirs.ok().as_ref(), threads.last(), "{workers:?}");
             }
-            assert_eq!((threads[3], threads[4]), (threads[1], threads[0]));
-            assert_eq!(threads.into_iter().collect::<HashSet<_>>().len(), 4);
-        });
+            threads
+        })
+    }
+
+    #[test]
+    fn groups_are_spread_over_the_lanes_apart_from_control_and_storage() {
+        let threads = threads_of_tasks(3);
+        assert_eq!(threads[3], threads[1]);
+        assert_eq!(threads.into_iter().collect::<HashSet<_>>().len(), 6);
+    }
+
+    #[test]
+    fn a_single_lane_also_runs_control_and_storage() {
+        let threads = threads_of_tasks(1);
+        assert_eq!(threads[..6].iter().collect::<HashSet<_>>().len(), 1);
+        assert_ne!(threads[6], threads[0]);
     }
 }

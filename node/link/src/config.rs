@@ -18,7 +18,7 @@ pub struct LinkConfig {
     /// Upper limit on the UDP payload size in bytes, 1,200 to 6,500, or 0 for none. Each link discovers the largest size that its
     /// path supports.
     pub mtu: u16,
-    /// Whether replication and forwarded publishes use TLS over TCP, which needs less CPU time than QUIC. They use QUIC while TCP
+    /// Whether events and calls use TLS over TCP, which needs less CPU time than QUIC. They use QUIC while TCP
     /// does not work, or if either node disables this.
     pub tcp: bool,
     /// Requested size of the UDP socket's receive and send buffers. A smaller grant is logged.

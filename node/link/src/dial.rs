@@ -196,7 +196,7 @@ async fn dial_now(inner: &Arc<Inner>, address: SocketAddr) -> Result<Peer, DialE
         let connection = connecting.await.map_err(dial_error)?;
         inner.announce().await;
         let exchange = async {
-            let (mut send, receive) = open_stream(&connection, KIND_HELLO, Lane::Control)
+            let (mut send, receive) = open_stream(&connection, Lane::Control, &[KIND_HELLO, Lane::Control as u8])
                 .await
                 .ok_or_else(|| close_without_hello(&connection))?;
             write_hello(inner, &mut send).await.ok_or_else(|| close_without_hello(&connection))?;

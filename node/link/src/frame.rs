@@ -4,30 +4,22 @@
 //! On a stream with pieces, the highest bit of the length marks a frame that the next one continues.
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
-use quinn::VarInt;
 use weft_cluster_base::ids::NodeId;
 
 use super::pieces::{self, MESSAGE_BYTES_MAX, PartialMessage};
-use super::tcp::TcpStream;
+use super::transport::{Read, Sink, Source};
 use super::{FrameParts, Inner, Lane, LinkError};
 
 /// Bytes of a frame's length.
 const LENGTH_BYTES: usize = 4;
 /// The bit of a length that marks a piece which is not the last of its message.
 const CONTINUED: u32 = 1 << 31;
-/// Chunks read from quinn at a time.
-const CHUNKS: usize = 32;
 /// Payloads up to this size are copied next to their header and passed to quinn as one chunk. Larger ones are not
 /// copied.
 pub(super) const COPIED_BYTES_MAX: usize = 1_024;
-/// The reset code of a stream that its sender dropped.
-pub(super) const RESET_DROPPED: VarInt = VarInt::from_u32(1);
-/// The stop code of a stream on which the peer violated the protocol.
-pub(super) const RESET_BROKEN: VarInt = VarInt::from_u32(2);
 
 /// A length over the limit.
 #[derive(Debug, PartialEq, Eq)]
@@ -143,25 +135,19 @@ pub(super) enum StreamError {
     Protocol(String),
 }
 
-/// Reads frames from a QUIC stream or a TCP connection.
+/// Reads frames from a byte stream.
 pub(super) struct FrameReader {
     source: Source,
     decoder: Decoder,
 }
 
-enum Source {
-    /// With a reusable read buffer, empty between reads. Most reads find no data, so building it each time would be wasted work.
-    Quic(quinn::RecvStream, Box<[Bytes; CHUNKS]>),
-    Tcp(Arc<TcpStream>),
-}
-
 impl FrameReader {
     pub(super) fn new(stream: quinn::RecvStream, frame_bytes_max: usize) -> Self {
-        FrameReader { source: Source::Quic(stream, Box::default()), decoder: Decoder::new(frame_bytes_max) }
+        FrameReader::of(Source::quic(stream), frame_bytes_max)
     }
 
-    pub(super) fn on_tcp(stream: Arc<TcpStream>, frame_bytes_max: usize) -> Self {
-        FrameReader { source: Source::Tcp(stream), decoder: Decoder::new(frame_bytes_max) }
+    pub(super) fn of(source: Source, frame_bytes_max: usize) -> Self {
+        FrameReader { source, decoder: Decoder::new(frame_bytes_max) }
     }
 
     /// Sets whether frames can be pieces of a larger message, which `next` then returns whole.
@@ -178,30 +164,20 @@ impl FrameReader {
                 Ok(Some(frame)) => return Ok(Some(frame)),
                 Ok(None) => {}
                 Err(Oversized(bytes)) => {
-                    match &mut self.source {
-                        Source::Quic(stream, _) => drop(stream.stop(RESET_BROKEN)),
-                        Source::Tcp(stream) => stream.close(),
-                    }
+                    self.source.stop();
                     let bytes_max = self.decoder.frame_bytes_max;
                     return Err(StreamError::Protocol(format!(
                         "a frame of {bytes} bytes is over the limit of {bytes_max}"
                     )));
                 }
             }
-            let (stream, chunks) = match &mut self.source {
-                Source::Quic(stream, chunks) => (stream, chunks),
-                Source::Tcp(stream) => {
-                    self.decoder.push(poll_fn(|cx| stream.poll_read(cx)).await.map_err(|_| StreamError::Lost)?);
-                    continue;
-                }
-            };
-            match stream.read_chunks(&mut **chunks).await {
-                Ok(Some(count)) => chunks[..count].iter_mut().for_each(|it| self.decoder.push(std::mem::take(it))),
-                Ok(None) if self.decoder.has_partial_frame() => {
+            match self.source.read(|chunk| self.decoder.push(chunk)).await {
+                Read::Data => {}
+                Read::Finished if self.decoder.has_partial_frame() => {
                     return Err(StreamError::Protocol("the stream ended in the middle of a frame".into()));
                 }
-                Ok(None) => return Ok(None),
-                Err(_) => return Err(StreamError::Lost),
+                Read::Finished => return Ok(None),
+                Read::Lost => return Err(StreamError::Lost),
             }
         }
     }
@@ -215,8 +191,7 @@ pub struct FrameSender {
     pub(super) frame_bytes_max: usize,
     /// The size above which a message is split. `None` unless the stream has pieces.
     pub(super) piece_bytes: Option<usize>,
-    pub(super) stream: quinn::SendStream,
-    pub(super) finished: bool,
+    pub(super) sink: Sink,
     // Keeps a retired link open while the stream lives.
     pub(super) _activity: Arc<()>,
 }
@@ -242,53 +217,41 @@ impl FrameSender {
 
     /// Sends a large message at the lowest priority, because at its lane's it would hold up all lower lanes.
     async fn send_pieces(&mut self, message: FrameParts, piece_bytes: usize) -> Result<(), LinkError> {
-        let priority = self.stream.priority().map_err(|_| LinkError::Lost(self.to))?;
-        self.set_priority(Lane::Bulk);
+        let priority = self.sink.replace_priority(Lane::Bulk.priority());
         for piece in pieces::split(message, piece_bytes) {
             self.send_frame(piece.parts, piece.bytes, piece.has_more).await?;
         }
-        let _ = self.stream.set_priority(priority);
+        self.sink.replace_priority(priority);
         Ok(())
     }
 
     /// Gives the stream the priority of another lane.
     pub(super) fn set_priority(&mut self, lane: Lane) {
-        // If the stream is closed, the next send fails.
-        let _ = self.stream.set_priority(lane.priority());
+        self.sink.replace_priority(lane.priority());
     }
 
-    async fn send_frame(&mut self, parts: FrameParts, bytes: usize, has_more: bool) -> Result<(), LinkError> {
+    async fn send_frame(&mut self, mut parts: FrameParts, bytes: usize, has_more: bool) -> Result<(), LinkError> {
         let length = encode_length(bytes, has_more);
         if bytes <= COPIED_BYTES_MAX {
             let mut frame = Vec::with_capacity(LENGTH_BYTES + bytes);
             frame.extend_from_slice(&length);
-            parts.iter().for_each(|part| frame.extend_from_slice(part));
-            return self.stream.write_chunk(frame.into()).await.map_err(|_| LinkError::Lost(self.to));
+            parts.drain(..).for_each(|part| frame.extend_from_slice(&part));
+            parts.push(frame.into());
+        } else {
+            parts.insert(0, Bytes::copy_from_slice(&length));
         }
-        let mut chunks = Vec::with_capacity(parts.len() + 1);
-        chunks.push(Bytes::copy_from_slice(&length));
-        chunks.extend(parts);
-        self.stream.write_all_chunks(&mut chunks).await.map_err(|_| LinkError::Lost(self.to))
+        self.sink.write(parts).await.map_err(|_| LinkError::Lost(self.to))
     }
 
     /// Ends the stream cleanly, so that the peer's `next` returns `None`.
     pub fn finish(&mut self) {
-        self.finished = true;
-        let _ = self.stream.finish();
+        self.sink.finish();
     }
 }
 
 fn encode_length(bytes: usize, has_more: bool) -> [u8; LENGTH_BYTES] {
     let length = u32::try_from(bytes).expect("limits of frames are below 2 GiB");
     (if has_more { length | CONTINUED } else { length }).to_be_bytes()
-}
-
-impl Drop for FrameSender {
-    fn drop(&mut self) {
-        if !self.finished {
-            let _ = self.stream.reset(RESET_DROPPED);
-        }
-    }
 }
 
 /// Receives frames from a dedicated stream.

@@ -10,6 +10,7 @@ use weft_cluster_base::ids::{Generation, NodeId};
 use weft_proto::internal::v1::Hello;
 
 use super::pieces::PIECES_PROTOCOL;
+use super::stripe::STRIPES_PROTOCOL;
 use super::{LocalNode, Peer};
 
 /// The oldest link protocol version that this node supports.
@@ -20,10 +21,14 @@ pub(super) const HELLO_BYTES_MAX: usize = 4_096;
 const TEXT_BYTES_MAX: usize = 256;
 
 /// Returns the newest link protocol version that this node supports. Version 2 allows several batches per frame on the
-/// publish lane, and version 3 messages in pieces. A node that is limited to an earlier feature level uses the protocol of
+/// publish lane, version 3 messages in pieces, and version 4 stripes. A node that is limited to an earlier feature level uses the protocol of
 /// that level.
 fn protocol_max(me: &LocalNode) -> u32 {
-    if me.level_max >= Feature::MessagePieces.level() { PIECES_PROTOCOL } else { 2 }
+    match me.level_max {
+        level if level >= Feature::StripedLinks.level() => STRIPES_PROTOCOL,
+        level if level >= Feature::MessagePieces.level() => PIECES_PROTOCOL,
+        _ => 2,
+    }
 }
 
 /// Returns this node's Hello, without its clock and lineage.

@@ -1,9 +1,9 @@
-//! Multiplexes a lane's small requests on one ordered stream per direction.
+//! Multiplexes a lane's small requests on one ordered stream per stripe and direction.
 //!
 //! A frame is a big-endian u64 request number, a u8 of flags, and the body. Frames queued at one wake-up leave in one
 //! write. A response that exceeds a frame is sent in pieces, which repeat its number.
 //!
-//! The Raft and publish lanes move to a TCP connection once one is ready (`tcp`). A barrier frame keeps their order.
+//! Lanes with users' data move to a TCP connection once one is ready (`tcp`). A barrier frame keeps their order.
 //!
 //! On the call lane, a request that is dropped before its response is cancelled at the peer, as are all calls when the
 //! link ends. No more calls are sent than the peer serves at a time, because the excess would block the stream ahead of
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use weft_cluster_base::ids::NodeId;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -22,28 +22,31 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use weft_host::{Stage, Subtask};
+use weft_host::{BoxFuture, Stage, Subtask};
 
 use super::frame::{COPIED_BYTES_MAX, FrameReader, StreamError};
 use super::peers::Link;
 use super::pieces::{self, MESSAGE_BYTES_MAX, PartialMessage};
-use super::{FrameParts, Inner, KIND_REQUESTS, Lane, LinkError, tcp};
+use super::stripe::Stripe;
+use super::{FrameParts, InboundHandler, Inner, KIND_REQUESTS, KIND_TCP_CONTROL, Lane, LinkError, tcp};
 
 mod inline;
 mod writer;
 
-pub(super) use inline::serve as serve_inline;
 pub(super) use writer::FrameWriter;
-use writer::{WriteBuffer, WriteFailed};
+use writer::WriteBuffer;
+pub(super) use writer::WriteFailed;
 
 /// The size of the request number and flags.
 pub(super) const HEAD_BYTES: usize = 9;
 /// The maximum number of frames per write.
 const BATCH_FRAMES: usize = 256;
-/// The maximum number of requests in progress per peer and lane. Further ones stay in the peer's queue.
+/// The maximum number of requests in progress per peer and stripe. Further ones stay in the peer's queue.
 pub(super) const ANSWERING_MAX: usize = 4_096;
-/// The maximum bytes of requests in progress per peer and lane. Must be at least the largest frame.
+/// The maximum bytes of requests in progress per peer and stripe. Must be at least the largest frame.
 pub(super) const ANSWERING_BYTES_MAX: usize = 64 << 20;
+/// Calls use one more stripe for each this many in flight. Fewer calls would rarely share a write.
+const CALLS_PER_STRIPE: usize = 16;
 /// The response is a rejection, and its body is the reason.
 pub(super) const FLAG_REFUSED: u8 = 1;
 /// The sender has cancelled the request with this number.
@@ -71,6 +74,13 @@ pub(super) struct Outgoing {
     _queued: Option<QueuedBytes>,
 }
 
+impl Outgoing {
+    /// Creates a frame that is not a request. `permit` is released once it is written.
+    pub(super) fn new(number: u64, flags: u8, parts: FrameParts, permit: Option<OwnedSemaphorePermit>) -> Outgoing {
+        Outgoing { number, flags, bytes: bytes_of(&parts), parts, claim: None, _permit: permit, _queued: None }
+    }
+}
+
 /// Counts a queued request's bytes in the metric until it is dropped.
 struct QueuedBytes {
     gauge: Gauge,
@@ -92,6 +102,7 @@ impl Drop for QueuedBytes {
 }
 
 type Answer = Result<Bytes, String>;
+type Answering = BoxFuture<'static, Result<FrameParts, String>>;
 
 struct PendingResponses {
     open: bool,
@@ -99,7 +110,7 @@ struct PendingResponses {
     answers: BTreeMap<u64, oneshot::Sender<Answer>>,
 }
 
-/// This node's requests on one lane of one link.
+/// This node's requests on one stripe of one link.
 pub(super) struct LaneClient {
     to: NodeId,
     queue: mpsc::Sender<Outgoing>,
@@ -122,21 +133,33 @@ pub(super) struct PendingRequest {
 }
 
 /// The peer's capacity for calls. A call holds its share until its response arrives or its cancellation is written.
-pub(super) struct CallWindow(Arc<Semaphore>);
+pub(super) struct CallWindow {
+    free: Arc<Semaphore>,
+    calls: AtomicUsize,
+}
 
 impl CallWindow {
     pub(super) fn new() -> CallWindow {
-        CallWindow(Arc::new(Semaphore::new(ANSWERING_BYTES_MAX)))
+        CallWindow { free: Arc::new(Semaphore::new(ANSWERING_BYTES_MAX)), calls: AtomicUsize::new(0) }
+    }
+
+    /// Chooses the stripe of a call. Calls take turns among as many stripes as those in flight can keep busy.
+    pub(super) fn next_stripe(&self, stripes: usize) -> u8 {
+        let in_flight = (ANSWERING_BYTES_MAX - self.free.available_permits()) / Self::cost(0) as usize;
+        match in_flight.div_ceil(CALLS_PER_STRIPE).min(stripes) {
+            0 | 1 => 0,
+            used => (self.calls.fetch_add(1, Ordering::Relaxed) % used) as u8,
+        }
     }
 
     /// Reserves the share for a call of `bytes`, if it is free and no other call is waiting.
     pub(super) fn try_take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        self.0.clone().try_acquire_many_owned(Self::cost(bytes)).ok()
+        self.free.clone().try_acquire_many_owned(Self::cost(bytes)).ok()
     }
 
     /// Waits for the share for a call of `bytes`.
     pub(super) async fn take(&self, bytes: usize) -> OwnedSemaphorePermit {
-        self.0.clone().acquire_many_owned(Self::cost(bytes)).await.expect("it is never closed")
+        self.free.clone().acquire_many_owned(Self::cost(bytes)).await.expect("it is never closed")
     }
 
     fn cost(bytes: usize) -> u32 {
@@ -145,23 +168,25 @@ impl CallWindow {
 }
 
 impl LaneClient {
-    /// Opens the lane's stream in a task.
-    pub(super) fn start(inner: &Arc<Inner>, link: &Arc<Link>, lane: Lane) -> Arc<LaneClient> {
-        let cancels_max = if lane == Lane::Call { ANSWERING_MAX } else { 0 };
-        let (queue, queued) = mpsc::channel(inner.config.queue_requests_max + cancels_max);
-        let bytes_max = (inner.config.queue_bytes_max.as_u64() as usize).min(Semaphore::MAX_PERMITS);
+    /// Opens the stripe's stream in a task. The stripes of a lane divide its queue limits.
+    pub(super) fn start(inner: &Arc<Inner>, link: &Arc<Link>, stripe: Stripe) -> Arc<LaneClient> {
+        let stripes = if link.has_stripes() { inner.stripes.of_requests(stripe.lane) } else { 1 };
+        let requests_max = inner.config.queue_requests_max.div_ceil(stripes);
+        let bytes_max = (inner.config.queue_bytes_max.as_u64() as usize).div_ceil(stripes).min(Semaphore::MAX_PERMITS);
+        let cancels_max = if stripe.lane == Lane::Call { ANSWERING_MAX } else { 0 };
+        let (queue, queued) = mpsc::channel(requests_max + cancels_max);
         let client = Arc::new(LaneClient {
             to: link.peer.id,
             queue,
             capacity: Arc::new(Semaphore::new(bytes_max)),
             queue_bytes: inner.metrics.queue_bytes.get_or_create_owned(&link.label()),
             bytes_max,
-            cost_min: bytes_max.div_ceil(inner.config.queue_requests_max),
+            cost_min: bytes_max.div_ceil(requests_max),
             waiting: Mutex::new(PendingResponses { open: true, next: 1, answers: BTreeMap::new() }),
             down: CancellationToken::new(),
         });
-        let run = run(inner.clone(), client.clone(), link.clone(), lane, queued);
-        inner.tasks.spawn_on(lane.workers(), "link lane", Stage::LinkOut.of(run));
+        let run = run(inner.clone(), client.clone(), link.clone(), stripe, queued);
+        inner.tasks.spawn_on(stripe.client_workers(), "link lane", Stage::LinkOut.of(run));
         client
     }
 
@@ -197,18 +222,14 @@ impl LaneClient {
     /// Waits until the peer's handler has received all requests that were written to `writer`.
     async fn barrier(&self, writer: &mut FrameWriter) -> Option<()> {
         let (number, answer) = self.expect_response()?;
-        let parts = FrameParts::new();
-        let barrier =
-            Outgoing { number, flags: FLAG_BARRIER, parts, bytes: 0, claim: None, _permit: None, _queued: None };
+        let barrier = Outgoing::new(number, FLAG_BARRIER, FrameParts::new(), None);
         WriteBuffer::default().write_all(&[barrier], writer).await.ok()?;
         answer.await.ok().map(drop)
     }
 
     /// Sends a cancellation for a call.
     fn cancel(&self, number: u64, window: OwnedSemaphorePermit) {
-        let parts = FrameParts::new();
-        let permit = Some(window);
-        let out = Outgoing { number, flags: FLAG_CANCEL, parts, bytes: 0, claim: None, _permit: permit, _queued: None };
+        let out = Outgoing::new(number, FLAG_CANCEL, FrameParts::new(), Some(window));
         // The channel has a free slot for every permit, so this fails only if the lane has ended.
         let _ = self.queue.try_send(out);
     }
@@ -277,7 +298,7 @@ async fn run(
     inner: Arc<Inner>,
     client: Arc<LaneClient>,
     link: Arc<Link>,
-    lane: Lane,
+    stripe: Stripe,
     queued: mpsc::Receiver<Outgoing>,
 ) {
     // With a waker of its own, this is not polled for every frame.
@@ -291,7 +312,7 @@ async fn run(
     tokio::select! {
         biased;
         () = poll_fn(|cx| subtask.poll(cx, |cx| ended.as_mut().poll(cx))) => {}
-        _ = send_requests(&inner, &client, &link, lane, queued) => {}
+        _ = send_requests(&inner, &client, &link, stripe, queued) => {}
     }
     client.fail();
 }
@@ -301,20 +322,21 @@ async fn send_requests(
     inner: &Arc<Inner>,
     client: &Arc<LaneClient>,
     link: &Arc<Link>,
-    lane: Lane,
+    stripe: Stripe,
     mut queued: mpsc::Receiver<Outgoing>,
 ) -> Option<()> {
+    let lane = stripe.lane;
     let read_from = |reader| {
         let answers = read_answers(inner.clone(), client.clone(), reader, lane);
-        inner.tasks.spawn_on(lane.workers(), "link answers", Stage::LinkIn.of(answers));
+        inner.tasks.spawn_on(stripe.client_workers(), "link answers", Stage::LinkIn.of(answers));
     };
-    let (send, receive) = super::open_stream(&link.connection, KIND_REQUESTS, lane).await?;
+    let (send, receive) = link.open_stream(KIND_REQUESTS, stripe).await?;
     read_from(FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES));
     // The QUIC stream stays open after the move, for the responses to its requests.
     let mut quic = FrameWriter::Quic(send);
     let (connected, connection) = oneshot::channel();
     if tcp::is_allowed(inner, link, lane) {
-        inner.tasks.spawn_on(lane.workers(), "link tcp", tcp::run_client(inner.clone(), link.clone(), lane, connected));
+        tcp::start_client(inner, link, KIND_TCP_CONTROL, stripe, connected);
     } else {
         drop(connected);
     }
@@ -375,7 +397,7 @@ async fn read_answers(inner: Arc<Inner>, client: Arc<LaneClient>, mut reader: Fr
 ///
 /// # Errors
 /// Fails if the stream or the queue has ended.
-async fn write_frames<T>(
+pub(super) async fn write_frames<T>(
     writer: &mut FrameWriter,
     queue: &mut mpsc::Receiver<Outgoing>,
     interrupt: impl Future<Output = T>,
@@ -401,7 +423,7 @@ async fn write_frames<T>(
     }
 }
 
-fn encode_frames(batch: &[Outgoing], chunks: &mut Vec<Bytes>) {
+pub(super) fn encode_frames(batch: &[Outgoing], chunks: &mut Vec<Bytes>) {
     let copied = batch.iter().flat_map(|out| &out.parts).map(Bytes::len).filter(|bytes| *bytes <= COPIED_BYTES_MAX);
     let mut joined = BytesMut::with_capacity(batch.len() * (4 + HEAD_BYTES) + copied.sum::<usize>());
     for out in batch {
@@ -429,24 +451,23 @@ fn encode_frames(batch: &[Outgoing], chunks: &mut Vec<Bytes>) {
     }
 }
 
-/// Serves a peer's requests on one lane. The handler is called in arrival order on this task. Its futures run on their
+/// Serves a peer's requests on one stripe. The handler is called in arrival order on this task. Its futures run on their
 /// own tasks, except on lanes whose requests mostly wait.
 pub(super) async fn serve(
     inner: Arc<Inner>,
     link: Arc<Link>,
-    lane: Lane,
-    send: quinn::SendStream,
-    receive: quinn::RecvStream,
+    stripe: Stripe,
+    mut writer: FrameWriter,
+    mut reader: FrameReader,
 ) {
-    let mut writer = FrameWriter::Quic(send);
-    let mut reader = FrameReader::new(receive, lane.frame_bytes_max() + HEAD_BYTES);
+    let lane = stripe.lane;
     if matches!(lane, Lane::Raft | Lane::Publish | Lane::Call) {
         return inline::serve(inner, link, lane, writer, reader).await;
     }
     let Some(handler) = inner.handler().await else { return };
     let (answers, mut queue) = mpsc::channel(ANSWERING_MAX);
     let writing = async move { drop(write_frames(&mut writer, &mut queue, pending::<()>()).await) };
-    inner.tasks.spawn_on(lane.workers(), "link answering", Stage::LinkOut.of(writing));
+    inner.tasks.spawn_on(stripe.server_workers(), "link answering", Stage::LinkOut.of(writing));
     let from = link.peer.id;
     let piece_bytes = inner.piece_bytes(&link, lane);
     let capacity = Arc::new(Semaphore::new(ANSWERING_BYTES_MAX));
@@ -465,7 +486,7 @@ pub(super) async fn serve(
             continue;
         }
         let Ok(permit) = capacity.clone().acquire_many_owned(cost).await else { return };
-        let answer = handler.request(from, lane, frame);
+        let answer = respond(&*handler, from, lane, flags, frame);
         let answers = answers.clone();
         let activity = link.activity.clone();
         let answering = async move {
@@ -478,9 +499,17 @@ pub(super) async fn serve(
             }
             drop(activity);
         };
-        inner.tasks.spawn_on(lane.workers(), "link request", answering);
+        inner.tasks.spawn_on(stripe.server_workers(), "link request", answering);
     };
     inner.broken_stream(from, lane, &reason);
+}
+
+/// Passes a request to the handler, unless it is a barrier.
+fn respond(handler: &dyn InboundHandler, from: NodeId, lane: Lane, flags: u8, body: Bytes) -> Answering {
+    match flags & FLAG_BARRIER {
+        0 => handler.request(from, lane, body),
+        _ => Box::pin(std::future::ready(Ok(FrameParts::new()))),
+    }
 }
 
 /// Queues each piece of a response once the previous one is written, so that other responses can pass in between.

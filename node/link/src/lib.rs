@@ -1,11 +1,10 @@
-//! Links: the QUIC connections between nodes, always with mutual TLS, and failure detection on them. The requests of
-//! replication and of forwarded publishes move to TCP connections that belong to the link (`tcp`).
+//! Links: the QUIC connections between nodes, always with mutual TLS, and failure detection on them. Events and calls travel on
+//! TCP connections that belong to the link (`tcp`), several per peer if the node has many threads (`stripe`).
 //!
 //! [`Links`] dials and accepts connections and sends requests. An [`InboundHandler`] serves the peers' requests. A link
-//! carries several traffic classes ([`Lane`]). Small requests of a class share one long-lived ordered stream per
-//! direction, and all that are queued at one wake-up leave in one write. Bulk transfers and deliveries open their own
-//! streams. Deliveries and calls run on the client workers, and everything else on the first Raft thread. Messages whose
-//! size grows with the cluster's contents can exceed a frame, and then travel in `pieces`.
+//! carries several traffic classes ([`Lane`]). Small requests of a class share one long-lived ordered stream per stripe and
+//! direction, and all that are queued at one wake-up leave in one write. Bulk transfers, deliveries and large calls open their own
+//! streams (`multiplex`). Messages whose size grows with the cluster's contents can exceed a frame, and then travel in `pieces`.
 //!
 //! A connection starts with a Hello in each direction. A peer is rejected if its name differs from its certificate, if
 //! it belongs to another cluster, if a running node has the same name or ID (`duplicates`), or if it runs on an old
@@ -20,12 +19,12 @@
 //! - At most one link per peer is used for new requests. If both nodes dial, both keep the link that the lower node ID
 //!   dialled.
 //! - Only the link in use monitors a peer's status, and it corrects a status that an earlier link left.
-//! - On one link, the requests of a lane that fit a frame reach the handler in the order in which they were first polled.
-//!   One that has failed with `Lost` may still arrive after later ones.
+//! - On one link, the requests of a lane and Raft group that fit a frame reach the handler in the order in which they were first
+//!   polled. One that has failed with `Lost` may still arrive after later ones. Calls have no order.
 //! - [`LinkError::NotSent`] guarantees that no byte of the request left this node. After `Lost` or `Deadline` it may
 //!   have run.
-//! - Frames, queues and requests in progress are bounded per peer and lane. A protocol violation closes only its
-//!   stream.
+//! - Frames, queues and requests in progress are bounded per peer and stripe. A protocol violation closes only its
+//!   stream or TCP connection.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +41,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use weft_host::{BoxFuture, Host, Tasks, Workers};
+use weft_host::{BoxFuture, Host, Tasks};
 use weft_tls::{Certificate, Credentials};
 
 mod bind;
@@ -58,14 +57,18 @@ mod hello;
 mod lane;
 mod metrics;
 mod mtu;
+mod multiplex;
 mod peers;
 mod pieces;
+mod requests;
 mod serve;
 mod starts;
+mod stripe;
 mod tcp;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod transport;
 mod tripwire;
 
 use bind::{bind_both, report};
@@ -74,9 +77,11 @@ pub use frame::{FrameReceiver, FrameSender, count_frames};
 use metrics::Metrics;
 use peers::{Table, code};
 pub use starts::{StartHistory, StartStore, Starts};
+use stripe::{Stripe, StripeCounts};
 pub use weft_cluster_membership::link::Verdict;
 
-/// Stream kind: the Hello exchange. A bidirectional stream starts with one byte for its kind and one for its lane.
+/// Stream kind: the Hello exchange. A bidirectional stream starts with one byte each for its kind, its lane and, from link
+/// protocol 4 on, its stripe.
 const KIND_HELLO: u8 = 0;
 /// Stream kind: multiplexed requests of a lane.
 const KIND_REQUESTS: u8 = 1;
@@ -86,6 +91,8 @@ const KIND_STREAM: u8 = 2;
 const KIND_SINGLE_REQUEST: u8 = 3;
 /// Stream kind: the control stream of a TCP connection for a lane's requests.
 const KIND_TCP_CONTROL: u8 = 4;
+/// Stream kind: the control stream of a TCP connection for a lane's dedicated streams.
+const KIND_MULTIPLEXER_CONTROL: u8 = 5;
 /// The largest SWIM packet.
 const GOSSIP_BYTES_MAX: usize = 64 * 1024;
 /// How long `open` and `gossip` wait for a link that is not up.
@@ -222,7 +229,7 @@ pub struct LinkStream {
 }
 
 /// Handles requests, streams and gossip from peers. A slow response does not delay others. Each request runs as its own
-/// task, except on the Raft, publish and call lanes, whose requests mostly wait and share one task per peer and lane.
+/// task, except on the Raft, publish and call lanes, whose requests mostly wait and share one task per peer and stripe.
 pub trait InboundHandler: Send + Sync + 'static {
     /// Handles a request. The response is sent as one frame. `Err` becomes `LinkError::Refused` at the sender.
     fn request(&self, from: NodeId, lane: Lane, body: Bytes) -> BoxFuture<'static, Result<FrameParts, String>>;
@@ -241,24 +248,16 @@ pub struct Links {
 
 impl Lane {
     const COUNT: usize = 7;
+    const ALL: [Lane; Lane::COUNT] =
+        [Lane::Control, Lane::Raft, Lane::Gossip, Lane::Publish, Lane::Deliver, Lane::Call, Lane::Bulk];
 
     fn from_byte(byte: u8) -> Option<Lane> {
-        [Lane::Control, Lane::Raft, Lane::Gossip, Lane::Publish, Lane::Deliver, Lane::Call, Lane::Bulk]
-            .get(usize::from(byte))
-            .copied()
+        Lane::ALL.get(usize::from(byte)).copied()
     }
 
     /// QUIC sends streams of a greater priority first.
     fn priority(self) -> i32 {
         Lane::COUNT as i32 - self as i32
-    }
-
-    /// The threads that serve the lane. Client traffic must not delay the messages that nodes wait for.
-    fn workers(self) -> Workers {
-        match self {
-            Lane::Deliver | Lane::Call => Workers::Clients,
-            Lane::Control | Lane::Raft | Lane::Gossip | Lane::Publish | Lane::Bulk => Workers::Core,
-        }
     }
 
     /// Whether the lane's messages can exceed a frame. The other lanes carry data that has its own limits or chunks.
@@ -282,6 +281,7 @@ struct Inner {
     host: Arc<dyn Host>,
     config: LinkConfig,
     me: LocalNode,
+    stripes: StripeCounts,
     cluster: AtomicU64,
     /// The cluster's feature level, as far as this node knows it.
     level: AtomicU32,
@@ -357,6 +357,7 @@ impl Links {
         let inner = Arc::new(Inner {
             cluster: AtomicU64::new(me.cluster),
             level: AtomicU32::new(0),
+            stripes: StripeCounts::new(host.threads()),
             host,
             config,
             me,
@@ -438,88 +439,6 @@ impl Links {
         self.inner.forget(node);
     }
 
-    /// Sends one request and waits for its response. Opens the link if the peer's address is known.
-    ///
-    /// Requests to one peer and lane are sent in the order in which they were first polled. If there is no link or the
-    /// queue is full, the request waits for at most `timeout`. It fails immediately if the peer is dead.
-    ///
-    /// # Errors
-    /// See [`LinkError`]. `NotSent` is returned only if no byte has left this node.
-    pub async fn request(
-        &self,
-        to: NodeId,
-        lane: Lane,
-        body: FrameParts,
-        timeout: Duration,
-    ) -> Result<Bytes, LinkError> {
-        let deadline = tokio::time::Instant::now() + timeout;
-        self.request_by(to, lane, body, deadline, Some(deadline)).await
-    }
-
-    /// Like `request`, but waits for the link and for queue capacity until `sent_by`, and for the response until
-    /// `deadline`, if any.
-    ///
-    /// A request on the call lane is cancelled at the peer if this future is dropped. While the peer has 4,096 calls or
-    /// 64 MiB in progress, further calls wait here until `deadline`, and `sent_by` is extended by that wait.
-    ///
-    /// # Errors
-    /// See `request`.
-    pub fn request_by(
-        &self,
-        to: NodeId,
-        lane: Lane,
-        body: FrameParts,
-        mut sent_by: tokio::time::Instant,
-        deadline: Option<tokio::time::Instant>,
-    ) -> BoxFuture<'_, Result<Bytes, LinkError>> {
-        Box::pin(async move {
-            let bytes = body.iter().map(Bytes::len).sum();
-            if lane.has_pieces() && bytes > self.inner.shared_request_bytes_max(lane) {
-                let slot = self.inner.reach(to).ok_or(LinkError::NotSent(to))?;
-                let link = lane::until(Some(sent_by), slot.linked()).await.ok_or(LinkError::NotSent(to))??;
-                if self.inner.piece_bytes(&link, lane).is_some() {
-                    // Boxed, so that this rare path does not enlarge the future of every request.
-                    let response = Box::pin(pieces::request(&self.inner, &link, lane, body));
-                    return lane::until(deadline, response).await.ok_or(LinkError::Deadline(to))?;
-                }
-            }
-            if bytes > lane.frame_bytes_max() {
-                return Err(LinkError::TooLarge { bytes, bytes_max: lane.frame_bytes_max() });
-            }
-            let slot = self.inner.reach(to).ok_or(LinkError::NotSent(to))?;
-            let window = match (lane == Lane::Call).then(|| slot.calls.try_take(bytes)) {
-                Some(None) => {
-                    let begun = tokio::time::Instant::now();
-                    self.inner.metrics.calls_held.inc();
-                    let window = lane::until(deadline, slot.calls.take(bytes)).await.ok_or(LinkError::Deadline(to))?;
-                    sent_by += begun.elapsed();
-                    Some(window)
-                }
-                window => window.flatten(),
-            };
-            let pushed = tokio::time::timeout_at(sent_by, slot.push(&self.inner, lane, &body, bytes)).await;
-            let (mut pending, link) = match pushed {
-                Ok(Ok(pushed)) => pushed,
-                Ok(Err(error)) => return Err(error),
-                Err(_) => return Err(LinkError::NotSent(to)),
-            };
-            drop(body);
-            pending.window = window;
-            let _activity = link.activity.clone();
-            link.requests.inc();
-            let result = pending.answer(deadline).await;
-            let metrics = &self.inner.metrics;
-            let failures = match &result {
-                Err(LinkError::NotSent(_)) => &metrics.requests_not_sent,
-                Err(LinkError::Lost(_)) => &metrics.requests_lost,
-                Err(LinkError::Deadline(_)) => &metrics.requests_late,
-                _ => return result,
-            };
-            failures.get_or_create(&link.label()).inc();
-            result
-        })
-    }
-
     /// Opens a dedicated stream. Waits up to 2 s for a link, unless the peer is dead.
     ///
     /// # Errors
@@ -529,9 +448,13 @@ impl Links {
             let slot = self.inner.reach(to).ok_or(LinkError::NotSent(to))?;
             let opened = tokio::time::timeout(OPEN_TIMEOUT, async {
                 let link = slot.linked().await?;
-                let opened = open_stream(&link.connection, KIND_STREAM, lane).await;
-                let (send, receive) = opened.ok_or(LinkError::NotSent(to))?;
-                Ok(serve::dedicated_stream(&self.inner, &link, lane, send, receive))
+                let halves = match multiplex::open(&self.inner, &link, lane).await {
+                    Some(halves) => halves.into(),
+                    None => {
+                        link.open_stream(KIND_STREAM, Stripe::first(lane)).await.ok_or(LinkError::NotSent(to))?.into()
+                    }
+                };
+                Ok(serve::dedicated_stream(&self.inner, &link, lane, halves))
             });
             opened.await.unwrap_or(Err(LinkError::NotSent(to)))
         })
@@ -664,14 +587,14 @@ impl Inner {
     }
 }
 
-/// Opens a stream and writes its kind and lane. QUIC does not show a stream to the peer until it carries data.
+/// Opens a stream and writes its header. QUIC does not show a stream to the peer until it carries data.
 async fn open_stream(
     connection: &quinn::Connection,
-    kind: u8,
     lane: Lane,
+    header: &[u8],
 ) -> Option<(quinn::SendStream, quinn::RecvStream)> {
     let (mut send, receive) = connection.open_bi().await.ok()?;
     let _ = send.set_priority(lane.priority());
-    send.write_all(&[kind, lane as u8]).await.ok()?;
+    send.write_all(header).await.ok()?;
     Some((send, receive))
 }

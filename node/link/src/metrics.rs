@@ -113,7 +113,7 @@ impl Metrics {
         registry.register("weft_link_open", "Number of open peer connections", self.open.clone());
         registry.register(
             "weft_link_tcp_open",
-            "Number of TCP connections on which this node replicates or forwards publishes",
+            "Number of TCP connections on which this node sends events and calls to peers",
             self.tcp_open.clone(),
         );
         registry.register(

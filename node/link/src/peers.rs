@@ -4,7 +4,7 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use weft_cluster_base::ids::NodeId;
 
 use prometheus_client::metrics::counter::Counter;
@@ -15,7 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::lane::LaneClient;
 use super::metrics::PeerLabel;
-use super::{FrameParts, Inner, Lane, LinkError, Peer, Verdict, lane};
+use super::multiplex::Multiplexers;
+use super::stripe::{STRIPES_PROTOCOL, Stripe, StripeCounts};
+use super::{FrameParts, Inner, Lane, LinkError, Peer, Verdict, lane, open_stream, tcp};
 
 /// The maximum number of known peers, far more than a cluster has.
 const PEERS_MAX: usize = 16_384;
@@ -71,8 +73,9 @@ pub(super) struct Link {
     watches: Arc<()>,
     /// The peer's request counter, cached to avoid a lookup per request.
     pub(super) requests: Counter,
-    lanes: Mutex<BTreeMap<Lane, Arc<LaneClient>>>,
-    tcp_attempts: [AtomicU32; Lane::COUNT],
+    lanes: Mutex<BTreeMap<Stripe, Arc<LaneClient>>>,
+    pub(super) multiplexers: Multiplexers,
+    pub(super) tcp_failures: tcp::Failures,
 }
 
 impl Link {
@@ -92,7 +95,8 @@ impl Link {
             activity: Arc::new(()),
             watches: Arc::new(()),
             lanes: Mutex::default(),
-            tcp_attempts: Default::default(),
+            multiplexers: Multiplexers::new(&inner.config),
+            tcp_failures: tcp::Failures::default(),
         }
     }
 
@@ -119,18 +123,30 @@ impl Link {
         Arc::strong_count(&self.activity) == 1
     }
 
-    /// The number of recent TCP connections and failed handshakes of a lane, which determines the pause before the next.
-    pub(super) fn tcp_attempts(&self, lane: Lane) -> &AtomicU32 {
-        &self.tcp_attempts[lane as usize]
+    /// Whether traffic is divided into stripes. That of edge nodes is not, because a node can have thousands of links with them.
+    pub(super) fn has_stripes(&self) -> bool {
+        self.peer.protocol >= STRIPES_PROTOCOL && !self.on_demand
     }
 
-    fn lane(self: &Arc<Self>, inner: &Arc<Inner>, lane: Lane) -> Arc<LaneClient> {
+    /// The size of the header with which each stream after the Hello starts.
+    pub(super) fn stream_header_bytes(&self) -> usize {
+        if self.peer.protocol >= STRIPES_PROTOCOL { 3 } else { 2 }
+    }
+
+    /// Opens a QUIC stream. Returns `None` if the link has ended.
+    pub(super) async fn open_stream(&self, kind: u8, stripe: Stripe) -> Option<(quinn::SendStream, quinn::RecvStream)> {
+        let header = [kind, stripe.lane as u8, stripe.index];
+        open_stream(&self.connection, stripe.lane, &header[..self.stream_header_bytes()]).await
+    }
+
+    fn lane(self: &Arc<Self>, inner: &Arc<Inner>, stripe: Stripe) -> Arc<LaneClient> {
+        let stripe = stripe.on(self);
         let mut lanes = self.lanes.lock();
-        if let Some(client) = lanes.get(&lane).filter(|client| client.is_open()) {
+        if let Some(client) = lanes.get(&stripe).filter(|client| client.is_open()) {
             return client.clone();
         }
-        let client = LaneClient::start(inner, self, lane);
-        lanes.insert(lane, client.clone());
+        let client = LaneClient::start(inner, self, stripe);
+        lanes.insert(stripe, client.clone());
         client
     }
 
@@ -162,13 +178,13 @@ pub(super) struct PeerSlot {
     pub(super) wake: Notify,
     pub(super) forgotten: CancellationToken,
     pub(super) tripwires: Arc<Semaphore>,
-    /// Per lane, only one request at a time waits for a link and for queue capacity, which preserves their order.
-    gates: [Semaphore; Lane::COUNT],
+    /// Per lane and stripe, only one request at a time waits for a link and for queue capacity, which preserves their order.
+    gates: [Box<[Semaphore]>; Lane::COUNT],
     pub(super) calls: lane::CallWindow,
 }
 
 impl PeerSlot {
-    fn new(id: NodeId, address: SocketAddr, on_demand: bool) -> Self {
+    fn new(id: NodeId, address: SocketAddr, on_demand: bool, stripes: StripeCounts) -> Self {
         PeerSlot {
             id,
             address: Mutex::new(address),
@@ -182,7 +198,7 @@ impl PeerSlot {
             wake: Notify::new(),
             forgotten: CancellationToken::new(),
             tripwires: Arc::new(Semaphore::new(TRIPWIRES_MAX)),
-            gates: [const { Semaphore::const_new(1) }; Lane::COUNT],
+            gates: Lane::ALL.map(|lane| (0..stripes.of_requests(lane)).map(|_| Semaphore::new(1)).collect()),
             calls: lane::CallWindow::new(),
         }
     }
@@ -239,21 +255,22 @@ impl PeerSlot {
         }
     }
 
-    /// Queues a request on the current link, behind all earlier requests.
+    /// Queues a request on the current link, behind all earlier requests of its stripe.
     pub(super) async fn push(
         &self,
         inner: &Arc<Inner>,
-        lane: Lane,
+        stripe: Stripe,
         body: &FrameParts,
         bytes: usize,
     ) -> Result<(lane::PendingRequest, Arc<Link>), LinkError> {
-        let _turn = self.gates[lane as usize].acquire().await.map_err(|_| LinkError::NotSent(self.id))?;
+        let gate = &self.gates[stripe.lane as usize][usize::from(stripe.index)];
+        let _turn = gate.acquire().await.map_err(|_| LinkError::NotSent(self.id))?;
         loop {
             let link = self.linked().await?;
-            if !inner.may_send(&link, lane) {
+            if !inner.may_send(&link, stripe.lane) {
                 return Err(LinkError::NotSent(self.id));
             }
-            if let Ok(pending) = link.lane(inner, lane).push(body, bytes).await {
+            if let Ok(pending) = link.lane(inner, stripe).push(body, bytes).await {
                 return Ok((pending, link));
             }
             // The lane has just ended. If the link has too, yielding lets its task remove it.
@@ -374,7 +391,7 @@ impl Inner {
                 tracing::error!(%node, "more than {PEERS_MAX} peers are known; ignoring this one");
                 return None;
             }
-            let slot = Arc::new(PeerSlot::new(node, address, on_demand));
+            let slot = Arc::new(PeerSlot::new(node, address, on_demand, self.stripes));
             table.slots.insert(node, slot.clone());
             slot
         };

@@ -13,7 +13,8 @@ use weft_host::BoxFuture;
 
 use super::lane::FLAG_REFUSED;
 use super::peers::Link;
-use super::{FrameParts, Inner, KIND_SINGLE_REQUEST, Lane, LinkError, LinkStream, Links, open_stream, serve};
+use super::stripe::Stripe;
+use super::{FrameParts, Inner, KIND_SINGLE_REQUEST, Lane, LinkError, LinkStream, Links, serve};
 
 /// The first link protocol version with pieces.
 pub(super) const PIECES_PROTOCOL: u32 = 3;
@@ -80,9 +81,8 @@ pub(super) async fn request(inner: &Arc<Inner>, link: &Link, lane: Lane, body: F
     if !inner.may_send(link, lane) {
         return Err(LinkError::NotSent(to));
     }
-    let (send, receive) =
-        open_stream(&link.connection, KIND_SINGLE_REQUEST, lane).await.ok_or(LinkError::NotSent(to))?;
-    let mut stream = serve::dedicated_stream(inner, link, lane, send, receive);
+    let halves = link.open_stream(KIND_SINGLE_REQUEST, Stripe::first(lane)).await.ok_or(LinkError::NotSent(to))?;
+    let mut stream = serve::dedicated_stream(inner, link, lane, halves.into());
     stream.send.set_priority(Lane::Bulk);
     link.requests.inc();
     stream.send.send(body).await?;

@@ -14,11 +14,14 @@ use weft_host::instants::{SHARED_EVERY, shared};
 
 use super::clock::CLOCK_SEND_INTERVAL;
 use super::frame::{FrameReader, FrameReceiver, FrameSender};
+use super::lane::FrameWriter;
 use super::mtu::MtuWatch;
 use super::peers::{Link, PeerSlot, code, log_dead};
+use super::stripe::Stripe;
+use super::transport::StreamHalves;
 use super::{
-    GOSSIP_BYTES_MAX, Inner, KIND_REQUESTS, KIND_SINGLE_REQUEST, KIND_STREAM, KIND_TCP_CONTROL, Lane, LinkStream,
-    Verdict, lane, pieces, tcp,
+    GOSSIP_BYTES_MAX, Inner, KIND_MULTIPLEXER_CONTROL, KIND_REQUESTS, KIND_SINGLE_REQUEST, KIND_STREAM,
+    KIND_TCP_CONTROL, Lane, LinkStream, Verdict, lane, multiplex, pieces, tcp,
 };
 
 /// A ping that QUIC's own acknowledgement answers.
@@ -287,10 +290,11 @@ async fn read_gossip(inner: Arc<Inner>, link: Arc<Link>, mut stream: RecvStream)
 }
 
 async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut receive: RecvStream) {
-    let mut head = [0; 2];
+    let mut head = [0; 3];
     // A peer sends the header when it opens the stream. The timeout keeps one that withholds it from holding this task
     // forever.
-    let read = tokio::time::timeout(inner.config.handshake_timeout, receive.read_exact(&mut head)).await;
+    let read = receive.read_exact(&mut head[..link.stream_header_bytes()]);
+    let read = tokio::time::timeout(inner.config.handshake_timeout, read).await;
     if !matches!(read, Ok(Ok(()))) {
         return;
     }
@@ -303,31 +307,35 @@ async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut 
         );
     };
     let _ = send.set_priority(lane.priority());
-    inner.clone().tasks.spawn_on(lane.workers(), "link lane served", async move {
+    let stripe = Stripe { lane, index: head[2] };
+    inner.clone().tasks.spawn_on(stripe.server_workers(), "link lane served", async move {
         match head[0] {
-            KIND_REQUESTS => Stage::LinkIn.of(lane::serve(inner, link, lane, send, receive)).await,
-            KIND_STREAM => {
-                let Some(handler) = inner.handler().await else { return };
-                let stream = dedicated_stream(&inner, &link, lane, send, receive);
-                handler.stream(from, lane, stream).await;
+            KIND_REQUESTS => {
+                let reader = FrameReader::new(receive, lane.frame_bytes_max() + lane::HEAD_BYTES);
+                Stage::LinkIn.of(lane::serve(inner, link, stripe, FrameWriter::Quic(send), reader)).await;
             }
+            KIND_STREAM => serve_dedicated_stream(inner, link, lane, (send, receive).into()).await,
             KIND_SINGLE_REQUEST if inner.piece_bytes(&link, lane).is_some() => {
-                let stream = dedicated_stream(&inner, &link, lane, send, receive);
+                let stream = dedicated_stream(&inner, &link, lane, (send, receive).into());
                 pieces::serve_request(&inner, from, lane, stream).await;
             }
-            KIND_TCP_CONTROL => tcp::serve(inner, link, lane, send, receive).await,
+            KIND_TCP_CONTROL => tcp::serve(inner, link, stripe, (send, receive), lane::serve).await,
+            KIND_MULTIPLEXER_CONTROL if link.has_stripes() => {
+                tcp::serve(inner, link, stripe, (send, receive), multiplex::serve).await;
+            }
             kind => inner.broken_stream(from, lane, &format!("it opened a stream of unknown kind {kind}")),
         }
     });
 }
 
-pub(super) fn dedicated_stream(
-    inner: &Arc<Inner>,
-    link: &Link,
-    lane: Lane,
-    send: SendStream,
-    receive: RecvStream,
-) -> LinkStream {
+/// Passes a stream that the peer has opened to the handler.
+pub(super) async fn serve_dedicated_stream(inner: Arc<Inner>, link: Arc<Link>, lane: Lane, halves: StreamHalves) {
+    let Some(handler) = inner.handler().await else { return };
+    let stream = dedicated_stream(&inner, &link, lane, halves);
+    handler.stream(link.peer.id, lane, stream).await;
+}
+
+pub(super) fn dedicated_stream(inner: &Arc<Inner>, link: &Link, lane: Lane, halves: StreamHalves) -> LinkStream {
     let node = link.peer.id;
     let frame_bytes_max = lane.frame_bytes_max();
     let piece_bytes = inner.piece_bytes(link, lane);
@@ -336,14 +344,13 @@ pub(super) fn dedicated_stream(
             to: node,
             frame_bytes_max,
             piece_bytes,
-            stream: send,
-            finished: false,
+            sink: halves.sink,
             _activity: link.stream_token(lane),
         },
         receive: FrameReceiver {
             from: node,
             lane,
-            reader: FrameReader::new(receive, frame_bytes_max).joining_pieces(piece_bytes.is_some()),
+            reader: FrameReader::of(halves.source, frame_bytes_max).joining_pieces(piece_bytes.is_some()),
             inner: inner.clone(),
             _activity: link.stream_token(lane),
         },

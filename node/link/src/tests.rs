@@ -9,6 +9,7 @@ mod pause;
 mod pieces;
 mod starts;
 mod status;
+mod stripes;
 mod tcp;
 
 use std::time::Instant;
@@ -652,7 +653,8 @@ impl RawPeer {
         let (endpoint, _) = bound.expect("an endpoint");
         let connecting = endpoint.connect_with(settings.client, to, "weft").expect("a dial");
         let connection = connecting.await.expect("a connection");
-        let (mut send, receive) = open_stream(&connection, KIND_HELLO, Lane::Control).await.expect("a stream");
+        let (mut send, receive) =
+            open_stream(&connection, Lane::Control, &[KIND_HELLO, Lane::Control as u8]).await.expect("a stream");
         let claimed = LocalNode { peer_address: endpoint.local_addr().expect("bound"), ..claimed };
         let hello = hello::local_hello(&claimed, claimed.cluster).encode_to_vec();
         let length = u32::try_from(hello.len()).expect("short").to_be_bytes();

@@ -24,7 +24,7 @@ use weft_tls::{ClientAuth, Credentials, HostClock};
 /// The protocol's name in the handshake.
 const ALPN: &[u8] = b"weft-link/1";
 /// The maximum number of bidirectional streams that a peer may have open. Further ones wait at the peer.
-const STREAMS_MAX: u32 = 4_096;
+pub(super) const STREAMS_MAX: u32 = 4_096;
 /// The maximum number of SWIM packets in flight on streams, which are used for packets too large for a datagram.
 const GOSSIP_STREAMS_MAX: u32 = 64;
 /// The number of datagrams that a peer may leave unacknowledged for up to 25 ms. Usually other traffic carries the

@@ -1,5 +1,5 @@
 //! Implements openraft's network on the links, with one request per message on `Lane::Raft`. The link coalesces the
-//! frames queued at one wake-up, so the messages of all groups to one peer leave in one flush.
+//! frames queued at one wake-up, so the messages of one thread's groups to one peer leave in one flush.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -91,12 +91,19 @@ impl RaftLane {
         }
     }
 
-    /// Sends an encoded `RaftRequest`. A `Refused` response is returned as an error.
-    pub(super) async fn request(&self, to: NodeId, body: FrameParts, timeout: Duration) -> Result<Response, Failure> {
+    /// Sends an encoded `RaftRequest`, after the earlier ones of `group`. A `Refused` response is returned as an error.
+    pub(super) async fn request(
+        &self,
+        to: NodeId,
+        group: RaftGroup,
+        body: FrameParts,
+        timeout: Duration,
+    ) -> Result<Response, Failure> {
         if !self.is_open() && tokio::time::timeout(timeout, self.opened()).await.is_err() {
             return Err(RPCError::Unreachable(Unreachable::from_string("this node is not participating in Raft yet")));
         }
-        let answer = self.links.request(to, Lane::Raft, body, timeout).await.map_err(|error| match error {
+        let answer = self.links.request_for_group(to, Lane::Raft, group, body, timeout).await;
+        let answer = answer.map_err(|error| match error {
             LinkError::NotSent(_) | LinkError::Refused(..) => RPCError::Unreachable(Unreachable::new(&error)),
             error => RPCError::Network(NetworkError::new(&error)),
         })?;
@@ -179,9 +186,13 @@ impl Client {
         }
     }
 
+    fn send(&self, body: FrameParts, timeout: Duration) -> impl Future<Output = Result<Response, Failure>> {
+        self.network.lane.request(self.node, RaftGroup(self.network.group), body, timeout)
+    }
+
     async fn call(&self, request: Request, timeout: Duration) -> Result<Response, Failure> {
         let request = wire::RaftRequest { request: Some(request), ..self.envelope() };
-        self.network.lane.request(self.node, vec![request.encode_to_vec().into()], timeout).await
+        self.send(vec![request.encode_to_vec().into()], timeout).await
     }
 
     async fn append(&self, request: Append, timeout: Duration) -> Result<AppendEntriesResponse<TypeConfig>, Failure> {
@@ -203,7 +214,7 @@ impl Client {
         let envelope = wire::RaftRequest { acked: self.network.acked.of(self.to, term), ..self.envelope() };
         let parts = convert::append_to_parts(&envelope, &request);
         let number = self.network.confirmations.next_number();
-        let response = match self.network.lane.request(self.node, parts, timeout).await? {
+        let response = match self.send(parts, timeout).await? {
             Response::Append(response) => {
                 self.has_readers.store(response.has_readers, Ordering::Relaxed);
                 convert::appended_from_wire(response).map_err(invalid)?

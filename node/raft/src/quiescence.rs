@@ -89,7 +89,8 @@ async fn request_quiescence(
     let all = quiet.iter().map(|it| it.group).collect();
     let request =
         wire::RaftRequest { request: Some(Request::Quiesce(wire::Quiesce { groups: quiet })), ..Default::default() };
-    match groups.0.lane.request(node, vec![request.encode_to_vec().into()], timeout).await {
+    // This may overtake a heartbeat, which only wakes a follower until the next check.
+    match groups.0.lane.request(node, RaftGroup::REGISTRY, vec![request.encode_to_vec().into()], timeout).await {
         Ok(Response::Quiesced(answer)) => answer.awake,
         _ => all,
     }

@@ -233,7 +233,7 @@ impl ShardManager {
         let inner = Inner { shared: Arc::new(shared), replicas: Mutex::default(), stamps: Mutex::default() };
         let manager = ShardManager { inner: Arc::new(inner) };
         manager.inner.shared.manager.get_or_init(|| Arc::downgrade(&manager.inner));
-        manager.inner.shared.tasks.spawn("segment repair", repair::run(manager.clone()));
+        manager.inner.shared.tasks.spawn_on(Workers::Storage, "segment repair", repair::run(manager.clone()));
         manager
     }
 
@@ -274,10 +274,9 @@ impl ShardManager {
         let Some(replica) = self.replica(shard) else { return };
         group.set_transfer_hook(dispatch::transfer_hook(Arc::downgrade(&replica)));
         replica.started(group);
-        let tasks = self.inner.shared.tasks.on(Workers::Lane(RaftGroup::of(shard).0));
         let spawn_until_stopped = |name, work: BoxFuture<'static, ()>| {
             let gone = replica.gone.clone();
-            tasks.spawn(name, async move { gone.run_until_cancelled(work).await.unwrap_or(()) });
+            replica.spawn(name, async move { gone.run_until_cancelled(work).await.unwrap_or(()) });
         };
         spawn_until_stopped("shard timer", Box::pin(timer::run(replica.clone())));
         spawn_until_stopped("shard retention", Box::pin(retention::run(replica.clone())));
@@ -288,7 +287,7 @@ impl ShardManager {
             "transaction timeouts",
             Box::pin(transactions::supervise(self.transactions(), replica.clone())),
         );
-        tasks.spawn("shard owner", async move {
+        replica.clone().spawn("shard owner", async move {
             replica.gone.run_until_cancelled(Stage::Owner.of(owner::run(replica.clone()))).await;
             owner::leave(&replica);
         });

@@ -254,7 +254,7 @@ impl Owner {
         let replica = self.replica.clone();
         let view = self.view.clone();
         let mut open = std::mem::take(&mut self.in_flight);
-        self.replica.shared.tasks.spawn("open proposals", async move {
+        self.replica.spawn("open proposals", async move {
             let deadline = Instant::now() + OUTCOME_TIMEOUT;
             let answer = |round: Round, proposed| round.answer(&replica, &view.borrow().clone(), proposed);
             while let Ok(Some((round, proposed))) = tokio::time::timeout_at(deadline, open.next()).await {

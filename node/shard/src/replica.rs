@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use weft_cluster_base::ids::{Epoch, LogPosition, Millis, Offset, PartitionId, ShardId};
+use weft_cluster_base::ids::{Epoch, LogPosition, Millis, Offset, PartitionId, RaftGroup, ShardId};
 use weft_cluster_events::rejections;
 use weft_cluster_events::shard::State;
 
@@ -14,6 +14,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_batch::Header;
+use weft_host::Workers;
 use weft_proto::internal::v1::HandledTold;
 use weft_raft::{Leadership, RaftReplica};
 use weft_storage::Segments;
@@ -86,6 +87,11 @@ pub(super) struct ShardReplica {
 }
 
 impl ShardReplica {
+    /// Spawns a task on the shard's Raft thread.
+    pub(super) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.shared.tasks.spawn_on(Workers::Lane(RaftGroup::of(self.shard).0), name, task);
+    }
+
     pub(super) fn new(shard: ShardId, shared: Arc<ShardContext>, segments: Segments, state: ReplicaState) -> Self {
         let replica = ShardReplica {
             shard,

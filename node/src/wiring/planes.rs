@@ -150,8 +150,8 @@ impl DataPlanes {
     fn start_push_delivery(&self, context: NodeContext<'_>, registry: &RegistryHandle) {
         let NodeContext { config, host, tasks, name, metrics, .. } = context;
         let DataPlanes { shards, calls, handlers, forward, sessions, .. } = self;
-        let outbox = outbox::start(shards.clone(), forward.clone(), registry.clone(), name, tasks);
         let for_clients = tasks.for_clients();
+        let outbox = outbox::start(shards.clone(), forward.clone(), registry.clone(), name, &for_clients);
         let outputs = weft_broker::outputs::start(shards.clone(), forward.clone(), registry.clone(), &for_clients);
         weft_broker::key_placement::start(shards, sessions.clone(), tasks);
         let caller = Caller::node(name);

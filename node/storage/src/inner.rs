@@ -141,6 +141,7 @@ impl Inner {
             stopping: tasks.stopping().clone(),
         });
         space::check(&inner).await;
+        let tasks = tasks.on(weft_host::Workers::Storage);
         tasks.spawn_vital(
             "storage journal",
             weft_host::Stage::Journal.of(journal::run(Arc::clone(&inner), inner.prev_crc, lock)),

@@ -133,7 +133,7 @@ async fn run<T: Send + 'static>(
     work: impl FnOnce(&Inner) -> io::Result<T> + Send + 'static,
 ) -> Option<T> {
     let shared = Arc::clone(inner);
-    let work = inner.host.run_blocking(move || Stage::Journal.run(|| work(&shared)));
+    let work = inner.host.run_blocking(move || Stage::Segments.run(|| work(&shared)));
     match abort_if_hung(inner, work).await {
         Ok(value) => Some(value),
         Err(error) if space::is_full(&error) => None,

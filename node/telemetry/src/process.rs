@@ -25,6 +25,7 @@ pub struct ProcessMetrics {
     resident_bytes: Gauge,
     cpu_seconds: Counter<f64, AtomicU64>,
     stage_cpu_seconds: Family<[(&'static str, &'static str); 1], Counter<f64, AtomicU64>>,
+    busiest_task_seconds: Family<[(&'static str, &'static str); 1], Counter<f64, AtomicU64>>,
     open_files: Gauge,
     open_files_max: Gauge,
 }
@@ -47,6 +48,11 @@ impl ProcessMetrics {
             "weft_node_stage_cpu_seconds",
             "CPU time in seconds by stage of publishes and calls; measured only if telemetry.stages is true",
             stages,
+        );
+        registry.register(
+            "weft_node_busiest_task_cpu_seconds",
+            "CPU time in seconds of the busiest task of each name; measured only if telemetry.stages is true",
+            self.busiest_task_seconds.clone(),
         );
         registry.register("weft_node_open_files", "Number of open file descriptors", self.open_files.clone());
         registry.register(
@@ -77,6 +83,10 @@ impl ProcessMetrics {
         }
         for (stage, time) in weft_host::stage::spent() {
             let seconds = self.stage_cpu_seconds.get_or_create(&[("stage", stage)]);
+            seconds.inc_by((time.as_secs_f64() - seconds.get()).max(0.0));
+        }
+        for (task, time) in weft_host::task_times::busiest() {
+            let seconds = self.busiest_task_seconds.get_or_create(&[("task", task)]);
             seconds.inc_by((time.as_secs_f64() - seconds.get()).max(0.0));
         }
         if let Some(max) = text(disk, "/proc/self/limits").as_deref().and_then(open_files_max) {

@@ -206,4 +206,8 @@ features! {
     TrialRoles = 6,
     /// The agents of Kubernetes pods announce themselves, and service discovery registers their ports.
     PodAgents = 6,
+    /// Links spread their traffic over several TCP connections, between nodes that support it.
+    StripedLinks = 6,
+    /// A restore creates many topics in one commit.
+    BatchedRestores = 6,
 }

@@ -11,7 +11,7 @@ use prost::Message;
 use tokio::sync::{mpsc, watch};
 use tokio::task::coop::unconstrained;
 use weft_cluster_base::errors;
-use weft_cluster_base::ids::NodeId;
+use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
 use weft_cluster_events::rejections;
 use weft_cluster_events::shard::Appended;
 use weft_cluster_registry::view::ClusterView;
@@ -36,8 +36,9 @@ type Outcome = Result<Appended, Error>;
 
 /// The queue of batches for shard leaders on other nodes.
 pub(super) struct FrameQueue {
-    /// Bounded indirectly: publishers hold a memory reservation for each batch until its result arrives.
-    queue: mpsc::UnboundedSender<Frame>,
+    /// One for each stripe of the links. Bounded indirectly: publishers hold a memory reservation for each batch until its result
+    /// arrives.
+    queues: Vec<mpsc::UnboundedSender<Frame>>,
 }
 
 /// Batches for one shard on one node, each with a slot for its result.
@@ -51,7 +52,8 @@ struct Frame {
     more: Vec<ResultSlot>,
 }
 
-/// The task that sends frames.
+/// A task that sends frames.
+#[derive(Clone)]
 struct Sender {
     links: Links,
     view: watch::Receiver<Arc<ClusterView>>,
@@ -59,23 +61,33 @@ struct Sender {
 }
 
 impl FrameQueue {
-    /// Starts the sender task. `sent` counts frames.
+    /// Starts the sender tasks. `sent` counts frames.
     pub(super) fn start(
         links: Links,
         view: watch::Receiver<Arc<ClusterView>>,
         sent: Counter,
         tasks: &Tasks,
     ) -> FrameQueue {
-        let (queue, queued) = mpsc::unbounded_channel();
-        tasks.spawn("forward frames", Stage::Forward.of(Sender { links, view, sent }.run(queued)));
-        FrameQueue { queue }
+        let sender = Sender { links, view, sent };
+        let mut queues = Vec::new();
+        for _ in 0..sender.links.stripes(Lane::Publish) {
+            let (queue, queued) = mpsc::unbounded_channel();
+            tasks.spawn("forward frames", Stage::Forward.of(sender.clone().run(queued)));
+            queues.push(queue);
+        }
+        FrameQueue { queues }
     }
 
-    /// Sends a batch to `node`, after those of earlier calls. `slot` receives its result within `timeout`.
+    /// Sends a batch to `node`, after those of earlier calls for its shard. `slot` receives its result within `timeout`.
     pub(super) fn send(&self, node: NodeId, append: ForwardAppend, timeout: Duration, slot: ResultSlot) {
+        let queue = &self.queues[group_of(&append).0 as usize % self.queues.len()];
         // The send fails only during shutdown, which the dropped slot reports.
-        let _ = self.queue.send(Frame::of(node, append, timeout, slot));
+        let _ = queue.send(Frame::of(node, append, timeout, slot));
     }
+}
+
+fn group_of(append: &ForwardAppend) -> RaftGroup {
+    RaftGroup::of(ShardId(append.shard))
 }
 
 impl Frame {
@@ -152,7 +164,7 @@ impl Sender {
         };
         let response = tokio::select! {
             biased;
-            response = self.links.request(node, Lane::Publish, parts(append), timeout) => response,
+            response = self.links.request_for_group(node, Lane::Publish, group_of(&append), parts(append), timeout) => response,
             // No publisher accounts for the frame's memory any more. If the frame is still queued, it is never sent.
             () = all_cancelled => return,
         };

@@ -10,17 +10,15 @@ use bytes::Buf;
 use futures::future::{AbortHandle, Abortable, Either};
 use futures::{FutureExt, StreamExt};
 use tokio::task::coop::{consume_budget, unconstrained};
-use weft_host::{BoxFuture, Unordered};
+use weft_host::Unordered;
 
 use super::writer::{FrameWriter, WriteBuffer};
 use super::{
-    ANSWERING_BYTES_MAX, ANSWERING_MAX, BATCH_FRAMES, FLAG_BARRIER, FLAG_CANCEL, HEAD_BYTES, Outgoing, outgoing,
+    ANSWERING_BYTES_MAX, ANSWERING_MAX, Answering, BATCH_FRAMES, FLAG_CANCEL, HEAD_BYTES, Outgoing, outgoing, respond,
 };
 use crate::frame::{FrameReader, StreamError};
 use crate::peers::Link;
-use crate::{FrameParts, Inner, Lane};
-
-type Answering = BoxFuture<'static, Result<FrameParts, String>>;
+use crate::{Inner, Lane};
 
 /// A request in progress.
 struct RunningRequest {
@@ -60,7 +58,7 @@ impl Future for RunningRequest {
 
 /// Serves a peer's requests on one lane. The handler is called in arrival order, and its futures are first polled in
 /// that order. Responses that are ready together leave in one write.
-pub(crate) async fn serve(
+pub(super) async fn serve(
     inner: Arc<Inner>,
     link: Arc<Link>,
     lane: Lane,
@@ -119,10 +117,7 @@ pub(crate) async fn serve(
                             // The call may have finished already, in which case there is nothing to cancel.
                             cancels.remove(&number).iter().for_each(AbortHandle::abort);
                         } else {
-                            let answer: Answering = match flags & FLAG_BARRIER {
-                                0 => handler.request(from, lane, frame),
-                                _ => Box::pin(std::future::ready(Ok(FrameParts::new()))),
-                            };
+                            let answer = respond(&*handler, from, lane, flags, frame);
                             let answer = if lane == Lane::Call {
                                 let (call, cancel) = futures::future::abortable(answer);
                                 cancels.insert(number, cancel);

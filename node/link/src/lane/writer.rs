@@ -15,7 +15,7 @@ pub(crate) enum FrameWriter {
 }
 
 /// The stream or connection has ended.
-pub(super) struct WriteFailed;
+pub(crate) struct WriteFailed;
 
 /// Frames that are about to be written, or that wait for the peer's flow control.
 #[derive(Default)]

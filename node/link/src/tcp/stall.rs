@@ -12,11 +12,15 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::stream::{ReadProgress, TcpStream};
+use crate::Lane;
 use crate::peers::Link;
 
 /// A connection has stalled after this many checks without progress. One could be due to a retransmission, or to a pause of this
 /// process.
 const STALLED_CHECKS: u32 = 2;
+/// The same for calls, deliveries and transfers, which fail with their connection. With default settings this is 5 s, which outlasts
+/// TCP's backoff after any partition that the link survives.
+const STALLED_CHECKS_WITHOUT_RETRY: u32 = 25;
 
 /// Reports the bytes written, at most once per `interval`. Returns when the control stream has ended.
 pub(super) async fn report(stream: &TcpStream, reports: &mut SendStream, interval: Duration) {
@@ -30,7 +34,9 @@ pub(super) async fn report(stream: &TcpStream, reports: &mut SendStream, interva
 }
 
 /// Returns when the connection has stalled, or the control stream has ended.
-pub(super) async fn detect(stream: &TcpStream, reports: &mut RecvStream, link: &Link, interval: Duration) {
+pub(super) async fn detect(stream: &TcpStream, reports: &mut RecvStream, link: &Link, lane: Lane, interval: Duration) {
+    let checks_max =
+        if matches!(lane, Lane::Raft | Lane::Publish) { STALLED_CHECKS } else { STALLED_CHECKS_WITHOUT_RETRY };
     let expected = AtomicU64::new(0);
     let reported = Notify::new();
     let read_reports = async {
@@ -45,7 +51,7 @@ pub(super) async fn detect(stream: &TcpStream, reports: &mut RecvStream, link: &
             reported.notified().await;
             let mut detector = None;
             while stream.read_progress().bytes < expected.load(Ordering::Relaxed) {
-                let detector = detector.get_or_insert_with(|| StallDetector { last: sample(), checks: 0 });
+                let detector = detector.get_or_insert_with(|| StallDetector { last: sample(), checks: 0, checks_max });
                 sleep(interval).await;
                 if detector.has_stalled(sample()) {
                     return;
@@ -70,6 +76,7 @@ struct Sample {
 struct StallDetector {
     last: Sample,
     checks: u32,
+    checks_max: u32,
 }
 
 impl StallDetector {
@@ -81,7 +88,7 @@ impl StallDetector {
             // While QUIC is silent too, it would be no better.
             self.checks += 1;
         }
-        self.checks >= STALLED_CHECKS
+        self.checks >= self.checks_max
     }
 }
 
@@ -92,7 +99,7 @@ mod tests {
     /// Returns the first of the samples (bytes read, whether the reader waits, datagrams) that shows a stall.
     fn first_stall(samples: &[(u64, bool, u64)]) -> Option<usize> {
         let sample = |(bytes, is_waiting, datagrams)| Sample { read: ReadProgress { bytes, is_waiting }, datagrams };
-        let mut detector = StallDetector { last: sample((0, true, 0)), checks: 0 };
+        let mut detector = StallDetector { last: sample((0, true, 0)), checks: 0, checks_max: STALLED_CHECKS };
         samples.iter().position(|now| detector.has_stalled(sample(*now)))
     }
 

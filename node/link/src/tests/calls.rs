@@ -42,7 +42,7 @@ async fn cancels_call_while_caller_reads_no_responses() {
     b.links.set_handler(Arc::new(HoldingHandler(Mutex::new(vec![kept]))));
     a.links.dial(b.at()).await.expect("a link");
     let link = a.links.inner.link_at(b.at()).expect("a link");
-    let (mut send, mut receive) = open_stream(&link.connection, KIND_REQUESTS, Lane::Call).await.expect("a stream");
+    let (mut send, mut receive) = link.open_stream(KIND_REQUESTS, Stripe::first(Lane::Call)).await.expect("a stream");
     let large = frame(2, 0, &vec![7; 3 << 20]);
     send.write_all(&[&frame(1, 0, b"never")[..], &large].concat()).await.expect("they are read");
     let mut answer = vec![0; large.len()];
@@ -61,7 +61,7 @@ async fn calls_are_cancelled_when_their_link_ends_also_if_no_more_are_read() {
         let (kept, mut cancelled) = mpsc::unbounded_channel();
         b.links.set_handler(Arc::new(HoldingHandler(Mutex::new(vec![kept; count as usize]))));
         let link = a.links.inner.link_at(b.at()).expect("a link");
-        let (mut send, _receive) = open_stream(&link.connection, KIND_REQUESTS, Lane::Call).await.expect("a stream");
+        let (mut send, _receive) = link.open_stream(KIND_REQUESTS, Stripe::first(Lane::Call)).await.expect("a stream");
         let frames: Vec<u8> = (0..count).flat_map(|number| frame(number, 0, b"never")).collect();
         send.write_all(&frames).await.expect("the stream has capacity");
         for _ in 0..count {

@@ -6,15 +6,19 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use weft_cluster_base::ids::Millis;
-use weft_host::{BlockingWork, Connection, Disk, Io, Listener};
+use weft_host::threads::Threads;
+use weft_host::{BlockingWork, Connection, Disk, Io, Listener, Workers};
 
 use super::*;
 
+/// The receiver has one of each.
+pub(super) const SENDER_THREADS: Threads = Threads { lanes: 3, workers: 4 };
+
 /// A host whose outgoing TCP connections can be refused, or can silently lose what is written.
-struct FaultyTcp {
+pub(super) struct FaultyTcp {
     host: Arc<dyn Host>,
-    refuses: AtomicBool,
-    discards: Arc<AtomicBool>,
+    pub(super) refuses: AtomicBool,
+    pub(super) discards: Arc<AtomicBool>,
 }
 
 impl Host for FaultyTcp {
@@ -57,6 +61,9 @@ impl Host for FaultyTcp {
     fn spawn(&self, on: Workers, task: BoxFuture<'static, ()>) -> tokio::task::JoinHandle<()> {
         self.host.spawn(on, task)
     }
+    fn threads(&self) -> Threads {
+        SENDER_THREADS
+    }
     fn abort(&self, reason: &str) -> ! {
         self.host.abort(reason)
     }
@@ -88,12 +95,12 @@ impl AsyncWrite for Discarding {
     }
 }
 
-fn current(id: u64) -> LocalNode {
-    LocalNode { level_max: 4, ..me(id, &format!("n{id}"), 1) }
+pub(super) fn current(id: u64) -> LocalNode {
+    LocalNode { level_max: 6, ..me(id, &format!("n{id}"), 1) }
 }
 
 /// Links a sender on a faulty host to a receiver with these settings.
-async fn linked(ca: &Authority, receiver: LocalNode, config: LinkConfig) -> (Node, Node, Arc<FaultyTcp>) {
+pub(super) async fn linked(ca: &Authority, receiver: LocalNode, config: LinkConfig) -> (Node, Node, Arc<FaultyTcp>) {
     let faulty = Arc::new(FaultyTcp { host: host(), refuses: AtomicBool::new(false), discards: Arc::default() });
     let tasks = Tasks::new(faulty.clone());
     let bind = ([127, 0, 0, 1], 0).into();
@@ -104,15 +111,15 @@ async fn linked(ca: &Authority, receiver: LocalNode, config: LinkConfig) -> (Nod
     (sender, receiver, faulty)
 }
 
-fn tcp_open(node: &Node) -> i64 {
+pub(super) fn tcp_open(node: &Node) -> i64 {
     node.links.inner.metrics.tcp_open.get()
 }
 
-fn tcp_failures(node: &Node) -> u64 {
+pub(super) fn tcp_failures(node: &Node) -> u64 {
     node.links.inner.metrics.tcp_failures.get_or_create(&metrics::PeerLabel { peer: "n2".into() }).get()
 }
 
-fn quic_bytes_sent(node: &Node) -> u64 {
+pub(super) fn quic_bytes_sent(node: &Node) -> u64 {
     node.links.inner.slot(NodeId(2)).and_then(|slot| slot.current()).expect("a link").connection.stats().udp_tx.bytes
 }
 
@@ -129,7 +136,7 @@ async fn request_until(sender: &Node, is_reached: impl Fn() -> bool) {
 
 /// Records the first four bytes of each request.
 #[derive(Default)]
-struct Recorder(Mutex<Vec<Bytes>>);
+pub(super) struct Recorder(pub(super) Mutex<Vec<Bytes>>);
 
 impl InboundHandler for Recorder {
     fn request(&self, _: NodeId, _: Lane, body: Bytes) -> BoxFuture<'static, Result<FrameParts, String>> {
@@ -229,7 +236,8 @@ async fn a_ticket_is_valid_only_with_the_certificate_of_its_link() {
     let other = started(&ca, current(3), 0).await.expect("links start");
     let link = sender.links.inner.slot(receiver.id()).and_then(|slot| slot.current()).expect("a link");
     for (certificate_of, is_accepted) in [(&other, false), (&sender, true)] {
-        let (_send, mut control) = open_stream(&link.connection, KIND_TCP_CONTROL, Lane::Raft).await.expect("it opens");
+        let (_send, mut control) =
+            link.open_stream(KIND_TCP_CONTROL, Stripe::first(Lane::Raft)).await.expect("it opens");
         let ticket = control.read_u64().await.expect("a ticket");
         let mut io = host().connect(receiver.at()).await.expect("it connects").io;
         io.write_all(format!("weft requests {ticket:016x}\n").as_bytes()).await.expect("it is open");

@@ -53,7 +53,7 @@ impl ShardManager {
     async fn hold(&self, replica: &Arc<ShardReplica>, id: u64, epoch: Epoch, hold_ms: u32) -> Result<(), Error> {
         replica.with_cuts(|cuts, state| cuts.begin(id, epoch, hold_ms, state))?;
         let weak = Arc::downgrade(replica);
-        replica.shared.tasks.spawn("cut expiry", async move {
+        replica.spawn("cut expiry", async move {
             sleep(Duration::from_millis(hold_ms.into())).await;
             weak.upgrade().iter().for_each(|replica| replica.end_hold(id));
             sleep(CUT_LIFETIME).await;

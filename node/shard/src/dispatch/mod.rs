@@ -237,7 +237,7 @@ impl Drop for Membership {
         // If the channel is closed, the task has ended and holds no state for this consumer.
         if let Err(mpsc::error::TrySendError::Full(leave)) = self.inputs.try_send(leave) {
             let inputs = self.inputs.clone();
-            self.replica.shared.tasks.spawn("leave a group", async move { drop(inputs.send(leave).await) });
+            self.replica.spawn("leave a group", async move { drop(inputs.send(leave).await) });
         }
     }
 }
@@ -386,7 +386,7 @@ fn handle(replica: &Arc<ShardReplica>, topic: TopicId, group: GroupId, epoch: Ep
     running.insert((topic, group), handle.clone());
     let gone = replica.gone.clone();
     let task = group::run(replica.clone(), topic, group, epoch, flow, inputs_out);
-    replica.shared.tasks.spawn("group dispatch", async move {
+    replica.spawn("group dispatch", async move {
         gone.run_until_cancelled(task).await;
     });
     handle

@@ -14,10 +14,9 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use weft_cluster_base::errors::error;
-use weft_cluster_base::ids::{Epoch, RaftGroup, ShardId};
+use weft_cluster_base::ids::{Epoch, ShardId};
 use weft_cluster_events::rejections;
 use weft_cluster_kafka::group::coordinator_shard;
-use weft_host::Workers;
 use weft_proto::internal::v1::kafka_group_request::Request;
 use weft_proto::internal::v1::{
     KafkaGroupListing, KafkaGroupRequest, KafkaGroupResponse, KafkaListQuery, KafkaOffset, KafkaPeerRequest,
@@ -161,8 +160,7 @@ fn coordinator(replica: &Arc<ShardReplica>, epoch: Epoch) -> CoordinatorHandle {
         return handle.clone();
     }
     let (requests, receiver) = mpsc::unbounded_channel();
-    let workers = Workers::Lane(RaftGroup::of(replica.shard).0);
-    replica.shared.tasks.spawn_on(workers, "kafka coordinator", driver::run(replica.clone(), epoch, receiver));
+    replica.spawn("kafka coordinator", driver::run(replica.clone(), epoch, receiver));
     running.insert(CoordinatorHandle { epoch, requests, capacity: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) }).clone()
 }
 

@@ -145,7 +145,7 @@ impl ShardReplica {
         let (sender, result) = watch::channel(None);
         slot.load = Some(IndexLoad { id, started: Instant::now(), result: result.clone() });
         let replica = self.clone();
-        self.shared.tasks.spawn("key index load", async move {
+        self.spawn("key index load", async move {
             let loaded = replica.gone.run_until_cancelled(replica.load(partition, id)).await;
             let loaded = loaded.unwrap_or_else(|| Err(still_loading(partition)));
             replica.shared.keys.with(|table| {
