@@ -74,7 +74,8 @@ where
     W: Future<Output = Result<(), CallError>> + Send + 'static,
 {
     let slot = PieceSlot::default();
-    let work = Box::pin(work(HttpResponseSink { slot: slot.clone(), answered: false, interim: None }));
+    let sink = HttpResponseSink { slot: slot.clone(), answered: false, interim: None };
+    let work = crate::pin_in_place(|| work(sink));
     let mut answering = PendingResponse { work: Some(work), slot, failure: None, has_yielded: false };
     match poll_fn(|cx| answering.poll_piece(cx, |pieces| pieces.head.take())).await {
         Some(head) => Ok(head.map(|()| answering)),

@@ -56,7 +56,7 @@ impl GrpcProxy {
         let source = self.calls.source(body);
         let mut head = Request::from_parts(head, ());
         // The future of an `async fn` would hold each of these values twice.
-        Box::pin(async move {
+        weft_mesh::pin_in_place(|| async move {
             match self.proxy(&mut head, caller, source, &mut client).await {
                 Ok(()) | Err(CallError::Gone) => {}
                 Err(CallError::Reset(code)) => client.reset(code.into()),

@@ -185,7 +185,7 @@ impl HttpRouter {
     /// Serves a request. `forwarding` belongs to its connection.
     pub fn handle(&self, request: Request, forwarding: ForwardingCache) -> BoxFuture<'static, Response> {
         let router = self.0.clone();
-        Box::pin(async move {
+        weft_mesh::pin_in_place(|| async move {
             let (proxy, routes) = &*router;
             let is_public = text(request.headers(), &DESTINATION) == PUBLIC_ROUTES;
             let result = match proxy.find(request.method(), request.uri(), request.headers()).await {
