@@ -57,6 +57,16 @@ pub(crate) async fn restore_histories(client: &Client, histories: v1::RestoreHis
         .map(drop)
 }
 
+/// Creates topics with their histories, all or none. Requires feature level 6.
+pub(crate) async fn restore_topics(client: &Client, topics: Vec<v1::RestoredTopic>) -> Result<(), Error> {
+    let request = v1::RestoreTopicsRequest { topics };
+    client
+        .backups()
+        .call("restore topics", request, |mut rpc, request| async move { rpc.restore_topics(request).await })
+        .await
+        .map(drop)
+}
+
 /// Returns the hashes of all tokens, and the IDs of revoked ones.
 pub(crate) async fn export_tokens(client: &Client) -> Result<v1::SavedTokens, Error> {
     let request = v1::ExportTokensRequest {};

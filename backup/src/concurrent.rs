@@ -16,6 +16,16 @@ pub(crate) async fn try_all<T>(
     stream::iter(requests).buffered(CONCURRENT_REQUESTS_MAX).try_collect().await
 }
 
+/// Maximum number of changes in progress in one call of [`commit_all`]. Concurrent changes share their commits.
+pub(crate) const CONCURRENT_CHANGES_MAX: usize = 256;
+
+/// Like [`try_all`], for requests that are small changes of the cluster.
+pub(crate) async fn commit_all<T>(
+    changes: impl IntoIterator<Item = impl Future<Output = Result<T, Error>>>,
+) -> Result<Vec<T>, Error> {
+    stream::iter(changes).buffered(CONCURRENT_CHANGES_MAX).try_collect().await
+}
+
 /// Maximum number of partitions that are copied or verified concurrently. Each holds at most one object, one batch and
 /// its prefetched data in memory, in total less than 300 MiB.
 pub(crate) const CONCURRENT_PARTITIONS_MAX: usize = 8;

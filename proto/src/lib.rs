@@ -36,6 +36,9 @@ pub mod internal {
     /// The first version.
     pub mod v1 {
         include!(concat!(env!("OUT_DIR"), "/weft.internal.v1.rs"));
+
+        // With this, two `Arc`s of one record compare by address. Each shard leader compares registry states after every change.
+        impl Eq for TopicRecord {}
     }
 }
 

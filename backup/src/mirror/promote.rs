@@ -268,6 +268,7 @@ fn target(client: &Client, topic: &TopicCheckpoint) -> TopicRestore {
         settings: v1::Topic::default(),
         source_id: 0,
         method: Method::Exact,
+        exists: true,
     }
 }
 

@@ -10,7 +10,7 @@ use super::plan::TopicRestore;
 use super::positions::Positions;
 use super::retry_unknown_outcome;
 use super::services::set_service;
-use crate::concurrent::try_all;
+use crate::concurrent::{commit_all, try_all};
 use crate::error::Error;
 use crate::format::manifest::{Cluster, Group};
 use crate::format::message::{Named, read};
@@ -41,7 +41,7 @@ pub(crate) async fn groups(targets: &[TopicRestore], positions: &[Vec<Positions>
     let groups = targets.iter().enumerate();
     let groups = groups.flat_map(|(topic, target)| target.source.groups.iter().map(move |group| (topic, group)));
     let mut refused = vec![Vec::new(); targets.len()];
-    for (topic, refusal) in try_all(groups.map(&restore)).await? {
+    for (topic, refusal) in commit_all(groups.map(&restore)).await? {
         refused[topic].extend(refusal);
     }
     Ok(refused)

@@ -1,4 +1,4 @@
-//! Restores a topic with its ID, and its events with their offsets and log times.
+//! Restores a topic's events with their offsets and log times.
 //!
 //! Each partition records how much of which backup it holds, so an interrupted restore resumes from there.
 
@@ -7,14 +7,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
-use weft_proto::v1::{GroupCursor, RestoreChunk, RestoreHistoriesRequest, RestoreProgress, RestoreTopicRequest, Topic};
-use weft_sdk::{Client, ErrorCode, TopicDescription};
+use weft_proto::v1::{GroupCursor, RestoreChunk, RestoreProgress, Topic};
+use weft_sdk::{ErrorCode, TopicDescription};
 
+use super::CopyStats;
 use super::chunks::{Chunker, read_object, read_retained};
-use super::plan::{Method, TopicRestore};
+use super::plan::TopicRestore;
 use super::until::delayed::without_delivered;
-use super::{CopyStats, retry_unknown_outcome};
-use crate::api;
 use crate::callbacks::Progress;
 use crate::concurrent::CONCURRENT_PARTITIONS_MAX;
 use crate::error::Error;
@@ -23,52 +22,6 @@ use crate::format::message::read;
 use crate::source::reader::describe_fully;
 use crate::store::location::BackupLocation;
 use crate::store::paths;
-
-/// Creates the missing topics, in an order that lets as many as possible keep their IDs.
-pub(super) async fn create_topics(client: &Client, targets: &[TopicRestore]) -> Result<(), Error> {
-    let mut targets: Vec<&TopicRestore> = targets.iter().filter(|target| target.method == Method::Exact).collect();
-    if targets.is_empty() {
-        return Ok(());
-    }
-    // A cluster assigns IDs in ascending order. Topics whose IDs are taken go last, or they would take those of others.
-    let highest = client.in_namespace("*").topics().list().await?.iter().map(|topic| topic.id).max();
-    targets.sort_by_key(|target| (Some(target.source.id) <= highest, target.source.id));
-    for target in targets {
-        let request = RestoreTopicRequest {
-            name: target.name.clone(),
-            partitions: target.settings.partitions,
-            earlier_partitions: target.settings.earlier_partitions.clone(),
-            event_bytes_max: target.settings.event_bytes_max,
-            partitioner: target.settings.partitioner,
-            former_ids: [&[target.source.id][..], &target.source.former_ids].concat(),
-            ..RestoreTopicRequest::default()
-        };
-        let backups = target.client.backups();
-        match retry_unknown_outcome(|| backups.restore_topic(request.clone())).await {
-            Err(error) if error.code() != ErrorCode::TopicExists => return Err(error.into()),
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-/// Makes a topic's Kafka offsets continue those in the backup. Returns a warning if they cannot.
-pub(super) async fn restore_histories(target: &TopicRestore) -> Result<Option<String>, Error> {
-    let request = RestoreHistoriesRequest {
-        topic: target.name.clone(),
-        earlier: target.source.histories.iter().map(read).collect::<Result<_, _>>().map_err(Error::Damaged)?,
-        ends: target.source.partitions.iter().map(Partition::restored_end).collect(),
-        ..RestoreHistoriesRequest::default()
-    };
-    match api::restore_histories(&target.client, request).await {
-        // An earlier attempt has passed this step.
-        Err(error) if error.code() == ErrorCode::FailedPrecondition => Ok(None),
-        Err(error) if error.code() == ErrorCode::InvalidArgument => {
-            Ok(Some(format!("Kafka clients will see other offsets in topic {}: {error}", target.full_name())))
-        }
-        restored => Ok(restored.map(|()| None)?),
-    }
-}
 
 /// Whether a topic's events are from an earlier attempt that kept their offsets.
 ///
@@ -105,13 +58,16 @@ pub(super) async fn copy(
     progress: &Progress,
     permits: &Semaphore,
 ) -> Result<CopyStats, Error> {
-    let described = describe_fully(&target.client, &target.name).await?;
+    let held = &match target.exists {
+        true => describe_fully(&target.client, &target.name).await?.partitions,
+        false => Vec::new(),
+    };
     let starts = &first_offsets(target)?;
-    let copies = described.partitions.iter().zip(&target.source.partitions).map(|(held, saved)| async move {
+    let copies = target.source.partitions.iter().enumerate().map(|(index, saved)| async move {
         let needed = u32::from(!saved.objects.is_empty());
         let _permit = permits.acquire_many(needed).await.expect("the semaphore is never closed");
-        let restore = PartitionRestore { target, location, progress, index: held.partition, saved };
-        restore.events(starts[held.partition as usize], held.end_offset() > 0).await
+        let restore = PartitionRestore { target, location, progress, index: index as u32, saved };
+        restore.events(starts[index], held.get(index).is_some_and(|held| held.end_offset() > 0)).await
     });
     let mut copies = futures::stream::iter(copies).buffer_unordered(CONCURRENT_PARTITIONS_MAX);
     let mut total = CopyStats::default();

@@ -14,6 +14,7 @@ mod revocations;
 mod schedules;
 mod selection;
 mod services;
+mod topics;
 mod until;
 
 use std::sync::Arc;
@@ -21,11 +22,10 @@ use std::time::SystemTime;
 
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
-use weft_common::Feature;
 use weft_sdk::{Client, Retry};
 
 use crate::callbacks::Progress;
-use crate::concurrent::{CONCURRENT_PARTITIONS_MAX, try_all};
+use crate::concurrent::{CONCURRENT_CHANGES_MAX, CONCURRENT_PARTITIONS_MAX, commit_all};
 use crate::error::Error;
 use crate::format::manifest::Partition;
 use crate::ids::unix_ms;
@@ -33,8 +33,8 @@ use crate::store::location::BackupLocation;
 use pause::PausedWork;
 use plan::{Method, RestorePlan, TopicRestore};
 
-/// Maximum number of topics that are restored concurrently. One topic with few partitions would not keep a cluster busy.
-const CONCURRENT_TOPICS_MAX: usize = 32;
+/// Maximum number of topics that are restored concurrently. An empty partition is one small change, and the others wait for a permit.
+const CONCURRENT_TOPICS_MAX: usize = CONCURRENT_CHANGES_MAX;
 /// The same if events are republished, because each topic's producer buffers up to 32 MiB.
 const REPUBLISHED_TOPICS_MAX: usize = 4;
 
@@ -120,11 +120,7 @@ pub async fn restore(
     };
     // A group that exists already would deliver the events as they arrive.
     pause::in_cluster(client, &plan.paused).await?;
-    exact::create_topics(client, &plan.targets).await?;
-    if plan.level >= Feature::ConsistentCuts.level() {
-        let targets = plan.targets.iter().filter(|target| target.method == Method::Exact);
-        restored.warnings.extend(try_all(targets.map(exact::restore_histories)).await?.into_iter().flatten());
-    }
+    restored.warnings.extend(topics::create(client, &plan).await?);
 
     let permits = Arc::new(Semaphore::new(CONCURRENT_PARTITIONS_MAX));
     let copies = plan.targets.iter().map(|target| {
@@ -209,7 +205,7 @@ async fn restore_definitions(
     }
     let settings = targets.iter().zip(&refused_groups);
     let settings = settings.map(|(target, refused_groups)| definitions::settings(target, refused_groups.is_empty()));
-    restored.refused.extend(try_all(settings).await?.into_iter().flatten());
+    restored.refused.extend(commit_all(settings).await?.into_iter().flatten());
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! Plans a restore, and validates it before anything is changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_common::Feature;
 use weft_proto::v1;
@@ -51,6 +51,8 @@ pub(crate) struct TopicRestore {
     /// Identifies the backup of this topic to its partitions.
     pub(crate) source_id: u64,
     pub(crate) method: Method,
+    /// Whether the cluster had the topic when the restore began.
+    pub(crate) exists: bool,
 }
 
 /// How a topic's events are restored.
@@ -127,12 +129,17 @@ impl RestorePlan {
             settings.event_bytes_max = settings.event_bytes_max.max(settings.event_bytes_peak);
             let source_id = source_id(&identity, &directory);
             let client = client.in_namespace(&namespace);
-            targets.push(TopicRestore { client, name, source, directory, settings, source_id, method });
+            targets.push(TopicRestore { client, name, source, directory, settings, source_id, method, exists: false });
         }
-        let checks = targets.iter().map(|target| check_target(target, location, &identity, options.append));
+        let present = if method == Method::Exact { Some(topic_names(client).await?) } else { None };
+        let checks = targets.iter().map(|target| {
+            let may_exist = present.as_ref().is_none_or(|present| present.contains(&target.full_name()));
+            check_target(target, location, &identity, options.append, may_exist)
+        });
         let existing = try_all(checks).await?;
         let mut new = BTreeMap::<String, usize>::new();
         for (target, existing) in targets.iter_mut().zip(existing) {
+            target.exists = existing.is_some();
             match existing {
                 Some(method) => target.method = method,
                 None => *new.entry(target.client.namespace().to_owned()).or_default() += 1,
@@ -206,14 +213,24 @@ async fn within_quotas(client: &Client, quotas: Vec<v1::Quota>, new: &BTreeMap<S
     Ok(())
 }
 
+/// Returns `NAMESPACE/NAME` of all topics, which saves a request per topic. Only an administrator is sure to see them all.
+async fn topic_names(client: &Client) -> Result<BTreeSet<String>, Error> {
+    let topics = client.in_namespace("*").topics().list().await?;
+    Ok(topics.iter().map(|topic| format!("{}/{}", topic.namespace, topic.name)).collect())
+}
+
 /// Checks that a topic can be restored. If it exists already, returns the method with which to continue.
 async fn check_target(
     target: &TopicRestore,
     location: &BackupLocation,
     identity: &str,
     append: bool,
+    may_exist: bool,
 ) -> Result<Option<Method>, Error> {
     check_objects_exist(target, location).await?;
+    if !may_exist {
+        return Ok(None);
+    }
     match describe_fully(&target.client, &target.name).await {
         Ok(described) => check_existing_topic(target, &described, identity, append).await.map(Some),
         Err(Error::Cluster(error)) if error.code() == ErrorCode::UnknownTopic => Ok(None),
@@ -223,6 +240,9 @@ async fn check_target(
 
 /// Checks that the location has all of a topic's event objects, with the right sizes.
 async fn check_objects_exist(target: &TopicRestore, location: &BackupLocation) -> Result<(), Error> {
+    if target.source.objects().next().is_none() {
+        return Ok(());
+    }
     let held = location.list_objects(&target.directory).await?;
     let is_missing = |(partition, object): &(usize, &crate::format::object::Object)| {
         let held = u32::try_from(*partition).ok().and_then(|partition| held.get(&partition));

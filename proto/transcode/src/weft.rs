@@ -134,6 +134,7 @@ pub const UNROUTED_METHODS: &[(&str, &str)] = &[
     ("Backups/RestoreTokens", "a step of a restore: use `weft backup`"),
     ("Backups/RestoreHistories", "a step of a restore: use `weft backup`"),
     ("Backups/RestoreTopic", "a step of a restore: use `weft backup`"),
+    ("Backups/RestoreTopics", "a step of a restore: use `weft backup`"),
     ("Backups/RestorePartition", "it takes packed batches: use `weft backup`"),
     ("Backups/ChangeMirror", "a step of a mirror: use `weft mirror`"),
     ("Backups/MirrorPartition", "it takes packed batches: use `weft mirror`"),

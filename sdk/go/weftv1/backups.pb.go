@@ -457,6 +457,148 @@ func (x *RestoreTopicResponse) GetId() uint32 {
 	return 0
 }
 
+type RestoreTopicsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Topics        []*RestoredTopic       `protobuf:"bytes,1,rep,name=topics,proto3" json:"topics,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreTopicsRequest) Reset() {
+	*x = RestoreTopicsRequest{}
+	mi := &file_weft_v1_backups_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreTopicsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreTopicsRequest) ProtoMessage() {}
+
+func (x *RestoreTopicsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreTopicsRequest.ProtoReflect.Descriptor instead.
+func (*RestoreTopicsRequest) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *RestoreTopicsRequest) GetTopics() []*RestoredTopic {
+	if x != nil {
+		return x.Topics
+	}
+	return nil
+}
+
+// A topic to create, with its histories.
+type RestoredTopic struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Topic *RestoreTopicRequest   `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// See `RestoreHistoriesRequest`.
+	Earlier       []*OffsetHistory `protobuf:"bytes,2,rep,name=earlier,proto3" json:"earlier,omitempty"`
+	Ends          []uint64         `protobuf:"varint,3,rep,packed,name=ends,proto3" json:"ends,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoredTopic) Reset() {
+	*x = RestoredTopic{}
+	mi := &file_weft_v1_backups_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoredTopic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoredTopic) ProtoMessage() {}
+
+func (x *RestoredTopic) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoredTopic.ProtoReflect.Descriptor instead.
+func (*RestoredTopic) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RestoredTopic) GetTopic() *RestoreTopicRequest {
+	if x != nil {
+		return x.Topic
+	}
+	return nil
+}
+
+func (x *RestoredTopic) GetEarlier() []*OffsetHistory {
+	if x != nil {
+		return x.Earlier
+	}
+	return nil
+}
+
+func (x *RestoredTopic) GetEnds() []uint64 {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
+}
+
+type RestoreTopicsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreTopicsResponse) Reset() {
+	*x = RestoreTopicsResponse{}
+	mi := &file_weft_v1_backups_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreTopicsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreTopicsResponse) ProtoMessage() {}
+
+func (x *RestoreTopicsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_weft_v1_backups_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreTopicsResponse.ProtoReflect.Descriptor instead.
+func (*RestoreTopicsResponse) Descriptor() ([]byte, []int) {
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{7}
+}
+
 type RestorePartitionRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Topic     string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
@@ -471,7 +613,7 @@ type RestorePartitionRequest struct {
 
 func (x *RestorePartitionRequest) Reset() {
 	*x = RestorePartitionRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[5]
+	mi := &file_weft_v1_backups_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -483,7 +625,7 @@ func (x *RestorePartitionRequest) String() string {
 func (*RestorePartitionRequest) ProtoMessage() {}
 
 func (x *RestorePartitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[5]
+	mi := &file_weft_v1_backups_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -496,7 +638,7 @@ func (x *RestorePartitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorePartitionRequest.ProtoReflect.Descriptor instead.
 func (*RestorePartitionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{5}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RestorePartitionRequest) GetTopic() string {
@@ -548,7 +690,7 @@ type RestoredTicks struct {
 
 func (x *RestoredTicks) Reset() {
 	*x = RestoredTicks{}
-	mi := &file_weft_v1_backups_proto_msgTypes[6]
+	mi := &file_weft_v1_backups_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -560,7 +702,7 @@ func (x *RestoredTicks) String() string {
 func (*RestoredTicks) ProtoMessage() {}
 
 func (x *RestoredTicks) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[6]
+	mi := &file_weft_v1_backups_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -573,7 +715,7 @@ func (x *RestoredTicks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoredTicks.ProtoReflect.Descriptor instead.
 func (*RestoredTicks) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{6}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RestoredTicks) GetSchedule() string {
@@ -625,7 +767,7 @@ type RestoreChunk struct {
 
 func (x *RestoreChunk) Reset() {
 	*x = RestoreChunk{}
-	mi := &file_weft_v1_backups_proto_msgTypes[7]
+	mi := &file_weft_v1_backups_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -637,7 +779,7 @@ func (x *RestoreChunk) String() string {
 func (*RestoreChunk) ProtoMessage() {}
 
 func (x *RestoreChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[7]
+	mi := &file_weft_v1_backups_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -650,7 +792,7 @@ func (x *RestoreChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreChunk.ProtoReflect.Descriptor instead.
 func (*RestoreChunk) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{7}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RestoreChunk) GetSource() uint64 {
@@ -717,7 +859,7 @@ type RestoreProgress struct {
 
 func (x *RestoreProgress) Reset() {
 	*x = RestoreProgress{}
-	mi := &file_weft_v1_backups_proto_msgTypes[8]
+	mi := &file_weft_v1_backups_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -729,7 +871,7 @@ func (x *RestoreProgress) String() string {
 func (*RestoreProgress) ProtoMessage() {}
 
 func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[8]
+	mi := &file_weft_v1_backups_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -742,7 +884,7 @@ func (x *RestoreProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreProgress.ProtoReflect.Descriptor instead.
 func (*RestoreProgress) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{8}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RestoreProgress) GetEndOffset() uint64 {
@@ -776,7 +918,7 @@ type TakeCutRequest struct {
 
 func (x *TakeCutRequest) Reset() {
 	*x = TakeCutRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[9]
+	mi := &file_weft_v1_backups_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -788,7 +930,7 @@ func (x *TakeCutRequest) String() string {
 func (*TakeCutRequest) ProtoMessage() {}
 
 func (x *TakeCutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[9]
+	mi := &file_weft_v1_backups_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -801,7 +943,7 @@ func (x *TakeCutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeCutRequest.ProtoReflect.Descriptor instead.
 func (*TakeCutRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{9}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TakeCutRequest) GetHoldMs() uint32 {
@@ -828,7 +970,7 @@ type Cut struct {
 
 func (x *Cut) Reset() {
 	*x = Cut{}
-	mi := &file_weft_v1_backups_proto_msgTypes[10]
+	mi := &file_weft_v1_backups_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -840,7 +982,7 @@ func (x *Cut) String() string {
 func (*Cut) ProtoMessage() {}
 
 func (x *Cut) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[10]
+	mi := &file_weft_v1_backups_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -853,7 +995,7 @@ func (x *Cut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cut.ProtoReflect.Descriptor instead.
 func (*Cut) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{10}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Cut) GetId() uint64 {
@@ -903,7 +1045,7 @@ type ReadCutRequest struct {
 
 func (x *ReadCutRequest) Reset() {
 	*x = ReadCutRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[11]
+	mi := &file_weft_v1_backups_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -915,7 +1057,7 @@ func (x *ReadCutRequest) String() string {
 func (*ReadCutRequest) ProtoMessage() {}
 
 func (x *ReadCutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[11]
+	mi := &file_weft_v1_backups_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -928,7 +1070,7 @@ func (x *ReadCutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadCutRequest.ProtoReflect.Descriptor instead.
 func (*ReadCutRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{11}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReadCutRequest) GetId() uint64 {
@@ -973,7 +1115,7 @@ type CutPage struct {
 
 func (x *CutPage) Reset() {
 	*x = CutPage{}
-	mi := &file_weft_v1_backups_proto_msgTypes[12]
+	mi := &file_weft_v1_backups_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -985,7 +1127,7 @@ func (x *CutPage) String() string {
 func (*CutPage) ProtoMessage() {}
 
 func (x *CutPage) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[12]
+	mi := &file_weft_v1_backups_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -998,7 +1140,7 @@ func (x *CutPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutPage.ProtoReflect.Descriptor instead.
 func (*CutPage) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{12}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CutPage) GetPartitions() []*CutPartition {
@@ -1069,7 +1211,7 @@ type CutSession struct {
 
 func (x *CutSession) Reset() {
 	*x = CutSession{}
-	mi := &file_weft_v1_backups_proto_msgTypes[13]
+	mi := &file_weft_v1_backups_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1081,7 +1223,7 @@ func (x *CutSession) String() string {
 func (*CutSession) ProtoMessage() {}
 
 func (x *CutSession) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[13]
+	mi := &file_weft_v1_backups_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1094,7 +1236,7 @@ func (x *CutSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutSession.ProtoReflect.Descriptor instead.
 func (*CutSession) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{13}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CutSession) GetTopic() uint32 {
@@ -1134,7 +1276,7 @@ type CutSchedule struct {
 
 func (x *CutSchedule) Reset() {
 	*x = CutSchedule{}
-	mi := &file_weft_v1_backups_proto_msgTypes[14]
+	mi := &file_weft_v1_backups_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1146,7 +1288,7 @@ func (x *CutSchedule) String() string {
 func (*CutSchedule) ProtoMessage() {}
 
 func (x *CutSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[14]
+	mi := &file_weft_v1_backups_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1159,7 +1301,7 @@ func (x *CutSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutSchedule.ProtoReflect.Descriptor instead.
 func (*CutSchedule) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{14}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CutSchedule) GetId() uint32 {
@@ -1218,7 +1360,7 @@ type CutPartition struct {
 
 func (x *CutPartition) Reset() {
 	*x = CutPartition{}
-	mi := &file_weft_v1_backups_proto_msgTypes[15]
+	mi := &file_weft_v1_backups_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1230,7 +1372,7 @@ func (x *CutPartition) String() string {
 func (*CutPartition) ProtoMessage() {}
 
 func (x *CutPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[15]
+	mi := &file_weft_v1_backups_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1243,7 +1385,7 @@ func (x *CutPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutPartition.ProtoReflect.Descriptor instead.
 func (*CutPartition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{15}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CutPartition) GetTopic() uint32 {
@@ -1316,7 +1458,7 @@ type CutTickets struct {
 
 func (x *CutTickets) Reset() {
 	*x = CutTickets{}
-	mi := &file_weft_v1_backups_proto_msgTypes[16]
+	mi := &file_weft_v1_backups_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1328,7 +1470,7 @@ func (x *CutTickets) String() string {
 func (*CutTickets) ProtoMessage() {}
 
 func (x *CutTickets) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[16]
+	mi := &file_weft_v1_backups_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1341,7 +1483,7 @@ func (x *CutTickets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutTickets.ProtoReflect.Descriptor instead.
 func (*CutTickets) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{16}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CutTickets) GetCount() uint64 {
@@ -1380,7 +1522,7 @@ type CutCursor struct {
 
 func (x *CutCursor) Reset() {
 	*x = CutCursor{}
-	mi := &file_weft_v1_backups_proto_msgTypes[17]
+	mi := &file_weft_v1_backups_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1392,7 +1534,7 @@ func (x *CutCursor) String() string {
 func (*CutCursor) ProtoMessage() {}
 
 func (x *CutCursor) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[17]
+	mi := &file_weft_v1_backups_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1405,7 +1547,7 @@ func (x *CutCursor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutCursor.ProtoReflect.Descriptor instead.
 func (*CutCursor) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{17}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CutCursor) GetGroup() uint32 {
@@ -1450,7 +1592,7 @@ type CutKafkaOffset struct {
 
 func (x *CutKafkaOffset) Reset() {
 	*x = CutKafkaOffset{}
-	mi := &file_weft_v1_backups_proto_msgTypes[18]
+	mi := &file_weft_v1_backups_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1462,7 +1604,7 @@ func (x *CutKafkaOffset) String() string {
 func (*CutKafkaOffset) ProtoMessage() {}
 
 func (x *CutKafkaOffset) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[18]
+	mi := &file_weft_v1_backups_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1475,7 +1617,7 @@ func (x *CutKafkaOffset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutKafkaOffset.ProtoReflect.Descriptor instead.
 func (*CutKafkaOffset) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{18}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CutKafkaOffset) GetGroup() string {
@@ -1525,7 +1667,7 @@ type HoldRetentionRequest struct {
 
 func (x *HoldRetentionRequest) Reset() {
 	*x = HoldRetentionRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[19]
+	mi := &file_weft_v1_backups_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1537,7 +1679,7 @@ func (x *HoldRetentionRequest) String() string {
 func (*HoldRetentionRequest) ProtoMessage() {}
 
 func (x *HoldRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[19]
+	mi := &file_weft_v1_backups_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1550,7 +1692,7 @@ func (x *HoldRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRetentionRequest.ProtoReflect.Descriptor instead.
 func (*HoldRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{19}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *HoldRetentionRequest) GetHolder() uint64 {
@@ -1575,7 +1717,7 @@ type HoldRetentionResponse struct {
 
 func (x *HoldRetentionResponse) Reset() {
 	*x = HoldRetentionResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[20]
+	mi := &file_weft_v1_backups_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1587,7 +1729,7 @@ func (x *HoldRetentionResponse) String() string {
 func (*HoldRetentionResponse) ProtoMessage() {}
 
 func (x *HoldRetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[20]
+	mi := &file_weft_v1_backups_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1600,7 +1742,7 @@ func (x *HoldRetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRetentionResponse.ProtoReflect.Descriptor instead.
 func (*HoldRetentionResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{20}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{23}
 }
 
 // The beginning of a history of a topic: its creation under a name that was used before, or a restore.
@@ -1616,7 +1758,7 @@ type OffsetHistory struct {
 
 func (x *OffsetHistory) Reset() {
 	*x = OffsetHistory{}
-	mi := &file_weft_v1_backups_proto_msgTypes[21]
+	mi := &file_weft_v1_backups_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1628,7 +1770,7 @@ func (x *OffsetHistory) String() string {
 func (*OffsetHistory) ProtoMessage() {}
 
 func (x *OffsetHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[21]
+	mi := &file_weft_v1_backups_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1641,7 +1783,7 @@ func (x *OffsetHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OffsetHistory.ProtoReflect.Descriptor instead.
 func (*OffsetHistory) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{21}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *OffsetHistory) GetFloor() uint64 {
@@ -1672,7 +1814,7 @@ type RestoreHistoriesRequest struct {
 
 func (x *RestoreHistoriesRequest) Reset() {
 	*x = RestoreHistoriesRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[22]
+	mi := &file_weft_v1_backups_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1684,7 +1826,7 @@ func (x *RestoreHistoriesRequest) String() string {
 func (*RestoreHistoriesRequest) ProtoMessage() {}
 
 func (x *RestoreHistoriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[22]
+	mi := &file_weft_v1_backups_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1697,7 +1839,7 @@ func (x *RestoreHistoriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreHistoriesRequest.ProtoReflect.Descriptor instead.
 func (*RestoreHistoriesRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{22}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RestoreHistoriesRequest) GetTopic() string {
@@ -1736,7 +1878,7 @@ type RestoreHistoriesResponse struct {
 
 func (x *RestoreHistoriesResponse) Reset() {
 	*x = RestoreHistoriesResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[23]
+	mi := &file_weft_v1_backups_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1748,7 +1890,7 @@ func (x *RestoreHistoriesResponse) String() string {
 func (*RestoreHistoriesResponse) ProtoMessage() {}
 
 func (x *RestoreHistoriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[23]
+	mi := &file_weft_v1_backups_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1761,7 +1903,7 @@ func (x *RestoreHistoriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreHistoriesResponse.ProtoReflect.Descriptor instead.
 func (*RestoreHistoriesResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{23}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{26}
 }
 
 type ExportTokensRequest struct {
@@ -1772,7 +1914,7 @@ type ExportTokensRequest struct {
 
 func (x *ExportTokensRequest) Reset() {
 	*x = ExportTokensRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[24]
+	mi := &file_weft_v1_backups_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1784,7 +1926,7 @@ func (x *ExportTokensRequest) String() string {
 func (*ExportTokensRequest) ProtoMessage() {}
 
 func (x *ExportTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[24]
+	mi := &file_weft_v1_backups_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1797,7 +1939,7 @@ func (x *ExportTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportTokensRequest.ProtoReflect.Descriptor instead.
 func (*ExportTokensRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{24}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{27}
 }
 
 type SavedTokens struct {
@@ -1811,7 +1953,7 @@ type SavedTokens struct {
 
 func (x *SavedTokens) Reset() {
 	*x = SavedTokens{}
-	mi := &file_weft_v1_backups_proto_msgTypes[25]
+	mi := &file_weft_v1_backups_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1823,7 +1965,7 @@ func (x *SavedTokens) String() string {
 func (*SavedTokens) ProtoMessage() {}
 
 func (x *SavedTokens) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[25]
+	mi := &file_weft_v1_backups_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1836,7 +1978,7 @@ func (x *SavedTokens) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedTokens.ProtoReflect.Descriptor instead.
 func (*SavedTokens) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{25}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SavedTokens) GetTokens() []*SavedToken {
@@ -1869,7 +2011,7 @@ type SavedToken struct {
 
 func (x *SavedToken) Reset() {
 	*x = SavedToken{}
-	mi := &file_weft_v1_backups_proto_msgTypes[26]
+	mi := &file_weft_v1_backups_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1881,7 +2023,7 @@ func (x *SavedToken) String() string {
 func (*SavedToken) ProtoMessage() {}
 
 func (x *SavedToken) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[26]
+	mi := &file_weft_v1_backups_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1894,7 +2036,7 @@ func (x *SavedToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SavedToken.ProtoReflect.Descriptor instead.
 func (*SavedToken) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{26}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SavedToken) GetId() string {
@@ -1940,7 +2082,7 @@ type RestoreTokensResponse struct {
 
 func (x *RestoreTokensResponse) Reset() {
 	*x = RestoreTokensResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[27]
+	mi := &file_weft_v1_backups_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1952,7 +2094,7 @@ func (x *RestoreTokensResponse) String() string {
 func (*RestoreTokensResponse) ProtoMessage() {}
 
 func (x *RestoreTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[27]
+	mi := &file_weft_v1_backups_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1965,7 +2107,7 @@ func (x *RestoreTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTokensResponse.ProtoReflect.Descriptor instead.
 func (*RestoreTokensResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{27}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{30}
 }
 
 type RecordBackupRequest struct {
@@ -1976,7 +2118,7 @@ type RecordBackupRequest struct {
 
 func (x *RecordBackupRequest) Reset() {
 	*x = RecordBackupRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[28]
+	mi := &file_weft_v1_backups_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1988,7 +2130,7 @@ func (x *RecordBackupRequest) String() string {
 func (*RecordBackupRequest) ProtoMessage() {}
 
 func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[28]
+	mi := &file_weft_v1_backups_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2001,7 +2143,7 @@ func (x *RecordBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupRequest.ProtoReflect.Descriptor instead.
 func (*RecordBackupRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{28}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{31}
 }
 
 type RecordBackupResponse struct {
@@ -2012,7 +2154,7 @@ type RecordBackupResponse struct {
 
 func (x *RecordBackupResponse) Reset() {
 	*x = RecordBackupResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[29]
+	mi := &file_weft_v1_backups_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2024,7 +2166,7 @@ func (x *RecordBackupResponse) String() string {
 func (*RecordBackupResponse) ProtoMessage() {}
 
 func (x *RecordBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[29]
+	mi := &file_weft_v1_backups_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2037,7 +2179,7 @@ func (x *RecordBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordBackupResponse.ProtoReflect.Descriptor instead.
 func (*RecordBackupResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{29}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{32}
 }
 
 type ChangeMirrorRequest struct {
@@ -2072,7 +2214,7 @@ type ChangeMirrorRequest struct {
 
 func (x *ChangeMirrorRequest) Reset() {
 	*x = ChangeMirrorRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[30]
+	mi := &file_weft_v1_backups_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2084,7 +2226,7 @@ func (x *ChangeMirrorRequest) String() string {
 func (*ChangeMirrorRequest) ProtoMessage() {}
 
 func (x *ChangeMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[30]
+	mi := &file_weft_v1_backups_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2097,7 +2239,7 @@ func (x *ChangeMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMirrorRequest.ProtoReflect.Descriptor instead.
 func (*ChangeMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{30}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ChangeMirrorRequest) GetName() string {
@@ -2409,7 +2551,7 @@ type ChangeMirrorResponse struct {
 
 func (x *ChangeMirrorResponse) Reset() {
 	*x = ChangeMirrorResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[31]
+	mi := &file_weft_v1_backups_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2421,7 +2563,7 @@ func (x *ChangeMirrorResponse) String() string {
 func (*ChangeMirrorResponse) ProtoMessage() {}
 
 func (x *ChangeMirrorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[31]
+	mi := &file_weft_v1_backups_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2434,7 +2576,7 @@ func (x *ChangeMirrorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMirrorResponse.ProtoReflect.Descriptor instead.
 func (*ChangeMirrorResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{31}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ChangeMirrorResponse) GetMirror() *MirrorStatus {
@@ -2482,7 +2624,7 @@ type BrokerIds struct {
 
 func (x *BrokerIds) Reset() {
 	*x = BrokerIds{}
-	mi := &file_weft_v1_backups_proto_msgTypes[32]
+	mi := &file_weft_v1_backups_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2494,7 +2636,7 @@ func (x *BrokerIds) String() string {
 func (*BrokerIds) ProtoMessage() {}
 
 func (x *BrokerIds) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[32]
+	mi := &file_weft_v1_backups_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2507,7 +2649,7 @@ func (x *BrokerIds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrokerIds.ProtoReflect.Descriptor instead.
 func (*BrokerIds) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{32}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *BrokerIds) GetIds() []uint32 {
@@ -2532,7 +2674,7 @@ type ReverseMirror struct {
 
 func (x *ReverseMirror) Reset() {
 	*x = ReverseMirror{}
-	mi := &file_weft_v1_backups_proto_msgTypes[33]
+	mi := &file_weft_v1_backups_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2544,7 +2686,7 @@ func (x *ReverseMirror) String() string {
 func (*ReverseMirror) ProtoMessage() {}
 
 func (x *ReverseMirror) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[33]
+	mi := &file_weft_v1_backups_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2557,7 +2699,7 @@ func (x *ReverseMirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReverseMirror.ProtoReflect.Descriptor instead.
 func (*ReverseMirror) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{33}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ReverseMirror) GetTopics() []uint32 {
@@ -2593,7 +2735,7 @@ type OriginalGroupIds struct {
 
 func (x *OriginalGroupIds) Reset() {
 	*x = OriginalGroupIds{}
-	mi := &file_weft_v1_backups_proto_msgTypes[34]
+	mi := &file_weft_v1_backups_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2605,7 +2747,7 @@ func (x *OriginalGroupIds) String() string {
 func (*OriginalGroupIds) ProtoMessage() {}
 
 func (x *OriginalGroupIds) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[34]
+	mi := &file_weft_v1_backups_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2618,7 +2760,7 @@ func (x *OriginalGroupIds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OriginalGroupIds.ProtoReflect.Descriptor instead.
 func (*OriginalGroupIds) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{34}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *OriginalGroupIds) GetTopic() uint32 {
@@ -2656,7 +2798,7 @@ type AttachMirror struct {
 
 func (x *AttachMirror) Reset() {
 	*x = AttachMirror{}
-	mi := &file_weft_v1_backups_proto_msgTypes[35]
+	mi := &file_weft_v1_backups_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2668,7 +2810,7 @@ func (x *AttachMirror) String() string {
 func (*AttachMirror) ProtoMessage() {}
 
 func (x *AttachMirror) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[35]
+	mi := &file_weft_v1_backups_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2681,7 +2823,7 @@ func (x *AttachMirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachMirror.ProtoReflect.Descriptor instead.
 func (*AttachMirror) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{35}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *AttachMirror) GetSource() string {
@@ -2723,7 +2865,7 @@ type MirrorReport struct {
 
 func (x *MirrorReport) Reset() {
 	*x = MirrorReport{}
-	mi := &file_weft_v1_backups_proto_msgTypes[36]
+	mi := &file_weft_v1_backups_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2735,7 +2877,7 @@ func (x *MirrorReport) String() string {
 func (*MirrorReport) ProtoMessage() {}
 
 func (x *MirrorReport) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[36]
+	mi := &file_weft_v1_backups_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2748,7 +2890,7 @@ func (x *MirrorReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorReport.ProtoReflect.Descriptor instead.
 func (*MirrorReport) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{36}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *MirrorReport) GetProblem() string {
@@ -2805,7 +2947,7 @@ type MirroredName struct {
 
 func (x *MirroredName) Reset() {
 	*x = MirroredName{}
-	mi := &file_weft_v1_backups_proto_msgTypes[37]
+	mi := &file_weft_v1_backups_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2817,7 +2959,7 @@ func (x *MirroredName) String() string {
 func (*MirroredName) ProtoMessage() {}
 
 func (x *MirroredName) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[37]
+	mi := &file_weft_v1_backups_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2830,7 +2972,7 @@ func (x *MirroredName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredName.ProtoReflect.Descriptor instead.
 func (*MirroredName) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{37}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MirroredName) GetTopic() uint32 {
@@ -2867,7 +3009,7 @@ type MirroredTopic struct {
 
 func (x *MirroredTopic) Reset() {
 	*x = MirroredTopic{}
-	mi := &file_weft_v1_backups_proto_msgTypes[38]
+	mi := &file_weft_v1_backups_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2879,7 +3021,7 @@ func (x *MirroredTopic) String() string {
 func (*MirroredTopic) ProtoMessage() {}
 
 func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[38]
+	mi := &file_weft_v1_backups_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2892,7 +3034,7 @@ func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredTopic.ProtoReflect.Descriptor instead.
 func (*MirroredTopic) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{38}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MirroredTopic) GetSettings() *Topic {
@@ -2955,7 +3097,7 @@ type TopicOrigin struct {
 
 func (x *TopicOrigin) Reset() {
 	*x = TopicOrigin{}
-	mi := &file_weft_v1_backups_proto_msgTypes[39]
+	mi := &file_weft_v1_backups_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2967,7 +3109,7 @@ func (x *TopicOrigin) String() string {
 func (*TopicOrigin) ProtoMessage() {}
 
 func (x *TopicOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[39]
+	mi := &file_weft_v1_backups_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2980,7 +3122,7 @@ func (x *TopicOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicOrigin.ProtoReflect.Descriptor instead.
 func (*TopicOrigin) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{39}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *TopicOrigin) GetClusterId() uint64 {
@@ -3010,7 +3152,7 @@ type MirroredHistory struct {
 
 func (x *MirroredHistory) Reset() {
 	*x = MirroredHistory{}
-	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	mi := &file_weft_v1_backups_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3022,7 +3164,7 @@ func (x *MirroredHistory) String() string {
 func (*MirroredHistory) ProtoMessage() {}
 
 func (x *MirroredHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[40]
+	mi := &file_weft_v1_backups_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3035,7 +3177,7 @@ func (x *MirroredHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredHistory.ProtoReflect.Descriptor instead.
 func (*MirroredHistory) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{40}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MirroredHistory) GetTopic() uint32 {
@@ -3071,7 +3213,7 @@ type MirroredSchedule struct {
 
 func (x *MirroredSchedule) Reset() {
 	*x = MirroredSchedule{}
-	mi := &file_weft_v1_backups_proto_msgTypes[41]
+	mi := &file_weft_v1_backups_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3083,7 +3225,7 @@ func (x *MirroredSchedule) String() string {
 func (*MirroredSchedule) ProtoMessage() {}
 
 func (x *MirroredSchedule) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[41]
+	mi := &file_weft_v1_backups_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3096,7 +3238,7 @@ func (x *MirroredSchedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredSchedule.ProtoReflect.Descriptor instead.
 func (*MirroredSchedule) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{41}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *MirroredSchedule) GetTopic() uint32 {
@@ -3135,7 +3277,7 @@ type MirrorPartitionRequest struct {
 
 func (x *MirrorPartitionRequest) Reset() {
 	*x = MirrorPartitionRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[42]
+	mi := &file_weft_v1_backups_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3147,7 +3289,7 @@ func (x *MirrorPartitionRequest) String() string {
 func (*MirrorPartitionRequest) ProtoMessage() {}
 
 func (x *MirrorPartitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[42]
+	mi := &file_weft_v1_backups_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3160,7 +3302,7 @@ func (x *MirrorPartitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorPartitionRequest.ProtoReflect.Descriptor instead.
 func (*MirrorPartitionRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{42}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *MirrorPartitionRequest) GetTopic() uint32 {
@@ -3219,7 +3361,7 @@ type MirrorStep struct {
 
 func (x *MirrorStep) Reset() {
 	*x = MirrorStep{}
-	mi := &file_weft_v1_backups_proto_msgTypes[43]
+	mi := &file_weft_v1_backups_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3231,7 +3373,7 @@ func (x *MirrorStep) String() string {
 func (*MirrorStep) ProtoMessage() {}
 
 func (x *MirrorStep) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[43]
+	mi := &file_weft_v1_backups_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3244,7 +3386,7 @@ func (x *MirrorStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorStep.ProtoReflect.Descriptor instead.
 func (*MirrorStep) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{43}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MirrorStep) GetEpoch() uint64 {
@@ -3311,7 +3453,7 @@ type MirrorBounds struct {
 
 func (x *MirrorBounds) Reset() {
 	*x = MirrorBounds{}
-	mi := &file_weft_v1_backups_proto_msgTypes[44]
+	mi := &file_weft_v1_backups_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3323,7 +3465,7 @@ func (x *MirrorBounds) String() string {
 func (*MirrorBounds) ProtoMessage() {}
 
 func (x *MirrorBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[44]
+	mi := &file_weft_v1_backups_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3336,7 +3478,7 @@ func (x *MirrorBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorBounds.ProtoReflect.Descriptor instead.
 func (*MirrorBounds) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{44}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *MirrorBounds) GetStartOffset() uint64 {
@@ -3383,7 +3525,7 @@ type MirroredPartition struct {
 
 func (x *MirroredPartition) Reset() {
 	*x = MirroredPartition{}
-	mi := &file_weft_v1_backups_proto_msgTypes[45]
+	mi := &file_weft_v1_backups_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3395,7 +3537,7 @@ func (x *MirroredPartition) String() string {
 func (*MirroredPartition) ProtoMessage() {}
 
 func (x *MirroredPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[45]
+	mi := &file_weft_v1_backups_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3408,7 +3550,7 @@ func (x *MirroredPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredPartition.ProtoReflect.Descriptor instead.
 func (*MirroredPartition) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{45}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *MirroredPartition) GetEpoch() uint64 {
@@ -3458,7 +3600,7 @@ type MirroredEvent struct {
 
 func (x *MirroredEvent) Reset() {
 	*x = MirroredEvent{}
-	mi := &file_weft_v1_backups_proto_msgTypes[46]
+	mi := &file_weft_v1_backups_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3470,7 +3612,7 @@ func (x *MirroredEvent) String() string {
 func (*MirroredEvent) ProtoMessage() {}
 
 func (x *MirroredEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[46]
+	mi := &file_weft_v1_backups_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3483,7 +3625,7 @@ func (x *MirroredEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredEvent.ProtoReflect.Descriptor instead.
 func (*MirroredEvent) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{46}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *MirroredEvent) GetOffset() uint64 {
@@ -3522,7 +3664,7 @@ type SetWriteModeRequest struct {
 
 func (x *SetWriteModeRequest) Reset() {
 	*x = SetWriteModeRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[47]
+	mi := &file_weft_v1_backups_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3534,7 +3676,7 @@ func (x *SetWriteModeRequest) String() string {
 func (*SetWriteModeRequest) ProtoMessage() {}
 
 func (x *SetWriteModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[47]
+	mi := &file_weft_v1_backups_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3547,7 +3689,7 @@ func (x *SetWriteModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWriteModeRequest.ProtoReflect.Descriptor instead.
 func (*SetWriteModeRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{47}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SetWriteModeRequest) GetMode() WriteMode {
@@ -3584,7 +3726,7 @@ type SwitchId struct {
 
 func (x *SwitchId) Reset() {
 	*x = SwitchId{}
-	mi := &file_weft_v1_backups_proto_msgTypes[48]
+	mi := &file_weft_v1_backups_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3596,7 +3738,7 @@ func (x *SwitchId) String() string {
 func (*SwitchId) ProtoMessage() {}
 
 func (x *SwitchId) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[48]
+	mi := &file_weft_v1_backups_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3609,7 +3751,7 @@ func (x *SwitchId) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchId.ProtoReflect.Descriptor instead.
 func (*SwitchId) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{48}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SwitchId) GetStandbyClusterId() uint64 {
@@ -3641,7 +3783,7 @@ type SetWriteModeResponse struct {
 
 func (x *SetWriteModeResponse) Reset() {
 	*x = SetWriteModeResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[49]
+	mi := &file_weft_v1_backups_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3653,7 +3795,7 @@ func (x *SetWriteModeResponse) String() string {
 func (*SetWriteModeResponse) ProtoMessage() {}
 
 func (x *SetWriteModeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[49]
+	mi := &file_weft_v1_backups_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3666,7 +3808,7 @@ func (x *SetWriteModeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetWriteModeResponse.ProtoReflect.Descriptor instead.
 func (*SetWriteModeResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{49}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{52}
 }
 
 type ExportProducersRequest struct {
@@ -3679,7 +3821,7 @@ type ExportProducersRequest struct {
 
 func (x *ExportProducersRequest) Reset() {
 	*x = ExportProducersRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[50]
+	mi := &file_weft_v1_backups_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3691,7 +3833,7 @@ func (x *ExportProducersRequest) String() string {
 func (*ExportProducersRequest) ProtoMessage() {}
 
 func (x *ExportProducersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[50]
+	mi := &file_weft_v1_backups_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3704,7 +3846,7 @@ func (x *ExportProducersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportProducersRequest.ProtoReflect.Descriptor instead.
 func (*ExportProducersRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{50}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ExportProducersRequest) GetAfterName() string {
@@ -3724,7 +3866,7 @@ type NamedProducers struct {
 
 func (x *NamedProducers) Reset() {
 	*x = NamedProducers{}
-	mi := &file_weft_v1_backups_proto_msgTypes[51]
+	mi := &file_weft_v1_backups_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3736,7 +3878,7 @@ func (x *NamedProducers) String() string {
 func (*NamedProducers) ProtoMessage() {}
 
 func (x *NamedProducers) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[51]
+	mi := &file_weft_v1_backups_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3749,7 +3891,7 @@ func (x *NamedProducers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedProducers.ProtoReflect.Descriptor instead.
 func (*NamedProducers) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{51}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *NamedProducers) GetProducers() []*NamedProducer {
@@ -3770,7 +3912,7 @@ type NamedProducer struct {
 
 func (x *NamedProducer) Reset() {
 	*x = NamedProducer{}
-	mi := &file_weft_v1_backups_proto_msgTypes[52]
+	mi := &file_weft_v1_backups_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3782,7 +3924,7 @@ func (x *NamedProducer) String() string {
 func (*NamedProducer) ProtoMessage() {}
 
 func (x *NamedProducer) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[52]
+	mi := &file_weft_v1_backups_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3795,7 +3937,7 @@ func (x *NamedProducer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NamedProducer.ProtoReflect.Descriptor instead.
 func (*NamedProducer) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{52}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *NamedProducer) GetName() string {
@@ -3831,7 +3973,7 @@ type RestoreTransactionalIdsRequest struct {
 
 func (x *RestoreTransactionalIdsRequest) Reset() {
 	*x = RestoreTransactionalIdsRequest{}
-	mi := &file_weft_v1_backups_proto_msgTypes[53]
+	mi := &file_weft_v1_backups_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3843,7 +3985,7 @@ func (x *RestoreTransactionalIdsRequest) String() string {
 func (*RestoreTransactionalIdsRequest) ProtoMessage() {}
 
 func (x *RestoreTransactionalIdsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[53]
+	mi := &file_weft_v1_backups_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3856,7 +3998,7 @@ func (x *RestoreTransactionalIdsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTransactionalIdsRequest.ProtoReflect.Descriptor instead.
 func (*RestoreTransactionalIdsRequest) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{53}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RestoreTransactionalIdsRequest) GetMirror() string {
@@ -3881,7 +4023,7 @@ type RestoreTransactionalIdsResponse struct {
 
 func (x *RestoreTransactionalIdsResponse) Reset() {
 	*x = RestoreTransactionalIdsResponse{}
-	mi := &file_weft_v1_backups_proto_msgTypes[54]
+	mi := &file_weft_v1_backups_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3893,7 +4035,7 @@ func (x *RestoreTransactionalIdsResponse) String() string {
 func (*RestoreTransactionalIdsResponse) ProtoMessage() {}
 
 func (x *RestoreTransactionalIdsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_weft_v1_backups_proto_msgTypes[54]
+	mi := &file_weft_v1_backups_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3906,7 +4048,7 @@ func (x *RestoreTransactionalIdsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreTransactionalIdsResponse.ProtoReflect.Descriptor instead.
 func (*RestoreTransactionalIdsResponse) Descriptor() ([]byte, []int) {
-	return file_weft_v1_backups_proto_rawDescGZIP(), []int{54}
+	return file_weft_v1_backups_proto_rawDescGZIP(), []int{57}
 }
 
 var File_weft_v1_backups_proto protoreflect.FileDescriptor
@@ -3959,7 +4101,14 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\vpartitioner\x18\x06 \x01(\x0e2\x14.weft.v1.PartitionerR\vpartitioner\x12.\n" +
 	"\x12earlier_partitions\x18\xbe\x01 \x03(\rR\x11earlierPartitions\"&\n" +
 	"\x14RestoreTopicResponse\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\rR\x02id\"\xc6\x01\n" +
+	"\x02id\x18\x01 \x01(\rR\x02id\"F\n" +
+	"\x14RestoreTopicsRequest\x12.\n" +
+	"\x06topics\x18\x01 \x03(\v2\x16.weft.v1.RestoredTopicR\x06topics\"\x89\x01\n" +
+	"\rRestoredTopic\x122\n" +
+	"\x05topic\x18\x01 \x01(\v2\x1c.weft.v1.RestoreTopicRequestR\x05topic\x120\n" +
+	"\aearlier\x18\x02 \x03(\v2\x16.weft.v1.OffsetHistoryR\aearlier\x12\x12\n" +
+	"\x04ends\x18\x03 \x03(\x04R\x04ends\"\x17\n" +
+	"\x15RestoreTopicsResponse\"\xc6\x01\n" +
 	"\x17RestorePartitionRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1c\n" +
 	"\tnamespace\x18\x02 \x01(\tR\tnamespace\x12\x1c\n" +
@@ -4222,7 +4371,7 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x1eRestoreTransactionalIdsRequest\x12\x16\n" +
 	"\x06mirror\x18\x01 \x01(\tR\x06mirror\x12+\n" +
 	"\x11transactional_ids\x18\x02 \x03(\fR\x10transactionalIds\"!\n" +
-	"\x1fRestoreTransactionalIdsResponse2\x80\t\n" +
+	"\x1fRestoreTransactionalIdsResponse2\xd0\t\n" +
 	"\aBackups\x12L\n" +
 	"\x0fExportPartition\x12\x1f.weft.v1.ExportPartitionRequest\x1a\x18.weft.v1.PartitionExport\x12K\n" +
 	"\fRestoreTopic\x12\x1c.weft.v1.RestoreTopicRequest\x1a\x1d.weft.v1.RestoreTopicResponse\x12N\n" +
@@ -4233,7 +4382,8 @@ const file_weft_v1_backups_proto_rawDesc = "" +
 	"\x10RestoreHistories\x12 .weft.v1.RestoreHistoriesRequest\x1a!.weft.v1.RestoreHistoriesResponse\x12B\n" +
 	"\fExportTokens\x12\x1c.weft.v1.ExportTokensRequest\x1a\x14.weft.v1.SavedTokens\x12E\n" +
 	"\rRestoreTokens\x12\x14.weft.v1.SavedTokens\x1a\x1e.weft.v1.RestoreTokensResponse\x12K\n" +
-	"\fRecordBackup\x12\x1c.weft.v1.RecordBackupRequest\x1a\x1d.weft.v1.RecordBackupResponse\x12K\n" +
+	"\fRecordBackup\x12\x1c.weft.v1.RecordBackupRequest\x1a\x1d.weft.v1.RecordBackupResponse\x12N\n" +
+	"\rRestoreTopics\x12\x1d.weft.v1.RestoreTopicsRequest\x1a\x1e.weft.v1.RestoreTopicsResponse\x12K\n" +
 	"\fChangeMirror\x12\x1c.weft.v1.ChangeMirrorRequest\x1a\x1d.weft.v1.ChangeMirrorResponse\x12L\n" +
 	"\x0fMirrorPartition\x12\x1f.weft.v1.MirrorPartitionRequest\x1a\x18.weft.v1.RestoreProgress\x12K\n" +
 	"\fSetWriteMode\x12\x1c.weft.v1.SetWriteModeRequest\x1a\x1d.weft.v1.SetWriteModeResponse\x12K\n" +
@@ -4253,170 +4403,178 @@ func file_weft_v1_backups_proto_rawDescGZIP() []byte {
 	return file_weft_v1_backups_proto_rawDescData
 }
 
-var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
+var file_weft_v1_backups_proto_msgTypes = make([]protoimpl.MessageInfo, 61)
 var file_weft_v1_backups_proto_goTypes = []any{
 	(*ExportPartitionRequest)(nil),          // 0: weft.v1.ExportPartitionRequest
 	(*PartitionExport)(nil),                 // 1: weft.v1.PartitionExport
 	(*PendingRedeliveries)(nil),             // 2: weft.v1.PendingRedeliveries
 	(*RestoreTopicRequest)(nil),             // 3: weft.v1.RestoreTopicRequest
 	(*RestoreTopicResponse)(nil),            // 4: weft.v1.RestoreTopicResponse
-	(*RestorePartitionRequest)(nil),         // 5: weft.v1.RestorePartitionRequest
-	(*RestoredTicks)(nil),                   // 6: weft.v1.RestoredTicks
-	(*RestoreChunk)(nil),                    // 7: weft.v1.RestoreChunk
-	(*RestoreProgress)(nil),                 // 8: weft.v1.RestoreProgress
-	(*TakeCutRequest)(nil),                  // 9: weft.v1.TakeCutRequest
-	(*Cut)(nil),                             // 10: weft.v1.Cut
-	(*ReadCutRequest)(nil),                  // 11: weft.v1.ReadCutRequest
-	(*CutPage)(nil),                         // 12: weft.v1.CutPage
-	(*CutSession)(nil),                      // 13: weft.v1.CutSession
-	(*CutSchedule)(nil),                     // 14: weft.v1.CutSchedule
-	(*CutPartition)(nil),                    // 15: weft.v1.CutPartition
-	(*CutTickets)(nil),                      // 16: weft.v1.CutTickets
-	(*CutCursor)(nil),                       // 17: weft.v1.CutCursor
-	(*CutKafkaOffset)(nil),                  // 18: weft.v1.CutKafkaOffset
-	(*HoldRetentionRequest)(nil),            // 19: weft.v1.HoldRetentionRequest
-	(*HoldRetentionResponse)(nil),           // 20: weft.v1.HoldRetentionResponse
-	(*OffsetHistory)(nil),                   // 21: weft.v1.OffsetHistory
-	(*RestoreHistoriesRequest)(nil),         // 22: weft.v1.RestoreHistoriesRequest
-	(*RestoreHistoriesResponse)(nil),        // 23: weft.v1.RestoreHistoriesResponse
-	(*ExportTokensRequest)(nil),             // 24: weft.v1.ExportTokensRequest
-	(*SavedTokens)(nil),                     // 25: weft.v1.SavedTokens
-	(*SavedToken)(nil),                      // 26: weft.v1.SavedToken
-	(*RestoreTokensResponse)(nil),           // 27: weft.v1.RestoreTokensResponse
-	(*RecordBackupRequest)(nil),             // 28: weft.v1.RecordBackupRequest
-	(*RecordBackupResponse)(nil),            // 29: weft.v1.RecordBackupResponse
-	(*ChangeMirrorRequest)(nil),             // 30: weft.v1.ChangeMirrorRequest
-	(*ChangeMirrorResponse)(nil),            // 31: weft.v1.ChangeMirrorResponse
-	(*BrokerIds)(nil),                       // 32: weft.v1.BrokerIds
-	(*ReverseMirror)(nil),                   // 33: weft.v1.ReverseMirror
-	(*OriginalGroupIds)(nil),                // 34: weft.v1.OriginalGroupIds
-	(*AttachMirror)(nil),                    // 35: weft.v1.AttachMirror
-	(*MirrorReport)(nil),                    // 36: weft.v1.MirrorReport
-	(*MirroredName)(nil),                    // 37: weft.v1.MirroredName
-	(*MirroredTopic)(nil),                   // 38: weft.v1.MirroredTopic
-	(*TopicOrigin)(nil),                     // 39: weft.v1.TopicOrigin
-	(*MirroredHistory)(nil),                 // 40: weft.v1.MirroredHistory
-	(*MirroredSchedule)(nil),                // 41: weft.v1.MirroredSchedule
-	(*MirrorPartitionRequest)(nil),          // 42: weft.v1.MirrorPartitionRequest
-	(*MirrorStep)(nil),                      // 43: weft.v1.MirrorStep
-	(*MirrorBounds)(nil),                    // 44: weft.v1.MirrorBounds
-	(*MirroredPartition)(nil),               // 45: weft.v1.MirroredPartition
-	(*MirroredEvent)(nil),                   // 46: weft.v1.MirroredEvent
-	(*SetWriteModeRequest)(nil),             // 47: weft.v1.SetWriteModeRequest
-	(*SwitchId)(nil),                        // 48: weft.v1.SwitchId
-	(*SetWriteModeResponse)(nil),            // 49: weft.v1.SetWriteModeResponse
-	(*ExportProducersRequest)(nil),          // 50: weft.v1.ExportProducersRequest
-	(*NamedProducers)(nil),                  // 51: weft.v1.NamedProducers
-	(*NamedProducer)(nil),                   // 52: weft.v1.NamedProducer
-	(*RestoreTransactionalIdsRequest)(nil),  // 53: weft.v1.RestoreTransactionalIdsRequest
-	(*RestoreTransactionalIdsResponse)(nil), // 54: weft.v1.RestoreTransactionalIdsResponse
-	nil,                                     // 55: weft.v1.PartitionExport.DeliveredTicketsEntry
-	nil,                                     // 56: weft.v1.CutPartition.OpenTransactionsEntry
-	nil,                                     // 57: weft.v1.MirrorBounds.OpenTransactionsEntry
-	(Partitioner)(0),                        // 58: weft.v1.Partitioner
-	(*Retention)(nil),                       // 59: weft.v1.Retention
-	(*GroupCursor)(nil),                     // 60: weft.v1.GroupCursor
-	(MirrorPromotion)(0),                    // 61: weft.v1.MirrorPromotion
-	(*MirrorGap)(nil),                       // 62: weft.v1.MirrorGap
-	(*MirrorStatus)(nil),                    // 63: weft.v1.MirrorStatus
-	(*ClusterRedirect)(nil),                 // 64: weft.v1.ClusterRedirect
-	(*MirrorCheckpoint)(nil),                // 65: weft.v1.MirrorCheckpoint
-	(*MirrorRound)(nil),                     // 66: weft.v1.MirrorRound
-	(*Topic)(nil),                           // 67: weft.v1.Topic
-	(*Schedule)(nil),                        // 68: weft.v1.Schedule
-	(WriteMode)(0),                          // 69: weft.v1.WriteMode
+	(*RestoreTopicsRequest)(nil),            // 5: weft.v1.RestoreTopicsRequest
+	(*RestoredTopic)(nil),                   // 6: weft.v1.RestoredTopic
+	(*RestoreTopicsResponse)(nil),           // 7: weft.v1.RestoreTopicsResponse
+	(*RestorePartitionRequest)(nil),         // 8: weft.v1.RestorePartitionRequest
+	(*RestoredTicks)(nil),                   // 9: weft.v1.RestoredTicks
+	(*RestoreChunk)(nil),                    // 10: weft.v1.RestoreChunk
+	(*RestoreProgress)(nil),                 // 11: weft.v1.RestoreProgress
+	(*TakeCutRequest)(nil),                  // 12: weft.v1.TakeCutRequest
+	(*Cut)(nil),                             // 13: weft.v1.Cut
+	(*ReadCutRequest)(nil),                  // 14: weft.v1.ReadCutRequest
+	(*CutPage)(nil),                         // 15: weft.v1.CutPage
+	(*CutSession)(nil),                      // 16: weft.v1.CutSession
+	(*CutSchedule)(nil),                     // 17: weft.v1.CutSchedule
+	(*CutPartition)(nil),                    // 18: weft.v1.CutPartition
+	(*CutTickets)(nil),                      // 19: weft.v1.CutTickets
+	(*CutCursor)(nil),                       // 20: weft.v1.CutCursor
+	(*CutKafkaOffset)(nil),                  // 21: weft.v1.CutKafkaOffset
+	(*HoldRetentionRequest)(nil),            // 22: weft.v1.HoldRetentionRequest
+	(*HoldRetentionResponse)(nil),           // 23: weft.v1.HoldRetentionResponse
+	(*OffsetHistory)(nil),                   // 24: weft.v1.OffsetHistory
+	(*RestoreHistoriesRequest)(nil),         // 25: weft.v1.RestoreHistoriesRequest
+	(*RestoreHistoriesResponse)(nil),        // 26: weft.v1.RestoreHistoriesResponse
+	(*ExportTokensRequest)(nil),             // 27: weft.v1.ExportTokensRequest
+	(*SavedTokens)(nil),                     // 28: weft.v1.SavedTokens
+	(*SavedToken)(nil),                      // 29: weft.v1.SavedToken
+	(*RestoreTokensResponse)(nil),           // 30: weft.v1.RestoreTokensResponse
+	(*RecordBackupRequest)(nil),             // 31: weft.v1.RecordBackupRequest
+	(*RecordBackupResponse)(nil),            // 32: weft.v1.RecordBackupResponse
+	(*ChangeMirrorRequest)(nil),             // 33: weft.v1.ChangeMirrorRequest
+	(*ChangeMirrorResponse)(nil),            // 34: weft.v1.ChangeMirrorResponse
+	(*BrokerIds)(nil),                       // 35: weft.v1.BrokerIds
+	(*ReverseMirror)(nil),                   // 36: weft.v1.ReverseMirror
+	(*OriginalGroupIds)(nil),                // 37: weft.v1.OriginalGroupIds
+	(*AttachMirror)(nil),                    // 38: weft.v1.AttachMirror
+	(*MirrorReport)(nil),                    // 39: weft.v1.MirrorReport
+	(*MirroredName)(nil),                    // 40: weft.v1.MirroredName
+	(*MirroredTopic)(nil),                   // 41: weft.v1.MirroredTopic
+	(*TopicOrigin)(nil),                     // 42: weft.v1.TopicOrigin
+	(*MirroredHistory)(nil),                 // 43: weft.v1.MirroredHistory
+	(*MirroredSchedule)(nil),                // 44: weft.v1.MirroredSchedule
+	(*MirrorPartitionRequest)(nil),          // 45: weft.v1.MirrorPartitionRequest
+	(*MirrorStep)(nil),                      // 46: weft.v1.MirrorStep
+	(*MirrorBounds)(nil),                    // 47: weft.v1.MirrorBounds
+	(*MirroredPartition)(nil),               // 48: weft.v1.MirroredPartition
+	(*MirroredEvent)(nil),                   // 49: weft.v1.MirroredEvent
+	(*SetWriteModeRequest)(nil),             // 50: weft.v1.SetWriteModeRequest
+	(*SwitchId)(nil),                        // 51: weft.v1.SwitchId
+	(*SetWriteModeResponse)(nil),            // 52: weft.v1.SetWriteModeResponse
+	(*ExportProducersRequest)(nil),          // 53: weft.v1.ExportProducersRequest
+	(*NamedProducers)(nil),                  // 54: weft.v1.NamedProducers
+	(*NamedProducer)(nil),                   // 55: weft.v1.NamedProducer
+	(*RestoreTransactionalIdsRequest)(nil),  // 56: weft.v1.RestoreTransactionalIdsRequest
+	(*RestoreTransactionalIdsResponse)(nil), // 57: weft.v1.RestoreTransactionalIdsResponse
+	nil,                                     // 58: weft.v1.PartitionExport.DeliveredTicketsEntry
+	nil,                                     // 59: weft.v1.CutPartition.OpenTransactionsEntry
+	nil,                                     // 60: weft.v1.MirrorBounds.OpenTransactionsEntry
+	(Partitioner)(0),                        // 61: weft.v1.Partitioner
+	(*Retention)(nil),                       // 62: weft.v1.Retention
+	(*GroupCursor)(nil),                     // 63: weft.v1.GroupCursor
+	(MirrorPromotion)(0),                    // 64: weft.v1.MirrorPromotion
+	(*MirrorGap)(nil),                       // 65: weft.v1.MirrorGap
+	(*MirrorStatus)(nil),                    // 66: weft.v1.MirrorStatus
+	(*ClusterRedirect)(nil),                 // 67: weft.v1.ClusterRedirect
+	(*MirrorCheckpoint)(nil),                // 68: weft.v1.MirrorCheckpoint
+	(*MirrorRound)(nil),                     // 69: weft.v1.MirrorRound
+	(*Topic)(nil),                           // 70: weft.v1.Topic
+	(*Schedule)(nil),                        // 71: weft.v1.Schedule
+	(WriteMode)(0),                          // 72: weft.v1.WriteMode
 }
 var file_weft_v1_backups_proto_depIdxs = []int32{
-	16, // 0: weft.v1.ExportPartitionRequest.since_cut:type_name -> weft.v1.CutTickets
+	19, // 0: weft.v1.ExportPartitionRequest.since_cut:type_name -> weft.v1.CutTickets
 	2,  // 1: weft.v1.PartitionExport.redeliveries:type_name -> weft.v1.PendingRedeliveries
-	21, // 2: weft.v1.PartitionExport.histories:type_name -> weft.v1.OffsetHistory
+	24, // 2: weft.v1.PartitionExport.histories:type_name -> weft.v1.OffsetHistory
 	2,  // 3: weft.v1.PartitionExport.unsent_dead_letters:type_name -> weft.v1.PendingRedeliveries
-	55, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
-	39, // 5: weft.v1.PartitionExport.origin:type_name -> weft.v1.TopicOrigin
-	58, // 6: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
-	7,  // 7: weft.v1.RestorePartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
-	6,  // 8: weft.v1.RestorePartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	59, // 9: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
-	45, // 10: weft.v1.RestoreProgress.mirrored:type_name -> weft.v1.MirroredPartition
-	15, // 11: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
-	17, // 12: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
-	18, // 13: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
-	14, // 14: weft.v1.CutPage.schedules:type_name -> weft.v1.CutSchedule
-	13, // 15: weft.v1.CutPage.sessions:type_name -> weft.v1.CutSession
-	6,  // 16: weft.v1.CutSchedule.ticks:type_name -> weft.v1.RestoredTicks
-	56, // 17: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
-	16, // 18: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
-	60, // 19: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
-	21, // 20: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
-	26, // 21: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
-	35, // 22: weft.v1.ChangeMirrorRequest.attach:type_name -> weft.v1.AttachMirror
-	36, // 23: weft.v1.ChangeMirrorRequest.report:type_name -> weft.v1.MirrorReport
-	38, // 24: weft.v1.ChangeMirrorRequest.put_topic:type_name -> weft.v1.MirroredTopic
-	61, // 25: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
-	40, // 26: weft.v1.ChangeMirrorRequest.begin_history:type_name -> weft.v1.MirroredHistory
-	41, // 27: weft.v1.ChangeMirrorRequest.put_schedule:type_name -> weft.v1.MirroredSchedule
-	37, // 28: weft.v1.ChangeMirrorRequest.rename_topic:type_name -> weft.v1.MirroredName
-	62, // 29: weft.v1.ChangeMirrorRequest.record_gap:type_name -> weft.v1.MirrorGap
-	61, // 30: weft.v1.ChangeMirrorRequest.promote_with_fence:type_name -> weft.v1.MirrorPromotion
-	51, // 31: weft.v1.ChangeMirrorRequest.put_producers:type_name -> weft.v1.NamedProducers
-	33, // 32: weft.v1.ChangeMirrorRequest.reverse:type_name -> weft.v1.ReverseMirror
-	34, // 33: weft.v1.ChangeMirrorRequest.put_group_ids:type_name -> weft.v1.OriginalGroupIds
-	32, // 34: weft.v1.ChangeMirrorRequest.avoid_broker_ids:type_name -> weft.v1.BrokerIds
-	63, // 35: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
-	64, // 36: weft.v1.ChangeMirrorResponse.redirect:type_name -> weft.v1.ClusterRedirect
-	32, // 37: weft.v1.ChangeMirrorResponse.broker_ids:type_name -> weft.v1.BrokerIds
-	65, // 38: weft.v1.ReverseMirror.checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	65, // 39: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
-	66, // 40: weft.v1.MirrorReport.round:type_name -> weft.v1.MirrorRound
-	67, // 41: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
-	21, // 42: weft.v1.MirroredTopic.histories:type_name -> weft.v1.OffsetHistory
-	39, // 43: weft.v1.MirroredTopic.origin:type_name -> weft.v1.TopicOrigin
-	68, // 44: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
-	7,  // 45: weft.v1.MirrorPartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
-	43, // 46: weft.v1.MirrorPartitionRequest.step:type_name -> weft.v1.MirrorStep
-	6,  // 47: weft.v1.MirrorPartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
-	44, // 48: weft.v1.MirrorStep.bounds:type_name -> weft.v1.MirrorBounds
-	57, // 49: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
-	46, // 50: weft.v1.MirroredPartition.last_event:type_name -> weft.v1.MirroredEvent
-	69, // 51: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
-	48, // 52: weft.v1.SetWriteModeRequest.switch_id:type_name -> weft.v1.SwitchId
-	64, // 53: weft.v1.SetWriteModeRequest.redirect:type_name -> weft.v1.ClusterRedirect
-	52, // 54: weft.v1.NamedProducers.producers:type_name -> weft.v1.NamedProducer
-	0,  // 55: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
-	3,  // 56: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
-	5,  // 57: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
-	9,  // 58: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
-	11, // 59: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
-	19, // 60: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
-	22, // 61: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
-	24, // 62: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
-	25, // 63: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
-	28, // 64: weft.v1.Backups.RecordBackup:input_type -> weft.v1.RecordBackupRequest
-	30, // 65: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
-	42, // 66: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
-	47, // 67: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
-	50, // 68: weft.v1.Backups.ExportProducers:input_type -> weft.v1.ExportProducersRequest
-	53, // 69: weft.v1.Backups.RestoreTransactionalIds:input_type -> weft.v1.RestoreTransactionalIdsRequest
-	1,  // 70: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
-	4,  // 71: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
-	8,  // 72: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
-	10, // 73: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
-	12, // 74: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
-	20, // 75: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
-	23, // 76: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
-	25, // 77: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
-	27, // 78: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
-	29, // 79: weft.v1.Backups.RecordBackup:output_type -> weft.v1.RecordBackupResponse
-	31, // 80: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
-	8,  // 81: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
-	49, // 82: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
-	51, // 83: weft.v1.Backups.ExportProducers:output_type -> weft.v1.NamedProducers
-	54, // 84: weft.v1.Backups.RestoreTransactionalIds:output_type -> weft.v1.RestoreTransactionalIdsResponse
-	70, // [70:85] is the sub-list for method output_type
-	55, // [55:70] is the sub-list for method input_type
-	55, // [55:55] is the sub-list for extension type_name
-	55, // [55:55] is the sub-list for extension extendee
-	0,  // [0:55] is the sub-list for field type_name
+	58, // 4: weft.v1.PartitionExport.delivered_tickets:type_name -> weft.v1.PartitionExport.DeliveredTicketsEntry
+	42, // 5: weft.v1.PartitionExport.origin:type_name -> weft.v1.TopicOrigin
+	61, // 6: weft.v1.RestoreTopicRequest.partitioner:type_name -> weft.v1.Partitioner
+	6,  // 7: weft.v1.RestoreTopicsRequest.topics:type_name -> weft.v1.RestoredTopic
+	3,  // 8: weft.v1.RestoredTopic.topic:type_name -> weft.v1.RestoreTopicRequest
+	24, // 9: weft.v1.RestoredTopic.earlier:type_name -> weft.v1.OffsetHistory
+	10, // 10: weft.v1.RestorePartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
+	9,  // 11: weft.v1.RestorePartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
+	62, // 12: weft.v1.RestoreChunk.retention:type_name -> weft.v1.Retention
+	48, // 13: weft.v1.RestoreProgress.mirrored:type_name -> weft.v1.MirroredPartition
+	18, // 14: weft.v1.CutPage.partitions:type_name -> weft.v1.CutPartition
+	20, // 15: weft.v1.CutPage.cursors:type_name -> weft.v1.CutCursor
+	21, // 16: weft.v1.CutPage.kafka_offsets:type_name -> weft.v1.CutKafkaOffset
+	17, // 17: weft.v1.CutPage.schedules:type_name -> weft.v1.CutSchedule
+	16, // 18: weft.v1.CutPage.sessions:type_name -> weft.v1.CutSession
+	9,  // 19: weft.v1.CutSchedule.ticks:type_name -> weft.v1.RestoredTicks
+	59, // 20: weft.v1.CutPartition.open_transactions:type_name -> weft.v1.CutPartition.OpenTransactionsEntry
+	19, // 21: weft.v1.CutPartition.delayed:type_name -> weft.v1.CutTickets
+	63, // 22: weft.v1.CutCursor.cursor:type_name -> weft.v1.GroupCursor
+	24, // 23: weft.v1.RestoreHistoriesRequest.earlier:type_name -> weft.v1.OffsetHistory
+	29, // 24: weft.v1.SavedTokens.tokens:type_name -> weft.v1.SavedToken
+	38, // 25: weft.v1.ChangeMirrorRequest.attach:type_name -> weft.v1.AttachMirror
+	39, // 26: weft.v1.ChangeMirrorRequest.report:type_name -> weft.v1.MirrorReport
+	41, // 27: weft.v1.ChangeMirrorRequest.put_topic:type_name -> weft.v1.MirroredTopic
+	64, // 28: weft.v1.ChangeMirrorRequest.promote:type_name -> weft.v1.MirrorPromotion
+	43, // 29: weft.v1.ChangeMirrorRequest.begin_history:type_name -> weft.v1.MirroredHistory
+	44, // 30: weft.v1.ChangeMirrorRequest.put_schedule:type_name -> weft.v1.MirroredSchedule
+	40, // 31: weft.v1.ChangeMirrorRequest.rename_topic:type_name -> weft.v1.MirroredName
+	65, // 32: weft.v1.ChangeMirrorRequest.record_gap:type_name -> weft.v1.MirrorGap
+	64, // 33: weft.v1.ChangeMirrorRequest.promote_with_fence:type_name -> weft.v1.MirrorPromotion
+	54, // 34: weft.v1.ChangeMirrorRequest.put_producers:type_name -> weft.v1.NamedProducers
+	36, // 35: weft.v1.ChangeMirrorRequest.reverse:type_name -> weft.v1.ReverseMirror
+	37, // 36: weft.v1.ChangeMirrorRequest.put_group_ids:type_name -> weft.v1.OriginalGroupIds
+	35, // 37: weft.v1.ChangeMirrorRequest.avoid_broker_ids:type_name -> weft.v1.BrokerIds
+	66, // 38: weft.v1.ChangeMirrorResponse.mirror:type_name -> weft.v1.MirrorStatus
+	67, // 39: weft.v1.ChangeMirrorResponse.redirect:type_name -> weft.v1.ClusterRedirect
+	35, // 40: weft.v1.ChangeMirrorResponse.broker_ids:type_name -> weft.v1.BrokerIds
+	68, // 41: weft.v1.ReverseMirror.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	68, // 42: weft.v1.MirrorReport.checkpoint:type_name -> weft.v1.MirrorCheckpoint
+	69, // 43: weft.v1.MirrorReport.round:type_name -> weft.v1.MirrorRound
+	70, // 44: weft.v1.MirroredTopic.settings:type_name -> weft.v1.Topic
+	24, // 45: weft.v1.MirroredTopic.histories:type_name -> weft.v1.OffsetHistory
+	42, // 46: weft.v1.MirroredTopic.origin:type_name -> weft.v1.TopicOrigin
+	71, // 47: weft.v1.MirroredSchedule.schedule:type_name -> weft.v1.Schedule
+	10, // 48: weft.v1.MirrorPartitionRequest.chunk:type_name -> weft.v1.RestoreChunk
+	46, // 49: weft.v1.MirrorPartitionRequest.step:type_name -> weft.v1.MirrorStep
+	9,  // 50: weft.v1.MirrorPartitionRequest.ticks:type_name -> weft.v1.RestoredTicks
+	47, // 51: weft.v1.MirrorStep.bounds:type_name -> weft.v1.MirrorBounds
+	60, // 52: weft.v1.MirrorBounds.open_transactions:type_name -> weft.v1.MirrorBounds.OpenTransactionsEntry
+	49, // 53: weft.v1.MirroredPartition.last_event:type_name -> weft.v1.MirroredEvent
+	72, // 54: weft.v1.SetWriteModeRequest.mode:type_name -> weft.v1.WriteMode
+	51, // 55: weft.v1.SetWriteModeRequest.switch_id:type_name -> weft.v1.SwitchId
+	67, // 56: weft.v1.SetWriteModeRequest.redirect:type_name -> weft.v1.ClusterRedirect
+	55, // 57: weft.v1.NamedProducers.producers:type_name -> weft.v1.NamedProducer
+	0,  // 58: weft.v1.Backups.ExportPartition:input_type -> weft.v1.ExportPartitionRequest
+	3,  // 59: weft.v1.Backups.RestoreTopic:input_type -> weft.v1.RestoreTopicRequest
+	8,  // 60: weft.v1.Backups.RestorePartition:input_type -> weft.v1.RestorePartitionRequest
+	12, // 61: weft.v1.Backups.TakeCut:input_type -> weft.v1.TakeCutRequest
+	14, // 62: weft.v1.Backups.ReadCut:input_type -> weft.v1.ReadCutRequest
+	22, // 63: weft.v1.Backups.HoldRetention:input_type -> weft.v1.HoldRetentionRequest
+	25, // 64: weft.v1.Backups.RestoreHistories:input_type -> weft.v1.RestoreHistoriesRequest
+	27, // 65: weft.v1.Backups.ExportTokens:input_type -> weft.v1.ExportTokensRequest
+	28, // 66: weft.v1.Backups.RestoreTokens:input_type -> weft.v1.SavedTokens
+	31, // 67: weft.v1.Backups.RecordBackup:input_type -> weft.v1.RecordBackupRequest
+	5,  // 68: weft.v1.Backups.RestoreTopics:input_type -> weft.v1.RestoreTopicsRequest
+	33, // 69: weft.v1.Backups.ChangeMirror:input_type -> weft.v1.ChangeMirrorRequest
+	45, // 70: weft.v1.Backups.MirrorPartition:input_type -> weft.v1.MirrorPartitionRequest
+	50, // 71: weft.v1.Backups.SetWriteMode:input_type -> weft.v1.SetWriteModeRequest
+	53, // 72: weft.v1.Backups.ExportProducers:input_type -> weft.v1.ExportProducersRequest
+	56, // 73: weft.v1.Backups.RestoreTransactionalIds:input_type -> weft.v1.RestoreTransactionalIdsRequest
+	1,  // 74: weft.v1.Backups.ExportPartition:output_type -> weft.v1.PartitionExport
+	4,  // 75: weft.v1.Backups.RestoreTopic:output_type -> weft.v1.RestoreTopicResponse
+	11, // 76: weft.v1.Backups.RestorePartition:output_type -> weft.v1.RestoreProgress
+	13, // 77: weft.v1.Backups.TakeCut:output_type -> weft.v1.Cut
+	15, // 78: weft.v1.Backups.ReadCut:output_type -> weft.v1.CutPage
+	23, // 79: weft.v1.Backups.HoldRetention:output_type -> weft.v1.HoldRetentionResponse
+	26, // 80: weft.v1.Backups.RestoreHistories:output_type -> weft.v1.RestoreHistoriesResponse
+	28, // 81: weft.v1.Backups.ExportTokens:output_type -> weft.v1.SavedTokens
+	30, // 82: weft.v1.Backups.RestoreTokens:output_type -> weft.v1.RestoreTokensResponse
+	32, // 83: weft.v1.Backups.RecordBackup:output_type -> weft.v1.RecordBackupResponse
+	7,  // 84: weft.v1.Backups.RestoreTopics:output_type -> weft.v1.RestoreTopicsResponse
+	34, // 85: weft.v1.Backups.ChangeMirror:output_type -> weft.v1.ChangeMirrorResponse
+	11, // 86: weft.v1.Backups.MirrorPartition:output_type -> weft.v1.RestoreProgress
+	52, // 87: weft.v1.Backups.SetWriteMode:output_type -> weft.v1.SetWriteModeResponse
+	54, // 88: weft.v1.Backups.ExportProducers:output_type -> weft.v1.NamedProducers
+	57, // 89: weft.v1.Backups.RestoreTransactionalIds:output_type -> weft.v1.RestoreTransactionalIdsResponse
+	74, // [74:90] is the sub-list for method output_type
+	58, // [58:74] is the sub-list for method input_type
+	58, // [58:58] is the sub-list for extension type_name
+	58, // [58:58] is the sub-list for extension extendee
+	0,  // [0:58] is the sub-list for field type_name
 }
 
 func init() { file_weft_v1_backups_proto_init() }
@@ -4428,8 +4586,8 @@ func file_weft_v1_backups_proto_init() {
 	file_weft_v1_events_proto_init()
 	file_weft_v1_schedules_proto_init()
 	file_weft_v1_backups_proto_msgTypes[1].OneofWrappers = []any{}
-	file_weft_v1_backups_proto_msgTypes[16].OneofWrappers = []any{}
-	file_weft_v1_backups_proto_msgTypes[30].OneofWrappers = []any{
+	file_weft_v1_backups_proto_msgTypes[19].OneofWrappers = []any{}
+	file_weft_v1_backups_proto_msgTypes[33].OneofWrappers = []any{
 		(*ChangeMirrorRequest_Attach)(nil),
 		(*ChangeMirrorRequest_Report)(nil),
 		(*ChangeMirrorRequest_PutTopic)(nil),
@@ -4448,14 +4606,14 @@ func file_weft_v1_backups_proto_init() {
 		(*ChangeMirrorRequest_PutGroupIds)(nil),
 		(*ChangeMirrorRequest_AvoidBrokerIds)(nil),
 	}
-	file_weft_v1_backups_proto_msgTypes[44].OneofWrappers = []any{}
+	file_weft_v1_backups_proto_msgTypes[47].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_weft_v1_backups_proto_rawDesc), len(file_weft_v1_backups_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   58,
+			NumMessages:   61,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

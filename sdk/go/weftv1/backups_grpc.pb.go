@@ -29,6 +29,7 @@ const (
 	Backups_ExportTokens_FullMethodName            = "/weft.v1.Backups/ExportTokens"
 	Backups_RestoreTokens_FullMethodName           = "/weft.v1.Backups/RestoreTokens"
 	Backups_RecordBackup_FullMethodName            = "/weft.v1.Backups/RecordBackup"
+	Backups_RestoreTopics_FullMethodName           = "/weft.v1.Backups/RestoreTopics"
 	Backups_ChangeMirror_FullMethodName            = "/weft.v1.Backups/ChangeMirror"
 	Backups_MirrorPartition_FullMethodName         = "/weft.v1.Backups/MirrorPartition"
 	Backups_SetWriteMode_FullMethodName            = "/weft.v1.Backups/SetWriteMode"
@@ -71,6 +72,9 @@ type BackupsClient interface {
 	RestoreTokens(ctx context.Context, in *SavedTokens, opts ...grpc.CallOption) (*RestoreTokensResponse, error)
 	// Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6.
 	RecordBackup(ctx context.Context, in *RecordBackupRequest, opts ...grpc.CallOption) (*RecordBackupResponse, error)
+	// Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
+	// them, it creates none. Requires feature level 6.
+	RestoreTopics(ctx context.Context, in *RestoreTopicsRequest, opts ...grpc.CallOption) (*RestoreTopicsResponse, error)
 	// Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
 	// PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
 	ChangeMirror(ctx context.Context, in *ChangeMirrorRequest, opts ...grpc.CallOption) (*ChangeMirrorResponse, error)
@@ -194,6 +198,16 @@ func (c *backupsClient) RecordBackup(ctx context.Context, in *RecordBackupReques
 	return out, nil
 }
 
+func (c *backupsClient) RestoreTopics(ctx context.Context, in *RestoreTopicsRequest, opts ...grpc.CallOption) (*RestoreTopicsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RestoreTopicsResponse)
+	err := c.cc.Invoke(ctx, Backups_RestoreTopics_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *backupsClient) ChangeMirror(ctx context.Context, in *ChangeMirrorRequest, opts ...grpc.CallOption) (*ChangeMirrorResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ChangeMirrorResponse)
@@ -279,6 +293,9 @@ type BackupsServer interface {
 	RestoreTokens(context.Context, *SavedTokens) (*RestoreTokensResponse, error)
 	// Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6.
 	RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupResponse, error)
+	// Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
+	// them, it creates none. Requires feature level 6.
+	RestoreTopics(context.Context, *RestoreTopicsRequest) (*RestoreTopicsResponse, error)
 	// Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
 	// PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
 	ChangeMirror(context.Context, *ChangeMirrorRequest) (*ChangeMirrorResponse, error)
@@ -331,6 +348,9 @@ func (UnimplementedBackupsServer) RestoreTokens(context.Context, *SavedTokens) (
 }
 func (UnimplementedBackupsServer) RecordBackup(context.Context, *RecordBackupRequest) (*RecordBackupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RecordBackup not implemented")
+}
+func (UnimplementedBackupsServer) RestoreTopics(context.Context, *RestoreTopicsRequest) (*RestoreTopicsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RestoreTopics not implemented")
 }
 func (UnimplementedBackupsServer) ChangeMirror(context.Context, *ChangeMirrorRequest) (*ChangeMirrorResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ChangeMirror not implemented")
@@ -548,6 +568,24 @@ func _Backups_RecordBackup_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Backups_RestoreTopics_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RestoreTopicsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).RestoreTopics(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_RestoreTopics_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).RestoreTopics(ctx, req.(*RestoreTopicsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Backups_ChangeMirror_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ChangeMirrorRequest)
 	if err := dec(in); err != nil {
@@ -684,6 +722,10 @@ var Backups_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RecordBackup",
 			Handler:    _Backups_RecordBackup_Handler,
+		},
+		{
+			MethodName: "RestoreTopics",
+			Handler:    _Backups_RestoreTopics_Handler,
 		},
 		{
 			MethodName: "ChangeMirror",

@@ -8,7 +8,7 @@ use weft_proto::v1::{GroupSettings, Permission};
 
 use super::Resource;
 use super::services::{to_configure, to_register};
-use crate::registry::State;
+use crate::registry::{State, names};
 
 /// Returns the permission and the resource that a command requires, or `None` if the command refers to something that
 /// `registry` lacks.
@@ -59,6 +59,7 @@ pub fn required_permission<'a>(registry: &'a State, command: &'a Command) -> Opt
         | Command::ObserversSeen(_)
         | Command::MarkTopic(_)
         | Command::RestoreTokens(_)
+        | Command::RestoreTopics(_)
         | Command::RecordBackup(_)
         | Command::ChangeMirror(_)
         | Command::SetWriteMode(_)
@@ -135,6 +136,7 @@ pub fn audit_action(command: &Command) -> &'static str {
         Command::GrantRole(it) if it.undo => "take role",
         Command::GrantRole(_) => "grant role",
         Command::RestoreTokens(_) => "restore tokens",
+        Command::RestoreTopics(_) => "restore topics",
         Command::RecordBackup(_) => "record backup",
         Command::ChangeMirror(it) if matches!(it.change, Some(Change::Promote(_) | Change::PromoteWithFence(_))) => {
             "promote mirror"
@@ -179,6 +181,11 @@ pub fn audit_object(registry: &State, command: &Command) -> String {
             it.grant.as_ref().map_or_else(String::new, |it| format!("role {} of {}", it.role, it.to))
         }
         Command::RestoreTokens(it) => format!("{} tokens and {} revocations", it.tokens.len(), it.revoked.len()),
+        Command::RestoreTopics(it) => {
+            let topics = it.topics.iter().filter_map(|restored| restored.topic.as_ref());
+            let names = topics.map(|topic| format!("{}/{}", names::namespace_or_default(&topic.namespace), topic.name));
+            format!("topics {}", names.collect::<Vec<_>>().join(", "))
+        }
         Command::PutToken(it) => it.token.as_ref().map_or_else(String::new, |it| token(&it.id, &it.principal)),
         Command::RevokeToken(it) => token(&it.id, registry.token(&it.id).map_or("", |token| token.principal.as_str())),
         Command::DrainNode(DrainNode { id, .. }) | Command::RemoveNode(RemoveNode { id, .. }) => {

@@ -135,6 +135,7 @@ impl State {
             Command::ConfigureTopic(command) => self.configure_topic(command),
             Command::MarkTopic(command) => self.mark_topic(command),
             Command::RestoreTokens(command) => self.restore_tokens(command),
+            Command::RestoreTopics(command) => self.restore_topics(command),
             Command::RecordBackup(_) => {
                 self.last_backup = self.log_time;
                 DONE

@@ -61,6 +61,7 @@ impl State {
                 self.topic(&delete.namespace, &delete.name)
             }
             Command::CreateTopic(create) if !create.beyond_quota => None,
+            Command::RestoreTopics(_) => None,
             Command::ConfigureGroup(_) | Command::DeleteGroup(_) | Command::BindHandler(_) => None,
             Command::PauseSchedule(_)
             | Command::DeleteSchedule(_)

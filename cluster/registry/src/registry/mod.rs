@@ -38,6 +38,7 @@ mod quotas;
 mod recent_outcomes;
 mod recover;
 mod release_1;
+mod restored_topics;
 mod saved_tokens;
 mod schedules;
 mod schemas;
@@ -74,6 +75,7 @@ pub use mirrors::{continues_topic, mirrored_topic};
 pub use nodes::{gossips, holds_replicas, is_present, own_record, start_of};
 pub use pod_agents::is_port_open;
 pub use release_1::{effective_ack_deadline_ms, migrate_group, stored_group_settings};
+pub use restored_topics::create_restored_topic;
 pub use schedules::schedule_partition;
 pub use services::{
     ADDRESSES_KEY, ADDRESSES_MAX, DRAINING_KEY, HttpKey, POLICIES_BYTES_MAX, SUBSETS_MAX, Service, check_put,

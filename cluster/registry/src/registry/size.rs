@@ -23,6 +23,7 @@ impl State {
         let added_bytes = match command {
             Command::PutInstance(put) => put.encoded_len().saturating_sub(self.replaced_bytes(put).unwrap_or(0)),
             Command::CreateTopic(create) => create.encoded_len(),
+            Command::RestoreTopics(restore) => restore.topics.iter().map(Message::encoded_len).max().unwrap_or(0),
             Command::ConfigureTopic(configure) => configure.encoded_len(),
             Command::CreateSchedule(create) => create.encoded_len(),
             Command::ConfigureService(configure) => configure.encoded_len(),

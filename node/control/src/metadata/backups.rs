@@ -15,11 +15,11 @@ use weft_cluster_base::ids::TopicId;
 use weft_cluster_base::retention::compaction::FILE_PART_TYPES;
 use weft_cluster_events::rejections::bad_batch;
 use weft_cluster_registry::access::Resource;
-use weft_cluster_registry::registry::{State, schedule_partition};
+use weft_cluster_registry::registry::{State, create_restored_topic, schedule_partition};
 use weft_host::{BoxFuture, Host};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::registry_outcome::Outcome;
-use weft_proto::internal::v1::{CreateTopic, ExportQuery, MarkTopic, RestoreCommand, ScheduleProgress, TopicRecord};
+use weft_proto::internal::v1::{ExportQuery, MarkTopic, RestoreCommand, ScheduleProgress, TopicRecord};
 use weft_proto::v1::{self, ErrorCode, Permission};
 
 use super::{CHANGE_TIMEOUT, MetadataStore, unexpected};
@@ -82,20 +82,26 @@ impl BackupAdmin {
         Box::pin(async move {
             self.store.settled()?;
             self.store.check(caller, Permission::Admin, Resource::Cluster)?;
-            let create = CreateTopic {
-                namespace: request.namespace,
-                name: request.name,
-                partitions: request.partitions,
-                earlier_partitions: request.earlier_partitions,
-                event_bytes_max: request.event_bytes_max,
-                former_ids: request.former_ids,
-                partitioner: request.partitioner,
-                ..Default::default()
-            };
-            match self.store.change(caller, Command::CreateTopic(create)).await? {
+            match self.store.change(caller, Command::CreateTopic(create_restored_topic(request))).await? {
                 Outcome::Topic(topic) => Ok(v1::RestoreTopicResponse { id: topic.id }),
                 _ => Err(unexpected()),
             }
+        })
+    }
+
+    /// Creates topics like [`BackupAdmin::restore_topic`] and sets their histories, all in one commit.
+    ///
+    /// # Errors
+    /// `FEATURE_LEVEL`, or the first topic's error. Then none is created.
+    pub fn restore_topics<'a>(
+        &'a self,
+        caller: &'a Caller,
+        request: v1::RestoreTopicsRequest,
+    ) -> BoxFuture<'a, Result<v1::RestoreTopicsResponse, v1::Error>> {
+        Box::pin(async move {
+            self.store.settled()?;
+            self.store.check(caller, Permission::Admin, Resource::Cluster)?;
+            self.store.change(caller, Command::RestoreTopics(request)).await.map(|_| v1::RestoreTopicsResponse {})
         })
     }
 

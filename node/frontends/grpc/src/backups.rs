@@ -85,6 +85,10 @@ impl backups_server::Backups for BackupsService {
         self.0.restore_transactional_ids(&caller, request.into_inner()).await.map(Response::new).map_err(status)
     }
 
+    async fn restore_topics(&self, request: Request<v1::RestoreTopicsRequest>) -> RpcResult<v1::RestoreTopicsResponse> {
+        self.0.restore_topics(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
+    }
+
     async fn restore_topic(&self, request: Request<v1::RestoreTopicRequest>) -> RpcResult<v1::RestoreTopicResponse> {
         self.0.restore_topic(&caller(&request), request.into_inner()).await.map(Response::new).map_err(status)
     }

@@ -6,7 +6,9 @@ use weft_fuzz::golden;
 use weft_proto::internal::v1::{
     ConfigureTopic, MarkTopic, PutInstance, Recover, RegistryState, RestoredHistories, RevokeToken, SetSchema,
 };
-use weft_proto::v1::{OffsetHistory, SavedToken, SavedTokens};
+use weft_proto::v1::{
+    OffsetHistory, RestoreTopicRequest, RestoreTopicsRequest, RestoredTopic, SavedToken, SavedTokens,
+};
 
 use super::*;
 use crate::registry::limits::DELETED_TOPICS_MAX;
@@ -214,4 +216,48 @@ fn formats_of_level_5_do_not_change() {
     let RegistryState { topics, history, .. } = log.state.to_proto();
     bytes.extend(RegistryState { topics, history, ..RegistryState::default() }.encode_to_vec());
     golden("registry-restore", &bytes);
+}
+
+fn restored(name: &str, former_id: u32, ends: &[u64]) -> RestoredTopic {
+    let Command::CreateTopic(create) = create(name, 1) else { unreachable!() };
+    let topic = RestoreTopicRequest {
+        name: create.name,
+        partitions: create.partitions,
+        event_bytes_max: create.event_bytes_max,
+        former_ids: vec![former_id],
+        ..Default::default()
+    };
+    RestoredTopic { topic: Some(topic), earlier: Vec::new(), ends: ends.to_vec() }
+}
+
+fn restore_all(topics: Vec<RestoredTopic>) -> Command {
+    Command::RestoreTopics(RestoreTopicsRequest { topics })
+}
+
+#[test]
+fn a_batch_restores_topics_as_single_commands_do() {
+    let mut singly = cluster(9, Feature::BatchedRestores.level());
+    let mut batched = cluster(9, Feature::BatchedRestores.level());
+    batched.ok(restore_all(vec![restored("a", 5, &[70]), restored("b", 8, &[0])]));
+    for (name, id, end) in [("a", 5, 70), ("b", 8, 0)] {
+        topic(&mut singly, restore(name, id));
+        let histories = Some(RestoredHistories { earlier: Vec::new(), ends: vec![end] });
+        let mark = MarkTopic { topic: id, restored: true, histories, ..Default::default() };
+        let expected = topic(&mut singly, Command::MarkTopic(mark));
+        let record = batched.state.topic("default", name).expect("it is restored");
+        // Floors follow the log time, which differs.
+        assert_eq!((record.id, &record.histories[0].ends), (expected.id, &expected.histories[0].ends));
+        assert!(record.offset_floor > end && record.offset_floor == record.histories[0].floor);
+    }
+}
+
+#[test]
+fn a_batch_with_a_fault_restores_nothing() {
+    let mut log = cluster(9, Feature::BatchedRestores.level());
+    let first = || restored("a", 5, &[0]);
+    log.refused_with(restore_all(vec![first(), first()]), ErrorCode::TopicExists, "default/a");
+    log.refused_with(restore_all(vec![first(), restored("b", 6, &[1, 2])]), ErrorCode::InvalidArgument, "histories");
+    log.refused_with(restore_all(vec![first(); 257]), ErrorCode::InvalidArgument, "at most 256");
+    assert_eq!(log.state.topics_all().count(), 0);
+    cluster(9, 5).refused_with(restore_all(vec![first()]), ErrorCode::FeatureLevel, "level 6");
 }

@@ -230,6 +230,61 @@ class RestoreTopicResponse(google.protobuf.message.Message):
 global___RestoreTopicResponse = RestoreTopicResponse
 
 @typing.final
+class RestoreTopicsRequest(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPICS_FIELD_NUMBER: builtins.int
+    @property
+    def topics(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___RestoredTopic]: ...
+    def __init__(
+        self,
+        *,
+        topics: collections.abc.Iterable[global___RestoredTopic] | None = ...,
+    ) -> None: ...
+    def ClearField(self, field_name: typing.Literal["topics", b"topics"]) -> None: ...
+
+global___RestoreTopicsRequest = RestoreTopicsRequest
+
+@typing.final
+class RestoredTopic(google.protobuf.message.Message):
+    """A topic to create, with its histories."""
+
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: builtins.int
+    EARLIER_FIELD_NUMBER: builtins.int
+    ENDS_FIELD_NUMBER: builtins.int
+    @property
+    def topic(self) -> global___RestoreTopicRequest: ...
+    @property
+    def earlier(self) -> google.protobuf.internal.containers.RepeatedCompositeFieldContainer[global___OffsetHistory]:
+        """See `RestoreHistoriesRequest`."""
+
+    @property
+    def ends(self) -> google.protobuf.internal.containers.RepeatedScalarFieldContainer[builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        topic: global___RestoreTopicRequest | None = ...,
+        earlier: collections.abc.Iterable[global___OffsetHistory] | None = ...,
+        ends: collections.abc.Iterable[builtins.int] | None = ...,
+    ) -> None: ...
+    def HasField(self, field_name: typing.Literal["topic", b"topic"]) -> builtins.bool: ...
+    def ClearField(self, field_name: typing.Literal["earlier", b"earlier", "ends", b"ends", "topic", b"topic"]) -> None: ...
+
+global___RestoredTopic = RestoredTopic
+
+@typing.final
+class RestoreTopicsResponse(google.protobuf.message.Message):
+    DESCRIPTOR: google.protobuf.descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+
+global___RestoreTopicsResponse = RestoreTopicsResponse
+
+@typing.final
 class RestorePartitionRequest(google.protobuf.message.Message):
     DESCRIPTOR: google.protobuf.descriptor.Descriptor
 

@@ -66,6 +66,11 @@ class BackupsStub(object):
                 request_serializer=weft_dot_v1_dot_backups__pb2.RecordBackupRequest.SerializeToString,
                 response_deserializer=weft_dot_v1_dot_backups__pb2.RecordBackupResponse.FromString,
                 )
+        self.RestoreTopics = channel.unary_unary(
+                '/weft.v1.Backups/RestoreTopics',
+                request_serializer=weft_dot_v1_dot_backups__pb2.RestoreTopicsRequest.SerializeToString,
+                response_deserializer=weft_dot_v1_dot_backups__pb2.RestoreTopicsResponse.FromString,
+                )
         self.ChangeMirror = channel.unary_unary(
                 '/weft.v1.Backups/ChangeMirror',
                 request_serializer=weft_dot_v1_dot_backups__pb2.ChangeMirrorRequest.SerializeToString,
@@ -178,6 +183,14 @@ class BackupsServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RestoreTopics(self, request, context):
+        """Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
+        them, it creates none. Requires feature level 6.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ChangeMirror(self, request, context):
         """Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
         PRODUCER_FENCED if another process has taken over, and with NOT_FOUND for an unknown mirror.
@@ -268,6 +281,11 @@ def add_BackupsServicer_to_server(servicer, server):
                     servicer.RecordBackup,
                     request_deserializer=weft_dot_v1_dot_backups__pb2.RecordBackupRequest.FromString,
                     response_serializer=weft_dot_v1_dot_backups__pb2.RecordBackupResponse.SerializeToString,
+            ),
+            'RestoreTopics': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestoreTopics,
+                    request_deserializer=weft_dot_v1_dot_backups__pb2.RestoreTopicsRequest.FromString,
+                    response_serializer=weft_dot_v1_dot_backups__pb2.RestoreTopicsResponse.SerializeToString,
             ),
             'ChangeMirror': grpc.unary_unary_rpc_method_handler(
                     servicer.ChangeMirror,
@@ -473,6 +491,23 @@ class Backups(object):
         return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/RecordBackup',
             weft_dot_v1_dot_backups__pb2.RecordBackupRequest.SerializeToString,
             weft_dot_v1_dot_backups__pb2.RecordBackupResponse.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RestoreTopics(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/weft.v1.Backups/RestoreTopics',
+            weft_dot_v1_dot_backups__pb2.RestoreTopicsRequest.SerializeToString,
+            weft_dot_v1_dot_backups__pb2.RestoreTopicsResponse.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

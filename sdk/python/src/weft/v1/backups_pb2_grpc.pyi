@@ -100,6 +100,14 @@ class BackupsStub:
     ]
     """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6."""
 
+    RestoreTopics: grpc.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.RestoreTopicsRequest,
+        weft.v1.backups_pb2.RestoreTopicsResponse,
+    ]
+    """Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
+    them, it creates none. Requires feature level 6.
+    """
+
     ChangeMirror: grpc.UnaryUnaryMultiCallable[
         weft.v1.backups_pb2.ChangeMirrorRequest,
         weft.v1.backups_pb2.ChangeMirrorResponse,
@@ -217,6 +225,14 @@ class BackupsAsyncStub:
         weft.v1.backups_pb2.RecordBackupResponse,
     ]
     """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6."""
+
+    RestoreTopics: grpc.aio.UnaryUnaryMultiCallable[
+        weft.v1.backups_pb2.RestoreTopicsRequest,
+        weft.v1.backups_pb2.RestoreTopicsResponse,
+    ]
+    """Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
+    them, it creates none. Requires feature level 6.
+    """
 
     ChangeMirror: grpc.aio.UnaryUnaryMultiCallable[
         weft.v1.backups_pb2.ChangeMirrorRequest,
@@ -355,6 +371,16 @@ class BackupsServicer(metaclass=abc.ABCMeta):
         context: _ServicerContext,
     ) -> typing.Union[weft.v1.backups_pb2.RecordBackupResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RecordBackupResponse]]:
         """Records that a full backup has just been completed. See `ClusterStatus.last_backup_ms`. Requires feature level 6."""
+
+    @abc.abstractmethod
+    def RestoreTopics(
+        self,
+        request: weft.v1.backups_pb2.RestoreTopicsRequest,
+        context: _ServicerContext,
+    ) -> typing.Union[weft.v1.backups_pb2.RestoreTopicsResponse, collections.abc.Awaitable[weft.v1.backups_pb2.RestoreTopicsResponse]]:
+        """Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
+        them, it creates none. Requires feature level 6.
+        """
 
     @abc.abstractmethod
     def ChangeMirror(

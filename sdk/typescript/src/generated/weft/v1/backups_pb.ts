@@ -16,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file weft/v1/backups.proto.
  */
 export const file_weft_v1_backups: GenFile = /*@__PURE__*/
-  fileDesc("ChV3ZWZ0L3YxL2JhY2t1cHMucHJvdG8SB3dlZnQudjEiigEKFkV4cG9ydFBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhEKCXBhcnRpdGlvbhgDIAEoDRITCgtmcm9tX3RpY2tldBgEIAEoBBImCglzaW5jZV9jdXQYBSABKAsyEy53ZWZ0LnYxLkN1dFRpY2tldHMitgQKD1BhcnRpdGlvbkV4cG9ydBIPCgdkZWxheWVkGAEgAygMEhgKC25leHRfdGlja2V0GAIgASgESACIAQESEgoKZW5kX29mZnNldBgDIAEoBBIyCgxyZWRlbGl2ZXJpZXMYBCADKAsyHC53ZWZ0LnYxLlBlbmRpbmdSZWRlbGl2ZXJpZXMSGAoQZm9ybWVyX3RvcGljX2lkcxgFIAMoDRIpCgloaXN0b3JpZXMYBiADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSOQoTdW5zZW50X2RlYWRfbGV0dGVycxgHIAMoCzIcLndlZnQudjEuUGVuZGluZ1JlZGVsaXZlcmllcxIXCg9jb21wYWN0ZWRfYmVsb3cYCCABKAQSSQoRZGVsaXZlcmVkX3RpY2tldHMYCSADKAsyLi53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydC5EZWxpdmVyZWRUaWNrZXRzRW50cnkSGAoQdG9tYnN0b25lc19iZWxvdxgKIAEoBBIUCgxvZmZzZXRfZmxvb3IYCyABKAQSGAoQaGFzX3JlcGxhY2VtZW50cxgMIAEoCBIkCgZvcmlnaW4YDSABKAsyFC53ZWZ0LnYxLlRvcGljT3JpZ2luEhMKC2ZpcnN0X2Vwb2NoGA4gASgNGjcKFURlbGl2ZXJlZFRpY2tldHNFbnRyeRILCgNrZXkYASABKAQSDQoFdmFsdWUYAiABKAQ6AjgBQg4KDF9uZXh0X3RpY2tldCI1ChNQZW5kaW5nUmVkZWxpdmVyaWVzEg0KBWdyb3VwGAEgASgNEg8KB29mZnNldHMYAiADKAQivwEKE1Jlc3RvcmVUb3BpY1JlcXVlc3QSDAoEbmFtZRgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSEgoKcGFydGl0aW9ucxgDIAEoDRIXCg9ldmVudF9ieXRlc19tYXgYBCABKA0SEgoKZm9ybWVyX2lkcxgFIAMoDRIpCgtwYXJ0aXRpb25lchgGIAEoDjIULndlZnQudjEuUGFydGl0aW9uZXISGwoSZWFybGllcl9wYXJ0aXRpb25zGL4BIAMoDSIiChRSZXN0b3JlVG9waWNSZXNwb25zZRIKCgJpZBgBIAEoDSKbAQoXUmVzdG9yZVBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhEKCXBhcnRpdGlvbhgDIAEoDRIkCgVjaHVuaxgEIAEoCzIVLndlZnQudjEuUmVzdG9yZUNodW5rEiUKBXRpY2tzGAUgASgLMhYud2VmdC52MS5SZXN0b3JlZFRpY2tzIkEKDVJlc3RvcmVkVGlja3MSEAoIc2NoZWR1bGUYASABKAkSDQoFdGlja3MYAiABKAQSDwoHbGFzdF9tcxgDIAEoAyKqAQoMUmVzdG9yZUNodW5rEg4KBnNvdXJjZRgBIAEoBhIUCgxzdGFydF9vZmZzZXQYAiABKAQSDwoHYmF0Y2hlcxgDIAMoDBIPCgdkZWxheWVkGAQgAygMEhcKD2RlZHVwX3dpbmRvd19tcxgFIAEoDRIlCglyZXRlbnRpb24YBiABKAsyEi53ZWZ0LnYxLlJldGVudGlvbhISCgplbmRfb2Zmc2V0GAcgASgEImQKD1Jlc3RvcmVQcm9ncmVzcxISCgplbmRfb2Zmc2V0GAEgASgEEg8KB2RlbGF5ZWQYAiABKAQSLAoIbWlycm9yZWQYAyABKAsyGi53ZWZ0LnYxLk1pcnJvcmVkUGFydGl0aW9uIiEKDlRha2VDdXRSZXF1ZXN0Eg8KB2hvbGRfbXMYASABKA0iYwoDQ3V0EgoKAmlkGAEgASgGEg4KBnNoYXJkcxgCIAMoDRIUCgxncm91cF9pZF9tYXgYAyABKA0SFgoOcmVnaXN0cnlfaW5kZXgYBCABKAQSEgoKY2x1c3Rlcl9pZBgFIAEoBiI5Cg5SZWFkQ3V0UmVxdWVzdBIKCgJpZBgBIAEoBhINCgVzaGFyZBgCIAEoDRIMCgRwYWdlGAMgASgNIpkCCgdDdXRQYWdlEikKCnBhcnRpdGlvbnMYASADKAsyFS53ZWZ0LnYxLkN1dFBhcnRpdGlvbhIjCgdjdXJzb3JzGAIgAygLMhIud2VmdC52MS5DdXRDdXJzb3ISLgoNa2Fma2Ffb2Zmc2V0cxgDIAMoCzIXLndlZnQudjEuQ3V0S2Fma2FPZmZzZXQSEAoIaGFzX21vcmUYBCABKAgSJwoJc2NoZWR1bGVzGAUgAygLMhQud2VmdC52MS5DdXRTY2hlZHVsZRIRCglpc19zZWFsZWQYBiABKAgSJQoIc2Vzc2lvbnMYByADKAsyEy53ZWZ0LnYxLkN1dFNlc3Npb24SGQoRdHJhbnNhY3Rpb25hbF9pZHMYCCADKAwiPQoKQ3V0U2Vzc2lvbhINCgV0b3BpYxgBIAEoDRIRCglwYXJ0aXRpb24YAiABKA0SDQoFc3RhdGUYAyABKAwidAoLQ3V0U2NoZWR1bGUSCgoCaWQYASABKA0SDQoFdG9waWMYAiABKA0SEQoJcGFydGl0aW9uGAMgASgNEiUKBXRpY2tzGAQgASgLMhYud2VmdC52MS5SZXN0b3JlZFRpY2tzEhAKCHNpbmNlX21zGAUgASgDIq4CCgxDdXRQYXJ0aXRpb24SDQoFdG9waWMYASABKA0SEQoJcGFydGl0aW9uGAIgASgNEhQKDHN0YXJ0X29mZnNldBgDIAEoBBISCgplbmRfb2Zmc2V0GAQgASgEEkYKEW9wZW5fdHJhbnNhY3Rpb25zGAUgAygLMisud2VmdC52MS5DdXRQYXJ0aXRpb24uT3BlblRyYW5zYWN0aW9uc0VudHJ5EiQKB2RlbGF5ZWQYBiABKAsyEy53ZWZ0LnYxLkN1dFRpY2tldHMSFQoNZGVsZXRlZF9iZWxvdxgHIAEoBBIUCgxvZmZzZXRfZmxvb3IYCCABKAQaNwoVT3BlblRyYW5zYWN0aW9uc0VudHJ5EgsKA2tleRgBIAEoBBINCgV2YWx1ZRgCIAEoBDoCOAEiUQoKQ3V0VGlja2V0cxINCgVjb3VudBgBIAEoBBIMCgRuZXh0GAIgASgEEhcKCmxhc3RfZW5kZWQYAyABKARIAIgBAUINCgtfbGFzdF9lbmRlZCJzCglDdXRDdXJzb3ISDQoFZ3JvdXAYASABKA0SJAoGY3Vyc29yGAIgASgLMhQud2VmdC52MS5Hcm91cEN1cnNvchIUCgxyZWRlbGl2ZXJpZXMYAyADKAQSGwoTdW5zZW50X2RlYWRfbGV0dGVycxgEIAMoBCJjCg5DdXRLYWZrYU9mZnNldBINCgVncm91cBgBIAEoCRINCgV0b3BpYxgCIAEoDRIRCglwYXJ0aXRpb24YAyABKA0SDgoGb2Zmc2V0GAQgASgEEhAKCG1ldGFkYXRhGAUgASgJIjcKFEhvbGRSZXRlbnRpb25SZXF1ZXN0Eg4KBmhvbGRlchgBIAEoBhIPCgdyZWxlYXNlGAIgASgIIhcKFUhvbGRSZXRlbnRpb25SZXNwb25zZSIsCg1PZmZzZXRIaXN0b3J5Eg0KBWZsb29yGAEgASgEEgwKBGVuZHMYAiADKAQicgoXUmVzdG9yZUhpc3Rvcmllc1JlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEicKB2VhcmxpZXIYAyADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSDAoEZW5kcxgEIAMoBCIaChhSZXN0b3JlSGlzdG9yaWVzUmVzcG9uc2UiFQoTRXhwb3J0VG9rZW5zUmVxdWVzdCJDCgtTYXZlZFRva2VucxIjCgZ0b2tlbnMYASADKAsyEy53ZWZ0LnYxLlNhdmVkVG9rZW4SDwoHcmV2b2tlZBgCIAMoCSJmCgpTYXZlZFRva2VuEgoKAmlkGAEgASgJEhEKCXByaW5jaXBhbBgCIAEoCRIOCgZncm91cHMYAyADKAkSFQoNc2VjcmV0X3NoYTI1NhgEIAEoDBISCgpleHBpcmVzX21zGAUgASgDIhcKFVJlc3RvcmVUb2tlbnNSZXNwb25zZSIVChNSZWNvcmRCYWNrdXBSZXF1ZXN0IhYKFFJlY29yZEJhY2t1cFJlc3BvbnNlIvcFChNDaGFuZ2VNaXJyb3JSZXF1ZXN0EgwKBG5hbWUYASABKAkSDgoGaG9sZGVyGAIgASgGEicKBmF0dGFjaBgDIAEoCzIVLndlZnQudjEuQXR0YWNoTWlycm9ySAASJwoGcmVwb3J0GAQgASgLMhUud2VmdC52MS5NaXJyb3JSZXBvcnRIABIrCglwdXRfdG9waWMYBSABKAsyFi53ZWZ0LnYxLk1pcnJvcmVkVG9waWNIABIXCg1jYW5jZWxfc3dpdGNoGAYgASgISAASKwoHcHJvbW90ZRgHIAEoDjIYLndlZnQudjEuTWlycm9yUHJvbW90aW9uSAASMQoNYmVnaW5faGlzdG9yeRgIIAEoCzIYLndlZnQudjEuTWlycm9yZWRIaXN0b3J5SAASMQoMcHV0X3NjaGVkdWxlGAkgASgLMhkud2VmdC52MS5NaXJyb3JlZFNjaGVkdWxlSAASEAoGZmluaXNoGAogASgISAASEAoGZGVsZXRlGAsgASgISAASLQoMcmVuYW1lX3RvcGljGAwgASgLMhUud2VmdC52MS5NaXJyb3JlZE5hbWVIABIoCgpyZWNvcmRfZ2FwGA0gASgLMhIud2VmdC52MS5NaXJyb3JHYXBIABI2ChJwcm9tb3RlX3dpdGhfZmVuY2UYDiABKA4yGC53ZWZ0LnYxLk1pcnJvclByb21vdGlvbkgAEhcKDWNvbmZpcm1fZmVuY2UYDyABKAhIABIwCg1wdXRfcHJvZHVjZXJzGBAgASgLMhcud2VmdC52MS5OYW1lZFByb2R1Y2Vyc0gAEikKB3JldmVyc2UYESABKAsyFi53ZWZ0LnYxLlJldmVyc2VNaXJyb3JIABIyCg1wdXRfZ3JvdXBfaWRzGBIgASgLMhkud2VmdC52MS5PcmlnaW5hbEdyb3VwSWRzSAASLgoQYXZvaWRfYnJva2VyX2lkcxgTIAEoCzISLndlZnQudjEuQnJva2VySWRzSABCCAoGY2hhbmdlIrYBChRDaGFuZ2VNaXJyb3JSZXNwb25zZRIlCgZtaXJyb3IYASABKAsyFS53ZWZ0LnYxLk1pcnJvclN0YXR1cxINCgV0b3BpYxgCIAEoDRIUCgxvZmZzZXRfZmxvb3IYAyABKAQSKgoIcmVkaXJlY3QYBCABKAsyGC53ZWZ0LnYxLkNsdXN0ZXJSZWRpcmVjdBImCgpicm9rZXJfaWRzGAUgASgLMhIud2VmdC52MS5Ccm9rZXJJZHMiGAoJQnJva2VySWRzEgsKA2lkcxgBIAMoDSJlCg1SZXZlcnNlTWlycm9yEg4KBnRvcGljcxgBIAMoDRIVCg1zb3VyY2VfdG9waWNzGAIgAygNEi0KCmNoZWNrcG9pbnQYAyABKAsyGS53ZWZ0LnYxLk1pcnJvckNoZWNrcG9pbnQiPQoQT3JpZ2luYWxHcm91cElkcxINCgV0b3BpYxgBIAEoDRINCgVuYW1lcxgCIAMoCRILCgNpZHMYAyADKA0iRQoMQXR0YWNoTWlycm9yEg4KBnNvdXJjZRgBIAEoCRISCgp0YWtlc19vdmVyGAIgASgIEhEKCWlzX3N3aXRjaBgDIAEoCCKmAQoMTWlycm9yUmVwb3J0Eg8KB3Byb2JsZW0YASABKAkSEgoKaXNfc3RvcHBlZBgCIAEoCBItCgpjaGVja3BvaW50GAMgASgLMhkud2VmdC52MS5NaXJyb3JDaGVja3BvaW50Eg0KBWVwb2NoGAQgASgEEg4KBmFnZV9tcxgFIAEoBBIjCgVyb3VuZBgGIAEoCzIULndlZnQudjEuTWlycm9yUm91bmQiKwoMTWlycm9yZWROYW1lEg0KBXRvcGljGAEgASgNEgwKBG5hbWUYAiABKAki0wEKDU1pcnJvcmVkVG9waWMSIAoIc2V0dGluZ3MYASABKAsyDi53ZWZ0LnYxLlRvcGljEhAKCGlkZW50aXR5GAIgASgGEhIKCmZvcm1lcl9pZHMYAyADKA0SKQoJaGlzdG9yaWVzGAQgAygLMhYud2VmdC52MS5PZmZzZXRIaXN0b3J5EhQKDG9mZnNldF9mbG9vchgFIAEoBBIkCgZvcmlnaW4YBiABKAsyFC53ZWZ0LnYxLlRvcGljT3JpZ2luEhMKC2ZpcnN0X2Vwb2NoGAcgASgNIjAKC1RvcGljT3JpZ2luEhIKCmNsdXN0ZXJfaWQYASABKAYSDQoFdG9waWMYAiABKA0iPwoPTWlycm9yZWRIaXN0b3J5Eg0KBXRvcGljGAEgASgNEgwKBGVuZHMYAiADKAQSDwoHZW5kX21heBgDIAEoBCJYChBNaXJyb3JlZFNjaGVkdWxlEg0KBXRvcGljGAEgASgNEiMKCHNjaGVkdWxlGAIgASgLMhEud2VmdC52MS5TY2hlZHVsZRIQCghzaW5jZV9tcxgDIAEoAyKqAQoWTWlycm9yUGFydGl0aW9uUmVxdWVzdBINCgV0b3BpYxgBIAEoDRIRCglwYXJ0aXRpb24YAiABKA0SJAoFY2h1bmsYAyABKAsyFS53ZWZ0LnYxLlJlc3RvcmVDaHVuaxIhCgRzdGVwGAQgASgLMhMud2VmdC52MS5NaXJyb3JTdGVwEiUKBXRpY2tzGAUgASgLMhYud2VmdC52MS5SZXN0b3JlZFRpY2tzIqQBCgpNaXJyb3JTdGVwEg0KBWVwb2NoGAEgASgEEhMKC2Zyb21fb2Zmc2V0GAIgASgEEhIKCmVuZF9vZmZzZXQYAyABKAQSEwoLc291cmNlX21hcmsYBCABKAQSJQoGYm91bmRzGAUgASgLMhUud2VmdC52MS5NaXJyb3JCb3VuZHMSEAoIaXNfZmluYWwYBiABKAgSEAoIc2Vzc2lvbnMYByADKAwi5QEKDE1pcnJvckJvdW5kcxIUCgxzdGFydF9vZmZzZXQYASABKAQSEgoKZW5kX29mZnNldBgCIAEoBBJGChFvcGVuX3RyYW5zYWN0aW9ucxgDIAMoCzIrLndlZnQudjEuTWlycm9yQm91bmRzLk9wZW5UcmFuc2FjdGlvbnNFbnRyeRIZCgxvZmZzZXRfZmxvb3IYBCABKARIAIgBARo3ChVPcGVuVHJhbnNhY3Rpb25zRW50cnkSCwoDa2V5GAEgASgEEg0KBXZhbHVlGAIgASgEOgI4AUIPCg1fb2Zmc2V0X2Zsb29yIowBChFNaXJyb3JlZFBhcnRpdGlvbhINCgVlcG9jaBgBIAEoBBIVCg12aXNpYmxlX2JlbG93GAIgASgEEioKCmxhc3RfZXZlbnQYAyABKAsyFi53ZWZ0LnYxLk1pcnJvcmVkRXZlbnQSEwoLc291cmNlX21hcmsYBCABKAQSEAoIaXNfZmluYWwYBSABKAgiQwoNTWlycm9yZWRFdmVudBIOCgZvZmZzZXQYASABKAQSDQoFZXBvY2gYAiABKAQSEwoLbG9nX3RpbWVfbXMYAyABKAMiiQEKE1NldFdyaXRlTW9kZVJlcXVlc3QSIAoEbW9kZRgBIAEoDjISLndlZnQudjEuV3JpdGVNb2RlEiQKCXN3aXRjaF9pZBgCIAEoCzIRLndlZnQudjEuU3dpdGNoSWQSKgoIcmVkaXJlY3QYAyABKAsyGC53ZWZ0LnYxLkNsdXN0ZXJSZWRpcmVjdCJFCghTd2l0Y2hJZBIaChJzdGFuZGJ5X2NsdXN0ZXJfaWQYASABKAYSDgoGbWlycm9yGAIgASgJEg0KBWVwb2NoGAMgASgEIhYKFFNldFdyaXRlTW9kZVJlc3BvbnNlIiwKFkV4cG9ydFByb2R1Y2Vyc1JlcXVlc3QSEgoKYWZ0ZXJfbmFtZRgBIAEoCSI7Cg5OYW1lZFByb2R1Y2VycxIpCglwcm9kdWNlcnMYASADKAsyFi53ZWZ0LnYxLk5hbWVkUHJvZHVjZXIiOAoNTmFtZWRQcm9kdWNlchIMCgRuYW1lGAEgASgJEgoKAmlkGAIgASgEEg0KBWVwb2NoGAMgASgNIksKHlJlc3RvcmVUcmFuc2FjdGlvbmFsSWRzUmVxdWVzdBIOCgZtaXJyb3IYASABKAkSGQoRdHJhbnNhY3Rpb25hbF9pZHMYAiADKAwiIQofUmVzdG9yZVRyYW5zYWN0aW9uYWxJZHNSZXNwb25zZTKACQoHQmFja3VwcxJMCg9FeHBvcnRQYXJ0aXRpb24SHy53ZWZ0LnYxLkV4cG9ydFBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydBJLCgxSZXN0b3JlVG9waWMSHC53ZWZ0LnYxLlJlc3RvcmVUb3BpY1JlcXVlc3QaHS53ZWZ0LnYxLlJlc3RvcmVUb3BpY1Jlc3BvbnNlEk4KEFJlc3RvcmVQYXJ0aXRpb24SIC53ZWZ0LnYxLlJlc3RvcmVQYXJ0aXRpb25SZXF1ZXN0Ghgud2VmdC52MS5SZXN0b3JlUHJvZ3Jlc3MSMAoHVGFrZUN1dBIXLndlZnQudjEuVGFrZUN1dFJlcXVlc3QaDC53ZWZ0LnYxLkN1dBI0CgdSZWFkQ3V0Ehcud2VmdC52MS5SZWFkQ3V0UmVxdWVzdBoQLndlZnQudjEuQ3V0UGFnZRJOCg1Ib2xkUmV0ZW50aW9uEh0ud2VmdC52MS5Ib2xkUmV0ZW50aW9uUmVxdWVzdBoeLndlZnQudjEuSG9sZFJldGVudGlvblJlc3BvbnNlElcKEFJlc3RvcmVIaXN0b3JpZXMSIC53ZWZ0LnYxLlJlc3RvcmVIaXN0b3JpZXNSZXF1ZXN0GiEud2VmdC52MS5SZXN0b3JlSGlzdG9yaWVzUmVzcG9uc2USQgoMRXhwb3J0VG9rZW5zEhwud2VmdC52MS5FeHBvcnRUb2tlbnNSZXF1ZXN0GhQud2VmdC52MS5TYXZlZFRva2VucxJFCg1SZXN0b3JlVG9rZW5zEhQud2VmdC52MS5TYXZlZFRva2VucxoeLndlZnQudjEuUmVzdG9yZVRva2Vuc1Jlc3BvbnNlEksKDFJlY29yZEJhY2t1cBIcLndlZnQudjEuUmVjb3JkQmFja3VwUmVxdWVzdBodLndlZnQudjEuUmVjb3JkQmFja3VwUmVzcG9uc2USSwoMQ2hhbmdlTWlycm9yEhwud2VmdC52MS5DaGFuZ2VNaXJyb3JSZXF1ZXN0Gh0ud2VmdC52MS5DaGFuZ2VNaXJyb3JSZXNwb25zZRJMCg9NaXJyb3JQYXJ0aXRpb24SHy53ZWZ0LnYxLk1pcnJvclBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlJlc3RvcmVQcm9ncmVzcxJLCgxTZXRXcml0ZU1vZGUSHC53ZWZ0LnYxLlNldFdyaXRlTW9kZVJlcXVlc3QaHS53ZWZ0LnYxLlNldFdyaXRlTW9kZVJlc3BvbnNlEksKD0V4cG9ydFByb2R1Y2VycxIfLndlZnQudjEuRXhwb3J0UHJvZHVjZXJzUmVxdWVzdBoXLndlZnQudjEuTmFtZWRQcm9kdWNlcnMSbAoXUmVzdG9yZVRyYW5zYWN0aW9uYWxJZHMSJy53ZWZ0LnYxLlJlc3RvcmVUcmFuc2FjdGlvbmFsSWRzUmVxdWVzdBooLndlZnQudjEuUmVzdG9yZVRyYW5zYWN0aW9uYWxJZHNSZXNwb25zZUIxCgd3ZWZ0LnYxQgxCYWNrdXBzUHJvdG9QAVoWd2VmdC5sb2NhbC93ZWZ0L3dlZnR2MWIGcHJvdG8z", [file_weft_v1_cluster, file_weft_v1_events, file_weft_v1_schedules]);
+  fileDesc("ChV3ZWZ0L3YxL2JhY2t1cHMucHJvdG8SB3dlZnQudjEiigEKFkV4cG9ydFBhcnRpdGlvblJlcXVlc3QSDQoFdG9waWMYASABKAkSEQoJbmFtZXNwYWNlGAIgASgJEhEKCXBhcnRpdGlvbhgDIAEoDRITCgtmcm9tX3RpY2tldBgEIAEoBBImCglzaW5jZV9jdXQYBSABKAsyEy53ZWZ0LnYxLkN1dFRpY2tldHMitgQKD1BhcnRpdGlvbkV4cG9ydBIPCgdkZWxheWVkGAEgAygMEhgKC25leHRfdGlja2V0GAIgASgESACIAQESEgoKZW5kX29mZnNldBgDIAEoBBIyCgxyZWRlbGl2ZXJpZXMYBCADKAsyHC53ZWZ0LnYxLlBlbmRpbmdSZWRlbGl2ZXJpZXMSGAoQZm9ybWVyX3RvcGljX2lkcxgFIAMoDRIpCgloaXN0b3JpZXMYBiADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSOQoTdW5zZW50X2RlYWRfbGV0dGVycxgHIAMoCzIcLndlZnQudjEuUGVuZGluZ1JlZGVsaXZlcmllcxIXCg9jb21wYWN0ZWRfYmVsb3cYCCABKAQSSQoRZGVsaXZlcmVkX3RpY2tldHMYCSADKAsyLi53ZWZ0LnYxLlBhcnRpdGlvbkV4cG9ydC5EZWxpdmVyZWRUaWNrZXRzRW50cnkSGAoQdG9tYnN0b25lc19iZWxvdxgKIAEoBBIUCgxvZmZzZXRfZmxvb3IYCyABKAQSGAoQaGFzX3JlcGxhY2VtZW50cxgMIAEoCBIkCgZvcmlnaW4YDSABKAsyFC53ZWZ0LnYxLlRvcGljT3JpZ2luEhMKC2ZpcnN0X2Vwb2NoGA4gASgNGjcKFURlbGl2ZXJlZFRpY2tldHNFbnRyeRILCgNrZXkYASABKAQSDQoFdmFsdWUYAiABKAQ6AjgBQg4KDF9uZXh0X3RpY2tldCI1ChNQZW5kaW5nUmVkZWxpdmVyaWVzEg0KBWdyb3VwGAEgASgNEg8KB29mZnNldHMYAiADKAQivwEKE1Jlc3RvcmVUb3BpY1JlcXVlc3QSDAoEbmFtZRgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSEgoKcGFydGl0aW9ucxgDIAEoDRIXCg9ldmVudF9ieXRlc19tYXgYBCABKA0SEgoKZm9ybWVyX2lkcxgFIAMoDRIpCgtwYXJ0aXRpb25lchgGIAEoDjIULndlZnQudjEuUGFydGl0aW9uZXISGwoSZWFybGllcl9wYXJ0aXRpb25zGL4BIAMoDSIiChRSZXN0b3JlVG9waWNSZXNwb25zZRIKCgJpZBgBIAEoDSI+ChRSZXN0b3JlVG9waWNzUmVxdWVzdBImCgZ0b3BpY3MYASADKAsyFi53ZWZ0LnYxLlJlc3RvcmVkVG9waWMicwoNUmVzdG9yZWRUb3BpYxIrCgV0b3BpYxgBIAEoCzIcLndlZnQudjEuUmVzdG9yZVRvcGljUmVxdWVzdBInCgdlYXJsaWVyGAIgAygLMhYud2VmdC52MS5PZmZzZXRIaXN0b3J5EgwKBGVuZHMYAyADKAQiFwoVUmVzdG9yZVRvcGljc1Jlc3BvbnNlIpsBChdSZXN0b3JlUGFydGl0aW9uUmVxdWVzdBINCgV0b3BpYxgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSEQoJcGFydGl0aW9uGAMgASgNEiQKBWNodW5rGAQgASgLMhUud2VmdC52MS5SZXN0b3JlQ2h1bmsSJQoFdGlja3MYBSABKAsyFi53ZWZ0LnYxLlJlc3RvcmVkVGlja3MiQQoNUmVzdG9yZWRUaWNrcxIQCghzY2hlZHVsZRgBIAEoCRINCgV0aWNrcxgCIAEoBBIPCgdsYXN0X21zGAMgASgDIqoBCgxSZXN0b3JlQ2h1bmsSDgoGc291cmNlGAEgASgGEhQKDHN0YXJ0X29mZnNldBgCIAEoBBIPCgdiYXRjaGVzGAMgAygMEg8KB2RlbGF5ZWQYBCADKAwSFwoPZGVkdXBfd2luZG93X21zGAUgASgNEiUKCXJldGVudGlvbhgGIAEoCzISLndlZnQudjEuUmV0ZW50aW9uEhIKCmVuZF9vZmZzZXQYByABKAQiZAoPUmVzdG9yZVByb2dyZXNzEhIKCmVuZF9vZmZzZXQYASABKAQSDwoHZGVsYXllZBgCIAEoBBIsCghtaXJyb3JlZBgDIAEoCzIaLndlZnQudjEuTWlycm9yZWRQYXJ0aXRpb24iIQoOVGFrZUN1dFJlcXVlc3QSDwoHaG9sZF9tcxgBIAEoDSJjCgNDdXQSCgoCaWQYASABKAYSDgoGc2hhcmRzGAIgAygNEhQKDGdyb3VwX2lkX21heBgDIAEoDRIWCg5yZWdpc3RyeV9pbmRleBgEIAEoBBISCgpjbHVzdGVyX2lkGAUgASgGIjkKDlJlYWRDdXRSZXF1ZXN0EgoKAmlkGAEgASgGEg0KBXNoYXJkGAIgASgNEgwKBHBhZ2UYAyABKA0imQIKB0N1dFBhZ2USKQoKcGFydGl0aW9ucxgBIAMoCzIVLndlZnQudjEuQ3V0UGFydGl0aW9uEiMKB2N1cnNvcnMYAiADKAsyEi53ZWZ0LnYxLkN1dEN1cnNvchIuCg1rYWZrYV9vZmZzZXRzGAMgAygLMhcud2VmdC52MS5DdXRLYWZrYU9mZnNldBIQCghoYXNfbW9yZRgEIAEoCBInCglzY2hlZHVsZXMYBSADKAsyFC53ZWZ0LnYxLkN1dFNjaGVkdWxlEhEKCWlzX3NlYWxlZBgGIAEoCBIlCghzZXNzaW9ucxgHIAMoCzITLndlZnQudjEuQ3V0U2Vzc2lvbhIZChF0cmFuc2FjdGlvbmFsX2lkcxgIIAMoDCI9CgpDdXRTZXNzaW9uEg0KBXRvcGljGAEgASgNEhEKCXBhcnRpdGlvbhgCIAEoDRINCgVzdGF0ZRgDIAEoDCJ0CgtDdXRTY2hlZHVsZRIKCgJpZBgBIAEoDRINCgV0b3BpYxgCIAEoDRIRCglwYXJ0aXRpb24YAyABKA0SJQoFdGlja3MYBCABKAsyFi53ZWZ0LnYxLlJlc3RvcmVkVGlja3MSEAoIc2luY2VfbXMYBSABKAMirgIKDEN1dFBhcnRpdGlvbhINCgV0b3BpYxgBIAEoDRIRCglwYXJ0aXRpb24YAiABKA0SFAoMc3RhcnRfb2Zmc2V0GAMgASgEEhIKCmVuZF9vZmZzZXQYBCABKAQSRgoRb3Blbl90cmFuc2FjdGlvbnMYBSADKAsyKy53ZWZ0LnYxLkN1dFBhcnRpdGlvbi5PcGVuVHJhbnNhY3Rpb25zRW50cnkSJAoHZGVsYXllZBgGIAEoCzITLndlZnQudjEuQ3V0VGlja2V0cxIVCg1kZWxldGVkX2JlbG93GAcgASgEEhQKDG9mZnNldF9mbG9vchgIIAEoBBo3ChVPcGVuVHJhbnNhY3Rpb25zRW50cnkSCwoDa2V5GAEgASgEEg0KBXZhbHVlGAIgASgEOgI4ASJRCgpDdXRUaWNrZXRzEg0KBWNvdW50GAEgASgEEgwKBG5leHQYAiABKAQSFwoKbGFzdF9lbmRlZBgDIAEoBEgAiAEBQg0KC19sYXN0X2VuZGVkInMKCUN1dEN1cnNvchINCgVncm91cBgBIAEoDRIkCgZjdXJzb3IYAiABKAsyFC53ZWZ0LnYxLkdyb3VwQ3Vyc29yEhQKDHJlZGVsaXZlcmllcxgDIAMoBBIbChN1bnNlbnRfZGVhZF9sZXR0ZXJzGAQgAygEImMKDkN1dEthZmthT2Zmc2V0Eg0KBWdyb3VwGAEgASgJEg0KBXRvcGljGAIgASgNEhEKCXBhcnRpdGlvbhgDIAEoDRIOCgZvZmZzZXQYBCABKAQSEAoIbWV0YWRhdGEYBSABKAkiNwoUSG9sZFJldGVudGlvblJlcXVlc3QSDgoGaG9sZGVyGAEgASgGEg8KB3JlbGVhc2UYAiABKAgiFwoVSG9sZFJldGVudGlvblJlc3BvbnNlIiwKDU9mZnNldEhpc3RvcnkSDQoFZmxvb3IYASABKAQSDAoEZW5kcxgCIAMoBCJyChdSZXN0b3JlSGlzdG9yaWVzUmVxdWVzdBINCgV0b3BpYxgBIAEoCRIRCgluYW1lc3BhY2UYAiABKAkSJwoHZWFybGllchgDIAMoCzIWLndlZnQudjEuT2Zmc2V0SGlzdG9yeRIMCgRlbmRzGAQgAygEIhoKGFJlc3RvcmVIaXN0b3JpZXNSZXNwb25zZSIVChNFeHBvcnRUb2tlbnNSZXF1ZXN0IkMKC1NhdmVkVG9rZW5zEiMKBnRva2VucxgBIAMoCzITLndlZnQudjEuU2F2ZWRUb2tlbhIPCgdyZXZva2VkGAIgAygJImYKClNhdmVkVG9rZW4SCgoCaWQYASABKAkSEQoJcHJpbmNpcGFsGAIgASgJEg4KBmdyb3VwcxgDIAMoCRIVCg1zZWNyZXRfc2hhMjU2GAQgASgMEhIKCmV4cGlyZXNfbXMYBSABKAMiFwoVUmVzdG9yZVRva2Vuc1Jlc3BvbnNlIhUKE1JlY29yZEJhY2t1cFJlcXVlc3QiFgoUUmVjb3JkQmFja3VwUmVzcG9uc2Ui9wUKE0NoYW5nZU1pcnJvclJlcXVlc3QSDAoEbmFtZRgBIAEoCRIOCgZob2xkZXIYAiABKAYSJwoGYXR0YWNoGAMgASgLMhUud2VmdC52MS5BdHRhY2hNaXJyb3JIABInCgZyZXBvcnQYBCABKAsyFS53ZWZ0LnYxLk1pcnJvclJlcG9ydEgAEisKCXB1dF90b3BpYxgFIAEoCzIWLndlZnQudjEuTWlycm9yZWRUb3BpY0gAEhcKDWNhbmNlbF9zd2l0Y2gYBiABKAhIABIrCgdwcm9tb3RlGAcgASgOMhgud2VmdC52MS5NaXJyb3JQcm9tb3Rpb25IABIxCg1iZWdpbl9oaXN0b3J5GAggASgLMhgud2VmdC52MS5NaXJyb3JlZEhpc3RvcnlIABIxCgxwdXRfc2NoZWR1bGUYCSABKAsyGS53ZWZ0LnYxLk1pcnJvcmVkU2NoZWR1bGVIABIQCgZmaW5pc2gYCiABKAhIABIQCgZkZWxldGUYCyABKAhIABItCgxyZW5hbWVfdG9waWMYDCABKAsyFS53ZWZ0LnYxLk1pcnJvcmVkTmFtZUgAEigKCnJlY29yZF9nYXAYDSABKAsyEi53ZWZ0LnYxLk1pcnJvckdhcEgAEjYKEnByb21vdGVfd2l0aF9mZW5jZRgOIAEoDjIYLndlZnQudjEuTWlycm9yUHJvbW90aW9uSAASFwoNY29uZmlybV9mZW5jZRgPIAEoCEgAEjAKDXB1dF9wcm9kdWNlcnMYECABKAsyFy53ZWZ0LnYxLk5hbWVkUHJvZHVjZXJzSAASKQoHcmV2ZXJzZRgRIAEoCzIWLndlZnQudjEuUmV2ZXJzZU1pcnJvckgAEjIKDXB1dF9ncm91cF9pZHMYEiABKAsyGS53ZWZ0LnYxLk9yaWdpbmFsR3JvdXBJZHNIABIuChBhdm9pZF9icm9rZXJfaWRzGBMgASgLMhIud2VmdC52MS5Ccm9rZXJJZHNIAEIICgZjaGFuZ2UitgEKFENoYW5nZU1pcnJvclJlc3BvbnNlEiUKBm1pcnJvchgBIAEoCzIVLndlZnQudjEuTWlycm9yU3RhdHVzEg0KBXRvcGljGAIgASgNEhQKDG9mZnNldF9mbG9vchgDIAEoBBIqCghyZWRpcmVjdBgEIAEoCzIYLndlZnQudjEuQ2x1c3RlclJlZGlyZWN0EiYKCmJyb2tlcl9pZHMYBSABKAsyEi53ZWZ0LnYxLkJyb2tlcklkcyIYCglCcm9rZXJJZHMSCwoDaWRzGAEgAygNImUKDVJldmVyc2VNaXJyb3ISDgoGdG9waWNzGAEgAygNEhUKDXNvdXJjZV90b3BpY3MYAiADKA0SLQoKY2hlY2twb2ludBgDIAEoCzIZLndlZnQudjEuTWlycm9yQ2hlY2twb2ludCI9ChBPcmlnaW5hbEdyb3VwSWRzEg0KBXRvcGljGAEgASgNEg0KBW5hbWVzGAIgAygJEgsKA2lkcxgDIAMoDSJFCgxBdHRhY2hNaXJyb3ISDgoGc291cmNlGAEgASgJEhIKCnRha2VzX292ZXIYAiABKAgSEQoJaXNfc3dpdGNoGAMgASgIIqYBCgxNaXJyb3JSZXBvcnQSDwoHcHJvYmxlbRgBIAEoCRISCgppc19zdG9wcGVkGAIgASgIEi0KCmNoZWNrcG9pbnQYAyABKAsyGS53ZWZ0LnYxLk1pcnJvckNoZWNrcG9pbnQSDQoFZXBvY2gYBCABKAQSDgoGYWdlX21zGAUgASgEEiMKBXJvdW5kGAYgASgLMhQud2VmdC52MS5NaXJyb3JSb3VuZCIrCgxNaXJyb3JlZE5hbWUSDQoFdG9waWMYASABKA0SDAoEbmFtZRgCIAEoCSLTAQoNTWlycm9yZWRUb3BpYxIgCghzZXR0aW5ncxgBIAEoCzIOLndlZnQudjEuVG9waWMSEAoIaWRlbnRpdHkYAiABKAYSEgoKZm9ybWVyX2lkcxgDIAMoDRIpCgloaXN0b3JpZXMYBCADKAsyFi53ZWZ0LnYxLk9mZnNldEhpc3RvcnkSFAoMb2Zmc2V0X2Zsb29yGAUgASgEEiQKBm9yaWdpbhgGIAEoCzIULndlZnQudjEuVG9waWNPcmlnaW4SEwoLZmlyc3RfZXBvY2gYByABKA0iMAoLVG9waWNPcmlnaW4SEgoKY2x1c3Rlcl9pZBgBIAEoBhINCgV0b3BpYxgCIAEoDSI/Cg9NaXJyb3JlZEhpc3RvcnkSDQoFdG9waWMYASABKA0SDAoEZW5kcxgCIAMoBBIPCgdlbmRfbWF4GAMgASgEIlgKEE1pcnJvcmVkU2NoZWR1bGUSDQoFdG9waWMYASABKA0SIwoIc2NoZWR1bGUYAiABKAsyES53ZWZ0LnYxLlNjaGVkdWxlEhAKCHNpbmNlX21zGAMgASgDIqoBChZNaXJyb3JQYXJ0aXRpb25SZXF1ZXN0Eg0KBXRvcGljGAEgASgNEhEKCXBhcnRpdGlvbhgCIAEoDRIkCgVjaHVuaxgDIAEoCzIVLndlZnQudjEuUmVzdG9yZUNodW5rEiEKBHN0ZXAYBCABKAsyEy53ZWZ0LnYxLk1pcnJvclN0ZXASJQoFdGlja3MYBSABKAsyFi53ZWZ0LnYxLlJlc3RvcmVkVGlja3MipAEKCk1pcnJvclN0ZXASDQoFZXBvY2gYASABKAQSEwoLZnJvbV9vZmZzZXQYAiABKAQSEgoKZW5kX29mZnNldBgDIAEoBBITCgtzb3VyY2VfbWFyaxgEIAEoBBIlCgZib3VuZHMYBSABKAsyFS53ZWZ0LnYxLk1pcnJvckJvdW5kcxIQCghpc19maW5hbBgGIAEoCBIQCghzZXNzaW9ucxgHIAMoDCLlAQoMTWlycm9yQm91bmRzEhQKDHN0YXJ0X29mZnNldBgBIAEoBBISCgplbmRfb2Zmc2V0GAIgASgEEkYKEW9wZW5fdHJhbnNhY3Rpb25zGAMgAygLMisud2VmdC52MS5NaXJyb3JCb3VuZHMuT3BlblRyYW5zYWN0aW9uc0VudHJ5EhkKDG9mZnNldF9mbG9vchgEIAEoBEgAiAEBGjcKFU9wZW5UcmFuc2FjdGlvbnNFbnRyeRILCgNrZXkYASABKAQSDQoFdmFsdWUYAiABKAQ6AjgBQg8KDV9vZmZzZXRfZmxvb3IijAEKEU1pcnJvcmVkUGFydGl0aW9uEg0KBWVwb2NoGAEgASgEEhUKDXZpc2libGVfYmVsb3cYAiABKAQSKgoKbGFzdF9ldmVudBgDIAEoCzIWLndlZnQudjEuTWlycm9yZWRFdmVudBITCgtzb3VyY2VfbWFyaxgEIAEoBBIQCghpc19maW5hbBgFIAEoCCJDCg1NaXJyb3JlZEV2ZW50Eg4KBm9mZnNldBgBIAEoBBINCgVlcG9jaBgCIAEoBBITCgtsb2dfdGltZV9tcxgDIAEoAyKJAQoTU2V0V3JpdGVNb2RlUmVxdWVzdBIgCgRtb2RlGAEgASgOMhIud2VmdC52MS5Xcml0ZU1vZGUSJAoJc3dpdGNoX2lkGAIgASgLMhEud2VmdC52MS5Td2l0Y2hJZBIqCghyZWRpcmVjdBgDIAEoCzIYLndlZnQudjEuQ2x1c3RlclJlZGlyZWN0IkUKCFN3aXRjaElkEhoKEnN0YW5kYnlfY2x1c3Rlcl9pZBgBIAEoBhIOCgZtaXJyb3IYAiABKAkSDQoFZXBvY2gYAyABKAQiFgoUU2V0V3JpdGVNb2RlUmVzcG9uc2UiLAoWRXhwb3J0UHJvZHVjZXJzUmVxdWVzdBISCgphZnRlcl9uYW1lGAEgASgJIjsKDk5hbWVkUHJvZHVjZXJzEikKCXByb2R1Y2VycxgBIAMoCzIWLndlZnQudjEuTmFtZWRQcm9kdWNlciI4Cg1OYW1lZFByb2R1Y2VyEgwKBG5hbWUYASABKAkSCgoCaWQYAiABKAQSDQoFZXBvY2gYAyABKA0iSwoeUmVzdG9yZVRyYW5zYWN0aW9uYWxJZHNSZXF1ZXN0Eg4KBm1pcnJvchgBIAEoCRIZChF0cmFuc2FjdGlvbmFsX2lkcxgCIAMoDCIhCh9SZXN0b3JlVHJhbnNhY3Rpb25hbElkc1Jlc3BvbnNlMtAJCgdCYWNrdXBzEkwKD0V4cG9ydFBhcnRpdGlvbhIfLndlZnQudjEuRXhwb3J0UGFydGl0aW9uUmVxdWVzdBoYLndlZnQudjEuUGFydGl0aW9uRXhwb3J0EksKDFJlc3RvcmVUb3BpYxIcLndlZnQudjEuUmVzdG9yZVRvcGljUmVxdWVzdBodLndlZnQudjEuUmVzdG9yZVRvcGljUmVzcG9uc2USTgoQUmVzdG9yZVBhcnRpdGlvbhIgLndlZnQudjEuUmVzdG9yZVBhcnRpdGlvblJlcXVlc3QaGC53ZWZ0LnYxLlJlc3RvcmVQcm9ncmVzcxIwCgdUYWtlQ3V0Ehcud2VmdC52MS5UYWtlQ3V0UmVxdWVzdBoMLndlZnQudjEuQ3V0EjQKB1JlYWRDdXQSFy53ZWZ0LnYxLlJlYWRDdXRSZXF1ZXN0GhAud2VmdC52MS5DdXRQYWdlEk4KDUhvbGRSZXRlbnRpb24SHS53ZWZ0LnYxLkhvbGRSZXRlbnRpb25SZXF1ZXN0Gh4ud2VmdC52MS5Ib2xkUmV0ZW50aW9uUmVzcG9uc2USVwoQUmVzdG9yZUhpc3RvcmllcxIgLndlZnQudjEuUmVzdG9yZUhpc3Rvcmllc1JlcXVlc3QaIS53ZWZ0LnYxLlJlc3RvcmVIaXN0b3JpZXNSZXNwb25zZRJCCgxFeHBvcnRUb2tlbnMSHC53ZWZ0LnYxLkV4cG9ydFRva2Vuc1JlcXVlc3QaFC53ZWZ0LnYxLlNhdmVkVG9rZW5zEkUKDVJlc3RvcmVUb2tlbnMSFC53ZWZ0LnYxLlNhdmVkVG9rZW5zGh4ud2VmdC52MS5SZXN0b3JlVG9rZW5zUmVzcG9uc2USSwoMUmVjb3JkQmFja3VwEhwud2VmdC52MS5SZWNvcmRCYWNrdXBSZXF1ZXN0Gh0ud2VmdC52MS5SZWNvcmRCYWNrdXBSZXNwb25zZRJOCg1SZXN0b3JlVG9waWNzEh0ud2VmdC52MS5SZXN0b3JlVG9waWNzUmVxdWVzdBoeLndlZnQudjEuUmVzdG9yZVRvcGljc1Jlc3BvbnNlEksKDENoYW5nZU1pcnJvchIcLndlZnQudjEuQ2hhbmdlTWlycm9yUmVxdWVzdBodLndlZnQudjEuQ2hhbmdlTWlycm9yUmVzcG9uc2USTAoPTWlycm9yUGFydGl0aW9uEh8ud2VmdC52MS5NaXJyb3JQYXJ0aXRpb25SZXF1ZXN0Ghgud2VmdC52MS5SZXN0b3JlUHJvZ3Jlc3MSSwoMU2V0V3JpdGVNb2RlEhwud2VmdC52MS5TZXRXcml0ZU1vZGVSZXF1ZXN0Gh0ud2VmdC52MS5TZXRXcml0ZU1vZGVSZXNwb25zZRJLCg9FeHBvcnRQcm9kdWNlcnMSHy53ZWZ0LnYxLkV4cG9ydFByb2R1Y2Vyc1JlcXVlc3QaFy53ZWZ0LnYxLk5hbWVkUHJvZHVjZXJzEmwKF1Jlc3RvcmVUcmFuc2FjdGlvbmFsSWRzEicud2VmdC52MS5SZXN0b3JlVHJhbnNhY3Rpb25hbElkc1JlcXVlc3QaKC53ZWZ0LnYxLlJlc3RvcmVUcmFuc2FjdGlvbmFsSWRzUmVzcG9uc2VCMQoHd2VmdC52MUIMQmFja3Vwc1Byb3RvUAFaFndlZnQubG9jYWwvd2VmdC93ZWZ0djFiBnByb3RvMw", [file_weft_v1_cluster, file_weft_v1_events, file_weft_v1_schedules]);
 
 /**
  * @generated from message weft.v1.ExportPartitionRequest
@@ -270,6 +270,67 @@ export const RestoreTopicResponseSchema: GenMessage<RestoreTopicResponse> = /*@_
   messageDesc(file_weft_v1_backups, 4);
 
 /**
+ * @generated from message weft.v1.RestoreTopicsRequest
+ */
+export type RestoreTopicsRequest = Message<"weft.v1.RestoreTopicsRequest"> & {
+  /**
+   * @generated from field: repeated weft.v1.RestoredTopic topics = 1;
+   */
+  topics: RestoredTopic[];
+};
+
+/**
+ * Describes the message weft.v1.RestoreTopicsRequest.
+ * Use `create(RestoreTopicsRequestSchema)` to create a new message.
+ */
+export const RestoreTopicsRequestSchema: GenMessage<RestoreTopicsRequest> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 5);
+
+/**
+ * A topic to create, with its histories.
+ *
+ * @generated from message weft.v1.RestoredTopic
+ */
+export type RestoredTopic = Message<"weft.v1.RestoredTopic"> & {
+  /**
+   * @generated from field: weft.v1.RestoreTopicRequest topic = 1;
+   */
+  topic?: RestoreTopicRequest | undefined;
+
+  /**
+   * See `RestoreHistoriesRequest`.
+   *
+   * @generated from field: repeated weft.v1.OffsetHistory earlier = 2;
+   */
+  earlier: OffsetHistory[];
+
+  /**
+   * @generated from field: repeated uint64 ends = 3;
+   */
+  ends: bigint[];
+};
+
+/**
+ * Describes the message weft.v1.RestoredTopic.
+ * Use `create(RestoredTopicSchema)` to create a new message.
+ */
+export const RestoredTopicSchema: GenMessage<RestoredTopic> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 6);
+
+/**
+ * @generated from message weft.v1.RestoreTopicsResponse
+ */
+export type RestoreTopicsResponse = Message<"weft.v1.RestoreTopicsResponse"> & {
+};
+
+/**
+ * Describes the message weft.v1.RestoreTopicsResponse.
+ * Use `create(RestoreTopicsResponseSchema)` to create a new message.
+ */
+export const RestoreTopicsResponseSchema: GenMessage<RestoreTopicsResponse> = /*@__PURE__*/
+  messageDesc(file_weft_v1_backups, 7);
+
+/**
  * @generated from message weft.v1.RestorePartitionRequest
  */
 export type RestorePartitionRequest = Message<"weft.v1.RestorePartitionRequest"> & {
@@ -306,7 +367,7 @@ export type RestorePartitionRequest = Message<"weft.v1.RestorePartitionRequest">
  * Use `create(RestorePartitionRequestSchema)` to create a new message.
  */
 export const RestorePartitionRequestSchema: GenMessage<RestorePartitionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 5);
+  messageDesc(file_weft_v1_backups, 8);
 
 /**
  * The ticks that a schedule had published. Ignored if it has published more since.
@@ -339,7 +400,7 @@ export type RestoredTicks = Message<"weft.v1.RestoredTicks"> & {
  * Use `create(RestoredTicksSchema)` to create a new message.
  */
 export const RestoredTicksSchema: GenMessage<RestoredTicks> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 6);
+  messageDesc(file_weft_v1_backups, 9);
 
 /**
  * A part of a partition's backup: at most 4,096 batches, together no larger than the largest packed batch. A chunk with
@@ -407,7 +468,7 @@ export type RestoreChunk = Message<"weft.v1.RestoreChunk"> & {
  * Use `create(RestoreChunkSchema)` to create a new message.
  */
 export const RestoreChunkSchema: GenMessage<RestoreChunk> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 7);
+  messageDesc(file_weft_v1_backups, 10);
 
 /**
  * How much of a partition's backup is stored.
@@ -442,7 +503,7 @@ export type RestoreProgress = Message<"weft.v1.RestoreProgress"> & {
  * Use `create(RestoreProgressSchema)` to create a new message.
  */
 export const RestoreProgressSchema: GenMessage<RestoreProgress> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 8);
+  messageDesc(file_weft_v1_backups, 11);
 
 /**
  * @generated from message weft.v1.TakeCutRequest
@@ -461,7 +522,7 @@ export type TakeCutRequest = Message<"weft.v1.TakeCutRequest"> & {
  * Use `create(TakeCutRequestSchema)` to create a new message.
  */
 export const TakeCutRequestSchema: GenMessage<TakeCutRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 9);
+  messageDesc(file_weft_v1_backups, 12);
 
 /**
  * A state of all shards in which each ack has exactly its outputs and dead letters, and each transaction is whole or absent.
@@ -506,7 +567,7 @@ export type Cut = Message<"weft.v1.Cut"> & {
  * Use `create(CutSchema)` to create a new message.
  */
 export const CutSchema: GenMessage<Cut> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 10);
+  messageDesc(file_weft_v1_backups, 13);
 
 /**
  * @generated from message weft.v1.ReadCutRequest
@@ -535,7 +596,7 @@ export type ReadCutRequest = Message<"weft.v1.ReadCutRequest"> & {
  * Use `create(ReadCutRequestSchema)` to create a new message.
  */
 export const ReadCutRequestSchema: GenMessage<ReadCutRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 11);
+  messageDesc(file_weft_v1_backups, 14);
 
 /**
  * A part of a cut. Topics and consumer groups are identified by their IDs. Partitions that were never used are omitted.
@@ -596,7 +657,7 @@ export type CutPage = Message<"weft.v1.CutPage"> & {
  * Use `create(CutPageSchema)` to create a new message.
  */
 export const CutPageSchema: GenMessage<CutPage> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 12);
+  messageDesc(file_weft_v1_backups, 15);
 
 /**
  * A producer's session in a partition.
@@ -625,7 +686,7 @@ export type CutSession = Message<"weft.v1.CutSession"> & {
  * Use `create(CutSessionSchema)` to create a new message.
  */
 export const CutSessionSchema: GenMessage<CutSession> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 13);
+  messageDesc(file_weft_v1_backups, 16);
 
 /**
  * The progress of a schedule at a cut.
@@ -668,7 +729,7 @@ export type CutSchedule = Message<"weft.v1.CutSchedule"> & {
  * Use `create(CutScheduleSchema)` to create a new message.
  */
 export const CutScheduleSchema: GenMessage<CutSchedule> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 14);
+  messageDesc(file_weft_v1_backups, 17);
 
 /**
  * @generated from message weft.v1.CutPartition
@@ -729,7 +790,7 @@ export type CutPartition = Message<"weft.v1.CutPartition"> & {
  * Use `create(CutPartitionSchema)` to create a new message.
  */
 export const CutPartitionSchema: GenMessage<CutPartition> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 15);
+  messageDesc(file_weft_v1_backups, 18);
 
 /**
  * The delayed events of a partition at a cut.
@@ -762,7 +823,7 @@ export type CutTickets = Message<"weft.v1.CutTickets"> & {
  * Use `create(CutTicketsSchema)` to create a new message.
  */
 export const CutTicketsSchema: GenMessage<CutTickets> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 16);
+  messageDesc(file_weft_v1_backups, 19);
 
 /**
  * @generated from message weft.v1.CutCursor
@@ -800,7 +861,7 @@ export type CutCursor = Message<"weft.v1.CutCursor"> & {
  * Use `create(CutCursorSchema)` to create a new message.
  */
 export const CutCursorSchema: GenMessage<CutCursor> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 17);
+  messageDesc(file_weft_v1_backups, 20);
 
 /**
  * @generated from message weft.v1.CutKafkaOffset
@@ -839,7 +900,7 @@ export type CutKafkaOffset = Message<"weft.v1.CutKafkaOffset"> & {
  * Use `create(CutKafkaOffsetSchema)` to create a new message.
  */
 export const CutKafkaOffsetSchema: GenMessage<CutKafkaOffset> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 18);
+  messageDesc(file_weft_v1_backups, 21);
 
 /**
  * @generated from message weft.v1.HoldRetentionRequest
@@ -865,7 +926,7 @@ export type HoldRetentionRequest = Message<"weft.v1.HoldRetentionRequest"> & {
  * Use `create(HoldRetentionRequestSchema)` to create a new message.
  */
 export const HoldRetentionRequestSchema: GenMessage<HoldRetentionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 19);
+  messageDesc(file_weft_v1_backups, 22);
 
 /**
  * @generated from message weft.v1.HoldRetentionResponse
@@ -878,7 +939,7 @@ export type HoldRetentionResponse = Message<"weft.v1.HoldRetentionResponse"> & {
  * Use `create(HoldRetentionResponseSchema)` to create a new message.
  */
 export const HoldRetentionResponseSchema: GenMessage<HoldRetentionResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 20);
+  messageDesc(file_weft_v1_backups, 23);
 
 /**
  * The beginning of a history of a topic: its creation under a name that was used before, or a restore.
@@ -906,7 +967,7 @@ export type OffsetHistory = Message<"weft.v1.OffsetHistory"> & {
  * Use `create(OffsetHistorySchema)` to create a new message.
  */
 export const OffsetHistorySchema: GenMessage<OffsetHistory> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 21);
+  messageDesc(file_weft_v1_backups, 24);
 
 /**
  * @generated from message weft.v1.RestoreHistoriesRequest
@@ -942,7 +1003,7 @@ export type RestoreHistoriesRequest = Message<"weft.v1.RestoreHistoriesRequest">
  * Use `create(RestoreHistoriesRequestSchema)` to create a new message.
  */
 export const RestoreHistoriesRequestSchema: GenMessage<RestoreHistoriesRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 22);
+  messageDesc(file_weft_v1_backups, 25);
 
 /**
  * @generated from message weft.v1.RestoreHistoriesResponse
@@ -955,7 +1016,7 @@ export type RestoreHistoriesResponse = Message<"weft.v1.RestoreHistoriesResponse
  * Use `create(RestoreHistoriesResponseSchema)` to create a new message.
  */
 export const RestoreHistoriesResponseSchema: GenMessage<RestoreHistoriesResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 23);
+  messageDesc(file_weft_v1_backups, 26);
 
 /**
  * @generated from message weft.v1.ExportTokensRequest
@@ -968,7 +1029,7 @@ export type ExportTokensRequest = Message<"weft.v1.ExportTokensRequest"> & {
  * Use `create(ExportTokensRequestSchema)` to create a new message.
  */
 export const ExportTokensRequestSchema: GenMessage<ExportTokensRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 24);
+  messageDesc(file_weft_v1_backups, 27);
 
 /**
  * @generated from message weft.v1.SavedTokens
@@ -992,7 +1053,7 @@ export type SavedTokens = Message<"weft.v1.SavedTokens"> & {
  * Use `create(SavedTokensSchema)` to create a new message.
  */
 export const SavedTokensSchema: GenMessage<SavedTokens> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 25);
+  messageDesc(file_weft_v1_backups, 28);
 
 /**
  * A token without its secret.
@@ -1035,7 +1096,7 @@ export type SavedToken = Message<"weft.v1.SavedToken"> & {
  * Use `create(SavedTokenSchema)` to create a new message.
  */
 export const SavedTokenSchema: GenMessage<SavedToken> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 26);
+  messageDesc(file_weft_v1_backups, 29);
 
 /**
  * @generated from message weft.v1.RestoreTokensResponse
@@ -1048,7 +1109,7 @@ export type RestoreTokensResponse = Message<"weft.v1.RestoreTokensResponse"> & {
  * Use `create(RestoreTokensResponseSchema)` to create a new message.
  */
 export const RestoreTokensResponseSchema: GenMessage<RestoreTokensResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 27);
+  messageDesc(file_weft_v1_backups, 30);
 
 /**
  * @generated from message weft.v1.RecordBackupRequest
@@ -1061,7 +1122,7 @@ export type RecordBackupRequest = Message<"weft.v1.RecordBackupRequest"> & {
  * Use `create(RecordBackupRequestSchema)` to create a new message.
  */
 export const RecordBackupRequestSchema: GenMessage<RecordBackupRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 28);
+  messageDesc(file_weft_v1_backups, 31);
 
 /**
  * @generated from message weft.v1.RecordBackupResponse
@@ -1074,7 +1135,7 @@ export type RecordBackupResponse = Message<"weft.v1.RecordBackupResponse"> & {
  * Use `create(RecordBackupResponseSchema)` to create a new message.
  */
 export const RecordBackupResponseSchema: GenMessage<RecordBackupResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 29);
+  messageDesc(file_weft_v1_backups, 32);
 
 /**
  * @generated from message weft.v1.ChangeMirrorRequest
@@ -1233,7 +1294,7 @@ export type ChangeMirrorRequest = Message<"weft.v1.ChangeMirrorRequest"> & {
  * Use `create(ChangeMirrorRequestSchema)` to create a new message.
  */
 export const ChangeMirrorRequestSchema: GenMessage<ChangeMirrorRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 30);
+  messageDesc(file_weft_v1_backups, 33);
 
 /**
  * @generated from message weft.v1.ChangeMirrorResponse
@@ -1276,7 +1337,7 @@ export type ChangeMirrorResponse = Message<"weft.v1.ChangeMirrorResponse"> & {
  * Use `create(ChangeMirrorResponseSchema)` to create a new message.
  */
 export const ChangeMirrorResponseSchema: GenMessage<ChangeMirrorResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 31);
+  messageDesc(file_weft_v1_backups, 34);
 
 /**
  * The IDs of all Kafka brokers of a cluster.
@@ -1295,7 +1356,7 @@ export type BrokerIds = Message<"weft.v1.BrokerIds"> & {
  * Use `create(BrokerIdsSchema)` to create a new message.
  */
 export const BrokerIdsSchema: GenMessage<BrokerIds> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 32);
+  messageDesc(file_weft_v1_backups, 35);
 
 /**
  * Makes the source of a planned switch the standby of the cluster that it has switched to. Its topics keep their events, and lose
@@ -1329,7 +1390,7 @@ export type ReverseMirror = Message<"weft.v1.ReverseMirror"> & {
  * Use `create(ReverseMirrorSchema)` to create a new message.
  */
 export const ReverseMirrorSchema: GenMessage<ReverseMirror> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 33);
+  messageDesc(file_weft_v1_backups, 36);
 
 /**
  * @generated from message weft.v1.OriginalGroupIds
@@ -1358,7 +1419,7 @@ export type OriginalGroupIds = Message<"weft.v1.OriginalGroupIds"> & {
  * Use `create(OriginalGroupIdsSchema)` to create a new message.
  */
 export const OriginalGroupIdsSchema: GenMessage<OriginalGroupIds> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 34);
+  messageDesc(file_weft_v1_backups, 37);
 
 /**
  * Creates a mirror if necessary, and begins a new epoch, which fences earlier requests.
@@ -1391,7 +1452,7 @@ export type AttachMirror = Message<"weft.v1.AttachMirror"> & {
  * Use `create(AttachMirrorSchema)` to create a new message.
  */
 export const AttachMirrorSchema: GenMessage<AttachMirror> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 35);
+  messageDesc(file_weft_v1_backups, 38);
 
 /**
  * A heartbeat of the holder.
@@ -1441,7 +1502,7 @@ export type MirrorReport = Message<"weft.v1.MirrorReport"> & {
  * Use `create(MirrorReportSchema)` to create a new message.
  */
 export const MirrorReportSchema: GenMessage<MirrorReport> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 36);
+  messageDesc(file_weft_v1_backups, 39);
 
 /**
  * Renames a mirrored topic within its namespace. A topic that is set aside has the name `_weft.deleted.ID.NAME`.
@@ -1467,7 +1528,7 @@ export type MirroredName = Message<"weft.v1.MirroredName"> & {
  * Use `create(MirroredNameSchema)` to create a new message.
  */
 export const MirroredNameSchema: GenMessage<MirroredName> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 37);
+  messageDesc(file_weft_v1_backups, 40);
 
 /**
  * @generated from message weft.v1.MirroredTopic
@@ -1524,7 +1585,7 @@ export type MirroredTopic = Message<"weft.v1.MirroredTopic"> & {
  * Use `create(MirroredTopicSchema)` to create a new message.
  */
 export const MirroredTopicSchema: GenMessage<MirroredTopic> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 38);
+  messageDesc(file_weft_v1_backups, 41);
 
 /**
  * A topic in another cluster.
@@ -1548,7 +1609,7 @@ export type TopicOrigin = Message<"weft.v1.TopicOrigin"> & {
  * Use `create(TopicOriginSchema)` to create a new message.
  */
 export const TopicOriginSchema: GenMessage<TopicOrigin> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 39);
+  messageDesc(file_weft_v1_backups, 42);
 
 /**
  * @generated from message weft.v1.MirroredHistory
@@ -1579,7 +1640,7 @@ export type MirroredHistory = Message<"weft.v1.MirroredHistory"> & {
  * Use `create(MirroredHistorySchema)` to create a new message.
  */
 export const MirroredHistorySchema: GenMessage<MirroredHistory> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 40);
+  messageDesc(file_weft_v1_backups, 43);
 
 /**
  * @generated from message weft.v1.MirroredSchedule
@@ -1608,7 +1669,7 @@ export type MirroredSchedule = Message<"weft.v1.MirroredSchedule"> & {
  * Use `create(MirroredScheduleSchema)` to create a new message.
  */
 export const MirroredScheduleSchema: GenMessage<MirroredSchedule> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 41);
+  messageDesc(file_weft_v1_backups, 44);
 
 /**
  * @generated from message weft.v1.MirrorPartitionRequest
@@ -1649,7 +1710,7 @@ export type MirrorPartitionRequest = Message<"weft.v1.MirrorPartitionRequest"> &
  * Use `create(MirrorPartitionRequestSchema)` to create a new message.
  */
 export const MirrorPartitionRequestSchema: GenMessage<MirrorPartitionRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 42);
+  messageDesc(file_weft_v1_backups, 45);
 
 /**
  * What a mirror does to a partition besides storing batches. With only an `epoch`, it fences older ones and reads the progress.
@@ -1708,7 +1769,7 @@ export type MirrorStep = Message<"weft.v1.MirrorStep"> & {
  * Use `create(MirrorStepSchema)` to create a new message.
  */
 export const MirrorStepSchema: GenMessage<MirrorStep> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 43);
+  messageDesc(file_weft_v1_backups, 46);
 
 /**
  * The part of a partition that belongs to a checkpoint.
@@ -1746,7 +1807,7 @@ export type MirrorBounds = Message<"weft.v1.MirrorBounds"> & {
  * Use `create(MirrorBoundsSchema)` to create a new message.
  */
 export const MirrorBoundsSchema: GenMessage<MirrorBounds> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 44);
+  messageDesc(file_weft_v1_backups, 47);
 
 /**
  * The state of a partition of a mirrored topic.
@@ -1789,7 +1850,7 @@ export type MirroredPartition = Message<"weft.v1.MirroredPartition"> & {
  * Use `create(MirroredPartitionSchema)` to create a new message.
  */
 export const MirroredPartitionSchema: GenMessage<MirroredPartition> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 45);
+  messageDesc(file_weft_v1_backups, 48);
 
 /**
  * Identifies an event at a mirror's source.
@@ -1818,7 +1879,7 @@ export type MirroredEvent = Message<"weft.v1.MirroredEvent"> & {
  * Use `create(MirroredEventSchema)` to create a new message.
  */
 export const MirroredEventSchema: GenMessage<MirroredEvent> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 46);
+  messageDesc(file_weft_v1_backups, 49);
 
 /**
  * @generated from message weft.v1.SetWriteModeRequest
@@ -1851,7 +1912,7 @@ export type SetWriteModeRequest = Message<"weft.v1.SetWriteModeRequest"> & {
  * Use `create(SetWriteModeRequestSchema)` to create a new message.
  */
 export const SetWriteModeRequestSchema: GenMessage<SetWriteModeRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 47);
+  messageDesc(file_weft_v1_backups, 50);
 
 /**
  * Identifies a planned switch.
@@ -1882,7 +1943,7 @@ export type SwitchId = Message<"weft.v1.SwitchId"> & {
  * Use `create(SwitchIdSchema)` to create a new message.
  */
 export const SwitchIdSchema: GenMessage<SwitchId> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 48);
+  messageDesc(file_weft_v1_backups, 51);
 
 /**
  * @generated from message weft.v1.SetWriteModeResponse
@@ -1895,7 +1956,7 @@ export type SetWriteModeResponse = Message<"weft.v1.SetWriteModeResponse"> & {
  * Use `create(SetWriteModeResponseSchema)` to create a new message.
  */
 export const SetWriteModeResponseSchema: GenMessage<SetWriteModeResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 49);
+  messageDesc(file_weft_v1_backups, 52);
 
 /**
  * @generated from message weft.v1.ExportProducersRequest
@@ -1914,7 +1975,7 @@ export type ExportProducersRequest = Message<"weft.v1.ExportProducersRequest"> &
  * Use `create(ExportProducersRequestSchema)` to create a new message.
  */
 export const ExportProducersRequestSchema: GenMessage<ExportProducersRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 50);
+  messageDesc(file_weft_v1_backups, 53);
 
 /**
  * At most 1,000, ordered by name. The last page is empty.
@@ -1933,7 +1994,7 @@ export type NamedProducers = Message<"weft.v1.NamedProducers"> & {
  * Use `create(NamedProducersSchema)` to create a new message.
  */
 export const NamedProducersSchema: GenMessage<NamedProducers> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 51);
+  messageDesc(file_weft_v1_backups, 54);
 
 /**
  * @generated from message weft.v1.NamedProducer
@@ -1960,7 +2021,7 @@ export type NamedProducer = Message<"weft.v1.NamedProducer"> & {
  * Use `create(NamedProducerSchema)` to create a new message.
  */
 export const NamedProducerSchema: GenMessage<NamedProducer> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 52);
+  messageDesc(file_weft_v1_backups, 55);
 
 /**
  * @generated from message weft.v1.RestoreTransactionalIdsRequest
@@ -1986,7 +2047,7 @@ export type RestoreTransactionalIdsRequest = Message<"weft.v1.RestoreTransaction
  * Use `create(RestoreTransactionalIdsRequestSchema)` to create a new message.
  */
 export const RestoreTransactionalIdsRequestSchema: GenMessage<RestoreTransactionalIdsRequest> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 53);
+  messageDesc(file_weft_v1_backups, 56);
 
 /**
  * @generated from message weft.v1.RestoreTransactionalIdsResponse
@@ -1999,7 +2060,7 @@ export type RestoreTransactionalIdsResponse = Message<"weft.v1.RestoreTransactio
  * Use `create(RestoreTransactionalIdsResponseSchema)` to create a new message.
  */
 export const RestoreTransactionalIdsResponseSchema: GenMessage<RestoreTransactionalIdsResponse> = /*@__PURE__*/
-  messageDesc(file_weft_v1_backups, 54);
+  messageDesc(file_weft_v1_backups, 57);
 
 /**
  * The operations that `weft backup` and `weft mirror` need in addition to the rest of the API. Any node can serve
@@ -2115,6 +2176,17 @@ export const Backups: GenService<{
     methodKind: "unary";
     input: typeof RecordBackupRequestSchema;
     output: typeof RecordBackupResponseSchema;
+  },
+  /**
+   * Does RestoreTopic and RestoreHistories for up to 256 topics, in their order and in one commit. If it fails for one of
+   * them, it creates none. Requires feature level 6.
+   *
+   * @generated from rpc weft.v1.Backups.RestoreTopics
+   */
+  restoreTopics: {
+    methodKind: "unary";
+    input: typeof RestoreTopicsRequestSchema;
+    output: typeof RestoreTopicsResponseSchema;
   },
   /**
    * Changes a mirror into this cluster, or returns its current state if the request has no change. Idempotent. Fails with
