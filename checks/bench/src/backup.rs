@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 use tempfile::TempDir;
 use weft_e2e::cluster::{Cluster, weft};
@@ -16,6 +17,9 @@ use crate::table;
 const EVENT_BYTES: usize = 1 << 10;
 /// The time allowed per MiB, from publish to restore.
 const MIB_MAX: Duration = Duration::from_millis(500);
+/// The time allowed per topic, from its creation to its restore.
+const TOPIC_MAX: Duration = Duration::from_millis(50);
+const CONCURRENT_CREATIONS: usize = 128;
 const COLUMNS: [(&str, &str); 2] = [("MB/s (target: 200)", "mb_per_s"), ("seconds", "seconds")];
 
 #[derive(clap::Args)]
@@ -23,12 +27,18 @@ pub(crate) struct Args {
     /// MiB of events to back up. The run needs four times as much disk space, for three replicas and the backup.
     #[arg(long, default_value_t = 1_024)]
     mib: u32,
+    /// Back up this many empty topics instead.
+    #[arg(long, conflicts_with = "mib")]
+    topics: Option<u32>,
 }
 
 /// Measures create, verify and restore. Prints JSON lines to stdout and a table to stderr.
 pub(crate) async fn run(args: Args) -> Result<()> {
     let mut parts = Parts::new("");
-    parts.run("backup", MIB_MAX * args.mib, || back_up_and_restore(args.mib)).await;
+    match args.topics {
+        Some(topics) => parts.run("topics", TOPIC_MAX * topics, || restore_topics(topics)).await,
+        None => parts.run("backup", MIB_MAX * args.mib, || back_up_and_restore(args.mib)).await,
+    }
     parts.end(|figures| table::print(figures, &COLUMNS))
 }
 
@@ -62,6 +72,25 @@ async fn back_up_and_restore(mib: u32) -> Result<Vec<Figure>> {
         figure
     };
     Ok([("create", create), ("verify", verify), ("restore", restore)].map(figure).into())
+}
+
+async fn restore_topics(count: u32) -> Result<Figure> {
+    let directory = TempDir::with_prefix("weft-bench-backup-").context("create a directory for the backup")?;
+    let location = directory.path().to_str().context("the directory name is not UTF-8")?;
+    let old = Cluster::start(3).await?;
+    waits_for("topics to be created");
+    let topics = &Client::connect(old.addresses()).await.context("connect")?.topics();
+    let create = |number| async move { topics.create(&format!("topic-{number}"), 1).await.map(drop) };
+    stream::iter(0..count).map(Ok).try_for_each_concurrent(CONCURRENT_CREATIONS, create).await?;
+    timed(&old, &["create", "--to", location])?;
+    drop(old);
+
+    waits_for("a new cluster");
+    let (restored, seconds) = timed(&Cluster::start(3).await?, &["restore", "--from", location])?;
+    ensure!(restored["topics"] == count, "created {count} topics, but the restore reported {restored}");
+    let mut figure = Figure::new(format!("restore {count} topics"));
+    figure.set("seconds", seconds);
+    Ok(figure)
 }
 
 /// Runs `weft backup` and returns its JSON output and its duration in seconds.

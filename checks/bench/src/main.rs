@@ -32,6 +32,7 @@ mod spine;
 mod storage;
 mod table;
 mod targets;
+mod threads;
 mod time;
 mod work;
 
@@ -65,6 +66,8 @@ enum Bench {
     Http(http::Args),
     /// Break down the cost of one publish or call: CPU by stage and thread, memory, and system calls.
     Budget(budget::Args),
+    /// Configure nodes for 16 cores, and measure the share of their CPU time on the busiest thread and task.
+    Threads(threads::Args),
     /// Measure the overhead of access control, TLS and tracing on calls and publishes.
     Access(access::Args),
     /// Measure scaling with nodes, topics, connections and shards, or the cost of many unused topics.
@@ -98,6 +101,7 @@ async fn main() -> Result<ExitCode> {
         Bench::Agents(args) => calls::agents::run(args).await,
         Bench::Http(args) => http::run(args).await,
         Bench::Budget(args) => budget::run(args).await,
+        Bench::Threads(args) => threads::run(args).await,
         Bench::Access(args) => access::run(args).await,
         Bench::Growth(args) => growth::run(args).await,
         Bench::Backup(args) => backup::run(args).await,

@@ -119,6 +119,15 @@ impl Threads {
         Ok(Threads { all, transfers })
     }
 
+    /// Returns each thread's name and its CPU nanoseconds since `before`.
+    pub(crate) fn cpu_since(&self, before: &Threads) -> Vec<(&str, u64)> {
+        let earlier = |thread: &PathBuf| before.all.get(thread).map_or(0, |(_, used)| used.cpu_ns);
+        self.all
+            .iter()
+            .map(|(thread, (name, now))| (name.as_str(), now.cpu_ns.saturating_sub(earlier(thread))))
+            .collect()
+    }
+
     /// Returns the usage since `before`, summed by thread name. Threads that have exited are not included.
     pub(crate) fn since(&self, before: &Threads) -> BTreeMap<&str, Usage> {
         let mut kinds = BTreeMap::<&str, Usage>::new();

@@ -55,6 +55,9 @@ const TARGETS: &[Target] = &[
     target("direct PostgreSQL, open", "two HAProxies", "p50_us_ratio", AtMost(1.0)),
     target("direct", "new connections, two HAProxies", "p50_us_ratio", AtMost(1.5)),
     target("direct", "idle agent", "private_mib", AtMost(8.0)),
+    target("16 cores", "", "thread_percent", AtMost(8.0)),
+    target("16 cores", "", "task_percent", AtMost(8.0)),
+    target("16 cores", "", "cpu_ratio", AtMost(1.25)),
     target("kill", "", "p50_ms", AtMost(200.0)),
     target("keyed call over gRPC", "", "events_per_s", AtLeast(2_000.0)),
 ];
