@@ -96,8 +96,11 @@ async fn fetch_rest(replica: &ShardReplica, node: NodeId, file: &SegmentInfo, st
         };
         let mut stream = open(&replica.shared, node, &request).await?;
         while let Some(part) = receive(&replica.shared, &mut stream).await? {
-            super::load::throttle_fetch(replica, part.len()).await;
-            let Err(error) = staging.write(part).await else { continue };
+            let bytes = part.len();
+            super::load::throttle_fetch(replica, bytes).await;
+            let written = staging.write(part).await;
+            replica.load.record_fetch(bytes);
+            let Err(error) = written else { continue };
             // The source notices its own damage only at the end of a whole file.
             let is_corrupt = from == 0 && error.kind() == io::ErrorKind::InvalidData;
             while is_corrupt && let Ok(Some(_)) = receive(&replica.shared, &mut stream).await {}

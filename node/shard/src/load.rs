@@ -21,6 +21,11 @@ pub(super) struct LoadCounters {
 }
 
 impl LoadCounters {
+    /// Counts fetched bytes once they are written. The planner adds them to the free space, which must no longer include them.
+    pub(super) fn record_fetch(&self, bytes: usize) {
+        self.fetched_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
     pub(super) fn record_proposal(&self, bytes: usize) {
         self.proposed_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
@@ -30,10 +35,9 @@ impl LoadCounters {
 #[derive(Default)]
 pub(super) struct MoveLimiter(Mutex<Option<Instant>>);
 
-/// Counts `bytes` that a replica has fetched. If it is the target of a move, waits until the cluster's move rate covers them. A voter
+/// If a replica is the target of a move, waits until the cluster's move rate covers `bytes` that it has fetched. A voter
 /// that is catching up never waits, because a quorum may depend on it.
 pub(super) async fn throttle_fetch(replica: &ShardReplica, bytes: usize) {
-    replica.load.fetched_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     let rate = || {
         let view = replica.shared.view();
         let rate = view.registry.placement_settings().move_bytes_per_second();

@@ -73,6 +73,8 @@ pub(super) struct Space {
     taken: AtomicU64,
     /// The bytes that snapshot transfers have yet to write.
     reserved: AtomicU64,
+    /// The size of the journal files that a new node had yet to create at the last check.
+    journal_missing: AtomicU64,
     full: watch::Sender<bool>,
     /// Notified when a write hits a full disk, to trigger a check.
     pub(super) due: Notify,
@@ -86,6 +88,7 @@ impl Space {
             free: AtomicU64::new(u64::MAX),
             taken: AtomicU64::new(0),
             reserved: AtomicU64::new(0),
+            journal_missing: AtomicU64::new(0),
             full: watch::Sender::new(false),
             due: Notify::new(),
         }
@@ -127,9 +130,9 @@ impl Space {
         self.left() >= self.min.saturating_add(bytes)
     }
 
-    /// Returns the free bytes above the watermark, less those that were written since the last check.
+    /// Returns the free bytes above the watermark, less those that were written since the last check, and those that the journal needs.
     pub(super) fn spare(&self) -> u64 {
-        self.left().saturating_sub(self.min)
+        self.left().saturating_sub(self.min).saturating_sub(self.journal_missing.load(Ordering::Relaxed))
     }
 
     /// Returns how much lagging replicas may append between two checkpoints.
@@ -179,7 +182,7 @@ impl SpaceReservation {
         fits
     }
 
-    /// Accounts for bytes that are about to be written.
+    /// Accounts for bytes that have been written.
     pub(super) fn consume(&mut self, bytes: u64) {
         let released = bytes.min(self.bytes);
         self.space.take(bytes);
@@ -213,8 +216,12 @@ pub(super) async fn check(inner: &Arc<Inner>) {
     let disk = Arc::clone(&inner.disk);
     let dir = inner.dir.clone();
     let taken = inner.space.taken.load(Ordering::Relaxed);
+    let files_missing = u64::from(inner.config.journal_slots).saturating_sub(inner.journal.slots.count().0 as u64);
     match inner.host.run_blocking(move || disk.free_bytes(&dir)).await {
-        Ok(free) => inner.space.update(free, taken, &inner.metrics),
+        Ok(free) => {
+            inner.space.journal_missing.store(files_missing * inner.config.journal_slot_bytes.0, Ordering::Relaxed);
+            inner.space.update(free, taken, &inner.metrics);
+        }
         Err(error) => tracing::warn!(%error, "cannot determine the free disk space"),
     }
 }

@@ -110,8 +110,11 @@ impl Staging {
         }
         let current = self.current()?;
         let bytes_max = current.info.bytes - current.prefix.digest.bytes;
-        self.reservation.consume(data.len() as u64);
-        self.with_file(move |file| file.write(&data, bytes_max)).await
+        let bytes = data.len() as u64;
+        let written = self.with_file(move |file| file.write(&data, bytes_max)).await;
+        // Afterwards, because a check of the free space during the write would count the bytes as written without seeing them.
+        self.reservation.consume(bytes);
+        written
     }
 
     /// Makes the current file durable, and continues with the next.
