@@ -221,9 +221,11 @@ async fn crash_at_poison(shared: &WorkloadContext, max_deliveries: u32) -> Resul
         let crash = CancellationToken::new();
         let Ok(mortal) = mortal_client(shared, &crash).await else { continue };
         let Ok(mut consumer) = mortal.subscriber(TOPIC).group(GROUP).await else { continue };
+        // The first crash must leave another event unacked, wherever the poison event arrives.
+        let mut unacked = None;
         while let Ok(Ok(delivery)) = timeout(ms(1_000), consumer.next()).await {
             if delivery.event.data == "poison" {
-                // Other events are prefetched meanwhile.
+                let _other = if crashes == 0 && unacked.is_none() { Some(consumer.next().await?) } else { None };
                 sleep(ms(100)).await;
                 crash.cancel();
                 crashes += 1;
@@ -231,8 +233,11 @@ async fn crash_at_poison(shared: &WorkloadContext, max_deliveries: u32) -> Resul
                 sleep(ms(500)).await;
                 break;
             }
-            handled.insert(delivery.event.key.clone(), delivery.attempt);
-            delivery.handle.ack();
+            let finished = if crashes == 0 { unacked.replace(delivery) } else { Some(delivery) };
+            if let Some(delivery) = finished {
+                handled.insert(delivery.event.key.clone(), delivery.attempt);
+                delivery.handle.ack();
+            }
         }
     }
     assert_eq!(handled.len(), GOOD, "good events were dead-lettered");
