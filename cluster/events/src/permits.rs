@@ -29,6 +29,9 @@ const DEMAND_LIFETIME: Duration = Duration::from_secs(1);
 const TURN_AFTER: Duration = Duration::from_millis(200);
 /// How long unused rate is kept. It exceeds `RETRY_INTERVAL`, so that polling loses none.
 const BURST: Duration = Duration::from_millis(100);
+/// For this long after a refund, shards retry at the shortest interval. The next refund would otherwise be kept for a shard that
+/// asks too late for a consumer's turn.
+const REFUNDS_EXPECTED_FOR: Duration = Duration::from_secs(10);
 
 /// The coordinator's record of one group.
 #[derive(Debug)]
@@ -38,6 +41,7 @@ pub struct Ledger {
     shards: BTreeMap<u32, Report>,
     /// The rate limit, and the time up to which it is used.
     used: Option<(Rate, Instant)>,
+    refunded_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +58,7 @@ struct Report {
 impl Ledger {
     /// Creates the ledger of a coordinator that has led its shard since `since`.
     pub fn new(since: Instant) -> Ledger {
-        Ledger { opens: since + WARM_UP, shards: BTreeMap::new(), used: None }
+        Ledger { opens: since + WARM_UP, shards: BTreeMap::new(), used: None, refunded_at: None }
     }
 
     /// Continues after an earlier coordinator, whose last permit under `rate` was `elapsed` ago.
@@ -70,7 +74,8 @@ impl Ledger {
             return self.response(now, 0);
         }
         let waiting_since = self.shards.remove(&request.shard).and_then(|report| report.waits(now)).unwrap_or(now);
-        if let Some((rate, used)) = &mut self.used {
+        if let Some((rate, used)) = self.used.as_mut().filter(|_| request.released > 0) {
+            self.refunded_at = Some(now);
             let refund = rate.interval().saturating_mul(u32::try_from(request.released).unwrap_or(u32::MAX));
             *used = used.checked_sub(refund).unwrap_or(now);
         }
@@ -117,7 +122,8 @@ impl Ledger {
     }
 
     fn response(&self, now: Instant, granted: u64) -> PermitResponse {
-        let next = self.used.map_or(self.opens, |(_, used)| used.max(self.opens));
+        let expects_refund = self.refunded_at.is_some_and(|at| now < at + REFUNDS_EXPECTED_FOR);
+        let next = self.used.filter(|_| !expects_refund).map_or(self.opens, |(_, used)| used.max(self.opens));
         let wait = next.saturating_duration_since(now).clamp(RETRY_INTERVAL, REPORT_INTERVAL);
         PermitResponse { granted, retry_after_ms: wait.as_millis() as u32 }
     }

@@ -116,7 +116,11 @@ impl Dispatcher {
             Input::Tick => {}
         }
         self.expire(now, effects);
-        self.dispatch(now, if self.config.is_limited() { permits } else { u64::MAX }, effects);
+        if self.config.is_limited() {
+            self.released += self.dispatch(now, permits, effects);
+        } else {
+            self.dispatch(now, u64::MAX, effects);
+        }
         self.consumers.flush(effects);
         self.request_events(effects);
         let windows = &self.windows;

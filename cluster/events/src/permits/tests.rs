@@ -132,3 +132,15 @@ fn a_released_delivery_returns_its_permit_but_allows_no_burst() {
     });
     assert_eq!(granted, [1, 1, 1, 0, 1]);
 }
+
+#[test]
+fn shards_retry_sooner_while_deliveries_are_released() {
+    let origin = testing::origin();
+    let mut ledger = Ledger::new(origin);
+    let config = Config { rate: Some(Rate { events: 1, period: ms(60_000) }), ..Config::default() };
+    let waits = [(2_000, 0), (3_000, 1), (12_000, 0), (13_000, 0)].map(|(at_ms, released)| {
+        let request = PermitRequest { released, ..request(0, at_ms, 0, 9) };
+        ms(ledger.request(origin + ms(at_ms), &config, &request).retry_after_ms.into())
+    });
+    assert_eq!(waits, [REPORT_INTERVAL, RETRY_INTERVAL, RETRY_INTERVAL, REPORT_INTERVAL]);
+}

@@ -15,6 +15,10 @@ const PREFETCH_BYTES_DEFAULT: u64 = 32 << 20;
 /// Minimum time between two scans for missed deadlines.
 const SCAN_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
+/// How long a larger window stays open for its first delivery, even if the client shrinks it. A consumer asks all its topics at once,
+/// and withdraws when one responds. A topic whose shard is further away, or needs a permit, would otherwise never get a turn.
+const REQUEST_LIFETIME: Duration = Duration::from_millis(100);
+
 /// The epoch and dispatch number of a delivery. A greater one makes the partition's earlier deliveries stale.
 type Generation = (u64, u32);
 
@@ -29,6 +33,8 @@ struct UnsettledDelivery {
 /// Tracks at most `prefetch` unsettled deliveries.
 pub(super) struct PrefetchWindow {
     events_max: usize,
+    /// The end of [`REQUEST_LIFETIME`], if nothing was sent since the window last gained capacity.
+    requested_until: Option<Instant>,
     bytes_max: u64,
     /// By partition and offset.
     unsettled: BTreeMap<(u32, u64), UnsettledDelivery>,
@@ -45,6 +51,7 @@ impl PrefetchWindow {
     pub(super) fn new(prefetch: u32, prefetch_bytes: u64) -> PrefetchWindow {
         PrefetchWindow {
             events_max: prefetch as usize,
+            requested_until: None,
             bytes_max: if prefetch_bytes == 0 { PREFETCH_BYTES_DEFAULT } else { prefetch_bytes },
             unsettled: BTreeMap::new(),
             bytes: 0,
@@ -56,7 +63,8 @@ impl PrefetchWindow {
 
     /// Returns whether another delivery may be sent.
     pub(super) fn has_capacity(&self) -> bool {
-        self.unsettled.len() < self.events_max && self.bytes < self.bytes_max
+        let is_requested = || self.requested_until.is_some_and(|until| Instant::now() < until);
+        (self.unsettled.len() < self.events_max || is_requested()) && self.bytes < self.bytes_max
     }
 
     /// Returns the number of deliveries that may be unsettled.
@@ -66,12 +74,16 @@ impl PrefetchWindow {
 
     /// Changes that number. Deliveries beyond a smaller one stay valid.
     pub(super) fn resize(&mut self, size: u32) {
+        let was_full = self.free() == 0;
         self.events_max = size as usize;
+        if was_full && self.free() > 0 {
+            self.requested_until = Some(Instant::now() + REQUEST_LIFETIME);
+        }
     }
 
-    /// Returns the number of further deliveries that may be sent.
+    /// Returns the number of further deliveries that the client wants.
     pub(super) fn free(&self) -> usize {
-        if self.has_capacity() { self.events_max - self.unsettled.len() } else { 0 }
+        if self.bytes < self.bytes_max { self.events_max.saturating_sub(self.unsettled.len()) } else { 0 }
     }
 
     /// Frees the deliveries that a new one from a shard replaces: an earlier attempt, or all from before a seek.
@@ -91,6 +103,7 @@ impl PrefetchWindow {
     pub(super) fn sent(&mut self, delivery: &Delivery, deadline: Instant) {
         // A replaced delivery may have been waiting in the session when this one arrived.
         self.supersede(delivery);
+        self.requested_until = None;
         let generation = (delivery.epoch, delivery.dispatch);
         let bytes = delivery.event.len() as u64;
         self.generations.insert(delivery.partition, generation);

@@ -187,7 +187,8 @@ fn a_new_coordinator_waits_for_the_rest_of_a_long_interval() {
     }
 }
 
-/// Each of the limited group's deliveries arrives while the worker is busy, and most are released.
+/// Each of the limited group's deliveries arrives while the worker is busy, and most are released. A delivery that arrives after one of
+/// the other topic starts two jobs late, so the jobs are short enough for the bounds to hold whichever arrives first.
 async fn busy_worker(shared: WorkloadContext) -> turmoil::Result {
     let settings = GroupSettings { rate_limit: Some(1), rate_period_ms: Some(5_000), ..GroupSettings::default() };
     let client = prepare(&shared, settings).await?;
@@ -201,7 +202,7 @@ async fn busy_worker(shared: WorkloadContext) -> turmoil::Result {
     tokio::spawn(client.consumer([TOPIC, "bulk"], GROUP).concurrency(1).prioritize().run(move |job| {
         let running = log.begin(&job.event.id);
         async move {
-            sleep(ms(3_000)).await;
+            sleep(ms(1_500)).await;
             drop(running);
             Ok(())
         }

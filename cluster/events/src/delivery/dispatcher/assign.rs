@@ -15,7 +15,7 @@ impl Dispatcher {
         if self.config.paused || self.is_suspended { 0 } else { self.ready_events().min(self.consumers.free()) }
     }
 
-    /// Returns the number of deliveries so far that consumers have returned without starting them.
+    /// Returns the number of permits so far that started no job: consumers had stopped asking, or returned the delivery unstarted.
     pub fn released(&self) -> u64 {
         self.released
     }
@@ -25,10 +25,10 @@ impl Dispatcher {
         (self.redeliveries.len() + self.ready.len() + queued) as u64
     }
 
-    /// Delivers ready events while consumers have credit, up to `permits` events.
-    pub(super) fn dispatch(&mut self, now: Instant, mut permits: u64, effects: &mut Vec<Effect>) {
+    /// Delivers ready events while consumers have credit, up to `permits` events. Returns the unused permits.
+    pub(super) fn dispatch(&mut self, now: Instant, mut permits: u64, effects: &mut Vec<Effect>) -> u64 {
         if self.config.paused || self.is_suspended {
-            return;
+            return permits;
         }
         if !self.holds.released.is_empty() {
             self.ready.extend(self.holds.released.drain(..));
@@ -69,6 +69,7 @@ impl Dispatcher {
             self.consumers.assign(consumer, Delivery { partition: place.0, offset: place.1, attempt }, bytes);
             permits -= 1;
         }
+        permits
     }
 
     fn pop_ready(&mut self) -> Option<ReadyEvent> {

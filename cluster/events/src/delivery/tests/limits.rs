@@ -35,6 +35,7 @@ fn a_limited_group_delivers_only_with_permits_and_keeps_none() {
     assert_eq!((credit(&mut bench, 3), bench.dispatcher.wanted_permits()), (vec![], 3));
     assert_eq!(offsets(&bench.input(Input::Permit(2))), [0, 1]);
     assert_eq!(offsets(&bench.input(Input::Permit(9))), [2]);
+    assert_eq!(bench.dispatcher.released(), 8, "unused permits do not count against the rate");
     assert_eq!((credit(&mut bench, 9), bench.dispatcher.wanted_permits()), (vec![], 2));
     assert_eq!(offsets(&bench.input(Input::Configure(Config::default()))), [3, 4]);
 }

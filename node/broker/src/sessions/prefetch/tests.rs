@@ -71,6 +71,23 @@ fn the_last_delivery_can_exceed_the_byte_limit() {
     assert!(window.has_capacity());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_withdrawn_request_admits_one_delivery_for_a_short_time() {
+    let mut window = PrefetchWindow::new(0, 0);
+    let ask_and_withdraw = |window: &mut PrefetchWindow, size| {
+        window.resize(size);
+        window.resize(0);
+        assert_eq!((window.has_capacity(), window.free()), (true, 0));
+    };
+    ask_and_withdraw(&mut window, 5);
+    window.sent(&delivery(0, 0, 1, 1), Instant::now() + DEADLINE);
+    assert!(!window.has_capacity());
+
+    ask_and_withdraw(&mut window, 2);
+    tokio::time::sleep(REQUEST_LIFETIME).await;
+    assert!(!window.has_capacity());
+}
+
 #[test]
 fn every_delivery_is_refunded_exactly_once() {
     for seed in 0..100 {
