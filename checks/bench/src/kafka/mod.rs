@@ -36,6 +36,9 @@ pub(crate) struct Args {
     /// Measure only a transactional producer that commits every 100 ms.
     #[arg(long, conflicts_with = "kills")]
     transactions: bool,
+    /// Omit Kafka with fsync, which takes most of the time and has no part in the comparison of fetches.
+    #[arg(long)]
+    no_fsync: bool,
     /// Only count bytes: those of zstd logs when stored and fetched, and those that readers move across zones.
     #[arg(long, conflicts_with_all = ["kills", "transactions", "records", "rounds"])]
     bytes: bool,
@@ -123,12 +126,13 @@ impl KafkaBench {
         let operations: &[_] =
             if args.transactions { &[Operation::Transact] } else { &[Operation::Produce, Operation::Fetch] };
 
-        let mut systems = [System::Weft, System::KafkaFsync, System::Kafka];
+        let mut systems = vec![System::Weft, System::KafkaFsync, System::Kafka];
+        systems.retain(|system| !args.no_fsync || *system != System::KafkaFsync);
         for round in 0..args.warm_up_rounds + rounds {
             let is_measured = round >= args.warm_up_rounds;
             eprintln!("round {}{}", round + 1, if is_measured { "" } else { " (warm-up)" });
             for (record_bytes, divisor) in RECORD_SIZES {
-                for system in systems {
+                for &system in &systems {
                     self.throughput(system, operations, record_bytes, records / divisor, is_measured).await?;
                 }
             }
