@@ -60,6 +60,7 @@ pub(super) struct Failures {
     /// The connections and failed handshakes of each stream kind and stripe, which determine the pause before the next.
     attempts: Mutex<BTreeMap<(u8, Stripe), u32>>,
     logged_at: Mutex<Option<Instant>>,
+    siblings: stall::Siblings,
 }
 
 impl Failures {

@@ -4,8 +4,10 @@
 //! Each end reports on the control stream how many bytes it has written. The other end expects to read them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Notify;
@@ -22,6 +24,35 @@ const STALLED_CHECKS: u32 = 2;
 /// TCP's backoff after any partition that the link survives.
 const STALLED_CHECKS_WITHOUT_RETRY: u32 = 25;
 
+/// The connections of a link that take long to notice a stall. What stalls one usually stalls all, and a stream or call that tried
+/// the idle ones in turn would wait for each.
+#[derive(Default)]
+pub(super) struct Siblings(Mutex<Vec<Weak<TcpStream>>>);
+
+impl Siblings {
+    fn add(&self, stream: &Arc<TcpStream>) {
+        let mut all = self.0.lock();
+        all.retain(|stream| stream.strong_count() > 0);
+        all.push(Arc::downgrade(stream));
+    }
+
+    /// Returns each connection with the bytes that it has read.
+    fn progress(&self) -> Vec<(Arc<TcpStream>, u64)> {
+        let all = self.0.lock();
+        all.iter().filter_map(Weak::upgrade).map(|stream| (stream.clone(), stream.read_progress().bytes)).collect()
+    }
+}
+
+/// Closes the connections that have been waiting for data since `progress` was taken.
+fn close_silent(progress: &[(Arc<TcpStream>, u64)]) {
+    for (stream, bytes) in progress {
+        let now = stream.read_progress();
+        if now.bytes == *bytes && now.is_waiting {
+            stream.close();
+        }
+    }
+}
+
 /// Reports the bytes written, at most once per `interval`. Returns when the control stream has ended.
 pub(super) async fn report(stream: &TcpStream, reports: &mut SendStream, interval: Duration) {
     loop {
@@ -34,9 +65,16 @@ pub(super) async fn report(stream: &TcpStream, reports: &mut SendStream, interva
 }
 
 /// Returns when the connection has stalled, or the control stream has ended.
-pub(super) async fn detect(stream: &TcpStream, reports: &mut RecvStream, link: &Link, lane: Lane, interval: Duration) {
-    let checks_max =
-        if matches!(lane, Lane::Raft | Lane::Publish) { STALLED_CHECKS } else { STALLED_CHECKS_WITHOUT_RETRY };
+pub(super) async fn detect(
+    stream: &Arc<TcpStream>,
+    reports: &mut RecvStream,
+    link: &Link,
+    lane: Lane,
+    interval: Duration,
+) {
+    let siblings = (!matches!(lane, Lane::Raft | Lane::Publish)).then_some(&link.tcp_failures.siblings);
+    siblings.inspect(|siblings| siblings.add(stream));
+    let checks_max = if siblings.is_some() { STALLED_CHECKS_WITHOUT_RETRY } else { STALLED_CHECKS };
     let expected = AtomicU64::new(0);
     let reported = Notify::new();
     let read_reports = async {
@@ -50,11 +88,15 @@ pub(super) async fn detect(stream: &TcpStream, reports: &mut RecvStream, link: &
         loop {
             reported.notified().await;
             let mut detector = None;
+            let mut siblings_progress = Vec::new();
             while stream.read_progress().bytes < expected.load(Ordering::Relaxed) {
                 let detector = detector.get_or_insert_with(|| StallDetector { last: sample(), checks: 0, checks_max });
                 sleep(interval).await;
                 if detector.has_stalled(sample()) {
-                    return;
+                    return close_silent(&siblings_progress);
+                }
+                if let Some(siblings) = siblings.filter(|_| detector.checks == STALLED_CHECKS) {
+                    siblings_progress = siblings.progress();
                 }
             }
         }

@@ -165,3 +165,16 @@ async fn the_streams_of_a_stalled_connection_fail_and_their_successors_work() {
     faulty.discards.store(false, Ordering::Relaxed);
     assert_eq!(echoed(&mut open_on_tcp(&sender, Lane::Deliver).await, "y".into()).await, Ok(Some("y".into())));
 }
+
+#[tokio::test]
+async fn one_stall_also_ends_the_connections_that_were_silent_meanwhile() {
+    let config = LinkConfig { ping_after: Duration::from_millis(50), ..LinkConfig::default() };
+    let (sender, receiver, faulty) = linked(&authority(), current(2), config).await;
+    let mut busy = open_on_tcp(&sender, Lane::Deliver).await;
+    let mut silent = open_on_tcp(&sender, Lane::Bulk).await;
+    assert_eq!(echoed(&mut silent, "x".into()).await, Ok(Some("x".into())));
+    faulty.discards.store(true, Ordering::Relaxed);
+    assert_eq!(echoed(&mut busy, "lost".into()).await, Err(LinkError::Lost(receiver.id())));
+    let ended = tokio::time::timeout(TIMEOUT, silent.receive.next()).await;
+    assert_eq!(ended, Ok(Err(LinkError::Lost(receiver.id()))));
+}
