@@ -8,11 +8,13 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use crate::meter::{Meter, Progress, Report};
+use crate::meter::{Meter, Progress, Report, Timing};
 use crate::schedule::Schedule;
 
 /// The shortest pause of the pacing thread. At high rates, it releases several requests at once.
 const PACING_PAUSE_MIN: Duration = Duration::from_micros(20);
+/// Unsent requests are recorded in at most this many groups, because there can be billions.
+const UNSENT_GROUPS_MAX: u64 = 10_000;
 
 /// A client with one request in flight at a time.
 pub trait LoadClient<E = anyhow::Error>: Send + 'static {
@@ -28,7 +30,7 @@ pub trait LoadClient<E = anyhow::Error>: Send + 'static {
 /// How long and how fast clients send.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadPlan {
-    /// Precedes `duration`. Requests that succeed within it are not measured.
+    /// Precedes `duration`. Requests that end within it are not measured.
     pub warm_up: Duration,
     pub duration: Duration,
     /// The requests per second of all clients. Without it, each client sends again as soon as it has a response.
@@ -45,8 +47,6 @@ pub struct LoadRun<E> {
 
 struct Shared<E> {
     meter: Meter<E>,
-    measured_from: Instant,
-    end: Instant,
     pacing: Option<Arc<Pacing>>,
 }
 
@@ -55,17 +55,17 @@ struct Pacing {
     /// One permit for each request that is due and has not started.
     due: Semaphore,
     started: AtomicU64,
+    started_in_warm_up: AtomicU64,
 }
 
 impl<E: Send + 'static> LoadRun<E> {
     /// Starts one task for each client.
     pub fn start(clients: Vec<impl LoadClient<E>>, plan: LoadPlan) -> LoadRun<E> {
-        let meter = Meter::new();
         let start = Instant::now();
         let measured_from = start + plan.warm_up;
         let end = measured_from + plan.duration;
         let pacing = plan.rate.map(|rate| Pacing::start(Schedule::new(start, rate), end));
-        let shared = Arc::new(Shared { meter, measured_from, end, pacing });
+        let shared = Arc::new(Shared { meter: Meter::new(measured_from..end), pacing });
 
         let tasks = clients.into_iter().enumerate().map(|(index, client)| shared.clone().drive(index, client));
         LoadRun { clients: tasks.collect(), shared }
@@ -88,36 +88,43 @@ impl<E: Send + 'static> LoadRun<E> {
 
     /// Returns the results so far, and cancels the requests in flight.
     pub fn into_report(self) -> Report<E> {
-        let Shared { meter, measured_from, end, pacing } = &*self.shared;
-        let now = Instant::now();
-        let unsent = pacing.as_ref().map_or(0, |pacing| {
-            pacing.schedule.due_before(now.min(*end)).saturating_sub(pacing.started.load(Ordering::Relaxed))
-        });
-        meter.report(now.saturating_duration_since(*measured_from), unsent)
+        let Shared { meter, pacing } = &*self.shared;
+        let end = Instant::now().min(meter.measured.end);
+        let mut report = meter.report(end);
+        if let Some(pacing) = pacing {
+            let due = pacing.schedule.due_before(end);
+            // The warm-up can leave a backlog, which the measured time starts with.
+            let backlog = pacing
+                .schedule
+                .due_before(meter.measured.start)
+                .saturating_sub(pacing.started_in_warm_up.load(Ordering::Relaxed));
+            report.unsent = due.saturating_sub(pacing.started.load(Ordering::Relaxed) + backlog);
+            let step = report.unsent.div_ceil(UNSENT_GROUPS_MAX).max(1);
+            for number in (due - report.unsent..due).step_by(step as usize) {
+                let waited = end - pacing.schedule.due(number);
+                report.unsent_micros.saturating_record_n(waited.as_micros() as u64, step.min(due - number));
+            }
+        }
+        report
     }
 }
 
 impl<E> Shared<E> {
     async fn drive(self: Arc<Self>, index: usize, mut client: impl LoadClient<E>) {
+        let measured = &self.meter.measured;
         for turn in 0.. {
             // Waiting past the end would add idle time to the measurement.
-            let is_due = tokio::time::timeout_at(self.end.into(), self.next_due(&mut client)).await.is_ok();
-            let now = Instant::now();
-            if !is_due || now >= self.end {
+            let is_due = tokio::time::timeout_at(measured.end.into(), self.next_due(&mut client)).await.is_ok();
+            let sent = Instant::now();
+            if !is_due || sent >= measured.end {
                 return;
             }
 
-            let start = match &self.pacing {
-                Some(pacing) => pacing.schedule.due(pacing.started.fetch_add(1, Ordering::Relaxed)),
-                None => now,
-            };
+            let due = self.pacing.as_ref().map_or(sent, |pacing| pacing.take(sent < measured.start));
             match client.send_request(turn).await {
-                Ok(()) => {
-                    let now = Instant::now();
-                    self.meter.record_success(index, (now >= self.measured_from).then(|| now - start));
-                }
+                Ok(()) => self.meter.record_success(index, Timing { due, sent, ended: Instant::now() }),
                 Err(error) => {
-                    self.meter.record_failure(index, error);
+                    self.meter.record_failure(index, sent, error);
                     // A client that fails at once would never yield.
                     tokio::task::yield_now().await;
                 }
@@ -136,10 +143,21 @@ impl<E> Shared<E> {
 impl Pacing {
     /// Releases requests from a thread, because Tokio's timers would add a millisecond to each latency.
     fn start(schedule: Schedule, end: Instant) -> Arc<Pacing> {
-        let pacing = Arc::new(Pacing { schedule, due: Semaphore::new(0), started: AtomicU64::new(0) });
+        let pacing = Arc::new(Pacing {
+            schedule,
+            due: Semaphore::new(0),
+            started: AtomicU64::new(0),
+            started_in_warm_up: AtomicU64::new(0),
+        });
         let weak = Arc::downgrade(&pacing);
         std::thread::spawn(move || Pacing::release_until(&weak, end));
         pacing
+    }
+
+    /// Counts the next request as started, and returns when it was due.
+    fn take(&self, is_warming_up: bool) -> Instant {
+        self.started_in_warm_up.fetch_add(u64::from(is_warming_up), Ordering::Relaxed);
+        self.schedule.due(self.started.fetch_add(1, Ordering::Relaxed))
     }
 
     fn release_until(pacing: &Weak<Pacing>, end: Instant) {
@@ -200,10 +218,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_warm_up_hides_successes_but_not_failures() {
+    async fn the_warm_up_is_not_counted_but_its_first_failure_is_reported() {
         let plan = LoadPlan { warm_up: Duration::from_secs(3_600), ..CLOSED_LOOP };
         let report = report_of(Scripted { first: Duration::ZERO, count: 7, fails: true }, plan).await;
-        assert_eq!((report.micros.len(), report.failed), (0, 3));
+        assert_eq!(report.per_second, 0.0);
+        assert_eq!((report.micros.len(), report.succeeded, report.failed, report.first_failure), (0, 0, 0, Some(1)));
     }
 
     #[tokio::test]
@@ -228,5 +247,6 @@ mod tests {
         let plan = LoadPlan { warm_up: Duration::ZERO, duration, rate: NonZeroU32::new(1_000) };
         let report = report_of(Scripted { first: duration, count: 0, fails: false }, plan).await;
         assert_eq!((report.micros.len() + report.unsent, report.micros.len() <= 1), (100, true));
+        assert_eq!(report.unsent_micros.count_between(49_500, u64::MAX) + report.succeeded, 51);
     }
 }

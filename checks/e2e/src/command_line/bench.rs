@@ -18,7 +18,7 @@ pub(super) fn cleans_up(node: &str) -> Result<()> {
     for benchmark in ["publish", "consume", "call"] {
         let result: Value = serde_json::from_str(&run(&format!("bench {benchmark} --rate 20 --duration 2s"))?)?;
         let count = |name: &str| result[name].as_u64().with_context(|| format!("no {name} in {result}"));
-        // The warm-up has 20 more, which count if they end late.
+        // The warm-up has 20 more, which count if they start late.
         ensure!((40..=60).contains(&(count("succeeded")? + count("unsent")?)) && count("failed")? == 0, "{result}");
     }
     let drained: Value = serde_json::from_str(&run("bench consume --backlog 500 --connections 2")?)?;

@@ -23,7 +23,8 @@ pub enum Bench {
     Consume(BenchConsume),
     /// Make unary gRPC calls through the mesh, and measure their latency.
     ///
-    /// Without a method, the command registers an echo server of its own, which the nodes must be able to reach.
+    /// Without a method, the command registers an echo server of its own, which the nodes must be able to reach. Like
+    /// that of a plain gRPC client, each connection stays with its node.
     #[command(after_help = "Examples:
   weft bench call --concurrency 64
   weft bench call shop.Cart/Get --data '{\"id\": \"c7\"}' --rate 500")]

@@ -167,8 +167,9 @@ async fn drain(
     let ending = session.watch(workload.unit, reading, || Progress { succeeded: acked(), failed: 0 }).await;
     result?;
     let succeeded = acked().min(count);
-    session
-        .print(&Summary { workload, succeeded, elapsed: start.elapsed(), micros: None, failed: 0, unsent: 0 }, ending)
+    let elapsed = start.elapsed();
+    let per_second = succeeded as f64 / elapsed.as_secs_f64();
+    session.print(&Summary { workload, succeeded, per_second, elapsed, micros: None, failed: 0, unsent: 0 }, ending)
 }
 
 impl Backlog {

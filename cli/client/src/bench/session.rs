@@ -18,6 +18,7 @@ use super::summary::{Summary, Workload};
 /// After this time, a request counts as failed.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const WARM_UP: Duration = Duration::from_secs(1);
+const PROBES_MAX: u32 = 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Session<'a> {
@@ -78,17 +79,19 @@ impl<'a> Session<'a> {
     ) -> Result<(), Failure> {
         // What can never succeed, such as an oversized event, should fail at once.
         if let Some(first) = clients.first_mut() {
-            self.prepare(first.send_request(0)).await?;
+            self.prepare(probe(first)).await?;
         }
 
         let rate = self.flags.rate.and_then(NonZeroU32::new);
         let mut run = LoadRun::start(clients, LoadPlan { warm_up: WARM_UP, duration: self.flags.duration, rate });
         let progress = run.progress_source();
-        let ending = self.watch(workload.unit, run.ended(), progress).await;
-        let report = run.into_report();
+        let ending = self.watch(workload.unit, run.ended(), &progress).await;
+        let mut report = run.into_report();
+        report.micros.add(&report.unsent_micros).expect("the histograms have the same bounds");
         let summary = Summary {
             workload,
-            succeeded: report.micros.len(),
+            succeeded: report.succeeded,
+            per_second: report.per_second,
             elapsed: report.elapsed,
             micros: Some(report.micros),
             failed: report.failed,
@@ -96,7 +99,7 @@ impl<'a> Session<'a> {
         };
         self.print(&summary, ending)?;
         match report.first_failure {
-            Some(first) => Err(first.context(&format!("{} failed, the first with", summary.count(summary.failed)))),
+            Some(first) => Err(first.context(&format!("{} failed, the first with", summary.count(progress().failed)))),
             None => Ok(()),
         }
     }
@@ -150,6 +153,18 @@ impl<'a> Session<'a> {
         self.output.flush()?;
         if ending == Ending::Interrupted { Err(interrupted()) } else { Ok(()) }
     }
+}
+
+/// Sends requests until one succeeds. A service that fails some of its calls can still be measured.
+async fn probe(client: &mut impl LoadClient<Failure>) -> Result<(), Failure> {
+    let start = Instant::now();
+    for _ in 1..PROBES_MAX {
+        match client.send_request(0).await {
+            Err(_) if start.elapsed() < WARM_UP => {}
+            result => return result,
+        }
+    }
+    client.send_request(0).await
 }
 
 pub(super) fn interrupted() -> Failure {

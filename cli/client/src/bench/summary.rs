@@ -22,6 +22,7 @@ pub(super) struct Workload {
 pub(super) struct Summary {
     pub(super) workload: Workload,
     pub(super) succeeded: u64,
+    pub(super) per_second: f64,
     pub(super) elapsed: Duration,
     /// The latencies in microseconds, if the benchmark measures them.
     pub(super) micros: Option<Histogram<u64>>,
@@ -34,10 +35,6 @@ impl Summary {
     /// Formats a number of the workload's events or calls.
     pub(super) fn count(&self, count: u64) -> String {
         plural(count, self.workload.unit)
-    }
-
-    fn per_second(&self) -> f64 {
-        if self.elapsed.is_zero() { 0.0 } else { self.succeeded as f64 / self.elapsed.as_secs_f64() }
     }
 
     fn latencies_ms(&self) -> Option<[(&'static str, f64); 5]> {
@@ -54,18 +51,19 @@ impl Summary {
             "succeeded": self.succeeded,
             "failed": self.failed,
             "unsent": self.unsent,
-            "per_second": self.per_second(),
-            "bytes_per_second": self.per_second() * self.workload.size_bytes as f64,
+            "per_second": self.per_second,
+            "bytes_per_second": self.per_second * self.workload.size_bytes as f64,
             "latency_ms": latencies.map(Map::from_iter),
         })
     }
 
     pub(super) fn lines(&self) -> Vec<String> {
         let Workload { name, unit, size_bytes } = self.workload;
-        let rate = self.per_second();
+        let rate = self.per_second;
+        let decimals = if rate < 10.0 { 2 } else { 0 };
         let mut lines = vec![
             format!("{name}: {} of {size_bytes} B in {:.1} s", self.count(self.succeeded), self.elapsed.as_secs_f64()),
-            format!("rate     {rate:.0} {unit}s/s, {:.2} MB/s", rate * size_bytes as f64 / 1e6),
+            format!("rate     {rate:.decimals$} {unit}s/s, {:.2} MB/s", rate * size_bytes as f64 / 1e6),
         ];
         if let Some(latencies) = self.latencies_ms() {
             lines.push(format!("latency  {}", latencies.map(|(name, ms)| format!("{name} {ms:.2} ms")).join(", ")));
@@ -90,7 +88,15 @@ mod tests {
         let mut micros = weft_load::micros();
         latencies_us.into_iter().for_each(|latency| micros.saturating_record(latency));
         let workload = Workload { name: "publish", unit: "event", size_bytes: 1_000 };
-        Summary { workload, succeeded: micros.len(), elapsed, micros: Some(micros), failed: 1, unsent: 50 }
+        Summary {
+            workload,
+            succeeded: micros.len(),
+            per_second: 50.0,
+            elapsed,
+            micros: Some(micros),
+            failed: 1,
+            unsent: 50,
+        }
     }
 
     #[test]
@@ -112,6 +118,6 @@ mod tests {
     #[test]
     fn a_run_that_ends_during_the_warm_up_has_no_latency() {
         let json = summary([], Duration::ZERO).json();
-        assert_eq!((&json["per_second"], &json["latency_ms"]), (&json!(0.0), &Value::Null));
+        assert_eq!(json["latency_ms"], Value::Null);
     }
 }

@@ -18,6 +18,8 @@ const RETAINED_AGE: Duration = Duration::from_secs(24 * 3_600);
 /// The size above which an event needs more than the default limit of a topic. It leaves room for the key.
 const DATA_BYTES_USUAL_MAX: u32 = 512 << 10;
 const EVENT_OVERHEAD_BYTES: u32 = 1 << 10;
+/// The highest limit of a topic.
+const EVENT_BYTES_MAX: u32 = 8 << 20;
 
 /// Which events the topic may delete while the benchmark runs.
 #[derive(Clone, Copy)]
@@ -33,6 +35,9 @@ pub(super) async fn with_topic(
     deletes: Deletes,
     benchmark: impl AsyncFnOnce(&mut Session<'_>, &str) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
+    if session.flags.size > EVENT_BYTES_MAX - EVENT_OVERHEAD_BYTES {
+        return Err(Failure::invalid("--size can be at most 8191KiB, because an event with its key can have 8 MiB"));
+    }
     let name = unique_name();
     let mut retention = Retention { age_ms: Some(RETAINED_AGE.as_millis() as u64), ..Retention::default() };
     match deletes {
