@@ -6,6 +6,7 @@
 mod kafka_fetcher;
 mod workloads;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -104,7 +105,7 @@ fn busiest<'a>(all: impl Iterator<Item = &'a Named>) -> Named {
 /// The CPU time of one node during a run.
 struct NodeTimes {
     threads: Vec<Named>,
-    /// The busiest task of each name. This includes its time before the run, so it errs on the high side.
+    /// The busiest task of each name. If another was the busiest before the run, this errs on the low side.
     tasks: Vec<Named>,
     /// Assembling and writing frames, which is serial although it moves between threads.
     journal_seconds: f64,
@@ -126,7 +127,10 @@ impl Run {
     async fn of(workload: Workload, variables: &[Variables], time: Duration) -> Result<Run> {
         let cluster = settled_cluster(3, &[COMMON, &variables.concat()].concat()).await?;
         let load = Load::prepare(workload, &cluster).await?;
-        load.connect(time / 8).await?.await.context("warm up")?;
+        // The tasks of the warm-up's clients would hide those of the measured ones.
+        if !variables.contains(&TASK_TIMES) {
+            load.connect(time / 8).await?.await.context("warm up")?;
+        }
         let running = load.connect(time).await?;
         let before = Snapshot::of_nodes(&cluster).await?;
         let events = running.await?;
@@ -173,11 +177,19 @@ impl Snapshot {
 
     fn since(&self, before: &Snapshot) -> NodeTimes {
         let threads = self.threads.cpu_since(&before.threads).into_iter();
+        let earlier: BTreeMap<String, f64> = before.tasks().collect();
         NodeTimes {
             threads: threads.map(|(name, cpu_ns)| (name.to_owned(), cpu_ns as f64 / 1e9)).collect(),
-            tasks: self.by_label("weft_node_busiest_task_cpu_seconds_total", "task").collect(),
+            tasks: self
+                .tasks()
+                .map(|(name, seconds)| (name.clone(), seconds - earlier.get(&name).unwrap_or(&0.0)))
+                .collect(),
             journal_seconds: self.journal_seconds() - before.journal_seconds(),
         }
+    }
+
+    fn tasks(&self) -> impl Iterator<Item = Named> {
+        self.by_label("weft_node_busiest_task_cpu_seconds_total", "task")
     }
 
     fn journal_seconds(&self) -> f64 {
