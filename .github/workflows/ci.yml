@@ -107,6 +107,9 @@ jobs:
           buildah push "$IMAGE:$VERSION"
           helm registry login --username "$GITHUB_ACTOR" --password-stdin "$REGISTRY" <<< "$TOKEN"
           helm push "target/dist/weft-$VERSION.tgz" "oci://$REGISTRY/${GITHUB_REPOSITORY_OWNER,,}/charts"
+      # Go finds a version of a module in a subdirectory only by a tag with that prefix.
+      - name: Tag the Go SDK
+        run: git push origin "HEAD:refs/tags/sdk/go/$GITHUB_REF_NAME"
       - name: Publish the release
         env:
           GH_TOKEN: ${{ github.token }}
