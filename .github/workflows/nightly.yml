@@ -44,7 +44,7 @@ jobs:
         run: |
           apt-get update
           apt-get install --yes --no-install-recommends aardvark-dns buildah crun haproxy iproute2 iptables netavark nginx podman systemd
-          apt-get install --yes --no-install-recommends haproxy nftables postgresql redis-server tcpdump
+          apt-get install --yes --no-install-recommends haproxy nftables postgresql redis-server strace tcpdump
       - if: matrix.name == 'end-to-end'
         uses: ./.github/actions/sdk-toolchains
       # The checks install MinIO and Kubernetes from conda-forge.

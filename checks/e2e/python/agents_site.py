@@ -123,6 +123,15 @@ def issue_token(principal):
     return token.split("_")[1]
 
 
+def start_postgres():
+    """Starts a server on the host `db`, which lets the user `shop` in without a password."""
+    programs = f"{as_user(65534)} {max(Path('/usr/lib/postgresql').glob('*/bin'))}"
+    run("db", "install -d -o 65534 pg")
+    run("db", f"{programs}/initdb -D pg -U shop --no-sync --no-locale")
+    Path("pg/pg_hba.conf").write_text("host all all all trust\n")
+    start("db", "postgres", f"{programs}/postgres -D pg -h 0.0.0.0 -k '' -F")
+
+
 def install_rules(host, flags):
     run(host, "nft -f -", run(host, f"./weft agent {flags} --print-rules {AGENT_USER}"))
 

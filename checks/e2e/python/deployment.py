@@ -8,6 +8,7 @@ import shutil
 import signal
 import sys
 import time
+from collections import Counter
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -39,6 +40,11 @@ RECOVERY_SECONDS_MAX = 300
 # The manual's wait between the introduction of a cluster CA and its use.
 AGENT_TRUST_SECONDS = 35
 FOLLOW_SECONDS_MAX = 10
+DISK_PAUSE_SECONDS = 20
+
+
+def results(client, since=0):
+    return [it["result"] for it in operations(since) if it["client"] == client and "result" in it]
 
 
 def await_progress():
@@ -72,13 +78,16 @@ def await_report_of(lost, is_rebuilt=False):
 
 @contextlib.contextmanager
 def planned():
-    """No request may fail, and neither may a backup that runs meanwhile."""
+    """No request may fail, and neither may a backup that runs meanwhile. No job may start twice, and the database session must last."""
     since = len(operations())
     backup = start("outside", "backup", "./weft --token-file admin.token backup create --to backups")
     yield
     await_progress()
     errors = [it for it in operations(since) if "error" in it]
     assert not errors, f"{len(errors)} requests failed: {errors[:8]}"
+    repeated = [job for job, starts in Counter(results("job start", since)).items() if starts > 1]
+    assert not repeated, f"jobs ran twice: {repeated}"
+    assert len(set(results("database session", since))) == 1, "the database session was replaced"
     assert backup.wait(120) == 0, Path("outside-backup.log").read_text()
 
 
@@ -103,7 +112,7 @@ def await_mirror(standby):
 def the_mirror_starts_on_existing_data_and_resumes_after_a_kill(shop):
     for is_killed in True, False:
         await_progress()
-        acknowledged = {it["result"] for it in operations() if it["client"] == "orders" and "result" in it}
+        acknowledged = set(results("orders"))
         shop.mirror = start_mirror(["balancer"], STANDBY)
         await_mirror(STANDBY)
         until(lambda acknowledged=acknowledged: acknowledged <= set(amounts("orders", hosts=STANDBY)))
@@ -169,6 +178,23 @@ def a_damaged_disk_is_repaired_and_replaced(shop):
         stop(shop.nodes[node])
         shutil.rmtree(node)
         shop.start_nodes([node])
+        await_health(PRIMARY)
+
+
+def a_paused_disk_fails_no_request(shop):
+    """Unlike a frozen file system, strace releases the node if this program is killed."""
+    node = PRIMARY[0]
+    calls = "fsync,fdatasync,pread64,pwrite64,pwritev"
+    with planned():
+        pause = start(node, "strace", f"strace -f -qq -p {shop.nodes[node].pid} -e trace={calls} -e inject={calls}:delay_enter=600s")
+        try:
+            until(lambda: f"the disk of {node} is not completing writes" in json.dumps(query("cluster status")))
+            await_progress()
+            time.sleep(DISK_PAUSE_SECONDS)
+            await_progress()
+        finally:
+            pause.terminate()
+            pause.wait(60)
         await_health(PRIMARY)
 
 
@@ -268,12 +294,13 @@ def totals_are_exact(shop):
     shop.pipeline.send_signal(signal.SIGUSR1)
     with contextlib.suppress(AssertionError):
         until(lambda: amounts("ledger") == amounts("orders"))
-    acknowledged = {it["result"] for it in operations() if it["client"] == "orders" and "result" in it}
+    acknowledged = set(results("orders"))
     orders = amounts("orders")
     assert not acknowledged - set(orders), f"{len(acknowledged - set(orders))} acknowledged orders are lost"
     assert len(orders) == len(set(orders)), "an order is repeated"
     for topic in TOPICS[1:]:
         assert amounts(topic) == orders, f"{topic} has {len(amounts(topic))} events for {len(orders)} orders"
+    until(lambda: set(results("job queue")) <= set(results("job start")))
 
 
 def the_last_backup_is_a_consistent_cut(_):
@@ -291,6 +318,7 @@ CASES = {
         an_application_deployment_fails_no_request,
         certificate_rotation_fails_no_request,
         a_damaged_disk_is_repaired_and_replaced,
+        a_paused_disk_fails_no_request,
         growing_and_shrinking_fail_no_request,
         clients_continue_through_a_long_zone_outage,
         memory_and_open_files_return_to_their_level,

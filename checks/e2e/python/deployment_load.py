@@ -1,6 +1,6 @@
 """The clients of the reference deployment: deployment_load.py callers|pipeline. Prints a JSON line for each operation.
 
-Orders pass through three stages, of which the second uses Kafka transactions. SIGUSR1 stops new orders.
+Orders pass through three stages, of which the second uses Kafka transactions. SIGUSR1 stops new orders and jobs.
 """
 
 import contextlib
@@ -9,6 +9,7 @@ import json
 import os
 import signal
 import ssl
+import subprocess
 import sys
 import threading
 import time
@@ -21,6 +22,7 @@ from agents_site import VIRTUAL, ip, run, urls
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer
 
 TIMEOUT = 60
+JOB_SECONDS = 10
 RUN_SECONDS_MAX = 3_600
 
 
@@ -61,6 +63,25 @@ def count_visit():
     return int(run("front", f"redis-cli -h {VIRTUAL} incr visits"))
 
 
+class DatabaseSession:
+    """One PostgreSQL connection, which is replaced only after it has failed."""
+
+    def __init__(self):
+        self.psql = None
+
+    def backend(self):
+        command = ["psql", "-h", VIRTUAL, "-U", "shop", "-XAtq", "-vON_ERROR_STOP=1", "postgres"]
+        psql = self.psql or subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        self.psql = None
+        print("select pg_backend_pid();", file=psql.stdin, flush=True)
+        line = psql.stdout.readline()
+        if not line.strip().isdigit():
+            psql.kill()
+            raise ConnectionError(line + psql.communicate()[0])
+        self.psql = psql
+        return int(line)
+
+
 def start_callers():
     persistent = HTTPConnection(VIRTUAL, 8080, timeout=TIMEOUT)
     trust = ssl.create_default_context(cafile="ca.pem")
@@ -71,6 +92,7 @@ def start_callers():
     repeat("browser", lambda: post(HTTPSConnection(ip("balancer"), 8443, timeout=TIMEOUT, context=trust), "/site"), 0.1)
     repeat("grpc", lambda: cart(b"tea", timeout=TIMEOUT).split()[0].decode(), 0.1)
     repeat("redis", count_visit, 0.5)
+    repeat("database session", DatabaseSession().backend, 0.2)
 
 
 def start_stage(client, source, destination):
@@ -143,6 +165,29 @@ class KafkaStage:
         return len(records)
 
 
+def start_jobs(client, closed):
+    """About ten jobs are running at any time."""
+    numbers = itertools.count(1)
+
+    def enqueue():
+        if closed.is_set():
+            return None
+        number = next(numbers)
+        client.publish("jobs", str(number))
+        return number
+
+    def work(job):
+        record("job start", result=int(job.text))
+        time.sleep(JOB_SECONDS)
+
+    def serve():
+        client.consume("jobs", group="workers", concurrency=2 * JOB_SECONDS).run(work)
+        raise ConnectionError("the worker has stopped")
+
+    repeat("job queue", enqueue, 1)
+    repeat("job start", serve, 0)
+
+
 def start_pipeline():
     closed = threading.Event()
     signal.signal(signal.SIGUSR1, lambda *_: closed.set())
@@ -160,6 +205,7 @@ def start_pipeline():
     start_stage(client, "orders", "invoices")
     repeat("payments", KafkaStage().forward, 0)
     start_stage(client, "payments", "ledger")
+    start_jobs(client, closed)
 
 
 if __name__ == "__main__":

@@ -15,17 +15,17 @@ ADDED = ["n6", "n7", "n8"]
 STANDBY = ["standby0", "standby1", "standby2"]
 APPS = ["app0", "app1", "app2"]
 TOPICS = ["orders", "invoices", "payments", "ledger"]
-CLIENTS = {"http", "slow http", "browser", "grpc", "redis", *TOPICS}
-SERVICES = {"http:web": 8080, "rpc": 8081, "tcp:redis": 6379, "http:later": 80}
+CLIENTS = {"http", "slow http", "browser", "grpc", "redis", "database session", "job queue", "job start", *TOPICS}
+SERVICES = {"http:web": 8080, "rpc": 8081, "tcp:redis": 6379, "tcp:pg": 5432, "http:later": 80}
 AGENTS = {
     **{host: f"--zone zone{host[-1]} --serve http:web=8080,http:/health --serve rpc=8081" for host in APPS},
-    "db": "--zone zone0 --serve tcp:redis=6379",
+    "db": "--zone zone0 --serve tcp:redis=6379 --serve tcp:pg=5432",
     # Its zone is the one that fails. Its SDK, Kafka client and browser have their own TLS.
     "front": "--zone zone2 --capture 7411 --bypass 7400 --bypass 8443 --bypass 9092",
 }
 ROLES = {
     "app": "--allow serve --service http:web --service rpc",
-    "db": "--allow serve --service tcp:redis",
+    "db": "--allow serve --service tcp:redis --service tcp:pg",
     "front": "--allow call --allow publish --allow subscribe",
 }
 BALANCER_DEFAULTS = """defaults
@@ -94,6 +94,8 @@ def define_application():
         admin(f"topic create {topic} --partitions 12 --retention 1d")
     for topic in "orders", "payments":
         admin(f"group create {topic} stage --max-deliveries 20")
+    admin("topic create jobs --retention-acked")
+    admin("group create jobs workers")
     for name, flags in ROLES.items():
         admin(f"role set {name} {flags}")
         site.issue_token(name)
@@ -112,6 +114,7 @@ class Deployment:
 
         self.apps = {host: start(host, "server", f"{APP} {host}") for host in APPS}
         start("db", "redis", "redis-server --save '' --protected-mode no")
+        site.start_postgres()
         self.agents = {}
         for host, flags in AGENTS.items():
             site.install_rules(host, flags)
@@ -130,7 +133,7 @@ class Deployment:
     def start_agents(self, hosts):
         for host in hosts:
             self.agents[host] = site.start_agent(host, host.rstrip("012"), AGENTS[host])
-        until(lambda: [healthy(service) for service in SERVICES] == [len(APPS), len(APPS), 1, 0])
+        until(lambda: [healthy(service) for service in SERVICES] == [len(APPS), len(APPS), 1, 1, 0])
 
     def resources(self):
         """Returns the open files and the private MiB of each node and agent, by host and process ID."""

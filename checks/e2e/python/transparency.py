@@ -18,7 +18,6 @@ from cases import run_cases
 from transparency_app import FLOOD_BYTES, PORT, PROXY_PORT, STOPPED_PORT
 
 APP = f"{sys.executable} -B {Path(__file__).with_name('transparency_app.py')}"
-POSTGRES = f"{site.as_user(65534)} {max(Path('/usr/lib/postgresql').glob('*/bin'), default='')}"
 # `app0` is unplugged. `outside` never gets an agent.
 SERVERS = ["db", "app0", "outside"]
 FLAGS = {
@@ -136,10 +135,7 @@ class Site:
         self.nodes = {node: site.start_node(node) for node in NODES}
         for host in SERVERS:
             start(host, "server", APP)
-        run("db", "install -d -o 65534 pg")
-        run("db", f"{POSTGRES}/initdb -D pg -U shop --no-sync --no-locale")
-        Path("pg/pg_hba.conf").write_text("host all all all trust\n")
-        start("db", "postgres", f"{POSTGRES}/postgres -D pg -h 0.0.0.0 -k '' -F")
+        site.start_postgres()
         until(lambda: all(outcome(lambda host=host: ask(ip(host), b"echo")) == b"echo" for host in SERVERS))
         self.without_agents = run_table()
         self.earlier = connect(ip("outside"))

@@ -19,7 +19,7 @@ pub(crate) type Args = harness::Args<Break>;
 /// Runs the check. With a fault, it runs only the steps that must detect it.
 pub(crate) fn run(args: &Args) -> Report {
     let cases = match args.how {
-        None => 13,
+        None => 14,
         Some(Break::Abrupt) => 2,
         Some(Break::Unplanned) => 4,
     };
@@ -27,8 +27,8 @@ pub(crate) fn run(args: &Args) -> Report {
         name: "deployment",
         script: "deployment.py",
         cases,
-        probe: "which ip curl haproxy redis-server && nft list tables",
-        packages: "iproute2, nftables, curl, haproxy and redis-server",
+        probe: "which ip curl haproxy strace redis-server psql && ls /usr/lib/postgresql/*/bin/initdb && nft list tables",
+        packages: "iproute2, nftables, curl, haproxy, strace, redis-server and postgresql",
     };
     check.run(args)
 }
