@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use weft_sdk::KeyValue;
+use weft_sdk::{ErrorCode, KeyValue};
 
 use super::{Phase, WorkloadContext, ms};
 use crate::history::HistoryEvent;
@@ -24,8 +24,18 @@ pub async fn compete(shared: &WorkloadContext, store: KeyValue, name: String) ->
         let lock = tokio::select! {
             biased;
             () = shared.reached(Phase::Drain) => return losses,
-            lock = store.lock(KEY).holder(name.clone()).acquire() => lock.expect("acquiring waits through failures"),
+            lock = store.lock(KEY).holder(name.clone()).acquire() => lock,
         };
+        // File faults can hide the last intact copy of an event for a while, and the key is then unreadable.
+        if let Err(error) = &lock
+            && error.code() == ErrorCode::Corrupt
+            && shared.plan.damages_files
+        {
+            shared.client_error(&name, error);
+            sleep(ms(300)).await;
+            continue;
+        }
+        let lock = lock.expect("acquiring waits through failures");
         let acquired = Instant::now();
         while lock.is_held() && acquired.elapsed() < HOLDS {
             shared.history.add(&name, HistoryEvent::LockHeld { token: lock.token() });
