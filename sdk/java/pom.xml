@@ -6,7 +6,7 @@
 
   <groupId>local.weft</groupId>
   <artifactId>weft-sdk</artifactId>
-  <version>0.5.0</version>
+  <version>0.6.0</version>
   <name>Weft SDK for Java</name>
   <description>Client for Weft, a service mesh and event bus.</description>
 

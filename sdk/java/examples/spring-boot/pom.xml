@@ -25,7 +25,7 @@
     <dependency>
       <groupId>local.weft</groupId>
       <artifactId>weft-sdk</artifactId>
-      <version>0.5.0</version>
+      <version>0.6.0</version>
     </dependency>
   </dependencies>
 
