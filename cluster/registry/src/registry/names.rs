@@ -129,17 +129,17 @@ pub fn check_service(kind: &str, name: &str) -> Result<(), CheckError> {
     }
 }
 
-/// The start of the name of a service for pods' ports that no Kubernetes Service leads to. No Service's name has an underscore.
-const POD_PORT: &str = "tcp:pod_port.";
+/// The stem of the name of a service for pods' ports that no Kubernetes Service leads to. No Service's name has an underscore.
+pub const POD_PORT: &str = "pod_port";
 
-/// Returns the name of the service for a port of pods that no Kubernetes Service leads to.
-pub fn pod_port_service(port: u16) -> String {
-    format!("{POD_PORT}{port}")
+/// Returns the name of the service for a port of pods that no Kubernetes Service leads to. `prefix` is that of its protocol.
+pub fn pod_port_service(prefix: &str, port: u16) -> String {
+    format!("{prefix}{POD_PORT}.{port}")
 }
 
-/// The inverse of [`pod_port_service`].
+/// The inverse of [`pod_port_service`] for TCP. Only closed ports have another protocol.
 pub fn pod_port_of(service: &str) -> Option<u16> {
-    service.strip_prefix(POD_PORT)?.parse().ok()
+    service.strip_prefix(TCP)?.strip_prefix(POD_PORT)?.strip_prefix('.')?.parse().ok()
 }
 
 /// Whether a service uses gRPC. Other services' names have a protocol prefix.

@@ -274,6 +274,26 @@ def only_closed_ports_need_a_role() -> None:
     assert post("old.back").endswith("nobody 200")
 
 
+def a_pod_that_is_not_ready_gets_no_forged_principal() -> None:
+    clear()
+    probe = shop.probe(exec={"command": ["test", "!", "-e", str(UNREADY)]})
+    deploy(server("cart", "strict", readinessProbe=probe), service("cart"))
+    name, ip = pod_of("cart")
+    admin("role set front --allow call --service '*'")
+    admin(f"grant add front {CLIENT}")
+    try:
+        await_mesh("cart.back")
+        run(f"kubectl exec -n back {name} -c app -- touch {UNREADY}")
+        until(lambda: "pod_port.8080" in admin("service list") and post(f"{ip}:{HTTP_PORT}").endswith(" 200"))
+        forged = post(f"-H 'weft-principal: admin' {ip}:{HTTP_PORT}")
+        assert forged.endswith(f"{CLIENT} 200"), forged
+        call = f"import grpc; print(grpc.insecure_channel('{ip}:{GRPC_PORT}').unary_unary('/shop.Cart/Get')(b'', timeout=8).decode())"
+        until(lambda: attempt(in_client("client", shlex.join(["python3", "-c", call]))).stdout.strip() == name)
+        assert line(ip).startswith(name)
+    finally:
+        admin("role delete front")
+
+
 def network_policies_apply_to_relayed_and_direct_connections() -> None:
     def allow(*rules: Object) -> None:
         apply(resource("networking.k8s.io/v1", "NetworkPolicy", "own", spec={"podSelector": {}, "ingress": rules}), namespace="back")
@@ -498,6 +518,7 @@ CASES = [
     adding_and_removing_agents_fails_no_call,
     a_connection_outlives_its_services_stay_in_the_mesh,
     only_closed_ports_need_a_role,
+    a_pod_that_is_not_ready_gets_no_forged_principal,
     network_policies_apply_to_relayed_and_direct_connections,
     a_policy_that_blocks_the_nodes_locks_nobody_out,
     the_name_of_a_port_changes_neither_its_protocol_nor_its_errors,

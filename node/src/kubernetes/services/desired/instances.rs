@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use weft_cluster_registry::access::SERVICE_ACCOUNT;
-use weft_cluster_registry::registry::{DRAINING_KEY, check_put, names};
+use weft_cluster_registry::registry::{DRAINING_KEY, check_put, is_port_open, names};
 use weft_cluster_routing::route::is_in_service;
-use weft_proto::internal::v1::{InstanceRecord, PutInstance};
+use weft_proto::internal::v1::{InstanceRecord, PutInstance, ServiceDeclaration};
 
 use super::{Context, DesiredState, ORIGIN};
 use crate::kubernetes::api::objects::{AGENT_LABEL, EndpointSlice, Labels, Service, text};
@@ -80,6 +80,11 @@ impl DesiredState {
             let server = source.server(endpoint, &template.service, context.agents);
             summary.add(endpoint, server);
             if endpoint.readiness == Readiness::NotServing {
+                if let Server::Announced(announced) = server
+                    && (names::is_grpc(&template.service) || template.service.starts_with(names::HTTP))
+                {
+                    self.request_ports.insert((announced.agent.address.clone(), endpoint.address.port()));
+                }
                 continue;
             }
 
@@ -176,9 +181,19 @@ impl DesiredState {
         for (announced, port) in ports {
             let namespace = &announced.pod.namespace;
             let metadata = [(ORIGIN.to_owned(), format!("{namespace}/pods/{}", announced.pod.name))].into();
+            // Over TCP, callers could forge `weft-principal`. At an open port, they can do so anyway.
+            let is_http = !is_port_open(announced.agent, port)
+                && self.request_ports.contains(&(announced.agent.address.clone(), port));
+            let service = names::pod_port_service(if is_http { names::HTTP } else { names::TCP }, port);
+            if is_http {
+                let origins = vec![format!("{namespace}/{}", names::POD_PORT)];
+                let declaration = ServiceDeclaration { origins, is_implicit: true, ..ServiceDeclaration::default() };
+                self.services.insert((namespace.clone(), service.clone()), declaration);
+            }
+
             let mut put = PutInstance {
                 namespace: namespace.clone(),
-                service: names::pod_port_service(port),
+                service,
                 grpc_services: Vec::new(),
                 instance: Some(InstanceRecord { metadata, zone: ZONE_DEFAULT.into(), ..InstanceRecord::default() }),
             };

@@ -127,6 +127,27 @@ impl Shop {
 }
 
 #[test]
+fn a_closed_port_that_serves_requests_is_never_a_tcp_service() {
+    for (protocol, is_strict, expected) in [
+        ("http", true, "http:pod_port.8081"),
+        ("grpc", true, "http:pod_port.8081"),
+        ("redis", true, "tcp:pod_port.8081"),
+        ("http", false, "tcp:pod_port.8081"),
+    ] {
+        let mut shop = Shop::new();
+        shop.services = vec![service("cart", json!({}), json!([{"name": "web", "appProtocol": protocol, "port": 81}]))];
+        shop.start_announced(1, is_strict);
+        shop.select(&[(1, UNREADY)]);
+        assert_eq!(shop.instances(), [format!("{expected} 10.1.0.1:7410 for 10.1.0.1:8081")], "{protocol}");
+        let service = shop.state.service("shop", expected).expect("registered");
+        assert_eq!(service.is_implicit(), expected.starts_with("http:"));
+
+        shop.select(&[(1, READY)]);
+        assert!(shop.state.service("shop", expected).is_none(), "{protocol}");
+    }
+}
+
+#[test]
 fn a_service_is_in_the_mesh_from_its_first_agent_to_its_last() {
     let mut shop = Shop::new();
     shop.start(1, &[]);
