@@ -33,8 +33,10 @@ const SELECTION: &str = "WEFT_MANUAL_PAGES";
 /// Number of pages run concurrently. They spend most of their time waiting.
 const AT_ONCE: usize = 3;
 /// Prefixes of the lines that may be run. Other commands could change the machine.
-const HARMLESS: [&str; 12] =
-    ["weft ", "curl ", "python3 ", "cat ", "echo ", "export ", "tail ", "upload=", "at=", "for ", "sleep ", "done"];
+const HARMLESS: [&str; 13] = [
+    "weft ", "umask ", "curl ", "python3 ", "cat ", "echo ", "export ", "tail ", "upload=", "at=", "for ", "sleep ",
+    "done",
+];
 
 /// A page with commands.
 struct Page {

@@ -60,10 +60,11 @@ second=$(grep -oE '^[0-9]+/[0-9]+' pending | sed -n 2p)"#,
     },
     Page {
         name: "tutorials/agents",
+        // The node's addresses do not exist here, but its flags must be valid.
+        placeholders: &[("weft start", "weft config check"), (".key &", ".key")],
         skipped: &[
-            ("weft start", RUNS),
             ("weft health", RUNS),
-            ("https://10.0.0.10", HOSTS),
+            ("https://", HOSTS),
             ("weft agent", HOSTS),
             ("$(hostname)", HOSTS),
             ("emojivoto-web", HOSTS),
