@@ -62,7 +62,14 @@ async fn heartbeat(
     let member_id = request.member_id.clone();
     let registry = context.view().registry.clone();
     let heartbeat = converted(context, &registry, request)?;
-    let response = backend(context).consumer_heartbeat(&context.caller, group, heartbeat).await.map_err(failure)?;
+    // A client that has disconnected retries elsewhere. Its first request could otherwise get the newer stamp, and release the
+    // partitions that the retry has received. A client that leaves need not wait for the response.
+    let is_leave = heartbeat.member_epoch < JOIN_EPOCH;
+    let response = tokio::select! {
+        biased;
+        () = context.binding.disconnected.cancelled(), if !is_leave => return Err((ErrorCode::NOT_COORDINATOR, None)),
+        response = backend(context).consumer_heartbeat(&context.caller, group, heartbeat) => response.map_err(failure)?,
+    };
     if response.error() != KafkaGroupError::None {
         return Err(rejection(response.error()));
     }

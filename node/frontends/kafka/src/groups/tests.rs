@@ -213,6 +213,24 @@ async fn rejects_invalid_consumer_heartbeats_with_a_reason() {
 }
 
 #[tokio::test]
+async fn a_client_that_has_disconnected_can_leave_but_not_join() {
+    let server = TestServer::start(KafkaConfig::default()).await;
+    let (open, closed) = (server.context(1), server.context(1));
+    closed.binding.disconnected.cancel();
+    let members = async || {
+        let request = ConsumerGroupDescribeRequest { group_ids: vec![GROUP.into()], ..Default::default() };
+        consumer_group_describe(&open, request).await.groups[0].members.len()
+    };
+
+    let abandoned = consumer_group_heartbeat(&closed, consumer_join()).await;
+    assert_eq!((abandoned.error_code, members().await), (ErrorCode::NOT_COORDINATOR, 0));
+    consumer_group_heartbeat(&open, consumer_join()).await;
+    assert_eq!(members().await, 1);
+    consumer_group_heartbeat(&closed, ConsumerGroupHeartbeatRequest { member_epoch: -1, ..consumer_join() }).await;
+    assert_eq!(members().await, 0);
+}
+
+#[tokio::test]
 async fn answers_each_group_of_a_batch() {
     let server = TestServer::start(KafkaConfig::default()).await;
     server.node.topic(1).await;
