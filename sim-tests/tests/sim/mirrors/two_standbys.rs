@@ -99,7 +99,14 @@ async fn follow_runbook<'a>(source: &'a Site, standbys: [&'a Site; 2]) -> turmoi
     let next = if std::ptr::eq(writable[0], source) { standbys[0] } else { source };
     // This repeats a switch that was killed before its redirect.
     let _ = perform(Command::Switch, next, writable[0], &options()).await;
-    let _ = timeout(ms(3_000), perform(Command::Run, writable[0], next, &options())).await;
+    let options_of_run = options();
+    let run = || timeout(ms(3_000), perform(Command::Run, writable[0], next, &options_of_run));
+    // A run with exchanged clusters leaves a mirror of another source. Its deletion fails if it has copied any topic.
+    if let Ok(Err(error)) = run().await {
+        assert!(error.to_string().contains("or promote or delete the mirror"), "{error}");
+        mirror::delete(&next.client, NAME, false).await?;
+        let _ = run().await;
+    }
     perform(Command::Switch, writable[0], next, &options()).await?;
     Ok(next)
 }
