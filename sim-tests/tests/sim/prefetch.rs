@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::channel::mpsc::{UnboundedSender, unbounded};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Streaming;
 use tonic::transport::Channel;
 use weft_proto::v1::events_client::EventsClient;
@@ -12,15 +12,15 @@ use weft_proto::v1::subscribe_request::Frame as Request;
 use weft_proto::v1::subscribe_response::Frame as Response;
 use weft_proto::v1::topics_client::TopicsClient;
 use weft_proto::v1::{
-    AckFrame, ConfigureGroupRequest, Delivery, ErrorCode, ExtendFrame, GroupSettings, OffsetRange, StartAt,
-    SubscribeOpen, SubscribeRequest, SubscribeResponse,
+    AckFrame, Claims, ConfigureGroupRequest, Delivery, ErrorCode, ExtendFrame, GroupSettings, NackFrame, OffsetRange,
+    StartAt, SubscribeOpen, SubscribeRequest, SubscribeResponse,
 };
-use weft_sim::plan::Fault;
+use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::dead_letters::connect;
 use super::instances::{TestResult, channel};
-use super::scenarios::{ms, plan, run_scenario, transfer_leadership};
+use super::scenarios::{ms, plan, run_scenario, settings, transfer_leadership};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
@@ -169,5 +169,48 @@ fn the_window_refills_after_a_missed_deadline_and_a_failover() {
         let node = channel(&shared.servers[1]).await?;
         observe(&node, topic.id).await?;
         consume(&shared, &node).await
+    });
+}
+
+/// Each dead letter releases its key's next event. The consumer's stream ends while the leader reads that from its disk.
+#[test]
+fn a_consumer_that_leaves_right_after_a_nack_costs_other_events_no_attempt() {
+    let faults = (0..3).map(|node| (ms(0), Fault::SlowDisk { node, by: ms(50), lasts: ms(60_000) })).collect();
+    let settings = settings(&[("shards.tail_bytes_max", "4 KiB"), ("storage.log_cache_bytes", "4 KiB")]);
+    run_scenario(Plan { settings, ..plan(343, ms(120_000), faults) }, |shared| async move {
+        let client = connect(&shared).await;
+        client.topics().create(TOPIC, 1).await?;
+        let producer = client.producer(TOPIC).open().await?;
+        // Together, they exceed the dispatcher's cache.
+        for key in ["a", "b"].repeat(8) {
+            producer.send(weft_sdk::event(key, vec![0; 400_000])).await?.await?;
+        }
+        shared.phase.send_replace(Phase::Storm);
+
+        for (index, server) in shared.servers.iter().enumerate() {
+            let node = channel(server).await?;
+            for (consumer_id, expected) in [(1, [(0, 1), (1, 1)]), (2, [(2, 1), (3, 1)])] {
+                let claims = Some(Claims { consumer_id, stream: 1, ranges: Vec::new() });
+                let open =
+                    SubscribeOpen { group: format!("{GROUP}-{index}"), prefetch: 2, claims, ..Default::default() };
+                let mut consumer = RawSubscription::open(&node, open).await?;
+                consumer.next().await?;
+                let (deliveries, _) = consumer.window().await?;
+                let mut received = Vec::from_iter(deliveries.iter().map(|it| (it.offset, it.attempt)));
+                received.sort_unstable();
+                assert_eq!(received, expected, "through {server}");
+
+                sleep(ms(3_000)).await;
+                consumer.send(Request::Nack(NackFrame {
+                    ranges: ranges(&deliveries),
+                    park: true,
+                    ..Default::default()
+                }))?;
+                sleep(ms(20)).await;
+                consumer.requests.close_channel();
+                while consumer.responses.message().await?.is_some() {}
+            }
+        }
+        Ok(())
     });
 }

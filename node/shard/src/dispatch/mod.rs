@@ -222,8 +222,11 @@ impl Membership {
     /// Forwards a request to the group's task, in order, so that acks precede a later leave. Returns false if the task
     /// has ended.
     async fn send(&mut self, message: Message) -> bool {
-        self.left |= matches!(message, Message::Leave { .. } | Message::Depart { .. });
-        self.inputs.send(message).await.is_ok()
+        let is_last = matches!(message, Message::Leave { .. } | Message::Depart { .. });
+        let is_sent = self.inputs.send(message).await.is_ok();
+        // Not earlier, because the stream can be dropped while it waits.
+        self.left |= is_last;
+        is_sent
     }
 }
 

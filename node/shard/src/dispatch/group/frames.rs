@@ -64,8 +64,9 @@ impl DispatchTask {
             copies.extend_from_slice(&delivery.event);
             delivery.event = copies.split().freeze();
         }
-        if self.consumers.get(&consumer).is_some_and(|frames| frames.send(Ok(Frame::Deliveries(frame))).is_err()) {
-            self.disconnect(consumer);
+        // If the stream has ended, its last message is already queued. Only that tells a clean leave from a crash.
+        if let Some(frames) = self.consumers.get(&consumer) {
+            let _ = frames.send(Ok(Frame::Deliveries(frame)));
         }
     }
 }
