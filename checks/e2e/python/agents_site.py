@@ -99,7 +99,7 @@ def create_credentials(nodes):
     os.environ.update(WEFT_SERVER=urls(nodes), WEFT_TLS_CA="ca.pem")
 
 
-def start_node(node, seeds=NODES, settings=("raft.shards=2",), zone=None):
+def start_node(node, seeds=NODES, settings=("raft.shards=2",), zone=None, environment=""):
     settings = [*settings, "access.mode=enforce", "access.admin_token_file=admin.token", f"api.public_listen={ip(node)}:8443", "api.trusted_proxies=[]"]
     settings += ["storage.journal_slot_bytes=4MiB", "storage.ballast_bytes=0", "node.stop_timeout=60s"]
     settings += [f"kafka.listen={ip(node)}:9092", f"thrift.listen={ip(node)}:7402", "handlers.webhook_local=false"]
@@ -108,7 +108,7 @@ def start_node(node, seeds=NODES, settings=("raft.shards=2",), zone=None):
     flags = [f"--set {setting}" for setting in settings] + [f"--seed {ip(seed)}:7401" for seed in seeds]
     flags += [f"--listen {ip(node)}:7400 --peer-listen {ip(node)}:7401 --admin-listen 0.0.0.0:7403 --bootstrap-expect {len(seeds)}"]
     flags += [f"--ca-cert cluster/ca.pem --cert cluster/{node}.pem --key cluster/{node}.key"]
-    return start(node, "node", f"env -i ./weft start --name {node} --zone {zone or node} --dir {node} " + " ".join(flags))
+    return start(node, "node", f"env -i {environment} ./weft start --name {node} --zone {zone or node} --dir {node} " + " ".join(flags))
 
 
 def await_node(node):

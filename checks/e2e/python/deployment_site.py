@@ -28,6 +28,9 @@ ROLES = {
     "db": "--allow serve --service tcp:redis --service tcp:pg",
     "front": "--allow call --allow publish --allow subscribe",
 }
+# Makes resident memory follow the live allocations: glibc fills each one, and unmaps large ones. Otherwise the preallocated queues of
+# each replica become resident over minutes, and stay so after it has moved.
+ALLOCATOR = "MALLOC_PERTURB_=165 MALLOC_MMAP_THRESHOLD_=65536"
 BALANCER_DEFAULTS = """defaults
   mode tcp
   maxconn 1000
@@ -126,7 +129,8 @@ class Deployment:
     def start_nodes(self, nodes):
         for node in nodes:
             seeds, shards = (STANDBY, 16) if node in STANDBY else (PRIMARY, 32)
-            self.nodes[node] = site.start_node(node, seeds, [f"raft.shards={shards}", "raft.forget_after=30s"], zone_of(node))
+            settings = [f"raft.shards={shards}", "raft.forget_after=30s"]
+            self.nodes[node] = site.start_node(node, seeds, settings, zone_of(node), ALLOCATOR)
         for node in nodes:
             site.await_node(node)
 
@@ -141,8 +145,16 @@ class Deployment:
         for host, process in (self.nodes | self.agents).items():
             directory = Path(f"/proc/{process.pid}")
             kibibytes = int(re.search(r"RssAnon:\s*(\d+)", (directory / "status").read_text())[1])
-            used[host, process.pid] = len(list((directory / "fd").iterdir())), kibibytes >> 10
+            used[host, process.pid] = sum(not is_journal(path) for path in (directory / "fd").iterdir()), kibibytes >> 10
         return used
+
+
+def is_journal(descriptor):
+    """The journal gains files between checkpoints, and then releases them. A deleted file has another suffix."""
+    try:
+        return descriptor.readlink().suffix == ".wal"
+    except FileNotFoundError:
+        return False
 
 
 def operations(since=0):
