@@ -31,6 +31,7 @@ PORTS = [{"name": "http", "port": 80, "targetPort": HTTP_PORT}, {"name": "grpc",
 # The image for pods that release 0.5.0 has injected. `kube_check.py image` loads that of another binary.
 OLD_AGENT = f"{images.WEFT}:{os.environ.get('WEFT_E2E_OLD_AGENT_TAG', 'current')}"
 CLIENT = "system:serviceaccount:front:default"
+CURL_REFUSED = 7
 NODES = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "bus"}}}
 
 
@@ -168,8 +169,8 @@ def calls_follow_exec_probes_readiness_gates_and_labels() -> None:
         patch = json.dumps({"status": {"conditions": [{"type": "example.com/open", "status": status}]}})
         run(f"kubectl patch pod {name} -n back --subresource status --patch '{patch}'")
 
-    def await_status(status: int) -> None:
-        until(lambda: post("cart.back").endswith(f" {status}"), 30)
+    def await_refusal() -> None:
+        until(lambda: attempt(in_client("client", "curl -s --max-time 8 cart.back")).returncode == CURL_REFUSED, 30)
 
     clear()
     cart = server("cart", readinessProbe=shop.probe(exec={"command": ["test", "!", "-e", str(UNREADY)]}))
@@ -180,7 +181,7 @@ def calls_follow_exec_probes_readiness_gates_and_labels() -> None:
     run("kubectl wait pod/cart -n back --for condition=ContainersReady --timeout 120s")
     # As without Weft, a pod that is not ready accepts connections to its own address.
     until(lambda: line(pod_of("cart")[1]).startswith("cart "))
-    await_status(503)
+    await_refusal()
 
     open_gate("True")
     await_mesh("cart.back")
@@ -189,9 +190,9 @@ def calls_follow_exec_probes_readiness_gates_and_labels() -> None:
         ("label pod cart app-", "label pod cart app=cart"),
     ]:
         run(f"kubectl -n back {break_it}")
-        await_status(503)
+        await_refusal()
         run(f"kubectl -n back {mend_it}")
-        await_status(200)
+        await_mesh("cart.back")
 
 
 def pod_addresses_are_encrypted_and_loopback_stays_private() -> None:
@@ -375,8 +376,10 @@ def a_service_without_ready_pods_refuses_a_new_pods_first_connection() -> None:
     apply(server("cart", readinessProbe=shop.probe(tcpSocket={"port": 9})), service("cart"), namespace="back")
     until(lambda: all(name in admin("service list") for name in ("http:cart", "tcp:cart")))
     time.sleep(3)
+    # DNS may still return the address of an earlier Service with this name, whose packets kube-proxy drops.
+    ip = get("service cart -n back")["spec"]["clusterIP"]
     # What `until nc -z` does in an init container.
-    script = f"import socket; print([socket.socket().connect_ex(('cart.back', port)) for port in (80, {GRPC_PORT}, {TCP_PORT})])"
+    script = f"import socket; print([socket.socket().connect_ex(('{ip}', port)) for port in (80, {GRPC_PORT}, {TCP_PORT})])"
     spec = shop.pod("waiting", ["python3", "-c", script])["spec"] | {"restartPolicy": "Never"}
     metadata = {"name": "waiting", "annotations": {"weft.dev/inject": "permissive"}}
     apply(resource("v1", "Pod", "waiting", metadata=metadata, spec=spec), namespace="front")
