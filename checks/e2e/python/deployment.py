@@ -237,7 +237,9 @@ def memory_and_open_files_return_to_their_level(shop):
     def grown():
         pairs = {key: (shop.baseline[key], now) for key, now in shop.resources().items() if key in shop.baseline}
         assert pairs
-        return {key: (then, now) for key, (then, now) in pairs.items() if any(b > a * 1.25 + 16 for a, b in zip(then, now, strict=True))}
+        # The preallocated queues are half of a node's memory, and must not widen its margin.
+        limits = {key: (files * 1.25 + 16, mib + min(mib / 4, 6) + 16) for key, (files, mib) in shop.baseline.items()}
+        return {key: (then, now) for key, (then, now) in pairs.items() if any(b > a for a, b in zip(limits[key], now, strict=True))}
 
     with contextlib.suppress(AssertionError):
         until(lambda: not grown(), 120)

@@ -145,16 +145,18 @@ class Deployment:
         for host, process in (self.nodes | self.agents).items():
             directory = Path(f"/proc/{process.pid}")
             kibibytes = int(re.search(r"RssAnon:\s*(\d+)", (directory / "status").read_text())[1])
-            used[host, process.pid] = sum(not is_journal(path) for path in (directory / "fd").iterdir()), kibibytes >> 10
+            files = [target_of(path) for path in (directory / "fd").iterdir()]
+            # The journal gains files between checkpoints, and opens each twice. A deleted file has another suffix.
+            journal = {path for path in files if path.suffix == ".wal"}
+            used[host, process.pid] = len(files) - 2 * len(journal), kibibytes >> 10
         return used
 
 
-def is_journal(descriptor):
-    """The journal gains files between checkpoints, and then releases them. A deleted file has another suffix."""
+def target_of(descriptor):
     try:
-        return descriptor.readlink().suffix == ".wal"
+        return descriptor.readlink()
     except FileNotFoundError:
-        return False
+        return descriptor
 
 
 def operations(since=0):
