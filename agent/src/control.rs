@@ -47,6 +47,8 @@ pub(crate) struct ControlConnection {
     attempted: watch::Sender<String>,
     attempt_wanted: Notify,
     is_unsupported: AtomicBool,
+    /// Whether a node that works has declined the last attempt. Tunnels may be possible then.
+    is_declined: AtomicBool,
     /// The addresses that may lead into the mesh, once a node has listed them.
     pub(crate) captured: watch::Sender<Option<Captured>>,
 }
@@ -142,6 +144,7 @@ impl ControlConnection {
             attempted: watch::Sender::default(),
             attempt_wanted: Notify::new(),
             is_unsupported: AtomicBool::new(false),
+            is_declined: AtomicBool::new(false),
             captured: watch::Sender::new(None),
         }
     }
@@ -171,12 +174,23 @@ impl ControlConnection {
 
     /// Returns whether a node confirms that a destination is an instance or a TCP service that is down.
     pub(crate) async fn lacks_instance(&self, destination: &TunnelRequest) -> bool {
-        let Some(session) = self.current() else { return false };
-        match session.request(self.next_id(), agent_message::Kind::Probe(destination.clone())).await {
-            Some(node_message::Kind::Failed(response)) => {
-                response.error.is_some_and(|error| error.code() == ErrorCode::NoInstance)
-            }
-            _ => false,
+        self.probe(destination).await == Some(Err(ErrorCode::NoInstance))
+    }
+
+    /// Returns whether a connection would fail now, because its destination is down, the caller is denied, or no node responds.
+    pub(crate) async fn would_fail(&self, destination: &TunnelRequest) -> bool {
+        use ErrorCode::{NoInstance, PermissionDenied, Unauthenticated};
+        match self.probe(destination).await {
+            Some(result) => matches!(result, Err(NoInstance | PermissionDenied | Unauthenticated)),
+            None => !self.is_declined.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Returns `None` if no node responds.
+    async fn probe(&self, destination: &TunnelRequest) -> Option<Result<(), ErrorCode>> {
+        match self.current()?.request(self.next_id(), agent_message::Kind::Probe(destination.clone())).await? {
+            node_message::Kind::Failed(response) => Some(Err(response.error.unwrap_or_default().code())),
+            _ => Some(Ok(())),
         }
     }
 
@@ -264,6 +278,8 @@ impl ControlConnection {
             let token = tokens.borrow_and_update().clone();
             let opened = self.nodes.open_control(token.clone()).await;
             self.is_unsupported.store(matches!(opened, Err(TunnelError::UnknownDestination(_))), Ordering::Relaxed);
+            let is_declined = matches!(opened, Err(TunnelError::UnknownDestination(_) | TunnelError::Rejected(_)));
+            self.is_declined.store(is_declined, Ordering::Relaxed);
             let next_attempt = async {
                 match opened {
                     Ok((address, io, identity)) => {

@@ -1,6 +1,7 @@
 //! Opens a connection through the mesh: a direct one if a node grants it, and otherwise a tunnel.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +32,12 @@ pub(crate) enum MeshConnection {
 }
 
 impl ServiceDialer {
+    /// Returns the request for an address that the workload has dialled.
+    pub(crate) async fn request_to(&self, address: SocketAddr) -> TunnelRequest {
+        let name_aliases = self.nodes.name_aliases.resolving_to(&self.nodes.host, address).await;
+        TunnelRequest { destination: address.to_string(), name_aliases, ..TunnelRequest::default() }
+    }
+
     /// Reads the request's destination, its broker address and its name aliases.
     pub(crate) async fn open(&self, request: &TunnelRequest) -> Result<MeshConnection, TunnelError> {
         let late = |_| TunnelError::NodeFailed(format!("no node has opened the connection within {OPEN_TIMEOUT:?}"));

@@ -75,7 +75,12 @@ impl CaptureRouter {
 
     /// Returns the port of Weft at `address`, if there is one.
     pub(crate) async fn own_port(&self, address: SocketAddr) -> Result<Option<OwnPort>, TunnelError> {
-        self.await_description().await?;
+        if let Err(error) = self.await_description().await {
+            if let Some(rules) = &self.rules {
+                rules.refuse_if_failing(address, self.services.request_to(address).await).await;
+            }
+            return Err(error);
+        }
         let nodes = &self.services.nodes;
         let destination = nodes.destinations.lock().own_ports.get(&address.port().into()).cloned();
         let Some(destination) = destination.filter(|_| !self.is_known_alias(address)) else { return Ok(None) };
@@ -101,8 +106,8 @@ impl CaptureRouter {
     /// The nodes decide, so that a new alias applies at once. If none can, their last responses do.
     async fn open_in_mesh(&self, address: SocketAddr) -> Result<Option<MeshConnection>, TunnelError> {
         let nodes = &self.services.nodes;
-        let name_aliases = nodes.name_aliases.resolving_to(&nodes.host, address).await;
-        let is_known = !name_aliases.is_empty()
+        let request = self.services.request_to(address).await;
+        let is_known = !request.name_aliases.is_empty()
             || self.is_known_alias(address)
             || self.reached.lock().contains(&address)
             || self.rules_state() == RulesState::Loaded;
@@ -110,7 +115,6 @@ impl CaptureRouter {
             return Ok(None);
         }
 
-        let request = TunnelRequest { destination: address.to_string(), name_aliases, ..TunnelRequest::default() };
         match self.services.open(&request).await {
             Err(TunnelError::UnknownDestination(_)) => {
                 self.reached.lock().remove(&address);
@@ -124,13 +128,17 @@ impl CaptureRouter {
                 if result.as_ref().err().is_none_or(TunnelError::concerns_service) {
                     self.remember(address);
                 }
-                if let (Err(TunnelError::ServiceDown { .. }), Some(rules)) = (&result, &self.rules) {
-                    rules.refuse(address, request.clone());
-                    if matches!(result, Err(TunnelError::ServiceDown { has_instance: false, .. }))
-                        && self.starts_soon(&request).await
-                    {
-                        return self.services.open(&request).await.map(Some);
+                match (&result, &self.rules) {
+                    (Err(TunnelError::ServiceDown { has_instance, .. }), Some(rules)) => {
+                        rules.refuse(address, request.clone());
+                        if !has_instance && self.starts_soon(&request).await {
+                            return self.services.open(&request).await.map(Some);
+                        }
                     }
+                    (Err(error), Some(rules)) if !error.concerns_service() => {
+                        rules.refuse_if_failing(address, request).await;
+                    }
+                    _ => {}
                 }
                 result.map(Some)
             }

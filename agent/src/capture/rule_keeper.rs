@@ -1,4 +1,4 @@
-//! Tells the packet rules which addresses lead into the mesh, and which of those are down.
+//! Tells the packet rules which addresses lead into the mesh, and which of those to refuse.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use weft_host::Tasks;
 use weft_tunnel::TunnelRequest;
 
@@ -20,9 +20,12 @@ use crate::services::ServiceDialer;
 /// The interval between checks for new rules, and for names that resolve differently.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of addresses that are refused at one time.
-const REFUSED_MAX: usize = 64;
-/// The interval at which a node is asked whether a refused address has an instance again.
-const REFUSAL_INTERVAL: Duration = Duration::from_millis(250);
+const REFUSED_MAX: usize = 256;
+/// The interval at which a node is asked whether a refused address works again. It grows with the age of the refusal.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// The rules forget a refusal after a few seconds.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct RuleKeeper {
     rules: Box<dyn CaptureRules>,
@@ -34,7 +37,7 @@ pub(crate) struct RuleKeeper {
     /// The addresses of the name aliases and of Weft's own ports, once they are known.
     resolved: watch::Sender<Option<BTreeSet<SocketAddr>>>,
     lookup_wanted: Notify,
-    /// The addresses that are down, each with the request that reaches it.
+    /// The refused addresses, each with the request that reaches it.
     refused: Mutex<BTreeMap<SocketAddr, TunnelRequest>>,
 }
 
@@ -115,10 +118,15 @@ impl RuleKeeper {
 
     /// The nodes' list has unverified claims, and the aliases of other namespaces.
     async fn refuse_if_down(self: Arc<Self>, address: SocketAddr) {
-        let nodes = &self.services.nodes;
-        let name_aliases = nodes.name_aliases.resolving_to(&nodes.host, address).await;
-        let request = TunnelRequest { destination: address.to_string(), name_aliases, ..TunnelRequest::default() };
+        let request = self.services.request_to(address).await;
         if self.services.control.lacks_instance(&request).await {
+            self.refuse(address, request);
+        }
+    }
+
+    /// Follows a failed connection, and refuses its address if the next one would fail too.
+    pub(super) async fn refuse_if_failing(self: &Arc<Self>, address: SocketAddr, request: TunnelRequest) {
+        if self.services.control.would_fail(&request).await {
             self.refuse(address, request);
         }
     }
@@ -166,7 +174,8 @@ impl RuleKeeper {
         addresses
     }
 
-    /// Refuses an address until its service is back. Clients try their next server after a refusal, but not after a reset.
+    /// Refuses an address until a connection to it can succeed. After a refusal, clients keep their data and try their next server.
+    /// After a reset they do not, and one that only writes does not even notice it.
     pub(super) fn refuse(self: &Arc<Self>, address: SocketAddr, request: TunnelRequest) {
         let mut refused = self.refused.lock();
         if refused.len() >= REFUSED_MAX || refused.contains_key(&address) || self.state() == RulesState::Fixed {
@@ -174,22 +183,37 @@ impl RuleKeeper {
         }
         if self.rules.update(RulesUpdate::Refuse(address)).is_ok() {
             refused.insert(address, request.clone());
-            self.tasks.spawn("refusal", self.clone().refuse_while_down(address, request));
+            self.tasks.spawn("refusal", self.clone().keep_refusal(address, request));
         }
     }
 
-    async fn refuse_while_down(self: Arc<Self>, address: SocketAddr, request: TunnelRequest) {
+    async fn keep_refusal(self: Arc<Self>, address: SocketAddr, request: TunnelRequest) {
         let _in_mesh = self.mesh_addresses.track(address);
         let _refusal = Refusal { keeper: &self, address };
+        let renewals = async {
+            while self.rules.update(RulesUpdate::Refuse(address)).is_ok() {
+                sleep(RENEWAL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.await_recovery(address, &request) => {}
+            () = renewals => {}
+        }
+    }
+
+    async fn await_recovery(&self, address: SocketAddr, request: &TunnelRequest) {
         let control = &self.services.control;
         let mut captured = control.captured.subscribe();
+        let started_at = Instant::now();
         loop {
-            // The list of addresses that are down may change sooner.
-            let _ = timeout(REFUSAL_INTERVAL, captured.changed()).await;
+            // A new control connection, or a change of the addresses that are down, ends the wait.
+            let interval = (started_at.elapsed() / 40).clamp(PROBE_INTERVAL_MIN, PROBE_INTERVAL_MAX);
+            let _ = timeout(interval, captured.changed()).await;
             let is_listed = control.captured.borrow().as_ref().is_some_and(|it| it.down.contains(&address));
-            let is_down = (is_listed && control.is_open()) || control.lacks_instance(&request).await;
-            if !is_down || self.rules.update(RulesUpdate::Refuse(address)).is_err() {
-                break;
+            let is_down = is_listed && control.is_open();
+            if !is_down && !control.would_fail(request).await {
+                return;
             }
         }
     }

@@ -53,6 +53,19 @@ def echoes(server):
     return outcome(lambda: server.sendall(b"echo\n") or server.recv(99)) == b"echo\n"
 
 
+def is_refused(host, server):
+    return "refused" in run(host, f"timeout 20 bash -c ': 2>&1 < /dev/tcp/{ip(server)}/{PORT}; true'")
+
+
+def stays_refused(host, server):
+    """Lets one connection fail. A client that only writes would lose the data of each further one that is accepted."""
+    assert not reaches(host, server, PORT)
+    # Longer than the rules keep a refusal by themselves.
+    for _ in range(20):
+        assert is_refused(host, server)
+        time.sleep(0.25)
+
+
 def reaches(host, server, port):
     command = site.command_at(host, f"bash -c 'exec 3<> /dev/tcp/{ip(server)}/{port}; echo echo >&3; read -u 3'")
     return subprocess.run(command, capture_output=True, timeout=60, check=False).returncode == 0
@@ -273,6 +286,30 @@ def a_killed_agent_resets_its_application(mesh):
         assert ask(ip("db"), f"end {host}".encode()) == b"ConnectionResetError"
 
 
+def denied_connections_are_refused_until_they_are_permitted(_):
+    def permit(service):
+        admin(f"role set visitor --allow call --service {service}")
+
+    permit("tcp:pg")
+    token = site.issue_token("visitor")
+    site.install_rules("standby", "--capture 7411")
+    agent = site.start_agent("standby", "visitor", "--capture 7411")
+    try:
+        until(lambda: f"{ip('db')} . {PORT}" in run("standby", "nft list set inet weft mesh4"))
+        stays_refused("standby", "db")
+        permit("tcp:app")
+        until(lambda: reaches("standby", "db", PORT))
+
+        admin(f"token revoke {token}")
+        until(lambda: not reaches("standby", "db", PORT))
+        stays_refused("standby", "db")
+        site.issue_token("visitor")
+        until(lambda: reaches("standby", "db", PORT))
+    finally:
+        stop(agent)
+        run("standby", "nft delete table inet weft")
+
+
 def a_floating_address_leads_to_its_current_host(_):
     floating = "192.0.2.99"
     for host in "db", "app0":
@@ -381,7 +418,9 @@ def pgbench_survives_a_rolling_restart_and_a_minute_without_nodes(mesh):
         assert mesh.is_redirected("app0", "db")
         assert ask(ip("outside"), b"echo") == b"echo"
         run("app0", f"bash -c ': < /dev/tcp/{ip('outside')}/{PORT}'")
-        time.sleep(60)
+        for host in "front", "app0":
+            stays_refused(host, "db")
+        time.sleep(50)
         for node in NODES:
             mesh.nodes[node] = site.start_node(node)
         for node in NODES:
@@ -394,6 +433,7 @@ def pgbench_survives_a_rolling_restart_and_a_minute_without_nodes(mesh):
         until(lambda: open_connections() == 4)
         assert pgbench.poll() is None
         assert "error" not in Path("front-pgbench.log").read_text()
+        until(lambda: reaches("front", "db", PORT) and reaches("app0", "db", PORT))
     finally:
         pgbench.kill()
 
@@ -443,6 +483,7 @@ CASES = [
     a_connection_back_to_the_caller_does_not_inherit_a_translation,
     a_server_that_has_just_started_can_be_called_back,
     a_killed_agent_resets_its_application,
+    denied_connections_are_refused_until_they_are_permitted,
     a_floating_address_leads_to_its_current_host,
     an_http_instance_has_only_its_own_address_and_is_refused_while_down,
     a_served_port_is_closed_although_it_is_forwarded,

@@ -84,10 +84,13 @@ impl ControlBackend for MeshTunnels {
     fn probe<'a>(&'a self, caller: &'a Caller, request: &'a TunnelRequest) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let view = self.view.borrow().clone();
-            match destinations::find(&view, &self.addresses, caller, request).await {
-                Ok(Some(found)) => found.check_up(&view, caller),
-                _ => Ok(()),
+            let Some(found) = destinations::find(&view, &self.addresses, caller, request).await? else { return Ok(()) };
+            found.check_up(&view, caller)?;
+            if !found.is_tcp() {
+                return Ok(());
             }
+            let caller = Caller { dialled_instance: found.instance.clone(), ..caller.clone() };
+            self.calls.check_tcp(&view, caller, &found.service, found.candidates(&view))
         })
     }
 

@@ -199,6 +199,25 @@ impl CallProxy<Http1Pool> {
         })
     }
 
+    /// Checks that a connection to one of `instances` would be permitted. It records nothing.
+    ///
+    /// # Errors
+    /// The denial by roles or by network rules.
+    pub fn check_tcp<'a>(
+        &self,
+        view: &ClusterView,
+        caller: Caller,
+        service: &Service,
+        instances: impl Iterator<Item = &'a InstanceRecord>,
+    ) -> Result<(), Error> {
+        let record = service.record();
+        let call = connect_call(caller, &record.namespace, &record.name);
+        crate::authorization::allowed(view, &call, "")?;
+        let Some(rules) = self.router.network_rules(&call) else { return Ok(()) };
+        let results = instances.map(|instance| rules.check(&call.caller, record, Some(instance)));
+        results.reduce(Result::or).unwrap_or(Ok(()))
+    }
+
     fn connect_request(&self, client: &TcpCaller, service: &Service, is_direct: bool) -> HttpRequest {
         let caller_id = if is_direct { weft_tunnel::caller_id(&client.agent_id).into() } else { Bytes::new() };
         let dialled_ip = client.dialled_ip.map(|ip| ip.to_string()).unwrap_or_default();
