@@ -317,6 +317,16 @@ async def test_a_stale_job_on_a_thread_counts_as_finished_unless_it_may_have_giv
     assert len(deliver(2)) == checks_staleness
 
 
+def test_a_worker_ends_if_another_thread_receives_sigterm(blocking_client):
+    program = """
+def signal_own_thread(job):
+    time.sleep(0.5)
+    signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+
+client.consume(topic, "work").run(signal_own_thread)"""
+    assert run_worker(blocking_client, "signalled-thread", program).returncode == -signal.SIGTERM
+
+
 def test_a_consumer_that_cannot_handle_sigterm_warns(blocking_client):
     program = "run_on_thread(lambda work: client.consume(topic, 'work').run(work))"
     assert "SIGTERM will interrupt running jobs" in run_worker(blocking_client, "unprotected", program).stderr

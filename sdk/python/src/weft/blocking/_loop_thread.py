@@ -8,6 +8,7 @@ import functools
 import os
 import selectors
 import threading
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
@@ -18,9 +19,23 @@ from . import _exit
 T = TypeVar("T")
 P = ParamSpec("P")
 
+SIGNAL_CHECK_INTERVAL_S = 1.0
+
 # By process ID. Inherited entries stay, because collecting a parent's loop would change the poll set that it shares.
 _threads: dict[int, LoopThread] = {}
 _inherited_values: list[object] = []
+
+
+def _wait(future: concurrent.futures.Future[T], timeout: float | None) -> None:
+    """Wakes regularly: if another thread receives a signal, Python runs its handler only when the main thread wakes."""
+    # A signal handler may close the client, so the loop must never need a lock that the interrupted thread holds.
+    pending = threading.Lock()
+    pending.acquire()
+    future.add_done_callback(lambda _: pending.release())
+    deadline = time.monotonic() + (float("inf") if timeout is None else timeout)
+    while (remaining := deadline - time.monotonic()) > 0:
+        if pending.acquire(timeout=min(remaining, SIGNAL_CHECK_INTERVAL_S)):
+            return
 
 
 class LoopThread:
@@ -78,7 +93,8 @@ class LoopThread:
 
         future = asyncio.run_coroutine_threadsafe(perform(), self.loop)
         try:
-            return future.result(timeout)
+            _wait(future, timeout)
+            return future.result(0)
         except concurrent.futures.TimeoutError:
             raise TimeoutError("nothing was received before the timeout") from None
         finally:
