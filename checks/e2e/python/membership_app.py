@@ -77,7 +77,9 @@ def serve() -> None:
     servers = [socketserver.ThreadingTCPServer(address, Lines) for address in (("", TCP_PORT), ("127.0.0.1", LOOPBACK_PORT))]
     for server in (*servers, *(ThreadingHTTPServer(("", port), Page) for port in (SECOND_HTTP_PORT, HTTP_PORT))):
         threading.Thread(target=server.serve_forever, daemon=True).start()
-    stopping.wait()
+    # If another thread receives the signal, Python runs its handler only when this one wakes.
+    while not stopping.wait(0.1):
+        pass
     time.sleep(LINGER)
     rpc.stop(TIMEOUT).wait()
 

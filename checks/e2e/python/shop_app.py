@@ -41,9 +41,15 @@ class Echo(BaseHTTPRequestHandler):
         self.wfile.write(b"HTTP/1.0 200 OK\r\ncontent-length: %d\r\n\r\n%s" % (len(body), body))
 
 
+def await_sigterm() -> None:
+    # If another thread receives the signal, Python runs its handler only when this one wakes.
+    while not stopping.wait(0.1):
+        pass
+
+
 def serve_http(linger: int = LINGER) -> None:
     threading.Thread(target=ThreadingHTTPServer(("", 8080), Echo).serve_forever, daemon=True).start()
-    stopping.wait()
+    await_sigterm()
     time.sleep(linger)
 
 
@@ -52,7 +58,7 @@ def serve_grpc() -> None:
     server = grpc.server(ThreadPoolExecutor(4), [grpc.method_handlers_generic_handler("shop.Cart", {"Get": method})])
     server.add_insecure_port("0.0.0.0:8081")
     server.start()
-    stopping.wait()
+    await_sigterm()
     time.sleep(LINGER)
     server.stop(TIMEOUT).wait()
 
@@ -117,7 +123,7 @@ def front() -> None:
         loads = [pool.submit(repeat, *item) for item in (requests(channel) | {"session": Session().query}).items()]
         for load in loads:
             load.add_done_callback(lambda done: done.exception() and os._exit(1))
-        stopping.wait()
+        await_sigterm()
 
 
 def job() -> None:
