@@ -82,6 +82,11 @@ def line(host: str, port: int = TCP_PORT, client: str = "client") -> str:
     return run(in_client(client, shlex.join([*APP, "session", host, str(port)])), f"{SECRET}\n").strip()
 
 
+def is_refused(host: str) -> bool:
+    connect = f"import socket; socket.create_connection(({host!r}, {TCP_PORT}), 8)"
+    return "ConnectionRefusedError" in attempt(in_client("client", shlex.join(["python3", "-c", connect]))).stderr
+
+
 def await_mesh(host: str) -> None:
     until(lambda: post(host).endswith(f"{CLIENT} 200"))
 
@@ -312,9 +317,14 @@ def network_policies_apply_to_relayed_and_direct_connections() -> None:
         until(lambda: exchange() == "failed", 10)
     assert line("cart.back") == line(ip) == "failed"
     assert post("cart.back").endswith(f"{CLIENT} 200")
+    # The agent asks a node meanwhile whether the denial still holds.
+    time.sleep(2)
+    assert is_refused("cart.back")
+    assert is_refused(ip)
 
     # The policy blocks the direct path to the agent, so a node relays.
     allow(nodes, {"from": [front], "ports": [{"port": TCP_PORT}]})
+    until(lambda: not is_refused("cart.back"), 10)
     with enforced_policies():
         until(lambda: post("cart.back").endswith(" 403"), 10)
         with capture() as packets, session("cart.back") as exchange:
