@@ -103,7 +103,9 @@ def await_mirror(standby):
     began = time.monotonic()
 
     def is_current(mirror):
-        return mirror["phase"] == "following" and mirror["running"] and mirror["lag_ms"] < 1000 * (time.monotonic() - began - 3)
+        # Before the first cut, the lag is the mirror's age.
+        has_recent_cut = mirror["cut_ms"] and mirror["lag_ms"] < 1000 * (time.monotonic() - began - 3)
+        return mirror["phase"] == "following" and mirror["running"] and has_recent_cut
 
     until(lambda: any(map(is_current, query("mirror status", standby)["mirrors"])))
     admin(f"--server {urls(standby)} mirror status --check")
@@ -276,6 +278,9 @@ def switch(shop, source, standby):
 
 
 def the_standby_takes_over(shop):
+    # Replicas may still be moving to the zone that has returned. A mirror reports each round that meets a change of leader.
+    until(lambda: not query("cluster status")["moves"], RECOVERY_SECONDS_MAX)
+    await_mirror(STANDBY)
     shop.queued, _ = call_later("POST", "/")
     switch(shop, PRIMARY, STANDBY)
 
