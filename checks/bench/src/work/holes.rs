@@ -38,7 +38,7 @@ pub(super) async fn holes(cluster: &Cluster, client: &Client) -> Result<Figure> 
     for _ in 0..2 * COUNT {
         let delivery = consumer.next().await?;
         if delivery.offset % 2 == 0 {
-            // Dropping the delivery without an ack frees its credit.
+            // A dropped delivery returns only after the ack deadline.
             holes += 1;
         } else {
             delivery.handle.ack();

@@ -220,9 +220,14 @@ impl ConsumerState {
         }
 
         // Keeping a delivery restarts its ack deadline, which would delay the redelivery of one that nobody processes.
-        for id in self.leases.remove_if(|id, phase| id.partition == frame.partition && phase == Phase::Abandoned) {
+        self.nack_abandoned(|id| id.partition == frame.partition, Duration::from_millis(1));
+    }
+
+    fn nack_abandoned(&mut self, is_selected: impl Fn(DeliveryId) -> bool, delay: Duration) {
+        let delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX);
+        for id in self.leases.remove_if(|id, phase| phase == Phase::Abandoned && is_selected(id)) {
             let reason = "its consumer gave it up without an ack or a nack".into();
-            self.nack(id, NackKind::Redeliver { delay_ms: 1, reason });
+            self.nack(id, NackKind::Redeliver { delay_ms, reason });
             self.return_credit(1);
         }
     }
@@ -237,6 +242,11 @@ impl ConsumerState {
             self.settle(waiting.lease, Some(NackKind::Release));
             self.prefetch.ahead = 0;
             self.is_passed_over = !self.is_paused;
+        }
+
+        // The node counts an abandoned delivery until its ack deadline, but not a nacked one.
+        if self.waits_at_limit() {
+            self.nack_abandoned(|_| true, self.leases.ack_deadline());
         }
 
         let Some(due) = self.leases.take_due(now) else { return false };
@@ -280,9 +290,13 @@ impl ConsumerState {
         (self.prefetch.window(self.leases.len() - self.queue.len()) + acked).min(WINDOW_MAX as usize)
     }
 
-    /// Whether the node must be told of a larger window before the application can get what it waits for.
+    /// Whether the node must be told of a larger window or of nacks before the application can get what it waits for.
     pub(super) fn is_starved(&self) -> bool {
-        matches!(self.flow, FlowControl::Window(known) if known < self.window())
+        self.waits_at_limit() || matches!(self.flow, FlowControl::Window(known) if known < self.window())
+    }
+
+    fn waits_at_limit(&self) -> bool {
+        self.prefetch.wanted > 0 && self.queue.is_empty() && self.leases.len() >= self.prefetch.limit
     }
 
     /// Forgets a delivery and queues its nack, unless it is stale.

@@ -70,6 +70,10 @@ impl Leases {
         self.check_at = self.check_at.map(|_| now);
     }
 
+    pub(super) fn ack_deadline(&self) -> Duration {
+        self.ack_deadline
+    }
+
     fn interval(&self) -> Duration {
         (self.ack_deadline / EXTENSIONS_PER_DEADLINE).max(Duration::from_millis(1))
     }

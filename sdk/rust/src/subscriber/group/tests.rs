@@ -108,6 +108,26 @@ fn a_kept_delivery_that_the_application_has_dropped_is_nacked() {
 }
 
 #[test]
+fn dropped_deliveries_make_room_when_the_application_waits_for_a_full_window() {
+    let now = Instant::now();
+    let mut state = ConsumerState::new(2, Duration::MAX);
+    state.prepare(&mut SubscribeOpen::default());
+    state.deliver([7, 8].map(delivery).into(), now);
+    let [(dropped, _), _held] = [(); 2].map(|()| state.take(now).expect("a delivery"));
+    state.leases.advance(dropped, Phase::Abandoned, now);
+    state.tick(now, false);
+    assert!(!state.frames().iter().any(|frame| matches!(frame, Frame::Nack(_))), "a close would redeliver it sooner");
+
+    state.prefetch.wanted = 1;
+    assert!(state.is_starved());
+    state.tick(now, false);
+    let frames = state.frames();
+    let Some(Frame::Nack(nack)) = frames.last() else { panic!("{frames:?}") };
+    assert_eq!((&nack.ranges[..], nack.delay_ms, nack.release), (&[range(7, 7)][..], 30_000, false));
+    assert_eq!((state.leases.len(), state.window()), (1, 2));
+}
+
+#[test]
 fn closing_nacks_what_the_application_has_started() {
     let now = Instant::now();
     let (mut state, lease) = consumer(now);
