@@ -290,7 +290,7 @@ impl ConsumerState {
         (self.prefetch.window(self.leases.len() - self.queue.len()) + acked).min(WINDOW_MAX as usize)
     }
 
-    /// Whether the node must be told of a larger window or of nacks before the application can get what it waits for.
+    /// Whether the application is blocked until the consumer sends a larger window or nacks.
     pub(super) fn is_starved(&self) -> bool {
         self.waits_at_limit() || matches!(self.flow, FlowControl::Window(known) if known < self.window())
     }
