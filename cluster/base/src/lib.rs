@@ -26,4 +26,4 @@ pub mod retention;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
-pub use weft_common::{FEATURE_LEVEL, Feature};
+pub use weft_common::{FEATURE_LEVEL, Feature, SERVING_LEVEL_MIN};

@@ -1,10 +1,14 @@
 //! The features that need a feature level, and the level of each.
 //!
 //! A cluster runs at one level, and each node supports all levels up to its own. A feature is used only if the cluster runs at its
-//! level, so no node receives data that it cannot read. `docs/reference/upgrade-notes` lists the levels for operators.
+//! level, so no node receives data that it cannot read. Features up to [`SERVING_LEVEL_MIN`] remain only for code that replays stored
+//! entries or writes the data directory.
 
 /// The highest feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = 6;
+pub const FEATURE_LEVEL: u32 = 7;
+
+/// The lowest feature level at which this version serves clients. A cluster below it is first raised to it.
+pub const SERVING_LEVEL_MIN: u32 = 6;
 
 /// Declares [`Feature`] from a table, because an enum's discriminants cannot repeat.
 macro_rules! features {
@@ -210,4 +214,12 @@ features! {
     StripedLinks = 6,
     /// A restore creates many topics in one commit.
     BatchedRestores = 6,
+    /// A data directory records the files that it must contain, and their lengths.
+    RecordedFiles = 7,
+    /// The registry stores whether access control is enforced.
+    ClusterAccessMode = 7,
+    /// A consumer group belongs to its creator, and roles can name groups.
+    GroupOwners = 7,
+    /// The registry stores the wanted replication factor, whatever the number of nodes.
+    WantedReplication = 7,
 }

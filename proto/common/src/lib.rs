@@ -21,5 +21,5 @@ pub mod text;
 mod version;
 
 pub use backoff::Backoff;
-pub use feature::{FEATURE_LEVEL, Feature};
+pub use feature::{FEATURE_LEVEL, Feature, SERVING_LEVEL_MIN};
 pub use version::{set_version, version, version_with_commit};
