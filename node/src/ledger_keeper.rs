@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep};
-use weft_cluster_base::Feature;
+use weft_cluster_base::SERVING_LEVEL_MIN;
 use weft_cluster_registry::view::ClusterView;
 use weft_cluster_routing::observed_access::AccessLedger;
 use weft_host::{Host, Tasks, capacity};
@@ -78,7 +78,8 @@ impl LedgerKeeper {
 
     /// Returns whether the ledger was saved.
     async fn save(&self) -> bool {
-        if !self.view.borrow().registry.supports(Feature::ObservedAccess) {
+        // The data directory must stay readable by its previous binary until the cluster's level has been raised.
+        if self.view.borrow().registry.level() < SERVING_LEVEL_MIN {
             return false;
         }
         let storage = self.storage.lock().await;

@@ -5,7 +5,6 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::BytesMut;
 use weft_batch::{Batch, BatchError, Compression, EVENT_BYTES_MAX, HEADER_BYTES, Header, Limits, Packer};
-use weft_cluster_base::Feature;
 use weft_kafka_mapping::events::{bare_event, to_event};
 use weft_kafka_wire::messages::fetch::AbortedTransaction;
 use weft_kafka_wire::records::{Codec, Record, RecordBatch, RecordsError};
@@ -191,7 +190,7 @@ impl<'a> CommittedRecords<'a> {
             self.finish_batch()?;
         }
         if bare_event(&record).is_none_or(|event| self.packer.push_bare(event).is_err()) {
-            let event = to_event(record, &self.limits, Feature::LargeFields.level());
+            let event = to_event(record, &self.limits);
             let event = event.map_err(|error| ConvertError::Event(error.message))?;
             if self.packer.push(&event, 0).is_err() {
                 self.finish_batch()?;

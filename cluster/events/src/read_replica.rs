@@ -1,14 +1,12 @@
 //! Chooses the follower that serves the observers and Kafka consumers of a zone.
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
 use weft_cluster_registry::view::ClusterView;
 
 /// Whether a node's replica of a shard is fit to serve readers without leading it.
 pub fn is_readable(view: &ClusterView, shard: ShardId, node: NodeId) -> bool {
     let group = RaftGroup::of(shard);
-    view.registry.supports(Feature::FollowerReads)
-        && view.replicas_of(shard).any(|replica| replica == node)
+    view.replicas_of(shard).any(|replica| replica == node)
         && view.rebuilding_node(shard) != Some(node)
         && view.usable(node)
         && !view.health.is_isolated

@@ -1,11 +1,10 @@
 //! Errors of the publish and delivery paths. Each has one constructor, so that its code, retry advice and message agree.
 
 use weft_batch::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, BatchError, REPLACE};
-use weft_cluster_base::Feature;
 pub use weft_cluster_base::errors::outcome_unknown;
 use weft_cluster_base::errors::{error, not_owner, over};
 use weft_cluster_base::ids::{NodeId, PartitionId, ShardId};
-use weft_cluster_registry::registry::{SWITCHED_MESSAGE, State, mirrored_topic};
+use weft_cluster_registry::registry::{SWITCHED_MESSAGE, mirrored_topic};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, MirrorPhase, Retry, WriteMode};
@@ -118,8 +117,8 @@ pub fn delay_with_handled() -> Error {
 /// Checks that a delayed event can replace another, if it asks to.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT` or `FEATURE_LEVEL`.
-pub fn check_replacement(registry: &State, topic: &TopicRecord, event: &Event) -> Result<(), Error> {
+/// `INVALID_ARGUMENT`.
+pub fn check_replacement(topic: &TopicRecord, event: &Event) -> Result<(), Error> {
     if !event.headers.contains_key(REPLACE) {
         return Ok(());
     }
@@ -135,7 +134,7 @@ pub fn check_replacement(registry: &State, topic: &TopicRecord, event: &Event) -
              again, or run `weft topic configure {topic} --dedup-window 1m` for the events published from then on"
         )));
     }
-    registry.require(Feature::DelayedEventIds)
+    Ok(())
 }
 
 /// Returns `CORRUPT`: data on this node's disk failed an integrity check or could not be read.

@@ -31,7 +31,7 @@ pub fn start(shards: &ShardManager, sessions: SessionManager, tasks: &Tasks) {
     });
 }
 
-/// Records that a topic has misplaced keys. Requires feature level 4.
+/// Records that a topic has misplaced keys.
 pub(crate) async fn mark(sessions: &SessionManager, topic: TopicId) -> Result<(), Error> {
     let mark = MarkTopic { topic: topic.0, has_misplaced_keys: true, ..MarkTopic::default() };
     sessions.propose(&sessions.registry().node_caller(), Command::MarkTopic(mark)).await.map(drop)

@@ -5,7 +5,6 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::policy::{CallTarget, route_matches};
 use weft_cluster_registry::registry::{CALL_QUEUE_GROUP, SWITCHED_MESSAGE, call_queue_topic, names};
@@ -276,7 +275,7 @@ impl QueuedDelivery {
     }
 
     fn kept_for_redrive(&self, record: KeyedCallRecord) -> KeyedCallRecord {
-        if durable::has_failed(&record) && self.durable.view().registry.supports(Feature::DurableCallRules) {
+        if durable::has_failed(&record) {
             return durable::with_request(record, self.call.to_stored());
         }
         record
@@ -289,10 +288,7 @@ impl QueuedDelivery {
 
     fn report_stall(&self, reason: &str) {
         self.durable.0.metrics.postponed.inc();
-        // Older nodes would take the notice for a problem of the cluster.
-        if self.durable.view().registry.supports(Feature::DurableCallRules) {
-            self.durable.0.parts.forward.stall_tracker().failed(&self.stall_subject(), reason);
-        }
+        self.durable.0.parts.forward.stall_tracker().failed(&self.stall_subject(), reason);
     }
 
     fn report_recovery(&self) {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use prost::Message;
 use tokio::time::Instant;
 use weft_broker::sessions::polled::{SessionFrames, SubscriptionOpener};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_registry::access::{self, Resource};
@@ -155,7 +154,6 @@ impl DurableCalls {
             let id = CallId::parse(&request.id).ok_or_else(not_found)?;
             let RecordKey { namespace, service, .. } = &id.key;
             self.check_administrator(caller, "redrive call", namespace, service)?;
-            self.view().registry.require(Feature::DurableCallRules)?;
 
             let redrive = if request.request_id == 0 { parts.host.random_id() } else { request.request_id };
             let is_this_call = |record: &KeyedCallRecord| durable::submission_of(record, &id.secret).is_some();

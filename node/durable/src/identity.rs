@@ -88,7 +88,7 @@ pub(crate) struct CallerIdentity<'a> {
 }
 
 impl<'a> CallerIdentity<'a> {
-    /// Returns the key of the call's record below feature level 5.
+    /// Returns the key of a record without an owner, which a cluster below feature level 5 has stored.
     pub(crate) fn ownerless_key_digest(self, key: &str) -> Bytes {
         let mut hasher = FieldHasher::default();
         hasher.add(self.call.caller.principal.as_bytes());

@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tokio::time::Instant;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::Millis;
@@ -83,7 +82,6 @@ impl DurableCalls {
 
         let id = CallId { key: lookup.key.clone(), secret: submission.secret.clone() };
         if record.state() == CallState::Queued {
-            self.confirm_unique(&lookup, is_own(record).then_some(&stored)).await?;
             self.publish_request(&id, to_queued(plan, call), until).await?;
         }
         if is_own(record) {
@@ -199,9 +197,7 @@ impl DurableCalls {
         let id = CallId::parse(id).ok_or_else(not_found)?;
         let until = Instant::now() + STORE_TIMEOUT;
         let stored = match self.read_until(&id.key, until).await {
-            Err(failure) if failure.code() == ErrorCode::UnknownTopic => {
-                return Err(view.registry.require(Feature::DurableCalls).err().unwrap_or_else(not_found));
-            }
+            Err(failure) if failure.code() == ErrorCode::UnknownTopic => return Err(not_found()),
             read => read.map_err(store::unavailable)?,
         };
         let submission = stored.as_ref().and_then(|stored| durable::submission_of(&stored.record, &id.secret));

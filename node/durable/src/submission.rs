@@ -4,7 +4,6 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, FORWARDED, HOST, TE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use tokio::time::Instant;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_registry::access::is_token;
@@ -44,7 +43,6 @@ impl DurableCalls {
                 _ => CallPlan::new(&*self.newest_view().await?, &call, path),
             };
             self.0.parts.grpc.admit(&call, path)?;
-            self.view().registry.require(Feature::DurableCalls)?;
             let plan = plan?.filter(CallPlan::has_queue).ok_or_else(|| {
                 let message = format!(
                     "{}/{} has no queue: enable it with `weft service configure {} --idempotency-window 1h --queue on`",

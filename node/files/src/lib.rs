@@ -29,7 +29,6 @@ use std::ops::Range;
 use tokio::sync::oneshot;
 use weft_api::error;
 use weft_broker::sessions::polled::{QualifiedName, SubscriptionOpener};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::hashing::key_partition;
 use weft_proto::v1::{Ack, Error, ErrorCode, Receipt};
@@ -90,7 +89,7 @@ impl FileStore {
         &self,
         caller: &Caller,
         topic: &QualifiedName,
-        (mut about, length): (FileMetadata, Option<u64>),
+        (about, length): (FileMetadata, Option<u64>),
         handling: &HandledWait,
     ) -> Result<FileUpload, Error> {
         let sessions = &self.opener.sessions;
@@ -100,9 +99,6 @@ impl FileStore {
         // Validate the groups to wait for before the client sends the file, not after.
         sessions.handled_spec(caller, &topic, handling.ack, (&handling.groups, handling.timeout_ms)).await?;
         let chunk_bytes = topic::prepare(sessions, &topic).await?;
-        if !sessions.forwarder().view().registry.supports(Feature::TusMetadata) {
-            about.tus_metadata.clear();
-        }
         let host = sessions.host();
         let key = format!("{:016x}{:016x}", host.random_id(), host.random_id());
         let mut writer = UploadWriter::new(sessions, caller, &topic, &key, 0);

@@ -25,7 +25,7 @@ pub struct FileMetadata {
     /// The other fields of the upload form.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fields: BTreeMap<String, String>,
-    /// The `Upload-Metadata` header of a tus client, which `HEAD` must return. Stored from feature level 3.
+    /// The `Upload-Metadata` header of a tus client, which `HEAD` must return.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub tus_metadata: String,
 }

@@ -1,7 +1,6 @@
 //! Prepares a topic for files.
 
 use weft_broker::sessions::SessionManager;
-use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::TopicFeature;
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{MarkTopic, TopicRecord};
@@ -19,7 +18,7 @@ const EVENT_OVERHEAD_BYTES: usize = 1 << 10;
 pub(super) async fn prepare(sessions: &SessionManager, topic: &TopicRecord) -> Result<usize, Error> {
     let registry = sessions.forwarder().view().registry.clone();
     registry.check_feature(topic, TopicFeature::Files)?;
-    if !topic.holds_files && registry.supports(Feature::TopicRules) {
+    if !topic.holds_files {
         let mark = MarkTopic { topic: topic.id, holds_files: true, ..MarkTopic::default() };
         sessions.propose(&sessions.registry().node_caller(), Command::MarkTopic(mark)).await?;
     }

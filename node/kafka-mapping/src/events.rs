@@ -2,15 +2,13 @@
 
 use bytes::Bytes;
 use weft_api::checks;
-use weft_batch::{BareEvent, EXACT_TIME, KEY_BYTES_MAX, RAW_HEADERS_MAX, TOMBSTONE, has_large_fields};
-use weft_cluster_base::Feature;
-use weft_cluster_events::rejections::invalid;
+use weft_batch::{BareEvent, EXACT_TIME, KEY_BYTES_MAX, RAW_HEADERS_MAX, TOMBSTONE};
 use weft_kafka_wire::records::Record;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, Event};
 
 use crate::headers::read_headers;
-use crate::raw_headers::{PACKED_HEADERS, to_entries};
+use crate::raw_headers::to_entries;
 
 /// Marks a `time_ms` of 0 as a time, so that it is not replaced when the event is packed again as a dead letter.
 const UNIX_EPOCH: &str = "1970-01-01T00:00:00Z";
@@ -27,7 +25,7 @@ pub fn bare_event<'a>(record: &Record<'a>) -> Option<BareEvent<'a>> {
 ///
 /// Headers are stored in the most convenient form that fits. The last one adds only a few bytes, so a record is limited by its own
 /// size.
-pub fn to_event(record: Record<'_>, topic: &TopicRecord, level: u32) -> Result<Event, Error> {
+pub fn to_event(record: Record<'_>, topic: &TopicRecord) -> Result<Event, Error> {
     let key = record.key.unwrap_or_default();
     let is_tombstone = !key.is_empty() && record.value.is_none();
     let mut base = Event {
@@ -42,7 +40,7 @@ pub fn to_event(record: Record<'_>, topic: &TopicRecord, level: u32) -> Result<E
     if base.time_ms == 0 {
         base.headers.insert(EXACT_TIME.to_owned(), UNIX_EPOCH.to_owned());
     }
-    let check = |event: &Event| checks::event(event, topic.event_bytes_max).and_then(|()| check_level(event, level));
+    let check = |event: &Event| checks::event(event, topic.event_bytes_max);
     if record.headers.len() == 0 {
         return check(&base).map(|()| base);
     }
@@ -64,16 +62,4 @@ pub fn to_event(record: Record<'_>, topic: &TopicRecord, level: u32) -> Result<E
     }
     base.raw_headers = to_entries(record.headers, 1);
     check(&base).map(|()| base)
-}
-
-/// Rejects an event that a node of an earlier release would not restore from a backup, or would convert wrongly.
-fn check_level(event: &Event, level: u32) -> Result<(), Error> {
-    let is_packed = || event.raw_headers.last().is_some_and(|last| last.name == PACKED_HEADERS);
-    if level >= Feature::LargeFields.level() || !(has_large_fields(event) || is_packed()) {
-        return Ok(());
-    }
-    Err(invalid(format!(
-        "at feature level {level}, a record can have a key of 4 KiB, and 64 headers of 16 KiB in total with UTF-8 names of 128 \
-         bytes; upgrade all nodes, then run `weft cluster upgrade finalize`"
-    )))
 }

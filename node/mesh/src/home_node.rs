@@ -98,7 +98,7 @@ impl<P: Protocol> CallProxy<P> {
     /// Serves a call from another node on its own stream, whose first frame was `head`.
     pub async fn serve_stream(&self, head: CallHead, stream: LinkStream) {
         let (source, target) = link_stream::ends(stream, true);
-        let mut client = LinkClient::new(target, self.router.has_http_extensions());
+        let mut client = LinkClient::new(target);
         let ended = match self.accept(head).await {
             Ok(call) => self.serve(&call, source, &mut client).await,
             Err(failure) => Err(failure),
@@ -311,7 +311,7 @@ impl<P: Protocol> WholeClient<P> {
         if let Some(stream_opened) = self.stream_opened.take() {
             let _ = stream_opened.send(());
         }
-        let mut client = LinkClient::new(target, self.router.has_http_extensions());
+        let mut client = LinkClient::new(target);
         if let State::Gathering { head, data, .. } = gathered {
             client.head(head, false).await?;
             // The data fits into the initial credit, so this does not wait for the peer.
@@ -393,7 +393,7 @@ impl<P: Protocol> CallClient<P> for WholeClient<P> {
     }
 
     async fn interim(&mut self, head: P::Response) -> Result<(), CallError> {
-        if matches!(self.state, State::Waiting) && self.router.has_http_extensions() {
+        if matches!(self.state, State::Waiting) {
             Box::pin(self.stream()).await?;
         }
         match &mut self.state {

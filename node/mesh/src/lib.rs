@@ -396,11 +396,11 @@ impl<P: Protocol> CallProxy<P> {
     }
 
     /// Returns the field path to a call's key in its arguments, if the service defines one, and whether that key
-    /// [must be used](route::has_strict_keys). See `Service::key_fields`.
+    /// must be used, as for an owned service. See `Service::key_fields`.
     pub fn key_fields(&self, call: &CallSpec<'_>) -> Option<(Vec<i16>, bool)> {
         let view = self.router.view.borrow();
         let service = route::service(&view, call.namespace, call.service).ok()?;
-        Some((service.key_fields(call.service, call.method)?, route::has_strict_keys(&view, service)))
+        Some((service.key_fields(call.service, call.method)?, service.is_owned()))
     }
 
     /// Returns the deadline of a call that starts now without one of its own, if its method or service has a timeout.

@@ -302,13 +302,11 @@ impl<P: Protocol> BodySink<P> for LinkTarget<P> {
 pub(super) struct LinkClient<P> {
     target: LinkTarget<P>,
     answered: bool,
-    /// Whether the client's node understands interim responses.
-    accepts_interim: bool,
 }
 
 impl<P: Protocol> LinkClient<P> {
-    pub(super) fn new(target: LinkTarget<P>, accepts_interim: bool) -> Self {
-        LinkClient { target, answered: false, accepts_interim }
+    pub(super) fn new(target: LinkTarget<P>) -> Self {
+        LinkClient { target, answered: false }
     }
 
     /// Signals to the client's node that it may send the body of a call of an owned service.
@@ -353,7 +351,7 @@ impl<P: Protocol> CallClient<P> for LinkClient<P> {
     }
 
     async fn interim(&mut self, head: P::Response) -> Result<(), CallError> {
-        if self.accepts_interim { self.target.send_frame(frames::response(&head, false)).await } else { Ok(()) }
+        self.target.send_frame(frames::response(&head, false)).await
     }
 
     fn is_answered(&self) -> bool {

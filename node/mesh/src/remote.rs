@@ -3,7 +3,6 @@
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::pin::pin;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 
@@ -19,7 +18,6 @@ use super::balancer::Member;
 use super::body::{BodyPart, BodySource, CallClient, ReplayableRequest, send_request_body};
 use super::failure::CallError;
 use super::relay::while_connected;
-use super::run_limits::RunTimer;
 use super::{CallProxy, CallRouter, Protocol, frames, link_stream, ownership};
 
 /// An instance, and the node through which it is reached.
@@ -142,7 +140,7 @@ impl<P: Protocol> CallProxy<P> {
         if let Some(route) = to.route {
             frame.insert(0, frames::whole_call_route(route));
         }
-        if request.timer.as_ref().is_some_and(|timer| router.delegate_timer(timer)) {
+        if request.timer.is_some() {
             frame.insert(0, frames::whole_call_timer());
         }
         let sent_by = now + router.shared.config.connect_timeout;
@@ -187,7 +185,7 @@ impl<P: Protocol> CallProxy<P> {
         let left = request.time_left(Instant::now())?;
         let mut head = frames::open(InstanceId(to.instance.id), caller, request.head(), left);
         head.extend(to.route.map(frames::open_route));
-        if request.timer.as_ref().is_some_and(|timer| self.router.delegate_timer(timer)) {
+        if request.timer.is_some() {
             head.push(frames::open_timer());
         }
         let lost =
@@ -228,15 +226,6 @@ fn unreadable(reason: &str) -> CallError {
 }
 
 impl CallRouter {
-    /// Returns true if the home node can time the call. Otherwise starts the timer here.
-    fn delegate_timer(&self, timer: &RunTimer) -> bool {
-        let is_supported = self.view.borrow().registry.supports(Feature::DurableCallRules);
-        if !is_supported {
-            timer.start();
-        }
-        is_supported
-    }
-
     /// Converts a failure of the link to an instance's home node into a call error.
     fn of_link(&self, to: RemoteTarget<'_>, error: LinkError) -> CallError {
         let home = || format!("{}'s home node {}", to.instance.address, self.view.borrow().name_of(to.home));

@@ -12,9 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::view::ClusterView;
-use weft_cluster_routing::shared_limits::{
-    LimitCoordinator, REPORT_INTERVAL, ReportScope, SharedLimits, coordinator, is_coordinated,
-};
+use weft_cluster_routing::shared_limits::{LimitCoordinator, REPORT_INTERVAL, ReportScope, SharedLimits, coordinator};
 use weft_link::Links;
 use weft_proto::internal::v1::control_request::Request;
 use weft_proto::internal::v1::control_response::Response;
@@ -119,9 +117,6 @@ impl ShareExchange {
         report: &RateSharesRequest,
         shards: &ShardManager,
     ) -> Option<RateSharesResponse> {
-        if !is_coordinated(view) {
-            return None;
-        }
         self.metrics.reports.inc();
         let response = self.exchange(view, report).await;
         match &response {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use prost::Message;
 use weft_batch::{Batch, Compression};
-use weft_cluster_base::Feature;
 use weft_cluster_base::errors::{error, over};
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_base::retention::compaction::Keyed;
@@ -15,7 +14,7 @@ use weft_cluster_events::rejections::{
 use weft_cluster_events::shard::{Appended, DELAY_MS_MAX, SkippedEvents, is_output_producer, is_shard};
 use weft_cluster_registry::registry::continues_topic;
 use weft_cluster_registry::view::ClusterView;
-use weft_proto::internal::v1::{Awaited, ForwardAppend, Sequencing, TopicRecord};
+use weft_proto::internal::v1::{Awaited, ForwardAppend, TopicRecord};
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, Receipt};
 
 use super::append_group::AppendGroup;
@@ -53,8 +52,7 @@ pub(super) fn append(replica: &Arc<ShardReplica>, append: ForwardAppend, group: 
         Some(group.push_pending())
     };
     let plain_bytes = batch.as_ref().map_or(0, Batch::plain_len) as u64;
-    let is_timed = batch.is_some_and(|batch| batch.header().log_time_ms != 0);
-    let dedup_delayed = is_timed && view.registry.supports(Feature::DelayedDeduplication);
+    let dedup_delayed = batch.is_some_and(|batch| batch.header().log_time_ms != 0);
     let packed = append.packed;
     let work = Work::Append(Append {
         partition,
@@ -103,80 +101,49 @@ fn check(
         return Err(error(ErrorCode::NotReady, message));
     }
     if append.ack() == Ack::Handled {
-        view.registry.require(Feature::HandledAcks)?;
         append.groups.iter().try_for_each(|group| known_group(view, GroupId(*group)))?;
     }
     let partition = PartitionId { topic: id, index: append.partition };
     if view.shard_of(partition) != Some(replica.shard) {
         return Err(invalid(format!("partition {partition} does not belong to shard {}", replica.shard)));
     }
-    match append.sequencing() {
-        Sequencing::Strict => {}
-        Sequencing::Wrapping | Sequencing::WrappingOldest => check_sender_level(view, Feature::WrappingSequences)?,
-        Sequencing::Transactional | Sequencing::TransactionalOldest => {
-            check_sender_level(view, Feature::KafkaTransactions)?;
-        }
-    }
     if append.packed.is_empty() && append.skipped.is_some() {
-        return check_skipped(view, append, None).map(|()| (partition, None));
+        return check_skipped(append, None).map(|()| (partition, None));
     }
     let batch = Batch::parse(append.packed.clone()).map_err(bad_batch)?;
-    check_skipped(view, append, Some(&batch))?;
+    check_skipped(append, Some(&batch))?;
     batch.check_body().map_err(bad_batch)?;
-    // Release 1 has no allowance for the timestamp: its replicas would reject a batch that the others store.
-    let too_large_for_release_1 =
-        batch.record_bytes_max() > topic.event_bytes_max && view.registry.has_release_1_node();
     // Outputs were checked against the limit at the time of their ack, and cannot be rejected any more.
     let fits = batch.fits(topic.event_bytes_max) || (is_output(&batch) && batch.fits(topic.event_bytes_peak));
-    if too_large_for_release_1 || !fits {
+    if !fits {
         let bytes = batch.record_bytes_max();
         let max = topic.event_bytes_max;
         let message = format!("an event has {bytes} bytes, but topic {} allows {max} (event_bytes_max)", topic.name);
         let index = batch.envelopes().position(|envelope| envelope.len == bytes).unwrap_or_default();
         return Err(caused_by(index as u32, over(ErrorCode::TooLarge, "event_bytes_max", u64::from(max), message)));
     }
-    // Replicas of earlier releases cannot parse the dead-letter copy of an event of the maximum size.
-    if batch.record_bytes_max() as usize > weft_batch::EVENT_BYTES_MAX + weft_batch::TIME_BYTES_MAX {
-        view.registry.require(Feature::Redrives)?;
-    }
     let header = batch.header();
     if header.topic != 0 && !(continues_topic(topic, header.topic) && header.partition == append.partition) {
         return Err(invalid(format!("the batch was packed for partition t{}/{}", header.topic, header.partition)));
     }
     check_writable(view, topic, header, append.ack())?;
-    check_times(view, replica, &batch)?;
+    check_times(replica, &batch)?;
     check_ids(topic, &batch)?;
-    check_keys(view, topic, &batch)?;
-    check_delay(view, replica, topic, append, &batch)?;
+    check_keys(topic, &batch)?;
+    check_delay(replica, topic, append, &batch)?;
     Ok((partition, Some(batch)))
 }
 
-/// Checks a feature level that the sender has checked too. A failure means that its copy of the registry is ahead of this one.
-fn check_sender_level(view: &ClusterView, feature: Feature) -> Result<(), Error> {
-    if !view.registry.supports(feature) {
-        let level = feature.level();
-        return Err(error(ErrorCode::NotReady, format!("this node does not know feature level {level} yet")));
-    }
-    Ok(())
-}
-
-fn check_skipped(view: &ClusterView, append: &ForwardAppend, batch: Option<&Batch>) -> Result<(), Error> {
+fn check_skipped(append: &ForwardAppend, batch: Option<&Batch>) -> Result<(), Error> {
     let Some(skipped) = &append.skipped else { return Ok(()) };
-    check_sender_level(view, Feature::SkippedEvents)?;
     if !skipped.describes(batch.map(Batch::header)) {
         return Err(invalid("the list of skipped events does not match the batch"));
     }
     Ok(())
 }
 
-/// Delays and TTLs require feature level 2. Older nodes would publish such a batch immediately and never expire it.
-fn check_times(view: &ClusterView, replica: &ShardReplica, batch: &Batch) -> Result<(), Error> {
+fn check_times(replica: &ShardReplica, batch: &Batch) -> Result<(), Error> {
     let due = batch.header().log_time_ms;
-    if !view.registry.supports(Feature::TimedEvents)
-        && (due != 0 || batch.envelopes().any(|envelope| envelope.ttl_s != 0))
-    {
-        view.registry.require(Feature::TimedEvents)?;
-    }
     if due != 0 && due > replica.log_time(Millis(0)).0.saturating_add(DELAY_MS_MAX) {
         return Err(delay_too_long(due));
     }
@@ -185,7 +152,6 @@ fn check_times(view: &ClusterView, replica: &ShardReplica, batch: &Batch) -> Res
 
 /// Rejects the features that a delayed batch cannot use. A delivery time in the past does not count as a delay.
 fn check_delay(
-    view: &ClusterView,
     replica: &ShardReplica,
     topic: &TopicRecord,
     append: &ForwardAppend,
@@ -198,21 +164,18 @@ fn check_delay(
     if append.ack() == Ack::Handled {
         return Err(delay_with_handled());
     }
-    if topic.dedup_window_ms > 0 && first_with_id(batch)?.is_some() {
-        view.registry.require(Feature::DelayedDeduplication)?;
-    }
-    check_replacements(view, topic, batch)
+    check_replacements(topic, batch)
 }
 
 /// Rejects a delayed event that asks to replace another, but could not.
-fn check_replacements(view: &ClusterView, topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
+fn check_replacements(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     // Outputs were checked with their ack, and cannot be rejected any more.
     if is_output(batch) {
         return Ok(());
     }
     for (index, record) in batch.records().map_err(bad_batch)? {
         if let Ok(event) = Event::decode(record) {
-            check_replacement(&view.registry, topic, &event).map_err(|error| caused_by(index, error))?;
+            check_replacement(topic, &event).map_err(|error| caused_by(index, error))?;
         }
     }
     Ok(())
@@ -254,16 +217,15 @@ fn first_with_id(batch: &Batch) -> Result<Option<u32>, Error> {
 }
 
 /// A compacted topic rejects events without a key, because compaction would never remove them. Dead letters, which a
-/// shard produces, are exempt and stored unchanged. From feature level 4 on, a zero-length key is a key, as in Kafka.
-fn check_keys(view: &ClusterView, topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
+/// shard produces, are exempt and stored unchanged. A zero-length key is a key, as in Kafka.
+fn check_keys(topic: &TopicRecord, batch: &Batch) -> Result<(), Error> {
     let is_compacted = topic.retention.is_some_and(|retention| retention.compacted());
     let has_all_hashes = || batch.envelopes().all(|envelope| envelope.key_hash != 0);
     if !is_compacted || batch.header().producer.is_some_and(is_shard) || has_all_hashes() {
         return Ok(());
     }
-    let has_empty_key = |record| view.registry.supports(Feature::LargeFields) && Keyed::read(record).is_some();
     for (envelope, (index, record)) in batch.envelopes().zip(batch.records().map_err(bad_batch)?) {
-        if envelope.key_hash == 0 && !has_empty_key(record) {
+        if envelope.key_hash == 0 && Keyed::read(record).is_none() {
             return Err(caused_by(index, keyless(&topic.name)));
         }
     }

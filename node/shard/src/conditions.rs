@@ -60,7 +60,7 @@ pub(super) fn admit(
     let topic = view.registry.topic_by_id(partition.topic).ok_or_else(|| elsewhere(None))?;
     let event = batch.decode(0).map_err(bad_batch)?;
     let ack = if accepted { Ack::Accepted } else { Ack::Committed };
-    check_conditional(topic, &view.registry, &condition, std::slice::from_ref(&event), ack)?;
+    check_conditional(topic, &condition, std::slice::from_ref(&event), ack)?;
     if replica.is_index_cold(partition) {
         return Err(still_loading(partition));
     }

@@ -11,8 +11,8 @@ use futures::future::{MaybeDone, maybe_done};
 use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
+use weft_cluster_base::errors;
 use weft_cluster_base::ids::{Epoch, NodeId};
-use weft_cluster_base::{Feature, errors};
 use weft_cluster_events::rejections;
 use weft_cluster_events::shard::{AppendResult, Appended, Outcome, Refusal};
 use weft_cluster_registry::registry;
@@ -205,7 +205,7 @@ impl Owner {
             previous = state.shard.log_time();
         }
         entry.log_time_ms = self.replica.log_time(previous).0;
-        entry.indexes_delayed = view.registry.supports(Feature::DelayedEventIds);
+        entry.indexes_delayed = true;
         for work in &works {
             match work {
                 Work::Append(append) => {

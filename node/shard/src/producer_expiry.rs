@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster_base::Feature;
 use weft_cluster_events::shard::ProducerExpiryClock;
 use weft_proto::internal::v1::ExpireProducers;
 
@@ -26,8 +25,7 @@ pub(super) async fn run(replica: Arc<ShardReplica>) {
             continue;
         };
         let expiry = ExpireProducers { before_ms: before.0, kept: config.producers_kept };
-        let is_supported = replica.shared.view.borrow().registry.supports(Feature::ProducerExpiry);
-        let is_due = is_supported && replica.acting().is_ok() && replica.state().shard.has_idle_producers(expiry);
+        let is_due = replica.acting().is_ok() && replica.state().shard.has_idle_producers(expiry);
         if is_due && let Err(error) = retention::commit(&replica, Vec::new(), Some(expiry)).await {
             tracing::debug!(shard = %replica.shard, reason = error.message, "cannot expire producer sessions; retrying at the next check");
         }

@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_events::stalls::Stalls;
 use weft_cluster_registry::view::ClusterView;
@@ -80,8 +79,7 @@ impl StallTracker {
     }
 }
 
-/// Returns the live peers whose version knows stall notices.
+/// Returns the live peers.
 fn recipients(view: &ClusterView) -> Vec<NodeId> {
-    let upgraded = view.registry.nodes().filter(|node| node.level_max >= Feature::Redrives.level());
-    upgraded.map(|node| NodeId(node.id)).filter(|node| *node != view.me && view.usable(*node)).collect()
+    view.registry.nodes().map(|node| NodeId(node.id)).filter(|node| *node != view.me && view.usable(*node)).collect()
 }

@@ -24,7 +24,7 @@ struct RetainedRange {
 }
 
 impl ShardManager {
-    /// Truncates a partition as its leader, and returns its first offset. The cluster must run at feature level 4.
+    /// Truncates a partition as its leader, and returns its first offset.
     ///
     /// # Errors
     ///

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weft_broker::forward::Forwarder;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_registry::registry::{State, dead_letter_topic};
@@ -81,7 +80,7 @@ pub(super) async fn events(forward: &Forwarder, view: &ClusterView) -> Sample {
 
 /// Returns the Kafka groups with their offsets, or `None` if a coordinator does not respond.
 async fn kafka_listings(forward: &Forwarder, registry: &State) -> Option<Vec<KafkaGroupListing>> {
-    if !registry.supports(Feature::KafkaOffsetLists) || registry.topics_all().next().is_none() {
+    if registry.topics_all().next().is_none() {
         return Some(Vec::new());
     }
     forward.kafka_groups(KafkaListQuery { with_offsets: true, ..KafkaListQuery::default() }, TIMEOUT).await.ok()

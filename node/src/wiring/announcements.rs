@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use weft_api::error;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access;
 use weft_cluster_registry::registry::command;
@@ -41,7 +40,6 @@ impl Announcements {
             return Err(error(ErrorCode::FailedPrecondition, message));
         }
         let state = self.registry.state();
-        state.require(Feature::PodAgents)?;
 
         let agent = PodAgent { namespace: namespace.to_owned(), pod: pod.to_owned(), announced_ms: 0, ..announced };
         let is_same = |known: &PodAgent| PodAgent { announced_ms: 0, ..known.clone() } == agent;

@@ -5,7 +5,7 @@ use std::future::pending;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use weft_api::error;
-use weft_cluster_base::Feature;
+use weft_cluster_base::SERVING_LEVEL_MIN;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::Millis;
 use weft_cluster_registry::access::{self, Resource};
@@ -44,12 +44,8 @@ impl MeshTunnels {
 impl ControlBackend for MeshTunnels {
     fn check_current(&self) -> Result<(), Error> {
         let view = self.view.borrow();
-        if view.is_starting() || view.is_registry_stale() {
+        if view.is_starting() || view.is_registry_stale() || view.registry.level() < SERVING_LEVEL_MIN {
             return Err(error(ErrorCode::NotReady, "this node has not caught up with its cluster"));
-        }
-        if !view.registry.supports(Feature::DirectConnections) {
-            let level = Feature::DirectConnections.level();
-            return Err(error(ErrorCode::UnknownService, format!("direct connections require feature level {level}")));
         }
         Ok(())
     }

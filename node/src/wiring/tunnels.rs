@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
 use weft_auth::AgentIdentity;
-use weft_cluster_base::Feature;
+use weft_cluster_base::SERVING_LEVEL_MIN;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::registry::{Service, names};
@@ -155,10 +155,8 @@ impl TunnelBackend for MeshTunnels {
     ) -> BoxFuture<'a, Result<TunnelResponse, Error>> {
         Box::pin(async move {
             let view = self.calls.view().clone();
-            if !view.registry.supports(Feature::Workloads) {
-                let message =
-                    format!("agents require feature level {}: finalize the upgrade", Feature::Workloads.level());
-                return Err(error(ErrorCode::FeatureLevel, message));
+            if view.registry.level() < SERVING_LEVEL_MIN {
+                return Err(error(ErrorCode::NotReady, "this node has not caught up with its cluster"));
             }
             let usable = view.registry.nodes().filter(|node| !node.draining && view.usable(NodeId(node.id)));
             let zones = usable.map(|node| (node.client_address.clone(), node.zone.clone())).collect();

@@ -1,9 +1,7 @@
 //! Validation and evaluation of the conditions of conditional publishes.
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::Offset;
-use weft_cluster_registry::registry;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::condition::Expected;
 use weft_proto::v1::{Ack, Condition, Error, ErrorCode, Event};
@@ -18,9 +16,8 @@ pub const CONDITION_FAILED_MESSAGE: &str =
 ///
 /// # Errors
 ///
-/// `FEATURE_LEVEL`, or `FAILED_PRECONDITION` if the topic is not compacted.
-pub fn check_keyed_topic(topic: &TopicRecord, registry: &registry::State) -> Result<(), Error> {
-    registry.require(Feature::KeyValue)?;
+/// `FAILED_PRECONDITION` if the topic is not compacted.
+pub fn check_keyed_topic(topic: &TopicRecord) -> Result<(), Error> {
     if topic.retention.is_some_and(|retention| retention.compacted()) {
         return Ok(());
     }
@@ -35,15 +32,9 @@ pub fn check_keyed_topic(topic: &TopicRecord, registry: &registry::State) -> Res
 ///
 /// # Errors
 ///
-/// `INVALID_ARGUMENT`, `FAILED_PRECONDITION` if the topic has misplaced keys at feature level 4, and the errors of [`check_keyed_topic`].
-pub fn check_conditional(
-    topic: &TopicRecord,
-    registry: &registry::State,
-    condition: &Condition,
-    events: &[Event],
-    ack: Ack,
-) -> Result<(), Error> {
-    check_keyed_topic(topic, registry)?;
+/// `INVALID_ARGUMENT`, and the errors of [`check_keyed_topic`].
+pub fn check_conditional(topic: &TopicRecord, condition: &Condition, events: &[Event], ack: Ack) -> Result<(), Error> {
+    check_keyed_topic(topic)?;
     if matches!(condition.expected, None | Some(Expected::Absent(false))) {
         return Err(invalid("the condition is empty; set `offset`, or set `absent` to true"));
     }
@@ -52,14 +43,6 @@ pub fn check_conditional(
     };
     if event.key.is_empty() {
         return Err(keyless(&topic.name));
-    }
-    if topic.has_misplaced_keys && !registry.supports(Feature::MisplacedKeyChecks) {
-        let message = format!(
-            "topic {} has keys in other partitions than its partitioner selects, so a condition could miss a key's value; use a \
-             topic whose Kafka producers all use its partitioner (murmur2)",
-            topic.name
-        );
-        return Err(error(ErrorCode::FailedPrecondition, message));
     }
     if event.deliver_at_ms != 0 {
         return Err(invalid("a publish with a condition cannot be delayed; remove `deliver_at_ms`"));

@@ -1,4 +1,4 @@
-//! Batches that use sequence numbers for events that are not stored. Requires feature level 3.
+//! Batches that use sequence numbers for events that are not stored.
 //!
 //! A producer session remembers which events a batch skipped, so that a resend gets the original outcome.
 

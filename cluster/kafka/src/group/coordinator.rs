@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::Epoch;
 use weft_cluster_registry::registry::State;
 use weft_proto::internal::v1::kafka_group_command::Command;
@@ -36,14 +35,15 @@ pub struct CoordinatorEffects {
     pub rebalances: u64,
 }
 
+/// The limits that replicas apply to this coordinator's commands.
+const LIMITS: ShardLimits = ShardLimits::new(true);
+
 /// Runs the group protocol in rounds: any number of calls to `handle`, then `finish_round`.
 ///
 /// A round's commands must be applied before the next round begins. If one is not applied, the coordinator must be replaced.
 #[derive(Debug)]
 pub struct Coordinator {
     epoch: Epoch,
-    has_raised_limits: bool,
-    deletes_pending: bool,
     /// The groups with members or pending members. Only the store holds the others.
     groups: BTreeMap<GroupKey, TrackedGroup>,
     timers: BTreeSet<(Instant, GroupKey)>,
@@ -64,30 +64,20 @@ struct TrackedGroup {
 impl Coordinator {
     /// Takes over the groups of a shard, whose state must include everything committed before this epoch.
     pub fn new(now: Instant, epoch: Epoch, store: &GroupStore) -> Self {
-        let mut coordinator = Coordinator {
-            epoch,
-            has_raised_limits: false,
-            deletes_pending: false,
-            groups: BTreeMap::new(),
-            timers: BTreeSet::new(),
-            touched: BTreeSet::new(),
-            bytes: 0,
-        };
+        let mut coordinator =
+            Coordinator { epoch, groups: BTreeMap::new(), timers: BTreeSet::new(), touched: BTreeSet::new(), bytes: 0 };
         for (key, membership) in store.memberships().filter(|(_, membership)| !membership.is_empty()) {
             coordinator.track(key.clone(), ActiveGroup::new(now, membership.clone()));
         }
         coordinator
     }
 
-    /// Sets the cluster's feature level, which selects the limits and the extent of deletions.
-    pub fn set_level(&mut self, level: u32) {
-        self.has_raised_limits = level >= Feature::ExtendedKafkaGroups.level();
-        self.deletes_pending = level >= Feature::PendingOffsetDeletion.level();
-    }
-
     /// Returns the command that evicts idle groups, and their number, if the shard is nearly full.
     pub fn eviction(&self, store: &GroupStore) -> Option<(KafkaGroupCommand, usize)> {
-        let evicted = self.has_raised_limits.then(|| store.evictions()).filter(|evicted| !evicted.is_empty())?;
+        let evicted = store.evictions();
+        if evicted.is_empty() {
+            return None;
+        }
         let count = evicted.len();
         let command = Some(Command::Expire(KafkaExpire { evicted, ..KafkaExpire::default() }));
         Some((KafkaGroupCommand { epoch: self.epoch.0, command, ..KafkaGroupCommand::default() }, count))
@@ -181,7 +171,7 @@ impl Coordinator {
             (None, None) if sender.generation >= 0 => return Err(KafkaGroupError::IllegalGeneration),
             (None, None) => {}
         }
-        let fits = offsets::is_within_limits(&commit.offsets) && store.has_capacity_for(key, 0, self.limits());
+        let fits = offsets::is_within_limits(&commit.offsets) && store.has_capacity_for(key, 0, LIMITS);
         if fits { Ok(()) } else { Err(KafkaGroupError::InvalidCommitOffsetSize) }
     }
 
@@ -198,14 +188,14 @@ impl Coordinator {
         let stored = || store.membership(&key).cloned().unwrap_or_default();
         let mut group = self.untrack(&key).unwrap_or_else(|| ActiveGroup::new(now, stored()));
         let bytes = group.bytes();
-        let shard_capacity = self.limits().members_bytes.saturating_sub(self.bytes + key_bytes(&key) + bytes);
+        let shard_capacity = LIMITS.members_bytes.saturating_sub(self.bytes + key_bytes(&key) + bytes);
         let capacity = shard_capacity.min(MEMBERS_BYTES_MAX.saturating_sub(bytes));
         let topics = GroupTopics { registry, namespace: &key.namespace };
         let assigns = group.membership.is_assigned_by_coordinator();
 
         let result = match request {
             Request::Join(_) | Request::ConsumerHeartbeat(_)
-                if !store.has_capacity_for(&key, self.touched.len(), self.limits()) =>
+                if !store.has_capacity_for(&key, self.touched.len(), LIMITS) =>
             {
                 Err(KafkaGroupError::GroupMaxSizeReached)
             }
@@ -238,10 +228,6 @@ impl Coordinator {
         }
     }
 
-    fn limits(&self) -> ShardLimits {
-        ShardLimits::new(self.has_raised_limits)
-    }
-
     fn replicate(&mut self, key: &GroupKey, effects: &mut CoordinatorEffects) {
         if let Some(changes) = self.groups.get_mut(key).and_then(|tracked| tracked.group.take_changes()) {
             effects.commands.push((None, self.command(key.clone(), None, Command::Update(changes))));
@@ -255,9 +241,9 @@ impl Coordinator {
             namespace,
             group,
             stamp,
-            deletes_pending: self.deletes_pending && matches!(command, Command::Delete(_) | Command::DeleteOffsets(_)),
+            deletes_pending: matches!(command, Command::Delete(_) | Command::DeleteOffsets(_)),
             command: Some(command),
-            has_raised_limits: self.has_raised_limits,
+            has_raised_limits: true,
         }
     }
 

@@ -5,7 +5,6 @@
 
 use std::time::{Duration, Instant};
 
-use weft_cluster_base::Feature;
 use weft_proto::internal::v1::{
     KafkaGroupError, KafkaGroupResponse, KafkaJoin, KafkaJoined, KafkaMemberRecord, KafkaMemberRef,
 };
@@ -32,13 +31,6 @@ impl ActiveGroup {
         effects: &mut CoordinatorEffects,
     ) -> Result<(), KafkaGroupError> {
         let is_mixed = self.membership.is_assigned_by_coordinator();
-        // After a failover, the group can be ahead of this node's registry.
-        if is_mixed
-            && !topics.registry.supports(Feature::MixedKafkaGroups)
-            && !self.membership.members().any(is_classic)
-        {
-            return Err(KafkaGroupError::InconsistentGroupProtocol);
-        }
         let sender = join.member.take().unwrap_or_default();
         let is_first = sender.member_id.is_empty();
         let member_id = if is_first { join.new_member_id.clone() } else { sender.member_id.clone() };

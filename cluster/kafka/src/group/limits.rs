@@ -31,7 +31,7 @@ pub(super) struct ShardLimits {
 }
 
 impl ShardLimits {
-    /// Below feature level 4, a shard's whole state must fit into a frame of 16 MiB. The raised limits leave space for the
+    /// Stored commands without `has_raised_limits` replay under the lower limits. The raised limits leave space for the
     /// requests that arrive before an eviction takes effect.
     pub(super) const fn new(are_raised: bool) -> ShardLimits {
         if are_raised {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::registry::is_present;
 use weft_cluster_registry::view::{ClusterView, MemberState};
@@ -30,12 +29,7 @@ impl QueryPlan {
                 continue;
             }
             let followed = NodeId(record.follows);
-            if record.level_max < Feature::CallStatistics.level() {
-                plan.missing.push(missing_node(view, node, "older version of Weft"));
-            } else if !view.registry.supports(Feature::CallStatistics) {
-                let reason = "the upgrade is not finalized (`weft cluster upgrade finalize`)";
-                plan.missing.push(missing_node(view, node, reason));
-            } else if !is_present(record) || !view.usable(node) {
+            if !is_present(record) || !view.usable(node) {
                 plan.missing.push(missing_node(view, node, "unreachable"));
             } else if record.edge && followed != node && followed != view.me && view.usable(followed) {
                 plan.targets.entry(followed).or_default().push(node);

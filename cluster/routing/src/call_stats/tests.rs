@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use prost::Message;
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Generation, NodeId};
 use weft_cluster_registry::operate::check::Verdict;
 use weft_cluster_registry::registry::State;
@@ -27,7 +26,7 @@ use super::*;
 const SERVICE: &str = "shop.Cart";
 
 /// A service with two instances of version v1 and one of v2.
-fn registry(nodes: Vec<NodeRecord>, level: u32) -> State {
+fn registry(nodes: Vec<NodeRecord>) -> State {
     let instance = |id: u64, version: &str| InstanceRecord {
         id,
         namespace: "default".into(),
@@ -45,7 +44,6 @@ fn registry(nodes: Vec<NodeRecord>, level: u32) -> State {
     let state = RegistryState {
         cluster_id: 1,
         shards_total: 1,
-        level,
         nodes,
         services: vec![service],
         instances: vec![instance(1, "v1"), instance(2, "v1"), instance(3, "v2")],
@@ -78,7 +76,7 @@ fn response(service: Option<CallCounts>, instances: Vec<(u64, Option<CallCounts>
 
 fn report_of(responses: Vec<TrafficResponse>, details: bool, subset_key: &str) -> TrafficReport {
     let query = StatsQuery { namespace: "default".into(), service: String::new(), window_ms: 10_000, details };
-    report(&registry(Vec::new(), Feature::CallStatistics.level()), &query, subset_key, merge(responses))
+    report(&registry(Vec::new()), &query, subset_key, merge(responses))
 }
 
 #[test]
@@ -225,11 +223,10 @@ fn a_truncated_response_reports_its_omissions() {
 }
 
 /// The view of node 1. Node 3 is down and node 4 has left. Nodes 5 to 8 are edge nodes that follow 1, 2, 3 and no node.
-fn view(level: u32, level_of_second: u32) -> ClusterView {
+fn view() -> ClusterView {
     let node = |(id, follows): (u64, Option<u64>)| NodeRecord {
         id,
         name: format!("n{id}"),
-        level_max: if id == 2 { level_of_second } else { Feature::CallStatistics.level() },
         edge: follows.is_some(),
         follows: follows.unwrap_or(0),
         ..NodeRecord::default()
@@ -252,26 +249,15 @@ fn view(level: u32, level_of_second: u32) -> ClusterView {
         },
     };
     let members = (1..=8).map(|id| (NodeId(id), member(id))).collect();
-    ClusterView { registry: Arc::new(registry(nodes, level)), members, ..ClusterView::empty(NodeId(1)) }
+    ClusterView { registry: Arc::new(registry(nodes)), members, ..ClusterView::empty(NodeId(1)) }
 }
 
 #[test]
 fn edge_nodes_are_queried_through_the_node_that_they_follow() {
-    let plan = QueryPlan::new(&view(Feature::CallStatistics.level(), Feature::CallStatistics.level()));
+    let plan = QueryPlan::new(&view());
     let targets = [(NodeId(2), vec![NodeId(6)]), (NodeId(5), vec![]), (NodeId(7), vec![])];
     assert_eq!(plan.targets, targets.into());
     assert_eq!(format_missing(&plan.missing), ["calls through n3, n8 are not included: unreachable"]);
-}
-
-#[test]
-fn no_node_is_queried_before_the_upgrade_is_finalized() {
-    let plan = QueryPlan::new(&view(2, 2));
-    assert!(plan.targets.is_empty());
-    let expected = [
-        "calls through n2 are not included: older version of Weft",
-        "calls through n3, n5, n6 and 2 more are not included: the upgrade is not finalized (`weft cluster upgrade finalize`)",
-    ];
-    assert_eq!(format_missing(&plan.missing), expected);
 }
 
 #[test]

@@ -6,7 +6,6 @@
 
 use std::time::{Duration, Instant};
 
-use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::State;
 
 /// The shortest time for which new calls are held back.
@@ -16,8 +15,7 @@ const ADMISSION_TIMEOUTS: u32 = 2;
 
 /// Returns the longest time from the start of a handoff until the old owner has no calls of the slot.
 pub fn handoff_time_max(registry: &State, namespace: &str, service: &str) -> Duration {
-    let timeouts = if registry.supports(Feature::CallIsolation) { ADMISSION_TIMEOUTS + 1 } else { 1 };
-    registry.drain_timeout(namespace, service) * timeouts
+    registry.drain_timeout(namespace, service) * (ADMISSION_TIMEOUTS + 1)
 }
 
 /// The progress of one slot's handoff.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::registry::{Service, State, current_epoch};
 use weft_proto::internal::v1::{
@@ -136,8 +135,7 @@ impl SlotGate {
                 continue;
             }
             let id = (record.epoch, index);
-            let settles_at =
-                (table.serial && self.registry.supports(Feature::CallIsolation)).then(|| now + SETTLE_TIME);
+            let settles_at = table.serial.then(|| now + SETTLE_TIME);
             let new_slot = || HeldSlot::new(now, service.clone(), table.serial, settles_at);
             let mut slot = former.remove(&id).unwrap_or_else(new_slot);
             self.update(now, &mut slot, table, record, effects);
@@ -219,20 +217,16 @@ impl SlotGate {
     /// Removes a running or queued call, and starts the next call of its key.
     ///
     /// If a serial call may still be running, the slot first needs a higher epoch, so that two calls of one key never overlap within
-    /// an epoch. Below feature level 4, only a release provides one.
+    /// an epoch.
     pub fn leave(&mut self, now: Instant, call: CallId, route: SlotRoute, end: CallEnd, effects: &mut Vec<GateEffect>) {
         let has_lease = self.has_lease(now);
         let Some(slot) = self.held.get_mut(&(route.epoch, route.slot)) else { return };
         let Some(epoch) = slot.remove(call, route.key) else { return };
         match (end, &slot.owner) {
             (CallEnd::Finished, Some(owner)) => drop(self.unanswered_since.remove(&owner.id)),
-            (CallEnd::Unknown, _) if slot.serial && self.registry.supports(Feature::CallIsolation) => {
+            (CallEnd::Unknown, _) if slot.serial => {
                 slot.break_epoch(epoch);
                 effects.push(GateEffect::Changed);
-            }
-            (CallEnd::Unknown, _) if slot.serial => {
-                slot.begin_drain(now, self.registry.drain_timeout(&slot.service.namespace, &slot.service.name));
-                slot.close(effects);
             }
             _ => {}
         }

@@ -9,6 +9,7 @@ mod registry;
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_cluster_base::SERVING_LEVEL_MIN;
 use weft_cluster_base::ids::{Generation, LogPosition, NodeId};
 use weft_cluster_base::testing;
 use weft_cluster_registry::registry::{DRAIN_TIMEOUT_DEFAULT as DRAIN_TIMEOUT, State, command};
@@ -33,6 +34,10 @@ struct TestRegistry {
 }
 
 impl TestRegistry {
+    fn new() -> TestRegistry {
+        TestRegistry::at_level(SERVING_LEVEL_MIN)
+    }
+
     fn at_level(level: u32) -> TestRegistry {
         let nodes = NODES.map(|id| NodeRecord { registry_replica_id: id, ..node(id, 1) }).to_vec();
         let mut registry = TestRegistry { state: Arc::default(), log_time_ms: 1_000 };
@@ -42,7 +47,7 @@ impl TestRegistry {
 
     /// Returns a registry whose serial service has these slots, all assigned to instance 1 at node 1.
     fn owned(slots: u32) -> TestRegistry {
-        TestRegistry::owned_at_level(3, slots)
+        TestRegistry::owned_at_level(SERVING_LEVEL_MIN, slots)
     }
 
     fn owned_at_level(level: u32, slots: u32) -> TestRegistry {
@@ -88,7 +93,14 @@ impl TestRegistry {
 }
 
 fn node(id: u64, start: u64) -> NodeRecord {
-    NodeRecord { id, name: format!("n{id}"), level_max: 4, generation: start, start, ..NodeRecord::default() }
+    NodeRecord {
+        id,
+        name: format!("n{id}"),
+        level_max: SERVING_LEVEL_MIN,
+        generation: start,
+        start,
+        ..NodeRecord::default()
+    }
 }
 
 fn restart(id: u64, start: u64) -> Command {

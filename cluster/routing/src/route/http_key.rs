@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use http::header::{CONNECTION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use percent_encoding::percent_decode_str;
-use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::{HttpKey, Service};
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::v1::Error;
@@ -42,20 +41,13 @@ pub fn read(
     uri: &Uri,
     headers: &HeaderMap,
 ) -> Result<Option<RequestKey>, Box<Error>> {
-    if route::has_strict_keys(view, service) {
+    if service.is_owned() {
         return read_strictly(service.http_keys(), uri.path(), headers).map_err(Box::new);
     }
     let at = |source| match source {
         HttpKey::Header(name) => headers.get(name).map(|value| Cow::from(value.as_bytes())),
         HttpKey::Cookie(name) => cookies(headers, name).next().map(Cow::from),
-        HttpKey::Segment(number) => {
-            let segment = uri.path().split('/').nth(number)?;
-            Some(if view.registry.supports(Feature::CallIsolation) {
-                decoded(segment)
-            } else {
-                segment.as_bytes().into()
-            })
-        }
+        HttpKey::Segment(number) => uri.path().split('/').nth(number).map(decoded),
     };
     let hash_at = |source| {
         let key = at(source).filter(|key| !key.is_empty())?;

@@ -40,7 +40,7 @@ pub use latency::{FailureRate, Latency, is_overdue};
 pub use outlier::{
     EjectionChange, EjectionReason, InstanceFailure, OutlierDetector, OutlierSettings, slow_start_admits,
 };
-pub use owner::{KeyOwner, NoKeyOwner, ambiguous_key, has_strict_keys, key_owner, missing_key};
+pub use owner::{KeyOwner, NoKeyOwner, ambiguous_key, key_owner, missing_key};
 pub use policy_text::describe_policy;
 pub use rate_limits::{policy_subject, take_rate_limits};
 pub use retry::{Failed, PUSHBACK_MAX, RetryPlan, may_retry};

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::registry::{Service, names};
@@ -69,12 +68,6 @@ pub fn key_owner(view: &ClusterView, service: &Service, key: u64) -> Result<KeyO
         }
         _ => Err(pending("its slot is moving to another instance")),
     }
-}
-
-/// Returns whether a call's key must be read exactly as the service's server reads it: from its configured source rather than from
-/// `weft-key`, and only if it is unambiguous. Older nodes do not, and all nodes must find the same key.
-pub fn has_strict_keys(view: &ClusterView, service: &Service) -> bool {
-    service.is_owned() && view.registry.supports(Feature::CallIsolation)
 }
 
 /// Returns the error for a call to an owned service from which servers could read different keys.

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::registry::is_present;
-use weft_cluster_registry::view::{ClusterView, MemberState};
+use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{LimitDemand, RateSharesRequest, RateSharesResponse};
 
 /// How long a report counts. After that, the share of a node that has failed goes to the others.
@@ -18,11 +17,6 @@ pub(super) const DEMANDS_MAX: usize = 100_000;
 const SPARE_SECONDS: f64 = 0.2;
 const SPARE_CALLS: f64 = 10.0;
 
-/// Returns whether the cluster's feature level allows nodes to exchange their demand.
-pub fn is_coordinated(view: &ClusterView) -> bool {
-    view.registry.supports(Feature::CoordinatedLimits)
-}
-
 /// Returns the node that divides the limits: the live registry voter with the lowest ID. There is none unless this node
 /// reaches a majority of the voters, so the two sides of a partition cannot both hand out the whole limit.
 pub fn coordinator(view: &ClusterView) -> Option<NodeId> {
@@ -32,17 +26,13 @@ pub fn coordinator(view: &ClusterView) -> Option<NodeId> {
     // All nodes must choose the same voter. They all notice at once that a process has died, but only gossip can
     // distinguish a silent node from one broken link.
     let live = view.registry_voters().filter(|voter| view.present(*voter) && !view.down(*voter));
-    live.min().filter(|_| has_majority && is_coordinated(view))
+    if has_majority { live.min() } else { None }
 }
 
 /// Returns the number of nodes among which a limit is divided without a coordinator.
 pub(super) fn sharing_nodes(view: &ClusterView) -> usize {
-    let nodes = match is_coordinated(view) {
-        // Nodes that appear to be down count too: they may be serving clients on the other side of a partition.
-        true => view.registry.nodes().filter(|node| is_present(node)).count(),
-        false => view.members.values().filter(|member| member.state == MemberState::Alive).count(),
-    };
-    nodes.max(1)
+    // Nodes that appear to be down count too: they may be serving clients on the other side of a partition.
+    view.registry.nodes().filter(|node| is_present(node)).count().max(1)
 }
 
 /// The latest demand of each node for each limit.

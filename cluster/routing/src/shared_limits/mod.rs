@@ -18,14 +18,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use weft_cluster_base::Feature;
 use weft_cluster_base::connections::Connections;
 use weft_cluster_registry::registry::names::namespace_or_default;
 use weft_cluster_registry::view::ClusterView;
 use weft_proto::internal::v1::{LimitDemand, RateSharesRequest, RateSharesResponse};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub use coordinator::{LimitCoordinator, coordinator, is_coordinated};
+pub use coordinator::{LimitCoordinator, coordinator};
 use share::LimitShare;
 
 /// The time between two reports of a node whose clients use a limit.
@@ -184,7 +183,7 @@ impl SharedLimits {
                 return true;
             }
             let Some(demand) = share.report(nodes, now) else { return share.has_deficit() };
-            let taken = share.report_calls().filter(|_| view.registry.supports(Feature::CallIsolation));
+            let taken = share.report_calls();
             demands.push(LimitDemand { id: id.0, limit: share.limit(), demand, taken });
             true
         });

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use weft_cluster_registry::view::ClusterView;
 
 use super::bucket::TokenBucket;
-use super::coordinator::{is_coordinated, sharing_nodes};
+use super::coordinator::sharing_nodes;
 
 /// How long after its last use a limit is still reported.
 pub(super) const IDLE_AFTER: Duration = Duration::from_secs(3);
@@ -48,16 +48,11 @@ pub(super) struct LimitShare {
 
 impl LimitShare {
     pub(super) fn new(view: &ClusterView, limit: u64, now: Instant) -> LimitShare {
-        let nodes = sharing_nodes(view);
-        let (source, share) = match is_coordinated(view) {
-            true => (ShareSource::Assumed, limit as f64),
-            false => (ShareSource::Fallback, limit as f64 / nodes as f64),
-        };
         LimitShare {
             limit,
-            nodes,
-            source,
-            bucket: TokenBucket::new(share, now),
+            nodes: sharing_nodes(view),
+            source: ShareSource::Assumed,
+            bucket: TokenBucket::new(limit as f64, now),
             connections: 0,
             used: now,
             is_reported: false,

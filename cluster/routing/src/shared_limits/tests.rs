@@ -20,14 +20,13 @@ const NODES: usize = 3;
 const CONNECTIONS_MAX: u32 = 30;
 
 /// Returns node 1's view of three voters and a connection quota for the namespace `shop`.
-fn view(level: u32, down: &[u64]) -> ClusterView {
+fn view(down: &[u64]) -> ClusterView {
     let ids = 1..=NODES as u64;
     let node = |id| NodeRecord { id, name: format!("n{id}"), registry_replica_id: id, ..NodeRecord::default() };
     let quota = Quota { namespace: "shop".into(), connections_max: CONNECTIONS_MAX, ..Quota::default() };
     let state = RegistryState {
         cluster_id: 1,
         shards_total: 1,
-        level,
         nodes: ids.clone().map(node).collect(),
         quotas: vec![QuotaRecord { quota: Some(quota), ..QuotaRecord::default() }],
         ..RegistryState::default()
@@ -64,12 +63,12 @@ struct TestCluster {
 }
 
 impl TestCluster {
-    fn new(level: u32, max: u64) -> TestCluster {
+    fn new(max: u64) -> TestCluster {
         TestCluster {
-            view: view(level, &[]),
+            view: view(&[]),
             nodes: Default::default(),
             coordinator: LimitCoordinator::default(),
-            is_connected: [level >= 3; NODES],
+            is_connected: [true; NODES],
             limit: SharedLimit::new(LimitId::of(&["test"]), max).expect("the limit is not 0"),
             start: origin(),
             elapsed_ms: 0,
@@ -128,7 +127,7 @@ fn assert_near(actual: [f64; NODES], expected: [u64; NODES]) {
 
 #[test]
 fn shares_follow_the_demand_within_two_seconds() {
-    let mut cluster = TestCluster::new(4, 1_000);
+    let mut cluster = TestCluster::new(1_000);
     for (offered, expected) in [
         ([1_200, 0, 0], [1_000, 0, 0]),
         ([5_000, 5_000, 5_000], [333, 333, 333]),
@@ -143,7 +142,7 @@ fn shares_follow_the_demand_within_two_seconds() {
 
 #[test]
 fn traffic_under_the_limit_is_never_rejected() {
-    let mut cluster = TestCluster::new(4, 1_000);
+    let mut cluster = TestCluster::new(1_000);
     assert_eq!((0..900).filter(|_| cluster.call(0)).count(), 900, "a first burst at one node");
     cluster.offer([0; NODES], seconds(2));
     assert_eq!(cluster.offer([10, 10, 10], seconds(2)), [10.0, 10.0, 10.0]);
@@ -152,7 +151,7 @@ fn traffic_under_the_limit_is_never_rejected() {
 
 /// Sends evenly spaced calls to random nodes for a minute, and returns how many were admitted.
 fn admitted_at_random_nodes(limit: u64, calls_per_minute: u64, seed: u64) -> u64 {
-    let mut cluster = TestCluster::new(4, limit);
+    let mut cluster = TestCluster::new(limit);
     let mut rng = weft_common::rng::SeededRng::new(seed);
     let mut admitted = 0;
     for ms in 0..60_000 {
@@ -182,7 +181,7 @@ fn a_client_above_the_limit_gains_nothing_by_picking_nodes_at_random() {
 
 #[test]
 fn a_returned_call_does_not_count() {
-    let cluster = TestCluster::new(4, 2);
+    let cluster = TestCluster::new(2);
     for _ in 0..10 {
         assert!(cluster.call(0));
         cluster.nodes[0].return_call(cluster.limit);
@@ -192,7 +191,7 @@ fn a_returned_call_does_not_count() {
 
 #[test]
 fn a_limit_below_the_number_of_nodes_holds() {
-    let mut cluster = TestCluster::new(4, 1);
+    let mut cluster = TestCluster::new(1);
     cluster.offer([20; NODES], seconds(2));
     let total: f64 = cluster.offer([20; NODES], seconds(30)).iter().sum();
     assert!((0.9..=1.1).contains(&total), "{total}");
@@ -200,7 +199,7 @@ fn a_limit_below_the_number_of_nodes_holds() {
 
 #[test]
 fn an_isolated_node_falls_back_to_an_equal_share_and_recovers() {
-    let mut cluster = TestCluster::new(4, 900);
+    let mut cluster = TestCluster::new(900);
     cluster.offer([3_000, 0, 0], seconds(2));
     cluster.is_connected[0] = false;
     assert_near(cluster.offer([3_000, 0, 0], GRANT_LIFETIME - seconds(1)), [900, 0, 0]);
@@ -212,15 +211,8 @@ fn an_isolated_node_falls_back_to_an_equal_share_and_recovers() {
 }
 
 #[test]
-fn below_level_three_each_node_has_an_equal_share() {
-    let mut cluster = TestCluster::new(2, 900);
-    assert_eq!((0..900).filter(|_| cluster.call(0)).count(), 300);
-    assert_near(cluster.offer([3_000, 0, 0], seconds(2)), [300, 0, 0]);
-}
-
-#[test]
 fn an_unused_limit_is_neither_reported_nor_kept() {
-    let mut cluster = TestCluster::new(4, 100);
+    let mut cluster = TestCluster::new(100);
     cluster.offer([500; NODES], seconds(1));
     cluster.offer([0; NODES], IDLE_AFTER);
     let reports = cluster.reports;
@@ -231,7 +223,7 @@ fn an_unused_limit_is_neither_reported_nor_kept() {
 
 #[test]
 fn waiting_publishers_get_equal_shares_regardless_of_start_order() {
-    let mut cluster = TestCluster::new(4, 90_000);
+    let mut cluster = TestCluster::new(90_000);
     let mut next_publish = [0, 3, 3].map(|delay| cluster.start + seconds(delay));
     let mut published = [0.0; NODES];
     while cluster.elapsed_ms < 10_000 {
@@ -248,7 +240,7 @@ fn waiting_publishers_get_equal_shares_regardless_of_start_order() {
 
 #[test]
 fn the_clients_of_one_node_can_use_the_whole_connection_quota() {
-    let mut cluster = TestCluster::new(4, 1);
+    let mut cluster = TestCluster::new(1);
     let connections: [Connections; NODES] = Default::default();
     let fill = |cluster: &mut TestCluster, node: usize, wanted: usize| {
         let mut opened = Vec::new();
@@ -274,7 +266,7 @@ fn the_clients_of_one_node_can_use_the_whole_connection_quota() {
 
 #[test]
 fn callers_beyond_the_table_size_share_one_limit() {
-    let cluster = TestCluster::new(4, 2);
+    let cluster = TestCluster::new(2);
     let node = &cluster.nodes[0];
     let call = |caller: usize| {
         let limit = cluster.limit.for_caller(&caller.to_string());
@@ -287,17 +279,16 @@ fn callers_beyond_the_table_size_share_one_limit() {
 
 #[test]
 fn the_coordinator_is_the_first_live_voter_of_a_majority() {
-    let at_node_3 = |level, down: &[u64]| coordinator(&ClusterView { me: NodeId(3), ..view(level, down) });
-    assert_eq!(at_node_3(3, &[]), Some(NodeId(1)));
-    assert_eq!(at_node_3(3, &[1]), Some(NodeId(2)));
-    assert_eq!(at_node_3(3, &[1, 2]), None);
-    assert_eq!(at_node_3(2, &[]), None);
+    let at_node_3 = |down: &[u64]| coordinator(&ClusterView { me: NodeId(3), ..view(down) });
+    assert_eq!(at_node_3(&[]), Some(NodeId(1)));
+    assert_eq!(at_node_3(&[1]), Some(NodeId(2)));
+    assert_eq!(at_node_3(&[1, 2]), None);
 }
 
 #[test]
 fn the_coordinator_changes_before_gossip_confirms_a_failure() {
     let at_node = |me, unreachable: &[u64], state| {
-        let mut view = ClusterView { me: NodeId(me), ..view(3, &[]) };
+        let mut view = ClusterView { me: NodeId(me), ..view(&[]) };
         for node in unreachable.iter().copied().map(NodeId) {
             view.cut_off.insert(node);
             view.members.get_mut(&node).expect("the node is a member").state = state;

@@ -26,7 +26,7 @@ pub(super) struct Origin {
     pub(super) groups: Vec<u32>,
 }
 
-/// The optional parts of an append, which require feature level 3.
+/// The optional parts of an append.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AppendOptions {
     /// The events that use a sequence number but are not stored. A receipt replaces this with the shard's record, which

@@ -13,10 +13,11 @@ use weft_proto::internal::v1::{ControlResponse, CutRequest, DeliverReply, Export
 use weft_proto::v1::{CutPage, Error, PartitionExport, RestoreProgress};
 
 use super::Forwarder;
+use super::compact::compacted;
 use super::peer_requests::{unexpected, with_deadline};
 
 impl Forwarder {
-    /// Stores a part of a backup in a partition. The cluster must run at feature level 3. Idempotent.
+    /// Stores a part of a backup in a partition. Idempotent.
     ///
     /// # Errors
     ///
@@ -24,7 +25,7 @@ impl Forwarder {
     pub async fn restore(&self, mut command: RestoreCommand, timeout: Duration) -> Result<RestoreProgress, Error> {
         if let Some(chunk) = &mut command.chunk {
             chunk.batches.iter().chain(&chunk.delayed).try_for_each(|packed| super::check_standard_table(packed))?;
-            chunk.batches = chunk.batches.drain(..).map(|packed| self.compacted(packed)).collect();
+            chunk.batches = chunk.batches.drain(..).map(compacted).collect();
         }
         let partition = PartitionId { topic: TopicId(command.topic), index: command.partition };
         let request = DeliverReply { restore: Some(command), ..DeliverReply::default() };
@@ -35,7 +36,7 @@ impl Forwarder {
         }
     }
 
-    /// Returns one page of a partition's export. The cluster must run at feature level 3.
+    /// Returns one page of a partition's export.
     ///
     /// # Errors
     ///
@@ -50,7 +51,7 @@ impl Forwarder {
         }
     }
 
-    /// Sends a step of a cut to a shard's leader, once. The cluster must run at feature level 5.
+    /// Sends a step of a cut to a shard's leader, once.
     ///
     /// # Errors
     ///

@@ -2,27 +2,21 @@
 
 use bytes::Bytes;
 use weft_batch::{Batch, Compression, Header, has_compact_table};
-use weft_cluster_base::Feature;
 use weft_cluster_events::rejections::invalid;
 use weft_proto::v1::Error;
 
-use super::Forwarder;
-
-impl Forwarder {
-    /// Returns a batch as it is to be stored. An invalid one is unchanged, and its shard rejects it.
-    ///
-    /// Delayed batches must keep their table, because backups export them as they are stored.
-    pub(super) fn compacted(&self, packed: Bytes) -> Bytes {
-        let is_eligible =
-            |header: Header| header.compression != Compression::None && !has_compact_table(&header, &packed);
-        if !Header::read(&packed).is_ok_and(is_eligible) || !self.view().registry.supports(Feature::ZstdBatches) {
-            return packed;
-        }
-        Batch::parse(packed.clone()).map_or(packed, |batch| batch.with_compact_table(0).bytes().clone())
+/// Returns a batch as it is to be stored. An invalid one is unchanged, and its shard rejects it.
+///
+/// Delayed batches must keep their table, because backups export them as they are stored.
+pub(super) fn compacted(packed: Bytes) -> Bytes {
+    let is_eligible = |header: Header| header.compression != Compression::None && !has_compact_table(&header, &packed);
+    if !Header::read(&packed).is_ok_and(is_eligible) {
+        return packed;
     }
+    Batch::parse(packed.clone()).map_or(packed, |batch| batch.with_compact_table(0).bytes().clone())
 }
 
-/// Rejects a client's batch that has a compact table, which nodes of earlier releases cannot read.
+/// Rejects a client's batch that has a compact table, which only nodes write.
 pub(crate) fn check_standard_table(packed: &[u8]) -> Result<(), Error> {
     if Header::read(packed).is_ok_and(|header| has_compact_table(&header, packed)) {
         return Err(invalid(

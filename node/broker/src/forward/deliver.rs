@@ -64,8 +64,7 @@ pub struct DeliverySpec {
 /// The options of a group's consumer.
 #[derive(Clone, Debug, Default)]
 pub struct ConsumerOptions {
-    /// If set, the streams claim the consumer's deliveries from each new leader, and repeat its unconfirmed acks and nacks. Requires
-    /// feature level 6.
+    /// If set, the streams claim the consumer's deliveries from each new leader, and repeat its unconfirmed acks and nacks.
     pub holder: Option<DeliveryHolder>,
     /// The holder's deliveries from earlier streams.
     pub claims: Vec<OffsetRange>,

@@ -6,7 +6,6 @@ use std::time::Duration;
 use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
-use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{NodeId, ShardId};
 use weft_cluster_kafka::group::{coordinator_shard, reports_change, response_with};
@@ -84,16 +83,7 @@ impl Forwarder {
     }
 
     async fn coordinate(&self, request: KafkaGroupRequest) -> Result<KafkaGroupResponse, Error> {
-        let view = self.view();
-        // Nodes of earlier releases would ignore the commands.
-        if !view.registry.supports(Feature::Kafka) {
-            return Err(error(
-                ErrorCode::NotReady,
-                format!("Kafka groups require feature level {}", Feature::Kafka.level()),
-            ));
-        }
-        let shard = coordinator_shard(&view, &request.namespace, &request.group).ok_or_else(no_coordinator)?;
-        drop(view);
+        let shard = coordinator_shard(&self.view(), &request.namespace, &request.group).ok_or_else(no_coordinator)?;
         let deletes_group = matches!(request.request, Some(Request::Delete(_)));
         let writes_offsets =
             deletes_group || matches!(request.request, Some(Request::Commit(_) | Request::DeleteOffsets(_)));
@@ -170,9 +160,7 @@ impl Forwarder {
 
     /// Sends one request to each leader, and repeats that for the shards that no response covers.
     async fn list_all_shards(&self, query: &KafkaListQuery) -> Vec<KafkaGroupListing> {
-        let registry = self.view().registry.clone();
-        let shards = if registry.supports(Feature::Kafka) { registry.shards_total() } else { 0 };
-        let mut missing: BTreeSet<u32> = (0..shards).collect();
+        let mut missing: BTreeSet<u32> = (0..self.view().registry.shards_total()).collect();
         let mut listings = Vec::new();
         while !missing.is_empty() {
             let view = self.view();

@@ -19,7 +19,7 @@ use super::peer_requests::unexpected;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Forwarder {
-    /// Returns the latest event of a key. The cluster must run at feature level 3.
+    /// Returns the latest event of a key.
     ///
     /// # Errors
     ///

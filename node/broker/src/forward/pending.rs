@@ -16,7 +16,7 @@ use super::Forwarder;
 use super::peer_requests::{unexpected, with_deadline};
 
 impl Forwarder {
-    /// Lists a group's running and retrying events in one partition. The cluster must run at feature level 6.
+    /// Lists a group's running and retrying events in one partition.
     ///
     /// # Errors
     ///

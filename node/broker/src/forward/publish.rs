@@ -129,7 +129,7 @@ impl<T> BatchPublisher<T> {
         let skipped = self.options_of.and_then(|options_of| options_of(&mut tag)?.skipped.as_deref());
         let span = skipped.map(|skipped| (skipped.producer(), skipped.span));
         let may_compact = Header::is_compressed(&packed) && Header::read(&packed).is_ok_and(|it| it.log_time_ms == 0);
-        let packed = if may_compact { self.forward.compacted(packed) } else { packed };
+        let packed = if may_compact { super::compact::compacted(packed) } else { packed };
         let batch = Batch { packed, span, ack, deadline: deadline.into_std(), tag };
         let window = self.windows.entry(partition).or_default();
         window.handle(Instant::now().into_std(), Input::Publish(batch), &mut self.effects);

@@ -1,4 +1,4 @@
-//! Forwards stateless reads to shard leaders, or to followers in this zone. They require feature level 3.
+//! Forwards stateless reads to shard leaders, or to followers in this zone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -7,8 +7,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use prost::Message;
 use tokio::time::Instant;
-use weft_batch::{EVENT_BYTES_MAX, Envelope, Limits, Packer, TIME_BYTES_MAX, key_hash, type_hash};
-use weft_cluster_base::Feature;
+use weft_batch::{EVENT_BYTES_MAX, Envelope, Limits, Packer, key_hash, type_hash};
 use weft_cluster_base::ids::{GroupId, PartitionId, ShardId, TopicId};
 use weft_cluster_events::shard::{PRODUCER_BATCHES_KEPT, parked, producer};
 use weft_proto::internal::v1::registry_command::Command;
@@ -147,9 +146,6 @@ impl OutboxRelay {
     /// Raises a dead-letter topic's `event_bytes_max` if a copy needs it.
     async fn make_fit(&self, topic: TopicId, copy_bytes: usize) -> Result<()> {
         let registry = self.forward.view().registry.clone();
-        if copy_bytes > EVENT_BYTES_MAX + TIME_BYTES_MAX {
-            registry.require(Feature::Redrives).map_err(to_anyhow).context("the copy is larger than 8 MiB")?;
-        }
         let topic = registry.topic_by_id(topic).context("the dead-letter topic was deleted")?;
         if copy_bytes.min(EVENT_BYTES_MAX) <= topic.event_bytes_max as usize {
             return Ok(());

@@ -39,7 +39,7 @@ impl SessionManager {
         Box::pin(async move {
             let topic = self.topic(&request.namespace, &request.topic).await?;
             self.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
-            check_keyed_topic(&topic, &self.inner.forward.view().registry)?;
+            check_keyed_topic(&topic)?;
             if request.key.is_empty() {
                 return Err(invalid("`key` is empty; specify the key to look up"));
             }
@@ -144,5 +144,5 @@ impl SessionManager {
 }
 
 fn is_first_lookup(registry: &State, topic: &TopicRecord) -> bool {
-    !topic.has_key_lookups && registry.compacts_like_kafka(topic) && check_keyed_topic(topic, registry).is_ok()
+    !topic.has_key_lookups && registry.compacts_like_kafka(topic) && check_keyed_topic(topic).is_ok()
 }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use tokio::time::{Instant, sleep, timeout_at};
-use weft_cluster_base::Feature;
 use weft_cluster_events::last_events::{LastEventsSearch, SEARCH_READ_BYTES};
 use weft_proto::internal::v1::{PartitionStat, TopicRecord};
 
@@ -22,8 +21,7 @@ pub(super) async fn find(
     stats: &[PartitionStat],
     count: u64,
 ) -> Vec<(u32, u64)> {
-    let is_compacted =
-        topic.retention.is_some_and(|it| it.compacted()) && forward.view().registry.supports(Feature::Kafka);
+    let is_compacted = topic.retention.is_some_and(|it| it.compacted());
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let sparse = stats.iter().filter(|stat| is_compacted || stat.stable_offset.is_some());
     let searches: Vec<_> = sparse.map(|stat| search(forward, stat, count, deadline)).collect();

@@ -47,7 +47,6 @@ use weft_api::ProtocolError;
 use weft_api::checks;
 use weft_auth::AuditLog;
 use weft_batch::{COMPRESSIONS, Compression};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::health::isolation_error;
@@ -276,15 +275,9 @@ impl SessionManager {
         }
     }
 
-    /// Whether all nodes can read compressed batches.
-    fn may_compress(&self) -> bool {
-        self.inner.forward.view().registry.supports(Feature::Compression)
-    }
-
     /// Returns the compression for batches that this node packs.
     fn compression(&self) -> Compression {
         match self.inner.config.compression.into() {
-            _ if !self.may_compress() => Compression::None,
             Compression::None if self.is_compressing => Compression::Lz4,
             configured => configured,
         }
@@ -402,8 +395,7 @@ impl SessionManager {
             let command = registry_command::Command::OpenProducer(internal::OpenProducer { name });
             match self.propose(caller, command).await? {
                 registry_outcome::Outcome::Producer(producer) => {
-                    let compressions =
-                        if self.may_compress() { COMPRESSIONS.map(i32::from).to_vec() } else { Vec::new() };
+                    let compressions = COMPRESSIONS.map(i32::from).to_vec();
                     Ok(OpenProducerResponse { producer_id: producer.id, producer_epoch: producer.epoch, compressions })
                 }
                 _ => Err(weft_api::error(ErrorCode::Internal, "the registry returned a result that is not a producer")),

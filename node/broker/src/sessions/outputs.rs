@@ -10,7 +10,6 @@ use tokio::time::{Instant, timeout};
 use weft_api::checks::{self, ACK_RANGES_MAX};
 use weft_api::over;
 use weft_batch::hashing::required_partition;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_events::outputs::{self, FRAME_OUTPUTS_MAX};
@@ -83,7 +82,7 @@ impl SessionManager {
     ///
     /// # Errors
     ///
-    /// `FEATURE_LEVEL`, or the error with which a publish of one of the outputs would fail.
+    /// The error with which a publish of one of the outputs would fail.
     pub fn route_outputs(
         &self,
         caller: &Caller,
@@ -166,7 +165,6 @@ impl OutputRouter {
     /// Routes the outputs of one ack, and charges them to their namespaces' quotas if all are valid.
     async fn route(&mut self, all: Vec<Output>) -> Result<Vec<RoutedOutput>, Error> {
         let view = self.sessions.inner.forward.view();
-        view.registry.require(Feature::Outputs)?;
         outputs::check_size(&all)?;
         let now_ms = self.sessions.inner.host.wall().0;
         let mut routed = Vec::with_capacity(all.len());
@@ -190,7 +188,7 @@ impl OutputRouter {
                 return Err(numbered(delay_too_long(event.deliver_at_ms)));
             }
             if event.deliver_at_ms > now_ms {
-                rejections::check_replacement(&view.registry, topic, &event).map_err(numbered)?;
+                rejections::check_replacement(topic, &event).map_err(numbered)?;
             }
 
             let validation = self.sessions.validate_events(TopicId(topic.id), std::slice::from_ref(&event));

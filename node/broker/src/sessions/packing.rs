@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use weft_api::checks;
 use weft_batch::hashing::required_partition;
-use weft_batch::{BatchError, Compression, Limits, Packer, has_extended_fields, has_large_fields};
-use weft_cluster_base::Feature;
+use weft_batch::{BatchError, Compression, Limits, Packer};
 use weft_cluster_base::ids::{Millis, PartitionId, TopicId};
 use weft_cluster_events::rejections::{bad_batch, keyless};
-use weft_cluster_registry::registry::State as Registry;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, Event};
 
@@ -20,20 +18,6 @@ pub(super) fn check_event(topic: &TopicRecord, event: &Event) -> Result<(), Erro
         return Err(keyless(&topic.name));
     }
     Ok(())
-}
-
-/// Checks that every node of the cluster understands the event's fields.
-pub(super) fn check_level(registry: &Registry, event: &Event) -> Result<(), Error> {
-    if has_large_fields(event) {
-        return registry.require(Feature::LargeFields).map_err(|error| Error {
-            message: format!(
-                "the event has a key above 4 KiB, or headers above 64 entries or 16 KiB; {}",
-                error.message
-            ),
-            ..error
-        });
-    }
-    if has_extended_fields(event) { registry.require(Feature::ExtendedEvents) } else { Ok(()) }
 }
 
 /// A batch and the tags of its events, in order.

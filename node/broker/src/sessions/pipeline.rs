@@ -14,7 +14,6 @@ use futures::FutureExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use weft_batch::{Batch, Compression};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_events::key_index::has_misplaced_key;
@@ -30,7 +29,7 @@ use super::{SessionManager, records, traces};
 pub(super) use numbering::IdleProducers;
 use sender::{BatchSender, Submission};
 
-/// The publishes of one connection. Requires feature level 3.
+/// The publishes of one connection.
 ///
 /// A task sends the batches, so they make progress without being polled, and also after the pipeline is dropped.
 pub struct BatchPipeline {
@@ -125,7 +124,7 @@ impl BatchPipeline {
         let PipelinedBatch { partition, packed, sequencing, is_local, memory: BatchMemory(mut memory), timeout } =
             batch;
         self.check_storage_quota(topic, &packed)?;
-        if self.has_first_misplaced_key(topic, partition, &packed)? {
+        if has_first_misplaced_key(topic, partition, &packed)? {
             // Before the batch is stored, so that no lookup misses its keys.
             crate::key_placement::mark(&self.sessions, TopicId(topic.id)).boxed().await?;
         }
@@ -148,15 +147,6 @@ impl BatchPipeline {
         // The task is gone only at shutdown, which the outcome reports.
         let _ = self.queue.send(submission);
         Ok(PendingReceipt(outcome))
-    }
-
-    /// Whether a batch has a key that lookups would search for in another partition, and the registry knows of no such key.
-    fn has_first_misplaced_key(&self, topic: &TopicRecord, partition: u32, packed: &Bytes) -> Result<bool, Error> {
-        let level = || self.sessions.inner.forward.view().registry.level();
-        if !is_compacted(topic) || topic.has_misplaced_keys || level() < Feature::KeyExpiry.level() {
-            return Ok(false);
-        }
-        Batch::parse(packed.clone()).and_then(|batch| has_misplaced_key(topic, partition, &batch)).map_err(bad_batch)
     }
 
     async fn reserve_from(&self, budget: &ByteBudget, bytes: usize) -> Reservation {
@@ -196,4 +186,12 @@ impl BatchPipeline {
         tokio::task::yield_now().await;
         violations.into_iter().map(|(index, error)| records::in_batch(index, error)).collect()
     }
+}
+
+/// Whether a batch has a key that lookups would search for in another partition, and the registry knows of no such key.
+fn has_first_misplaced_key(topic: &TopicRecord, partition: u32, packed: &Bytes) -> Result<bool, Error> {
+    if !is_compacted(topic) || topic.has_misplaced_keys {
+        return Ok(false);
+    }
+    Batch::parse(packed.clone()).and_then(|batch| has_misplaced_key(topic, partition, &batch)).map_err(bad_batch)
 }

@@ -20,7 +20,7 @@ use weft_proto::v1::{
 };
 
 use super::budget::EVENT_OVERHEAD_BYTES;
-use super::packing::{TaggedBatch, TopicPacker, check_level};
+use super::packing::{TaggedBatch, TopicPacker};
 use super::quota::frees_space;
 use super::{SessionManager, traces, with_topic_name};
 use crate::forward::BatchPublisher;
@@ -41,9 +41,8 @@ pub(super) async fn publish(
     let ack = checks::ack(request.ack)?;
     let topic = sessions.topic(&request.namespace, &request.topic).await?;
     sessions.check(&caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))?;
-    let view = sessions.inner.forward.view();
     if let Some(condition) = &request.condition {
-        check_conditional(&topic, &view.registry, condition, &request.events, ack)?;
+        check_conditional(&topic, condition, &request.events, ack)?;
     }
     // Wait at most half of the client's timeout, so that a rejection arrives before it and the other half remains for
     // the publish.
@@ -79,7 +78,7 @@ pub(super) async fn publish(
     let mut results: Vec<Option<Result<Receipt, Error>>> = vec![None; request.events.len()];
     let now = sessions.inner.host.wall();
     for (index, event) in request.events.iter().enumerate() {
-        if let Some(error) = violations.remove(&index).or_else(|| check_level(&view.registry, event).err()) {
+        if let Some(error) = violations.remove(&index) {
             results[index] = Some(Err(error));
             continue;
         }
@@ -113,7 +112,7 @@ pub(super) async fn publish(
         }
     }
     // Release the memory before waiting for consumer groups.
-    drop((request, reserved, view));
+    drop((request, reserved));
     while let Some((indexes, receipt)) = awaiting_groups.next().await {
         answer(indexes, Ok(receipt));
     }

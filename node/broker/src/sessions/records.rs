@@ -2,22 +2,19 @@
 
 use prost::Message;
 use weft_api::checks;
-use weft_batch::{Batch, HEADERS_MAX, RAW_HEADERS_MAX, RecordScan, has_large_fields, scan_record};
+use weft_batch::{Batch, HEADERS_MAX, RAW_HEADERS_MAX, RecordScan, scan_record};
 use weft_cluster_events::rejections::{bad_batch, invalid};
-use weft_cluster_registry::registry::State as Registry;
 use weft_proto::v1::{Error, ErrorCode, Event};
-
-use super::packing::check_level;
 
 /// Returns the batch without compression.
 ///
 /// # Errors
 ///
 /// The batch is damaged, or a record fails as it would if it were published on its own.
-pub(super) fn check(batch: &Batch, registry: &Registry) -> Result<Batch, Error> {
+pub(super) fn check(batch: &Batch) -> Result<Batch, Error> {
     let plain = batch.plain().map_err(bad_batch)?;
     for (index, record) in plain.record_slices().expect("it was just decompressed").enumerate() {
-        if let Err(error) = check_record(record, registry) {
+        if let Err(error) = check_record(record) {
             plain.check_body().map_err(bad_batch)?;
             return Err(in_batch(index, error));
         }
@@ -25,16 +22,14 @@ pub(super) fn check(batch: &Batch, registry: &Registry) -> Result<Batch, Error> 
     Ok(plain)
 }
 
-fn check_record(record: &[u8], registry: &Registry) -> Result<(), Error> {
+fn check_record(record: &[u8]) -> Result<(), Error> {
     match scan_record(record) {
         RecordScan::Valid => Ok(()),
         RecordScan::Suspect => {
             let event =
                 Event::decode(record).map_err(|error| invalid(format!("it is not a weft.v1.Event: {error}")))?;
             // The shard leader checks the size.
-            checks::event(&event, u32::MAX)?;
-            // Every level stores the other extended fields of a packed record unchanged.
-            if has_large_fields(&event) { check_level(registry, &event) } else { Ok(()) }
+            checks::event(&event, u32::MAX)
         }
         RecordScan::TooManyHeaders => {
             let message = format!(

@@ -9,9 +9,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use tokio::sync::mpsc::{Permit, Receiver, Sender};
 use tokio::time::Instant;
 use weft_api::{HeartbeatTimer, ProtocolError, checks, records};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
-use weft_cluster_base::filter::Filter;
 use weft_cluster_base::hashing::original_partitions;
 use weft_cluster_base::ids::{GroupId, Millis, PartitionId, TopicId};
 use weft_cluster_events::delivery::{ClientEpochs, Config};
@@ -113,11 +111,7 @@ pub(super) async fn serve<E: ProtocolError>(
     }
     let outcome =
         relay(sessions, caller, &mut subscription, (opened, watch), heartbeat, (requests, prepared), responses).await;
-    // Leaders of earlier releases would treat `abandon` as a clean leave. They detect the crash when the streams are
-    // dropped.
-    if sessions.inner.forward.view().registry.supports(Feature::Redrives) {
-        let _ = tokio::time::timeout(ABANDON_TIMEOUT, subscription.abandon(sessions.inner.stop.is_cancelled())).await;
-    }
+    let _ = tokio::time::timeout(ABANDON_TIMEOUT, subscription.abandon(sessions.inner.stop.is_cancelled())).await;
     outcome
 }
 
@@ -206,12 +200,7 @@ async fn relay<E: ProtocolError>(
                     let request_id = frame.request_id;
                     preparing = Some(sessions.prepare_acks(&caller, &namespace, frame.acks).map(move |acks| (request_id, acks)).boxed());
                 }
-                Some(request) => {
-                    if matches!(&request.frame, Some(subscribe_request::Frame::Nack(nack)) if nack.park) {
-                        sessions.inner.forward.view().registry.require_release_2("dead-letter topics").map_err(E::from_api_error)?;
-                    }
-                    subscription.on_client_frame(request).map_err(E::from_api_error)?;
-                }
+                Some(request) => subscription.on_client_frame(request).map_err(E::from_api_error)?,
                 None => {
                     reading = false;
                     if subscription.leave(LeaveReason::Closed) {
@@ -324,13 +313,11 @@ fn open_boxed(
 
 /// Decides how long a consumer keeps its deliveries. `consumer` is a random ID.
 fn continuity(
-    sessions: &SessionManager,
     open: &mut SubscribeOpen,
     topic: &TopicRecord,
     (consumer, is_shared): (u64, bool),
 ) -> (Continuity, ConsumerOptions) {
-    let is_supported = sessions.inner.forward.view().registry.supports(Feature::DeliveryClaims);
-    let (Some(mut claims), true) = (open.claims.take(), is_supported) else {
+    let Some(mut claims) = open.claims.take() else {
         return (Continuity::Epoch, ConsumerOptions::default());
     };
     let (continuity, id) = match claims.consumer_id {
@@ -357,11 +344,6 @@ async fn open_subscription(
     if !open.name.is_empty() {
         checks::name("observer", &open.name)?;
     }
-    if !(open.filter.is_empty() && open.name.is_empty()) {
-        // An older leader would ignore the filter and the name, or reject the filter's operators.
-        let filter = Filter::parse_any(&open.filter).unwrap_or_default();
-        sessions.inner.forward.view().registry.require(filter.map_or(Feature::Filters, |filter| filter.feature()))?;
-    }
     if !open.group.is_empty() {
         sessions.inner.forward.view().registry.check_not_redirected()?;
     }
@@ -383,7 +365,7 @@ async fn open_subscription(
         CreditSplit::share(shards, credit)
     });
     let spec = DeliverySpec { name: open.consumer_name.clone(), ..spec };
-    let (continuity, options) = continuity(sessions, &mut open, &topic, (consumer, is_shared));
+    let (continuity, options) = continuity(&mut open, &topic, (consumer, is_shared));
     let deliveries = sessions.inner.forward.consume(&spec, options.clone());
     let ack_deadline_ms = ack_deadline_ms(&group);
     let ack_deadline = Duration::from_millis(ack_deadline_ms.into());
@@ -524,8 +506,7 @@ async fn observe(
     }
     let credit = if open.credit == 0 { OBSERVER_CREDIT_DEFAULT } else { open.credit.min(OBSERVER_CREDIT_MAX) };
     let begins = offsets.clone();
-    let detects_deletions = sessions.inner.forward.view().registry.supports(Feature::KeyExpiry);
-    let watch = open.watch.as_ref().filter(|_| detects_deletions).map(|given| watch_of(given, start, &stats, &begins));
+    let watch = open.watch.as_ref().map(|given| watch_of(given, start, &stats, &begins));
     // Retention may advance the start offset before the leader opens the stream, so send 0, which means the earliest
     // offset.
     let from = offsets.into_iter().map(|(partition, offset)| {

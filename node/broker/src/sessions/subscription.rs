@@ -258,7 +258,7 @@ impl Subscription {
     }
 
     /// Leaves the group as a crashed consumer, unless it has left: the deliveries that the client neither settles nor claims count as
-    /// failed. Resolves when the shards have received the client's earlier acks and nacks. Requires feature level 3.
+    /// failed. Resolves when the shards have received the client's earlier acks and nacks.
     pub(super) async fn abandon(&mut self, is_node_stopping: bool) {
         // A client may notice that the node is stopping before this session does.
         let is_moving = is_node_stopping && self.continuity == Continuity::Consumer;

@@ -45,14 +45,12 @@ pub(super) fn begin_batch(tracer: &Tracer, topic: &str, packed: &Bytes) -> Optio
 /// Adds the trace context to an event that has none. A header that would exceed a limit of the event is omitted.
 pub(super) fn inject(trace: &Trace, event: &mut Event, event_bytes_max: u32) {
     let Some(parent) = trace.parent().filter(|_| !event.headers.contains_key(TRACEPARENT)) else { return };
-    // A trace must not make the event need a higher feature level.
-    let was_large = weft_batch::has_large_fields(event);
     for (name, value) in [(TRACEPARENT, parent), (TRACESTATE, trace.state())] {
         if value.is_empty() || event.headers.contains_key(name) {
             return;
         }
         event.headers.insert(name.to_owned(), value.to_owned());
-        if checks::event(event, event_bytes_max).is_err() || !was_large && weft_batch::has_large_fields(event) {
+        if checks::event(event, event_bytes_max).is_err() {
             event.headers.remove(name);
             return;
         }
@@ -95,13 +93,12 @@ mod tests {
             inject(&Trace::received(OF_REQUEST, "vendor=1"), &mut event, EVENT_BYTES_MAX);
             [TRACEPARENT, TRACESTATE].map(|name| event.headers.contains_key(name))
         };
-        let with_headers = |count: usize, bytes: usize| Event {
-            headers: (0..count).map(|index| (index.to_string(), "v".repeat(bytes))).collect(),
+        let with_headers = |count: usize| Event {
+            headers: (0..count).map(|index| (index.to_string(), "v".to_owned())).collect(),
             ..Event::default()
         };
-        assert_eq!(added(with_headers(weft_batch::HEADERS_MAX - 1, 1)), [true, false]);
-        assert_eq!(added(with_headers(weft_batch::HEADERS_MAX, 1)), [false, false]);
-        assert_eq!(added(with_headers(1, weft_batch::HEADERS_BYTES_MAX - 10)), [false, false]);
+        assert_eq!(added(with_headers(weft_batch::HEADERS_MAX - 1)), [true, false]);
+        assert_eq!(added(with_headers(weft_batch::HEADERS_MAX)), [false, false]);
         assert_eq!(
             added(Event { data: vec![0; EVENT_BYTES_MAX as usize - 10].into(), ..Event::default() }),
             [false, false]

@@ -92,7 +92,6 @@ impl RoutedResponse {
         if response.verdict() == Verdict::Publish {
             response.set_verdict(Verdict::Handled);
         } else if !outputs.is_empty() {
-            // An older node would ignore them, so the mistake must not go unnoticed.
             return Err(error(
                 ErrorCode::InvalidArgument,
                 "the response has outputs, so its verdict must be 5 (publish)",

@@ -213,14 +213,13 @@ impl PushTask {
             name: String::new(),
             deletions_from: BTreeMap::new(),
         };
-        let has_claims = claims::supports_claims(&shared);
         let options = ConsumerOptions {
-            holder: has_claims.then_some(DeliveryHolder { id: consumer, stream: 0, uses_tokens: true }),
+            holder: Some(DeliveryHolder { id: consumer, stream: 0, uses_tokens: true }),
             claims: Vec::new(),
             handler: Some(handler_name(&redact_url(&self.spec.handler.service), &self.spec.handler.method)),
         };
         let streams = shared.forward.consume(&spec, options);
-        Box::pin(PushSession::new(self, limits, has_claims).run(streams)).await;
+        Box::pin(PushSession::new(self, limits).run(streams)).await;
     }
 }
 
@@ -252,8 +251,6 @@ struct PushSession<'a> {
     calls: FuturesUnordered<BoxFuture<'static, FinishedCall>>,
     /// The calls in flight.
     targets: Vec<CallTarget>,
-    /// Whether the session keeps its events through a planned change of leader.
-    has_claims: bool,
     /// The `FinishEvent` requests whose events are being claimed, by request ID.
     claims: BTreeMap<u64, FinishRequest>,
     /// The concurrency limit that this session shares with other groups and shards.
@@ -295,7 +292,7 @@ struct CallTarget {
 type FinishedCall = (Vec<HeldEvent>, Option<Result<Vec<RoutedResponse>, InvokeError>>);
 
 impl<'a> PushSession<'a> {
-    fn new(push: &'a mut PushTask, limits: CallLimits, has_claims: bool) -> PushSession<'a> {
+    fn new(push: &'a mut PushTask, limits: CallLimits) -> PushSession<'a> {
         let callee = push.shared.limiter.callee(&push.spec);
         let (extension_sender, extensions) = mpsc::channel(FRAMES_MAX);
         PushSession {
@@ -304,7 +301,6 @@ impl<'a> PushSession<'a> {
             waiting: VecDeque::new(),
             calls: FuturesUnordered::new(),
             targets: Vec::new(),
-            has_claims,
             claims: BTreeMap::new(),
             freed: callee.freed(),
             callee,
@@ -409,9 +405,7 @@ impl<'a> PushSession<'a> {
         let idle = self.calls.is_empty();
         let over = (stopping && idle) || leave_by.is_some_and(|by| Instant::now() >= by);
         let is_unused = idle && self.accepted.is_empty() && self.claims.is_empty();
-        // After the feature level is raised, the next session has claims.
-        let is_outdated = is_unused && !self.has_claims && claims::supports_claims(&self.push.shared);
-        if over || is_outdated || (is_unused && callable(&self.push.shared, &self.push.spec).is_err()) {
+        if over || (is_unused && callable(&self.push.shared, &self.push.spec).is_err()) {
             self.release_waiting();
             self.pending.leave(self.farewell());
             self.left = true;

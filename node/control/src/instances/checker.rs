@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use parking_lot::Mutex;
-use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::State;
 use weft_cluster_routing::home::CheckFailure;
 use weft_net::endpoint::Dialer;
@@ -38,7 +37,7 @@ impl HealthChecker {
     ) -> Result<(), CheckFailure> {
         let attempt = |host: String| async move { check(dialer, record, &host).await };
         self.with_any_host(registry, record, new_routes, attempt).await.map_err(|error| CheckFailure {
-            is_unanswered: matches!(error, CheckError::Unanswered(_)) && registry.supports(Feature::DirectConnections),
+            is_unanswered: matches!(error, CheckError::Unanswered(_)),
             reason: error.into_reason(),
         })
     }

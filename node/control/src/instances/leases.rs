@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{InstanceId, NodeId};
@@ -37,7 +36,6 @@ impl InstanceManager {
     pub async fn renew(&self, caller: &Caller, id: InstanceId, holder: u64) -> Result<u32, v1::Error> {
         let inner = &self.inner;
         let mut instance = self.find(id).await?;
-        let holder = if self.tracks_holders() { holder } else { 0 };
         for _ in 0..ATTEMPTS_MAX {
             let renewed = if instance.home == inner.me.0 {
                 self.renew_here(caller, id, holder).await
@@ -90,7 +88,7 @@ impl InstanceManager {
     pub async fn release(&self, caller: &Caller, id: InstanceId, mut holder: Holder) -> Result<(), v1::Error> {
         for _ in 0..ATTEMPTS_MAX {
             let instance = self.read(id, CHANGE_TIMEOUT).await?;
-            if instance.ttl_ms == 0 || !self.tracks_holders() {
+            if instance.ttl_ms == 0 {
                 return self.deregister(caller, id).await;
             }
             let Ok(is_shared) = self.release_at(NodeId(instance.home), id, holder).await else { continue };
@@ -161,10 +159,6 @@ impl InstanceManager {
                 }
             }
         });
-    }
-
-    fn tracks_holders(&self) -> bool {
-        self.inner.registry.state().supports(Feature::LeaseHolders)
     }
 
     async fn find(&self, id: InstanceId) -> Result<Arc<InstanceRecord>, v1::Error> {

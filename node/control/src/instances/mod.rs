@@ -183,8 +183,8 @@ impl InstanceManager {
         self.check_address(&instance.address).await?;
         if put.service.starts_with(THRIFT) {
             weft_cluster_registry::registry::ThriftConnections::of(&put.service, instance)?;
-            let level = inner.registry.state().level();
-            instance.thrift = Some(thrift::format_to_register(&inner.dialer, instance, level).await?);
+            // The first call detects an incomplete format, because a probe can crash a server.
+            instance.thrift.get_or_insert_default();
         }
         let state = inner.registry.state();
         let checked = inner.checker.check(&inner.dialer, &state, instance, &put.grpc_services).await;

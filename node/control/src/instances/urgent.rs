@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{InstanceId, NodeId};
 use weft_cluster_registry::registry::names;
 use weft_proto::internal::v1::CheckInstance;
@@ -26,7 +25,7 @@ impl InstanceManager {
         match state.instance(id) {
             // Other calls go on to the home node, but every node opens TCP connections itself.
             Some(instance) if instance.home != self.inner.me.0 && instance.service.starts_with(names::TCP) => {
-                if instance.healthy && state.supports(Feature::DirectConnections) {
+                if instance.healthy {
                     self.report(id, NodeId(instance.home));
                 }
             }

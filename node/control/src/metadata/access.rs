@@ -14,7 +14,7 @@ use weft_cluster_registry::registry::ADMIN;
 use weft_host::{BoxFuture, Host};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{DeleteRole, GrantRole, PutToken, RevokeToken, SetQuota, SetRole, TokenRecord};
-use weft_proto::v1::{self, ErrorCode, Permission};
+use weft_proto::v1::{self, Permission};
 
 use super::{MetadataStore, unexpected};
 
@@ -88,7 +88,6 @@ impl AccessAdmin {
     ) -> BoxFuture<'a, Result<(), v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
-            self.store.view().registry.check_principal_level(&grant.to)?;
             self.store.change(caller, Command::GrantRole(GrantRole { grant: Some(grant), undo })).await.map(drop)
         })
     }
@@ -116,9 +115,6 @@ impl AccessAdmin {
         Box::pin(async move {
             self.store.settled()?;
             let v1::CreateTokenRequest { principal, groups, ttl_ms } = request;
-            for name in std::iter::once(&principal).chain(&groups) {
-                self.store.view().registry.check_principal_level(name)?;
-            }
             let text = new_token(&*self.host);
             let record = Token::read(&text).ok_or_else(unexpected)?.record(principal, groups);
             let record = TokenRecord { expires_ms: expiry_ms(&*self.host, ttl_ms), ..record };
@@ -199,9 +195,6 @@ impl AccessAdmin {
                 };
                 match attempt.await {
                     Ok(_) => return,
-                    Err(refusal) if refusal.code() == ErrorCode::FeatureLevel => {
-                        return tracing::warn!(reason = refusal.message, "access.admin_token_file has no effect");
-                    }
                     Err(refusal) => {
                         tracing::debug!(reason = refusal.message, "cannot store the administrator's token; will retry");
                         if refusal.retry() == v1::Retry::Never {

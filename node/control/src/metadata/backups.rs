@@ -9,7 +9,6 @@ use std::sync::Arc;
 use weft_api::{checks, error};
 use weft_batch::{Batch, type_hash};
 use weft_broker::forward::Forwarder;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_base::retention::compaction::FILE_PART_TYPES;
@@ -26,8 +25,7 @@ use super::{CHANGE_TIMEOUT, MetadataStore, unexpected};
 
 /// Exports and restores partitions. Cheap to clone.
 ///
-/// Restoring requires permission to administer the cluster, because it bypasses quotas and schemas and chooses topic IDs. Every
-/// method returns `FEATURE_LEVEL` below level 3.
+/// Restoring requires permission to administer the cluster, because it bypasses quotas and schemas and chooses topic IDs.
 #[derive(Clone)]
 pub struct BackupAdmin {
     store: MetadataStore,
@@ -55,7 +53,7 @@ impl BackupAdmin {
             let topic = self.topic(&namespace, &topic, partition).await?;
             self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
             if since_cut.is_some() {
-                self.check_level_5_admin(caller).await?;
+                self.check_admin(caller)?;
             }
             let query = ExportQuery { topic: topic.id, partition, from_ticket, since_cut };
             let export = self.forward.export(query, CHANGE_TIMEOUT).await?;
@@ -80,8 +78,7 @@ impl BackupAdmin {
         request: v1::RestoreTopicRequest,
     ) -> BoxFuture<'a, Result<v1::RestoreTopicResponse, v1::Error>> {
         Box::pin(async move {
-            self.store.settled()?;
-            self.store.check(caller, Permission::Admin, Resource::Cluster)?;
+            self.check_admin(caller)?;
             match self.store.change(caller, Command::CreateTopic(create_restored_topic(request))).await? {
                 Outcome::Topic(topic) => Ok(v1::RestoreTopicResponse { id: topic.id }),
                 _ => Err(unexpected()),
@@ -92,15 +89,14 @@ impl BackupAdmin {
     /// Creates topics like [`BackupAdmin::restore_topic`] and sets their histories, all in one commit.
     ///
     /// # Errors
-    /// `FEATURE_LEVEL`, or the first topic's error. Then none is created.
+    /// The first topic's error. Then none is created.
     pub fn restore_topics<'a>(
         &'a self,
         caller: &'a Caller,
         request: v1::RestoreTopicsRequest,
     ) -> BoxFuture<'a, Result<v1::RestoreTopicsResponse, v1::Error>> {
         Box::pin(async move {
-            self.store.settled()?;
-            self.store.check(caller, Permission::Admin, Resource::Cluster)?;
+            self.check_admin(caller)?;
             self.store.change(caller, Command::RestoreTopics(request)).await.map(|_| v1::RestoreTopicsResponse {})
         })
     }
@@ -121,9 +117,6 @@ impl BackupAdmin {
             // This protects the audit topic, to which not even an administrator may write.
             self.store.check(caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))?;
             let (chunk, holds_files) = self.host.run_blocking(move || inspect(chunk.unwrap_or_default())).await?;
-            if chunk.end_offset > 0 {
-                self.check_level_5_admin(caller).await?;
-            }
             // The topic's histories and floor may have just been set through another node.
             let topic = self.store.read().await?.topic_by_id(TopicId(topic.id)).cloned().unwrap_or(topic);
             self.reveal_chunk(caller, &topic, partition, &chunk).await?;
@@ -142,10 +135,10 @@ impl BackupAdmin {
     /// Returns the hashes of all tokens, and the remembered revocations.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` or `FEATURE_LEVEL`.
+    /// `PERMISSION_DENIED`.
     pub fn export_tokens<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<v1::SavedTokens, v1::Error>> {
         Box::pin(async move {
-            self.check_level_5_admin(caller).await?;
+            self.check_admin(caller)?;
             Ok(self.store.read().await?.saved_tokens())
         })
     }
@@ -153,7 +146,7 @@ impl BackupAdmin {
     /// Applies revocations, and adds the tokens that are not present, expired or revoked. Idempotent.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, `PERMISSION_DENIED`, `FEATURE_LEVEL`, or `OVERLOADED` at the limit of tokens.
+    /// `INVALID_ARGUMENT`, `PERMISSION_DENIED`, or `OVERLOADED` at the limit of tokens.
     pub fn restore_tokens<'a>(
         &'a self,
         caller: &'a Caller,
@@ -168,7 +161,7 @@ impl BackupAdmin {
     /// Records that a full backup has just been completed.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` or `FEATURE_LEVEL`.
+    /// `PERMISSION_DENIED`.
     pub fn record_backup<'a>(
         &'a self,
         caller: &'a Caller,
@@ -180,16 +173,15 @@ impl BackupAdmin {
         })
     }
 
-    async fn check_level_5_admin(&self, caller: &Caller) -> Result<(), v1::Error> {
+    fn check_admin(&self, caller: &Caller) -> Result<(), v1::Error> {
         self.store.settled()?;
-        self.store.check(caller, Permission::Admin, Resource::Cluster)?;
-        self.store.with(|registry| registry.supports(Feature::ConsistentCuts)).await?.require(Feature::ConsistentCuts)
+        self.store.check(caller, Permission::Admin, Resource::Cluster)
     }
 
-    /// Records in the registry what a restore reveals about a topic. Returns its offset floor, which is 0 below feature level 4.
+    /// Records in the registry what a restore reveals about a topic. Returns its offset floor.
     async fn mark_restored(&self, caller: &Caller, topic: &TopicRecord, holds_files: bool) -> Result<u64, v1::Error> {
         let is_known = topic.offset_floor > 0 && (topic.holds_files || !holds_files);
-        if is_known || !self.store.view().registry.supports(Feature::Histories) {
+        if is_known {
             return Ok(topic.offset_floor);
         }
         let mark = MarkTopic { topic: topic.id, holds_files, restored: true, ..MarkTopic::default() };
@@ -224,9 +216,7 @@ impl BackupAdmin {
     async fn topic(&self, namespace: &str, name: &str, partition: u32) -> Result<TopicRecord, v1::Error> {
         self.store.settled()?;
         checks::topic(namespace, name)?;
-        let has = |registry: &State| registry.supports(Feature::Backups) && registry.topic(namespace, name).is_some();
-        let registry = self.store.with(has).await?;
-        registry.require(Feature::Backups)?;
+        let registry = self.store.with(|registry| registry.topic(namespace, name).is_some()).await?;
         let unknown = || error(ErrorCode::UnknownTopic, format!("there is no topic {name}"));
         let topic = registry.topic(namespace, name).ok_or_else(unknown)?;
         if partition >= topic.partitions {

@@ -353,7 +353,7 @@ impl ClusterAdmin {
     /// Changes the settings that are set, and returns all.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` for a value out of range, and `FEATURE_LEVEL` below level 5.
+    /// `INVALID_ARGUMENT` for a value out of range.
     pub fn configure_placement<'a>(
         &'a self,
         caller: &'a Caller,

@@ -8,7 +8,7 @@ use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{GroupId, TopicId};
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::policy::CallTarget;
-use weft_cluster_registry::registry::{self, State, http_path, names};
+use weft_cluster_registry::registry::{State, http_path, names};
 use weft_cluster_registry::view::ClusterView;
 use weft_common::address::redact_url;
 use weft_host::BoxFuture;
@@ -42,7 +42,7 @@ impl HandlerAdmin {
     /// Binds a group to a handler, replacing any previous one. Creates the group if it does not exist.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, `UNKNOWN_TOPIC` or `FEATURE_LEVEL`.
+    /// `INVALID_ARGUMENT` or `UNKNOWN_TOPIC`.
     pub fn bind<'a>(
         &'a self,
         caller: &'a Caller,
@@ -69,7 +69,6 @@ impl HandlerAdmin {
             // Checked first, so that a rejected request leaves no group behind.
             let allowed = check_may_call(&self.store.view(), caller, &record.namespace, &handler);
             allowed.inspect_err(|failure| self.store.audit_denial(caller, "bind handler", failure))?;
-            self.store.newest().await.require_level(registry::command(bind.clone()).level)?;
 
             let settings = GroupSettings { filter: (!filter.is_empty()).then_some(filter), ..GroupSettings::default() };
             let create = CreateGroup {

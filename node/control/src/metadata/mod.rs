@@ -25,7 +25,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use weft_api::error;
 use weft_auth::{AuditLog, is_refusal};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{self as rules, Resource};
 use weft_cluster_registry::registry::{self, State};
@@ -158,16 +157,6 @@ impl MetadataStore {
         Ok(())
     }
 
-    /// Checks the rules between topic features, if the registry does not enforce them yet.
-    async fn check_feature_rules(&self, command: &Command) -> Result<(), v1::Error> {
-        let local = self.view().registry.clone();
-        if local.supports(Feature::TopicRules) || local.check_feature_rules(command).is_ok() {
-            return Ok(());
-        }
-        // Another node may have just resolved the conflict.
-        self.newest().await.check_feature_rules(command)
-    }
-
     /// Whether a request that claims to restore a backup is exempt from the checks of new settings.
     fn may_restore(&self, caller: &Caller) -> bool {
         self.check(caller, Permission::Admin, Resource::Cluster).is_ok()
@@ -200,7 +189,6 @@ impl MetadataStore {
 
     async fn run(&self, caller: &Caller, command: Command) -> Result<Outcome, v1::Error> {
         self.check_change(caller, &command).await?;
-        self.check_feature_rules(&command).await?;
         let command = registry::command(command);
         let RegistryOutcome { index, outcome } = self.registry.propose(caller, command, CHANGE_TIMEOUT).await?;
         let seen = |view: &Arc<ClusterView>| view.registry.applied().is_some_and(|applied| applied.index >= index);

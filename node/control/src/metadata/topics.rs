@@ -15,7 +15,6 @@ use weft_api::records::topic;
 use weft_api::{checks, error};
 use weft_batch::Batch;
 use weft_broker::forward::Forwarder;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::history;
 use weft_cluster_base::ids::{PartitionId, TopicId};
@@ -227,7 +226,7 @@ impl TopicAdmin {
         })
     }
 
-    /// Like [`TopicAdmin::delete`], but from feature level 5 on never deletes a newer topic of the same name.
+    /// Like [`TopicAdmin::delete`], but never deletes a newer topic of the same name.
     pub fn delete_exactly<'a>(
         &'a self,
         caller: &'a Caller,
@@ -235,8 +234,8 @@ impl TopicAdmin {
     ) -> BoxFuture<'a, Result<(), v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
-            let id = self.store.view().registry.supports(Feature::TopicDeletionById).then_some(topic.id);
-            let delete = DeleteTopic { namespace: topic.namespace.clone(), name: topic.name.clone(), id };
+            let delete =
+                DeleteTopic { namespace: topic.namespace.clone(), name: topic.name.clone(), id: Some(topic.id) };
             self.store.change(caller, Command::DeleteTopic(delete)).await.map(drop)
         })
     }

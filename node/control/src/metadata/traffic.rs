@@ -6,7 +6,6 @@ use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use tokio::time::{Instant, sleep};
 use weft_api::{checks, error};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::{self, Resource};
 use weft_cluster_registry::registry::{State, names};
@@ -72,14 +71,14 @@ impl TrafficAdmin {
     /// Returns least-privilege roles for the requests that the nodes have permitted.
     ///
     /// # Errors
-    /// An authorization error, `FEATURE_LEVEL`, or `FAILED_PRECONDITION` without access control.
+    /// An authorization error, or `FAILED_PRECONDITION` without access control.
     pub fn suggest_roles<'a>(
         &'a self,
         caller: &'a Caller,
         request: v1::SuggestRolesRequest,
     ) -> BoxFuture<'a, Result<v1::SuggestedRoles, v1::Error>> {
         Box::pin(async move {
-            self.check_observation(caller, Feature::ObservedAccess)?;
+            self.check_observation(caller)?;
             Ok(self.stats.suggest_roles(request).await)
         })
     }
@@ -94,18 +93,16 @@ impl TrafficAdmin {
         request: v1::ListTrialDenialsRequest,
     ) -> BoxFuture<'a, Result<v1::TrialDenials, v1::Error>> {
         Box::pin(async move {
-            self.check_observation(caller, Feature::TrialRoles)?;
+            self.check_observation(caller)?;
             Ok(self.stats.trial_denials(request).await)
         })
     }
 
     /// Checks that the nodes record which permissions their clients use, and that `caller` may read that.
-    fn check_observation(&self, caller: &Caller, feature: Feature) -> Result<(), v1::Error> {
+    fn check_observation(&self, caller: &Caller) -> Result<(), v1::Error> {
         self.store.settled()?;
         self.store.check(caller, Permission::Admin, Resource::Cluster)?;
-        let view = self.store.view();
-        view.registry.require(feature)?;
-        if !view.enforces_access {
+        if !self.store.view().enforces_access {
             let message = "access.mode is off, so clients have no identities to observe: set it to \"enforce\", give each \
                            application a token with a broad role, and let them run";
             return Err(error(ErrorCode::FailedPrecondition, message));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster_base::Feature;
+use weft_cluster_base::SERVING_LEVEL_MIN;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::ShardId;
 use weft_cluster_registry::registry::names;
@@ -139,7 +139,7 @@ async fn register_address(backends: &KafkaBackends, address: &str) {
     let stalls = backends.forward.stall_tracker();
     let mut views = backends.view.clone();
     loop {
-        let is_ready = |view: &Arc<ClusterView>| view.registry.supports(Feature::Kafka) && view.settled();
+        let is_ready = |view: &Arc<ClusterView>| view.registry.level() >= SERVING_LEVEL_MIN && view.settled();
         let Ok(view) = views.wait_for(is_ready).await.map(|view| Arc::clone(&view)) else { return };
         let generation = view.registry.node(view.me).map_or(0, |node| node.generation);
         let command = AnnounceKafkaBroker { node: view.me.0, generation, address: address.to_owned() };

@@ -42,13 +42,10 @@ impl TopicCompression {
     }
 
     /// Returns the compression in which a produced batch is stored. `configured` is `events.compression`.
-    ///
-    /// Unless the batch `records_origin`, gzip is not stored as Zstandard, because consumers would then get zstd.
-    pub(crate) fn stored(self, produced: Option<Codec>, configured: Compression, records_origin: bool) -> Compression {
+    pub(crate) fn stored(self, produced: Option<Codec>, configured: Compression) -> Compression {
         let codec = if let TopicCompression::Fixed(codec) = self { Some(codec) } else { produced };
         match (codec, configured) {
-            (Some(Codec::Zstd), _) => Compression::Zstd,
-            (Some(Codec::Gzip), _) if records_origin => Compression::Zstd,
+            (Some(Codec::Zstd | Codec::Gzip), _) => Compression::Zstd,
             (Some(_), Compression::None) => Compression::Lz4,
             _ => configured,
         }

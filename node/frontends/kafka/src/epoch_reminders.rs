@@ -13,7 +13,6 @@ use weft_kafka_wire::messages::fetch::{FetchRequest, FetchResponse};
 use weft_kafka_wire::records::{append_empty_batch, set_leader_epoch};
 
 use crate::context::RequestContext;
-use crate::leader_epochs::has_leader_epochs;
 
 /// Other clients get no reminders, because some treat a batch below their position as an error.
 pub(crate) fn forgets_epochs(request: &ApiVersionsRequest) -> bool {
@@ -35,7 +34,7 @@ impl EpochReminders {
     pub(crate) fn new(context: &RequestContext, request: &FetchRequest) -> EpochReminders {
         let mut reminders = EpochReminders::default();
         // Only the releases that use this version validate their positions.
-        if !context.forgets_epochs || context.version != 12 || !has_leader_epochs(&context.view()) {
+        if !context.forgets_epochs || context.version != 12 {
             return reminders;
         }
 

@@ -1,8 +1,6 @@
 //! OffsetForLeaderEpoch. An epoch is a history of the topic, so a consumer that outlives a restore finds where to continue.
 
-use weft_cluster_base::Feature;
 use weft_cluster_registry::access;
-use weft_cluster_registry::view::ClusterView;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::messages::offset_for_leader_epoch::{
     EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
@@ -10,11 +8,6 @@ use weft_kafka_wire::messages::offset_for_leader_epoch::{
 
 use crate::context::RequestContext;
 use crate::fetch::topics::{TopicResolver, read_error_code};
-
-/// Whether responses have leader epochs. Clients then expect every node to serve OffsetForLeaderEpoch.
-pub(crate) fn has_leader_epochs(view: &ClusterView) -> bool {
-    view.registry.supports(Feature::ConsistentCuts)
-}
 
 pub(crate) async fn offset_for_leader_epoch(
     context: &RequestContext,

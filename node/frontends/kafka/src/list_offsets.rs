@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weft_cluster_base::Feature;
 use weft_cluster_base::kafka_offsets::KafkaNumbering;
 use weft_cluster_registry::access;
 use weft_kafka_wire::ErrorCode;
@@ -17,7 +16,6 @@ use weft_proto::internal::v1::{PartitionQuery, PartitionRead};
 use crate::context::RequestContext;
 use crate::fetch::READ_COMMITTED;
 use crate::fetch::topics::{ResolvedTopic, TopicResolver, UNAVAILABLE, read_error_code};
-use crate::leader_epochs::has_leader_epochs;
 
 /// How long partitions without a leader are retried. Several tools fail on the first error, so this covers a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -79,9 +77,7 @@ fn partition_query(
     let (query, numbering) = topic?.partition(partition.partition_index, -1)?;
     let query = match (partition.timestamp, context.version) {
         (LATEST | EARLIEST, _) | (EARLIEST_LOCAL, 8..) | (LATEST_TIERED, 9..) => Ok(query),
-        (MAX_TIMESTAMP, 7..) if context.view().registry.supports(Feature::KafkaMaxTimestamp) => {
-            Ok(PartitionQuery { finds_latest_time: true, ..query })
-        }
+        (MAX_TIMESTAMP, 7..) => Ok(PartitionQuery { finds_latest_time: true, ..query }),
         (time_ms @ 0.., _) => Ok(PartitionQuery { time_ms: Some(time_ms), ..query }),
         _ => Err(ErrorCode::UNSUPPORTED_VERSION),
     };
@@ -91,14 +87,13 @@ fn partition_query(
 /// Fills in the responses.
 async fn look_up(context: &RequestContext, mut lookups: Vec<OffsetLookup<'_>>) {
     let frontend = &context.frontend;
-    let has_epochs = has_leader_epochs(&context.view());
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let queries: Vec<PartitionQuery> = lookups.iter().map(|lookup| lookup.query).collect();
         let reads = frontend.backends.forward.read_offsets(&queries).await;
         for (lookup, read) in lookups.iter_mut().zip(reads) {
             match read {
-                Ok(read) => lookup.complete(&read, has_epochs),
+                Ok(read) => lookup.complete(&read),
                 Err(error) => lookup.response.error_code = read_error_code(&error),
             }
         }
@@ -111,7 +106,7 @@ async fn look_up(context: &RequestContext, mut lookups: Vec<OffsetLookup<'_>>) {
 }
 
 impl OffsetLookup<'_> {
-    fn complete(&mut self, read: &PartitionRead, has_epochs: bool) {
+    fn complete(&mut self, read: &PartitionRead) {
         self.response.error_code = ErrorCode::NONE;
         let offset = match (self.timestamp, read.found) {
             (LATEST, _) if self.query.is_committed_only => read.stable_offset.unwrap_or(read.end_offset),
@@ -126,8 +121,6 @@ impl OffsetLookup<'_> {
         };
         let offset = self.numbering.to_kafka(offset);
         self.response.offset = offset.cast_signed();
-        if has_epochs {
-            self.response.leader_epoch = self.numbering.epoch_at(offset);
-        }
+        self.response.leader_epoch = self.numbering.epoch_at(offset);
     }
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
@@ -77,7 +76,6 @@ impl KafkaListener {
             advertised: advertised.into(),
             load_balancer: port.is_load_balanced.then(|| config.load_balancer.as_str().into()),
             agent: None,
-            level_warning: Mutex::new(None),
         });
 
         let limits = config.connection_settings().apply(&mut *socket);
@@ -109,7 +107,6 @@ impl KafkaListener {
             advertised: address.into(),
             load_balancer: Some(address.into()),
             agent: Some(agent),
-            level_warning: Mutex::new(None),
         };
         Box::pin(async move {
             let _open = self.connections.subscribe();

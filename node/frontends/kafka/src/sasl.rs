@@ -1,7 +1,5 @@
 //! The SASL mechanisms, and the client messages of PLAIN (RFC 4616) and OAUTHBEARER (RFC 7628). `weft_auth::scram` has SCRAM's.
 
-use weft_cluster_base::Feature;
-use weft_cluster_registry::registry::State;
 use weft_proto::v1::ScramMechanism;
 
 /// The prefix of a PLAIN user name that selects a namespace for a token. A token names its principal, so other user names are ignored.
@@ -16,15 +14,13 @@ pub(crate) enum Mechanism {
     Scram(ScramMechanism),
 }
 
-/// Returns the mechanisms of the cluster's feature level, with their names.
-pub(crate) fn offered_mechanisms(registry: &State) -> Vec<(&'static str, Mechanism)> {
-    let mut offered = Vec::from(TokenMechanism::ALL.map(|mechanism| (mechanism.name(), Mechanism::Token(mechanism))));
-    if registry.supports(Feature::ScramUsers) {
-        offered.push(("SCRAM-SHA-256", Mechanism::Scram(ScramMechanism::Sha256)));
-        offered.push(("SCRAM-SHA-512", Mechanism::Scram(ScramMechanism::Sha512)));
-    }
-    offered
-}
+/// The offered mechanisms, with their names.
+pub(crate) const MECHANISMS: [(&str, Mechanism); 4] = [
+    (TokenMechanism::Plain.name(), Mechanism::Token(TokenMechanism::Plain)),
+    (TokenMechanism::OAuthBearer.name(), Mechanism::Token(TokenMechanism::OAuthBearer)),
+    ("SCRAM-SHA-256", Mechanism::Scram(ScramMechanism::Sha256)),
+    ("SCRAM-SHA-512", Mechanism::Scram(ScramMechanism::Sha512)),
+];
 
 /// A mechanism in which the client sends a token. With PLAIN, it can send a user's password instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,9 +54,7 @@ pub(crate) struct UserPassword<'a> {
 pub(crate) struct MalformedMessage(TokenMechanism);
 
 impl TokenMechanism {
-    const ALL: [TokenMechanism; 2] = [TokenMechanism::Plain, TokenMechanism::OAuthBearer];
-
-    fn name(self) -> &'static str {
+    const fn name(self) -> &'static str {
         match self {
             TokenMechanism::Plain => "PLAIN",
             TokenMechanism::OAuthBearer => "OAUTHBEARER",
@@ -134,7 +128,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_token_is_always_part_of_the_message(message in "(n,,|\\x00|\\x01|auth=|Bearer |namespace[:=]|[a-zé ]){0,12}") {
-            for mechanism in TokenMechanism::ALL {
+            for mechanism in [TokenMechanism::Plain, TokenMechanism::OAuthBearer] {
                 if let Some((token, _)) = parsed(mechanism, message.as_bytes()) {
                     prop_assert!(message.contains(token));
                 }

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::registry::State;
-use weft_kafka_wire::messages::api_versions::ApiVersionsResponse;
-use weft_kafka_wire::{ApiKey, ErrorCode, Uuid};
+use weft_kafka_wire::{ErrorCode, Uuid};
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::TopicOrigin;
 
@@ -17,19 +15,6 @@ use crate::context::RequestContext;
 const PREFIX: [u8; 4] = *b"weft";
 /// How long a lookup waits for the registry's leader. Clients need metadata most during a failover, so this is short.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Stops advertising the versions that need topic IDs while a node may still return Metadata without them. A Java producer that had
-/// such metadata would send the ID zero.
-pub(crate) fn withhold_id_versions(response: &mut ApiVersionsResponse, level: u32) {
-    if level >= Feature::KafkaTopicIds.level() {
-        return;
-    }
-    for advertised in &mut response.api_keys {
-        if let Some(api @ (ApiKey::Produce | ApiKey::Fetch)) = ApiKey::from_code(advertised.api_key) {
-            advertised.max_version = advertised.max_version.min(api.newest_version_with_names());
-        }
-    }
-}
 
 /// Returns the UUID of the topic with this ID. A cluster never reuses a topic ID.
 ///

@@ -292,7 +292,7 @@ impl ThriftConnection<'_> {
             routed.request.is_oneway = true;
             head.kind = MessageType::Oneway;
         }
-        routed.request.client = self.client_info(envelope);
+        routed.request.client = Some(self.client_info(envelope));
         Ok(routed)
     }
 
@@ -324,7 +324,7 @@ impl ThriftConnection<'_> {
         }
     }
 
-    fn client_info(&mut self, envelope: &Envelope) -> Option<ThriftClientInfo> {
+    fn client_info(&mut self, envelope: &Envelope) -> ThriftClientInfo {
         let transport = match envelope {
             _ if self.zlib == Some(ZlibLayer::Frames) => ThriftTransport::ZlibInFrames,
             Envelope::Unframed if self.zlib.is_some() => ThriftTransport::Zlib,
@@ -338,7 +338,7 @@ impl ThriftConnection<'_> {
         };
         let calls = &self.frontend.calls;
         let id = *self.id.get_or_insert_with(|| calls.new_connection_id());
-        calls.accepts_client_info().then(|| ThriftClientInfo::new(id, transport))
+        ThriftClientInfo::new(id, transport)
     }
 
     /// Returns the hash of the call's key. For an owned service, the key argument overrides `weft-key`, because the server uses it.

@@ -16,9 +16,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::registry::State;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
@@ -30,7 +28,7 @@ use weft_host::production::Production;
 use weft_host::{BoxFuture, Connection, Host, Listener};
 use weft_mesh::testing::{MemoryNet, MeshTestNode, authority, pair, record, view};
 use weft_mesh::{CallsConfig, ThriftPool};
-use weft_proto::internal::v1::{InstanceRecord, RegistryState};
+use weft_proto::internal::v1::InstanceRecord;
 use weft_proto::v1::{ThriftInstance, ThriftProtocol, ThriftTransport};
 use weft_thrift_wire::{
     Envelope, Error, Exception, Header, Http, Limits, Message, MessageDecoder, MessageHeader, MessageType, Protocol,
@@ -182,10 +180,7 @@ fn serve(net: &MemoryNet, port: u16, transport: Transport) -> Arc<Mutex<Vec<Stri
 }
 
 fn instances(node: &MeshTestNode<ThriftPool>, records: &[InstanceRecord]) {
-    let mut view = view(node.id(), records, &[]);
-    let state = RegistryState { level: Feature::ThriftClientInfo.level(), ..view.registry.to_proto() };
-    view.registry = Arc::new(State::from_proto(state).expect("a valid state"));
-    node.view.send_replace(Arc::new(view));
+    node.view.send_replace(Arc::new(view(node.id(), records, &[])));
 }
 
 /// Starts a node that is the home of one instance per port.

@@ -2,17 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use weft_cluster_base::Feature;
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::registry::limits::KAFKA_SETTINGS_BYTES_MAX;
 use weft_cluster_registry::registry::names::shown;
 use weft_kafka_wire::ErrorCode;
 
 use super::TopicConfig;
-use super::definitions::{
-    self, Allowed, CLEANUP_POLICY, MAX_COMPACTION_LAG_MS, MAX_MESSAGE_BYTES, MIN_COMPACTION_LAG_MS, PARTITIONER,
-    RETENTION_BYTES, RETENTION_MS, items,
-};
+use super::definitions::{self, Allowed, MAX_COMPACTION_LAG_MS, MIN_COMPACTION_LAG_MS, PARTITIONER, items};
 use crate::rejection::Rejection;
 
 /// Ends the client ID with which MirrorMaker creates and configures its copies of topics.
@@ -49,26 +45,20 @@ impl<'a> ConfigEdit<'a> {
 pub struct EditRules {
     /// The cluster's replication factor.
     pub(super) replication: u32,
-    /// Whether the cluster's feature level allows storing the settings.
-    pub(super) can_store: bool,
     /// The client copies settings that another cluster has validated, and would stop copying the topic if one were rejected.
     pub(super) is_mirror: bool,
 }
 
 impl EditRules {
     pub fn new(registry: &State, client_id: &str) -> EditRules {
-        EditRules {
-            replication: registry.replication(),
-            can_store: registry.supports(Feature::TopicChanges),
-            is_mirror: client_id.ends_with(MIRROR_MAKER_CLIENT),
-        }
+        EditRules { replication: registry.replication(), is_mirror: client_id.ends_with(MIRROR_MAKER_CLIENT) }
     }
 }
 
 impl TopicConfig {
-    /// Returns the defaults, except for the settings that cannot return to theirs.
-    pub fn reset(mut self, rules: EditRules) -> TopicConfig {
-        self.overrides.retain(|name, _| name == PARTITIONER || (name == MAX_MESSAGE_BYTES && !rules.can_store));
+    /// Returns the defaults, except for the partitioner, which cannot be changed.
+    pub fn reset(mut self) -> TopicConfig {
+        self.overrides.retain(|name, _| name == PARTITIONER);
         self
     }
 
@@ -91,16 +81,6 @@ impl TopicConfig {
         if self.integer(MIN_COMPACTION_LAG_MS) > self.integer(MAX_COMPACTION_LAG_MS) {
             let message = format!("{MIN_COMPACTION_LAG_MS} exceeds {MAX_COMPACTION_LAG_MS}; lower it");
             return Err(Rejection::invalid_config(message));
-        }
-        // Without stored settings, a topic that has no limits does not record whether its policy was `compact,delete`.
-        let has_limit = [RETENTION_MS, RETENTION_BYTES]
-            .into_iter()
-            .any(|name| self.overrides.contains_key(name) && self.integer(name) >= 0);
-        if !rules.can_store && has_limit && self.is_only_compacted() && !names.contains(CLEANUP_POLICY) {
-            return Err(Rejection::invalid_config(
-                "retention.ms and retention.bytes have no effect with cleanup.policy=compact; set \
-                 cleanup.policy=compact,delete in the same request",
-            ));
         }
         Ok(self)
     }

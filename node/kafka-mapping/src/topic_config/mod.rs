@@ -24,9 +24,6 @@ use definitions::{
 };
 pub use edits::{ConfigEdit, ConfigOperation, EditRules};
 
-/// The longest time for which compaction waits for more data by default: one day.
-const COMPACTION_WAIT_MS: u64 = 86_400_000;
-
 /// Kafka's codes for the origin of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueSource {
@@ -163,25 +160,25 @@ impl TopicConfig {
     }
 
     /// Returns the request that creates a topic with these settings, and otherwise like `base`.
-    pub fn create_request(&self, base: CreateTopicRequest, rules: EditRules) -> CreateTopicRequest {
+    pub fn create_request(&self, base: CreateTopicRequest) -> CreateTopicRequest {
         CreateTopicRequest {
             event_bytes_max: self.event_bytes_max(),
-            retention: Some(self.storable_retention(rules)),
+            retention: Some(self.retention()),
             partitioner: self.partitioner().into(),
-            kafka_settings: self.storable_settings(rules),
+            kafka_settings: self.storable_settings(),
             ..base
         }
     }
 
     /// Returns the request that gives a topic these settings. It has only those that differ, so that it does not undo a concurrent
     /// change to the others.
-    pub fn configure_request(&self, topic: &TopicRecord, rules: EditRules) -> Result<ConfigureTopicRequest, Rejection> {
+    pub fn configure_request(&self, topic: &TopicRecord) -> Result<ConfigureTopicRequest, Rejection> {
         if (self.partitioner() == Partitioner::Murmur2) != (topic.partitioner() == Partitioner::Murmur2) {
             let message = format!("{PARTITIONER} cannot be changed, because keys would move; create a new topic");
             return Err(Rejection::invalid_config(message));
         }
         let old = topic.retention.unwrap_or_default();
-        let new = self.storable_retention(rules);
+        let new = self.retention();
         let changed = |old: u64, new: Option<u64>| new.filter(|new| *new != old);
         let retention = Retention {
             age_ms: changed(old.age_ms(), new.age_ms),
@@ -194,7 +191,7 @@ impl TopicConfig {
         };
 
         let stored = &topic.kafka_settings;
-        let mut kafka_settings = self.storable_settings(rules);
+        let mut kafka_settings = self.storable_settings();
         let removed_kafka_settings =
             stored.keys().filter(|name| !kafka_settings.contains_key(*name)).cloned().collect();
         kafka_settings.retain(|name, value| stored.get(name) != Some(&*value));
@@ -209,20 +206,11 @@ impl TopicConfig {
         })
     }
 
-    /// Returns the settings to store. If the cluster cannot store any, only one that has an effect remains, and gets the request
-    /// rejected.
-    fn storable_settings(&self, rules: EditRules) -> BTreeMap<String, String> {
+    /// Returns the settings to store.
+    fn storable_settings(&self) -> BTreeMap<String, String> {
         let mut settings = self.overrides.clone();
         settings.remove(PARTITIONER);
-        settings.retain(|name, value| rules.can_store || (name == TIMESTAMP_TYPE && value == LOG_APPEND_TIME));
         settings
-    }
-
-    /// If the cluster cannot store a compaction deadline, omits one that the default satisfies.
-    fn storable_retention(&self, rules: EditRules) -> Retention {
-        let retention = self.retention();
-        let compact_within_ms = retention.compact_within_ms.filter(|ms| rules.can_store || *ms < COMPACTION_WAIT_MS);
-        Retention { compact_within_ms, ..retention }
     }
 
     /// Returns the retention policy. A limit outside Weft's range is rounded in the direction that keeps events longer. `acked` has

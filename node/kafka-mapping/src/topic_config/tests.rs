@@ -7,13 +7,13 @@ use weft_kafka_wire::ErrorCode;
 use super::ConfigOperation::{Append, Delete, Set, Subtract};
 use super::*;
 
-const RULES: EditRules = EditRules { replication: 3, can_store: true, is_mirror: false };
+const RULES: EditRules = EditRules { replication: 3, is_mirror: false };
 
 /// Returns the topic that the registry stores for `name=value` settings.
 fn created_with(settings: &[&str], rules: EditRules) -> Result<TopicRecord, Rejection> {
     let pairs = settings.iter().map(|setting| setting.split_once('=').expect("a setting has a value"));
     let edits: Vec<_> = pairs.map(|(name, value)| ConfigEdit::set(name, Some(value))).collect();
-    let request = TopicConfig::default().edited(&edits, rules)?.create_request(CreateTopicRequest::default(), rules);
+    let request = TopicConfig::default().edited(&edits, rules)?.create_request(CreateTopicRequest::default());
     assert_eq!(retention::check(&request.retention.unwrap_or_default()), Ok(()));
     Ok(TopicRecord {
         event_bytes_max: request.event_bytes_max,
@@ -30,7 +30,7 @@ fn created(settings: &[&str]) -> TopicRecord {
 
 fn edited(topic: &TopicRecord, name: &str, operation: ConfigOperation, value: Option<&str>) -> Option<TopicRecord> {
     let config = TopicConfig::of(topic).edited(&[ConfigEdit { name, operation, value }], RULES).ok()?;
-    let request = config.configure_request(topic, RULES).ok()?;
+    let request = config.configure_request(topic).ok()?;
     let mut topic = topic.clone();
     topic.retention = retention::changed(topic.retention, request.retention);
     topic.event_bytes_max = request.event_bytes_max.unwrap_or(topic.event_bytes_max);
@@ -176,23 +176,4 @@ fn incremental_edits_change_only_their_setting() {
         let result = edited(topic, name, operation, value).map(|topic| (overrides(&topic).join(" "), age_ms(&topic)));
         assert_eq!(result, expected.map(|(text, age_ms)| (text.to_owned(), age_ms)), "{operation:?} {name} {value:?}");
     }
-}
-
-#[test]
-fn an_older_cluster_is_asked_to_store_only_what_cannot_be_ignored() {
-    let rules = EditRules { can_store: false, ..RULES };
-    let needs_upgrade = |setting| {
-        let topic = created_with(&[setting], rules).expect(setting);
-        !topic.kafka_settings.is_empty() || topic.retention.is_some_and(|it| it.compact_within_ms() > 0)
-    };
-    let settings = [
-        "segment.ms=7",
-        "max.compaction.lag.ms=86400000",
-        "max.compaction.lag.ms=5000",
-        "message.timestamp.type=LogAppendTime",
-    ];
-    assert_eq!(settings.map(needs_upgrade), [false, false, true, true]);
-
-    let both = created_with(&["cleanup.policy=compact,delete"], rules).expect("it is valid");
-    assert!(TopicConfig::of(&both).edited(&[ConfigEdit::set(RETENTION_MS, Some("5000"))], rules).is_err());
 }

@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::registry::names;
 use weft_cluster_registry::view::ClusterView;
@@ -38,11 +37,7 @@ impl Reach {
         };
         let is_excluded = instance.service.starts_with(names::THRIFT)
             || instance.metadata.get(DIRECT_KEY).is_some_and(|value| value == "off");
-        if is_allowed && !is_excluded && view.registry.supports(Feature::DirectCalls) {
-            Reach::Direct { shares_host }
-        } else {
-            Reach::Home
-        }
+        if is_allowed && !is_excluded { Reach::Direct { shares_host } } else { Reach::Home }
     }
 }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::InstanceId;
 use weft_cluster_registry::registry::DRAIN_TIMEOUT_DEFAULT;
@@ -62,7 +61,7 @@ impl<P: Protocol> CallProxy<P> {
             let reason = match route::key_owner(&view, service, key) {
                 Ok(mut owner) => {
                     router.check_reach(call, service.record(), Some(&owner.instance))?;
-                    if give_up_at.is_some() && view.registry.supports(Feature::CallIsolation) {
+                    if give_up_at.is_some() {
                         owner.route.arrival = Some(router.arrival(began));
                     }
                     *at = Some(InstanceId(owner.instance.id));

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::Instant;
-use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::view::{ClusterView, MemberState};
@@ -89,11 +88,7 @@ impl CallStats {
             Query::Access(_) => Ok(self.observed_access(&view)),
             Query::Tap(poll) => self.table.lock().poll_tap(Instant::now(), poll),
         };
-        let mut local = local.unwrap_or_else(|failure| absent(&view, &[view.me], &failure.message));
-        for service in local.services.iter_mut().filter(|_| !view.registry.supports(Feature::CallBreakdown)) {
-            service.routes.clear();
-            service.callers.clear();
-        }
+        let local = local.unwrap_or_else(|failure| absent(&view, &[view.me], &failure.message));
         let followers = request.forward_to.into_iter().map(|node| (NodeId(node), Vec::new())).collect();
         Ok(self.add_nodes(&view, local, &query, followers, FORWARD_TIMEOUT).await)
     }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::time::Instant;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::InstanceId;
@@ -123,7 +122,7 @@ impl MeterTable {
             response.bypasses = self.bypasses.list(self.elapsed_ms(now), query);
         }
         for (name, entry) in self.services.iter().filter(|(name, _)| is_selected(name)) {
-            let mut counts = service_counts(view, entry, span, query);
+            let mut counts = service_counts(entry, span, query);
             let methods = entry.meter.open_circuits(view.registry.service(&name.namespace, &name.service), now);
             let circuit = |method| OpenCircuit { method, nodes: vec![node.clone()] };
             counts.open_circuits = methods.into_iter().map(circuit).collect();
@@ -132,7 +131,7 @@ impl MeterTable {
                 response.services.push(ServiceCounts { namespace, service, ..counts });
             }
         }
-        if query.details && view.registry.supports(Feature::ObservedAccess) {
+        if query.details {
             for (ServiceLabel { namespace, service }, callers) in
                 self.workloads(view).into_iter().filter(|it| is_selected(&it.0))
             {
@@ -307,19 +306,13 @@ impl MeterTable {
 }
 
 /// Returns a service's calls, without its name.
-fn service_counts(view: &ClusterView, entry: &ServiceEntry, span: WindowSpan, query: &StatsQuery) -> ServiceCounts {
+fn service_counts(entry: &ServiceEntry, span: WindowSpan, query: &StatsQuery) -> ServiceCounts {
     let is_named = !query.service.is_empty();
-    // One node's share of the calls could show a plaintext edge as encrypted, or blame the wrong route.
-    let is_cluster_wide = view.registry.supports(Feature::ObservedAccess);
     let mut counts = ServiceCounts { counts: entry.window.counts(span, true), ..ServiceCounts::default() };
     let breakdown = entry.meter.breakdown.lock();
-    if is_named || is_cluster_wide {
-        counts.routes = breakdown.routes.counts(span, is_named);
-    }
+    counts.routes = breakdown.routes.counts(span, is_named);
     if query.details {
         counts.callers = breakdown.callers.counts(span, is_named);
-    }
-    if query.details && is_cluster_wide {
         counts.activity = breakdown.callers.activity();
     }
     counts

@@ -57,7 +57,7 @@ pub struct ThriftRequest {
     pub is_oneway: bool,
     /// The headers that are forwarded if the instance uses THeader or HTTP.
     pub info: Headers,
-    /// The client's connection. Absent for the node's own calls, and below feature level 3.
+    /// The client's connection. Absent for the node's own calls.
     pub client: Option<ThriftClientInfo>,
 }
 

@@ -15,7 +15,6 @@ mod session;
 mod session_setup;
 mod trusted;
 
-use weft_cluster_base::Feature;
 use weft_cluster_routing::route;
 
 pub use head::{ThriftClientInfo, ThriftRequest, ThriftResponse};
@@ -29,13 +28,6 @@ impl CallProxy<ThriftPool> {
     /// Returns whether a service's settings declare a method as oneway.
     pub fn is_oneway(&self, namespace: &str, service: &str, method: &str) -> bool {
         route::service(&self.router.view.borrow(), namespace, service).is_ok_and(|service| service.is_oneway(method))
-    }
-
-    /// Returns whether every node of the cluster can decode [`ThriftRequest::client`]. A node that has not loaded its registry
-    /// assumes so, because a call without it could run outside its session.
-    pub fn accepts_client_info(&self) -> bool {
-        let view = self.router.view.borrow();
-        view.registry.applied().is_none() || view.registry.supports(Feature::ThriftClientInfo)
     }
 
     /// Returns a random value for [`ThriftClientInfo::connection`].

@@ -16,7 +16,7 @@ use crate::ShardManager;
 use crate::queue::{Restore, Work};
 
 impl ShardManager {
-    /// Stores a part of a backup as the shard leader. The cluster must run at feature level 3. Idempotent.
+    /// Stores a part of a backup as the shard leader. Idempotent.
     ///
     /// Waits for capacity in the shard's queue, so the caller must set a timeout.
     ///

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::sync::oneshot;
-use weft_cluster_base::Feature;
 use weft_raft::TransferHook;
 
 use super::Message;
@@ -39,7 +38,7 @@ pub(crate) fn transfer_hook(replica: Weak<ShardReplica>) -> TransferHook {
 }
 
 async fn hand_over(replica: Option<Arc<ShardReplica>>) -> Option<Suspension> {
-    let replica = replica.filter(|replica| replica.shared.view().registry.supports(Feature::DeliveryClaims))?;
+    let replica = replica?;
     let suspension = Suspension::new(replica.clone());
     let groups: Vec<_> = replica.dispatchers.running.lock().values().map(|handle| handle.inputs.clone()).collect();
     let commits = groups.into_iter().map(|inputs| async move {

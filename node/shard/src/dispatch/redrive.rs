@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use weft_batch::Header;
-use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Epoch, GroupId, PartitionId};
 use weft_cluster_events::rejections;
@@ -16,7 +15,6 @@ use super::round::propose;
 
 /// Commits the copies of a request, and returns their number. The group's task finds them in the shard's state.
 pub(super) async fn add(replica: &ShardReplica, epoch: Epoch, settle: Settle) -> Result<u64, Error> {
-    replica.shared.view().registry.require(Feature::Redrives)?;
     let Settle { topic, partition, group, copies, .. } = settle;
     let count = copies.len() as u64;
     let command = AckCommand { topic, partition, group, epoch: epoch.0, redrive: copies, ..AckCommand::default() };

@@ -125,7 +125,6 @@ impl<'a> Driver<'a> {
             matches!(queued.request.request, Some(Request::Heartbeat(_) | Request::ConsumerHeartbeat(_)))
         });
         let registry = self.replica.shared.view().registry.clone();
-        self.coordinator.set_level(registry.level());
         let mut effects = CoordinatorEffects::default();
         let mut reservations = Vec::with_capacity(requests.len());
         for QueuedRequest { request, stamp, reply, reservation } in requests {

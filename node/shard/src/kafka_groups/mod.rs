@@ -60,7 +60,7 @@ struct CoordinatorHandle {
 }
 
 impl ShardManager {
-    /// Serves a request for Kafka groups as a shard leader, within 10 s. The cluster must run at feature level 3.
+    /// Serves a request for Kafka groups as a shard leader, within 10 s.
     ///
     /// Any request can be repeated safely. A join or sync that still waits gets an empty response, and must be repeated.
     pub async fn serve_kafka_groups(&self, request: KafkaPeerRequest) -> KafkaPeerResponse {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_batch::{Batch, BatchError, Header};
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Millis, Offset, PartitionId};
 use weft_cluster_base::retention::Segment;
 use weft_cluster_events::key_index::{
@@ -31,11 +30,6 @@ pub(super) const KEY_BYTES_MAX: usize = 1 << 20;
 pub(super) const READ_BYTES_MAX: usize = 256 << 10;
 
 impl ShardReplica {
-    /// Whether every node that can lead the shard expires keys.
-    pub(crate) fn expires_keys(&self) -> bool {
-        self.shared.view.borrow().registry.supports(Feature::KeyExpiry)
-    }
-
     /// Returns the log time that the shard's next entry would get.
     pub(super) fn now(&self) -> Millis {
         let applied = self.state().shard.log_time();
@@ -44,7 +38,10 @@ impl ShardReplica {
 
     /// Returns the offset of a key's value if it has expired.
     pub(crate) fn expired_offset(&self, position: &KeyPosition) -> Option<Offset> {
-        position.latest.filter(|_| position.expires.is_some_and(|at| self.expires_keys() && at <= self.now()))
+        match position.expires {
+            Some(at) if at <= self.now() => position.latest,
+            _ => None,
+        }
     }
 
     /// Returns those of `keys` whose latest event is still the given one. Fails if an open transaction could change that.
@@ -183,8 +180,7 @@ pub(crate) async fn first_held_lock(
 }
 
 fn has_expiring_keys(replica: &ShardReplica, id: PartitionId) -> bool {
-    let is_compacted = replica.state().shard.partition(id).is_some_and(|it| it.retention().compacted());
-    is_compacted && replica.expires_keys()
+    replica.state().shard.partition(id).is_some_and(|it| it.retention().compacted())
 }
 
 /// Commits a tombstone for each key of a compacted partition whose value is below `start`. Call it before the partition's start advances

@@ -70,14 +70,13 @@ impl ShardManager {
         replica.confirm().await?;
         let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, replica.live_event(partition, query.key)).await;
         let (latest, position) = lookup.map_err(|_| still_loading(partition))??;
-        let expires_keys = replica.expires_keys();
         Ok(GetKeyResponse {
             latest,
             partition: query.partition,
             end_offset: position.end.0,
             topic_id: query.topic,
-            expires_ms: position.expires.filter(|_| expires_keys).map_or(0, |at| at.0),
-            expires_keys,
+            expires_ms: position.expires.map_or(0, |at| at.0),
+            expires_keys: true,
             ..GetKeyResponse::default()
         })
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use weft_batch::{Batch, BatchError};
-use weft_cluster_base::Feature;
+use weft_cluster_base::SERVING_LEVEL_MIN;
 use weft_cluster_base::ids::{Millis, Offset, PartitionId, TopicId};
 use weft_cluster_events::key_index::{ExpiryCause, KeyIndex, StoredKey, earliest_expiry, has_misplaced_key};
 use weft_proto::internal::v1::{TopicRecord, TrimPartition};
@@ -63,7 +63,7 @@ impl ShardManager {
 pub(crate) async fn run(replica: Arc<ShardReplica>) {
     let Some(mut leadership) = replica.leaderships() else { return };
     let mut views = replica.shared.view.clone();
-    if views.wait_for(|view| view.registry.supports(Feature::KeyExpiry)).await.is_err() {
+    if views.wait_for(|view| view.registry.level() >= SERVING_LEVEL_MIN).await.is_err() {
         return;
     }
     let mut sweeps = BTreeMap::new();

@@ -6,7 +6,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{NodeId, PartitionId, RaftGroup};
 use weft_cluster_events::range_piece::{FoundPiece, cut};
 use weft_cluster_events::shard::State;
@@ -79,7 +78,7 @@ impl<'a> RangeSearch<'a> {
         }
 
         let next = self.with_state(|state| state.delayed().first_needed(self.partition, missing.offsets.clone()));
-        if next > offsets.start && missing.is_lost() && view.registry.supports(Feature::RangeRepair) {
+        if next > offsets.start && missing.is_lost() {
             return Ok(FoundPiece { batches: Vec::new(), next });
         }
         Err(missing)
@@ -121,9 +120,6 @@ impl<'a> RangeSearch<'a> {
         }
         if !view.usable(node) {
             return Err(MissingCause::Unavailable);
-        }
-        if view.registry.node(node).is_none_or(|record| record.level_max < Feature::RangeRepair.level()) {
-            return Err(MissingCause::Incompatible);
         }
 
         let fetched = timeout(FETCH_TIMEOUT, fetch_range(shared, node, request)).await;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::{BoxFuture, join_all};
-use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Millis, ShardId};
 use weft_cluster_kafka::group;
@@ -182,9 +181,8 @@ impl TransactionClient {
 
     async fn close(&self, record: &TransactionRecord) {
         let Some(commit) = decision(record) else { return };
-        let marks_groups = self.shards.inner.shared.view().registry.supports(Feature::Redirects);
         let closes = by_shard(&record.participants).into_iter().map(|(shard, participants)| {
-            let close = CloseTransaction { participants, commit, marks_groups };
+            let close = CloseTransaction { participants, commit, marks_groups: true };
             self.send(shard, command_for(record, Command::Close(close)))
         });
         join_all(closes).await;

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use prost::Message;
 use tokio::sync::oneshot;
-use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{PartitionId, ShardId, TopicId};
 use weft_cluster_events::rejections;
@@ -55,13 +54,6 @@ impl ShardManager {
         let shard = ShardId(request.shard);
         let replica = self.replica(shard).ok_or_else(|| rejections::elsewhere(None))?;
         replica.acting()?;
-        // Replicas of earlier releases would ignore the commands.
-        if !self.inner.shared.view().registry.supports(Feature::KafkaTransactions) {
-            return Err(error(
-                ErrorCode::NotReady,
-                format!("this node does not know feature level {} yet", Feature::KafkaTransactions.level()),
-            ));
-        }
         let mut response = TransactionResponse::default();
         match request.request.ok_or_else(|| rejections::invalid("the request for Kafka transactions is empty"))? {
             Request::Command(mut command) => {

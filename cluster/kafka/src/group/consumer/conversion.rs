@@ -6,7 +6,6 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use weft_cluster_base::Feature;
 use weft_kafka_wire::consumer::Assignment;
 use weft_proto::internal::v1::{
     KafkaConsumerHeartbeat, KafkaConsumerRecord, KafkaGroupError, KafkaMemberRecord, KafkaStamp,
@@ -40,9 +39,7 @@ impl ActiveGroup {
         if topics.registry_index() < heartbeat.registry_index {
             return Err(KafkaGroupError::Overtaken);
         }
-        if !topics.registry.supports(Feature::MixedKafkaGroups)
-            || self.membership.protocol_type != CONSUMER_PROTOCOL_TYPE
-        {
+        if self.membership.protocol_type != CONSUMER_PROTOCOL_TYPE {
             return Err(KafkaGroupError::InconsistentGroupProtocol);
         }
 

@@ -1,6 +1,5 @@
 //! A shard that is full of abandoned groups.
 
-use weft_cluster_base::Feature;
 use weft_proto::internal::v1::{KafkaGroupRecord, KafkaOffsetRecord};
 
 use super::*;
@@ -22,7 +21,6 @@ fn idle(namespace: &str, active_ms: usize, metadata_bytes: usize) -> KafkaGroupR
 fn shard_with(groups: impl Iterator<Item = KafkaGroupRecord>) -> Shard {
     let mut shard = Shard::stable(&[first_join("a")]);
     shard.store = GroupStore::from_proto(shard.store.to_proto().into_iter().chain(groups).collect());
-    shard.coordinator.set_level(Feature::ExtendedKafkaGroups.level());
     shard
 }
 
@@ -47,14 +45,11 @@ fn evicts_the_longest_idle_groups_of_the_fullest_namespace() {
 }
 
 #[test]
-fn evicts_by_number_and_only_from_level_4_on() {
+fn evicts_by_number() {
     let mut shard = shard_with((0..RETAINED_GROUPS_MAX).map(|time| idle("default", time, 0)));
     assert_eq!(shard.coordinator.eviction(&shard.store).map(|(_, groups)| groups), Some(RETAINED_GROUPS_MAX / 10 + 1));
     shard.group = "new".to_owned();
     assert_eq!(shard.call(commit(member("", -1), vec![offset(0, 1)])).error(), Code::None);
-
-    shard.coordinator.set_level(Feature::ExtendedKafkaGroups.level() - 1);
-    assert!(shard.coordinator.eviction(&shard.store).is_none());
 }
 
 #[test]

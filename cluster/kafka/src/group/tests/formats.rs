@@ -1,7 +1,6 @@
 //! The formats of Kafka groups in logs and snapshots, and the hash that places them.
 
 use prost::Message;
-use weft_cluster_base::Feature;
 use weft_cluster_base::testing;
 use weft_fuzz::golden;
 use weft_proto::internal::v1::kafka_group_command::Command;
@@ -72,7 +71,6 @@ fn commands_and_state_do_not_change() {
 /// Returns the commands and the state of a group that uses the fields of feature level 4.
 fn level_4_group() -> (ShardEntry, ShardState) {
     let mut shard = Shard::new();
-    shard.coordinator.set_level(Feature::ExtendedKafkaGroups.level());
     let offsets = vec![KafkaOffset { leader_epoch: Some(5), ..offset(0, 9) }];
     let requests = [
         Request::ConsumerHeartbeat(consumer_protocol::join("a", "host")),

@@ -1,6 +1,5 @@
 //! Groups with members of both protocols.
 
-use weft_cluster_base::Feature;
 use weft_kafka_wire::consumer::{Assignment, Subscription, TopicPartition};
 use weft_proto::internal::v1::{KafkaConsumerHeartbeat, LogId, RegistryState, ShardState, TopicRecord};
 
@@ -15,7 +14,6 @@ pub(super) fn registry(index: u64, (id, partitions): (u32, u32)) -> State {
         TopicRecord { id, namespace: "default".into(), name: "orders".into(), partitions, ..Default::default() };
     let state = RegistryState {
         cluster_id: 1,
-        level: Feature::MixedKafkaGroups.level(),
         shards_total: 1,
         next_topic_id: id + 1,
         topics: vec![topic],

@@ -21,11 +21,7 @@ pub(super) struct Home {
 
 impl Home {
     pub(super) fn new() -> Home {
-        Home::at_level(3)
-    }
-
-    pub(super) fn at_level(level: u32) -> Home {
-        let registry = TestRegistry::owned_at_level(level, 1);
+        let registry = TestRegistry::owned(1);
         let epoch = registry.route(0).epoch;
         let mut home = Home { registry, gate: SlotGate::new(NodeId(1), 1), now: testing::origin(), epoch };
         home.renew();
@@ -91,25 +87,10 @@ fn rejects_calls_over_the_queue_limit() {
 }
 
 #[test]
-fn call_with_unknown_end_ends_the_epoch() {
-    let mut home = Home::new();
-    assert_eq!([home.enter(1, 7), home.enter(2, 7)], [RUNNING, Admission::Queued]);
-    assert_eq!(home.leave(1, 7, CallEnd::Unknown), [GateEffect::Stop(CallId(2))]);
-    assert_eq!(home.enter(3, 7), Admission::Outdated);
-
-    let release = home.gate.releasable().pop().expect("the slot has no calls");
-    home.registry.commit(Command::ReleaseSlots(release));
-    home.epoch = home.registry.route(7).epoch;
-    assert_eq!(home.enter(4, 7), Admission::Behind);
-    home.renew();
-    assert_eq!(home.enter(4, 7), RUNNING);
-}
-
-#[test]
-fn handoff_redirects_queued_calls_and_waits_for_running_ones() {
+fn a_handoff_without_a_successor_redirects_queued_calls_and_waits_for_running_ones() {
     let mut home = Home::new();
     assert_eq!([home.enter(1, 7), home.enter(2, 7), home.enter(3, 8)], [RUNNING, Admission::Queued, RUNNING]);
-    assert_eq!(home.change(register(1, 2, 100)), [GateEffect::Stop(CallId(2))]);
+    assert_eq!(home.change(deregister(1)), [GateEffect::Stop(CallId(2))]);
     assert_eq!(home.enter(4, 9), Admission::Outdated);
     assert_eq!(home.leave(1, 7, CallEnd::Finished), []);
 
@@ -169,7 +150,7 @@ fn restarted_node_holds_no_slot_of_its_earlier_process() {
 
 #[test]
 fn only_home_nodes_of_owned_services_need_a_lease() {
-    let mut unowned = TestRegistry::at_level(3);
+    let mut unowned = TestRegistry::new();
     unowned.commit(register(1, 1, 100));
     let mut joining = TestRegistry::owned(1);
     joining.commit(register(2, 2, 100));

@@ -1,4 +1,4 @@
-//! The calls of other keys while a slot moves or gets a new epoch, from feature level 4 on.
+//! The calls of other keys while a slot moves or gets a new epoch.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const HOLD: Duration = Duration::from_millis(500);
 
 /// Returns a home whose slot has begun to move while call 1 runs for key 7.
 fn moving() -> Home {
-    let mut home = Home::at_level(4);
+    let mut home = Home::new();
     assert_eq!(home.enter(1, 7), Running);
     assert_eq!(home.change(register(2, 2, 10_000)), []);
     home
@@ -23,7 +23,7 @@ fn moving() -> Home {
 
 #[test]
 fn a_call_with_an_unknown_end_gets_its_key_a_new_epoch_and_stops_no_other_call() {
-    let mut home = Home::at_level(4);
+    let mut home = Home::new();
     assert_eq!(
         [home.enter(1, 7), home.enter(2, 7), home.enter(3, 8), home.enter(4, 8)],
         [Running, Queued, Running, Queued]
@@ -99,7 +99,7 @@ fn overlapping_calls_below_the_drain_timeout_are_never_cancelled() {
 
 #[test]
 fn the_configured_drain_timeout_cancels_only_the_call_that_exceeds_it() {
-    let mut home = Home::at_level(4);
+    let mut home = Home::new();
     let ownership = Some(KeyOwnership { slots: 1, serial: true, drain_timeout_ms: 60_000 });
     home.change(set_balance(Balance::Owned, vec![Policy { ownership, ..Policy::default() }]));
     assert_eq!(home.enter(1, 7), Running);
@@ -111,7 +111,7 @@ fn the_configured_drain_timeout_cancels_only_the_call_that_exceeds_it() {
 
 #[test]
 fn redirected_calls_run_in_the_order_of_their_arrival() {
-    let mut home = Home::at_level(4);
+    let mut home = Home::new();
     home.gate = SlotGate::new(NodeId(1), 1);
     home.renew();
     // Calls 3 and 4 come from one node, and their times in transit would swap them.

@@ -55,8 +55,8 @@ struct Model {
 }
 
 impl Model {
-    fn new(seed: u64, level: u32) -> Model {
-        let registry = TestRegistry::owned_at_level(level, 2);
+    fn new(seed: u64) -> Model {
+        let registry = TestRegistry::owned(2);
         let now = testing::origin();
         Model {
             rng: SeededRng::new(seed),
@@ -226,13 +226,11 @@ impl Model {
 
 #[test]
 fn calls_of_a_key_never_overlap_and_their_epochs_never_decrease() {
-    for level in [3, 4] {
-        let mut handoffs = 0;
-        for seed in 0..100 {
-            let mut model = Model::new(seed, level);
-            (0..3_000).for_each(|_| model.step());
-            handoffs += model.handoffs;
-        }
-        assert!(handoffs > 500, "only {handoffs} handoffs were exercised at level {level}");
+    let mut handoffs = 0;
+    for seed in 0..100 {
+        let mut model = Model::new(seed);
+        (0..3_000).for_each(|_| model.step());
+        handoffs += model.handoffs;
     }
+    assert!(handoffs > 500, "only {handoffs} handoffs were exercised");
 }

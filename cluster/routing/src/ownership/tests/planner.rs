@@ -49,7 +49,7 @@ proptest! {
 
 #[test]
 fn plans_nothing_for_a_stable_or_unowned_service() {
-    let mut unowned = TestRegistry::at_level(3);
+    let mut unowned = TestRegistry::new();
     unowned.commit(register(1, 1, 100));
     for registry in [unowned, TestRegistry::owned(8)] {
         let mut planner = SlotPlanner::default();
@@ -132,18 +132,18 @@ fn revokes_a_handoff_that_the_home_node_does_not_complete() {
     let mut registry = TestRegistry::owned(1);
     let mut planner = SlotPlanner::default();
     registry.commit(deregister(1));
-    for now in [start, start, start + DRAIN_TIMEOUT] {
+    for now in [start, start, start + DRAIN_TIMEOUT * 3] {
         registry.plan(&mut planner, now, &[]);
         assert_eq!(registry.slots()[0].phase(), SlotPhase::Releasing);
     }
-    registry.plan(&mut planner, start + DRAIN_TIMEOUT * 2, &[]);
+    registry.plan(&mut planner, start + DRAIN_TIMEOUT * 4, &[]);
     assert_eq!(registry.slots()[0].phase(), SlotPhase::Revoked);
 }
 
 #[test]
 fn a_draining_slot_is_routed_to_and_gets_three_drain_timeouts() {
     let start = testing::origin();
-    let mut registry = TestRegistry::owned_at_level(4, 1);
+    let mut registry = TestRegistry::owned(1);
     let mut planner = SlotPlanner::default();
     registry.commit(register(2, 2, 100));
     registry.commit(deregister(1));

@@ -62,7 +62,7 @@ fn renewals_and_arrivals_keep_their_bytes() {
 
 #[test]
 fn a_renewal_needs_level_4_and_raises_the_epoch_of_its_own_assignment_only() {
-    assert_eq!(error_code(TestRegistry::owned(1).apply(renew(1))), Some(ErrorCode::FeatureLevel));
+    assert_eq!(error_code(TestRegistry::owned_at_level(3, 1).apply(renew(1))), Some(ErrorCode::FeatureLevel));
     let mut registry = TestRegistry::owned_at_level(4, 1);
     let first = registry.slots()[0];
     registry.commit(renew(first.epoch));
@@ -146,7 +146,7 @@ fn epochs_grow_after_a_recovery_that_loses_entries_and_in_a_new_cluster() {
     for proposed in [Command::Recover(recover), restart(1, 2), release(recovered.slots()[0].epoch)] {
         recovered.commit(proposed);
     }
-    let mut restored = TestRegistry { log_time_ms, ..TestRegistry::at_level(3) };
+    let mut restored = TestRegistry { log_time_ms, ..TestRegistry::new() };
     for proposed in [register(1, 1, 100), configure(1, true), move_slot(0, 1, false)] {
         restored.commit(proposed);
     }
@@ -157,7 +157,7 @@ fn epochs_grow_after_a_recovery_that_loses_entries_and_in_a_new_cluster() {
 
 #[test]
 fn rejects_slots_over_the_clusters_limit() {
-    let mut registry = TestRegistry::at_level(3);
+    let mut registry = TestRegistry::new();
     let mut create = |number: u32| {
         let Command::ConfigureService(settings) = configure(SLOTS_MAX, false) else { unreachable!() };
         let settings = ConfigureService { service: format!("shop.S{number}"), create: true, ..settings };

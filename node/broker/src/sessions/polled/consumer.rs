@@ -8,7 +8,6 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use weft_api::error;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_events::delivery::{join_dispatch, split_dispatch, survives};
@@ -89,17 +88,15 @@ impl PolledConsumer {
             let shard_of = |index| view.shard_of(PartitionId { topic: TopicId(topic.id), index });
             let shards: BTreeSet<_> = (0..topic.partitions).filter_map(shard_of).collect();
             let credit = events_max.max(shards.len()) as u64;
-            let is_release_free = view.registry.supports(Feature::FreeRelease);
 
-            let claims_tokens = is_shared && view.registry.supports(Feature::DeliveryClaims);
             let open = SubscribeOpen { credit, claims: Some(Claims::default()), ..open };
-            let (frames, opened) = SessionFrames::open_for(opener, caller, open, claims_tokens).await?;
+            let (frames, opened) = SessionFrames::open_for(opener, caller, open, is_shared).await?;
             let ack_deadline = Duration::from_millis(opened.ack_deadline_ms.into());
             Ok(PolledConsumer {
                 topic: opened.topic.map_or(0, |topic| topic.id),
                 frames,
                 waiting: Prefetched::default(),
-                hold_time: if is_release_free { HOLD_TIME.min(ack_deadline / 2) } else { ack_deadline / 2 },
+                hold_time: HOLD_TIME.min(ack_deadline / 2),
                 polled_at: Instant::now(),
                 credit,
                 prefetch_limit: credit,

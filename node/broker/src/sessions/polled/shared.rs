@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use weft_api::checks::SHARED_CONSUMERS_MAX;
 use weft_api::error;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::{Caller, Credential};
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_events::delivery::join_dispatch;
@@ -174,8 +173,7 @@ impl SharedConsumers {
     fn may_claim(&self, group: &GroupName, topic: u32) -> bool {
         let view = self.inner.opener.sessions.inner.forward.view();
         let registry = &view.registry;
-        registry.supports(Feature::DeliveryClaims)
-            && registry.topic(&group.topic.namespace, &group.topic.name).is_some_and(|record| record.id == topic)
+        registry.topic(&group.topic.namespace, &group.topic.name).is_some_and(|record| record.id == topic)
             && registry.group(TopicId(topic), &group.name).is_some()
     }
 

@@ -3,25 +3,22 @@
 use bytes::Bytes;
 use prost::Message;
 use weft_batch::{BATCH_BYTES_MAX, Compression, Limits, Packer, Producer};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Trace;
 use weft_cluster_base::hashing::{is_key_partition, key_partition};
 use weft_cluster_base::ids::Millis;
 use weft_cluster_events::key_index::{CONDITION_FAILED_MESSAGE, check_conditional};
 use weft_cluster_events::rejections::{bad_batch, delay_too_long, delay_with_handled, invalid};
 use weft_cluster_events::shard::{DELAY_MS_MAX, SPAN_BYTES_MAX, SPAN_EVENTS_MAX, SkippedEvents};
-use weft_cluster_registry::registry::State as Registry;
 use weft_proto::internal::v1::{Skipped, TopicRecord};
 use weft_proto::v1::{Ack, Error, ErrorCode, Event, EventBatch, RejectedEvent};
 
-use super::super::packing::{check_event, check_level};
-use super::super::{records, traces};
+use super::super::packing::check_event;
+use super::super::traces;
 use crate::forward::AppendOptions;
 
 /// The settings that determine which events are valid and how they are packed.
 pub(super) struct BatchRules<'a> {
     pub(super) topic: &'a TopicRecord,
-    pub(super) registry: &'a Registry,
     pub(super) ack: Ack,
     pub(super) compression: Compression,
     pub(super) now: Millis,
@@ -48,7 +45,7 @@ impl BatchRules<'_> {
     /// of the event at an index, and `trace` is added to events that have none.
     ///
     /// # Errors
-    /// The batch as a whole is invalid, or it has an invalid event and the cluster cannot skip events yet.
+    /// The batch as a whole is invalid.
     pub(super) fn pack(
         &self,
         mut batch: EventBatch,
@@ -57,9 +54,10 @@ impl BatchRules<'_> {
         schema_error: &mut dyn FnMut(usize) -> Option<Error>,
     ) -> Result<(Bytes, SequencedBatch), Error> {
         let span = self.check_batch(&batch)?;
-        let condition_error = batch.condition.as_ref().and_then(|condition| {
-            check_conditional(self.topic, self.registry, condition, &batch.events, self.ack).err()
-        });
+        let condition_error = batch
+            .condition
+            .as_ref()
+            .and_then(|condition| check_conditional(self.topic, condition, &batch.events, self.ack).err());
         let mut packer = Packer::new(Limits {
             batch_bytes: BATCH_BYTES_MAX,
             event_bytes: self.topic.event_bytes_max as usize,
@@ -82,9 +80,6 @@ impl BatchRules<'_> {
             };
             match add() {
                 Ok(extended) => valid = extended,
-                Err(error) if !self.registry.supports(Feature::SkippedEvents) => {
-                    return Err(records::in_batch(index as usize, error));
-                }
                 Err(error) => invalid.push(RejectedEvent { index, error: Some(error) }),
             }
         }
@@ -120,7 +115,6 @@ impl BatchRules<'_> {
     /// Applies the shard leader's checks to one event, because the leader can only reject a whole batch.
     fn check_event(&self, event: &Event, partition: u32, span: u32) -> Result<(), Error> {
         check_event(self.topic, event)?;
-        check_level(self.registry, event)?;
         if !event.key.is_empty() && !is_key_partition(self.topic, &event.key, partition) {
             let required = key_partition(self.topic, &event.key);
             return Err(invalid(format!(
@@ -133,9 +127,6 @@ impl BatchRules<'_> {
             return Err(invalid(format!(
                 "the event has an ID, and topic {topic} deduplicates; send it in its own batch"
             )));
-        }
-        if event.deliver_at_ms != 0 || event.ttl_s != 0 {
-            self.registry.require(Feature::TimedEvents)?;
         }
         if event.deliver_at_ms > self.now.0 {
             self.check_delay(event.deliver_at_ms)?;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_batch::{BATCH_BYTES_MAX, Batch, Compression};
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_events::rejections::{bad_batch, invalid};
 use weft_cluster_registry::access::Resource;
@@ -13,7 +12,7 @@ use weft_proto::v1::{Error, ErrorCode, Permission, PublishBatch, PublishBatches,
 use weft_telemetry::TraceSpan;
 
 use super::super::budget::EVENT_OVERHEAD_BYTES;
-use super::super::packing::{TaggedBatch, check_level};
+use super::super::packing::TaggedBatch;
 use super::super::validation::{Validation, Violations};
 use super::super::{records, traces};
 use super::admission::{batch_bytes, event_bytes};
@@ -94,12 +93,11 @@ impl PublishStream<'_> {
         }
         let batch = Batch::parse(batch.packed.clone()).map_err(bad_batch)?;
         if batch.header().compression != Compression::None {
-            self.sessions.inner.forward.view().registry.require(Feature::Compression)?;
             crate::forward::check_standard_table(batch.bytes())?;
             // Decompression takes as long as many small frames, so it ends the turn.
             self.turn_events = EVENTS_PER_TURN;
         }
-        records::check(&batch, &self.sessions.inner.forward.view().registry)
+        records::check(&batch)
     }
 
     fn reject_packed(&mut self, batch: &PublishBatch, error: Error) {
@@ -130,7 +128,7 @@ impl PublishStream<'_> {
             let producer = self.producer_at(batch.first_sequence);
             let span = traces::begin_events(sessions.inner.forward.tracer(), &self.topic.name, &batch.events);
             let trace = span.as_ref().map(TraceSpan::trace);
-            let rules = BatchRules { topic: &self.topic, registry: &view.registry, ack: self.ack, compression, now };
+            let rules = BatchRules { topic: &self.topic, ack: self.ack, compression, now };
             match rules.pack(batch, producer, trace, &mut |index| violations.remove(&(first_index + index))) {
                 Ok((packed, sequenced)) => {
                     let requests = Requests::Sequenced(Box::new(sequenced));
@@ -168,9 +166,9 @@ impl PublishStream<'_> {
             if let Some(span) = &span {
                 traces::inject(span.trace(), event, self.topic.event_bytes_max);
             }
-            let packed = match violations.remove(&index).map_or_else(|| check_level(&view.registry, event), Err) {
-                Ok(()) => self.packing.push(event, now, pending),
-                Err(error) => Err((pending, error)),
+            let packed = match violations.remove(&index) {
+                None => self.packing.push(event, now, pending),
+                Some(error) => Err((pending, error)),
             };
             match packed {
                 Ok(Some(full)) => self.forward_events(full),

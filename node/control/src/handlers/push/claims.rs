@@ -4,7 +4,6 @@
 //! the new leader claims such an event when its `FinishEvent` arrives.
 
 use tokio::time::Instant;
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::PartitionId;
 use weft_cluster_events::delivery::survives;
 use weft_proto::internal::v1::deliver_request::Frame;
@@ -12,12 +11,6 @@ use weft_proto::internal::v1::{Departure, DepartureKind};
 use weft_proto::v1::{EpochFrame, NackFrame};
 
 use super::{FinishRequest, HeldEvent, PushSession, cost_of, range_of};
-use crate::handlers::DispatcherState;
-
-/// Whether all nodes support claims.
-pub(super) fn supports_claims(shared: &DispatcherState) -> bool {
-    shared.view.borrow().registry.supports(Feature::DeliveryClaims)
-}
 
 impl PushSession<'_> {
     /// Whether another node continues to push the group, now or after this node has stopped.
@@ -25,7 +18,7 @@ impl PushSession<'_> {
         let view = self.push.shared.view.borrow();
         let partition = PartitionId { topic: self.push.spec.topic, index: self.push.spec.first_partition };
         let has_moved = view.owner_of(partition).is_none_or(|owner| owner.node != view.me);
-        self.has_claims && (has_moved || self.push.shared.stopping.is_cancelled())
+        has_moved || self.push.shared.stopping.is_cancelled()
     }
 
     /// Cancels the calls if the node is about to stop. Returns that time while it is still ahead.
@@ -42,7 +35,7 @@ impl PushSession<'_> {
     /// Returns the session's last frame to the group.
     pub(super) fn farewell(&self) -> Frame {
         let is_idle = self.calls.is_empty() && self.accepted.is_empty();
-        if self.has_successor() || (self.has_claims && is_idle) {
+        if self.has_successor() || is_idle {
             let lent = self.accepted.values().map(|(range, _)| *range).collect();
             return Frame::Depart(Departure { kind: DepartureKind::Lent.into(), lent });
         }
@@ -84,7 +77,7 @@ impl PushSession<'_> {
     /// Handles a `FinishEvent` request, after claiming its event if this session does not know it.
     pub(super) fn claim_and_finish(&mut self, finish: FinishRequest) {
         let position = (finish.range.partition, finish.range.first);
-        if !self.has_claims || self.accepted.contains_key(&position) || self.in_calls.contains_key(&position) {
+        if self.accepted.contains_key(&position) || self.in_calls.contains_key(&position) {
             return self.finish(finish);
         }
         self.claims.insert(self.pending.claim(finish.range), finish);

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use weft_api::error;
 use weft_auth::scram::credential_of_password;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::registry::State;
 use weft_host::BoxFuture;
@@ -50,7 +49,7 @@ impl AccessAdmin {
     /// Sets and removes credentials of a user. The random fields of `change` are filled in here.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, `FEATURE_LEVEL`, `OVERLOADED` if there are too many users, or `NOT_FOUND` for a removed credential or a new
+    /// `INVALID_ARGUMENT`, `OVERLOADED` if there are too many users, or `NOT_FOUND` for a removed credential or a new
     /// user without any.
     pub fn alter_user<'a>(&'a self, caller: &'a Caller, change: AlterUser) -> BoxFuture<'a, Result<(), v1::Error>> {
         let change = AlterUser { new_id: self.host.random_id(), decoy_key: self.random().to_vec().into(), ..change };
@@ -60,7 +59,7 @@ impl AccessAdmin {
     /// Deletes a user.
     ///
     /// # Errors
-    /// `NOT_FOUND` or `FEATURE_LEVEL`.
+    /// `NOT_FOUND`.
     pub fn delete_user<'a>(&'a self, caller: &'a Caller, name: String) -> BoxFuture<'a, Result<(), v1::Error>> {
         self.change_users(caller, Command::DeleteUser(DeleteUser { name }))
     }
@@ -100,7 +99,7 @@ impl AccessAdmin {
     /// Applies the deletions of a backup, and adds its users that neither exist nor were deleted.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, `FEATURE_LEVEL` or `OVERLOADED`.
+    /// `INVALID_ARGUMENT` or `OVERLOADED`.
     pub fn restore_users<'a>(
         &'a self,
         caller: &'a Caller,
@@ -113,7 +112,6 @@ impl AccessAdmin {
     fn change_users<'a>(&'a self, caller: &'a Caller, command: Command) -> BoxFuture<'a, Result<(), v1::Error>> {
         Box::pin(async move {
             self.store.settled()?;
-            self.store.with(|registry| registry.supports(Feature::ScramUsers)).await?.require(Feature::ScramUsers)?;
             self.store.change(caller, command).await.map(drop)
         })
     }

@@ -30,14 +30,14 @@ impl BackupAdmin {
     /// Makes one attempt to take a cut. If the future is dropped, the holds time out.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, `PERMISSION_DENIED`, `FEATURE_LEVEL`, or `FAILED_PRECONDITION` if the attempt fails.
+    /// `INVALID_ARGUMENT`, `PERMISSION_DENIED`, or `FAILED_PRECONDITION` if the attempt fails.
     pub fn take_cut<'a>(
         &'a self,
         caller: &'a Caller,
         request: v1::TakeCutRequest,
     ) -> BoxFuture<'a, Result<v1::Cut, v1::Error>> {
         Box::pin(async move {
-            self.check_level_5_admin(caller).await?;
+            self.check_admin(caller)?;
             let hold_ms = request.hold_ms;
             if !(1..=HOLD_MS_MAX).contains(&hold_ms) {
                 return Err(error(ErrorCode::InvalidArgument, format!("hold_ms is {hold_ms}: use 1 to {HOLD_MS_MAX}")));
@@ -61,14 +61,14 @@ impl BackupAdmin {
     /// Returns one page of a cut.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED`, `FEATURE_LEVEL`, or `FAILED_PRECONDITION` if the shard's leader does not return the page.
+    /// `PERMISSION_DENIED`, or `FAILED_PRECONDITION` if the shard's leader does not return the page.
     pub fn read_cut<'a>(
         &'a self,
         caller: &'a Caller,
         request: v1::ReadCutRequest,
     ) -> BoxFuture<'a, Result<v1::CutPage, v1::Error>> {
         Box::pin(async move {
-            self.check_level_5_admin(caller).await?;
+            self.check_admin(caller)?;
             let leader = self.leader(request.shard)?;
             let mut page = self.step(leader, request.id, Step::ReadPage(request.page), super::CHANGE_TIMEOUT).await?;
 
@@ -88,14 +88,14 @@ impl BackupAdmin {
     /// Renews or ends a retention hold on the reachable nodes that have replicas, so that it outlasts a failover.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` or `FEATURE_LEVEL`.
+    /// `PERMISSION_DENIED`.
     pub fn hold_retention<'a>(
         &'a self,
         caller: &'a Caller,
         request: v1::HoldRetentionRequest,
     ) -> BoxFuture<'a, Result<v1::HoldRetentionResponse, v1::Error>> {
         Box::pin(async move {
-            self.check_level_5_admin(caller).await?;
+            self.check_admin(caller)?;
             let view = self.store.view();
             let mut nodes = BTreeMap::new();
             for shard in view.registry.shards().map(|row| row.shard) {

@@ -15,14 +15,14 @@ impl BackupAdmin {
     /// Makes an empty topic's Kafka offsets continue after the events that will be restored. Idempotent.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, `PERMISSION_DENIED`, `FEATURE_LEVEL`, or `FAILED_PRECONDITION` if the topic has events.
+    /// `UNKNOWN_TOPIC`, `INVALID_ARGUMENT`, `PERMISSION_DENIED`, or `FAILED_PRECONDITION` if the topic has events.
     pub fn restore_histories<'a>(
         &'a self,
         caller: &'a Caller,
         request: v1::RestoreHistoriesRequest,
     ) -> BoxFuture<'a, Result<v1::RestoreHistoriesResponse, v1::Error>> {
         Box::pin(async move {
-            self.check_level_5_admin(caller).await?;
+            self.check_admin(caller)?;
             let v1::RestoreHistoriesRequest { topic, namespace, earlier, ends } = request;
             let topic = self.topic(&namespace, &topic, 0).await?;
             self.replace_histories(caller, &topic, RestoredHistories { earlier, ends }).await?;

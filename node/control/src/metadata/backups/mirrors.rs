@@ -2,7 +2,6 @@
 
 use prost::Message;
 use weft_api::error;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{NodeId, TopicId};
 use weft_cluster_base::retention;
@@ -28,14 +27,14 @@ impl BackupAdmin {
     /// Changes or reads a mirror. Idempotent.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED`, `FEATURE_LEVEL`, or the registry's rejection.
+    /// `PERMISSION_DENIED`, or the registry's rejection.
     pub fn change_mirror<'a>(
         &'a self,
         caller: &'a Caller,
         request: v1::ChangeMirrorRequest,
     ) -> BoxFuture<'a, Result<v1::ChangeMirrorResponse, v1::Error>> {
         Box::pin(async move {
-            self.check_level_5_admin(caller).await?;
+            self.check_admin(caller)?;
             if let Some(Change::PutTopic(v1::MirroredTopic { settings: Some(topic), .. })) = &request.change {
                 // This protects the audit topic.
                 self.store.check(caller, Permission::Publish, Resource::Topic(&topic.namespace, &topic.name))?;
@@ -55,7 +54,7 @@ impl BackupAdmin {
             let topic = if let Some(Outcome::Topic(topic)) = outcome { topic } else { TopicRecord::default() };
             let registry = self.store.read().await?;
             let mirror = registry.mirrors().find(|it| it.name == name).map(|it| mirrors::status(it, self.host.wall()));
-            let redirect = registry.supports(Feature::Redirects).then(|| redirect_to(&self.store.view(), &registry));
+            let redirect = Some(redirect_to(&self.store.view(), &registry));
             let broker_ids = Some(v1::BrokerIds { ids: registry.kafka_broker_ids().collect() });
             Ok(v1::ChangeMirrorResponse {
                 mirror,
@@ -70,16 +69,15 @@ impl BackupAdmin {
     /// Returns one page of the named producers.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` or `FEATURE_LEVEL`.
+    /// `PERMISSION_DENIED`.
     pub fn export_producers<'a>(
         &'a self,
         caller: &'a Caller,
         request: v1::ExportProducersRequest,
     ) -> BoxFuture<'a, Result<v1::NamedProducers, v1::Error>> {
         Box::pin(async move {
-            self.check_level_5_admin(caller).await?;
+            self.check_admin(caller)?;
             let registry = self.store.read().await?;
-            registry.require(Feature::Redirects)?;
             let page = registry.producers_after(&request.after_name).take(PRODUCERS_PER_PAGE).cloned();
             let producers = page.map(|ProducerRecord { name, id, epoch }| v1::NamedProducer { name, id, epoch });
             Ok(v1::NamedProducers { producers: producers.collect() })
@@ -89,16 +87,15 @@ impl BackupAdmin {
     /// Stores Kafka's transactional IDs from a cut. Idempotent.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED`, `FEATURE_LEVEL`, `INVALID_ARGUMENT`, or `PRODUCER_FENCED` outside the promotion of a planned switch.
+    /// `PERMISSION_DENIED`, `INVALID_ARGUMENT`, or `PRODUCER_FENCED` outside the promotion of a planned switch.
     pub fn restore_transactional_ids<'a>(
         &'a self,
         caller: &'a Caller,
         request: v1::RestoreTransactionalIdsRequest,
     ) -> BoxFuture<'a, Result<v1::RestoreTransactionalIdsResponse, v1::Error>> {
         Box::pin(async move {
-            self.check_level_5_admin(caller).await?;
+            self.check_admin(caller)?;
             let registry = self.store.read().await?;
-            registry.require(Feature::Redirects)?;
             let state = registry.mirrors().find(|it| it.name == request.mirror).map(|it| (it.phase(), it.promotion()));
             if state != Some((v1::MirrorPhase::Promoting, v1::MirrorPromotion::Planned)) {
                 let message = format!("mirror {} is not being promoted by a switch", names::shown(&request.mirror));
@@ -127,14 +124,11 @@ impl BackupAdmin {
         request: v1::MirrorPartitionRequest,
     ) -> BoxFuture<'a, Result<v1::RestoreProgress, v1::Error>> {
         Box::pin(async move {
-            self.check_level_5_admin(caller).await?;
+            self.check_admin(caller)?;
             let v1::MirrorPartitionRequest { topic, partition, chunk, step, ticks } = request;
             let step = step.unwrap_or_default();
             let registry = self.store.with(|registry| mirrored(registry, topic, partition, step.epoch).is_ok()).await?;
             let topic = mirrored(&registry, topic, partition, step.epoch)?;
-            if !step.sessions.is_empty() {
-                registry.require(Feature::Redirects)?;
-            }
 
             let (chunk, holds_files) = self.host.run_blocking(move || inspect(chunk.unwrap_or_default())).await?;
             if holds_files && !topic.holds_files {
@@ -163,7 +157,7 @@ impl BackupAdmin {
     /// Sets the cluster's write mode. Idempotent.
     ///
     /// # Errors
-    /// `PERMISSION_DENIED` or `FEATURE_LEVEL`.
+    /// `PERMISSION_DENIED`.
     pub fn set_write_mode<'a>(
         &'a self,
         caller: &'a Caller,

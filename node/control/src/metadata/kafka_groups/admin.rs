@@ -59,7 +59,7 @@ impl KafkaGroupAdmin {
         namespace: &'a str,
     ) -> BoxFuture<'a, Result<Vec<ListedKafkaGroup>, v1::Error>> {
         Box::pin(async move {
-            self.check_available()?;
+            self.store.settled()?;
             let namespace = (namespace != names::ALL_NAMESPACES).then(|| names::namespace_or_default(namespace));
             if let Some(namespace) = namespace {
                 checks::name("namespace", namespace)?;

@@ -17,7 +17,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::{ANONYMOUS, Caller};
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::access::{self, Resource};
@@ -34,7 +33,7 @@ impl KafkaGroupAdmin {
     /// # Errors
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
     pub fn check_namespace(&self, caller: &Caller, group: KafkaGroupId<'_>) -> Result<(), v1::Error> {
-        self.check_available()?;
+        self.store.settled()?;
         self.store.check(caller, Permission::Subscribe, Resource::AnyTopic(group.namespace))
     }
 
@@ -138,8 +137,7 @@ impl KafkaGroupAdmin {
 
     /// Returns the principal for a group to remember with a commit, or an empty string.
     pub(crate) fn committing_principal(&self, caller: &Caller) -> String {
-        let is_stored = self.is_enforced() && self.store.view().registry.supports(Feature::ExtendedKafkaGroups);
-        if is_stored && *caller.principal != *ANONYMOUS { caller.principal.to_string() } else { String::new() }
+        if self.is_enforced() && *caller.principal != *ANONYMOUS { caller.principal.to_string() } else { String::new() }
     }
 
     /// Authorizes a request that can disturb the whole group. Without access control, this does not read the group.
@@ -152,7 +150,7 @@ impl KafkaGroupAdmin {
         if self.is_enforced() {
             self.read_authorized(caller, action, group).await.map(drop)
         } else {
-            self.check_available()
+            self.store.settled()
         }
     }
 

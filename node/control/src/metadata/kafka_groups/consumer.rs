@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use weft_api::error;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_kafka::group::JOIN_EPOCH;
 use weft_cluster_registry::access::{self, Resource};
@@ -29,7 +28,7 @@ pub enum HeartbeatError {
     Pattern(PatternError),
     /// The subscription names a topic on which the caller has no permission.
     TopicDenied(v1::Error),
-    /// `FEATURE_LEVEL`, `PERMISSION_DENIED` for the group, or an error that the client can retry.
+    /// `PERMISSION_DENIED` for the group, or an error that the client can retry.
     Group(v1::Error),
 }
 
@@ -56,7 +55,6 @@ impl KafkaGroupAdmin {
             self.record_subscription(caller, group, heartbeat.names.iter().flat_map(|it| &it.names));
             self.check_member(caller, "join Kafka group", group, member_id).await?;
             let view = self.store.view();
-            view.registry.require(Feature::ExtendedKafkaGroups)?;
             let names = heartbeat.names.iter().flat_map(|it| &it.names);
             for name in names.filter(|name| !access::may_see_topic(&view, caller, group.namespace, name)) {
                 let topic = Resource::Topic(group.namespace, name);

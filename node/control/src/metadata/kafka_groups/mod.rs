@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use weft_api::{checks, error};
 use weft_broker::forward::Forwarder;
-use weft_cluster_base::Feature;
 use weft_cluster_kafka::group::GROUP_ID_BYTES_MAX;
 use weft_cluster_registry::registry::names;
 use weft_proto::internal::v1::kafka_group_request::Request;
@@ -68,7 +67,7 @@ impl fmt::Display for KafkaGroupId<'_> {
 
 /// Serves the members and the administrators of Kafka groups. Cheap to clone.
 ///
-/// Every method can fail with `NOT_READY`, with `FEATURE_LEVEL` below level 3, and with the error of an unavailable coordinator.
+/// Every method can fail with `NOT_READY` and with the error of an unavailable coordinator.
 /// A coordinator's own decision is a [`KafkaGroupError`] in the result. The `authorization` module has the access rules.
 #[derive(Clone)]
 pub struct KafkaGroupAdmin {
@@ -85,11 +84,6 @@ impl KafkaGroupAdmin {
     /// Returns the API for Kafka transactions, which commit the offsets of groups too.
     pub fn transactions(&self) -> KafkaTransactionAdmin {
         KafkaTransactionAdmin::new(self.store.clone(), &self.forward, self.clone())
-    }
-
-    fn check_available(&self) -> Result<(), v1::Error> {
-        self.store.settled()?;
-        self.store.view().registry.require(Feature::Kafka)
     }
 
     /// Sends a request that the caller has already authorized.

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::error;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_base::kafka_offsets::{KafkaNumbering, has_leader_epoch};
@@ -114,15 +113,12 @@ impl KafkaGroupAdmin {
         caller: &'a Caller,
         group: KafkaGroupId<'a>,
         member: KafkaMemberRef,
-        mut offsets: Vec<KafkaOffset>,
+        offsets: Vec<KafkaOffset>,
     ) -> BoxFuture<'a, Result<KafkaGroupError, v1::Error>> {
         Box::pin(async move {
             // An outsider's offset would add its topic to the group, and so admit the outsider.
             let member_id = if member.generation < 0 { "" } else { &member.member_id };
             self.check_member(caller, "commit offsets of Kafka group", group, member_id).await?;
-            if !self.store.view().registry.supports(Feature::ExtendedKafkaGroups) {
-                offsets.iter_mut().for_each(|offset| offset.leader_epoch = None);
-            }
             let commit = KafkaCommit { member: Some(member), offsets, principal: self.committing_principal(caller) };
             Ok(self.send(group, Request::Commit(commit), COORDINATOR_TIMEOUT).await?.error())
         })

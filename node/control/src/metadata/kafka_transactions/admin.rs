@@ -43,7 +43,7 @@ impl KafkaTransactionAdmin {
         shards: Vec<ShardId>,
     ) -> Operation<'a, Vec<v1::KafkaTransaction>> {
         Box::pin(async move {
-            self.check_available()?;
+            self.store.settled()?;
             access::check_metadata(&self.store.view(), caller, access::MetadataScope::OwnTopics)?;
             let namespace = (namespace != names::ALL_NAMESPACES).then(|| names::namespace_or_default(namespace));
             if let Some(namespace) = namespace {
@@ -66,7 +66,7 @@ impl KafkaTransactionAdmin {
     /// # Errors
     /// The denial that a producer would get.
     pub fn check_inspector(&self, caller: &Caller, namespace: &str) -> Result<(), v1::Error> {
-        if self.may_use(caller, namespace) { self.check_available() } else { self.check_producer(caller, namespace) }
+        if self.may_use(caller, namespace) { self.store.settled() } else { self.check_producer(caller, namespace) }
     }
 
     /// Returns the latest transaction of an ID.
@@ -88,7 +88,7 @@ impl KafkaTransactionAdmin {
     /// `PERMISSION_DENIED`, `NOT_FOUND`, or `FAILED_PRECONDITION` if no transaction is open.
     pub fn abort<'a>(&'a self, caller: &'a Caller, id: TransactionalId<'a>, release: bool) -> Operation<'a, ()> {
         Box::pin(async move {
-            self.check_available()?;
+            self.store.settled()?;
             self.store.check(caller, Permission::Admin, Resource::AnyTopic(id.namespace))?;
             let (transaction, number) = self.read(id).await?;
             for partitions in &transaction.partitions {
@@ -112,7 +112,7 @@ impl KafkaTransactionAdmin {
     /// Returns the producers that have a session in a partition. The caller must be allowed to see its topic.
     pub fn producers(&self, partition: PartitionId) -> Operation<'_, Vec<PartitionProducer>> {
         Box::pin(async move {
-            self.check_available()?;
+            self.store.settled()?;
             self.client.producers(self.participant(partition)?).await
         })
     }

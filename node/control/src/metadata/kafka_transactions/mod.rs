@@ -16,7 +16,6 @@ use std::fmt;
 
 use weft_api::{checks, error};
 use weft_broker::forward::{Forwarder, TransactionClient};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_kafka::group;
@@ -97,7 +96,7 @@ impl ProducerSession<'_> {
 
 /// Serves the producers and the administrators of Kafka transactions. Cheap to clone.
 ///
-/// Every method can fail with `NOT_READY`, with `FEATURE_LEVEL` below level 4, and with `NO_OWNER` if a shard does not respond. The
+/// Every method can fail with `NOT_READY` and with `NO_OWNER` if a shard does not respond. The
 /// coordinator's own decision is in the [`TransactionResult`].
 #[derive(Clone)]
 pub struct KafkaTransactionAdmin {
@@ -116,7 +115,7 @@ impl KafkaTransactionAdmin {
     /// # Errors
     /// `UNAUTHENTICATED` or `PERMISSION_DENIED`.
     pub fn check_producer(&self, caller: &Caller, namespace: &str) -> Result<(), v1::Error> {
-        self.check_available()?;
+        self.store.settled()?;
         self.store.check(caller, Permission::Publish, Resource::AnyTopic(namespace))
     }
 
@@ -201,9 +200,6 @@ impl KafkaTransactionAdmin {
     /// Returns the topic names and partitions for which an undecided transaction holds an offset of a group.
     pub fn pending_offsets<'a>(&'a self, namespace: &'a str, group: &'a str) -> Operation<'a, Vec<(String, u32)>> {
         Box::pin(async move {
-            if !self.store.view().registry.supports(Feature::KafkaTransactions) {
-                return Ok(Vec::new());
-            }
             let pending = self.client.pending_offsets(namespace, group).await?;
             let registry = self.registry_with(&pending).await?;
             let named = |offset: &TransactionParticipant| {
@@ -238,11 +234,6 @@ impl KafkaTransactionAdmin {
     fn participant(&self, id: PartitionId) -> Result<TransactionParticipant, v1::Error> {
         let shard = self.store.view().shard_of(id).ok_or_else(not_ready)?;
         Ok(TransactionParticipant { shard: shard.0, topic: id.topic.0, partition: id.index, group: String::new() })
-    }
-
-    fn check_available(&self) -> Result<(), v1::Error> {
-        self.store.settled()?;
-        self.store.view().registry.require(Feature::KafkaTransactions)
     }
 }
 

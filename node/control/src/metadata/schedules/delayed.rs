@@ -5,12 +5,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use weft_api::{checks, error};
 use weft_batch::{Batch, BatchError};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_events::rejections::{corrupt, invalid, is_lost};
 use weft_cluster_events::shard::deduplication_key;
 use weft_cluster_registry::access::Resource;
-use weft_cluster_registry::registry::State;
 use weft_host::BoxFuture;
 use weft_proto::internal::v1::{AskTicket, ExportQuery};
 use weft_proto::v1::{self, ErrorCode, Permission, TicketState};
@@ -82,7 +80,7 @@ impl ScheduleAdmin {
     /// Cancels the waiting events with an ID, in all partitions.
     ///
     /// # Errors
-    /// `UNKNOWN_TOPIC`, `PERMISSION_DENIED`, `INVALID_ARGUMENT`, `FEATURE_LEVEL`, or the error of a partition's leader.
+    /// `UNKNOWN_TOPIC`, `PERMISSION_DENIED`, `INVALID_ARGUMENT`, or the error of a partition's leader.
     pub fn cancel_delayed<'a>(
         &'a self,
         caller: &'a Caller,
@@ -95,11 +93,7 @@ impl ScheduleAdmin {
             if id.is_empty() {
                 return Err(invalid("the event ID is empty; pass the ID with which the event was published"));
             }
-            let is_ready = |registry: &State| {
-                registry.supports(Feature::DelayedEventIds) && registry.topic(&namespace, &name).is_some()
-            };
-            let registry = self.store.with(is_ready).await?;
-            registry.require(Feature::DelayedEventIds)?;
+            let registry = self.store.with(|registry| registry.topic(&namespace, &name).is_some()).await?;
             let unknown = || error(ErrorCode::UnknownTopic, format!("there is no topic named {name:?}"));
             let topic = registry.topic(&namespace, &name).ok_or_else(unknown)?;
 

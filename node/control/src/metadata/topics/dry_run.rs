@@ -42,7 +42,6 @@ impl TopicAdmin {
         let authorized = self.store.check_change(caller, &command).await;
         authorized.inspect_err(|failure| self.store.audit_denial(caller, "validate a topic", failure))?;
 
-        self.store.check_feature_rules(&command).await?;
         let mut copy = State::clone(&*self.store.read().await?);
         let applied = copy.applied().unwrap_or(LogPosition { term: 0, index: 0 });
         let entry = RegistryEntry { log_time_ms: 0, command: Some(registry::command(command)) };

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use weft_api::records::group;
 use weft_api::{checks, error};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::filter::Filter;
 use weft_cluster_base::ids::{NodeId, PartitionId, TopicId};
@@ -217,13 +216,6 @@ impl TopicAdmin {
                 return self.retry_parked(caller, topic, group, &request).await;
             }
             let settlement = checks::settle_events(&request, topic.partitions)?;
-            if settlement == v1::Settlement::Redeliver {
-                registry.require_release_2("redelivering events")?;
-            }
-            if matches!(settlement, v1::Settlement::RetryNow | v1::Settlement::Park) {
-                // An older leader would take these for a redelivery.
-                registry.require(Feature::PendingEvents)?;
-            }
             let mut partitions = BTreeMap::<u32, Vec<v1::AckedRange>>::new();
             for v1::OffsetRange { partition, first, last, .. } in request.ranges {
                 partitions.entry(partition).or_default().push(v1::AckedRange { first, last });

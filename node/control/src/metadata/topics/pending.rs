@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_api::error;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::names::namespace_or_default;
@@ -25,7 +24,7 @@ impl TopicAdmin {
     /// Returns one page of a group's running and retrying events, by partition and offset.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, `PERMISSION_DENIED`, `UNKNOWN_TOPIC`, `UNKNOWN_GROUP` or `FEATURE_LEVEL`.
+    /// `INVALID_ARGUMENT`, `PERMISSION_DENIED`, `UNKNOWN_TOPIC` or `UNKNOWN_GROUP`.
     pub fn pending_events<'a>(
         &'a self,
         caller: &'a Caller,
@@ -45,7 +44,6 @@ impl TopicAdmin {
             let page_size = if page_size == 0 { PAGE_EVENTS_DEFAULT } else { page_size.min(PAGE_EVENTS_MAX) };
             let registry = self.store.with(|registry| find(registry, &namespace, &topic, &group).is_ok()).await?;
             let (topic, group) = find(&registry, &namespace, &topic, &group)?;
-            registry.require(Feature::PendingEvents)?;
 
             let stats = self.stats(caller, topic).await;
             let until = Instant::now() + PAGE_TIME_MAX;

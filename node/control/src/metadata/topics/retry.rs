@@ -9,7 +9,6 @@ use bytes::Bytes;
 use prost::Message;
 use weft_api::{checks, error};
 use weft_batch::parked;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_events::rejections;
@@ -68,7 +67,6 @@ struct ParkedRetry<'a> {
     list: &'a GroupRecord,
     originals: EventReader<'a>,
     copies: EventReader<'a>,
-    accepts_copies: bool,
     /// The next request for each partition's leader, and the positions of the dead letters that it retries.
     collected: BTreeMap<(u32, Settlement), (Settle, Vec<Position>)>,
     collected_bytes: usize,
@@ -87,7 +85,6 @@ impl TopicAdmin {
         let name = dead_letter_topic(&topic.name, group);
         self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &name))?;
         let registry = self.store.with(|registry| find(registry, &topic.namespace, &name, &group.name).is_ok()).await?;
-        registry.require_release_2("redelivering events")?;
         let (dead_letters, list) = find(&registry, &topic.namespace, &name, &group.name)?;
         checks::settle_events(request, dead_letters.partitions)?;
         let positions = positions(request)?;
@@ -99,7 +96,6 @@ impl TopicAdmin {
             list,
             originals: reader(topic, self.stats(caller, topic).await),
             copies: reader(dead_letters, self.stats(caller, dead_letters).await),
-            accepts_copies: registry.supports(Feature::Redrives),
             collected: BTreeMap::new(),
             collected_bytes: 0,
             retried: 0,
@@ -151,7 +147,7 @@ impl ParkedRetry<'_> {
             event: copy.encode_to_vec().into(),
         };
         let bytes = redrive_bytes(&redrive);
-        let can_redrive = self.accepts_copies && bytes <= REDRIVE_BYTES_MAX;
+        let can_redrive = bytes <= REDRIVE_BYTES_MAX;
 
         // Compaction could remove the original before a consumer receives it.
         let prefers_copy = can_redrive && topic.retention.is_some_and(|retention| retention.compacted());

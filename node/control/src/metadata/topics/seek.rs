@@ -1,7 +1,6 @@
 //! Moves a consumer group to another position.
 
 use weft_api::error;
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_registry::access::Resource;
@@ -28,7 +27,6 @@ impl TopicAdmin {
             let v1::SeekGroupRequest { topic, namespace, group, .. } = &request;
             check(namespace, topic, group)?;
             let registry = self.store.with(|registry| find(registry, namespace, topic, group).is_ok()).await?;
-            registry.require(Feature::Seek)?;
             let (topic, group) = find(&registry, namespace, topic, group)?;
             self.store.check(caller, Permission::Subscribe, Resource::Topic(&topic.namespace, &topic.name))?;
             let (seek, seek_ms) = target(&request)?;

@@ -1,7 +1,6 @@
 //! Deletes the oldest events of a topic, or those that are lost.
 
 use weft_api::{checks, error};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_registry::access::Resource;
 use weft_cluster_registry::registry::{State, names};
@@ -16,7 +15,7 @@ impl TopicAdmin {
     /// Deletes the events before an offset, a time or the end, in one partition or in all. Returns the new start offsets.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, `PERMISSION_DENIED`, `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION` or `FEATURE_LEVEL`. After an error from a
+    /// `INVALID_ARGUMENT`, `PERMISSION_DENIED`, `UNKNOWN_TOPIC` or `UNKNOWN_PARTITION`. After an error from a
     /// partition leader, other partitions may be truncated.
     pub fn truncate<'a>(
         &'a self,
@@ -43,10 +42,9 @@ impl TopicAdmin {
         // Truncating the whole topic must not miss a partition that was just added.
         let knows_partition = |registry: &State| {
             let count = registry.topic(namespace, name).map_or(0, |topic| topic.partitions);
-            registry.supports(Feature::TopicChanges) && partition.is_some_and(|index| index < count)
+            partition.is_some_and(|index| index < count)
         };
         let registry = self.store.with(knows_partition).await?;
-        registry.require(Feature::TopicChanges)?;
         let topic = registry.topic(namespace, name).ok_or_else(|| unknown_topic(namespace, name))?;
 
         let count = topic.partitions;
@@ -90,13 +88,9 @@ impl TopicAdmin {
         if first_offset > last_offset {
             return Err(error(ErrorCode::InvalidArgument, "the first lost offset must not exceed the last"));
         }
-        let knows_partition = |registry: &State| {
-            registry.supports(Feature::RangeRepair)
-                && registry.topic(namespace, name).is_some_and(|topic| partition < topic.partitions)
-        };
+        let knows_partition =
+            |registry: &State| registry.topic(namespace, name).is_some_and(|topic| partition < topic.partitions);
         let registry = self.store.with(knows_partition).await?;
-        // An older leader would take the request for a truncation of all events.
-        registry.require(Feature::RangeRepair)?;
         let topic = registry.topic(namespace, name).ok_or_else(|| unknown_topic(namespace, name))?;
         if partition >= topic.partitions {
             return Err(unknown_partition(partition, topic.partitions));

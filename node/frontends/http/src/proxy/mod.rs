@@ -110,7 +110,6 @@ impl Proxy {
             client
         });
         let interim = head.extensions.remove::<InterimResponses>();
-        self.calls.restrict_to_feature_level(&mut head.extensions);
         // A server that trusts a number of proxies would take the last of them for the visitor.
         let is_transparent = found.is_implicit && caller.has_agent && head::is_forwarded(&head.headers);
         let remote = if is_transparent { None } else { caller.remote };

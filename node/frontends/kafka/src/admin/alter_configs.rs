@@ -106,9 +106,9 @@ async fn alter(
     let topic = administered_topic(context, alteration.name).await?;
     let rules = EditRules::new(&context.view().registry, &context.client_id);
     let current = TopicConfig::with_default(&topic, context.frontend.config.default_retention_ms());
-    let base = if alteration.resets_others { current.reset(rules) } else { current };
+    let base = if alteration.resets_others { current.reset() } else { current };
     let edits = alteration.edits.as_ref().map_err(Rejection::clone)?;
-    let request = base.edited(edits, rules)?.configure_request(&topic, rules)?;
+    let request = base.edited(edits, rules)?.configure_request(&topic)?;
     let admin = &context.frontend.backends.topics;
     if validate_only {
         admin.validate_configure(&context.caller, request).await?;

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use weft_cluster_kafka::{group, transaction};
-use weft_cluster_registry::registry::State;
 use weft_cluster_registry::registry::limits::{EVENT_BYTES_DEFAULT, PARTITIONS_DEFAULT};
 
 use super::topic_config::ValueType::{self, Boolean, Int, List, Long};
 use super::topic_config::{DescribedSetting, ValueSource};
 use crate::KafkaConfig;
 use crate::brokers::Broker;
-use crate::sasl::offered_mechanisms;
+use crate::sasl::MECHANISMS;
 
 const MINUTE_MS: i64 = 60_000;
 
@@ -36,15 +35,10 @@ pub(super) fn broker_defaults(config: &KafkaConfig) -> Vec<Setting> {
 }
 
 /// Returns a broker's settings. Its ID and rack are those in Metadata, and the others are this node's.
-pub(super) fn of_broker(
-    broker: &Broker,
-    config: &KafkaConfig,
-    registry: &State,
-    replication_factor: u32,
-) -> Vec<Setting> {
+pub(super) fn of_broker(broker: &Broker, config: &KafkaConfig, replication_factor: u32) -> Vec<Setting> {
     let partitions = if config.default_partitions == 0 { PARTITIONS_DEFAULT } else { config.default_partitions };
     let majority = majority(replication_factor);
-    let mechanisms: Vec<&str> = offered_mechanisms(registry).into_iter().map(|(name, _)| name).collect();
+    let mechanisms = MECHANISMS.map(|(name, _)| name);
     let rack_source = if broker.rack.is_some() { ValueSource::StaticBroker } else { ValueSource::Default };
     let mut settings = vec![
         fixed("broker.id", broker.id, Int),

@@ -92,7 +92,7 @@ impl ConfigDescriber<'_> {
             let message = format!("there is no broker {}; use an ID from the cluster's metadata", names::shown(name));
             return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
         };
-        Ok(cluster_settings::of_broker(broker, &frontend.config, self.registry, self.replication_factor))
+        Ok(cluster_settings::of_broker(broker, &frontend.config, self.replication_factor))
     }
 
     fn group(&self, name: &str) -> Result<Vec<Setting>, Rejection> {

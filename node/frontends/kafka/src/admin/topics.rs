@@ -115,7 +115,7 @@ async fn create(
     let rules = EditRules::new(&context.view().registry, &context.client_id);
     let edits: Vec<_> = topic.configs.iter().map(|it| ConfigEdit::set(&it.name, it.value.as_deref())).collect();
     let config = TopicConfig::new(context.frontend.config.default_retention_ms()).edited(&edits, rules)?;
-    let request = config.create_request(CreateTopicRequest { partitions, ..defaults }, rules);
+    let request = config.create_request(CreateTopicRequest { partitions, ..defaults });
 
     let admin = &context.frontend.backends.topics;
     let id = if validate_only {

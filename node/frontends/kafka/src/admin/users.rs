@@ -160,7 +160,6 @@ fn rejection(error: Error) -> Rejection {
         WeftCode::Unauthenticated | WeftCode::PermissionDenied => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
         WeftCode::InvalidArgument => ErrorCode::UNACCEPTABLE_CREDENTIAL,
         WeftCode::NotFound => ErrorCode::RESOURCE_NOT_FOUND,
-        WeftCode::FeatureLevel => ErrorCode::UNSUPPORTED_VERSION,
         _ => return error.into(),
     };
     Rejection::new(code, error.message)

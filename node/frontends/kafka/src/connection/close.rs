@@ -17,8 +17,6 @@ pub(super) enum CloseReason {
     Isolated,
     #[error("another cluster has taken over from this one")]
     Redirected,
-    #[error("the cluster's feature level is too low for Kafka clients")]
-    FeatureLevel,
     #[error("the client sent no request for kafka.idle_timeout")]
     Idle,
     #[error("the client added a group to its transaction, but sent no offsets")]
@@ -68,7 +66,6 @@ impl CloseReason {
             | CloseReason::Isolated
             | CloseReason::Redirected
             | CloseReason::TokenUnverifiable(_) => "not_ready",
-            CloseReason::FeatureLevel => "feature_level",
             CloseReason::Idle | CloseReason::OffsetsOverdue => "idle",
             CloseReason::HandshakeTimeout => "handshake_timeout",
             CloseReason::ReadTimeout => "read_timeout",

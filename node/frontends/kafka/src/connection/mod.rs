@@ -16,15 +16,12 @@ mod responses;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use weft_cluster_base::Feature;
+use weft_cluster_base::SERVING_LEVEL_MIN;
 use weft_cluster_base::caller::Caller;
 use weft_host::{Connection, ConnectionPermit, Io, hang_up};
 use weft_tls::{PrefixedIo, ServerTls, begins_tls};
@@ -40,7 +37,6 @@ use responses::{ResponseWriter, WRITE_BUFFER_BYTES};
 
 /// Estimated memory of a connection without requests: its buffers, its task and its TLS state.
 const CONNECTION_BYTES: u64 = (READ_BUFFER_BYTES + WRITE_BUFFER_BYTES + (16 << 10)) as u64;
-const LEVEL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// State that the connections of one port share.
 pub(crate) struct PortState {
@@ -51,8 +47,6 @@ pub(crate) struct PortState {
     pub(crate) load_balancer: Option<Arc<str>>,
     /// Set for a connection that arrives through an agent.
     pub(crate) agent: Option<weft_auth::AgentIdentity>,
-    /// The time of the last warning about the cluster's feature level.
-    pub(crate) level_warning: Mutex<Option<Instant>>,
 }
 
 /// Serves a connection until either side closes it. After `stop`, no further request is read.
@@ -77,11 +71,7 @@ pub(crate) async fn serve(
     if let Some(label) = reason.label() {
         port.frontend.metrics.closed_connections(label).inc();
         match reason {
-            CloseReason::Idle
-            | CloseReason::NotReady
-            | CloseReason::Isolated
-            | CloseReason::Redirected
-            | CloseReason::FeatureLevel => {
+            CloseReason::Idle | CloseReason::NotReady | CloseReason::Isolated | CloseReason::Redirected => {
                 tracing::debug!(%remote, %reason, "closing a Kafka client's connection");
             }
             _ => tracing::info!(%remote, %reason, "closing a Kafka client's connection"),
@@ -152,22 +142,10 @@ fn check_cluster(port: &PortState) -> Result<(), CloseReason> {
     let backends = &port.frontend.backends;
     let level = backends.view.borrow().registry.level();
     // A stale registry would reject new tokens, which clients treat as fatal.
-    if backends.topics.store().settled().is_err() || level == 0 {
+    if backends.topics.store().settled().is_err() || level < SERVING_LEVEL_MIN {
         return Err(CloseReason::NotReady);
     }
-    if level >= Feature::Kafka.level() {
-        return Ok(());
-    }
-    let mut last_warning = port.level_warning.lock();
-    if last_warning.is_none_or(|last| last.elapsed() >= LEVEL_WARNING_INTERVAL) {
-        *last_warning = Some(Instant::now());
-        tracing::warn!(
-            "rejecting Kafka clients: they require feature level {}, but the cluster is at level {level}; upgrade all \
-             nodes, then run `weft cluster upgrade finalize`",
-            Feature::Kafka.level()
-        );
-    }
-    Err(CloseReason::FeatureLevel)
+    Ok(())
 }
 
 /// Replaces `io` with a TLS stream if the client starts a handshake.

@@ -31,8 +31,7 @@ use crate::context::RequestContext;
 use crate::epoch_reminders::forgets_epochs;
 use crate::fetch::survives_redirects;
 use crate::produce::ProduceSession;
-use crate::sasl::offered_mechanisms;
-use crate::topic_ids::withhold_id_versions;
+use crate::sasl::MECHANISMS;
 use crate::transactions::ConnectionBinding;
 
 /// Maximum number of requests that await their response on one connection. Further requests are not read.
@@ -120,8 +119,7 @@ impl RequestReader<'_> {
                 return Err(CloseReason::UnsupportedApi { api_key, version });
             }
             // The body of an unknown version cannot be parsed. Every client can read a response of version 0.
-            let mut response = ApiVersionsResponse::advertised(ErrorCode::UNSUPPORTED_VERSION);
-            withhold_id_versions(&mut response, frontend.backends.view.borrow().registry.level());
+            let response = ApiVersionsResponse::advertised(ErrorCode::UNSUPPORTED_VERSION);
             frontend.metrics.count_request(ApiKey::ApiVersions);
             return self.respond(ApiKey::ApiVersions, encode_response(correlation_id, 0, &response)).await;
         };
@@ -133,8 +131,7 @@ impl RequestReader<'_> {
                     self.forgets_epochs = forgets_epochs(&request);
                     self.survives_redirects = survives_redirects(&request.client_software_name);
                 }
-                let mut response = crate::transactions::api_versions(&frontend.backends.view.borrow());
-                withhold_id_versions(&mut response, frontend.backends.view.borrow().registry.level());
+                let response = crate::transactions::api_versions(&frontend.backends.view.borrow());
                 return self.respond(api, encode_response(correlation_id, version, &response)).await;
             }
             ApiKey::SaslHandshake => return self.sasl_handshake(correlation_id, version, body).await,
@@ -190,16 +187,10 @@ impl RequestReader<'_> {
 
     async fn sasl_handshake(&mut self, correlation_id: i32, version: i16, mut body: Reader) -> Result<(), CloseReason> {
         let request = SaslHandshakeRequest::decode(&mut body, version)?;
-        let backends = &self.port.frontend.backends;
-        let offered = offered_mechanisms(&backends.view.borrow().registry);
-        let mechanism = offered.iter().find(|(name, _)| *name == request.mechanism).map(|(_, mechanism)| *mechanism);
-        if mechanism.is_none() {
-            // This node may not know the cluster's feature level yet.
-            backends.topics.store().settled().map_err(|error| CloseReason::TokenUnverifiable(error.message))?;
-        }
+        let mechanism = MECHANISMS.iter().find(|(name, _)| *name == request.mechanism).map(|(_, mechanism)| *mechanism);
         let response = SaslHandshakeResponse {
             error_code: if mechanism.is_some() { ErrorCode::NONE } else { ErrorCode::UNSUPPORTED_SASL_MECHANISM },
-            mechanisms: offered.iter().map(|(name, _)| (*name).to_owned()).collect(),
+            mechanisms: MECHANISMS.iter().map(|(name, _)| (*name).to_owned()).collect(),
         };
         self.respond(ApiKey::SaslHandshake, encode_response(correlation_id, version, &response)).await?;
 

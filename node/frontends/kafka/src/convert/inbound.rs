@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use weft_batch::{BatchError, Compression, Envelope, Limits, Packer, Producer};
-use weft_cluster_base::Feature;
 use weft_cluster_events::rejections::{bad_batch, keyless};
 use weft_kafka_mapping::events::{bare_event, to_event};
 use weft_kafka_wire::records::{RecordBatch, RecordsError};
@@ -16,8 +15,6 @@ const GROWTH_BYTES: usize = 8;
 #[derive(Clone, Copy)]
 pub(crate) struct PackOptions<'a> {
     pub(crate) topic: &'a TopicRecord,
-    /// The cluster's feature level.
-    pub(crate) level: u32,
     pub(crate) producer: Option<Producer>,
     /// Replaces the records' timestamps.
     pub(crate) append_time_ms: Option<i64>,
@@ -53,7 +50,7 @@ impl From<RecordsError> for PackError {
 
 /// Converts all records of a batch, or reports all that are invalid.
 pub(crate) fn pack_records(batch: &RecordBatch<'_>, options: PackOptions<'_>) -> Result<Bytes, PackError> {
-    let PackOptions { topic, level, producer, append_time_ms, compression, bytes_max } = options;
+    let PackOptions { topic, producer, append_time_ms, compression, bytes_max } = options;
     let block = batch.decompress(bytes_max)?;
     let event_bytes = topic.event_bytes_max as usize;
     let mut packer = Packer::new(Limits { batch_bytes: bytes_max, event_bytes, compression, ..Limits::default() });
@@ -66,14 +63,13 @@ pub(crate) fn pack_records(batch: &RecordBatch<'_>, options: PackOptions<'_>) ->
     for (record, index) in block.records().zip(0..) {
         let mut record = record?;
         record.timestamp = append_time_ms.unwrap_or(record.timestamp);
-        let is_keyless = record.key.is_none_or(|key| key.is_empty() && level < Feature::LargeFields.level());
-        let event = if requires_key && is_keyless {
+        let event = if requires_key && record.key.is_none() {
             Err(keyless(&topic.name))
         } else if bare_event(&record).is_some_and(|event| packer.push_bare(event).is_ok()) {
             continue;
         } else {
             // If the fast path fails, the general one reports why.
-            to_event(record, topic, level)
+            to_event(record, topic)
         };
         let error = match event.map(|event| packer.push(&event, 0)) {
             Ok(Ok(())) => continue,

@@ -37,10 +37,6 @@ fn topic() -> TopicRecord {
 }
 
 fn pack(records: &[OwnedRecord], topic: &TopicRecord, bytes_max: usize) -> Result<Batch, PackError> {
-    pack_at(4, records, topic, bytes_max)
-}
-
-fn pack_at(level: u32, records: &[OwnedRecord], topic: &TopicRecord, bytes_max: usize) -> Result<Batch, PackError> {
     let mut bytes = BytesMut::new();
     let mut writer = BatchWriter::new(&mut bytes, 0);
     for record in records {
@@ -48,8 +44,7 @@ fn pack_at(level: u32, records: &[OwnedRecord], topic: &TopicRecord, bytes_max: 
         writer.push(record.timestamp, record.key.as_deref(), record.value.as_deref(), &headers.collect::<Vec<_>>());
     }
     writer.finish(None);
-    let options =
-        PackOptions { topic, level, producer: None, append_time_ms: None, compression: Compression::Lz4, bytes_max };
+    let options = PackOptions { topic, producer: None, append_time_ms: None, compression: Compression::Lz4, bytes_max };
     pack_records(&RecordBatch::read(&mut &bytes[..]).unwrap(), options).map(|packed| Batch::parse(packed).unwrap())
 }
 
@@ -204,7 +199,7 @@ fn a_tombstone_of_another_protocol_has_a_null_value() {
 fn at_level_3_headers_that_do_not_fit_twice_are_stored_raw() {
     let headers = (0..HEADERS_MAX).rev().map(|index| (index.to_string(), Some(Vec::new()))).collect();
     let record = OwnedRecord { timestamp: 0, headers, ..with_headers(&[]) };
-    let batch = pack_at(3, std::slice::from_ref(&record), &topic(), BATCH_BYTES_MAX).unwrap();
+    let batch = pack(std::slice::from_ref(&record), &topic(), BATCH_BYTES_MAX).unwrap();
     assert!(batch.decode(0).unwrap().headers.is_empty());
     assert_eq!(unpack(&batch, 0), [(0, record)]);
 }
@@ -237,7 +232,7 @@ fn every_invalid_record_is_reported() {
 }
 
 #[test]
-fn only_its_size_limits_a_record_from_level_4_on() {
+fn only_its_size_limits_a_record() {
     let keyed = OwnedRecord { key: Some(b"k".to_vec()), ..with_headers(&[]) };
     let with = |headers: Vec<OwnedHeader>| OwnedRecord { headers, ..keyed.clone() };
     let numbered = |count: usize| (0..count).map(|index| (index.to_string(), Some(b"v".to_vec()))).collect();
@@ -258,9 +253,6 @@ fn only_its_size_limits_a_record_from_level_4_on() {
         let event = batch.decode(0).unwrap();
         assert!(event.raw_headers.len() <= RAW_HEADERS_MAX && event.headers.len() <= HEADERS_MAX);
         assert!(to_record(&event) == record, "a record with {} headers has changed", record.headers.len());
-
-        let (_, message) = rejections(pack_at(3, records, &compacted_topic(), BATCH_BYTES_MAX)).remove(0);
-        assert!(message.contains("upgrade finalize") || message.contains("needs a key"), "{message}");
     }
 }
 
@@ -284,7 +276,6 @@ fn a_header_name_that_is_not_utf8_is_returned_unchanged() {
     let topic = topic();
     let options = PackOptions {
         topic: &topic,
-        level: 4,
         producer: None,
         append_time_ms: None,
         compression: Compression::None,

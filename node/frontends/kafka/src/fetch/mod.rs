@@ -138,8 +138,7 @@ async fn resolve(context: &RequestContext, requested: Vec<FetchTopic>) -> Vec<To
         let key = (request.topic.as_str(), request.topic_id);
         let partitions = request.partitions.iter().filter(|it| seen.insert((key, it.partition)));
         let topic = topic.as_ref().map_err(|code| *code);
-        let has_epochs = crate::leader_epochs::has_leader_epochs(&context.view());
-        let partitions = partitions.map(|partition| PartitionFetch::new(topic, partition, has_epochs)).collect();
+        let partitions = partitions.map(|partition| PartitionFetch::new(topic, partition)).collect();
         topics.push(TopicFetch { name, id: request.topic_id, partitions });
     }
     topics

@@ -50,17 +50,11 @@ pub(super) struct PartitionFetch {
     preferred_broker: Option<u32>,
     /// Translates the offsets above, which are Weft's, for the response.
     numbering: KafkaNumbering,
-    has_epochs: bool,
 }
 
 impl PartitionFetch {
-    pub(super) fn new(
-        topic: Result<&ResolvedTopic, ErrorCode>,
-        request: &FetchPartition,
-        has_epochs: bool,
-    ) -> PartitionFetch {
-        let client_epoch = if has_epochs { request.current_leader_epoch } else { -1 };
-        let partition = topic.and_then(|topic| topic.partition(request.partition, client_epoch));
+    pub(super) fn new(topic: Result<&ResolvedTopic, ErrorCode>, request: &FetchPartition) -> PartitionFetch {
+        let partition = topic.and_then(|topic| topic.partition(request.partition, request.current_leader_epoch));
         let partition = partition.and_then(|(query, numbering)| match has_diverged(request, &numbering) {
             true => Err(ErrorCode::FENCED_LEADER_EPOCH),
             false => Ok((query, numbering)),
@@ -78,7 +72,6 @@ impl PartitionFetch {
             },
             status,
             numbering,
-            has_epochs,
             start_offset: 0,
             end_offset: 0,
             stable_offset: 0,
@@ -214,10 +207,8 @@ impl PartitionFetch {
             self.records.truncate(position);
             return Err(PartitionStatus::Limited);
         }
-        if self.has_epochs {
-            let last_offset = self.numbering.to_kafka(next_offset).saturating_sub(1);
-            set_leader_epoch(&mut self.records[position..], self.numbering.epoch_at(last_offset));
-        }
+        let last_offset = self.numbering.to_kafka(next_offset).saturating_sub(1);
+        set_leader_epoch(&mut self.records[position..], self.numbering.epoch_at(last_offset));
         space.add(bytes);
         self.query.bytes_max = self.query.bytes_max.saturating_sub(bytes);
         self.query.offset = next_offset;
@@ -287,7 +278,7 @@ mod tests {
         ] {
             let request =
                 FetchPartition { current_leader_epoch, last_fetched_epoch, fetch_offset, ..Default::default() };
-            let fetch = PartitionFetch::new(Ok(&topic), &request, true);
+            let fetch = PartitionFetch::new(Ok(&topic), &request);
             let found =
                 if let PartitionStatus::Failed(code) = fetch.status { Err(code) } else { Ok(fetch.query.offset) };
             assert_eq!(found, expected, "{request:?}");

@@ -211,7 +211,7 @@ async fn an_empty_batch_spans_a_gap_at_the_end() {
     let context = fixture.server.context(VERSION);
     let topic = TopicResolver::new(&context).resolve("t").await;
     let mut partition =
-        PartitionFetch::new(topic.as_ref().map_err(|code| *code), &request(&[(0, 4)]).topics[0].partitions[0], true);
+        PartitionFetch::new(topic.as_ref().map_err(|code| *code), &request(&[(0, 4)]).topics[0].partitions[0]);
     let mut space = ResponseSpace::new(context.frontend.backends.memory.grant(), 1 << 20);
     partition
         .collect(&context, PartitionRead { end_offset: 9, next_offset: 9, ..PartitionRead::default() }, 0, &mut space)

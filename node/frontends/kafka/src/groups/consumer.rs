@@ -17,7 +17,7 @@ use weft_proto::internal::v1::{
     KafkaAssignor, KafkaConsumerHeartbeat, KafkaGroupError, KafkaMemberDescription, KafkaPartitions, KafkaTopicNames,
     KafkaTopicPartitions,
 };
-use weft_proto::v1::{Error, ErrorCode as WeftCode};
+use weft_proto::v1::Error;
 
 use super::admin::{ALL_GROUP_OPERATIONS, CONCURRENT_GROUPS, distinct, state_name};
 use super::errors::{coordinator_code, group_code};
@@ -162,9 +162,6 @@ fn failure(error: HeartbeatError) -> Failure {
     match error {
         HeartbeatError::Pattern(error) => (ErrorCode::INVALID_REGULAR_EXPRESSION, Some(error.to_string())),
         HeartbeatError::TopicDenied(error) => (ErrorCode::TOPIC_AUTHORIZATION_FAILED, Some(error.message)),
-        HeartbeatError::Group(error) if error.code() == WeftCode::FeatureLevel => {
-            (ErrorCode::UNSUPPORTED_VERSION, Some(format!("group.protocol=consumer: {}", error.message)))
-        }
         HeartbeatError::Group(error) => group_failure(error),
     }
 }
@@ -178,8 +175,8 @@ fn rejection(error: KafkaGroupError) -> Failure {
     let message = match error {
         // Clients know this code from Kafka brokers that cannot convert a group.
         KafkaGroupError::InconsistentGroupProtocol => {
-            let message = "the group has classic members that are not consumers or use a custom assignor, or the cluster runs below \
-                 feature level 5: stop them before you change group.protocol";
+            let message = "the group has classic members that are not consumers or use a custom assignor: \
+                 stop them before you change group.protocol";
             return (ErrorCode::GROUP_ID_NOT_FOUND, Some(message.to_owned()));
         }
         KafkaGroupError::UnreleasedInstanceId => {

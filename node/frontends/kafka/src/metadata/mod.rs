@@ -23,7 +23,6 @@ use weft_kafka_wire::{ErrorCode, Uuid};
 
 use crate::brokers::{Broker, BrokerDirectory};
 use crate::context::RequestContext;
-use crate::leader_epochs::has_leader_epochs;
 use crate::topic_ids::{TopicIdResolver, topic_uuid};
 pub(crate) use cluster::describe_cluster;
 use lookup::{FoundTopic, TopicLookup};
@@ -161,7 +160,7 @@ impl<'a> TopicDescriber<'a> {
         };
         let signed = |ids: &[u32]| ids.iter().map(|id| id.cast_signed()).collect();
         // A change of the leader keeps the epoch, because it cannot truncate what readers have seen.
-        let record = self.view.registry.topic_by_id(topic).filter(|_| has_leader_epochs(self.view));
+        let record = self.view.registry.topic_by_id(topic);
         MetadataResponsePartition {
             leader_epoch: record.map_or(-1, |record| leader_epoch(&record.histories)),
             error_code: ErrorCode::NONE,

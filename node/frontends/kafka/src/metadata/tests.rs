@@ -1,6 +1,5 @@
 //! Topic IDs, DescribeCluster and DescribeTopicPartitions, through a connection.
 
-use weft_kafka_wire::messages::api_versions::ApiVersionsResponse;
 use weft_kafka_wire::messages::describe_cluster::{CONTROLLERS, DescribeClusterRequest};
 use weft_kafka_wire::messages::describe_topic_partitions::DescribeTopicPartitionsRequest;
 use weft_kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
@@ -10,7 +9,6 @@ use weft_proto::internal::v1::{CreateTopic, DeleteTopic};
 use super::*;
 use crate::KafkaConfig;
 use crate::tests::{TestClient, TestServer, produce_request, until};
-use crate::topic_ids::withhold_id_versions;
 
 async fn create(server: &TestServer, namespace: &str, name: &str, partitions: u32) -> u32 {
     let topic = CreateTopic {
@@ -105,14 +103,4 @@ async fn describes_the_same_cluster_as_metadata() {
 
     let request = DescribeClusterRequest { endpoint_type: CONTROLLERS, ..DescribeClusterRequest::default() };
     assert_eq!(client.call(2, &request).await.error_code, ErrorCode::MISMATCHED_ENDPOINT_TYPE);
-}
-
-#[test]
-fn versions_without_topic_names_wait_for_level_4() {
-    let newest = |level| {
-        let mut response = ApiVersionsResponse::advertised(ErrorCode::NONE);
-        withhold_id_versions(&mut response, level);
-        [0, 1, 3, 9].map(|key| response.api_keys.iter().find(|api| api.api_key == key).unwrap().max_version)
-    };
-    assert_eq!([newest(3), newest(4)], [[12, 12, 13, 9], [13, 18, 13, 9]]);
 }

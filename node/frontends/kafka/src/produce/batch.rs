@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use weft_batch::{BATCH_BYTES_MAX, BATCH_EVENTS_MAX, Batch, Producer};
 use weft_broker::sessions::{BatchMemory, BatchPipeline};
-use weft_cluster_base::Feature;
 use weft_kafka_wire::ErrorCode;
 use weft_kafka_wire::records::{BatchProducer, Codec, RecordBatch, RecordsError};
 use weft_proto::internal::v1::TopicRecord;
@@ -78,7 +77,6 @@ impl<'a> ProducedBatch<'a> {
         &self,
         pipeline: &BatchPipeline,
         topic: &TopicRecord,
-        level: u32,
         append_time_ms: Option<i64>,
     ) -> Result<(Bytes, BatchMemory), ProduceError> {
         let count = self.count() as usize;
@@ -87,8 +85,7 @@ impl<'a> ProducedBatch<'a> {
             return Err(ProduceError::new(ErrorCode::MESSAGE_TOO_LARGE, message));
         }
         let is_compressed = self.records.codec.is_some();
-        let is_compact = level >= Feature::ZstdBatches.level();
-        let compression = TopicCompression::of(topic).stored(self.records.codec, pipeline.compression(), is_compact);
+        let compression = TopicCompression::of(topic).stored(self.records.codec, pipeline.compression());
         // Headers may be stored twice: as a map and as a raw list.
         let ratio = if is_compressed { EXPECTED_RATIO } else { 2 };
         let expected_bytes = self.records.payload.len() * ratio + count * RECORD_GROWTH_BYTES;
@@ -96,7 +93,7 @@ impl<'a> ProducedBatch<'a> {
         let mut bytes_max = (ATTEMPT_BYTES_MIN + expected_bytes).min(BATCH_BYTES_MAX);
         loop {
             let memory = pipeline.reserve(BUFFERS * bytes_max).await;
-            let options = PackOptions { topic, level, producer: self.producer, append_time_ms, compression, bytes_max };
+            let options = PackOptions { topic, producer: self.producer, append_time_ms, compression, bytes_max };
             let packed = pack_records(&self.records, options);
             if bytes_max > YIELD_BYTES {
                 tokio::task::yield_now().await;
@@ -104,7 +101,7 @@ impl<'a> ProducedBatch<'a> {
             match packed {
                 Ok(packed) => {
                     let violations = pipeline.schema_violations(topic, &packed).await;
-                    let packed = match self.records.codec.filter(|_| is_compact) {
+                    let packed = match self.records.codec {
                         Some(codec) => with_origin(packed, codec),
                         None => packed,
                     };

@@ -5,7 +5,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_api::checks;
 use weft_broker::sessions::{BatchPipeline, PendingReceipt, PipelinedBatch};
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{PartitionId, TopicId};
 use weft_cluster_base::kafka_offsets::KafkaNumbering;
 use weft_cluster_registry::access::Resource;
@@ -26,7 +25,7 @@ use super::history::{BatchPosition, PartitionKey, SequenceHistory};
 use crate::admin::uses_append_time;
 use crate::context::RequestContext;
 use crate::topic_ids::TopicIdResolver;
-use crate::transactions::{RequestScope, UNAVAILABLE_MESSAGE};
+use crate::transactions::RequestScope;
 
 /// Kafka applies a request's timeout only to the wait for replicas, so a client may send one that no commit can meet.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -112,7 +111,7 @@ impl ProduceSession {
             is_transactional: transactional_id.is_some(),
             memory: backends.memory.grant(),
         };
-        let mut request_error = check_request(context, &request).err();
+        let mut request_error = check_request(&request).err();
         if let Some(id) =
             transactional_id.filter(|_| request_error.is_none() && context.version >= ADDS_PARTITIONS_VERSION)
         {
@@ -178,9 +177,8 @@ impl SessionState {
 
         let is_local = progress.scope(topic, partition)? == RequestScope::ThisNode;
         progress.admit(&self.pipeline, topic, batch.quota_bytes()).await?;
-        let level = progress.context.view().registry.level();
         let append_time_ms = uses_append_time(topic).then(|| progress.context.frontend.backends.host.wall().0);
-        let (packed, memory) = batch.pack(&self.pipeline, topic, level, append_time_ms).await?;
+        let (packed, memory) = batch.pack(&self.pipeline, topic, append_time_ms).await?;
         // Like Kafka, a partition that has forgotten a producer lets it continue. Only the producer's oldest batch may do so,
         // or it would overtake the earlier ones.
         let is_oldest = position == Some(BatchPosition::Resend);
@@ -259,12 +257,7 @@ fn timeout(context: &RequestContext, request: &ProduceRequest) -> Duration {
     Duration::from_millis(request.timeout_ms.try_into().unwrap_or(0)).max(TIMEOUT_MIN).min(timeout_max)
 }
 
-fn check_request(context: &RequestContext, request: &ProduceRequest) -> Result<(), ProduceError> {
-    if request.transactional_id.as_ref().is_some_and(|id| !id.is_empty())
-        && !context.view().registry.supports(Feature::KafkaTransactions)
-    {
-        return Err(ProduceError::new(ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, UNAVAILABLE_MESSAGE));
-    }
+fn check_request(request: &ProduceRequest) -> Result<(), ProduceError> {
     if !(-1..=1).contains(&request.acks) {
         let message = format!("acks is {}; use all (-1), 1 or 0", request.acks);
         return Err(ProduceError::new(ErrorCode::INVALID_REQUIRED_ACKS, message));

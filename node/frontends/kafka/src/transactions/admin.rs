@@ -13,7 +13,7 @@ use weft_kafka_wire::messages::transaction_admin::{
 };
 use weft_kafka_wire::messages::transactions::TopicPartitions;
 use weft_proto::internal::v1::PartitionProducer;
-use weft_proto::v1::{ErrorCode as WeftCode, KafkaTransaction, KafkaTransactionState};
+use weft_proto::v1::{KafkaTransaction, KafkaTransactionState};
 
 use super::errors::failure_code;
 use super::{backend, validated_id};
@@ -166,8 +166,7 @@ async fn own_transactions(context: &RequestContext) -> Option<Vec<KafkaTransacti
             shards.push(shard);
         }
     }
-    let listed = backend(context).list_shards(&context.caller, &context.namespace, true, shards).await;
-    listed.map_or_else(|error| (error.code() == WeftCode::FeatureLevel).then(Vec::new), Some)
+    backend(context).list_shards(&context.caller, &context.namespace, true, shards).await.ok()
 }
 
 fn state_name(transaction: &KafkaTransaction) -> &'static str {

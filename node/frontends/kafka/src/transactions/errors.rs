@@ -4,17 +4,11 @@ use weft_kafka_wire::ErrorCode;
 use weft_proto::internal::v1::{TransactionError, TransactionResult};
 use weft_proto::v1::{Error, ErrorCode as WeftCode};
 
-/// The reason why a cluster below feature level 4 rejects transactions.
-pub(crate) const UNAVAILABLE_MESSAGE: &str =
-    "Kafka transactions require feature level 4: upgrade all Weft nodes, and run `weft cluster upgrade finalize`";
-
 /// Returns the code for a request that failed before its coordinator decided.
 pub(super) fn failure_code(error: &Error) -> ErrorCode {
     match error.code() {
         // This is the only code that makes all clients fail at once. librdkafka retries UNSUPPORTED_VERSION.
-        WeftCode::Unauthenticated | WeftCode::PermissionDenied | WeftCode::FeatureLevel => {
-            ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-        }
+        WeftCode::Unauthenticated | WeftCode::PermissionDenied => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
         WeftCode::InvalidArgument => ErrorCode::INVALID_REQUEST,
         WeftCode::NotFound => ErrorCode::TRANSACTIONAL_ID_NOT_FOUND,
         // Clients look the coordinator up again and retry.

@@ -9,7 +9,6 @@ mod errors;
 mod offsets;
 mod producer;
 
-use weft_cluster_base::Feature;
 use weft_cluster_registry::view::ClusterView;
 use weft_control::metadata::kafka_transactions::{KafkaTransactionAdmin, ProducerSession, TransactionalId};
 use weft_kafka_wire::ErrorCode;
@@ -19,7 +18,7 @@ use weft_proto::internal::v1::TransactionalProducer;
 use crate::context::RequestContext;
 pub(crate) use admin::{describe_producers, describe_transactions, list_transactions};
 pub(crate) use binding::{ConnectionBinding, RequestScope};
-pub(crate) use errors::{UNAVAILABLE_MESSAGE, check_outcome};
+pub(crate) use errors::check_outcome;
 pub(crate) use offsets::{add_offsets_to_txn, mark_unstable, pending_offsets, txn_offset_commit};
 pub(crate) use producer::{add_partitions_to_txn, coordinator_shard, end_txn, init_transactions};
 
@@ -28,14 +27,8 @@ const TRANSACTION_FEATURE: (&str, i16) = ("transaction.version", 2);
 
 /// Returns the response to ApiVersions.
 pub(crate) fn api_versions(view: &ClusterView) -> ApiVersionsResponse {
-    let response = ApiVersionsResponse::advertised(ErrorCode::NONE);
-    let level = view.registry.level();
     let (name, version) = TRANSACTION_FEATURE;
-    if level >= Feature::KafkaTransactions.level() {
-        response.with_feature(name, version, level.into())
-    } else {
-        response
-    }
+    ApiVersionsResponse::advertised(ErrorCode::NONE).with_feature(name, version, view.registry.level().into())
 }
 
 pub(crate) fn backend(context: &RequestContext) -> KafkaTransactionAdmin {

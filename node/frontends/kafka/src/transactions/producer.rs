@@ -10,10 +10,10 @@ use weft_kafka_wire::messages::transactions::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, EndTxnRequest, EndTxnResponse, PartitionError, TopicErrors,
 };
 use weft_proto::internal::v1::{EndTransaction, TopicRecord, TransactionError, TransactionResult};
-use weft_proto::v1::{Error, ErrorCode as WeftCode, Permission};
+use weft_proto::v1::{Error, Permission};
 
 use super::binding::run_bound;
-use super::errors::{UNAVAILABLE_MESSAGE, check_outcome, failure_code};
+use super::errors::{check_outcome, failure_code};
 use super::{backend, session, validated_id, wire_producer};
 use crate::context::RequestContext;
 use crate::errors::kafka_code;
@@ -23,10 +23,9 @@ const RAISES_EPOCH_VERSION: i16 = 5;
 
 /// Returns the shard whose broker FindCoordinator names for a transactional ID, or the error and its message.
 pub(crate) fn coordinator_shard(context: &RequestContext, id: &str) -> Result<Option<ShardId>, (ErrorCode, String)> {
-    let rejection = |error: Error| match (failure_code(&error), error.code()) {
-        (code, WeftCode::FeatureLevel) => (code, UNAVAILABLE_MESSAGE.to_owned()),
-        (ErrorCode::NOT_COORDINATOR, _) => (ErrorCode::COORDINATOR_NOT_AVAILABLE, error.message),
-        (code, _) => (code, error.message),
+    let rejection = |error: Error| match failure_code(&error) {
+        ErrorCode::NOT_COORDINATOR => (ErrorCode::COORDINATOR_NOT_AVAILABLE, error.message),
+        code => (code, error.message),
     };
     TransactionalId::new(&context.namespace, id).map_err(rejection)?;
     backend(context).check_inspector(&context.caller, &context.namespace).map_err(rejection)?;

@@ -1,6 +1,5 @@
 //! Tests of interim responses, raw request targets and keep-alive timeouts.
 
-use weft_cluster_registry::registry::State;
 use weft_net::http1::{InterimResponses, RawTarget};
 
 use super::*;
@@ -31,14 +30,6 @@ fn serve_bytes(net: &MemoryNet, response: &'static str) -> Arc<AtomicUsize> {
     connections
 }
 
-fn set_level(node: &MeshTestNode<Http1Pool>, level: u32) {
-    node.view.send_modify(|view| {
-        let mut state = view.registry.to_proto();
-        state.level = level;
-        Arc::make_mut(view).registry = Arc::new(State::from_proto(state).expect("a valid state"));
-    });
-}
-
 /// Returns the statuses of all responses to a request.
 async fn statuses(node: &MeshTestNode<Http1Pool>, body: Bytes) -> Vec<u16> {
     let interim = InterimResponses::default();
@@ -67,23 +58,20 @@ async fn statuses(node: &MeshTestNode<Http1Pool>, body: Bytes) -> Vec<u16> {
 }
 
 #[tokio::test]
-async fn interim_responses_cross_links_from_level_3() {
+async fn interim_responses_cross_links() {
     const RESPONSES: &str = "HTTP/1.1 102 Processing\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n\
                              HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
     let (net, near, far) = pair::<Http1Pool>(2).await;
     serve_bytes(&net, RESPONSES);
-    for (level, over_link) in [(2, &[200][..]), (3, &[102, 103, 200])] {
-        set_level(&far, level);
-        // A small request is one frame, and a large one has its own stream.
-        for body in [Bytes::new(), vec![b'x'; 70_000].into()] {
-            assert_eq!(statuses(&far, body.clone()).await, [102, 103, 200]);
-            assert_eq!(statuses(&near, body).await, over_link, "level {level}");
-        }
+    // A small request is one frame, and a large one has its own stream.
+    for body in [Bytes::new(), vec![b'x'; 70_000].into()] {
+        assert_eq!(statuses(&far, body.clone()).await, [102, 103, 200]);
+        assert_eq!(statuses(&near, body).await, [102, 103, 200]);
     }
 }
 
-#[tokio::test]
-async fn raw_target_crosses_links_from_level_3() {
+#[test]
+fn raw_target_crosses_links() {
     let mut head = request(Method::GET, "/?q=%22");
     let target = RawTarget("/?q=\"".into());
     head.0.extensions_mut().insert(target.clone());
@@ -91,13 +79,6 @@ async fn raw_target_crosses_links_from_level_3() {
     assert_eq!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), RAW_TARGET_GOLDEN);
     let HttpRequest(decoded) = request_of(&mut CallHead::decode(&*bytes).expect("a frame")).expect("a request");
     assert_eq!(decoded.extensions().get(), Some(&target));
-
-    let (_net, node) = home().await;
-    for (level, expected) in [(3, Some(&target)), (2, None)] {
-        set_level(&node, level);
-        node.calls.restrict_to_feature_level(head.0.extensions_mut());
-        assert_eq!(head.0.extensions().get(), expected);
-    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -70,7 +70,7 @@ fn instance(net: &MemoryNet) -> mpsc::Receiver<RunningRequest> {
 /// test.
 fn assign<P: Protocol>(node: &MeshTestNode<P>, epoch: u64) {
     let mut state = node.view.borrow().registry.to_proto();
-    state.level = 3;
+    state.level = weft_cluster_base::SERVING_LEVEL_MIN;
     state.applied = Some(LogId { term: 1, index: epoch });
     state.slot_epoch = epoch;
     state.services[0].set_balance(Balance::Owned);

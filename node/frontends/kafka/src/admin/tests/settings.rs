@@ -25,7 +25,7 @@ async fn a_broker_has_the_rack_of_its_metadata_and_the_limits_of_the_node() {
     assert_eq!(value(&broker, "offsets.retention.minutes"), Some("10080"));
 
     let other = crate::brokers::Broker { id: 2, host: "n2".into(), port: 9092, rack: Some("west".into()) };
-    let other = cluster_settings::of_broker(&other, &config, &context.view().registry, 3);
+    let other = cluster_settings::of_broker(&other, &config, 3);
     assert!(other.iter().any(|setting| setting.name == "broker.rack" && setting.value.as_deref() == Some("west")));
 }
 
