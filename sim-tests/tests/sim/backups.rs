@@ -1,9 +1,10 @@
 //! Takes and restores backups with the code of `weft backup`, for the scenarios of guarantee P18.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weft_backup::BackupLocation;
+use weft_backup::{BackupLocation, RestoreOptions};
 use weft_sdk::Client;
 pub(crate) use weft_sim::workload::backups::{back_up, restore};
 
@@ -32,4 +33,17 @@ pub(crate) async fn back_up_for(duration: Duration, client: &Client, location: &
     }
     assert!(ids.len() * 2 > started, "only {} of {started} backups succeeded", ids.len());
     ids
+}
+
+/// Replaces one topic of a restored copy with that of another backup. The copy then has no consistent cut, which a checker must notice.
+pub(crate) async fn tear(copy: &Client, location: &BackupLocation, id: &str, topic: &str) {
+    copy.topics().delete(topic).await.expect("the topic was restored");
+    let options = RestoreOptions {
+        backup: Some(id.to_owned()),
+        topics: vec![topic.to_owned()],
+        into: Some(copy.namespace().to_owned()),
+        ..RestoreOptions::default()
+    };
+    let source = copy.in_namespace("default");
+    Box::pin(weft_backup::restore(&source, location, &options, Arc::new(|_| ()))).await.expect("the topic is restored");
 }

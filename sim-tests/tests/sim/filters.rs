@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use tokio::time::{Instant, sleep};
-use weft_sdk::{Client, ErrorCode, Event, StartAt};
-use weft_sim::plan::{Fault, Plan};
+use weft_sdk::{Client, Event, StartAt};
+use weft_sim::plan::Fault;
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::scenarios::{ms, plan, random, run_scenario, seeds};
@@ -152,22 +152,4 @@ fn lists_and_patterns_deliver_all_matches_through_crashes() {
     let kill = |at, node| (ms(at), Fault::Kill { node, away: ms(700) });
     let faults = vec![kill(1_500, 1), kill(7_500, 0)];
     run_scenario(plan(144, ms(12_000), faults), |shared| client(shared, LISTS_AND_PATTERNS));
-}
-
-async fn before_the_upgrade(shared: WorkloadContext) -> turmoil::Result {
-    let client = shared.connect_with_retry(0).await;
-    while client.topics().create(TOPIC, PARTITIONS).await.is_err() && client.topics().describe(TOPIC).await.is_err() {
-        sleep(ms(100)).await;
-    }
-    let subscriber = || client.subscriber(TOPIC).filter(LISTS_AND_PATTERNS);
-    assert_eq!(subscriber().observe().await.err().map(|error| error.code()), Some(ErrorCode::FeatureLevel));
-    assert_eq!(subscriber().group(GROUP).await.err().map(|error| error.code()), Some(ErrorCode::FeatureLevel));
-    client.subscriber(TOPIC).filter(FILTER).observe().await?;
-    shared.phase.send_replace(Phase::Storm);
-    Ok(())
-}
-
-#[test]
-fn lists_and_patterns_are_rejected_while_a_node_may_not_know_them() {
-    run_scenario(Plan { feature_level: 5, ..Plan::calm(145) }, before_the_upgrade);
 }

@@ -25,13 +25,13 @@ fn claimed_at(plan: Plan) -> (Duration, RunReport) {
 }
 
 /// n3 misses 12 MiB. After its return, small appends and slow syncs keep it behind for much longer than a failover takes.
-fn with_backlog(seed: u64, storm: Duration, fault: (Duration, Fault)) -> Plan {
-    let faults = vec![
+fn with_backlog(seed: u64, storm: Duration, fault: Option<(Duration, Fault)>) -> Plan {
+    let mut faults = vec![
         (ms(500), Fault::Kill { node: 2, away: RETURNS - ms(500) }),
         (ms(2_000), Fault::Burst { bytes: 12 << 20 }),
         (ms(2_000), Fault::SlowSyncs { node: 2, by: ms(200), lasts: RETURNS + ms(7_000) }),
-        fault,
     ];
+    faults.extend(fault);
     Plan { producers: 1, settings: settings(&[("raft.append_bytes", "64 KiB")]), ..plan(seed, storm, faults) }
 }
 
@@ -39,7 +39,7 @@ fn with_backlog(seed: u64, storm: Duration, fault: (Duration, Fault)) -> Plan {
 fn a_failure_is_not_claimed_to_be_tolerated_while_a_replica_is_behind() {
     for seed in seeds([5201, 5202]) {
         let challenge = (RETURNS, Fault::Challenge { node: 0, patience: ms(14_000) });
-        let (claimed, report) = claimed_at(with_backlog(seed, ms(27_000), challenge));
+        let (claimed, report) = claimed_at(with_backlog(seed, ms(27_000), Some(challenge)));
         let returned = fault_time(&report, "n3 starts").expect("n3 returns");
         assert!(claimed > returned + ms(4_000), "the backlog is too small to test anything: {claimed:?}");
     }
@@ -59,14 +59,17 @@ fn a_failure_is_tolerated_although_a_voter_has_a_slow_disk() {
     }
 }
 
-/// Negative test: nodes that support only feature level 3 exchange no reports, and judge each other by liveness.
+/// The checker's negative test: further nodes fail just after a claim, and the history does not show it.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn the_claim_is_false_without_health_reports() {
-    let challenge = (RETURNS, Fault::Challenge { node: 0, patience: ms(8_000) });
-    let report = run_unchecked(Plan { feature_level: 3, ..with_backlog(5201, ms(21_000), challenge) });
-    let is_found = matches!(&report.broken[..], [violation] if violation.starts_with("health: "));
-    assert!(is_found, "{:#?}", report.broken);
+fn a_claim_is_false_if_writes_do_not_resume() {
+    let faults = vec![
+        (ms(2_000), Fault::Challenge { node: 0, patience: ms(3_000) }),
+        (ms(2_150), Fault::PowerLoss { nodes: vec![1, 2], away: ms(6_000) }),
+    ];
+    let mut history = run_unchecked(Plan { producers: 1, ..plan(5201, ms(11_000), faults) }).history;
+    history.retain(|entry| !matches!(entry.what, HistoryEvent::Fault { .. }));
+    assert_eq!(tolerance::check(&history).len(), 1);
 }
 
 #[test]
@@ -80,9 +83,8 @@ fn a_full_disk_or_a_cut_link_is_not_claimed_to_tolerate_a_failure() {
     }
 }
 
-/// The restarted node is the first to be upgraded, so the leaders of its groups send and receive no reports.
 #[test]
-fn a_starting_node_is_ready_once_it_has_caught_up_with_older_leaders() {
+fn a_starting_node_is_ready_once_it_has_caught_up() {
     async fn client(shared: WorkloadContext) -> turmoil::Result {
         let _client = connect(&shared).await;
         shared.phase.send_replace(Phase::Storm);
@@ -102,8 +104,7 @@ fn a_starting_node_is_ready_once_it_has_caught_up_with_older_leaders() {
         eventually("n1 reports a healthy cluster", is_healthy).await;
         Ok(())
     }
-    let upgrade = (ms(1_000), Fault::Version { node: 2, feature_level: 4 });
-    run_scenario(Plan { feature_level: 3, gauges: true, ..with_backlog(5221, ms(60_000), upgrade) }, client);
+    run_scenario(Plan { gauges: true, ..with_backlog(5221, ms(60_000), None) }, client);
 }
 
 /// All nodes lose power and return one by one. Later, under load, one is killed, which makes the others hold elections.

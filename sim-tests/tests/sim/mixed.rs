@@ -1,7 +1,7 @@
 //! Plans that break a guarantee's conditions, to show that the random simulation notices.
 
-use weft_cluster_base::Feature;
 use weft_sim::guarantees::{p10_graceful, p18_backups};
+use weft_sim::history::HistoryEvent;
 use weft_sim::mix::Activity;
 use weft_sim::plan::{Expectation, Fault, Plan};
 
@@ -19,10 +19,16 @@ fn a_kill_is_not_graceful() {
 
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn a_backup_without_a_cut_is_not_consistent() {
-    let plan =
-        Plan { feature_level: Feature::ConsistentCuts.level() - 1, producers: 1, ..plan(2002, ms(9_000), Vec::new()) };
-    let report = run_unchecked(plan.with_activities([Activity::Outputs, Activity::Backups]));
+fn a_backup_that_loses_its_acks_is_not_consistent() {
+    let plan = Plan { producers: 1, ..plan(2002, ms(9_000), Vec::new()) };
+    let mut report = run_unchecked(plan.with_activities([Activity::Outputs, Activity::Backups]));
+    assert_eq!(p18_backups::check(&report.history), [""; 0]);
+
+    for entry in &mut report.history {
+        if let HistoryEvent::Restored { contents, .. } = &mut entry.what {
+            contents.retain(|event| !matches!(event, HistoryEvent::InputAcked { .. }));
+        }
+    }
     let violations = p18_backups::check(&report.history);
     assert!(violations.iter().any(|it| it.ends_with("is not acked")), "{:?}", report.broken);
 }

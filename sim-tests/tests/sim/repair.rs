@@ -374,17 +374,6 @@ fn a_compacted_partition_is_repaired_from_a_replica_that_needs_a_snapshot() {
 }
 
 #[test]
-fn a_replica_is_rebuilt_if_its_peers_cannot_serve_ranges() {
-    run(Plan { feature_level: 4, ..scrubbed(7351) }, |bench| async move {
-        bench.corrupt(1, 4);
-        bench.expect_repaired(0..EVENTS).await;
-        let rejected = bench.client.topics().accept_loss(TOPIC, 0, 4..=4).await;
-        assert_eq!(rejected.map_err(|error| error.code()), Err(ErrorCode::FeatureLevel));
-        Ok(())
-    });
-}
-
-#[test]
 fn a_lost_range_is_named_and_its_acceptance_keeps_the_rest() {
     run(scrubbed(7361), |bench| async move {
         for node in 0..3 {

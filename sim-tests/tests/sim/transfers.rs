@@ -100,8 +100,6 @@ fn a_failing_snapshot_backs_off_and_appears_in_the_status() {
 
 /// Together these exceed a frame of the control lane.
 const LARGE_SCHEMAS: usize = 34;
-/// n4 tries the other nodes in turn, and each reports the failures only when they have lasted for 10 s.
-const UPGRADE_AT: u64 = 30_000;
 
 async fn client_of_a_large_registry(shared: WorkloadContext) -> turmoil::Result {
     let client = connect_when_ready(&shared, 0).await;
@@ -112,28 +110,20 @@ async fn client_of_a_large_registry(shared: WorkloadContext) -> turmoil::Result 
         client.schemas().set(&topic, definition.clone(), Compatibility::Unspecified).await?;
     }
     shared.phase.send_replace(Phase::Storm);
-    let began = Instant::now();
-
-    let stall = ["snapshots of the registry for node n4 are blocked", "upgrade it"];
-    until("the status names the transfer", async || has_problem(&client, &stall).await == Some(true)).await;
-    sleep_until(began + ms(UPGRADE_AT)).await;
     until("n4 serves clients", async || {
         let client = shared.connect_with_retry(3).await;
         let is_at_n4 = client.connected_to().as_ref() == Some(&shared.servers[3]);
         is_at_n4 && client.schemas().list().await.is_ok_and(|schemas| schemas.len() == LARGE_SCHEMAS)
     })
     .await;
-    assert_eq!(client.cluster().version().await?.feature_level, 3, "pieces need no finalized upgrade");
     Ok(())
 }
 
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn a_registry_beyond_one_frame_is_reported_until_both_ends_are_upgraded() {
-    let upgrade = |node| (ms(UPGRADE_AT + 2_000 * node as u64), Fault::Version { node, feature_level: 4 });
-    let faults = [(ms(0), Fault::Join { node: 3 })].into_iter().chain((0..4).map(upgrade)).collect();
-    let usual = plan(536, TIMEOUT, faults);
-    run_scenario(Plan { nodes: 4, late: 1, shards: 1, feature_level: 3, ..usual }, client_of_a_large_registry);
+fn a_registry_beyond_one_frame_reaches_a_new_node() {
+    let usual = plan(536, TIMEOUT, vec![(ms(0), Fault::Join { node: 3 })]);
+    run_scenario(Plan { nodes: 4, late: 1, shards: 1, ..usual }, client_of_a_large_registry);
 }
 
 async fn expired_sessions(shared: &WorkloadContext) -> i64 {
@@ -154,19 +144,12 @@ async fn client_of_an_idle_producer(shared: WorkloadContext) -> turmoil::Result 
     shared.phase.send_replace(Phase::Storm);
 
     let mut busy_events = 0;
-    let mut keep_busy = async |lasts| -> turmoil::Result {
-        let end = Instant::now() + lasts;
-        while Instant::now() < end {
-            busy.send(weft_sdk::event("busy", "x")).await?.await?;
-            busy_events += 1;
-            sleep(ms(300)).await;
-        }
-        Ok(())
-    };
-    keep_busy(ms(7_000)).await?;
-    assert_eq!(expired_sessions(&shared).await, 0, "older replicas would not expire the session");
-    client.cluster().finalize_upgrade().await?;
-    keep_busy(ms(5_000)).await?;
+    let end = Instant::now() + ms(7_000);
+    while Instant::now() < end {
+        busy.send(weft_sdk::event("busy", "x")).await?.await?;
+        busy_events += 1;
+        sleep(ms(300)).await;
+    }
     assert_eq!(expired_sessions(&shared).await, 1, "only the idle session expires");
 
     idle.send(weft_sdk::event("idle", "second")).await?.await?;
@@ -182,11 +165,10 @@ async fn client_of_an_idle_producer(shared: WorkloadContext) -> turmoil::Result 
 }
 
 #[test]
-fn an_idle_session_expires_from_level_4_on_and_its_producer_continues() {
+fn an_idle_session_expires_and_its_producer_continues() {
     for seed in seeds([537, 538]) {
-        let faults = (0..3).map(|node| (ms(1_000 * node as u64), Fault::Version { node, feature_level: 4 })).collect();
         let settings = settings(&[("shards.producer_expiry", "2s"), ("shards.producers_kept", "0")]);
-        let usual = plan(seed, TIMEOUT, faults);
-        run_scenario(Plan { shards: 1, gauges: true, feature_level: 3, settings, ..usual }, client_of_an_idle_producer);
+        let usual = plan(seed, TIMEOUT, Vec::new());
+        run_scenario(Plan { shards: 1, gauges: true, settings, ..usual }, client_of_an_idle_producer);
     }
 }

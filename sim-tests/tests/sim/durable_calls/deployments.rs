@@ -1,18 +1,17 @@
-//! Durable calls in ordinary operation: starting instances, busy services, changed settings and upgrades.
+//! Durable calls in ordinary operation: starting instances, busy services and changed settings.
 
 use anyhow::Result;
 use futures::future::join_all;
 use tokio::time::sleep;
-use weft_cluster_registry::registry::limits::FEATURE_LEVEL;
 use weft_proto::v1::{Balance, ConcurrencyLimit, HeaderRoute, KeyOwnership, Subset};
 use weft_sdk::calls::{CallState, SubmitCallRequest};
 use weft_sdk::{Client, ConfigureServiceRequest, DurableCalls, ErrorCode, Policy};
-use weft_sim::plan::{Fault, Plan};
+use weft_sim::plan::Plan;
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::for_an_hour;
 use super::service::{self, SERVICE, Transfer};
-use crate::scenarios::{ms, plan, run_scenario};
+use crate::scenarios::{ms, run_scenario};
 
 async fn start(shared: &WorkloadContext) -> Result<Client> {
     let client = service::start(shared, for_an_hour()).await?;
@@ -182,44 +181,4 @@ async fn shorter_window(shared: WorkloadContext) -> turmoil::Result {
 #[test]
 fn accepted_calls_outlast_a_shorter_window_and_are_reported_while_they_wait() {
     run_scenario(Plan::calm(604), shorter_window);
-}
-
-async fn upgrade(shared: WorkloadContext) -> turmoil::Result {
-    // Both have the claims {"sub":"ann"}, so their records have other keys at level 5.
-    const TOKEN: &str = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhbm4ifQ.AAAA";
-    const RENEWED: &str = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiJhbm4ifQ.BBBB";
-    let call =
-        |key, node: usize, token| service::call(&shared.servers[node], Transfer::new(key), Some(token), ms(20_000));
-    let client = start(&shared).await?;
-    let first = call(0, 0, TOKEN).await?;
-    let headers = [("authorization".into(), format!("Bearer {TOKEN}"))].into();
-    let request = SubmitCallRequest { headers, ..Transfer::new(1).queued(0) };
-    let ids = submit(&client, [request.clone()]).await?;
-    sleep(ms(15_000)).await;
-
-    let racing = (0..120).map(|number: u64| async move {
-        sleep(ms(number / 3 * 2)).await;
-        call(10 + number / 3, number as usize % 3, TOKEN).await
-    });
-    let finalizing = async {
-        sleep(ms(20)).await;
-        client.cluster().finalize_upgrade().await
-    };
-    assert_eq!(futures::future::join(join_all(racing), finalizing).await.1?, FEATURE_LEVEL);
-    sleep(ms(1_000)).await;
-    assert_eq!(call(0, 1, TOKEN).await?, first);
-    assert_eq!(submit(&client, [request]).await?, ids);
-    for key in (10..50).chain([0, 2]) {
-        assert!(call(key, 2, TOKEN).await?.is_ok());
-        assert_eq!(service::runs(&shared, key), 1, "key {key}");
-    }
-    assert_eq!(call(2, 1, RENEWED).await?.map_err(|error| error.code()), Err(ErrorCode::IdempotencyKeyReused));
-    Ok(())
-}
-
-#[test]
-fn keys_stay_effective_while_an_upgrade_is_finalized() {
-    let restarts =
-        (0..3).map(|node| (ms(3_000 + 3_000 * node as u64), Fault::Version { node, feature_level: FEATURE_LEVEL }));
-    run_scenario(Plan { feature_level: 4, ..plan(605, ms(12_000), restarts.collect()) }, upgrade);
 }

@@ -1,4 +1,4 @@
-//! Durable calls with the features that they meet: limits, expiry, quotas, access control and feature levels.
+//! Durable calls with the features that they meet: limits, expiry, quotas and access control.
 
 use tokio::time::sleep;
 use weft_sdk::calls::CallState;
@@ -142,25 +142,4 @@ async fn two_users(shared: WorkloadContext) -> turmoil::Result {
 #[test]
 fn callers_see_only_their_own_calls_and_only_while_they_may_call() {
     run_scenario(Plan { enforces_access: true, ..Plan::calm(594) }, two_users);
-}
-
-async fn old_cluster(shared: WorkloadContext) -> turmoil::Result {
-    let client = shared.connect_with_retry(0).await;
-    let plain = weft_sdk::ConfigureServiceRequest { policies: Vec::new(), ..service::settings(for_an_hour()) };
-    while client.services().update(plain.clone()).await.is_err() {
-        sleep(ms(100)).await;
-    }
-    shared.phase.send_replace(Phase::Storm);
-    // Without the SDK, which checks the level itself.
-    let mut services = crate::instances::connect(&shared.servers[0]).await?;
-    let rejection = services.configure_service(service::settings(for_an_hour())).await.expect_err("the level is 3");
-    assert_eq!(weft_api::from_status(&rejection).code(), ErrorCode::FeatureLevel);
-    assert_eq!(code(client.calls().submit(SERVICE, "Add", "").await), Some(ErrorCode::FeatureLevel));
-    assert!(client.topics().list().await?.is_empty());
-    Ok(())
-}
-
-#[test]
-fn durable_calls_are_rejected_below_their_feature_level() {
-    run_scenario(Plan { feature_level: 3, ..Plan::calm(595) }, old_cluster);
 }

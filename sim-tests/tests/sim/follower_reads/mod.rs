@@ -5,7 +5,7 @@ mod site;
 use tokio::time::{Instant, sleep};
 use weft_kafka_wire::ErrorCode;
 use weft_sdk::{Ack, StartAt};
-use weft_sim::plan::{Fault, Plan};
+use weft_sim::plan::Fault;
 
 use crate::dead_letters::eventually;
 use crate::scenarios::{ms, seeds, transfer_leadership};
@@ -229,29 +229,4 @@ fn a_deposed_leader_serves_nothing_uncommitted_and_resets_no_consumer() {
             Ok(())
         });
     }
-}
-
-#[test]
-fn followers_serve_readers_only_once_the_upgrade_is_final() {
-    run(Plan { feature_level: 4, ..site_plan(7980) }, |mut site| async move {
-        let readers = site.readers().await;
-        for node in 0..site.nodes.len() {
-            site.inject(Fault::Version { node, feature_level: 5 }).await;
-            site.publish(2, ms(1_500)).await;
-        }
-        site.expect_all(&readers, ms(10_000)).await;
-        transfer_leadership(&site.client, TOPIC, &name(site.leader)).await;
-        // The first observer has moved to another node during the restarts.
-        let near = [site.observer(site.neighbour).await];
-        sleep(ms(2_000)).await;
-        assert_eq!(site.fetch(site.leader, &zone(site.follower), 0).await.preferred_read_replica, -1);
-        assert_eq!(site.gauge(site.neighbour, FOLLOWER_FEEDS).await, 0);
-
-        site.client.cluster().finalize_upgrade().await?;
-        until_at_follower(&site).await;
-        site.publish(2, ms(0)).await;
-        site.expect_all(&near, ms(1_000)).await;
-        site.expect_all(&readers, ms(1_000)).await;
-        Ok(())
-    });
 }

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use weft_sdk::{ErrorCode, Retention};
 use weft_sim::history::HistoryEvent;
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::expiry::{ExpiringValues, TTL};
 use weft_sim::workload::{Phase, WorkloadContext};
 
-use super::{TOPIC, assert_guarantee, create};
-use crate::dead_letters::{connect, eventually};
+use super::{TOPIC, assert_guarantee};
+use crate::dead_letters::connect;
 use crate::scenarios::{ms, plan, random, run_scenario, seeds};
 
 const LASTS: Duration = ms(10_000);
@@ -68,27 +68,6 @@ fn values_expire_after_compaction_is_enabled_and_a_later_value_keeps_its_key() {
         assert_eq!(store.get("kept").await?.map(|entry| entry.offset), Some(kept));
         let renewed = store.compare_and_set("expired", expired, "too late").await;
         assert_eq!(renewed.map_err(|error| error.code()), Err(ErrorCode::ConditionFailed));
-        Ok(())
-    });
-}
-
-#[test]
-fn values_expire_once_the_upgrade_is_finalized() {
-    let upgrades = (0..3).map(|node| (ms(1_500 * node as u64), Fault::Version { node, feature_level: 4 })).collect();
-    run_scenario(Plan { feature_level: 3, ..plan(725, ms(6_000), upgrades) }, |shared| async move {
-        let client = connect(&shared).await;
-        let store = create(&client, 1, Retention::default()).await?.with_ttl(TTL);
-        store.put("old", "value").await?;
-        store.create("new", "value").await?;
-        assert_eq!(store.lock("lock").acquire().await.err().map(|error| error.code()), Some(ErrorCode::FeatureLevel));
-        sleep(2 * TTL).await;
-        let mut watch = store.watch("old").await?;
-        assert!(!watch.next().await?.is_deleted(), "an older leader would still return the value");
-
-        shared.phase.send_replace(Phase::Storm);
-        eventually("level 4", async || client.cluster().finalize_upgrade().await.ok().filter(|level| *level >= 4))
-            .await;
-        assert!(timeout(ms(10_000), watch.next()).await??.is_deleted());
         Ok(())
     });
 }

@@ -4,10 +4,10 @@ use tokio::time::sleep;
 use weft_backup::mirror;
 use weft_proto::v1::MirrorTopicState;
 use weft_sdk::{ErrorCode, Retention, StartAt};
-use weft_sim::plan::{Fault, Plan};
+use weft_sim::plan::Fault;
 use weft_sim::workload::queries::{create_topic, eventually};
 
-use super::{LostSource, NAME, Sites, options, plan, run, run_plan, run_with_each_protocol};
+use super::{LostSource, NAME, Sites, options, run, run_with_each_protocol};
 use crate::scenarios::ms;
 
 async fn wait_for_problem(sites: &Sites, text: &str) {
@@ -91,30 +91,6 @@ fn sets_the_copies_of_recreated_and_deleted_topics_aside() {
             kept.extend(standby.values(&name).await);
         }
         assert_eq!(kept, ["0", "1", "2", "3"], "the three newest copies of a name are kept");
-        Ok(())
-    });
-}
-
-#[test]
-fn a_standby_at_level_5_reports_a_recreated_topic_until_its_copy_is_deleted() {
-    run_plan(Plan { feature_level: 5, ..plan(2046, 1, 1) }, |sites| async move {
-        let Sites { source, standby, .. } = &sites;
-        source.client.topics().create("scratch", 1).await?;
-        source.publish("scratch", "old").await?;
-        let _process = sites.follow();
-        sites.caught_up().await;
-
-        source.client.topics().delete("scratch").await?;
-        source.client.topics().create("scratch", 1).await?;
-        source.publish("scratch", "new").await?;
-        wait_for_problem(&sites, "recreated at the source; delete the topic on the standby").await;
-        assert_eq!(standby.values("scratch").await, ["old"]);
-        let fence = mirror::PromoteOptions { fence: true, ..Default::default() };
-        assert!(sites.promote_with(fence).await.is_err_and(|error| error.to_string().contains("feature level 5")));
-
-        standby.client.topics().delete("scratch").await?;
-        sites.switch().await?;
-        assert_eq!(standby.values("scratch").await, ["new"]);
         Ok(())
     });
 }

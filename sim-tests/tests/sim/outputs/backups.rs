@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use weft_backup::BackupLocation;
-use weft_cluster_base::Feature;
 use weft_sdk::{Client, Delivery, Event, GroupSettings, StartAt};
-use weft_sim::plan::Plan;
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::pipeline::failovers;
 use super::read_all;
-use crate::backups::{back_up_for, restore};
+use crate::backups::{back_up_for, restore, tear};
 use crate::dead_letters::{connect, eventually};
 use crate::scenarios::{ms, run_scenario, seeds};
 
@@ -73,7 +71,8 @@ pub(crate) async fn start_pipeline(shared: &WorkloadContext, client: &Client) ->
     Ok(workers)
 }
 
-async fn run(shared: WorkloadContext) -> turmoil::Result<Violations> {
+/// Checks each backup. If `torn_topic` is set, that topic comes from the last backup instead.
+async fn run(shared: WorkloadContext, torn_topic: Option<&str>) -> turmoil::Result<Violations> {
     let client = connect(&shared).await;
     let workers = start_pipeline(&shared, &client).await?;
     let location = BackupLocation::in_memory();
@@ -86,6 +85,9 @@ async fn run(shared: WorkloadContext) -> turmoil::Result<Violations> {
     let mut acks = 0;
     for (number, id) in backups.iter().enumerate() {
         let restored = restore(&client, &location, id, number).await;
+        if let Some(topic) = torn_topic {
+            tear(&restored, &location, &backups[backups.len() - 1], topic).await;
+        }
         for stage in 0..2 {
             acks += check(&restored, stage, &mut violations).await?;
         }
@@ -141,19 +143,18 @@ fn restored_acks_have_exactly_their_results() {
     for seed in seeds([1901, 1902, 1903, 1904, 1905, 1906]) {
         run_scenario(failovers(seed), |shared| async move {
             let seed = shared.seed();
-            assert_eq!(run(shared).await?, Violations::default(), "P18, seed {seed}");
+            assert_eq!(run(shared, None).await?, Violations::default(), "P18, seed {seed}");
             Ok(())
         });
     }
 }
 
-/// Also the checker's negative test.
+/// The checker's negative test.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn without_a_cut_results_are_repeated_but_not_lost() {
-    let plan = Plan { feature_level: Feature::ConsistentCuts.level() - 1, ..failovers(1901) };
-    run_scenario(plan, |shared| async move {
-        let violations = run(shared).await?;
+fn results_from_a_later_backup_are_repeated_but_not_lost() {
+    run_scenario(failovers(1901), |shared| async move {
+        let violations = run(shared, Some(TOPICS[2])).await?;
         assert_eq!(violations.lost, [""; 0]);
         assert!(!violations.repeated.is_empty());
         Ok(())

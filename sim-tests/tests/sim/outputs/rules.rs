@@ -8,12 +8,12 @@ use weft_sdk::{
     Ack, Client, Compatibility, Consumer, Error, ErrorCode, Event, GroupSettings, Output, Permission, Quota, Retention,
     Role, SchemaDefinition, StartAt, Token, event, output,
 };
-use weft_sim::plan::{Fault, Plan};
+use weft_sim::plan::Plan;
 use weft_sim::workload::{Phase, WorkloadContext};
 
 use super::{outputs_stored, read_all};
 use crate::dead_letters::{connect, eventually};
-use crate::scenarios::{ms, plan, run_scenario};
+use crate::scenarios::{ms, run_scenario};
 
 const ORDERS: &str = "orders";
 const INVOICES: &str = "invoices";
@@ -112,26 +112,6 @@ fn outputs_count_towards_the_rate_quota() {
         }
         assert!(began.elapsed() > ms(2_500), "18,000 bytes took {:?}", began.elapsed());
         assert_eq!(invoices(&client).await.len(), 20);
-        Ok(())
-    });
-}
-
-#[test]
-fn acks_with_outputs_are_rejected_until_the_upgrade_is_finalized() {
-    let upgrades = (0..3).map(|node| (ms(1_500 * node as u64), Fault::Version { node, feature_level: 4 })).collect();
-    run_scenario(Plan { feature_level: 3, ..plan(714, ms(6_000), upgrades) }, |shared| async move {
-        let client = prepare(&shared, 1).await?;
-        let mut consumer = client.subscriber(ORDERS).group(GROUP).await?;
-        let refused = ack_next(&mut consumer, [invoice("early")]).await;
-        assert_eq!(refused.map_err(|error| error.code()), Err(ErrorCode::FeatureLevel));
-        consumer.close().await?;
-
-        shared.phase.send_replace(Phase::Storm);
-        eventually("level 4", async || client.cluster().finalize_upgrade().await.ok().filter(|level| *level >= 4))
-            .await;
-        let mut consumer = client.subscriber(ORDERS).group(GROUP).await?;
-        while ack_next(&mut consumer, [invoice("late")]).await.is_err() {}
-        assert_eq!(invoices(&client).await, ["late"]);
         Ok(())
     });
 }

@@ -54,12 +54,7 @@ async fn miss_a_few_events(bench: Bench) -> turmoil::Result {
 
 #[test]
 fn a_returning_replica_fetches_exactly_what_it_missed() {
-    for feature_level in seeds([5, 4]) {
-        run(
-            Plan { feature_level, settings: settings(&[("raft.entries_kept", "1")]), ..scrubbed(7411) },
-            miss_a_few_events,
-        );
-    }
+    run(Plan { settings: settings(&[("raft.entries_kept", "1")]), ..scrubbed(7411) }, miss_a_few_events);
 }
 
 #[test]

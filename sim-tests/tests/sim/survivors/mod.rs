@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use weft_cluster_base::Feature;
 use weft_proto::v1::{RestoreChunk, RestoreHistoriesRequest, RestoreTopicRequest};
 use weft_sdk::{Ack, Client, Connector, Consumer, Error, Event, Observer, Retention, StartAt};
 use weft_sim::cluster::{CLIENTS, Cluster};
@@ -43,14 +42,16 @@ enum Disaster {
     /// Only the first node survives, which had missed the latest events.
     Recovery,
     Recreation,
+    /// All nodes are lost, and the events are published again into a new cluster, which knows nothing of the earlier history.
+    Republication,
 }
 
 /// A request to the loop that drives the simulation.
 type Command = fn(&mut Cluster<'_>);
 
 /// Returns the kinds of identifiers that were mistaken for current ones.
-fn run(seed: u64, feature_level: u32, disaster: Disaster) -> Vec<&'static str> {
-    let plan = Plan { kafka_port: Some(kafka::PORT), feature_level, ..Plan::calm(seed) };
+fn run(seed: u64, disaster: Disaster) -> Vec<&'static str> {
+    let plan = Plan { kafka_port: Some(kafka::PORT), ..Plan::calm(seed) };
     seeded(seed, move || {
         let history = History::default();
         let mut cluster = Cluster::new(&plan, history.clone()).expect("a cluster");
@@ -121,17 +122,11 @@ async fn restore(client: &Client, id: u32, backup: RestoreChunk) -> Result<(), E
         ..Default::default()
     };
     client.backups().restore_topic(topic).await?;
-    if client.cluster().version().await?.feature_level >= Feature::ConsistentCuts.level() {
-        let histories = RestoreHistoriesRequest { topic: TOPIC.into(), ends: vec![1], ..Default::default() };
-        client
-            .backups()
-            .call(
-                "restore histories",
-                histories,
-                |mut rpc, request| async move { rpc.restore_histories(request).await },
-            )
-            .await?;
-    }
+    let histories = RestoreHistoriesRequest { topic: TOPIC.into(), ends: vec![1], ..Default::default() };
+    client
+        .backups()
+        .call("restore histories", histories, |mut rpc, request| async move { rpc.restore_histories(request).await })
+        .await?;
     client.backups().restore_partition(TOPIC, 0, backup).await?;
     client.topics().retention(TOPIC, compacted()).await.map(drop)
 }
@@ -206,7 +201,7 @@ async fn outlive(
 
     is_cut_off.store(true, Ordering::Relaxed);
     match disaster {
-        Disaster::Restore => command(|cluster| cluster.destroy(None)),
+        Disaster::Restore | Disaster::Republication => command(|cluster| cluster.destroy(None)),
         Disaster::Recovery => command(|cluster| cluster.destroy(Some(0))),
         Disaster::Recreation => client.topics().delete(TOPIC).await?,
     }
@@ -217,7 +212,8 @@ async fn outlive(
     match disaster {
         Disaster::Restore => restore(&connect(&shared).await, topic_id, backup).await?,
         Disaster::Recovery => {}
-        Disaster::Recreation => {
+        Disaster::Recreation | Disaster::Republication => {
+            let client = connect(&shared).await;
             create_topic(&client).await?;
             client.key_value(TOPIC).put("first", "new-first").await?;
         }
@@ -245,8 +241,7 @@ async fn outlive(
     };
     is_cut_off.store(false, Ordering::Relaxed);
     let new_count = stored.iter().filter(|value| value.starts_with("new")).count();
-    let hides_gap = disaster != Disaster::Recovery
-        && client.cluster().version().await?.feature_level >= Feature::ConsistentCuts.level();
+    let hides_gap = disaster != Disaster::Recovery;
     let checks = [
         ("producer ID", acknowledged.iter().all(|value| stored.iter().any(|it| it == value))),
         ("Kafka position", kafka_consumer.drain().await.is_ok_and(|received| is_complete(&received))),
@@ -261,9 +256,8 @@ async fn outlive(
 }
 
 fn assert_survived(disaster: Disaster) {
-    let (hidden_gaps, visible_gaps) = (Feature::ConsistentCuts.level(), Feature::Histories.level());
-    for (seed, level) in seeds([(523, hidden_gaps), (520, visible_gaps), (521, visible_gaps), (522, visible_gaps)]) {
-        assert_eq!(run(seed, level, disaster), [""; 0], "seed {seed}");
+    for seed in seeds([523, 520, 521, 522]) {
+        assert_eq!(run(seed, disaster), [""; 0], "seed {seed}");
     }
 }
 
@@ -282,17 +276,9 @@ fn clients_outlive_the_recreation_of_their_topic() {
     assert_survived(Disaster::Recreation);
 }
 
-/// Negative test: below the feature level, histories are not separated.
+/// The checks' negative test.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn identifiers_repeat_at_the_previous_feature_level() {
-    let violations = |disaster| run(520, Feature::Histories.level() - 1, disaster).join(", ");
-    assert_eq!(
-        [Disaster::Restore, Disaster::Recovery, Disaster::Recreation].map(violations),
-        [
-            "producer ID, Kafka position, observer position, consumer epoch, key version, ticket, instance ID",
-            "Kafka position, observer position, consumer epoch, key version, ticket",
-            "Kafka position, key version",
-        ]
-    );
+fn identifiers_repeat_in_a_cluster_that_was_not_restored() {
+    assert_eq!(run(520, Disaster::Republication), ["Kafka position", "key version"]);
 }

@@ -8,7 +8,6 @@ use rand::RngExt as _;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use weft_backup::{BackupLocation, RestoreOptions};
-use weft_cluster_base::Feature;
 use weft_sdk::{Ack, GroupSettings, Retention, StartAt};
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::Phase;
@@ -18,20 +17,20 @@ use super::client::{Broker, Producer, Protocol};
 use super::harness::{self, create_topic};
 use super::storm::{LATEST, LEDGER, LEDGER_PARTITIONS, Storm, WRITERS};
 use super::{plan_with, writer};
-use crate::backups::{back_up, back_up_for, restore};
+use crate::backups::{back_up, back_up_for, restore, tear};
 use crate::dead_letters::{connect, eventually};
 use crate::outputs::read_all;
 use crate::scenarios::{ms, seeds, settings};
 
-/// Passes the violations of all backups to `judge`.
-fn run(seed: u64, feature_level: u32, judge: fn(Vec<String>)) {
+/// Passes the violations of all backups to `judge`. If `torn_topic` is set, that topic comes from the last backup instead.
+fn run(seed: u64, torn_topic: Option<&'static str>, judge: fn(Vec<String>)) {
     let plan = plan_with(seed, ms(9_000), |rng, node| match rng.random_range(0..4) {
         0 => Fault::Pause { node, lasts: ms(2_000) },
         1 => Fault::SlowLinks { node, up_to: ms(100), lasts: ms(2_000) },
         2 => Fault::Partition { side: vec![node], clients: false, lasts: ms(2_000) },
         _ => Fault::Kill { node, away: ms(800) },
     });
-    harness::run(Plan { feature_level, ..plan }, move |native, kafka| async move {
+    harness::run(plan, move |native, kafka| async move {
         let storm = Rc::new(Storm { kafka, native, history: RefCell::default() });
         let client = connect(&storm.native).await;
         create_topic(&client, LEDGER, LEDGER_PARTITIONS.unsigned_abs(), Retention::default()).await;
@@ -52,7 +51,11 @@ fn run(seed: u64, feature_level: u32, judge: fn(Vec<String>)) {
         let mut violations = Vec::new();
         let mut commits = 0;
         for (number, id) in backups.iter().enumerate() {
-            let history = restored_history(&restore(&client, &location, id, number).await, &storm).await;
+            let copy = restore(&client, &location, id, number).await;
+            if let Some(topic) = torn_topic {
+                tear(&copy, &location, &backups[backups.len() - 1], topic).await;
+            }
+            let history = restored_history(&copy, &storm).await;
             commits += history.offsets.iter().sum::<i64>();
             violations.extend(
                 history.violations().iter().map(|violation| format!("seed {seed}, backup {number}: {violation}")),
@@ -68,15 +71,15 @@ fn run(seed: u64, feature_level: u32, judge: fn(Vec<String>)) {
 #[ignore = "for `cargo xtask proof`"]
 fn restored_transactions_are_whole_or_absent() {
     for seed in seeds([1911, 1912, 1913, 1914, 1915, 1916]) {
-        run(seed, Feature::ConsistentCuts.level(), |violations| assert_eq!(violations, [""; 0], "P18"));
+        run(seed, None, |violations| assert_eq!(violations, [""; 0], "P18"));
     }
 }
 
 /// The checker's negative test.
 #[test]
 #[ignore = "for `cargo xtask proof`"]
-fn without_a_cut_transactions_are_torn() {
-    run(1911, Feature::ConsistentCuts.level() - 1, |violations| assert!(!violations.is_empty()));
+fn a_topic_from_a_later_backup_tears_transactions() {
+    run(1911, Some(LEDGER), |violations| assert!(!violations.is_empty()));
 }
 
 /// The open transaction makes the backup wait between its cut and its copy. Meanwhile, the group acks the first event.

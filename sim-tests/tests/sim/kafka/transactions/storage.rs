@@ -1,11 +1,10 @@
-//! Transactions together with keys, compaction, retention, truncation, feature levels and the deletion of aborted batches.
+//! Transactions together with keys, compaction, retention, truncation and the deletion of aborted batches.
 
 use std::rc::Rc;
 
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 use weft_kafka_wire::ErrorCode as KafkaCode;
-use weft_kafka_wire::messages::api_versions::ApiVersionsRequest;
 use weft_sdk::{Client, ErrorCode, Retention, StartAt};
 use weft_sim::plan::{Fault, Plan};
 use weft_sim::workload::kafka::KafkaWorkload;
@@ -165,34 +164,6 @@ fn aborted_batches_are_deleted_and_stay_invisible_after_restarts() {
             native.phase.send_replace(phase);
             sleep(ms(3_000)).await;
         }
-        Ok(())
-    });
-}
-
-#[test]
-fn transactions_are_rejected_until_the_upgrade_is_finalized() {
-    let upgrade = (0..3).map(|node| (ms(node as u64 * 3_000), Fault::Version { node, feature_level: 4 }));
-    let faults = upgrade.chain([(ms(11_000), Fault::Finalize)]).collect();
-    harness::run(Plan { faults, feature_level: 3, ..Plan::calm(3744) }, |native: WorkloadContext, kafka| async move {
-        let client = native.connect_with_retry(0).await;
-        create_topic(&client, TOPIC, 1, Retention::default()).await;
-        let features = async || {
-            Broker::new(&kafka).attempt(3, &ApiVersionsRequest::default()).await.map(|it| it.finalized_features.len())
-        };
-        let init = async || Producer::init(&kafka, "writer", Protocol::Kip890, 60_000).await;
-        assert_eq!(init().await.err(), Some(KafkaCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED));
-        assert_eq!(features().await, Some(0));
-        assert_eq!(Broker::new(&kafka).stable_offset("readers", TOPIC).await, 0);
-
-        native.phase.send_replace(Phase::Storm);
-        while features().await != Some(1) {
-            sleep(ms(300)).await;
-        }
-        sleep(ms(500)).await;
-        let mut writer = init().await.expect("a session");
-        write(&mut writer, "k", "committed").await;
-        writer.end(true).await.expect("a commit");
-        assert_eq!(observed(&client).await?, ["committed"]);
         Ok(())
     });
 }
