@@ -22,7 +22,6 @@ use super::metrics::{CallDurations, MeshMetrics};
 use super::overload::{OverloadState, ServiceLimits};
 use super::sampling::IntervalSampler;
 use crate::stats::{CallStats, ServiceMeter};
-use crate::thrift::mode_of;
 
 /// This node's state for a service, which outlives views.
 pub(super) struct ServiceState {
@@ -141,7 +140,9 @@ impl BalancerPools {
         let fallback_subsets = (callable < members.len()).then(|| subsets_of(&members));
         let limits = ServiceLimits::new(service, &state.overload, &state.meter);
         let uses_sessions = service.record().grpc_services.iter().any(|name| name.starts_with(names::THRIFT))
-            && view.registry.instances_of(service).any(|instance| mode_of(instance) == ThriftConnections::Session);
+            && view.registry.instances_of(service).any(|instance| {
+                matches!(ThriftConnections::of(names::THRIFT, instance), Ok(ThriftConnections::Session))
+            });
         BalancerPool {
             view: view.clone(),
             service: service.clone(),

@@ -20,8 +20,8 @@ use super::authorization::is_reflection;
 use super::balancer::{BalancerPool, Member};
 use super::body::{BodyPart, BodySink, BodySource, CallClient, ReplayableRequest};
 use super::buffered::Body;
-use super::protocol::{Fields, Head};
-use super::{CallError, CallProxy, CallSpec, Protocol, ThriftClientInfo};
+use super::protocol::{CLIENT_HEADER, Fields, Head};
+use super::{CallError, CallProxy, CallSpec, Protocol};
 
 /// Maximum number of copies in flight on one node. Each holds a request of at most 64 KiB.
 pub(super) const MIRRORS_MAX: usize = 256;
@@ -129,7 +129,7 @@ fn marked_copy<H: Head>(head: &H) -> Option<H> {
     }
     let Fields { path, authority, status, headers } = head.fields();
     // The calls of one Thrift connection run in order, so the client's next call could wait for a copy that names it.
-    let omitted = [MIRROR_HEADER.as_bytes(), ThriftClientInfo::HEADER.as_bytes()];
+    let omitted = [MIRROR_HEADER.as_bytes(), CLIENT_HEADER.as_bytes()];
     let headers = headers.filter(|(name, _)| !omitted.contains(name)).chain([(MIRROR_HEADER.as_bytes(), &b"true"[..])]);
     let headers = headers
         .map(|(name, value)| CallHeader { name: Bytes::copy_from_slice(name), value: Bytes::copy_from_slice(value) })

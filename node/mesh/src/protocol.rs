@@ -11,6 +11,9 @@ use super::body::{BodySource, CallClient, ReplayableRequest};
 use super::failure::CallError;
 use super::trusted::TrustedHeaders;
 
+/// The header that names a client's connection, in protocols whose calls run in the order of their connection.
+pub(crate) const CLIENT_HEADER: &str = ":client";
+
 /// A protocol for calls: its connection pool for one instance, and its header types.
 pub trait Protocol: Sized + Send + Sync + 'static {
     /// The request headers.

@@ -10,7 +10,7 @@ use weft_proto::v1::ThriftTransport;
 use weft_telemetry::{TRACEPARENT, TRACESTATE};
 use weft_thrift_wire::{Exception, ExceptionType, Headers, MessageType, Protocol};
 
-use crate::protocol::{Fields, Head};
+use crate::protocol::{CLIENT_HEADER, Fields, Head};
 
 /// The names of the first two headers; the forwarded headers follow.
 const PROTOCOL: &str = "protocol";
@@ -25,7 +25,7 @@ pub struct ThriftClientInfo([u8; 9]);
 
 impl ThriftClientInfo {
     /// The name of the header, which clients must not be able to set.
-    pub const HEADER: &str = ":client";
+    pub const HEADER: &str = CLIENT_HEADER;
 
     /// Creates the value for a connection ID and a transport.
     pub fn new(connection: u64, transport: ThriftTransport) -> ThriftClientInfo {

@@ -19,7 +19,6 @@ use weft_cluster_routing::route;
 
 pub use head::{ThriftClientInfo, ThriftRequest, ThriftResponse};
 pub use pool::ThriftPool;
-pub(crate) use pool::mode_of;
 pub use session::{SessionCall, ThriftSession};
 
 use crate::CallProxy;

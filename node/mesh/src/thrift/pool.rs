@@ -92,7 +92,7 @@ impl Protocol for ThriftPool {
 }
 
 /// Returns the mode of a Thrift service's instance.
-pub(crate) fn mode_of(instance: &InstanceRecord) -> ThriftConnections {
+fn mode_of(instance: &InstanceRecord) -> ThriftConnections {
     ThriftConnections::of(names::THRIFT, instance).unwrap_or(ThriftConnections::Pooled)
 }
 
