@@ -8,6 +8,11 @@
 //! [`CallRouter`] holds the state that all protocols share. Frontends call a [`CallProxy`] for their [`Protocol`],
 //! which is implemented by [`Http2Pool`], [`Http1Pool`] and [`ThriftPool`].
 //!
+//! # Layers
+//!
+//! Each directory imports only from those before it: `call`, `stats`, `pool`, `checks`, `balance`, `forward`, `proxy`, `protocols`.
+//! The files at the top hold the state, settings and metrics that all of them share.
+//!
 //! # Tasks
 //!
 //! A call is a future on the frontend's task, and dropping it cancels the call. Calls to owned services, mirrored calls
@@ -20,59 +25,20 @@
 //! - A call that may have run is retried only if it is idempotent.
 //! - Data that has been received but not yet read is bounded by each call's window and by `calls.unread_bytes_max`.
 
-mod attempt;
-mod authorization;
-mod balancer;
-mod body;
-mod buffered;
+mod balance;
 mod call;
-mod call_checks;
-mod commit_index;
-mod concurrency;
+mod checks;
 mod config;
-mod direct;
-mod ejection;
-mod failure;
-mod frames;
-mod hedge;
-mod home_node;
-mod host_watch;
-mod http1;
-mod http2;
-mod idle;
-mod in_place;
-mod instance_stats;
-mod instance_wait;
-mod link_stream;
-mod local;
+mod forward;
 mod metrics;
-mod mirror;
-mod network_rules;
-mod outcome;
-mod overload;
-mod ownership;
-mod protocol;
+mod pool;
+mod protocols;
 mod proxy;
-mod pushback;
-mod relay;
-mod remote;
-mod response_gate;
-mod retry;
-mod run_limits;
-mod sampling;
-mod selection;
-mod shutdown;
 mod stats;
-mod tcp;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
 mod tests;
-mod thrift;
-mod traffic;
-mod trusted;
-mod upload;
-mod verdict;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
@@ -100,37 +66,37 @@ use weft_telemetry::{GaugeGuard, Telemetry, Tracer};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-pub use body::{BodyPart, BodySink, BodySource, CallClient};
-pub use buffered::BufferedResponse;
 pub use call::CallSpec;
-pub use commit_index::CommitIndexSource;
+pub use call::body::{BodyPart, BodySink, BodySource, CallClient};
+pub use call::failure::CallError;
+pub use call::in_place::pin_in_place;
+pub use call::protocol::{Fields, Head, Protocol};
+pub use call::run_limits::RunLimits;
+pub use call::trusted::{Fence, TrustedHeaders, is_trusted_header};
+pub use checks::commit_index::CommitIndexSource;
+pub use checks::network_rules::NetworkRules;
 pub use config::{CallsConfig, DirectCalls};
-pub use failure::CallError;
-pub use http1::bodies::{HttpBodySource, HttpResponseSink, PendingResponse, start_response};
-#[cfg(any(test, feature = "testing"))]
-pub use http1::testing as http1_testing;
-pub use http1::trusted::{remove_origin_headers, remove_trusted_headers};
-pub use http1::{Http1Pool, HttpRequest, TIMEOUT as HTTP_TIMEOUT, strip_hop_by_hop};
-pub use http2::pool::Http2Pool;
-pub use http2::unary::UnaryError;
-pub use in_place::pin_in_place;
+pub use forward::ownership::{HeldSlots, MethodKindQuery, OwnershipMetrics};
 pub use metrics::MeshMetrics;
-pub use network_rules::NetworkRules;
-pub use ownership::{HeldSlots, MethodKindQuery, OwnershipMetrics};
-pub use protocol::{Fields, Head, Protocol};
-pub use pushback::parse_retry_after;
-pub use run_limits::RunLimits;
+pub use protocols::http1::bodies::{HttpBodySource, HttpResponseSink, PendingResponse, start_response};
+#[cfg(any(test, feature = "testing"))]
+pub use protocols::http1::testing as http1_testing;
+pub use protocols::http1::trusted::{remove_origin_headers, remove_trusted_headers};
+pub use protocols::http1::{Http1Pool, HttpRequest, TIMEOUT as HTTP_TIMEOUT, strip_hop_by_hop};
+pub use protocols::http2::pool::Http2Pool;
+pub use protocols::http2::unary::UnaryError;
+pub use protocols::tcp::{TcpCaller, TcpConnection, TcpPath, accepts_grants};
+pub use protocols::thrift::{SessionCall, ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse, ThriftSession};
+pub use proxy::buffered::BufferedResponse;
+pub use proxy::pushback::parse_retry_after;
 #[cfg(any(test, feature = "testing"))]
 pub use stats::ServiceLabel;
 pub use stats::{CallStats, TapSession};
-pub use tcp::{TcpCaller, TcpConnection, TcpPath, accepts_grants};
-pub use thrift::{SessionCall, ThriftClientInfo, ThriftPool, ThriftRequest, ThriftResponse, ThriftSession};
-pub use trusted::{Fence, TrustedHeaders, is_trusted_header};
 
-use balancer::BalancerPools;
-use commit_index::CommitIndexFetcher;
-use remote::Continuations;
-use sampling::IntervalSampler;
+use balance::balancer::BalancerPools;
+use balance::sampling::IntervalSampler;
+use checks::commit_index::CommitIndexFetcher;
+use forward::remote::Continuations;
 use stats::StatsParts;
 
 /// Interval between sweeps for idle connections and changed instances. It is short enough to notice an unhealthy
@@ -177,7 +143,7 @@ pub struct CallProxy<P: Protocol> {
     router: Arc<CallRouter>,
     /// The connection pools of the instances whose home is this node.
     pools: Arc<Mutex<BTreeMap<InstanceId, Arc<P>>>>,
-    direct: Arc<direct::DirectState<P>>,
+    direct: Arc<balance::direct::DirectState<P>>,
 }
 
 /// The load-balancing state and limits that all protocols share.
@@ -197,7 +163,7 @@ pub struct CallRouter {
     stats: CallStats,
     continuations: Continuations,
     slots: Arc<HeldSlots>,
-    method_kinds: ownership::MethodKinds,
+    method_kinds: forward::ownership::MethodKinds,
     decisions: DecisionLog,
     /// Samples failed calls for the decision log.
     failures: IntervalSampler,
@@ -282,7 +248,7 @@ impl CallRouter {
         Arc::new(CallRouter {
             me: links.me().id,
             slots: HeldSlots::new(links.me().id, links.me().start),
-            method_kinds: ownership::MethodKinds::default(),
+            method_kinds: forward::ownership::MethodKinds::default(),
             enforces_access,
             audit,
             limits,
@@ -301,7 +267,7 @@ impl CallRouter {
             waiting: AtomicUsize::new(0),
             is_stopping: AtomicBool::new(false),
             tcp_shares: FairShares::default(),
-            mirror_permits: Arc::new(Semaphore::new(mirror::MIRRORS_MAX)),
+            mirror_permits: Arc::new(Semaphore::new(proxy::mirror::MIRRORS_MAX)),
             host: host.clone(),
             started: Instant::now(),
         })
@@ -339,7 +305,7 @@ impl<P: Protocol> CallProxy<P> {
     /// Creates a proxy, and starts the task that closes its idle connections.
     pub fn start(router: Arc<CallRouter>) -> CallProxy<P> {
         let tasks = router.shared.tasks.clone();
-        let direct = Arc::new(direct::DirectState::new(&router.shared));
+        let direct = Arc::new(balance::direct::DirectState::new(&router.shared));
         let calls = CallProxy { router, pools: Arc::default(), direct };
         if let Some(protocol) = P::DIRECT {
             tasks.spawn("calls loans", calls.clone().renew_loans(protocol));

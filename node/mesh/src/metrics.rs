@@ -14,9 +14,9 @@ use weft_cluster_base::errors::reason;
 use weft_proto::v1::ErrorCode;
 use weft_telemetry::LabelLimiter;
 
-use super::failure::CallError;
-use super::outcome::OK;
-use super::overload::OverloadMetrics;
+use crate::balance::overload::OverloadMetrics;
+use crate::call::failure::CallError;
+use crate::proxy::outcome::OK;
 use crate::stats::ServiceLabel;
 
 /// The histogram buckets for call durations, in seconds.
@@ -84,7 +84,7 @@ pub struct MeshMetrics {
     pub retries: Family<ServiceLabel, Counter>,
     /// Hedged attempts.
     pub hedges: Counter,
-    pub(super) traffic: super::traffic::TrafficMetrics,
+    pub(super) traffic: crate::balance::traffic::TrafficMetrics,
     /// Calls omitted from caller statistics.
     pub callers_left_out: Counter,
     /// Calls that failed with an error from Weft itself, by code.

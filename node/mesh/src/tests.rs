@@ -15,11 +15,11 @@ use weft_cluster_base::caller::Caller;
 use weft_proto::internal::v1::AskDecisions;
 use weft_proto::v1::ErrorCode;
 
-use super::body::{BodyPart, BodySource, ReplayableRequest};
-use super::buffered::Body;
-use super::testing::{MemoryNet, MeshTestNode, SERVICE, address, authority, pair, record, view};
-use super::upload::{TrackedBody, UploadProgress};
-use super::{CallError, CallSpec, CallsConfig, ServiceLabel};
+use crate::call::body::{BodyPart, BodySource, ReplayableRequest};
+use crate::call::upload::{TrackedBody, UploadProgress};
+use crate::proxy::buffered::Body;
+use crate::testing::{MemoryNet, MeshTestNode, SERVICE, address, authority, pair, record, view};
+use crate::{CallError, CallSpec, CallsConfig, ServiceLabel};
 use line::{Line, Word, serve};
 
 /// Starts a node that is the home of instances on these ports.

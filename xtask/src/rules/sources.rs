@@ -64,14 +64,11 @@ impl Source {
 pub(super) fn routing_names_no_protocol(source: &Source, violations: &mut Vec<String>) {
     const PROTOCOLS: [&str; 6] = ["http", "http1", "h2", "http2", "tonic", "weft_thrift_wire"];
     let Some(inside) = source.path.strip_prefix("node/mesh/src/") else { return };
-    if ["http1/", "http2/", "tcp/", "thrift/"].iter().any(|directory| inside.starts_with(directory)) {
+    if inside.starts_with("protocols/") {
         return;
     }
     for (index, line) in source.lines.iter().enumerate() {
-        let is_export = inside == "lib.rs"
-            && ["http1", "http2"]
-                .iter()
-                .any(|module| *line == format!("mod {module};") || line.starts_with(&format!("pub use {module}::")));
+        let is_export = inside == "lib.rs" && line.starts_with("pub use protocols::");
         if !is_export && words(line).any(|word| PROTOCOLS.contains(&word)) {
             violations.push(source.violation(index, "protocol-independent mesh code names a protocol"));
         }

@@ -116,8 +116,13 @@ pub(super) const AREAS: &[Area] = &[
         checks: &["durable-calls --only http,thrift,restore"],
         ..NONE
     },
-    Area { paths: &["node/mesh/src/http1"], scenarios: "services", checks: &["web"], ..NONE },
-    Area { paths: &["node/mesh/src/http2"], scenarios: "calls services slow", checks: &["grpc", "web"], ..NONE },
+    Area { paths: &["node/mesh/src/protocols/http1"], scenarios: "services", checks: &["web"], ..NONE },
+    Area {
+        paths: &["node/mesh/src/protocols/http2"],
+        scenarios: "calls services slow",
+        checks: &["grpc", "web"],
+        ..NONE
+    },
     Area {
         paths: &["node/net", "node/listener"],
         scenarios: "calls slow sockets",
@@ -141,7 +146,7 @@ pub(super) const AREAS: &[Area] = &[
     Area {
         paths: &[
             "node/frontends/thrift",
-            "node/mesh/src/thrift",
+            "node/mesh/src/protocols/thrift",
             "proto/thrift",
             "proto/thrift-idl",
             "proto/thrift-wire",

@@ -31,7 +31,7 @@ use weft_tls::Authority;
 
 pub use net::{MemoryNet, SILENT, address};
 
-use super::{CallProxy, CallRouter, CallsConfig, Http2Pool, MeshParts as CallParts, NetworkRules, Protocol};
+use crate::{CallProxy, CallRouter, CallsConfig, Http2Pool, MeshParts as CallParts, NetworkRules, Protocol};
 
 /// The service that all instances have.
 pub const SERVICE: &str = "t.Echo";

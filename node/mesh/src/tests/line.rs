@@ -12,10 +12,10 @@ use weft_host::Io;
 use weft_net::endpoint::{AppProtocol, InstanceEndpoint};
 use weft_proto::internal::v1::{CallHeader, InstanceRecord};
 
-use crate::body::{BodyPart, BodySource, CallClient, ReplayableRequest};
-use crate::buffered::Body;
-use crate::protocol::{Fields, Head, Protocol};
-use crate::relay::{relay, while_connected};
+use crate::call::body::{BodyPart, BodySource, CallClient, ReplayableRequest};
+use crate::call::protocol::{Fields, Head, Protocol};
+use crate::call::relay::{relay, while_connected};
+use crate::proxy::buffered::Body;
 use crate::testing::MemoryNet;
 use crate::{CallError, PoolContext, TrustedHeaders};
 
