@@ -25,6 +25,7 @@ pub(super) fn check(violations: &mut Vec<String>) -> Result<usize> {
     }
     for source in &sources {
         routing_names_no_protocol(source, violations);
+        mesh_imports_run_one_way(source, violations);
         fixtures_stay_in_tests(source, violations);
         unsafe_stays_in_its_file(source, violations);
         file_has_summary(source, violations);
@@ -71,6 +72,19 @@ pub(super) fn routing_names_no_protocol(source: &Source, violations: &mut Vec<St
         let is_export = inside == "lib.rs" && line.starts_with("pub use protocols::");
         if !is_export && words(line).any(|word| PROTOCOLS.contains(&word)) {
             violations.push(source.violation(index, "protocol-independent mesh code names a protocol"));
+        }
+    }
+}
+
+/// Each directory of the mesh imports only from those before it.
+pub(super) fn mesh_imports_run_one_way(source: &Source, violations: &mut Vec<String>) {
+    const LAYERS: [&str; 8] = ["call", "stats", "pool", "checks", "balance", "forward", "proxy", "protocols"];
+    let Some(own) = LAYERS.iter().position(|layer| source.path.starts_with(&format!("node/mesh/src/{layer}/"))) else {
+        return;
+    };
+    for (index, line) in source.lines.iter().enumerate() {
+        if LAYERS[own + 1..].iter().any(|layer| line.contains(&format!("crate::{layer}::"))) {
+            violations.push(source.violation(index, "mesh code imports from a higher layer"));
         }
     }
 }
