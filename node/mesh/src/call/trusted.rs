@@ -1,15 +1,15 @@
 //! The request headers that only nodes can set: the caller's identity, and the slot and epoch of an owned key.
 //!
-//! The client's node removes the client's versions, and the home node removes them again before it writes its own. Both do,
-//! because either may be the only upgraded node on the call's path.
+//! The client's node removes the client's versions, and the home node removes them again before it writes its own.
 
-use std::fmt::Write;
-
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use weft_cluster_base::caller::{ANONYMOUS, Caller};
 
 const PRINCIPAL: &str = "weft-principal";
 const SLOT: &str = "weft-slot";
 const EPOCH: &str = "weft-epoch";
+/// `%` and all bytes outside visible ASCII, which gRPC metadata cannot hold and HTTP parsers may trim.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
 
 /// The slot of an owned key, and the epoch at which the instance owns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl<'a> TrustedHeaders<'a> {
     /// Calls `write` with the name and value of each header.
     pub(crate) fn for_each(self, mut write: impl FnMut(&'static str, String)) {
         if &*self.caller.principal != ANONYMOUS {
-            write(PRINCIPAL, percent_encode(&self.caller.principal));
+            write(PRINCIPAL, utf8_percent_encode(&self.caller.principal, ESCAPED).to_string());
         }
         if let Some(Fence { slot, epoch, .. }) = self.fence {
             write(SLOT, slot.to_string());
@@ -65,18 +65,4 @@ pub fn is_trusted_header(name: &[u8]) -> bool {
     }
     letters(name).next() == Some(b'w')
         && [PRINCIPAL, SLOT, EPOCH].iter().any(|trusted| letters(name).eq(letters(trusted.as_bytes())))
-}
-
-/// Encodes `%` and all bytes outside visible ASCII, which gRPC metadata cannot hold and HTTP parsers may trim.
-fn percent_encode(principal: &str) -> String {
-    let mut encoded = String::with_capacity(principal.len());
-    for byte in principal.bytes() {
-        if byte.is_ascii_graphic() && byte != b'%' {
-            encoded.push(byte.into());
-        } else {
-            // Writing to a string cannot fail.
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
 }
