@@ -50,7 +50,7 @@ pub struct CallsConfig {
     #[serde(with = "humantime_serde")]
     pub thrift_idle_timeout: Duration,
     /// Maximum number of connections per HTTP instance. Each carries one request at a time, and further requests wait.
-    /// With the default, an instance with an agent gets half of `calls.connections_total_max`.
+    /// 0 means 256, or for an instance with an agent, half of `calls.connections_total_max`.
     pub http_connections_max: usize,
     /// How long a call waits for capacity on the connections to an instance before it is rejected.
     #[serde(with = "humantime_serde")]
@@ -122,7 +122,7 @@ impl Default for CallsConfig {
             connections_total_max: 4_096,
             thrift_connections_max: 256,
             thrift_idle_timeout: Duration::from_millis(100),
-            http_connections_max: 256,
+            http_connections_max: 0,
             room_timeout: Duration::from_secs(5),
             connection_calls: 64,
             waiting_max: 4_096,
@@ -175,7 +175,7 @@ impl CallsConfig {
             ("stalled_connections_max", self.stalled_connections_max),
             ("connections_total_max", self.connections_total_max as usize),
             ("thrift_connections_max", self.thrift_connections_max),
-            ("http_connections_max", self.http_connections_max),
+            ("http_connections_max", self.http_connections_max.max(1)),
             ("connection_calls", self.connection_calls),
             ("waiting_max", self.waiting_max),
             ("attempts_max", self.attempts_max as usize),

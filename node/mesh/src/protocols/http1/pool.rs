@@ -3,6 +3,7 @@
 use futures::FutureExt;
 use futures::future::{Either, select};
 use parking_lot::Mutex;
+use std::num::NonZeroUsize;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,6 +35,9 @@ use crate::pool::host_watch::SILENCE_MAX;
 use crate::pool::idle::{ConnectionAge, Probe};
 use crate::protocols::tcp::{GrantChannel, accepts_grants};
 
+/// The limit of concurrent requests to an instance without an agent, unless `calls.http_connections_max` is set.
+const REQUESTS_MAX_DEFAULT: usize = 256;
+
 /// The HTTP/1.1 connections to one instance.
 pub struct Http1Pool {
     pub(crate) id: InstanceId,
@@ -57,11 +61,11 @@ pub struct Http1Pool {
 
 /// Returns an instance's limit of concurrent requests. An application had none before it got an agent, so only a chosen limit applies to it.
 fn requests_max(config: &CallsConfig, has_agent: bool) -> usize {
-    let max = config.http_connections_max;
-    if has_agent && max == CallsConfig::default().http_connections_max {
-        return max.max(config.connections_total_max as usize / 2);
+    match NonZeroUsize::new(config.http_connections_max) {
+        Some(chosen) => chosen.get(),
+        None if has_agent => REQUESTS_MAX_DEFAULT.max(config.connections_total_max as usize / 2),
+        None => REQUESTS_MAX_DEFAULT,
     }
-    max
 }
 
 impl Protocol for Http1Pool {
@@ -258,10 +262,10 @@ mod tests {
     #[test]
     fn an_agent_raises_only_the_default_limit() {
         let default = CallsConfig::default();
-        let chosen = CallsConfig { http_connections_max: 8, ..CallsConfig::default() };
+        let chosen = CallsConfig { http_connections_max: 256, ..CallsConfig::default() };
         assert_eq!(
             [requests_max(&default, false), requests_max(&default, true), requests_max(&chosen, true)],
-            [256, 2_048, 8]
+            [256, 2_048, 256]
         );
     }
 }
