@@ -14,6 +14,7 @@
 
 pub mod cut;
 pub mod delivery;
+pub mod file_holds;
 pub mod flow;
 pub mod forward;
 pub mod key_index;

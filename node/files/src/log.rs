@@ -10,13 +10,14 @@ use weft_api::error;
 use weft_broker::sessions::polled::{PolledObserver, SubscriptionOpener, decode_event};
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::retention::compaction::{FILE_CHUNK_TYPE, FILE_PROGRESS_TYPE};
+use weft_cluster_events::file_holds::FILE_TYPE;
 use weft_proto::internal::v1::TopicRecord;
 use weft_proto::v1::{Error, ErrorCode, Event, StartAt, SubscribeOpen};
 
 /// The event types of an upload.
 pub(super) const PROGRESS: &str = FILE_PROGRESS_TYPE;
 pub(super) const CHUNK: &str = FILE_CHUNK_TYPE;
-pub(super) const FILE: &str = "dev.weft.file";
+pub(super) const FILE: &str = FILE_TYPE;
 /// The header that holds a chunk's position in the file, in bytes.
 pub(super) const FILE_OFFSET_HEADER: &str = "weftfileoffset";
 

@@ -46,6 +46,7 @@ mod stable;
 
 mod machine;
 
+mod acked_limits;
 mod compaction;
 mod conditions;
 mod key_limit;
@@ -100,6 +101,7 @@ use weft_raft::{AnyMachine, RaftReplica};
 use weft_storage::Storage;
 use weft_telemetry::{GaugeGuard, SpanKind, Telemetry, Tracer};
 
+pub use acked_limits::HoldQuery;
 pub use config::ShardConfig;
 pub use dispatch::delivery_cost;
 pub use load::ReplicaBytes;
@@ -128,6 +130,8 @@ struct ShardContext {
     cache: TailCache,
     keys: KeyIndexes,
     retention_holds: parking_lot::Mutex<weft_cluster_events::cut::RetentionHolds>,
+    /// Asks how far acked retention may delete.
+    hold_queries: OnceLock<Sender<HoldQuery>>,
     /// The byte limit for queued work across all shards.
     queue_budget: Arc<QueueBudget>,
     /// Signals that a shard has dead letters or outputs to publish.
@@ -221,6 +225,7 @@ impl ShardManager {
             cache,
             keys,
             retention_holds: Default::default(),
+            hold_queries: OnceLock::new(),
             queue_budget,
             outboxes,
             misplaced_keys: watch::Sender::default(),

@@ -17,6 +17,7 @@ use weft_host::instants::interval;
 use weft_proto::internal::v1::{ExpireProducers, TrimPartition};
 use weft_proto::v1::{Error, Retention};
 
+use super::acked_limits::AckedLimits;
 use super::kafka_groups;
 use super::keys::expiry::{RetentionTombstones, delete_keys_below, first_held_lock};
 use super::queue::{Trim, Work};
@@ -29,16 +30,18 @@ type Ages = BTreeMap<(PartitionId, Offset), Millis>;
 pub(super) async fn run(replica: Arc<ShardReplica>) {
     let mut ages = Ages::new();
     let mut tombstones = BTreeMap::new();
+    let mut acked_limits = AckedLimits::default();
     let mut checks = interval(replica.shared.config.retention_interval);
     loop {
         checks.tick().await;
         if replica.acting().is_err() {
             ages.clear();
             tombstones.clear();
+            acked_limits = AckedLimits::default();
             continue;
         }
         kafka_groups::resume(&replica);
-        let trims = due_trims(&replica, &mut ages, &mut tombstones).await;
+        let trims = due_trims(&replica, &mut ages, &mut tombstones, &mut acked_limits).await;
         if !trims.is_empty()
             && let Err(error) = commit(&replica, trims, None).await
         {
@@ -52,6 +55,7 @@ async fn due_trims(
     replica: &Arc<ShardReplica>,
     ages: &mut Ages,
     tombstones: &mut BTreeMap<PartitionId, RetentionTombstones>,
+    acked_limits: &mut AckedLimits,
 ) -> Vec<TrimPartition> {
     let (limited, log_time) = {
         let state = replica.state();
@@ -63,6 +67,9 @@ async fn due_trims(
         return Vec::new();
     }
     let now = replica.log_time(log_time);
+    let acked = limited.iter().filter(|(_, retention)| retention.acked()).map(|(id, _)| *id).collect();
+    let limits = acked_limits.find(replica, acked, now).await;
+
     let mut trims = Vec::new();
     let mut known = Ages::new();
     for (id, retention) in limited.into_iter().filter(|(_, retention)| !replica.is_retention_held(retention)) {
@@ -86,6 +93,8 @@ async fn due_trims(
             continue;
         }
         let Some(mut held) = replica.state().shard.retention_input(id, segments) else { continue };
+        // `None` is the smaller value, so a partition without a limit deletes nothing by acks.
+        held.acked_below = held.acked_below.min(limits.get(&id).copied());
         let mut start = retention::start(&retention, now, &held);
         if !replica.state().shard.is_writable(id) {
             start = held.start;

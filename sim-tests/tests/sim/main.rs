@@ -1,6 +1,7 @@
 //! Simulation scenarios with chosen faults, and tests of the simulator itself.
 
 mod access;
+mod acked_retention;
 mod added_partitions;
 mod agents;
 mod backups;

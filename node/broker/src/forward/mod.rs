@@ -19,6 +19,7 @@ mod pending;
 mod publish;
 mod read;
 mod read_query;
+mod retention_holds;
 mod ring;
 
 use std::sync::Arc;
@@ -104,7 +105,10 @@ impl Forwarder {
             frames,
             coordinator_windows,
         };
-        Forwarder { inner: Arc::new(inner) }
+        let forwarder = Forwarder { inner: Arc::new(inner) };
+        let queries = forwarder.inner.shards.hold_queries();
+        forwarder.inner.tasks.spawn("retention holds", forwarder.clone().serve_hold_queries(queries));
+        forwarder
     }
 
     /// Returns the handle for the operations of Kafka transactions.

@@ -1,0 +1,115 @@
+//! Finds how far acked retention may delete. Beyond the partition's own groups, it waits for the files in the partition, and for
+//! readers whose positions other shards store.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, oneshot};
+use weft_batch::Batch;
+use weft_cluster_base::ids::{Millis, Offset, PartitionId};
+use weft_cluster_events::file_holds::FileHolds;
+use weft_cluster_registry::registry::limits::SHARDS_MAX;
+
+use crate::ShardManager;
+use crate::replica::ShardReplica;
+
+/// Bytes of batches that are read at a time.
+const READ_BYTES_MAX: usize = 1 << 20;
+
+/// A shard leader's request for the readers on other shards that still need events of its partitions.
+pub struct HoldQuery {
+    /// Partitions whose groups have finished the events below these offsets.
+    pub limits: BTreeMap<PartitionId, Offset>,
+    /// Receives `limits`, lowered to the first event that a reader needs. If it is dropped, nothing is deleted.
+    pub reply: oneshot::Sender<BTreeMap<PartitionId, Offset>>,
+}
+
+impl ShardManager {
+    /// Returns the queries of this node's shard leaders. Only the first caller receives any.
+    pub fn hold_queries(&self) -> mpsc::Receiver<HoldQuery> {
+        let (sender, queries) = mpsc::channel(SHARDS_MAX as usize);
+        self.inner.shared.hold_queries.get_or_init(|| sender);
+        queries
+    }
+}
+
+/// The uploads in a shard's partitions that have files and acked retention. A leader reads each of their batches once.
+#[derive(Default)]
+pub(super) struct AckedLimits {
+    files: BTreeMap<PartitionId, FileHolds>,
+}
+
+impl AckedLimits {
+    /// Returns the offset below which nobody needs the events, for those of `partitions` that may have a segment to delete.
+    pub(super) async fn find(
+        &mut self,
+        replica: &Arc<ShardReplica>,
+        partitions: Vec<PartitionId>,
+        now: Millis,
+    ) -> BTreeMap<PartitionId, Offset> {
+        self.files.retain(|id, _| partitions.binary_search(id).is_ok());
+        let mut limits = BTreeMap::new();
+        for id in partitions {
+            match self.local_limit(replica, id, now).await {
+                Ok(Some(limit)) => drop(limits.insert(id, limit)),
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::warn!(partition = %id, %error, "cannot read uploads; acked retention skips this partition")
+                }
+            }
+        }
+        if limits.is_empty() {
+            return limits;
+        }
+
+        // Other shards are asked last, because a dead letter leaves this shard's outbox only after it is stored there.
+        let Some(queries) = replica.shared.hold_queries.get() else { return BTreeMap::new() };
+        let (reply, lowered) = oneshot::channel();
+        // A query that is not sent drops its reply.
+        let _ = queries.send(HoldQuery { limits, reply }).await;
+        lowered.await.unwrap_or_default()
+    }
+
+    /// Returns the offset below which the partition's groups, outbox and files need nothing, if a segment ends there or earlier.
+    async fn local_limit(
+        &mut self,
+        replica: &Arc<ShardReplica>,
+        id: PartitionId,
+        now: Millis,
+    ) -> io::Result<Option<Offset>> {
+        let Some(input) = replica.state().shard.retention_input(id, Vec::new()) else { return Ok(None) };
+        let Some(acked_below) = input.acked_below else { return Ok(None) };
+        let Some(first) = replica.segments.list(id).into_iter().find(|segment| segment.end > input.start) else {
+            return Ok(None);
+        };
+        let mut limit = input.needed.map_or(acked_below, |needed| needed.min(acked_below));
+        if limit < first.end || !replica.state().shard.is_writable(id) {
+            return Ok(None);
+        }
+
+        if replica.shared.view().registry.topic_by_id(id.topic).is_none_or(|topic| topic.holds_files) {
+            let files = self.files.entry(id).or_default();
+            files.trim(input.start);
+            read_uploads(replica, id, files).await?;
+            limit = files.limit(limit, now);
+        }
+        Ok((limit >= first.end).then_some(limit))
+    }
+}
+
+/// Adds the batches that the partition has stored since the last call.
+async fn read_uploads(replica: &Arc<ShardReplica>, id: PartitionId, files: &mut FileHolds) -> io::Result<()> {
+    let end = Offset(replica.end(id));
+    while files.next() < end {
+        let batches = replica.read(id, files.next().0, READ_BYTES_MAX).await?;
+        if batches.is_empty() {
+            break;
+        }
+        for batch in batches {
+            files.add(&Batch::parse(batch).map_err(io::Error::other)?);
+        }
+        tokio::task::yield_now().await;
+    }
+    Ok(())
+}
