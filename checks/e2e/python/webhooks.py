@@ -205,13 +205,13 @@ def is_left_alone_when_it_is_gone(topic, spoil):
     topic.bind(gone)
     topic.publish(1)
     gone.next()
-    until("the group is bound no more", lambda: topic.handler() is None)
+    until("the handler reports it", lambda: "410" in topic.handler().get("problem", ""))
     assert topic.lag() == 1, "the group has lost its event"
     hook = Hook("next")
     topic.bind(hook)
     event, _ = hook.next()
     assert event.data == {"number": 1}, event
-    # Until its binding was over it may have been asked again. What comes now is not for it.
+    # Until it was paused it may have been asked again. What comes now is not for it.
     gone.posted = queue.Queue()
     topic.publish(2)
     while hook.next()[0].data != {"number": 2}:

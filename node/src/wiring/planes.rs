@@ -155,8 +155,7 @@ impl DataPlanes {
         let outputs = weft_broker::outputs::start(shards.clone(), forward.clone(), registry.clone(), &for_clients);
         weft_broker::key_placement::start(shards, sessions.clone(), tasks);
         let caller = Caller::node(name);
-        let webhooks =
-            WebhookClient::new(host.clone(), registry.clone(), caller.clone(), &config.handlers, &for_clients);
+        let webhooks = WebhookClient::new(host.clone(), registry.clone(), &config.handlers, &for_clients);
         let replies = sessions.clone();
         let grpc = calls.grpc.clone();
         let thrift = calls.thrift.clone();

@@ -6,6 +6,7 @@ use serde_json::Value;
 use weft_cli_base::output::{duration, plural};
 use weft_cluster_registry::operate::check::{Finding, Verdict};
 use weft_console::measures::{LONG_TRANSACTION_MS, value};
+use weft_proto::v1::{Handler, HandlerState};
 use weft_sdk::kafka_transactions::KafkaTransaction;
 use weft_sdk::{Balance, Service};
 
@@ -77,6 +78,22 @@ pub(super) fn blocked_queues(queues: &[String]) -> Option<Finding> {
     })
 }
 
+/// Reports the handlers whose events wait, such as a webhook that is gone.
+pub(super) fn waiting_handlers(handlers: &[Handler]) -> Option<Finding> {
+    let mut waiting = handlers.iter().filter(|it| it.state() == HandlerState::Waiting && !it.problem.is_empty());
+    let Handler { topic, group, problem, .. } = waiting.next()?;
+    let others = match waiting.count() {
+        0 => String::new(),
+        count => format!(" and of {}", plural(count, "other handler")),
+    };
+    Some(Finding {
+        about: "handlers",
+        verdict: Verdict::Warn,
+        message: format!("the events of group {group} of topic {topic}{others} wait: {problem}"),
+        remedy: "weft handler list".to_owned(),
+    })
+}
+
 /// Reports the owned services that have no instance to assign their slots to.
 pub(super) fn unassigned_slots(services: &[Service]) -> Option<Finding> {
     let lacks_owners = |service: &&Service| service.balance() == Balance::Owned && service.instances_healthy == 0;
@@ -140,6 +157,27 @@ mod tests {
         let finding = at(4_600).expect("a finding");
         assert!(finding.message.starts_with("2 calls") && finding.remedy.contains("--caller-header"), "{finding:?}");
         assert_eq!(at(4_601), None);
+    }
+
+    #[test]
+    fn only_handlers_that_wait_for_a_reason_are_reported() {
+        let handler = |state: HandlerState, problem: &str| Handler {
+            topic: "mails".into(),
+            group: "send".into(),
+            state: state.into(),
+            problem: problem.into(),
+            ..Handler::default()
+        };
+        let handlers = [
+            handler(HandlerState::Waiting, ""),
+            handler(HandlerState::Failing, "500"),
+            handler(HandlerState::Waiting, "410"),
+        ];
+        assert_eq!(waiting_handlers(&handlers[..2]), None);
+        assert_eq!(
+            waiting_handlers(&handlers).expect("a finding").message,
+            "the events of group send of topic mails wait: 410"
+        );
     }
 
     #[test]

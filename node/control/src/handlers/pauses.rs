@@ -1,4 +1,5 @@
-//! Tracks webhooks and HTTP services that have responded with 429 and `Retry-After`. All groups and shards of this node share a URL's pause.
+//! Tracks webhooks and HTTP services that have responded with 429 and `Retry-After`, and webhooks that are gone.
+//! All groups and shards of this node share a URL's pause.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -46,7 +47,7 @@ impl WebhookPauses {
             Some(_) => {}
             None => {
                 self.started.inc();
-                tracing::warn!(reason, "a webhook is rate limiting deliveries; its events are waiting");
+                tracing::warn!(reason, "a handler is paused; its events are waiting");
             }
         }
         by_url.insert(url.into_owned(), WebhookPause { until, reason: reason.to_owned() });

@@ -21,13 +21,12 @@ use hyper::body::{Body, Incoming};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioTimer;
 use tokio::time::{Instant, timeout_at};
-use weft_cluster_base::caller::{Caller, Trace};
-use weft_cluster_registry::registry::{self, Webhook};
+use weft_cluster_base::caller::Trace;
+use weft_cluster_registry::registry::{Webhook, is_webhook};
 use weft_host::{Host, Tasks};
 use weft_net::endpoint::TaskSpawner;
 use weft_net::http1::{DEFAULT_IDLE_TIMEOUT, RESPONSE_HEADERS_MAX};
-use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{BindHandler, SigningKeys};
+use weft_proto::internal::v1::SigningKeys;
 use weft_proto::v1::HandleResponse;
 use weft_registry::RegistryHandle;
 
@@ -39,8 +38,8 @@ pub use connection::roots;
 
 /// Timeout for the validation handshake.
 const VALIDATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for unbinding a webhook that returned 410.
-const UNBIND_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a webhook that has returned 410 gets no requests.
+const GONE_PAUSE: Duration = Duration::from_secs(60);
 /// Maximum size of a response body. A longer one is not used as a result.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
@@ -51,19 +50,11 @@ pub struct WebhookClient {
     host: Arc<dyn Host>,
     origin: Arc<str>,
     registry: RegistryHandle,
-    /// This node's identity, for unbinding webhooks that return 410.
-    caller: Caller,
 }
 
 impl WebhookClient {
-    /// Creates a client. It reads signing keys from `registry`, and unbinds webhooks that return 410 as `caller`.
-    pub fn new(
-        host: Arc<dyn Host>,
-        registry: RegistryHandle,
-        caller: Caller,
-        config: &HandlersConfig,
-        tasks: &Tasks,
-    ) -> WebhookClient {
+    /// Creates a client. It reads signing keys from `registry`.
+    pub fn new(host: Arc<dyn Host>, registry: RegistryHandle, config: &HandlersConfig, tasks: &Tasks) -> WebhookClient {
         let client = Client::builder(TaskSpawner(tasks.clone(), "connection to a webhook"))
             .timer(TokioTimer::new())
             .pool_timer(TokioTimer::new())
@@ -71,7 +62,7 @@ impl WebhookClient {
             .http1_max_headers(RESPONSE_HEADERS_MAX)
             .pool_max_idle_per_host(config.calls_max as usize)
             .build(Connector::new(host.clone(), config));
-        WebhookClient { client, host, origin: config.webhook_origin.as_str().into(), registry, caller }
+        WebhookClient { client, host, origin: config.webhook_origin.as_str().into(), registry }
     }
 
     /// Runs the validation handshake, which ensures that events are sent only to a webhook that wants them.
@@ -149,7 +140,7 @@ impl WebhookClient {
         Duration::from_millis(u64::try_from(self.host.wall().0).unwrap_or_default())
     }
 
-    /// Reads the response of the handler at `address`. A handler that returns 410 is unbound from its group.
+    /// Reads the response of the handler at `address`. No response changes a handler's binding.
     async fn read_response<B>(
         &self,
         address: &str,
@@ -160,7 +151,7 @@ impl WebhookClient {
         B: Body<Data = Bytes>,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        let Invocation { namespace, handler, request, deadline, pauses } = invocation;
+        let Invocation { namespace, handler, deadline, pauses, .. } = invocation;
         let (head, body) = response.into_parts();
         let now = UNIX_EPOCH + self.unix_time();
         let retry_after = response::retry_after(&head.headers, now);
@@ -170,26 +161,19 @@ impl WebhookClient {
             pauses.start(&namespace, &handler, delay, &reason);
             return Err(InvokeError { sent: false, reason });
         }
+        // A webhook's 410 is about its URL, so the events wait. A service's is about one job, like any other failure.
+        if head.status == StatusCode::GONE && is_webhook(&handler.service) {
+            let reason = format!(
+                "{address} returned 410 Gone: paused for {} s; repair the webhook, bind another, or run `weft handler unbind`",
+                GONE_PAUSE.as_secs()
+            );
+            pauses.start(&namespace, &handler, GONE_PAUSE, &reason);
+            return Err(InvokeError { sent: false, reason });
+        }
         // A body that is too long or times out is dropped. The status alone still decides the outcome.
         let body = timeout_at(deadline, Limited::new(body, RESPONSE_BYTES_MAX).collect()).await;
         let body = body.ok().and_then(Result::ok).map(|body| body.to_bytes()).unwrap_or_default();
-        if head.status != StatusCode::GONE {
-            return response::read(address, &head, body, retry_after);
-        }
-        let topic = request.events.first().and_then(|pushed| DeliveryToken::parse(&pushed.token).ok());
-        let topic = topic.map_or(0, |token| token.partition.topic.0);
-        let group = request.group.clone();
-        let bind = BindHandler { topic, group: request.group, instead_of: Some(handler), ..BindHandler::default() };
-        let command = registry::command(Command::BindHandler(bind));
-        if let Err(error) = self.registry.propose(&self.caller, command, UNBIND_TIMEOUT).await {
-            // The next delivery gets 410 again, and retries the unbinding.
-            tracing::debug!(address, group, error = error.message, "cannot unbind a webhook that returned 410");
-        }
-        // The event stays in its group, and no failure is counted.
-        Err(InvokeError {
-            sent: false,
-            reason: format!("{address} is gone (410): unbinding the webhook from its consumer group"),
-        })
+        response::read(address, &head, body, retry_after)
     }
 
     async fn exchange(

@@ -18,7 +18,8 @@ use serde_json::{Value, json};
 use weft_broker::forward::testing::{TestNode, node};
 use weft_cluster_base::ids::{Epoch, GroupId, PartitionId, TopicId};
 use weft_host::testing::MemoryDisk;
-use weft_proto::internal::v1::{HandlerRecord, PushEvent, PushRequest};
+use weft_proto::internal::v1::registry_command::Command;
+use weft_proto::internal::v1::{BindHandler, HandlerRecord, PushEvent, PushRequest};
 use weft_proto::v1::{Event, Verdict};
 
 use super::*;
@@ -63,7 +64,7 @@ impl World {
         });
         let host = node.host.clone();
         let registry = node.registry.clone();
-        let webhooks = WebhookClient::new(host, registry, Caller::anonymous(), &HandlersConfig::default(), &node.tasks);
+        let webhooks = WebhookClient::new(host, registry, &HandlersConfig::default(), &node.tasks);
         World { node, webhooks, topic, address, received, pauses: Arc::default() }
     }
 
@@ -95,10 +96,6 @@ impl World {
             PushRequest { topic: "orders".into(), namespace: "default".into(), group: "g".into(), events: vec![event] };
         let deadline = Instant::now() + Duration::from_secs(30);
         Invocation { namespace: "default".into(), handler, request, deadline, pauses: self.pauses.clone() }
-    }
-
-    fn bound(&self) -> bool {
-        self.node.registry.view().borrow().registry.handled_groups().next().is_some()
     }
 }
 
@@ -140,16 +137,36 @@ async fn an_event_without_data_has_a_length() {
 }
 
 #[tokio::test]
-async fn a_webhook_that_is_gone_is_unbound_and_its_successor_is_not() {
+async fn a_webhook_that_is_gone_is_paused_and_keeps_its_binding_and_secrets() {
     let world = World::start(|_| StatusCode::GONE.into_response()).await;
-    let bind = |handler| BindHandler { topic: world.topic.0, group: "g".into(), handler, ..BindHandler::default() };
-    world.node.propose(Command::BindHandler(bind(Some(world.handler(true))))).await;
-    let gone = world.push(world.handler(false)).await.expect_err("the webhook is gone");
+    let handler = world.handler(true);
+    let signing_keys = Some(SigningKeys { keys: vec![vec![1; 24].into()] });
+    let bind = BindHandler {
+        topic: world.topic.0,
+        group: "g".into(),
+        handler: Some(handler.clone()),
+        instead_of: None,
+        signing_keys: signing_keys.clone(),
+    };
+    world.node.propose(Command::BindHandler(bind)).await;
+
+    let gone = world.push(handler.clone()).await.expect_err("the webhook is gone");
     assert!(!gone.sent && gone.reason.contains("410"), "{}", gone.reason);
-    assert!(world.bound(), "the group has another handler by now");
-    assert!(world.push(world.handler(true)).await.is_err());
-    let mut view = world.node.registry.view();
-    view.wait_for(|view| view.registry.handled_groups().next().is_none()).await.expect("the node runs");
+    assert!(world.pauses.get("default", &handler).is_some());
+    let registry = world.node.registry.read(Duration::from_secs(30)).await.expect("the node runs");
+    let group = registry.group(world.topic, "g").expect("the group exists");
+    assert_eq!((&group.handler, &group.signing_keys), (&Some(handler), &signing_keys));
+    world.node.stop().await;
+}
+
+#[tokio::test]
+async fn a_service_that_returns_410_fails_only_that_event() {
+    let world = World::start(|_| StatusCode::NO_CONTENT.into_response()).await;
+    let handler = HandlerRecord { service: "http:shop".into(), method: "mail".into(), structured: false };
+    let invocation = world.invocation(handler.clone(), Event::default());
+    let failure = world.webhooks.read_response("http:shop", invocation, StatusCode::GONE.into_response()).await;
+    assert!(failure.is_err_and(|failure| failure.sent));
+    assert!(world.pauses.get("default", &handler).is_none());
     world.node.stop().await;
 }
 
@@ -180,8 +197,7 @@ async fn rejects_local_webhook_if_disabled() {
     let world = World::start(|_| StatusCode::NO_CONTENT.into_response()).await;
     let World { node, .. } = &world;
     let config = HandlersConfig { webhook_local: false, ..HandlersConfig::default() };
-    let webhooks =
-        WebhookClient::new(node.host.clone(), node.registry.clone(), Caller::anonymous(), &config, &node.tasks);
+    let webhooks = WebhookClient::new(node.host.clone(), node.registry.clone(), &config, &node.tasks);
     let refused = webhooks.validate(&world.handler(false).service).await.expect_err("it is local");
     assert!(refused.contains("handlers.webhook_local"), "{refused}");
     assert!(world.received.lock().is_empty(), "no request is sent");
