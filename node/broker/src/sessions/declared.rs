@@ -1,8 +1,9 @@
-//! Warnings about the options of a subscription that have no effect.
+//! Checks the options of a subscription that its group overrides. One that would lose events is an error, and the others are warnings.
 
 use weft_cluster_base::filter::Filter;
-use weft_cluster_base::ids::TopicId;
-use weft_proto::v1::{Group, StartAt, SubscribeOpen};
+use weft_cluster_base::ids::{GroupId, TopicId};
+use weft_proto::internal::v1::GroupRecord;
+use weft_proto::v1::{Error, ErrorCode, Group, StartAt, SubscribeOpen};
 
 use super::SessionManager;
 
@@ -55,7 +56,36 @@ impl DeclaredSettings {
     }
 }
 
+/// Checks that a group delivers every event that a subscription's filter asks for.
+fn check_filter(group: &GroupRecord, open: &SubscribeOpen) -> Result<(), Error> {
+    let stored = group.settings.as_ref().and_then(|settings| Filter::of(settings).unwrap_or_default());
+    match (stored, DeclaredSettings::of(open).filter) {
+        (Some(stored), Some(declared)) if !stored.covers(&declared) => {
+            let message = format!(
+                "group {} of topic {} has the filter `{stored}`, so it would skip events that this consumer's filter `{declared}` \
+                 asks for; use the consumer's option to update the group, or run `weft group configure`",
+                open.group, open.topic
+            );
+            Err(weft_api::error(ErrorCode::FailedPrecondition, message))
+        }
+        _ => Ok(()),
+    }
+}
+
 impl SessionManager {
+    /// Rejects a consumer whose group would skip, and so ack, events that it asks for. The caller must have been authorized.
+    ///
+    /// # Errors
+    /// `FAILED_PRECONDITION`, or the error of reading the registry.
+    pub(super) async fn check_group_filter(&self, open: &SubscribeOpen, group: &GroupRecord) -> Result<(), Error> {
+        if check_filter(group, open).is_ok() {
+            return Ok(());
+        }
+        // The consumer may have just widened the filter through another node.
+        let registry = self.inner.registry.read(self.inner.config.open_timeout).await?;
+        check_filter(registry.group_by_id(GroupId(group.id)).unwrap_or(group), open)
+    }
+
     /// Returns the `SubscribeOpened.warnings` of a subscription, for a client that shares another's. The caller must have been authorized.
     pub fn warnings(&self, open: &SubscribeOpen) -> Vec<String> {
         let view = self.inner.forward.view();
@@ -78,7 +108,7 @@ mod tests {
         for (filter, open, expected) in [
             ("type = a", filtered(""), None),
             ("type = a and key = k", filtered("key=k and type = \"a\""), None),
-            ("type = a", filtered("type = b"), Some("has the filter `type = a`, so this consumer's filter `type = b`")),
+            ("type in (a, b)", filtered("type = b"), Some("so this consumer's filter `type = b` is ignored")),
             ("", filtered("type = b"), Some("has no filter")),
             ("type = order.*", filtered(""), Some("literally")),
             ("subject = eu/*", filtered(""), None),

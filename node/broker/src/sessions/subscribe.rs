@@ -354,6 +354,7 @@ async fn open_subscription(
         return observe(sessions, caller, open, topic, consumer, metrics).await;
     }
     let group = join(sessions, &caller, &open, &topic).await?;
+    sessions.check_group_filter(&open, &group).await?;
     let window_size = open.window.or((open.prefetch > 0).then_some(open.prefetch));
     let credit = match (window_size, open.credit) {
         (None, 0) => GROUP_CREDIT_DEFAULT,

@@ -279,8 +279,11 @@ async fn changed_filter(shared: WorkloadContext) -> turmoil::Result {
     shared.phase.send_replace(Phase::Storm);
     let release = |filter| client.consumer([TOPIC], "shipping").filter(filter);
     let old = release("type = placed").update_group().open().await?;
-    let ignored = release("type = paid").open().await?;
-    assert_eq!((old.warnings().len(), ignored.warnings().len()), (0, 1));
+    assert_eq!(old.warnings(), [""; 0]);
+    for skipped in ["type = paid", "type in (paid, placed)"] {
+        let rejection = release(skipped).open().await.err().map(|error| error.code());
+        assert_eq!(rejection, Some(weft_sdk::ErrorCode::FailedPrecondition), "{skipped}");
+    }
 
     let both = "type in (paid, placed)";
     let _new = release(both).ack_deadline(ms(60_000)).update_group().open().await?;

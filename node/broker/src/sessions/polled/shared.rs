@@ -109,6 +109,13 @@ impl SharedConsumers {
             let topic = open.topic.clone();
             let on = Resource::Topic(&namespace, &topic);
             sessions.check(caller, Permission::Subscribe, on)?;
+            // A caller that shares a running consumer opens no subscription.
+            let registry = sessions.inner.forward.view().registry.clone();
+            if let Some(record) = registry.topic(&namespace, &topic)
+                && let Some(group) = registry.group(TopicId(record.id), &open.group)
+            {
+                sessions.check_group_filter(&open, group).await?;
+            }
             // The consumer joins under the first caller's name, but with the node's authority, so that it keeps serving the
             // others if that caller loses access.
             let first = Caller { credential: Credential::Node, ..caller.clone() };
