@@ -486,7 +486,7 @@ enum Verdict {
    * The event will be handled asynchronously. Call finishEvent within the group's ack deadline. Passing ACCEPTED to
    * finishEvent restarts the deadline. */
   ACCEPTED = 4,
-  /** Like HANDLED, and `outputs` are published exactly once if the ack takes effect. Requires feature level 4. */
+  /** Like HANDLED, and `outputs` are published exactly once if the ack takes effect. */
   PUBLISH = 5,
 }
 
@@ -663,7 +663,7 @@ service Weft {
   void ackWithResult(1: list<string> tokens, 2: binary result) throws (1: WeftError error),
   /**
    * Acks events of one group, and publishes each ack's outputs exactly once if it takes effect. Throws the error of the
-   * first ack that does not; the others still do. It is safe to retry. Requires feature level 4. */
+   * first ack that does not; the others still do. It is safe to retry. */
   void ackAndPublish(1: list<AckPublish> acks) throws (1: WeftError error),
   /** Nacks events so that they are redelivered after `delay_ms`. 0 selects the group's backoff. */
   void nack(1: list<string> tokens, 2: i32 delay_ms, 3: string reason) throws (1: WeftError error),
