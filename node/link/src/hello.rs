@@ -5,31 +5,17 @@ use std::sync::Arc;
 
 use quinn::Connection;
 use rustls::pki_types::CertificateDer;
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Generation, NodeId};
 use weft_proto::internal::v1::Hello;
 
-use super::pieces::PIECES_PROTOCOL;
-use super::stripe::STRIPES_PROTOCOL;
 use super::{LocalNode, Peer};
 
-/// The oldest link protocol version that this node supports.
-pub(super) const PROTOCOL_MIN: u32 = 1;
+/// The version of the link protocol.
+const PROTOCOL: u32 = 4;
 /// The largest Hello.
 pub(super) const HELLO_BYTES_MAX: usize = 4_096;
 /// The longest text in a Hello.
 const TEXT_BYTES_MAX: usize = 256;
-
-/// Returns the newest link protocol version that this node supports. Version 2 allows several batches per frame on the
-/// publish lane, version 3 messages in pieces, and version 4 stripes. A node that is limited to an earlier feature level uses the protocol of
-/// that level.
-fn protocol_max(me: &LocalNode) -> u32 {
-    match me.level_max {
-        level if level >= Feature::StripedLinks.level() => STRIPES_PROTOCOL,
-        level if level >= Feature::MessagePieces.level() => PIECES_PROTOCOL,
-        _ => 2,
-    }
-}
 
 /// Returns this node's Hello, without its clock and lineage.
 pub(super) fn local_hello(me: &LocalNode, cluster: u64) -> Hello {
@@ -40,8 +26,8 @@ pub(super) fn local_hello(me: &LocalNode, cluster: u64) -> Hello {
         zone: me.zone.clone(),
         generation: me.generation.0,
         version: me.version.clone(),
-        protocol_min: PROTOCOL_MIN,
-        protocol_max: protocol_max(me),
+        protocol_min: PROTOCOL,
+        protocol_max: PROTOCOL,
         level_max: me.level_max,
         client_address: me.client_address.clone(),
         peer_address: me.peer_address.to_string(),
@@ -79,12 +65,15 @@ pub(super) fn check(
     from: SocketAddr,
     hello: &Hello,
 ) -> Result<Peer, String> {
-    let protocol_max = protocol_max(me);
-    if hello.protocol_max < PROTOCOL_MIN || hello.protocol_min > protocol_max {
+    if hello.protocol_max < PROTOCOL {
         return Err(format!(
-            "it supports link protocols {} to {}, but this node supports {PROTOCOL_MIN} to {protocol_max}",
-            hello.protocol_min, hello.protocol_max
+            "it runs a release before 0.6.0, which cannot share a cluster with version {}. Upgrade all nodes to 0.6.0 and run \
+             `weft cluster upgrade finalize` first, or stop all nodes and start them on the same release",
+            me.version
         ));
+    }
+    if hello.protocol_min > PROTOCOL {
+        return Err(format!("it needs link protocol {}, but this node supports {PROTOCOL}", hello.protocol_min));
     }
     let texts = [&hello.name, &hello.zone, &hello.version, &hello.client_address, &hello.peer_address];
     if texts.iter().any(|text| text.len() > TEXT_BYTES_MAX) {
@@ -128,7 +117,23 @@ pub(super) fn check(
         client_address: hello.client_address.clone(),
         peer_address,
         edge: hello.edge,
-        protocol: hello.protocol_max.min(protocol_max),
         level_max: hello.level_max,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::me;
+
+    #[test]
+    fn rejects_a_peer_of_an_earlier_protocol_with_the_remedy() {
+        let local = me(1, "n1", 1);
+        let peer = Hello { protocol_min: 1, ..local_hello(&me(2, "n2", 1), 0) };
+        let check = |hello: &Hello| check(&local, 0, Some("n2"), local.peer_address, hello).map(|peer| peer.id);
+        assert_eq!(check(&peer), Ok(NodeId(2)));
+
+        let rejection = check(&Hello { protocol_max: PROTOCOL - 1, ..peer }).expect_err("it is too old");
+        assert!(rejection.contains("weft cluster upgrade finalize"), "{rejection}");
+    }
 }

@@ -469,7 +469,7 @@ pub(super) async fn serve(
     let writing = async move { drop(write_frames(&mut writer, &mut queue, pending::<()>()).await) };
     inner.tasks.spawn_on(stripe.server_workers(), "link answering", Stage::LinkOut.of(writing));
     let from = link.peer.id;
-    let piece_bytes = inner.piece_bytes(&link, lane);
+    let piece_bytes = inner.piece_bytes(lane);
     let capacity = Arc::new(Semaphore::new(ANSWERING_BYTES_MAX));
     let reason = loop {
         let mut frame = match reader.next().await {

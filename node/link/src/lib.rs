@@ -80,8 +80,8 @@ pub use starts::{StartHistory, StartStore, Starts};
 use stripe::{Stripe, StripeCounts};
 pub use weft_cluster_membership::link::Verdict;
 
-/// Stream kind: the Hello exchange. A bidirectional stream starts with one byte each for its kind, its lane and, from link
-/// protocol 4 on, its stripe.
+/// Stream kind: the Hello exchange. A bidirectional stream starts with one byte each for its kind, its lane and, unless it is
+/// the Hello's, its stripe.
 const KIND_HELLO: u8 = 0;
 /// Stream kind: multiplexed requests of a lane.
 const KIND_REQUESTS: u8 = 1;
@@ -169,8 +169,6 @@ pub struct Peer {
     pub peer_address: SocketAddr,
     /// Whether the peer is an edge node, with which links exist only on demand.
     pub edge: bool,
-    /// The newest link protocol version that both nodes support.
-    pub protocol: u32,
     /// The highest feature level that the peer supports.
     pub level_max: u32,
 }
@@ -483,11 +481,6 @@ impl Links {
     /// Returns the highest level that was passed to [`Links::raise_level`].
     pub fn level(&self) -> u32 {
         self.inner.level()
-    }
-
-    /// The newest link protocol version that both this node and a peer support, or `None` if there is no link.
-    pub fn protocol_with(&self, node: NodeId) -> Option<u32> {
-        Some(self.inner.slot(node)?.current()?.peer.protocol)
     }
 
     /// Returns the shortest round-trip time on the link to a peer, which load does not inflate.

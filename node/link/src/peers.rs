@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::lane::LaneClient;
 use super::metrics::PeerLabel;
 use super::multiplex::Multiplexers;
-use super::stripe::{STRIPES_PROTOCOL, Stripe, StripeCounts};
+use super::stripe::{Stripe, StripeCounts};
 use super::{FrameParts, Inner, Lane, LinkError, Peer, Verdict, lane, open_stream, tcp};
 
 /// The maximum number of known peers, far more than a cluster has.
@@ -125,18 +125,12 @@ impl Link {
 
     /// Whether traffic is divided into stripes. That of edge nodes is not, because a node can have thousands of links with them.
     pub(super) fn has_stripes(&self) -> bool {
-        self.peer.protocol >= STRIPES_PROTOCOL && !self.on_demand
-    }
-
-    /// The size of the header with which each stream after the Hello starts.
-    pub(super) fn stream_header_bytes(&self) -> usize {
-        if self.peer.protocol >= STRIPES_PROTOCOL { 3 } else { 2 }
+        !self.on_demand
     }
 
     /// Opens a QUIC stream. Returns `None` if the link has ended.
     pub(super) async fn open_stream(&self, kind: u8, stripe: Stripe) -> Option<(quinn::SendStream, quinn::RecvStream)> {
-        let header = [kind, stripe.lane as u8, stripe.index];
-        open_stream(&self.connection, stripe.lane, &header[..self.stream_header_bytes()]).await
+        open_stream(&self.connection, stripe.lane, &[kind, stripe.lane as u8, stripe.index]).await
     }
 
     fn lane(self: &Arc<Self>, inner: &Arc<Inner>, stripe: Stripe) -> Arc<LaneClient> {

@@ -1,4 +1,4 @@
-//! Messages that are larger than a frame. From link protocol 3 on, they travel in pieces of one frame each.
+//! Messages that are larger than a frame. They travel in pieces of one frame each.
 //!
 //! - On a dedicated stream, the length of each piece but the last has a continuation bit (`frame`).
 //! - The pieces of a response alternate with the other responses of its lane (`lane`).
@@ -16,19 +16,16 @@ use super::peers::Link;
 use super::stripe::Stripe;
 use super::{FrameParts, Inner, KIND_SINGLE_REQUEST, Lane, LinkError, LinkStream, Links, serve};
 
-/// The first link protocol version with pieces.
-pub(super) const PIECES_PROTOCOL: u32 = 3;
 /// The largest message in pieces. A larger state could not be read from a checkpoint either.
 pub(super) const MESSAGE_BYTES_MAX: usize = u32::MAX as usize;
 
 impl Inner {
-    /// Returns the size above which messages of a lane are split, or `None` if the lane or the peer has no pieces.
-    pub(super) fn piece_bytes(&self, link: &Link, lane: Lane) -> Option<usize> {
-        let has_pieces = lane.has_pieces() && link.peer.protocol >= PIECES_PROTOCOL;
-        has_pieces.then(|| self.frame_bytes_max(lane))
+    /// Returns the size above which messages of a lane are split, or `None` if the lane has no pieces.
+    pub(super) fn piece_bytes(&self, lane: Lane) -> Option<usize> {
+        lane.has_pieces().then(|| self.frame_bytes_max(lane))
     }
 
-    /// Returns the size of the largest request that shares the stream of its lane, if the peer accepts pieces.
+    /// Returns the size of the largest request that shares the stream of its lane.
     pub(super) fn shared_request_bytes_max(&self, lane: Lane) -> usize {
         // Pipelined appends must arrive in order, so they leave the shared stream only if they cannot fit.
         if lane == Lane::Raft { lane.frame_bytes_max() } else { self.frame_bytes_max(lane) }
@@ -40,15 +37,10 @@ impl Inner {
 }
 
 impl Links {
-    /// Whether there is a link to `node` that carries messages of any size.
-    pub fn accepts_pieces(&self, node: NodeId) -> bool {
-        self.protocol_with(node) >= Some(PIECES_PROTOCOL)
-    }
-
     /// Sends a request of any size on a stream of its own, and waits for the response for as long as the link lasts.
     ///
     /// # Errors
-    /// See [`LinkError`]. `NotSent` unless the peer [accepts pieces](Links::accepts_pieces).
+    /// See [`LinkError`].
     pub fn request_on_own_stream(
         &self,
         to: NodeId,
@@ -57,21 +49,8 @@ impl Links {
     ) -> BoxFuture<'_, Result<Bytes, LinkError>> {
         Box::pin(async move {
             let link = self.inner.slot(to).and_then(|slot| slot.current());
-            let link = link.filter(|link| self.inner.piece_bytes(link, lane).is_some());
             request(&self.inner, &*link.ok_or(LinkError::NotSent(to))?, lane, body).await
         })
-    }
-}
-
-impl LinkError {
-    /// Describes why state could not be sent, with the remedy if there is one.
-    pub fn describe_for_transfer(&self) -> String {
-        match self {
-            LinkError::TooLarge { bytes, bytes_max } if *bytes_max < MESSAGE_BYTES_MAX => {
-                format!("the state has {bytes} bytes, and that node's version accepts at most {bytes_max}; upgrade it")
-            }
-            error => error.to_string(),
-        }
     }
 }
 

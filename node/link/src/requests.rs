@@ -84,11 +84,9 @@ impl Links {
             if lane.has_pieces() && bytes > self.inner.shared_request_bytes_max(lane) {
                 let slot = self.inner.reach(to).ok_or(LinkError::NotSent(to))?;
                 let link = lane::until(Some(sent_by), slot.linked()).await.ok_or(LinkError::NotSent(to))??;
-                if self.inner.piece_bytes(&link, lane).is_some() {
-                    // Boxed, so that this rare path does not enlarge the future of every request.
-                    let response = Box::pin(pieces::request(&self.inner, &link, lane, body));
-                    return lane::until(deadline, response).await.ok_or(LinkError::Deadline(to))?;
-                }
+                // Boxed, so that this rare path does not enlarge the future of every request.
+                let response = Box::pin(pieces::request(&self.inner, &link, lane, body));
+                return lane::until(deadline, response).await.ok_or(LinkError::Deadline(to))?;
             }
             if bytes > lane.frame_bytes_max() {
                 return Err(LinkError::TooLarge { bytes, bytes_max: lane.frame_bytes_max() });

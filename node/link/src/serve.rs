@@ -293,7 +293,7 @@ async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut 
     let mut head = [0; 3];
     // A peer sends the header when it opens the stream. The timeout keeps one that withholds it from holding this task
     // forever.
-    let read = receive.read_exact(&mut head[..link.stream_header_bytes()]);
+    let read = receive.read_exact(&mut head);
     let read = tokio::time::timeout(inner.config.handshake_timeout, read).await;
     if !matches!(read, Ok(Ok(()))) {
         return;
@@ -315,7 +315,7 @@ async fn serve_stream(inner: Arc<Inner>, link: Arc<Link>, send: SendStream, mut 
                 Stage::LinkIn.of(lane::serve(inner, link, stripe, FrameWriter::Quic(send), reader)).await;
             }
             KIND_STREAM => serve_dedicated_stream(inner, link, lane, (send, receive).into()).await,
-            KIND_SINGLE_REQUEST if inner.piece_bytes(&link, lane).is_some() => {
+            KIND_SINGLE_REQUEST if lane.has_pieces() => {
                 let stream = dedicated_stream(&inner, &link, lane, (send, receive).into());
                 pieces::serve_request(&inner, from, lane, stream).await;
             }
@@ -338,7 +338,7 @@ pub(super) async fn serve_dedicated_stream(inner: Arc<Inner>, link: Arc<Link>, l
 pub(super) fn dedicated_stream(inner: &Arc<Inner>, link: &Link, lane: Lane, halves: StreamHalves) -> LinkStream {
     let node = link.peer.id;
     let frame_bytes_max = lane.frame_bytes_max();
-    let piece_bytes = inner.piece_bytes(link, lane);
+    let piece_bytes = inner.piece_bytes(lane);
     LinkStream {
         send: FrameSender {
             to: node,

@@ -10,8 +10,6 @@ use weft_host::threads::Threads;
 use super::Lane;
 use super::peers::Link;
 
-/// The first link protocol version with stripes, and with TCP connections for calls, deliveries and transfers.
-pub(super) const STRIPES_PROTOCOL: u32 = 4;
 /// The maximum number of stripes that follow the Raft threads.
 const RAFT_STRIPES_MAX: usize = 64;
 /// The maximum number of stripes that follow the client workers. Each can keep one of them busy.

@@ -26,7 +26,6 @@ pub(super) use self::stream::TcpStream;
 use super::frame::FrameReader;
 use super::lane::{self, FrameWriter};
 use super::peers::Link;
-use super::pieces::PIECES_PROTOCOL;
 use super::stripe::Stripe;
 use super::transport::Source;
 use super::{Inner, Lane};
@@ -119,12 +118,7 @@ impl TcpConnection {
 
 /// Whether a lane of this link may use TCP. Edge nodes do not, because a node can have thousands of links with them.
 pub(super) fn is_allowed(inner: &Inner, link: &Link, lane: Lane) -> bool {
-    let is_supported = match lane {
-        Lane::Raft | Lane::Publish => link.peer.protocol >= PIECES_PROTOCOL && !link.on_demand,
-        Lane::Deliver | Lane::Call | Lane::Bulk => link.has_stripes(),
-        Lane::Control | Lane::Gossip => false,
-    };
-    inner.config.tcp && is_supported
+    inner.config.tcp && !link.on_demand && !matches!(lane, Lane::Control | Lane::Gossip)
 }
 
 /// Starts a task that opens a connection with a control stream of this `kind`, passes it to `connected`, and supervises it.

@@ -107,7 +107,7 @@ impl Node {
     }
 }
 
-fn me(id: u64, name: &str, generation: u64) -> LocalNode {
+pub(crate) fn me(id: u64, name: &str, generation: u64) -> LocalNode {
     LocalNode {
         id: NodeId(id),
         name: name.into(),
@@ -119,7 +119,7 @@ fn me(id: u64, name: &str, generation: u64) -> LocalNode {
         client_address: "127.0.0.1:1".into(),
         peer_address: ([127, 0, 0, 1], 0).into(),
         version: "test".into(),
-        level_max: 1,
+        level_max: weft_cluster_base::FEATURE_LEVEL,
         edge: false,
     }
 }

@@ -39,8 +39,6 @@ use weft_storage::GroupLog;
 /// The timeout for an append with entries. It is long because a link is reliable and reports its own failure. A resend
 /// on the same link would only queue behind the original, and on a slow link every later append would time out too.
 const ENTRIES_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout for a snapshot, including its files, if the receiver accepts no pieces.
-const SINGLE_FRAME_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long replication waits for a dead node before it reports a failure, after which openraft can purge the log.
 const DEAD_PEER_WAIT: Duration = Duration::from_millis(500);
 
@@ -80,11 +78,7 @@ impl RaftLane {
     /// Sends an encoded `RaftRequest` with a snapshot. Errors are texts for operators.
     async fn request_snapshot(&self, to: NodeId, body: FrameParts) -> Result<Response, String> {
         self.opened().await;
-        let answer = match self.links.accepts_pieces(to) {
-            true => self.links.request_on_own_stream(to, Lane::Raft, body).await,
-            false => self.links.request(to, Lane::Raft, body, SINGLE_FRAME_SNAPSHOT_TIMEOUT).await,
-        };
-        let answer = answer.map_err(|error| error.describe_for_transfer())?;
+        let answer = self.links.request_on_own_stream(to, Lane::Raft, body).await.map_err(|error| error.to_string())?;
         match decode(answer).map_err(|error| error.to_string())? {
             Response::Refused(reason) => Err(reason),
             response => Ok(response),

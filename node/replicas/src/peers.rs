@@ -92,7 +92,7 @@ impl ReplicaManager {
     /// Serves a registry watch of `from`. `first` is the stream's first frame, a `WatchRequest`.
     pub async fn watch(&self, from: NodeId, first: Bytes, stream: LinkStream) {
         if let Err(error) = weft_registry::serve_watch(&self.context.registry, from, first, stream).await {
-            state_transfers::registry_failed(&self.context, from, &error.describe_for_transfer());
+            state_transfers::registry_failed(&self.context, from, &error.to_string());
         }
     }
 

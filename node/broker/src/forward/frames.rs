@@ -22,8 +22,6 @@ use weft_proto::v1::{Ack, Error, ErrorCode};
 
 use super::mailbox::ResultSlot;
 
-/// The first link protocol version that allows several batches in a frame.
-const MULTI_BATCH_PROTOCOL_MIN: u32 = 2;
 /// Maximum size of a frame with several batches. Sharing a frame copies all batches but the first, so large ones go
 /// alone.
 const SHARED_BYTES_MAX: usize = 32 << 10;
@@ -107,13 +105,13 @@ impl Frame {
 
 /// Merges single-batch frames, preserving the order within each shard. Drops batches whose publisher has stopped
 /// waiting.
-fn join(waiting: impl Iterator<Item = Frame>, supports_multi_batch: impl Fn(NodeId) -> bool) -> Vec<Frame> {
+fn join(waiting: impl Iterator<Item = Frame>) -> Vec<Frame> {
     let mut frames = Vec::<Frame>::new();
     let mut last_of = BTreeMap::<_, usize>::new();
     for next in waiting.filter(|frame| !frame.first.is_closed()) {
         let owner = (next.node, next.append.shard);
         let last = last_of.get(&owner).map(|at| &mut frames[*at]);
-        match last.filter(|last| last.can_merge(&next) && (!last.more.is_empty() || supports_multi_batch(next.node))) {
+        match last.filter(|last| last.can_merge(&next)) {
             Some(last) => {
                 last.bytes += next.bytes;
                 last.append.more.push(next.append);
@@ -147,9 +145,7 @@ impl Sender {
                 let free = BATCHES_PER_TURN - waiting.len();
                 waiting.extend(std::iter::from_fn(|| queued.try_recv().ok()).take(free));
             }
-            for frame in
-                join(waiting.drain(..), |node| self.links.protocol_with(node) >= Some(MULTI_BATCH_PROTOCOL_MIN))
-            {
+            for frame in join(waiting.drain(..)) {
                 self.sent.inc();
                 in_flight.push(self.send(frame));
             }
@@ -247,7 +243,7 @@ mod tests {
             assert_eq!(frame.more.len(), frame.append.more.len(), "each batch has a waiter");
             std::iter::once(&frame.append).chain(&frame.append.more).map(|append| append.partition).collect()
         };
-        join(frames, |node| node != NodeId(9)).into_iter().map(indexes).collect()
+        join(frames).into_iter().map(indexes).collect()
     }
 
     #[test]
@@ -262,7 +258,6 @@ mod tests {
             assert_eq!(joined(&[small, alone, small, small]), [vec![0], vec![1], vec![2, 3]], "{alone:?}");
         }
         assert_eq!(joined(&[(1, 1, SHARED_BYTES_MAX / 2, Ack::Committed, 10); 3]), [vec![0, 1], vec![2]]);
-        assert_eq!(joined(&[(9, 1, 200, Ack::Committed, 10); 2]), [[0], [1]], "an older node gets one batch per frame");
         assert_eq!(joined(&[small, (1, 1, 0, Ack::Committed, 10), small]), [[0, 2]]);
     }
 

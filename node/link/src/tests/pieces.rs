@@ -4,12 +4,12 @@ use bytesize::ByteSize;
 
 use super::*;
 
-/// Starts n1, which has pieces of 300 bytes, and n2, whose version supports feature levels up to `level_max`.
-async fn pair_with_small_frames(level_max: u32) -> (Node, Node) {
+/// Starts two nodes with pieces of 300 bytes.
+async fn pair_with_small_frames() -> (Node, Node) {
     let ca = authority();
     let config = LinkConfig { frame_bytes_max: ByteSize(300), ..LinkConfig::default() };
-    let a = started_with(config.clone(), &ca, LocalNode { level_max: 4, ..me(1, "n1", 1) }, 0).await.expect("n1");
-    let b = started_with(config, &ca, LocalNode { level_max, ..me(2, "n2", 1) }, 0).await.expect("n2");
+    let a = started_with(config.clone(), &ca, me(1, "n1", 1), 0).await.expect("n1");
+    let b = started_with(config, &ca, me(2, "n2", 1), 0).await.expect("n2");
     a.links.dial(b.at()).await.expect("n2 answers");
     (a, b)
 }
@@ -20,7 +20,7 @@ fn pattern(bytes: usize) -> Bytes {
 
 #[tokio::test]
 async fn requests_responses_and_streams_carry_messages_of_many_pieces() {
-    let (a, b) = pair_with_small_frames(4).await;
+    let (a, b) = pair_with_small_frames().await;
     let mut stream = a.links.open(b.id(), Lane::Control).await.expect("a stream");
     for body in [0, 299, 300, 301, 600, 20_000].map(pattern) {
         for lane in [Lane::Control, Lane::Deliver, Lane::Raft] {
@@ -37,7 +37,7 @@ async fn requests_responses_and_streams_carry_messages_of_many_pieces() {
 
 #[tokio::test]
 async fn large_responses_on_one_lane_do_not_mix() {
-    let (a, b) = pair_with_small_frames(4).await;
+    let (a, b) = pair_with_small_frames().await;
     let repeat = |word: &str| {
         let request = Bytes::from(format!("repeat {word}"));
         let expected = Bytes::from(word.repeat(REPEATS));
@@ -48,19 +48,11 @@ async fn large_responses_on_one_lane_do_not_mix() {
 }
 
 #[tokio::test]
-async fn only_an_older_peer_is_limited_to_one_frame() {
-    let bytes_max = Lane::Control.frame_bytes_max();
-    let over = Bytes::from(vec![7; bytes_max + 1]);
-    let (a, b) = pair_with_small_frames(3).await;
-    assert!(!a.links.accepts_pieces(b.id()));
-    let body = pattern(20_000);
-    assert!(a.links.request(b.id(), Lane::Control, vec![body.clone()], TIMEOUT).await == Ok(body));
-    let response = a.links.request(b.id(), Lane::Control, vec![over.clone()], TIMEOUT).await;
-    assert_eq!(response, Err(LinkError::TooLarge { bytes: bytes_max + 1, bytes_max }));
-
+async fn a_request_can_exceed_the_largest_frame() {
+    let over = Bytes::from(vec![7; Lane::Control.frame_bytes_max() + 1]);
     let ca = authority();
-    let a = started(&ca, LocalNode { level_max: 4, ..me(1, "n1", 1) }, 0).await.expect("n1");
-    let b = started(&ca, LocalNode { level_max: 4, ..me(2, "n2", 1) }, 0).await.expect("n2");
+    let a = started(&ca, me(1, "n1", 1), 0).await.expect("n1");
+    let b = started(&ca, me(2, "n2", 1), 0).await.expect("n2");
     a.links.dial(b.at()).await.expect("n2 answers");
     assert!(a.links.request(b.id(), Lane::Control, vec![over.clone()], TIMEOUT).await == Ok(over));
 }

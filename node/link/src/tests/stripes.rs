@@ -40,30 +40,27 @@ async fn open_on_tcp(sender: &Node, lane: Lane) -> LinkStream {
 }
 
 #[tokio::test]
-async fn each_group_keeps_its_order_with_peers_of_this_and_the_previous_release() {
-    for (level_max, connections) in [(6, SENDER_THREADS.lanes), (5, 1)] {
-        let peer = LocalNode { level_max, ..current(2) };
-        let (sender, receiver, _) = linked(&authority(), peer, LinkConfig::default()).await;
-        let recorder = Arc::new(Recorder::default());
-        receiver.links.set_handler(recorder.clone());
-        let mut requests = Vec::new();
-        for number in 0..100_u8 {
-            for group in 0..7_u8 {
-                // The first are large, so that QUIC still delivers them when the TCP connections are ready.
-                let body = vec![vec![group, number, 0, 0].into(), vec![0; if number == 0 { MIB } else { 0 }].into()];
-                let mut request =
-                    sender.links.request_for_group(receiver.id(), Lane::Raft, RaftGroup(group.into()), body, TIMEOUT);
-                assert!(tokio::task::coop::unconstrained(&mut request).now_or_never().is_none());
-                requests.push(request);
-            }
-            tokio::time::sleep(Duration::from_millis(2)).await;
+async fn each_group_keeps_its_order() {
+    let (sender, receiver, _) = linked(&authority(), current(2), LinkConfig::default()).await;
+    let recorder = Arc::new(Recorder::default());
+    receiver.links.set_handler(recorder.clone());
+    let mut requests = Vec::new();
+    for number in 0..100_u8 {
+        for group in 0..7_u8 {
+            // The first are large, so that QUIC still delivers them when the TCP connections are ready.
+            let body = vec![vec![group, number, 0, 0].into(), vec![0; if number == 0 { MIB } else { 0 }].into()];
+            let mut request =
+                sender.links.request_for_group(receiver.id(), Lane::Raft, RaftGroup(group.into()), body, TIMEOUT);
+            assert!(tokio::task::coop::unconstrained(&mut request).now_or_never().is_none());
+            requests.push(request);
         }
-        try_join_all(requests).await.expect("all are answered");
-        until(|| tcp_open(&sender) == connections as i64).await;
-        for group in 0..7 {
-            let numbers: Vec<u8> = recorder.0.lock().iter().filter(|it| it[0] == group).map(|it| it[1]).collect();
-            assert_eq!(numbers, Vec::from_iter(0..100), "group {group} at level {level_max}");
-        }
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    try_join_all(requests).await.expect("all are answered");
+    until(|| tcp_open(&sender) == SENDER_THREADS.lanes as i64).await;
+    for group in 0..7 {
+        let numbers: Vec<u8> = recorder.0.lock().iter().filter(|it| it[0] == group).map(|it| it[1]).collect();
+        assert_eq!(numbers, Vec::from_iter(0..100), "group {group}");
     }
 }
 
@@ -139,10 +136,8 @@ async fn a_dropped_stream_fails_its_peer_in_both_directions() {
 #[tokio::test]
 async fn streams_use_quic_without_tcp() {
     let declining = LinkConfig { tcp: false, ..LinkConfig::default() };
-    for (level_max, config, refuses) in
-        [(5, LinkConfig::default(), false), (6, declining, false), (6, LinkConfig::default(), true)]
-    {
-        let (sender, receiver, faulty) = linked(&authority(), LocalNode { level_max, ..current(2) }, config).await;
+    for (config, refuses) in [(declining, false), (LinkConfig::default(), true)] {
+        let (sender, receiver, faulty) = linked(&authority(), current(2), config).await;
         faulty.refuses.store(refuses, Ordering::Relaxed);
         let mut streams = Vec::new();
         for _ in 0..3 {

@@ -96,7 +96,7 @@ impl AsyncWrite for Discarding {
 }
 
 pub(super) fn current(id: u64) -> LocalNode {
-    LocalNode { level_max: 6, ..me(id, &format!("n{id}"), 1) }
+    me(id, &format!("n{id}"), 1)
 }
 
 /// Links a sender on a faulty host to a receiver with these settings.
@@ -185,13 +185,9 @@ async fn large_frames_bypass_quic() {
 }
 
 #[tokio::test]
-async fn stays_on_quic_with_an_earlier_release_an_edge_node_or_a_peer_that_declines() {
+async fn stays_on_quic_with_an_edge_node_or_a_peer_that_declines() {
     let declining = LinkConfig { tcp: false, ..LinkConfig::default() };
-    for (peer, config) in [
-        (LocalNode { level_max: 3, ..current(2) }, LinkConfig::default()),
-        (LocalNode { edge: true, ..current(2) }, LinkConfig::default()),
-        (current(2), declining),
-    ] {
+    for (peer, config) in [(LocalNode { edge: true, ..current(2) }, LinkConfig::default()), (current(2), declining)] {
         let (sender, receiver, _) = linked(&authority(), peer, config).await;
         let began = Instant::now();
         request_until(&sender, || began.elapsed() > Duration::from_millis(300)).await;

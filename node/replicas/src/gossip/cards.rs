@@ -167,7 +167,7 @@ mod tests {
         let encoded = postcard::to_stdvec(&cards.packets().concat()).expect("it encodes");
         let digest = postcard::to_stdvec(&cards.digest()).expect("it encodes");
         weft_fuzz::run(&[encoded, digest], |input| {
-            if let Ok(theirs) = crate::gossip::card_encoding::decode_cards(input) {
+            if let Ok(theirs) = postcard::from_bytes::<Vec<Card>>(input) {
                 for card in theirs {
                     cards.insert(card);
                 }

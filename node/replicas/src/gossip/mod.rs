@@ -16,7 +16,6 @@ use weft_common::rng::SeededRng;
 use weft_host::{Host, Tasks};
 use weft_link::Links;
 
-mod card_encoding;
 mod cards;
 mod config;
 mod random;

@@ -17,7 +17,6 @@ use tokio::time::{Instant, sleep_until};
 use weft_host::instants::{SHARED_EVERY, interval, shared};
 use weft_link::{Links, LocalNode};
 
-use super::card_encoding::{FENCED_SINCE_PROTOCOL, Release1Card, decode_card, decode_cards, is_readable_by_release_1};
 use super::cards::{Card, CardVersion, Cards};
 use super::random::Random;
 use super::{GossipConfig, GossipMembers, Metrics};
@@ -58,18 +57,11 @@ impl Invalidates for Key {
 #[derive(Clone)]
 struct CardStore {
     cards: Arc<Mutex<Cards>>,
-    links: Links,
 }
 
 impl CardStore {
     fn cards(&self) -> MutexGuard<'_, Cards> {
         self.cards.lock()
-    }
-
-    /// The addresses of linked peers that run release 1.
-    fn release_1_peers(&self) -> BTreeSet<SocketAddr> {
-        let peers = self.links.peers().into_iter().filter(|peer| peer.protocol < FENCED_SINCE_PROTOCOL);
-        peers.map(|peer| peer.peer_address).collect()
     }
 }
 
@@ -78,12 +70,9 @@ impl BroadcastHandler<Identity> for CardStore {
     type Error = postcard::Error;
 
     fn receive_item(&mut self, data: &[u8], _from: Option<&Identity>) -> Result<Option<Key>, postcard::Error> {
-        let card = decode_card(data)?;
+        let card: Card = postcard::from_bytes(data)?;
         let key = Key(card.node, (card.generation, card.revision));
-        let is_readable = is_readable_by_release_1(&card);
-        let is_new = self.cards().insert(card);
-        // A broadcast has one encoding for all receivers. A card that some would misread spreads by direct packets and digests only.
-        Ok((is_new && (is_readable || self.release_1_peers().is_empty())).then_some(key))
+        Ok(self.cards().insert(card).then_some(key))
     }
 }
 
@@ -135,7 +124,7 @@ impl Swim {
             replicas_fenced: 0,
             leaving: false,
         };
-        let store = CardStore { cards: Arc::default(), links: links.clone() };
+        let store = CardStore { cards: Arc::default() };
         let settings = membership::config(&config.timing());
         let foca = Foca::with_custom_broadcast(identity, settings, rng, PostcardCodec, store.clone());
         let mut swim = Swim {
@@ -250,7 +239,7 @@ impl Swim {
     }
 
     fn on_cards(&mut self, body: &[u8]) -> bool {
-        let Ok(cards) = decode_cards(body) else { return false };
+        let Ok(cards) = postcard::from_bytes::<Vec<Card>>(body) else { return false };
         for card in cards {
             self.spread(&card);
         }
@@ -349,15 +338,9 @@ impl Swim {
         }
     }
 
-    /// Sends cards to each address, in the layout that the peer there reads.
     fn send_cards(&self, addresses: &[SocketAddr], cards: &[Card]) {
-        let release_1_peers = self.store.release_1_peers();
         for address in addresses {
-            if release_1_peers.contains(address) {
-                self.send(*address, KIND_CARDS, &cards.iter().cloned().map(Release1Card::from).collect::<Vec<_>>());
-            } else {
-                self.send(*address, KIND_CARDS, &cards);
-            }
+            self.send(*address, KIND_CARDS, &cards);
         }
     }
 

@@ -52,7 +52,7 @@ impl Node {
             client_address: format!("client:{id}"),
             peer_address: bind,
             version: "test".into(),
-            level_max: 1,
+            level_max: weft_cluster_base::FEATURE_LEVEL,
             edge: false,
         };
         let tasks = Tasks::new(host.clone());
