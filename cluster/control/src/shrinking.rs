@@ -2,7 +2,6 @@
 //!
 //! Unlike a move, this reads no data. The remaining replicas are therefore verified first, while the others can still repair them.
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
 use weft_cluster_registry::registry::State;
 use weft_cluster_registry::view::ClusterView;
@@ -31,7 +30,6 @@ pub fn awaits_verification(state: &State, view: &ClusterView, shard: ShardId) ->
 
 fn is_intact(view: &ClusterView, shard: ShardId, replica: &ReplicaRecord) -> bool {
     let node = NodeId(replica.node);
-    let can_verify = view.registry.node(node).is_some_and(|it| it.level_max >= Feature::VerifiedReplicas.level());
     let is_verified = view.report_of(node).is_some_and(|report| report.verified_replicas.contains(&replica.replica_id));
-    (is_verified || !can_verify) && !view.is_damaged(RaftGroup::of(shard), node)
+    is_verified && !view.is_damaged(RaftGroup::of(shard), node)
 }

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::{Generation, NodeId, RaftGroup};
 use weft_proto::internal::v1::NodeHealth;
@@ -88,20 +87,10 @@ impl ClusterView {
 
     /// Whether a node should have reported its health and has not.
     ///
-    /// No report is expected from a node of an earlier release, or by an edge node that follows one.
+    /// An edge node expects none until the node that it follows has relayed the first.
     pub fn lacks_report(&self, node: NodeId) -> bool {
-        let generation = self.members.get(&node).map_or(0, |member| member.generation.0);
-        // The record of an earlier start does not show which version runs now.
-        let is_older_release = self
-            .registry
-            .node(node)
-            .is_some_and(|record| record.level_max < Feature::HealthReports.level() && record.generation >= generation);
-        let receives_reports = || {
-            let is_limited =
-                self.registry.node(self.me).is_some_and(|me| me.level_max < Feature::HealthReports.level());
-            !is_limited && self.health.reports.keys().any(|node| !self.registry.is_outside_gossip(*node))
-        };
-        self.report_of(node).is_none() && !is_older_release && receives_reports()
+        let receives_reports = || self.health.reports.keys().any(|node| !self.registry.is_outside_gossip(*node));
+        self.report_of(node).is_none() && receives_reports()
     }
 
     /// Whether a node has reported damaged segments in its replica of a group.
@@ -109,7 +98,7 @@ impl ClusterView {
         self.report_of(node).is_some_and(|report| report.damaged.binary_search_by_key(&group.0, |it| it.group).is_ok())
     }
 
-    /// Whether a node's replica of a group keeps up with its leader. The replicas of a node that sends no reports are assumed to,
+    /// Whether a node's replica of a group keeps up with its leader. Until reports are expected, replicas are assumed to,
     /// unless gossip shows that some are fenced.
     pub fn is_in_sync(&self, group: RaftGroup, node: NodeId) -> bool {
         match self.report_of(node) {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Generation, NodeId, RaftGroup};
 use weft_cluster_control::health::{
     HealthReporter, LoadMeter, NodeSample, REPEAT_INTERVAL, ReplicaSample, ReplicaUsage, recipients,
@@ -120,9 +119,6 @@ impl HealthTask {
     }
 
     fn measure_load(&mut self, now: Instant, view: &ClusterView) -> Option<NodeLoad> {
-        if self.context.record.level_max < Feature::MoveControl.level() {
-            return None;
-        }
         if self.load.as_ref().is_none_or(|(at, _)| now >= *at + LOAD_INTERVAL) {
             let replicas = self.context.machines.shards()?.sample_bytes().into_iter().map(|replica| {
                 let is_incoming = view.replicas_of(replica.shard).all(|node| node != view.me);

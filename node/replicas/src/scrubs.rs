@@ -1,6 +1,5 @@
 //! Starts and inspects the scrubs of this node and of its peers.
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::NodeId;
 use weft_host::BoxFuture;
@@ -24,16 +23,12 @@ impl ReplicaManager {
     /// Serves a request about any node's scrub.
     ///
     /// # Errors
-    /// `FEATURE_LEVEL` if the node runs an earlier release, and `NOT_READY` if it does not respond.
+    /// `NOT_READY` if the node does not respond.
     pub fn scrub(&self, node: NodeId, request: ScrubRequest) -> BoxFuture<'_, Result<NodeScrub, Error>> {
         Box::pin(async move {
             let context = &self.context;
             if node == context.me {
                 return Ok(self.scrub_here(request));
-            }
-            let level_max = context.registry.state().node(node).map_or(0, |record| record.level_max);
-            if level_max < Feature::ScrubRequests.level() {
-                return Err(error(ErrorCode::FeatureLevel, "its version cannot scrub on request; upgrade it"));
             }
             match context.request(node, Request::Scrub(request), CONTROL_TIMEOUT).await? {
                 Response::Scrub(scrub) => Ok(scrub),

@@ -318,7 +318,7 @@ fn a_rejected_node_forgets_the_cluster_id_of_an_earlier_start() {
         Ok(())
     }
     let faults = vec![
-        (ms(0), Fault::Version { node: 3, feature_level: 4 }),
+        (ms(0), Fault::Version { node: 3, feature_level: weft_cluster_base::SERVING_LEVEL_MIN }),
         (ms(0), Fault::PowerLoss { nodes: vec![1, 2], away: ms(3_000) }),
         (ms(100), Fault::Join { node: 3 }),
         (ms(2_000), Fault::Kill { node: 3, away: ms(100) }),

@@ -1,6 +1,6 @@
 //! Health reports: what a node reports about itself, and how it collects the reports of the others.
 //!
-//! Each replica measures its own lag (`weft_cluster_membership::catch_up`). That works under a leader of any release, and does not start
+//! Each replica measures its own lag (`weft_cluster_membership::catch_up`). That does not start
 //! over when leadership moves. A report lists only what is wrong, so it is small and rarely changes.
 
 mod inbox;

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{Generation, NodeId, RaftGroup, ShardId};
 use weft_cluster_membership::catch_up::{CatchUp, ReplicaProgress, SyncState};
 use weft_cluster_registry::view::ClusterView;
@@ -229,14 +228,13 @@ pub fn recipients(
     linked: impl Iterator<Item = (NodeId, Generation)>,
     health: &NodeHealth,
 ) -> BTreeMap<NodeId, Generation> {
-    let supports_reports =
-        |node: NodeId| view.registry.node(node).is_some_and(|it| it.level_max >= Feature::HealthReports.level());
-    if !supports_reports(view.me) || (view.registry.is_outside_gossip(view.me) && health.limits.is_empty()) {
+    let is_registered = |node: NodeId| view.registry.node(node).is_some();
+    if !is_registered(view.me) || (view.registry.is_outside_gossip(view.me) && health.limits.is_empty()) {
         return BTreeMap::new();
     }
     let usable = view.members.values().filter(|member| view.usable(member.id));
     let peers = usable.map(|member| (member.id, member.generation)).chain(linked);
     peers
-        .filter(|(node, _)| *node != view.me && supports_reports(*node) && !view.registry.is_outside_gossip(*node))
+        .filter(|(node, _)| *node != view.me && is_registered(*node) && !view.registry.is_outside_gossip(*node))
         .collect()
 }

@@ -22,7 +22,6 @@ fn registry() -> RegistryState {
         id,
         name: format!("n{id}"),
         generation: 1,
-        level_max: 4,
         registry_replica_id: if id <= 3 { id } else { 0 },
         registry_votes: id <= 3,
         ..NodeRecord::default()
@@ -30,7 +29,6 @@ fn registry() -> RegistryState {
     let shard = |shard| ShardRecord { shard, replicas: replicas(&[1, 2, 3]), ..ShardRecord::default() };
     RegistryState {
         cluster_id: 1,
-        level: 3,
         shards_total: 2,
         nodes: (1..=4).map(node).collect(),
         shards: (0..2).map(shard).collect(),
@@ -149,17 +147,16 @@ fn an_empty_node_keeps_waiting_while_a_peer_is_silent() {
 }
 
 #[test]
-fn reports_go_to_core_nodes_that_know_them() {
+fn reports_go_to_core_nodes() {
     let mut registry = registry();
-    registry.nodes[2].level_max = 3;
     (registry.nodes[3].edge, registry.nodes[3].follows) = (true, 1);
     let limited = NodeHealth { limits: vec![LimitReport::default()], ..NodeHealth::default() };
     let nodes = |me, health: &NodeHealth| -> Vec<u64> {
         recipients(&view_of(me, registry.clone()), std::iter::empty(), health).keys().map(|node| node.0).collect()
     };
-    assert_eq!(nodes(1, &NodeHealth::default()), [2]);
+    assert_eq!(nodes(1, &NodeHealth::default()), [2, 3]);
     assert!(nodes(4, &NodeHealth::default()).is_empty());
-    assert_eq!(nodes(4, &limited), [1, 2]);
+    assert_eq!(nodes(4, &limited), [1, 2, 3]);
 }
 
 #[test]

@@ -3,9 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use weft_cluster_base::Feature;
-use weft_cluster_registry::placement::{self, rendezvous_score};
-use weft_proto::internal::v1::{ReplicaRecord, ShardRecord};
+use weft_cluster_registry::placement::rendezvous_score;
 
 use super::balance::{Assignment, Balancer, weights};
 use super::layout::{FILL_MAX, Layout, Presence, Row, SMALL_SHARD_BYTES, changed, without};
@@ -73,8 +71,7 @@ pub(super) struct Goal<'a> {
 impl<'a> Goal<'a> {
     /// Lists the repairs and the moves that operators have requested.
     pub(super) fn required(layout: &'a Layout<'a>) -> Goal<'a> {
-        let is_weighted = layout.state.supports(Feature::MoveControl);
-        let sizes = layout.rows.iter().map(|row| if is_weighted { row.balanced_bytes } else { 0 });
+        let sizes = layout.rows.iter().map(|row| row.balanced_bytes);
         let mut goal = Goal {
             layout,
             moves: Vec::new(),
@@ -272,34 +269,6 @@ impl<'a> Goal<'a> {
             }
         }
     }
-
-    /// Adds the moves that balance the numbers of replicas. A leader of an earlier release would undo any other placement.
-    pub(super) fn balance_counts(&mut self) {
-        let layout = self.layout;
-        let record = |(row, nodes): (&Row<'_>, &Vec<usize>)| {
-            let replicas =
-                nodes.iter().map(|node| ReplicaRecord { replica_id: 0, node: layout.nodes[*node].id }).collect();
-            ShardRecord { replicas, target: Vec::new(), ..row.record.clone() }
-        };
-        let table: Vec<ShardRecord> = layout.rows.iter().zip(&self.placed).map(record).collect();
-
-        for planned in
-            placement::plan(&table, &layout.candidates(), layout.state.shards_total(), layout.state.replication())
-        {
-            let Ok(index) = table.binary_search_by_key(&planned.shard, |row| row.shard) else { continue };
-            let row = &layout.rows[index];
-            let before = &self.placed[index];
-            let after: Vec<usize> = planned.nodes.iter().filter_map(|id| layout.index_of(*id)).collect();
-            if layout.are_available(before)
-                && after.len() == before.len()
-                && without(&after, before).next().is_some()
-                && without(&after, before).all(|node| self.fits(row, node))
-                && layout.is_safe(before, &after)
-            {
-                self.push(index, Purpose::Balance, after);
-            }
-        }
-    }
 }
 
 impl Assignment for Goal<'_> {
@@ -332,10 +301,6 @@ fn is_obsolete(layout: &Layout<'_>, row: &Row<'_>) -> bool {
     let needs_repair = row.wanted.iter().any(|node| layout.nodes[*node].is_gone());
     if arriving().any(|node| node.is_gone()) || (needs_repair && arriving().count() == 0) {
         return true;
-    }
-    // Below this level, the registry would forget a new replica that may already vote.
-    if !layout.state.supports(Feature::MoveControl) {
-        return false;
     }
     // For example, a zone has returned while its replicas were being rebuilt in the other two.
     let is_harmful = layout.count_up(&row.current) == row.current.len()

@@ -38,7 +38,7 @@ pub(super) struct Node<'a> {
     pub(super) holds_replicas: bool,
     /// The ID of the node that replaces it.
     pub(super) successor: Option<u64>,
-    /// `None` for a node that is down or runs an earlier release.
+    /// `None` for a node that is down.
     pub(super) load: Option<&'a NodeLoad>,
     /// The space that its replicas take or could take. Copying does not change it, so the report's age does not matter.
     usable_bytes: f64,

@@ -1,6 +1,5 @@
 //! Chooses the preferred leaders: by traffic, or by count in a quiet cluster. Moves no data.
 
-use weft_cluster_base::Feature;
 use weft_cluster_registry::placement::spread_leaders;
 use weft_proto::internal::v1::PlannedShard;
 
@@ -22,7 +21,7 @@ pub(super) struct LeaderPlan {
 /// Leaves pinned leaders and moving shards alone, and chooses only available nodes.
 pub(super) fn balance(layout: &Layout<'_>) -> LeaderPlan {
     let traffic = layout.rows.iter().map(|row| row.bytes_per_second);
-    if !layout.state.supports(Feature::MoveControl) || traffic.clone().fold(0, u64::saturating_add) < TRAFFIC_MIN {
+    if traffic.clone().fold(0, u64::saturating_add) < TRAFFIC_MIN {
         let mut candidates = layout.candidates();
         for (candidate, node) in candidates.iter_mut().zip(&layout.nodes) {
             candidate.available = node.is_available();

@@ -20,7 +20,6 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::NodeId;
 use weft_cluster_registry::placement;
 use weft_cluster_registry::registry::State;
@@ -97,17 +96,14 @@ impl ShardPlanner {
             return first_plan(&layout);
         }
 
-        let is_weighted = state.supports(Feature::MoveControl);
         let is_rebalancing = state.balanced_for() != layout.fingerprint();
-        if is_weighted && is_rebalancing {
+        if is_rebalancing {
             self.use_initial_sizes(&mut layout);
         } else {
             self.initial_sizes = None;
         }
         let mut goal = Goal::required(&layout);
-        if !is_weighted {
-            goal.balance_counts();
-        } else if is_rebalancing {
+        if is_rebalancing {
             goal.balance_bytes();
         }
 
@@ -123,13 +119,13 @@ impl ShardPlanner {
         }
 
         let has_moved = std::mem::take(&mut self.has_moved);
-        if is_weighted && is_rebalancing && layout.can_finish_rebalance() {
+        if is_rebalancing && layout.can_finish_rebalance() {
             return command(state, leaders::balance(&layout).shards, Some(layout.fingerprint()));
         }
         if is_rebalancing && has_moved {
             return command(state, leaders::balance(&layout).shards, None);
         }
-        if is_weighted { self.check_balance(now, &layout, goal) } else { None }
+        self.check_balance(now, &layout, goal)
     }
 
     fn use_initial_sizes(&mut self, layout: &mut Layout<'_>) {
@@ -147,8 +143,7 @@ impl ShardPlanner {
     }
 
     fn awaits_reports(&mut self, now: Instant, input: PlannerInput<'_>) -> bool {
-        let reporting = input.state.nodes().filter(|node| node.level_max >= Feature::MoveControl.level());
-        let live = reporting.map(|node| NodeId(node.id)).filter(|id| !input.absences.is_down(*id));
+        let live = input.state.nodes().map(|node| NodeId(node.id)).filter(|id| !input.absences.is_down(*id));
         let unreported = live.filter(|id| !input.state.is_outside_gossip(*id) && !input.load.0.contains_key(id));
         self.unreported = unreported.map(|id| (id, self.unreported.get(&id).copied().unwrap_or(now))).collect();
         self.unreported.values().any(|since| now < *since + REPORT_WAIT)
@@ -194,14 +189,14 @@ fn first_plan(layout: &Layout<'_>) -> Option<Command> {
     if layout.nodes.iter().any(|node| node.presence == Presence::Down) {
         return None;
     }
-    let shards = placement::plan([], &layout.candidates(), layout.state.shards_total(), layout.state.replication());
+    let shards = placement::first_plan(&layout.candidates(), layout.state.shards_total(), layout.state.replication());
     let balanced_for = (!shards.is_empty()).then(|| layout.fingerprint());
     command(layout.state, shards, balanced_for)
 }
 
 fn command(state: &State, shards: Vec<PlannedShard>, balanced_for: Option<u64>) -> Option<Command> {
     let plan = PlanShards { base_version: state.shards_version(), shards };
-    match balanced_for.filter(|_| state.supports(Feature::MoveControl)) {
+    match balanced_for {
         Some(balanced_for) => {
             Some(Command::PlanBalance(PlanBalance { plan: Some(plan), balanced_for, clears_pins: false }))
         }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use weft_cluster_base::Feature;
 use weft_proto::internal::v1::PlannedShard;
 use weft_proto::v1::MoveProgress;
 
@@ -134,9 +133,7 @@ impl Round<'_> {
             }
             self.changes.insert(wanted.row, wanted.after.clone());
         }
-        if self.layout.state.supports(Feature::MoveControl) {
-            self.preempt(&awaited);
-        }
+        self.preempt(&awaited);
         waiting
     }
 

@@ -12,7 +12,6 @@ mod succession;
 
 use std::collections::BTreeMap;
 
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{NodeId, RaftGroup};
 use weft_cluster_registry::placement::can_survive_zone_loss;
 use weft_cluster_registry::registry::{State, holds_replicas, involved_replicas};
@@ -50,11 +49,10 @@ pub fn replica_on(state: &State, group: RaftGroup, node: NodeId) -> Option<u64> 
 }
 
 /// Whether a group's leader must refuse a change after which the group would not survive the loss of a zone. That needs enough
-/// zones, and a planner that can cancel the change.
+/// zones, and a planner that can cancel the change, which the registry's own group lacks.
 pub fn guards_zones(state: &State, group: RaftGroup) -> bool {
     let zones = || state.nodes().filter(|node| holds_replicas(node)).map(|node| &node.zone);
-    let can_cancel = group != RaftGroup::REGISTRY && state.supports(Feature::MoveControl);
-    can_cancel && can_survive_zone_loss(zones().count().min(state.replication() as usize), zones())
+    group != RaftGroup::REGISTRY && can_survive_zone_loss(zones().count().min(state.replication() as usize), zones())
 }
 
 /// Returns the zones of the nodes of `replicas`.

@@ -32,7 +32,7 @@ pub fn plan_voters(
     let is_made = group.voters == assigned && group.replicas == assigned;
     // A member that is lost before it becomes a voter would otherwise block all later changes.
     let is_stuck = assigned.iter().any(|(replica, node)| !group.voters.contains_key(replica) && gone.contains(node));
-    if !(is_made || is_stuck) || state.has_release_1_node() {
+    if !(is_made || is_stuck) {
         return None;
     }
     let candidate = |node: &NodeRecord| {

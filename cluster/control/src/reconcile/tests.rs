@@ -9,9 +9,10 @@ use weft_cluster_base::testing::origin;
 use weft_cluster_membership::quorum::Members;
 use weft_cluster_registry::view::{ClusterView, Member, MemberState};
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{NodeRecord, PlanShards, RegistryState};
+use weft_proto::internal::v1::{NodeLoad, NodeRecord, PlanShards, RegistryState};
 
 use super::*;
+use crate::health::ClusterLoad;
 use crate::planner::{PlannerInput, ShardPlanner};
 
 const SHARD: RaftGroup = RaftGroup(1);
@@ -84,9 +85,12 @@ fn absences(state: &State, down: &[u64], since: Instant) -> Absences {
 }
 
 fn plan_shards(state: &State, absences: &Absences, gone: &BTreeSet<NodeId>) -> Option<PlanShards> {
-    match ShardPlanner::default().plan(origin(), PlannerInput { state, load: &Default::default(), absences, gone })? {
+    let empty = Arc::new(NodeLoad { spare_bytes: 1 << 40, ..NodeLoad::default() });
+    let load = &ClusterLoad(state.nodes().map(|node| (NodeId(node.id), empty.clone())).collect());
+    match ShardPlanner::default().plan(origin(), PlannerInput { state, load, absences, gone })? {
         Command::PlanShards(plan) => Some(plan),
-        other => panic!("{other:?} needs a higher feature level"),
+        Command::PlanBalance(balance) => balance.plan.filter(|plan| !plan.shards.is_empty()),
+        other => panic!("{other:?} is not a plan"),
     }
 }
 

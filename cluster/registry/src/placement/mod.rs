@@ -1,13 +1,9 @@
-//! Placement by count: which nodes hold each shard's replicas, and which of them should lead. `weft_cluster_control::planner` uses
-//! it for a new cluster, and for balancing below feature level 5.
+//! Placement by count, for a new cluster: which nodes hold each shard's replicas, and which of them should lead.
+//! `weft_cluster_control::planner` plans all later moves.
 //!
 //! 1. Each node gets a quota of replicas, per zone and in proportion to its weight.
-//! 2. Existing replicas stay, and vacancies are filled by rendezvous hashing (HRW).
-//! 3. Replicas move only from nodes above their quota, or to nodes below it.
-//! 4. Preferred leaders are balanced last, by swaps that move no data. This happens only when replicas move, so an
-//!    operator's choice otherwise stays.
-//!
-//! No pure hash balances as well, and this moves no more replicas than one would.
+//! 2. Replicas are assigned by rendezvous hashing (HRW), within the quotas. No pure hash balances as well.
+//! 3. Preferred leaders are balanced last.
 
 mod leaders;
 mod moves;
@@ -16,7 +12,7 @@ mod replicas;
 mod voters;
 mod zones;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use weft_cluster_base::ids::NodeId;
 use weft_proto::internal::v1::{PlannedShard, ShardRecord};
@@ -40,18 +36,12 @@ pub struct Candidate {
     pub available: bool,
 }
 
-/// Plans the shard table, and returns only the rows that change.
+/// Plans the first shard table.
 ///
-/// `table` has the current rows; a row's `target`, if any, counts as its replicas. `nodes` can be in any order.
-/// `shards` is the number of shards. `replication` is capped by the number of available nodes. A shard's replicas are
-/// spread over as many zones as possible. Without an available node the plan is empty. The same arguments produce the
+/// `nodes` can be in any order. `shards` is the number of shards. `replication` is capped by the number of available nodes. A shard's
+/// replicas are spread over as many zones as possible. Without an available node the plan is empty. The same arguments produce the
 /// same plan on every node.
-pub fn plan<'a>(
-    table: impl IntoIterator<Item = &'a ShardRecord>,
-    nodes: &[Candidate],
-    shards: u32,
-    replication: u32,
-) -> Vec<PlannedShard> {
+pub fn first_plan(nodes: &[Candidate], shards: u32, replication: u32) -> Vec<PlannedShard> {
     let available: BTreeMap<u64, &Candidate> =
         nodes.iter().filter(|node| node.available).map(|node| (node.id.0, node)).collect();
     let replicas = (replication as usize).min(available.len());
@@ -59,27 +49,15 @@ pub fn plan<'a>(
         return Vec::new();
     }
     let slots = quota::slots(available.into_values(), shards as usize, replicas);
-    let present = present(table, shards as usize);
-    let index: BTreeMap<u64, usize> = slots.nodes.iter().enumerate().map(|(index, node)| (node.id, index)).collect();
-    let kept = present.iter().map(|row| row.nodes.iter().filter_map(|id| index.get(id).copied()).collect()).collect();
-    let rows = replicas::place(&slots, kept, replicas);
-    let preferred: Vec<_> = present.iter().map(|row| index.get(&row.preferred).copied()).collect();
-    // If no replica moves, leaders stay as they are, even if an operator has made them uneven.
-    let settled = rows.iter().zip(&present).zip(&preferred).all(|((row, present), preferred)| {
-        let nodes = row.iter().map(|node| slots.nodes[*node].id).collect();
-        present.holds(nodes) && preferred.is_some_and(|leader| row.contains(&leader))
-    });
-    if settled {
-        return Vec::new();
-    }
-    let preferred = leaders::balance(slots.nodes.len(), &rows, preferred);
+    let rows = replicas::place(&slots, shards as usize, replicas);
+    let preferred = leaders::balance(slots.nodes.len(), &rows, vec![None; rows.len()]);
 
     let planned = rows.iter().zip(preferred).enumerate().map(|(shard, (row, preferred))| PlannedShard {
         shard: u32::try_from(shard).expect("below the shard count"),
         nodes: row.iter().map(|node| slots.nodes[*node].id).collect(),
         preferred: slots.nodes[preferred].id,
     });
-    planned.zip(&present).filter(|(new, old)| !old.same(new)).map(|(new, _)| new).collect()
+    planned.collect()
 }
 
 /// Spreads the leaders evenly over the current replicas, overriding an operator's choices, and returns the rows that
@@ -99,33 +77,6 @@ pub fn spread_leaders<'a>(table: impl IntoIterator<Item = &'a ShardRecord>, node
         preferred: available[leader],
     });
     planned.zip(&table).filter(|(new, old)| new.preferred != old.preferred).map(|(new, _)| new).collect()
-}
-
-/// A row of the table: its target if a move is in progress, and otherwise its replicas.
-#[derive(Clone, Default)]
-struct Present {
-    nodes: Vec<u64>,
-    preferred: u64,
-}
-
-impl Present {
-    fn same(&self, new: &PlannedShard) -> bool {
-        self.preferred == new.preferred && self.holds(new.nodes.iter().copied().collect())
-    }
-
-    fn holds(&self, nodes: BTreeSet<u64>) -> bool {
-        self.nodes.iter().copied().collect::<BTreeSet<u64>>() == nodes
-    }
-}
-
-fn present<'a>(table: impl IntoIterator<Item = &'a ShardRecord>, shards: usize) -> Vec<Present> {
-    let mut present = vec![Present::default(); shards];
-    for row in table {
-        let Some(place) = present.get_mut(row.shard as usize) else { continue };
-        let held = if row.target.is_empty() { &row.replicas } else { &row.target };
-        *place = Present { nodes: held.iter().map(|replica| replica.node).collect(), preferred: row.preferred };
-    }
-    present
 }
 
 /// The rendezvous score of a node for a shard. The highest wins, and adding or removing a node affects no other choice.

@@ -1,4 +1,4 @@
-//! Assigns each shard its replicas, moving as few as possible.
+//! Assigns each shard its first replicas.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -6,19 +6,9 @@ use std::collections::{BTreeSet, VecDeque};
 use super::quota::Slots;
 use super::rendezvous_score;
 
-/// Returns the new rows as indexes into `slots.nodes`. Replicas that stay come first, in their old order.
-///
-/// `kept` has each shard's current replicas on available nodes.
-pub(super) fn place(slots: &Slots, kept: Vec<Vec<usize>>, replicas: usize) -> Vec<Vec<usize>> {
-    let mut board = Board { slots, rows: vec![Vec::new(); kept.len()], held: vec![BTreeSet::new(); slots.nodes.len()] };
-    for (shard, row) in kept.into_iter().enumerate() {
-        for node in row {
-            board.add(shard, node);
-        }
-    }
-    for shard in 0..board.rows.len() {
-        board.drop_crowded(shard);
-    }
+/// Returns each shard's row, as indexes into `slots.nodes`.
+pub(super) fn place(slots: &Slots, shards: usize, replicas: usize) -> Vec<Vec<usize>> {
+    let mut board = Board { slots, rows: vec![Vec::new(); shards], held: vec![BTreeSet::new(); slots.nodes.len()] };
     for shard in 0..board.rows.len() {
         while board.rows[shard].len() < replicas && board.fill(shard) {}
     }
@@ -93,28 +83,6 @@ impl Board<'_> {
         let held = self.held[node].len();
         let slot = &self.slots.nodes[node];
         u8::from(held >= slot.floor) + u8::from(held >= slot.ceil)
-    }
-
-    /// Takes replicas from zones that hold too many of one shard.
-    fn drop_crowded(&mut self, shard: usize) {
-        for (index, zone) in self.slots.zones.iter().enumerate() {
-            while self.in_zone(shard, index) > zone.max {
-                self.drop_one(shard, |zone| zone == index);
-            }
-        }
-        while self.extras(shard) > self.slots.extras {
-            let counts: Vec<usize> = (0..self.slots.zones.len()).map(|zone| self.in_zone(shard, zone)).collect();
-            self.drop_one(shard, |zone| counts[zone] > self.slots.zones[zone].base);
-        }
-    }
-
-    fn drop_one(&mut self, shard: usize, from: impl Fn(usize) -> bool) {
-        let excess = |node: usize| self.held[node].len() as i64 - self.slots.nodes[node].ceil as i64;
-        let here = self.rows[shard].iter().copied().filter(|node| from(self.slots.nodes[*node].zone));
-        let worst =
-            here.max_by_key(|node| (excess(*node), Reverse(rendezvous_score(shard, self.slots.nodes[*node].id))));
-        let worst = worst.expect("a crowded zone has replicas");
-        self.remove(shard, worst);
     }
 
     /// Fills one vacancy with the emptiest allowed node, by score. If all are full, first frees capacity along a

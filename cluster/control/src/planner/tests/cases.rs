@@ -1,9 +1,10 @@
 //! Individual outages, limits and requests.
 
 use weft_cluster_base::FEATURE_LEVEL;
+use weft_cluster_registry::registry::State;
 use weft_common::rng::SeededRng;
 use weft_proto::internal::v1::registry_command::Command;
-use weft_proto::internal::v1::{DrainNode, PreferLeader, SetFeatureLevel};
+use weft_proto::internal::v1::{DrainNode, PreferLeader, RegistryState, SetFeatureLevel};
 use weft_proto::v1::{ErrorCode, PlacementSettings};
 
 use super::model::{FORGET_TICKS, GIB, Model};
@@ -18,18 +19,16 @@ fn counts(model: &Model) -> Vec<usize> {
 
 #[test]
 fn a_lost_zone_is_rebuilt_only_as_far_as_the_disks_allow() {
-    for level in [4, 5] {
-        let mut model = Model::at_level("abcab", 32, level);
-        model.disks = [1, 2, 4, 5].map(|node| (node, 23 * GIB)).into();
-        model.down = vec![3];
-        model.settle();
-        assert_eq!((counts(&model), model.progress().blocked), (vec![18, 18, 24, 18, 18], 24));
+    let mut model = Model::new("abcab", 32);
+    model.disks = [1, 2, 4, 5].map(|node| (node, 23 * GIB)).into();
+    model.down = vec![3];
+    model.settle();
+    assert_eq!((counts(&model), model.progress().blocked), (vec![18, 18, 24, 18, 18], 24));
 
-        model.down.clear();
-        model.settle();
-        assert!(model.tolerates_zone_loss());
-        assert_eq!(counts(&model), [16, 16, 32, 16, 16]);
-    }
+    model.down.clear();
+    model.settle();
+    assert!(model.tolerates_zone_loss());
+    assert_eq!(counts(&model), [16, 16, 32, 16, 16]);
 }
 
 #[test]
@@ -43,19 +42,17 @@ fn a_disk_is_replaced_in_a_cluster_that_is_nearly_full() {
 
 #[test]
 fn growth_copies_the_minimum_and_two_replicas_per_node_at_a_time() {
-    for level in [4, 5] {
-        let mut model = Model::at_level("abc", 64, level);
-        model.join("abcabc");
+    let mut model = Model::new("abc", 64);
+    model.join("abcabc");
+    model.plan();
+    assert_eq!((model.progress().bytes_left, model.progress().active <= 6), (126 * GIB, true));
+    for _ in 0..300 {
+        model.advance(|| 1);
         model.plan();
-        assert_eq!((model.progress().bytes_left, model.progress().active <= 6), (126 * GIB, true));
-        for _ in 0..300 {
-            model.advance(|| 1);
-            model.plan();
-            assert!((4..=9).all(|node| model.moves_to(node).len() <= 2));
-        }
-        assert_eq!((counts(&model), model.copies), (vec![22, 22, 22, 21, 21, 21, 21, 21, 21], 126));
-        assert!((1..=9).all(|node| model.state.shards().filter(|row| row.preferred == node).count() <= 8));
+        assert!((4..=9).all(|node| model.moves_to(node).len() <= 2));
     }
+    assert_eq!((counts(&model), model.copies), (vec![22, 22, 22, 21, 21, 21, 21, 21, 21], 126));
+    assert!((1..=9).all(|node| model.state.shards().filter(|row| row.preferred == node).count() <= 8));
 }
 
 #[test]
@@ -162,7 +159,6 @@ fn a_single_node_grows_to_three_replicas_and_shrinks_again() {
     model.configure(replication(1)).expect("valid settings");
     model.settle();
     assert_eq!(counts(&model).iter().sum::<usize>(), 16);
-    assert_eq!(Model::at_level("a", 1, 4).configure(replication(3)), Err(ErrorCode::FeatureLevel));
 }
 
 #[test]
@@ -206,7 +202,9 @@ fn finalizing_keeps_the_leaders_that_were_pinned_before() {
     let leaders = |model: &Model| model.state.shards().map(|row| row.preferred).collect::<Vec<_>>();
     let ends: [fn(&mut Model); 2] = [Model::rebalance, |model| model.join("b")];
     for end in ends {
-        let mut model = Model::at_level("abca", 16, 4);
+        let mut model = Model::new("abca", 16);
+        let at_level_4 = RegistryState { level: 4, placement: None, ..model.state.to_proto() };
+        model.state = State::from_proto(at_level_4).expect("a valid state");
         for shard in model.shards_on(1) {
             model.commit(Command::PreferLeader(PreferLeader { shard, node: 1 }));
             model.sizes[shard as usize] = 4 * GIB;

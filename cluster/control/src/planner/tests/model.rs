@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use weft_cluster_base::FEATURE_LEVEL;
 use weft_cluster_base::ids::{LogPosition, NodeId, RaftGroup, ShardId};
 use weft_cluster_base::testing::origin;
-use weft_cluster_base::{FEATURE_LEVEL, Feature};
 use weft_cluster_registry::placement::{Membership, Move, next_move};
 use weft_cluster_registry::registry::{self, State, involved_replicas};
 use weft_proto::internal::v1::change_placement::Change;
@@ -65,10 +65,6 @@ fn record(id: u64, zone: char) -> NodeRecord {
 impl Model {
     /// Bootstraps a node for each letter of `zones`, with shards of 1 GiB.
     pub(super) fn new(zones: &str, shards: u32) -> Model {
-        Model::at_level(zones, shards, FEATURE_LEVEL)
-    }
-
-    pub(super) fn at_level(zones: &str, shards: u32, level: u32) -> Model {
         let mut model = Model {
             state: State::default(),
             down: Vec::new(),
@@ -91,7 +87,7 @@ impl Model {
             shards,
             replication: zones.len().min(3) as u32,
             nodes,
-            level,
+            level: FEATURE_LEVEL,
         }));
         model.create_group(RaftGroup::REGISTRY);
         model.plan();
@@ -251,7 +247,7 @@ impl Model {
             }
             let group = &self.groups[&id];
             let is_deleted = |voter: &u64| is_left_over(&self.state, id, group.replicas[voter], *voter);
-            let is_protected = id.shard().is_some() && self.state.supports(Feature::MoveControl);
+            let is_protected = id.shard().is_some();
             assert!(!is_protected || !group.voters.iter().any(is_deleted), "a voter of {id} is deleted: {group:?}");
         }
     }
