@@ -219,8 +219,8 @@ impl RegistryHandle {
         self.inner.credential_expiries.send_if_modified(|ends| ends.insert(time));
     }
 
-    /// Checks that this node has caught up with its cluster since it started. Until then it serves no cluster queries,
-    /// because its data may be stale and its member list incomplete.
+    /// Checks that this node has caught up with its cluster since it started, and that the cluster needs no migration. Until
+    /// then it serves no cluster queries, because its data may be stale and its member list incomplete.
     ///
     /// # Errors
     ///

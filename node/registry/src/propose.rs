@@ -4,11 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use weft_cluster_base::Feature;
 use weft_cluster_base::caller::Caller;
 use weft_cluster_base::errors::{error, not_owner};
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::registry::migrate_group;
+use weft_cluster_registry::operate::migration_problem;
 use weft_host::BoxFuture;
 use weft_link::LinkError;
 use weft_proto::internal::v1::control_request::Request;
@@ -37,7 +36,7 @@ enum Attempt<T> {
     Unknown,
 }
 
-/// Whether a command is idempotent. Other commands can be retried only with an ID, which needs `Feature::CommandIds`.
+/// Whether a command is idempotent. Other commands get an ID, by which the registry deduplicates their retries.
 fn repeatable(command: &RegistryCommand) -> bool {
     matches!(
         command.command,
@@ -61,6 +60,11 @@ fn repeatable(command: &RegistryCommand) -> bool {
     )
 }
 
+/// Whether a command may be proposed below the serving level. Replicas would apply any other by the rules of an earlier release.
+fn is_part_of_migration(command: &RegistryCommand) -> bool {
+    matches!(command.command, Some(Command::RegisterNode(_) | Command::RemoveNode(_) | Command::SetFeatureLevel(_)))
+}
+
 /// Whether an error shows that an earlier attempt succeeded: the instance to remove is already gone.
 fn is_done(command: &RegistryCommand, rejection: &v1::Error) -> bool {
     matches!(command.command, Some(Command::RemoveInstance(_))) && rejection.code() == ErrorCode::NotFound
@@ -72,12 +76,7 @@ pub(super) async fn propose(
     mut command: RegistryCommand,
     deadline: Instant,
 ) -> Result<RegistryOutcome, v1::Error> {
-    if let Some(command) = &command.command {
-        let view = registry.view().borrow().clone();
-        registry.state().check_release_1_applies(command, |node| view.present(node))?;
-    }
-    let repeatable = repeatable(&command);
-    if !repeatable && registry.state().supports(Feature::CommandIds) {
+    if !repeatable(&command) {
         command.id = registry.next_command_id();
     }
     let mut unknown = false;
@@ -90,19 +89,13 @@ pub(super) async fn propose(
                     false => Err(rejection),
                 };
             }
-            Attempt::Done(mut outcome) => {
-                // The leader may run release 1.
-                if let Some(Outcome::Group(group)) = &mut outcome.outcome {
-                    migrate_group(group);
-                }
-                return Ok(outcome);
-            }
+            Attempt::Done(outcome) => return Ok(outcome),
             Attempt::Rejected(rejection) => return Err(rejection),
             Attempt::NotApplied => {}
             Attempt::Unknown => unknown = true,
         }
         let is_last_attempt = Instant::now() + RETRY_AFTER >= deadline;
-        if unknown && (is_last_attempt || !repeatable && command.id == 0) {
+        if unknown && is_last_attempt {
             return Err(error(ErrorCode::OutcomeUnknown, "the registry leader was lost before it responded"));
         }
         if is_last_attempt {
@@ -178,6 +171,11 @@ async fn propose_locally(
         && let Err(rejection) = state.require_level(command.level)
     {
         return Attempt::Rejected(rejection);
+    }
+    if let Some(problem) = migration_problem(&state)
+        && !is_part_of_migration(command)
+    {
+        return Attempt::Rejected(error(ErrorCode::NotReady, problem));
     }
     if let Some(command) = &command.command
         && let Err(rejection) = state.check_size(command, registry.inner.encoded_bytes.load(Ordering::Relaxed))

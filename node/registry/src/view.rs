@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use weft_cluster_base::ids::{Millis, NodeId, ShardId};
 use weft_cluster_control::edge;
 use weft_cluster_registry::health::{ClusterHealth, HealthReports, ISOLATED_AFTER};
+use weft_cluster_registry::operate::needs_migration;
 use weft_cluster_registry::view::{ClusterView, Member, MemberState, Owner};
 use weft_host::Host;
 use weft_link::{Verdict, Verdicts};
@@ -77,7 +78,7 @@ pub async fn compose(
             false
         });
         let ending = enforces_access.then(|| next_expiry(&view, &ends.borrow_and_update())).flatten();
-        if view.settled() && *placed.borrow_and_update() {
+        if view.settled() && *placed.borrow_and_update() && !needs_migration(&view.registry) {
             inner.not_ready_reason.send_if_modified(|awaited| awaited.take().is_some());
         }
         inner.view.send_replace(Arc::new(view));

@@ -27,7 +27,7 @@ use weft_proto::v1;
 use weft_proto::v1::ErrorCode;
 use weft_registry::unsupported_level_message;
 
-use super::{Context, edges, old_copy};
+use super::{Context, edges, migration, old_copy};
 use crate::gossip::seeds::ADDRESSES_MAX;
 
 /// How long a restarted member looks for another node of its cluster before it continues alone.
@@ -49,13 +49,10 @@ pub(super) async fn run(context: Arc<Context>) {
     let exit = tokio::select! {
         biased;
         reason = context.links.wait_until_outdated() => Exit::OldCopy(reason),
-        refused = become_member(&context) => match old_copy::is_reported_by(&refused) {
-            true => Exit::OldCopy("the registry records a later start".into()),
-            false if refused.code() == ErrorCode::FeatureLevel => Exit::TooOld(exit_message(&refused)),
-            false => Exit::Other(exit_message(&refused)),
-        },
+        exit = async { exit_for(&context, &become_member(&context).await).await } => exit,
         never = participate_when_accepted(&context) => match never {},
         reason = detect_unsupported_level(&context) => Exit::TooOld(reason),
+        reason = migration::run(&context) => Exit::Other(reason),
         reason = detect_wrong_cluster(&context) => Exit::Other(reason),
         reason = context.links.wait_until_duplicate() => Exit::Other(format!(
             "another running node has the name or the data directory of `{}` ({reason}); stop one of the two, or give this one its own \
@@ -72,6 +69,17 @@ pub(super) async fn run(context: Arc<Context>) {
         }
         Exit::Other(error) => error,
     });
+}
+
+/// Classifies the registry's rejection of this node.
+async fn exit_for(context: &Context, rejection: &v1::Error) -> Exit {
+    if rejection.code() == ErrorCode::FeatureLevel {
+        Exit::TooOld(exit_message(rejection))
+    } else if old_copy::has_later_start(context).await {
+        Exit::OldCopy("the registry records a later start".into())
+    } else {
+        Exit::Other(exit_message(rejection))
+    }
 }
 
 /// Makes the data directory count as empty again, unless it has a replica.

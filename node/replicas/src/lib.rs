@@ -4,6 +4,7 @@
 //! tasks:
 //!
 //! - `bootstrap` bootstraps or joins a cluster, registers each start, and stops the node if the cluster rejects it.
+//! - `migration` raises the cluster of an earlier release to the level at which this version serves.
 //! - `failover` starts elections as soon as a leader's node is declared dead.
 //! - `reconcile` creates, moves, rebuilds and deletes replicas to match the shard table, and balances leadership
 //!   (`transfer`). On the registry's leader it also plans the table.
@@ -32,6 +33,7 @@ mod failover;
 pub mod gossip;
 mod health;
 mod machines;
+mod migration;
 mod old_copy;
 mod owners;
 mod peers;
@@ -241,15 +243,17 @@ impl ReplicaManager {
     /// Starts the remaining replicas found on disk, fencing any whose data cannot be read. Then starts the background
     /// tasks for bootstrap, reconciliation and failover. Call this before `Links::set_handler`.
     ///
+    /// If the cluster may need a migration, the shards' replicas start after it.
+    ///
     /// # Errors
     /// Fails if it was called before.
     pub fn serve(&self, shards: ShardManager) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             let context = &self.context;
             context.machines.serve(shards)?;
-            let recovered = std::mem::take(&mut *self.recovered.lock());
-            for found in recovered {
-                context.groups.recover(found).await;
+            let is_migrated = migration::is_recorded(context);
+            if is_migrated {
+                self.start_recovered().await;
             }
             let tasks = &context.tasks;
             tasks.spawn("owners", owners::announce(context.clone()));
@@ -271,10 +275,24 @@ impl ReplicaManager {
                 weft_registry::follow(context.registry.clone(), context.owners.clone(), on_failure),
             );
             tasks.spawn("bootstrap", bootstrap::run(context.clone()));
-            tasks.spawn_vital("reconcile", reconcile::run(context.clone()));
+            let manager = self.clone();
+            tasks.spawn_vital("reconcile", async move {
+                if !is_migrated {
+                    migration::completed(&manager.context).await;
+                    manager.start_recovered().await;
+                }
+                reconcile::run(manager.context).await;
+            });
             tasks.spawn("replica verification", verification::run(context.clone()));
             Ok(())
         })
+    }
+
+    async fn start_recovered(&self) {
+        let recovered = std::mem::take(&mut *self.recovered.lock());
+        for found in recovered {
+            self.context.groups.recover(found).await;
+        }
     }
 
     /// A replica that runs on this node.

@@ -1,9 +1,13 @@
 //! Stops a node whose data directory is an old copy, and keeps it from starting again.
 
-use weft_proto::v1;
-use weft_proto::v1::ErrorCode;
+use std::time::Duration;
+
+use weft_cluster_registry::registry::start_of;
 
 use super::Context;
+
+/// How long a rejected node tries to read the registry. Within that time, the registry's leader also closes its link with an old copy.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the error with which the node `name` exits if its data directory is an old copy.
 pub fn old_copy_error(name: &str, reason: &str) -> String {
@@ -13,10 +17,11 @@ pub fn old_copy_error(name: &str, reason: &str) -> String {
     )
 }
 
-/// Returns whether the registry rejected a registration because it knows a later start of the node.
-pub(super) fn is_reported_by(error: &v1::Error) -> bool {
-    // The registry's other reasons have the same code, and some of them can be corrected without emptying the directory.
-    error.code() == ErrorCode::NodeRefused && error.message.contains("old copy")
+/// Returns whether the registry knows a later start of this node. It has other reasons to reject a node, and some of them can be
+/// corrected without emptying the directory.
+pub(super) async fn has_later_start(context: &Context) -> bool {
+    let state = context.registry.read(READ_TIMEOUT).await.unwrap_or_else(|_| context.registry.state());
+    state.node(context.me).is_some_and(|known| start_of(&context.record).is_old(start_of(known)))
 }
 
 /// Marks the data directory, because the next start may reach only peers that cannot recognize the old copy. Returns

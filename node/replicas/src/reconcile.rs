@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use weft_cluster_base::Feature;
 use weft_cluster_base::ids::{NodeId, RaftGroup, ShardId};
 use weft_cluster_control::planner::{PlannerInput, ShardPlanner};
 use weft_cluster_control::reconcile::{
@@ -350,7 +349,7 @@ async fn step(
 /// Confirms that a shard's move has not been cancelled, and that this node still leads it. Otherwise a replica could become a voter
 /// after the registry has marked it for deletion.
 async fn is_still_wanted(context: &Context, group: &RaftReplica, replicas: &BTreeMap<u64, NodeId>) -> bool {
-    if group.id() == RaftGroup::REGISTRY || !context.registry.state().supports(Feature::MoveControl) {
+    if group.id() == RaftGroup::REGISTRY {
         return true;
     }
     let state = context.registry.read(PROPOSE_TIMEOUT).await;

@@ -43,26 +43,15 @@ pub struct Survey {
     pub damaged: Vec<String>,
     /// Node names from this node's copy of the registry.
     pub names: BTreeMap<NodeId, String>,
-    /// The feature level in this node's copy of the registry. 0 without a copy, and from earlier releases.
-    #[serde(default)]
+    /// The feature level in this node's copy of the registry. 0 without a copy.
     pub level: u32,
     /// The fenced replicas that can continue from their last checkpoint, with the intact entries after it up to `last`.
-    #[serde(default)]
     pub checkpoints: Vec<Survivor>,
-    /// The replicas' logs, from which the plan fills the gaps in other nodes' logs. `None` from earlier releases.
-    #[serde(default)]
-    pub logs: Option<Vec<SurveyedLog>>,
+    /// The replicas' logs, from which the plan fills the gaps in other nodes' logs.
+    pub logs: Vec<SurveyedLog>,
 }
 
 impl Survey {
-    /// Whether this survey, which may be from an earlier release, still describes the data directory whose survey is `current`.
-    pub fn is_current(&self, current: &Survey) -> bool {
-        match self.logs {
-            Some(_) => self == current,
-            None => self.generation == current.generation && self.survivors == current.survivors,
-        }
-    }
-
     fn replicas(&self) -> impl Iterator<Item = &Survivor> {
         self.survivors.iter().chain(&self.checkpoints)
     }
@@ -153,7 +142,7 @@ pub async fn survey(storage: &Storage, recovered: &[RecoveredGroup]) -> io::Resu
     let names = registry.iter().flat_map(State::nodes).map(|node| (NodeId(node.id), node.name.clone())).collect();
     let generation = identity.generation;
     let level = registry.as_ref().map_or(0, State::level);
-    Ok(Survey { cluster, node, generation, survivors, damaged, names, level, checkpoints, logs: Some(logs) })
+    Ok(Survey { cluster, node, generation, survivors, damaged, names, level, checkpoints, logs })
 }
 
 fn registry_of(checkpoint: &Bytes) -> io::Result<State> {
@@ -276,12 +265,8 @@ fn find_replica(surveys: &[Survey], group: RaftGroup, replica: u64) -> Result<&S
 /// Merges the logs of each group that continues with one replica and has a fenced one.
 fn merge_logs(surveys: &[Survey], fates: &BTreeMap<RaftGroup, GroupRecovery>) -> BTreeMap<RaftGroup, MergedLog> {
     let mut groups: BTreeMap<RaftGroup, Vec<&SurveyedLog>> = BTreeMap::new();
-    for survey in surveys {
-        // A node of an earlier release plans without the logs, and all nodes must reach the same plan.
-        let Some(logs) = &survey.logs else { return BTreeMap::new() };
-        for log in logs {
-            groups.entry(log.group).or_default().push(log);
-        }
+    for log in surveys.iter().flat_map(|survey| &survey.logs) {
+        groups.entry(log.group).or_default().push(log);
     }
     groups.retain(|group, logs| {
         matches!(fates.get(group), Some(GroupRecovery::Alone(..))) && logs.iter().any(|log| log.is_fenced())
@@ -341,7 +326,7 @@ impl Plan {
         here: &Survey,
     ) -> io::Result<Option<State>> {
         if let Some(found) = recovered.iter().find(|found| found.group == RaftGroup::REGISTRY)
-            && let Some(own) = here.logs.iter().flatten().find(|log| log.group == RaftGroup::REGISTRY)
+            && let Some(own) = here.logs.iter().find(|log| log.group == RaftGroup::REGISTRY)
             && let Some(merged) = self.continued_log(own, here.node)
         {
             return Ok(Replay::run(storage, found, &merged).await?.registry);
@@ -377,7 +362,7 @@ impl Plan {
     /// Fails on a disk error.
     pub async fn apply(&self, storage: &Storage, here: &Survey) -> io::Result<()> {
         storage.move_to_cluster(self.cluster).await?;
-        for own in here.logs.iter().flatten() {
+        for own in &here.logs {
             let group = own.group;
             if let Some(merged) = self.continued_log(own, here.node) {
                 salvage::install(storage, own, &merged, self.offset_floor).await?;
@@ -388,30 +373,5 @@ impl Plan {
             }
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn surveys_of_earlier_releases_yield_their_plan() {
-        let survey = |node: u64, index: u64| {
-            let members = r#"{"voters":[[1,2,3,4,5]],"replicas":{"1":1,"2":2,"3":3,"4":4,"5":5}}"#;
-            let survivor = format!(
-                r#"{{"group":0,"replica":{node},"node":{node},"last":{{"term":1,"index":{index}}},"members":{members}}}"#
-            );
-            let text = format!(
-                r#"{{"cluster":7,"node":{node},"generation":2,"survivors":[{survivor}],"damaged":[],"names":{{}},"level":5,"checkpoints":[]}}"#
-            );
-            serde_json::from_str::<Survey>(&text).expect("it is valid")
-        };
-        let old = survey(1, 9);
-        let new = Survey { logs: Some(Vec::new()), ..survey(2, 8) };
-        let planned = plan(&[old.clone(), new], Millis(1)).expect("there is a registry");
-        assert_eq!(planned.registry, (NodeId(1), LogPosition { term: 1, index: 9 }));
-        assert!(old.is_current(&Survey { logs: Some(Vec::new()), ..survey(1, 9) }));
-        assert!(!old.is_current(&Survey { logs: Some(Vec::new()), ..survey(1, 10) }));
     }
 }

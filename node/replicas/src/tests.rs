@@ -212,7 +212,7 @@ impl Cluster {
                 client_address: "127.0.0.1:1".into(),
                 peer_address: address,
                 version: "test".into(),
-                level_max: 1,
+                level_max: weft_cluster_base::FEATURE_LEVEL,
                 edge: false,
             };
             let links = links(&host, address, &me, credentials, &tasks).await;
@@ -227,7 +227,7 @@ impl Cluster {
                 peer_address: address.to_string(),
                 weight: 100,
                 version: "test".into(),
-                level_max: 1,
+                level_max: weft_cluster_base::FEATURE_LEVEL,
                 ..NodeRecord::default()
             };
             let parts = ReplicaParts {

@@ -1,7 +1,7 @@
 //! The readiness check behind `/readyz`.
 
 use weft_cluster_base::ids::NodeId;
-use weft_cluster_registry::operate::catch_up_progress;
+use weft_cluster_registry::operate::{catch_up_progress, migration_problem};
 use weft_cluster_registry::view::ClusterView;
 
 use super::PeerLinks;
@@ -28,6 +28,9 @@ pub(super) fn check(view: &ClusterView, replicas: &dyn PeerLinks) -> Result<Stri
     }
     if view.registry.node(view.me).is_none() {
         return Err(format!("node {} is not registered in the cluster yet", view.name_of(view.me)));
+    }
+    if let Some(problem) = migration_problem(&view.registry) {
+        return Err(problem);
     }
     if view.registry.shards().count() < view.registry.shards_total() as usize {
         return Err("the shards are not placed yet".into());

@@ -174,12 +174,13 @@ fn load_surveys(local: &Survey, command: &Recover) -> Result<Vec<Survey>, Failur
     let read = |file: &std::path::PathBuf| {
         let name = file.display().to_string();
         let text = weft_cli_base::input::read_text(file)?;
-        serde_json::from_str(&text)
-            .map_err(|error| Failure::invalid(format!("{name} is not a survey file, or is damaged: {error}")))
+        serde_json::from_str(&text).map_err(|error| {
+            Failure::invalid(format!("{name} is not a survey of this release, or is damaged: {error}"))
+        })
     };
     let surveys: Vec<Survey> = command.with.iter().map(read).collect::<Result<_, Failure>>()?;
     match surveys.iter().find(|survey| survey.node == local.node) {
-        Some(survey) if survey.is_current(local) => Ok(surveys),
+        Some(survey) if survey == local => Ok(surveys),
         Some(_) => Err(Failure::failed(
             "this node has run since its survey was written; run --survey again and copy the new file \
              to all surviving nodes",
@@ -278,11 +279,6 @@ fn print_plan(
             _ => continue,
         };
         output.line(format_args!("{:<12} shard {} continues on {}: {loss}", "warning", shard.0, name(node)))?;
-    }
-    if !damaged.is_empty() && surveys.iter().any(|survey| survey.logs.is_none()) {
-        let remedy = "a survey is from an earlier release, so no node gets the intact log entries of another; create all surveys \
-                      with this release";
-        output.line(format_args!("{:<12} {remedy}", "warning"))?;
     }
     if plan.offset_floor == 0 {
         let remedy = "below feature level 4, the offsets of lost events are assigned again; restart all clients";

@@ -1,6 +1,7 @@
 //! Cluster status and health checks for operators, and the preconditions of administrative operations.
 
 pub mod check;
+mod migration;
 mod moves;
 mod nodes;
 mod reports;
@@ -11,6 +12,7 @@ mod tests;
 mod tolerance;
 mod zones;
 
+pub use migration::{migration_problem, needs_migration, nodes_of_earlier_releases};
 pub use moves::describe_moves;
 pub use nodes::{homes, losses, may_drain, may_remove, may_transfer, named, next_level, scrub_targets};
 pub use reports::catch_up_progress;

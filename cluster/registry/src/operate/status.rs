@@ -206,6 +206,10 @@ pub fn summary(
     } else {
         warnings.extend(blockage);
     }
+    // No shard runs before the migration, so it is the cause of all other problems.
+    if let Some(problem) = super::migration_problem(&view.registry) {
+        problems = vec![problem];
+    }
     // A node that is down explains other problems. Once its replicas have moved, it does not make the cluster unhealthy.
     if !problems.is_empty() {
         let absent = members.iter().filter(|member| !member.edge && !view.present(NodeId(member.id)));

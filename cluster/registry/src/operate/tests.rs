@@ -25,7 +25,7 @@ impl Cluster {
             id,
             name: format!("n{id}"),
             generation: 1,
-            level_max: 4,
+            level_max: weft_cluster_base::FEATURE_LEVEL,
             registry_replica_id: if id <= 3 { id } else { 0 },
             registry_votes: id <= 3,
             ..NodeRecord::default()
@@ -33,7 +33,7 @@ impl Cluster {
         let replicas: Vec<_> = (1..=3).map(|node| ReplicaRecord { replica_id: node, node }).collect();
         let registry = RegistryState {
             cluster_id: 1,
-            level: 3,
+            level: weft_cluster_base::FEATURE_LEVEL,
             shards_total: 2,
             replication: 3,
             nodes: (1..=nodes).map(record).collect(),
@@ -73,11 +73,6 @@ impl Cluster {
 
     fn lag(&mut self, node: u64, group: u64, cause: LagCause) {
         self.report(node).lagging.push(LaggingReplica { group, cause: cause.into(), entries: 950 });
-    }
-
-    fn downgrade(&mut self, node: u64) {
-        self.registry.nodes[node as usize - 1].level_max = 3;
-        Arc::make_mut(&mut self.view.health.reports).remove(&NodeId(node));
     }
 
     fn place(&mut self, shard: usize, nodes: &[u64], target: &[u64]) {
@@ -314,17 +309,16 @@ fn damage_prevents_a_stop_only_while_a_repair_is_possible() {
 }
 
 #[test]
-fn nodes_of_an_earlier_release_count_while_they_are_alive_and_not_fenced() {
+fn a_migration_is_the_only_problem_and_names_the_nodes_that_it_awaits() {
     let mut cluster = Cluster::new(3);
-    cluster.downgrade(2);
-    cluster.downgrade(3);
-    assert!(cluster.status().healthy && cluster.status().shards_failures_max == 1);
-    cluster.member(2).replicas_fenced = 1;
-    assert_eq!(cluster.status().shards_failures_max, 0);
-    cluster.member(2).replicas_fenced = 0;
-    // The node has restarted, perhaps as a version that is behind and would report it.
-    cluster.member(3).generation = Generation(2);
-    assert_eq!(cluster.status().shards_failures_max, 0);
+    cluster.registry.level = 3;
+    cluster.registry.nodes[2].level_max = 6;
+    cluster.lag(2, 1, LagCause::Unspecified);
+    let problems = cluster.status().problems;
+    assert!(
+        matches!(&problems[..], [only] if only.contains("level 3") && only.contains("waits for n3:")),
+        "{problems:?}"
+    );
 }
 
 #[test]

@@ -1,14 +1,12 @@
-//! Compatibility with release 1: its stored state, its log entries, and clusters in which it still runs.
+//! Replays the stored state and the log entries of release 1.
 //!
-//! Release 1 supports only part of feature level 1. It has no group settings other than the ack deadline, no
-//! dead-letter topics and no `PlanSeats`, and it assigns registry voters as a side effect of `RegisterNode`. Replicas
-//! must reach the same state from the same log, so these rules apply for as long as the registry lists such a node.
+//! Release 1 has no group settings other than the ack deadline, and assigns registry voters as a side effect of `RegisterNode`.
+//! Replicas must reach the same state from the same log, so that rule applies for as long as the registry lists such a node.
 
 use std::collections::BTreeMap;
 
 use weft_cluster_base::errors::error;
 use weft_cluster_base::ids::NodeId;
-use weft_proto::internal::v1::registry_command::Command;
 use weft_proto::internal::v1::{GroupRecord, NodeRecord};
 use weft_proto::v1::{Error, ErrorCode, GroupSettings};
 
@@ -66,33 +64,6 @@ impl State {
         let message =
             format!("node {:?} runs release 1, which does not support {feature}; upgrade it first", node.name);
         Err(error(ErrorCode::FeatureLevel, message))
-    }
-
-    /// Checks, before a command is proposed, that a node of release 1 would apply it as this version does. `is_up` reports whether a
-    /// node is running.
-    ///
-    /// # Errors
-    /// `FEATURE_LEVEL`, with the name of such a node.
-    pub fn check_release_1_applies(&self, command: &Command, is_up: impl Fn(NodeId) -> bool) -> Result<(), Error> {
-        let exceeds_deadline = |settings: &GroupSettings| {
-            GroupSettings { ack_deadline_ms: None, ..settings.clone() } != GroupSettings::default()
-        };
-        match command {
-            Command::CreateGroup(create) if create.settings.as_ref().is_some_and(exceeds_deadline) => {
-                self.require_release_2("group settings other than the ack deadline")
-            }
-            Command::ConfigureGroup(_) => self.require_release_2("changing group settings"),
-            Command::PlanSeats(_) => self.require_release_2("changing the registry's voters"),
-            Command::RemoveNode(remove) => {
-                let target = NodeId(remove.id);
-                // Release 1 cannot remove nodes, so its retired nodes are still listed. They must not block each other's removal.
-                let target_is_old = self.node(target).is_some_and(runs_release_1);
-                self.require_release_2_of("removing another node", |node| {
-                    node != target && (is_up(node) || !target_is_old)
-                })
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Assigns voters as release 1 does: up to three, or up to the next odd number, and only if there are enough nodes.

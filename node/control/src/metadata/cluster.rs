@@ -123,6 +123,15 @@ impl ClusterAdmin {
         Ok(self.store.view())
     }
 
+    /// Like `view`, but also succeeds while the cluster waits for its migration, which an operator may have to unblock.
+    ///
+    /// # Errors
+    /// As for `view`.
+    pub fn membership_view(&self) -> Result<Arc<ClusterView>, v1::Error> {
+        let view = self.store.view();
+        if view.settled() && operate::needs_migration(&view.registry) { Ok(view) } else { self.view() }
+    }
+
     /// Returns this node's view of the cluster, even if it has not caught up.
     pub fn current_view(&self) -> Arc<ClusterView> {
         self.store.view()
@@ -133,7 +142,7 @@ impl ClusterAdmin {
     /// # Errors
     /// As for `view`.
     pub fn status(&self) -> Result<v1::ClusterStatus, v1::Error> {
-        self.store.settled()?;
+        self.membership_view()?;
         Ok(self.current_status())
     }
 
@@ -310,7 +319,7 @@ impl ClusterAdmin {
     /// As for `operate::may_remove`.
     pub fn remove<'a>(&'a self, caller: &'a Caller, name: &'a str) -> BoxFuture<'a, Result<(), v1::Error>> {
         Box::pin(async move {
-            let view = self.view()?;
+            let view = self.membership_view()?;
             let NodeId(id) = operate::may_remove(&view, name)?;
             let reason = format!("asked for by {caller}");
             self.store.change(caller, Command::RemoveNode(RemoveNode { id, reason })).await.map(drop)
@@ -392,7 +401,7 @@ impl ClusterAdmin {
     /// As for `operate::next_level`.
     pub fn finalize<'a>(&'a self, caller: &'a Caller) -> BoxFuture<'a, Result<u32, v1::Error>> {
         Box::pin(async move {
-            let registry = self.view()?.registry.clone();
+            let registry = self.membership_view()?.registry.clone();
             let Some(level) = operate::next_level(&registry)? else { return Ok(registry.level()) };
             self.store.change(caller, Command::SetFeatureLevel(SetFeatureLevel { level })).await?;
             Ok(level)

@@ -57,37 +57,3 @@ fn joining_nodes_become_voters_as_in_release_1() {
     assert_eq!(registry_members(&log.state), [(1, 1), (2, 2), (3, 3)]);
     assert_eq!((log.state.replica_id_max(), log.state.registry_voters().count()), (3, 3));
 }
-
-#[test]
-fn commands_that_release_1_lacks_wait_for_its_upgrade() {
-    let paused = Some(GroupSettings { paused: Some(true), ..GroupSettings::default() });
-    let commands = [
-        Command::CreateGroup(CreateGroup { settings: paused, ..CreateGroup::default() }),
-        Command::ConfigureGroup(ConfigureGroup::default()),
-        Command::PlanSeats(PlanSeats::default()),
-        Command::RemoveNode(RemoveNode { id: 2, reason: String::new() }),
-    ];
-    let mut log = old_cluster();
-    for command in &commands {
-        let error = log.state.check_release_1_applies(command, |_| true).expect_err("n1 runs release 1");
-        assert_eq!(error.code(), ErrorCode::FeatureLevel);
-    }
-    assert_eq!(log.state.check_release_1_applies(&group(1, "g"), |_| true), Ok(()));
-
-    log.ok(register(upgraded_node(1)));
-    assert!(commands.iter().all(|command| log.state.check_release_1_applies(command, |_| true).is_ok()));
-}
-
-#[test]
-fn retired_nodes_of_release_1_do_not_block_each_others_removal() {
-    let mut log = old_cluster();
-    for id in [2, 3] {
-        log.ok(register(old_node(id)));
-    }
-    log.ok(register(upgraded_node(1)));
-    let remove = |id| Command::RemoveNode(RemoveNode { id, reason: String::new() });
-    let only_n1_is_up = |node: NodeId| node == NodeId(1);
-    assert_eq!(log.state.check_release_1_applies(&remove(2), only_n1_is_up), Ok(()));
-    assert!(log.state.check_release_1_applies(&remove(2), |_| true).is_err(), "n3 runs release 1");
-    assert!(log.state.check_release_1_applies(&remove(1), only_n1_is_up).is_err(), "n2 and n3 may return");
-}

@@ -37,7 +37,7 @@ impl ClusterService {
 #[tonic::async_trait]
 impl cluster_server::Cluster for ClusterService {
     async fn list_members(&self, _: Request<v1::ListMembersRequest>) -> RpcResult<v1::ListMembersResponse> {
-        let view = self.cluster.view().map_err(status)?;
+        let view = self.cluster.membership_view().map_err(status)?;
         Ok(Response::new(v1::ListMembersResponse { members: operate::members(&view) }))
     }
 
