@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "a host spawns the tasks")]
 
 use parking_lot::Mutex;
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
@@ -124,6 +125,7 @@ struct State {
     inode_next: u64,
     capacity: Option<u64>,
     broken: Option<String>,
+    writes_left: Cell<Option<u64>>,
     denied: Option<String>,
     hang: bool,
     syncs: u64,
@@ -268,6 +270,11 @@ impl MemoryDisk {
         self.state.lock().broken = part.map(str::to_owned);
     }
 
+    /// Allows only this many more writes, syncs, renames and removals, like a process that dies there. `None`: no limit.
+    pub fn set_writes_left(&self, writes: Option<u64>) {
+        self.state.lock().writes_left.set(writes);
+    }
+
     /// Makes opens of files whose path contains `part` fail with `PermissionDenied`. `None` clears this.
     pub fn set_denied(&self, part: Option<&str>) {
         self.state.lock().denied = part.map(str::to_owned);
@@ -323,7 +330,16 @@ impl State {
         }
     }
 
+    fn count_write(&self) -> io::Result<()> {
+        if self.writes_left.get() == Some(0) {
+            return Err(io::Error::other("no writes are left"));
+        }
+        self.writes_left.set(self.writes_left.get().map(|left| left - 1));
+        Ok(())
+    }
+
     fn check(&self, path: &Path) -> io::Result<()> {
+        self.count_write()?;
         match &self.broken {
             Some(part) if path.to_string_lossy().contains(part.as_str()) => {
                 Err(io::Error::other(format!("input/output error on {}", path.display())))
@@ -400,6 +416,7 @@ impl Disk for MemoryDisk {
     fn remove(&self, path: &Path) -> io::Result<()> {
         assert_may_block("remove");
         let mut state = self.state.lock();
+        state.count_write()?;
         state.live.get(path).copied().flatten().ok_or_else(|| State::missing(path))?;
         state.live.remove(path);
         state.entries.push(EntryChange::Unlink(path.to_owned()));

@@ -43,7 +43,8 @@ pub(super) async fn round(inner: &Arc<Inner>, mut queue: AuditQueue) -> AuditQue
         if number > 0 && !meta::has_manifest(&*shared.disk, &shared.dir, number) {
             shared.force_checkpoint();
         }
-        (queue, identity::is_complete(&*shared.disk, &shared.dir), shared.journal.slots.restore_unlinked())
+        let restored = shared.journal.slots.restore_unlinked().and_then(|()| shared.journal.head.restore());
+        (queue, identity::is_complete(&*shared.disk, &shared.dir), restored)
     };
     let (queue, has_identity, mut restored) = inner.host.run_blocking(work).await;
     if restored.is_ok() && !has_identity {

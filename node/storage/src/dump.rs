@@ -100,7 +100,7 @@ pub fn dump(disk: &dyn Disk, dir: &Path) -> io::Result<DumpReport> {
             format!("{} is not a data directory: it has no FORMAT file", dir.display()),
         )
     })?;
-    let loaded = recovery::load(disk, dir)?;
+    let loaded = recovery::load(disk, dir, identity.level, identity.generation)?;
     let groups: Vec<_> = loaded.groups.iter().map(|(id, group)| dump_group(disk, dir, *id, group)).collect();
     let LoadedDirectory { scan, manifest, mut problems, last, .. } = loaded;
     problems.extend(groups.iter().flat_map(|group| &group.partitions).flat_map(|part| part.damage.clone()));

@@ -100,7 +100,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Identity>> 
     if let Some(error) = failed {
         return Err(error);
     }
-    for other in ["journal", "CURRENT"] {
+    for other in ["journal", "CURRENT", "HEAD"] {
         if disk.exists(&dir.join(other)) {
             return Err(envelope::invalid(format!(
                 "{} is missing beside {other}: the data directory is corrupt; restore the file, or start as a new node with an empty \

@@ -40,7 +40,7 @@ pub(super) struct Inner {
     pub(super) config: StorageConfig,
     pub(super) metrics: Metrics,
     pub(super) journal: Journal,
-    /// The CRC of the last frame written before this process started.
+    /// The `prev_crc` of the first frame that this process writes.
     pub(super) prev_crc: u32,
     pub(super) files: Arc<Files>,
     pub(super) identity: Mutex<Identity>,
@@ -93,9 +93,9 @@ impl Inner {
             }
         };
         let (lock, opened) = host.run_blocking(work).await?;
-        let OpenedDirectory { identity, slots, groups, recovered, files, .. } = opened;
+        let OpenedDirectory { identity, slots, head, groups, recovered, files, .. } = opened;
         opened.problems.iter().for_each(|problem| tracing::error!(problem, "the data directory is corrupt"));
-        let journal = Journal::new(slots, config.journal_slot_bytes.0, opened.lsn_next, opened.durable_lsn);
+        let journal = Journal::new(slots, head, config.journal_slot_bytes.0, opened.lsn_next, opened.durable_lsn);
         let metrics = Metrics {
             files_open: files.open_count.clone(),
             segments_damaged: files.damaged_count.clone(),

@@ -14,6 +14,7 @@ use weft_host::Stage;
 
 use super::frame::{Encoder, JournalPosition, Kind, Record, frame_bytes, payload_start};
 use super::group::StoredReplica;
+use super::journal_head::HeadFiles;
 use super::slots::{Slots, Target};
 use super::split_entry::EntryBodies;
 use super::{Inner, WriteCallback, level, space, write_once};
@@ -48,6 +49,7 @@ impl Item {
 /// The queue in front of the journal's files.
 pub(super) struct Journal {
     pub(super) slots: Slots,
+    pub(super) head: HeadFiles,
     queue: Mutex<Queue>,
     wake: Notify,
     target_bytes: usize,
@@ -85,12 +87,19 @@ fn item_bytes(item: &Item) -> usize {
 
 impl Journal {
     /// Creates a journal whose last durable frame is `durable_lsn` and whose next frame is `lsn_next`.
-    pub(super) fn new(slots: Slots, slot_bytes: u64, lsn_next: u64, durable_lsn: u64) -> Journal {
+    pub(super) fn new(slots: Slots, head: HeadFiles, slot_bytes: u64, lsn_next: u64, durable_lsn: u64) -> Journal {
         let items = Vec::new();
         let committed = BTreeMap::new();
         let queue = Queue { items, committed, bytes: 0, lsn_next, durable_lsn, closed: false };
         let target_bytes = FRAME_BYTES_TARGET.min(slot_bytes as usize / 2);
-        Journal { slots, queue: Mutex::new(queue), wake: Notify::new(), target_bytes, writing_since: Mutex::default() }
+        Journal {
+            slots,
+            head,
+            queue: Mutex::new(queue),
+            wake: Notify::new(),
+            target_bytes,
+            writing_since: Mutex::default(),
+        }
     }
 
     /// Queues an item, whose callback runs once it is durable. If the journal is closed, returns the callback, which
@@ -195,16 +204,19 @@ impl Writer {
     /// # Errors
     /// If `is_full` is true for the error, no durable data was changed and the write can be retried. Any other error is
     /// fatal.
-    fn write(&mut self, slots: &Slots, batch: &Batch) -> io::Result<(Target, u64)> {
+    fn write(&mut self, journal: &Journal, batch: &Batch) -> io::Result<(Target, u64)> {
         let bytes = frame_bytes(batch.records, batch.payload_bytes);
-        let target = slots.allocate(bytes, batch.lsn, self.prev_crc)?;
+        let target = journal.slots.allocate(bytes, batch.lsn, self.prev_crc)?;
         let records = || batch.items.iter().flat_map(|item| &item.records);
         let (frame, crc) = self.encoder.encode(batch.lsn, self.prev_crc, batch.records, records);
         assert_eq!(frame.len() as u64, bytes, "the encoded frame must have its computed size");
         target.file.write_at(frame, target.at)?;
         // After a failed sync the frame's state on disk is unknown, so even a full disk is reported as fatal.
         target.file.sync_data().map_err(|error| io::Error::other(format!("sync: {error}")))?;
-        slots.written(&target, bytes, batch.lsn);
+        if target.at == 0 {
+            journal.head.advance(batch.lsn, target.slot, target.file_bytes)?;
+        }
+        journal.slots.written(&target, bytes, batch.lsn);
         self.prev_crc = crc;
         Ok((target, bytes))
     }
@@ -293,7 +305,7 @@ async fn write(inner: &Arc<Inner>, mut writer: Writer, mut batch: Batch) -> (Wri
         let work = {
             let inner = Arc::clone(inner);
             move || {
-                let result = Stage::Journal.run(|| writer.write(&inner.journal.slots, &batch));
+                let result = Stage::Journal.run(|| writer.write(&inner.journal, &batch));
                 (writer, batch, result)
             }
         };

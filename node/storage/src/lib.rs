@@ -10,7 +10,8 @@
 //! 1. **Write.** A change to a log takes effect in memory and is queued under the log's lock, so the journal has the
 //!    same order as the log. The journal task writes the queued records of all groups as one frame, syncs it, and only
 //!    then calls their [`WriteCallback`]s. Each frame has a log sequence number (LSN) and the previous frame's CRC.
-//!    The bodies of large batches are first synced to body files, and the frame only refers to them.
+//!    The bodies of large batches are first synced to body files, and the frame only refers to them. The first frame of a
+//!    journal file is also recorded in HEAD.
 //! 2. **Apply.** Applied batches are appended to segments without a sync. Until a checkpoint covers them, the journal
 //!    holds their only durable copy. A segment refers to a body in a body file instead of copying it.
 //! 3. **Checkpoint.** The checkpoint task notes the next LSN, freezes each replica's state together with its segment
@@ -20,7 +21,7 @@
 //! 4. **Recover.** Recovery reads the newest readable manifest up to CURRENT, replays frames from its floor, and
 //!    truncates segments to their checkpointed lengths. Raft then applies the later entries again. A torn frame at the
 //!    end was never acknowledged and is dropped. A corrupt or missing frame fences the groups in it, or all groups if
-//!    its contents are unknown.
+//!    its contents are unknown. So does a newest file that is missing or shorter than HEAD records.
 //! 5. **Install a snapshot.** [`Staging`] writes and syncs the files under new names. One journal record then switches
 //!    to them atomically.
 //! 6. **Repair.** A segment that cannot be read back is marked as a [`DamagedSegment`], and fences nothing. The caller
@@ -55,6 +56,7 @@ mod indexer;
 mod inner;
 mod intact;
 mod journal;
+mod journal_head;
 mod key_batch;
 mod key_file;
 mod key_runs;

@@ -288,7 +288,16 @@ fn manifest_number(name: &Path) -> Option<u64> {
     original_name(name)?.strip_prefix("MANIFEST-")?.parse().ok()
 }
 
-/// Returns the readable manifests up to the one in CURRENT, newest first, and the problems found.
+fn read_manifest(disk: &dyn Disk, path: &Path, number: u64) -> io::Result<Manifest> {
+    let manifest: Manifest = envelope::unseal(path, MANIFEST_MAGIC, VERSION, &envelope::read_file(disk, path)?)?;
+    if manifest.number != number {
+        return Err(envelope::invalid(format!("{} has the contents of manifest {}", path.display(), manifest.number)));
+    }
+    Ok(manifest)
+}
+
+/// Returns the readable manifests up to the one in CURRENT, newest first, and the problems found. If CURRENT names no existing
+/// manifest, returns all readable ones.
 ///
 /// # Errors
 /// Fails if a manifest may be intact but cannot be opened. Without it, recovery would take the journal for incomplete.
@@ -296,7 +305,7 @@ pub(super) fn read_manifests(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<Man
     let mut problems = Vec::new();
     let numbers: BTreeSet<u64> = disk.list(dir)?.iter().filter_map(|name| manifest_number(name)).collect();
     let current_path = dir.join("CURRENT");
-    let current: Option<u64> = match disk.exists(&current_path) {
+    let mut current: Option<u64> = match disk.exists(&current_path) {
         true => envelope::read_file(disk, &current_path)
             .and_then(|bytes| envelope::unseal(&current_path, CURRENT_MAGIC, VERSION, &bytes))
             .map_err(|error| problems.push(error.to_string()))
@@ -308,10 +317,13 @@ pub(super) fn read_manifests(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<Man
         // No checkpoint has completed, so the journal still holds everything that a first manifest would.
         false => return Ok((Vec::new(), problems)),
     };
+    if let Some(number) = current.take_if(|number| !numbers.contains(number)) {
+        problems.push(format!("{} is missing, or CURRENT is an older version", manifest_path(dir, number).display()));
+    }
+
     let mut manifests: Vec<Manifest> = Vec::new();
     for number in numbers.into_iter().filter(|number| current.is_none_or(|current| *number <= current)) {
-        let read = |path: &Path| envelope::unseal(path, MANIFEST_MAGIC, VERSION, &envelope::read_file(disk, path)?);
-        match read_either(&manifest_path(dir, number), read) {
+        match read_either(&manifest_path(dir, number), |path| read_manifest(disk, path, number)) {
             Ok(manifest) => manifests.push(manifest),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied || super::is_full(&error) => {
                 return Err(error);

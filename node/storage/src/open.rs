@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use weft_cluster_base::ids::RaftGroup;
+use weft_cluster_base::ids::{Generation, RaftGroup};
 
 use super::body_files::{BodyFile, body_path};
 use super::envelope;
@@ -13,6 +13,7 @@ use super::files::Files;
 use super::group::{Log, StoredReplica};
 use super::identity::{self, Identity};
 use super::index_sections::derived_paths;
+use super::journal_head::{Head, HeadFiles};
 use super::meta::{group_dir, group_of_dir, meta_number};
 use super::recovery::{self, GENERATION_SHIFT, LoadedDirectory, LoadedGroup};
 use super::scrub_progress::{ScrubProgress, SegmentKey};
@@ -32,6 +33,7 @@ const DAMAGED: &str = "DAMAGED";
 pub(super) struct OpenedDirectory {
     pub(super) identity: Identity,
     pub(super) slots: Slots,
+    pub(super) head: HeadFiles,
     pub(super) groups: BTreeMap<u64, Arc<StoredReplica>>,
     pub(super) recovered: Vec<RecoveredGroup>,
     pub(super) files: Arc<Files>,
@@ -67,7 +69,7 @@ pub(super) fn open(
     let journal = dir.join("journal");
     disk.create_dir_all(&journal)?;
     disk.sync_dir(dir)?;
-    let mut loaded = recovery::load(&**disk, dir)?;
+    let mut loaded = recovery::load(&**disk, dir, identity.level, Generation(identity.generation.0 - 1))?;
     let slots = open_slots(disk, &journal, &loaded)?;
     let files = Arc::new(Files::new(Arc::clone(disk), config, Arc::clone(space)));
     let mut meta_next = loaded.manifest.meta_next.max(1);
@@ -104,14 +106,20 @@ pub(super) fn open(
         received.keep_for(&groups[&id]);
     }
     let lost = record_frame_loss(&**disk, dir, &loaded)?;
+    let lsn_max = loaded.scan.lsn_max.max(loaded.durable_lsn()).max(loaded.last.0);
+    let lsn_next = (identity.generation.0 << GENERATION_SHIFT).max(lsn_max + 1);
+    let head = HeadFiles::create(disk, dir, Head { has_lost_frames: lost, ..initial_head(&loaded, lsn_next) })?;
     Ok(OpenedDirectory {
-        lsn_next: (identity.generation.0 << GENERATION_SHIFT).max(loaded.scan.lsn_max + 1),
+        lsn_next,
+        head,
         identity,
         slots: Slots::new(Arc::clone(disk), journal, config.journal_slot_bytes.0, slots),
         groups,
         recovered,
         files,
-        prev_crc: loaded.last.1,
+        // New frames must not continue the chain over a lost end. The gap fences the groups again if the process stops before a
+        // manifest has their fences.
+        prev_crc: if loaded.is_end_lost { !loaded.last.1 } else { loaded.last.1 },
         durable_lsn: loaded.last.0,
         manifest_number: loaded.manifest.number,
         meta_next,
@@ -130,6 +138,20 @@ pub(super) fn open(
     })
 }
 
+/// Returns the head that holds until this process writes frame `lsn_next`. The evidence of a lost end is kept until then.
+fn initial_head(loaded: &LoadedDirectory, lsn_next: u64) -> Head {
+    match loaded.head {
+        Some(head) if loaded.is_end_lost || head.lsn > loaded.last.0 => head,
+        None if loaded.is_end_lost => Head { lsn: lsn_next - 1, ..Head::default() },
+        _ => match loaded.last_slot {
+            Some(slot) => {
+                Head { lsn: loaded.last.0, slot, file_bytes: loaded.scan.slots[&slot].bytes, ..Head::default() }
+            }
+            None => Head::default(),
+        },
+    }
+}
+
 /// Returns whether this directory has ever lost journal frames with unknown contents. The fact is stored in a marker
 /// file, because the evidence disappears when the journal file is reused.
 fn record_frame_loss(disk: &dyn Disk, dir: &Path, loaded: &LoadedDirectory) -> io::Result<bool> {
@@ -137,17 +159,24 @@ fn record_frame_loss(disk: &dyn Disk, dir: &Path, loaded: &LoadedDirectory) -> i
     if disk.exists(&path) {
         return Ok(true);
     }
-    if loaded.lost {
-        envelope::replace(disk, &path, loaded.problems.join("\n").as_bytes())?;
+    let is_lost = loaded.lost || loaded.head.is_some_and(|head| head.has_lost_frames);
+    if is_lost {
+        let text = if loaded.lost { loaded.problems.join("\n") } else { "journal frames were lost earlier".to_owned() };
+        envelope::replace(disk, &path, text.as_bytes())?;
     }
-    Ok(loaded.lost)
+    Ok(is_lost)
 }
 
+/// Opens the journal files and makes them durable. A killed process may have left a file's name or its last frame unsynced.
 fn open_slots(disk: &Arc<dyn Disk>, journal: &Path, loaded: &LoadedDirectory) -> io::Result<BTreeMap<u32, Slot>> {
     let open = |(id, scan): (&u32, &super::scan::SlotScan)| {
         let file = disk.open_direct(&journal.join(file_name(*id)), OpenMode::Write)?;
+        if scan.used.is_some() {
+            file.sync_data()?;
+        }
         Ok((*id, Slot { file, bytes: scan.bytes, is_blank: false, used: scan.used }))
     };
+    disk.sync_dir(journal)?;
     loaded.scan.slots.iter().map(open).collect()
 }
 

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use weft_cluster_base::ids::{LogPosition, RaftGroup};
+use weft_cluster_base::ids::{Generation, LogPosition, RaftGroup};
 
 use super::StoredVote;
 use super::body_files::body_path;
 use super::frame::{Frame, JournalPosition, Kind, Record, RecordPayload, SOME, VOTE_COMMITTED, VOTED_FOR};
+use super::journal_head::{self, Head};
 use super::meta::{self, GroupRecord, Manifest, Meta, MetaRef, Switch};
 use super::scan::{self, Scan, ScannedFrame};
+use super::slots::file_name;
 use super::split_entry::BodyRow;
 use weft_host::{Disk, OpenMode};
 
@@ -71,23 +73,54 @@ pub(super) struct LoadedDirectory {
     pub(super) scan: Scan,
     /// The LSN and CRC of the last complete frame.
     pub(super) last: (u64, u32),
+    /// The journal file of that frame, unless the frame is below the floor.
+    pub(super) last_slot: Option<u32>,
+    pub(super) head: Option<Head>,
     /// Whether frames with unknown contents were lost.
     pub(super) lost: bool,
+    /// Whether acknowledged frames may have followed the last one that was found.
+    pub(super) is_end_lost: bool,
     /// Descriptions of the corruption found, for operators.
     pub(super) problems: Vec<String>,
 }
 
-/// Reads the manifest, the journal and the state files.
-pub(super) fn load(disk: &dyn Disk, dir: &Path) -> io::Result<LoadedDirectory> {
-    let (manifests, problems) = meta::read_manifests(disk, dir)?;
+/// Reads the manifest, the journal and the state files. `level` and `generation` are those that the last process left in FORMAT.
+pub(super) fn load(disk: &dyn Disk, dir: &Path, level: u32, generation: Generation) -> io::Result<LoadedDirectory> {
+    let (manifests, mut problems) = meta::read_manifests(disk, dir)?;
+    // Read before the journal, which a running node extends during a dump.
+    let head = journal_head::read(disk, dir, level, &mut problems)?;
     let metas = manifests.iter().flat_map(|manifest| &manifest.groups);
     let metas = metas.filter_map(|group| group.checkpoint.as_ref().map(|meta| meta.number)).collect();
     let manifest = manifests.into_iter().next().unwrap_or_default();
-    let scan = scan::scan(disk, &dir.join("journal"), manifest.floor_lsn, manifest.floor_prev_crc)?;
+    let journal = dir.join("journal");
+    let scan = scan::scan(disk, &journal, manifest.floor_lsn, manifest.floor_prev_crc)?;
     let groups = manifest.groups.iter().map(|record| (record.group, LoadedGroup::of(record))).collect();
     let last = (manifest.floor_lsn.saturating_sub(1), manifest.floor_prev_crc);
-    let mut loaded = LoadedDirectory { manifest, metas, groups, scan, last, lost: false, problems };
-    loaded.replay();
+    let mut loaded = LoadedDirectory {
+        manifest,
+        metas,
+        groups,
+        scan,
+        last,
+        last_slot: None,
+        head,
+        lost: false,
+        is_end_lost: false,
+        problems,
+    };
+    let end = loaded.replay();
+    if let Some(reason) = loaded.find_lost_end(&journal, level, end) {
+        loaded.is_end_lost = true;
+        loaded.damage(&reason, None);
+    }
+    let journal_generation = loaded.last.0.max(loaded.durable_lsn()) >> GENERATION_SHIFT;
+    if journal_generation > generation.0 {
+        loaded.problems.push(format!(
+            "FORMAT is an older version: it records start {}, but the journal has frames of start {journal_generation}",
+            generation.0
+        ));
+    }
+
     for (id, group) in &mut loaded.groups {
         group.validate(disk, dir, *id);
         if let Some(reason) = &group.fenced {
@@ -108,8 +141,8 @@ fn records_of(slot: u32, frame: &Frame) -> impl Iterator<Item = (&Record, Journa
 }
 
 impl LoadedDirectory {
-    /// Applies the journal's frames in order. Corruption fences the affected groups.
-    fn replay(&mut self) {
+    /// Applies the journal's frames in order. Corruption fences the affected groups. Returns the LSN of the last frame that is not torn.
+    fn replay(&mut self) -> u64 {
         let events = std::mem::take(&mut self.scan.events);
         let remains = std::mem::take(&mut self.scan.remains);
         let mut corrupt = 0;
@@ -141,6 +174,7 @@ impl LoadedDirectory {
                         self.damage(&format!("journal frames between {last_lsn} and {lsn} are missing"), None);
                     }
                     self.last = (frame.lsn, frame.crc);
+                    self.last_slot = Some(slot);
                     (corrupt, corrupt_groups_known) = (0, true);
                     for (record, position, payload) in records_of(slot, &frame) {
                         self.record(record, position, payload);
@@ -149,12 +183,39 @@ impl LoadedDirectory {
             }
         }
         self.scan.remains = remains;
+        self.last.0.max(last_corrupt)
+    }
 
-        let end = self.last.0.max(last_corrupt);
-        let durable = self.manifest.durable_lsn;
-        if end < durable && durable >= self.manifest.floor_lsn {
-            self.damage(&format!("the journal ends at frame {end}, but was durable up to {durable}"), None);
+    /// The last frame that another file records as durable.
+    pub(super) fn durable_lsn(&self) -> u64 {
+        self.manifest.durable_lsn.max(self.head.map_or(0, |head| head.lsn))
+    }
+
+    /// Returns why acknowledged frames may have followed `end`, the last one that was found.
+    fn find_lost_end(&self, journal: &Path, level: u32, end: u64) -> Option<String> {
+        let floor = self.manifest.floor_lsn.max(1);
+        match self.head {
+            None if journal_head::is_required(level) => {
+                return Some("neither HEAD nor HEAD.copy can be read, so the journal's end is unknown".to_owned());
+            }
+            // If a later file has a frame, the CRC chain has covered the recorded one.
+            Some(head) if head.lsn >= floor && (end <= head.lsn || self.last_slot == Some(head.slot)) => {
+                let path = journal.join(file_name(head.slot));
+                match self.scan.slots.get(&head.slot) {
+                    None if head.file_bytes > 0 => return Some(format!("{} is missing", path.display())),
+                    Some(file) if file.bytes < head.file_bytes => {
+                        let path = path.display();
+                        return Some(format!("{path} was truncated from {} to {} bytes", head.file_bytes, file.bytes));
+                    }
+                    _ => {}
+                }
+            }
+            _ => {}
         }
+
+        let durable = self.durable_lsn();
+        (end < durable && durable >= floor)
+            .then(|| format!("the journal ends at frame {end}, but was durable up to {durable}"))
     }
 
     /// Applies the records of the groups that only share a frame with the `damaged` ones. Each record has its own CRC. If the frame

@@ -68,6 +68,7 @@ pub(super) struct Target {
     pub(super) slot: u32,
     pub(super) at: u64,
     pub(super) file: Arc<dyn DiskFile>,
+    pub(super) file_bytes: u64,
 }
 
 /// The name of a slot's file.
@@ -369,7 +370,8 @@ impl Ring {
             (self.active, self.at) = (Some(id), 0);
         }
         let id = self.active?;
-        Some(Target { slot: id, at: self.at, file: Arc::clone(&self.slots.get(&id)?.file) })
+        let slot = self.slots.get(&id)?;
+        Some(Target { slot: id, at: self.at, file: Arc::clone(&slot.file), file_bytes: slot.bytes })
     }
 }
 

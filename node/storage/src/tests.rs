@@ -10,6 +10,7 @@ mod formats;
 mod full;
 mod indexes;
 mod key_files;
+mod missing;
 mod random;
 mod repair;
 mod restart;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use super::missing::keeping_head;
 use super::*;
 
 fn journal_files(disk: &MemoryDisk) -> Vec<PathBuf> {
@@ -41,9 +42,11 @@ fn fenced(disk: &MemoryDisk) -> Vec<(u64, Option<String>)> {
 fn drops_torn_tail_and_continues_journal() {
     let disk = MemoryDisk::default();
     write_two(&disk);
-    run_process(&disk, &small(), async |storage, _, _| {
-        let one = storage.log(RaftGroup(1)).unwrap();
-        append(&one, vec![entry(1, 3, &[b'l'; 5000])]).await.unwrap();
+    keeping_head(&disk, || {
+        run_process(&disk, &small(), async |storage, _, _| {
+            let one = storage.log(RaftGroup(1)).unwrap();
+            append(&one, vec![entry(1, 3, &[b'l'; 5000])]).await.unwrap();
+        });
     });
     // The last frame's third sector never reached the disk.
     let (path, position) = find(&disk, &[b'l'; 400]);
@@ -64,15 +67,17 @@ fn drops_torn_tail_and_continues_journal() {
     });
 }
 
-/// Creates two groups whose only entry is in group 2, alone in a journal file. Returns the payload's file and position.
+/// Creates two groups whose only entry is in group 2, unacknowledged and alone in a journal file. Returns the payload's file and position.
 fn write_lone_frame(disk: &MemoryDisk) -> (PathBuf, u64) {
     run_process(disk, &small(), async |storage, _, _| {
         storage.create_group(RaftGroup(1), 11).await.unwrap();
         storage.create_group(RaftGroup(2), 22).await.unwrap();
     });
     // Each process starts a new journal file.
-    run_process(disk, &small(), async |storage, _, _| {
-        append(&storage.log(RaftGroup(2)).unwrap(), vec![entry(1, 0, &[b'l'; 5000])]).await.unwrap();
+    keeping_head(disk, || {
+        run_process(disk, &small(), async |storage, _, _| {
+            append(&storage.log(RaftGroup(2)).unwrap(), vec![entry(1, 0, &[b'l'; 5000])]).await.unwrap();
+        });
     });
     let (path, position) = find(disk, &[b'l'; 400]);
     assert!(position < 512, "the frame is the first of its file");

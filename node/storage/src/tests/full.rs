@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn used(disk: &MemoryDisk) -> u64 {
+pub(super) fn used(disk: &MemoryDisk) -> u64 {
     disk.files().iter().filter_map(|path| disk.bytes(path)).map(|bytes| bytes.len() as u64).sum()
 }
 

@@ -1,9 +1,11 @@
-//! Random operations on several groups with crashes, against a simple model.
+//! Random operations on several groups with crashes and lost files, against a simple model.
 
 use std::collections::BTreeMap;
 
+use weft_cluster_base::Feature;
 use weft_common::rng::SeededRng;
 
+use super::missing::{delete, place};
 use super::*;
 
 /// The expected state of a group's log after an operation.
@@ -172,11 +174,58 @@ async fn verify(
     }
 }
 
-fn run(seed: u64) {
+/// A file's contents at the end of each earlier process.
+type Versions = BTreeMap<PathBuf, Vec<Vec<u8>>>;
+
+/// Deletes or truncates a file of a random kind, or replaces it with an older version. Returns what was done.
+fn lose_file(disk: &MemoryDisk, rng: &mut SeededRng, versions: &Versions) -> String {
+    let kinds = [".wal", ".wal", ".wal", ".seg", ".snap", "MANIFEST", "CURRENT", "FORMAT", "HEAD"];
+    let paths = repair::files_named(disk, kinds[rng.below(kinds.len() as u64) as usize]);
+    let Some(path) = paths.get(rng.below(paths.len().max(1) as u64) as usize) else { return String::new() };
+    let bytes = disk.bytes(path).unwrap();
+    let fault = match (rng.below(3), versions.get(path)) {
+        (0, Some(older)) => {
+            place(disk, path, &older[rng.below(older.len() as u64) as usize]);
+            "older"
+        }
+        (0 | 1, _) => {
+            let cut = rng.below(bytes.len().max(1) as u64) as usize;
+            place(disk, path, &bytes[..[cut, cut / 4096 * 4096][rng.below(2) as usize]]);
+            "truncated"
+        }
+        _ => {
+            delete(disk, path);
+            "deleted"
+        }
+    };
+    format!("{} is {fault}", path.display())
+}
+
+/// Checks that each group is whole, or is reported as fenced or damaged. Returns whether any is reported.
+fn verify_after_loss(seed: u64, disk: &MemoryDisk, mut histories: BTreeMap<u64, GroupHistory>) -> bool {
+    run_process(disk, &small(), async |storage, recovered, _| {
+        histories.retain(|id, life| {
+            // The previous manifest can take the place of a lost one.
+            life.covered = None;
+            *life.replica.checkpointed_at.lock() = None;
+            match recovered.iter().find(|group| group.group.0 == *id) {
+                Some(found) => found.fenced.is_none() && storage.segments(found.group).damaged().is_empty(),
+                None => !storage.has_lost_frames(),
+            }
+        });
+        verify(seed, &storage, &recovered, &mut histories).await;
+        histories.len() < 3
+    })
+}
+
+/// Runs several processes that crash or stop. Returns the disk, the model, and the versions that the files had before the last one.
+fn run(seed: u64, processes: u64) -> (MemoryDisk, BTreeMap<u64, GroupHistory>, Versions) {
+    let mut versions = Versions::new();
     let mut rng = SeededRng::new(seed);
     let disk = MemoryDisk::default();
     let mut histories: BTreeMap<u64, GroupHistory> = BTreeMap::new();
     run_process(&disk, &small(), async |storage, _, _| {
+        storage.require_level([0, 6, Feature::RecordedFiles.level()][seed as usize % 3]);
         for id in 1..=3 {
             storage.create_group(RaftGroup(id), id).await.unwrap();
         }
@@ -184,7 +233,10 @@ fn run(seed: u64) {
     for id in 1..=3 {
         histories.insert(id, GroupHistory { history: vec![Model::default()], term: 1, ..GroupHistory::default() });
     }
-    for _ in 0..6 {
+    for _ in 0..processes {
+        for path in disk.files() {
+            versions.entry(path.clone()).or_default().extend(disk.bytes(&path));
+        }
         let config = storage_config(&mut rng);
         run_process(&disk, &config, async |storage, recovered, host| {
             verify(seed, &storage, &recovered, &mut histories).await;
@@ -202,6 +254,9 @@ fn run(seed: u64) {
                     _ => {}
                 }
             }
+            if rng.below(5) == 0 {
+                storage.close().await;
+            }
             assert_eq!(host.aborted(), None, "seed {seed}");
         });
         match rng.below(4) {
@@ -210,11 +265,24 @@ fn run(seed: u64) {
             _ => disk.crash(Crash::Some(rng.draw())),
         }
     }
+    (disk, histories, versions)
 }
 
 #[test]
 fn recovery_matches_model_after_random_crashes() {
     for seed in 0..40 {
-        run(seed);
+        run(seed, 6);
     }
+}
+
+#[test]
+fn a_lost_file_is_harmless_or_reported() {
+    let mut reported = 0;
+    for seed in 0..150 {
+        let (disk, histories, versions) = run(seed, 2);
+        let fault = lose_file(&disk, &mut SeededRng::new(!seed), &versions);
+        println!("seed {seed}: {fault}");
+        reported += u32::from(verify_after_loss(seed, &disk, histories));
+    }
+    assert!((30..120).contains(&reported), "{reported} losses were reported");
 }

@@ -147,9 +147,10 @@ fn the_audit_writes_other_deleted_files_again() {
         fn checkpointed(&self, _: LogPosition) {}
     }
 
-    for part in [".wal", ".snap", "MANIFEST", "FORMAT"] {
+    for part in [".wal", ".snap", "MANIFEST", "FORMAT", "HEAD"] {
         let disk = filled_disk();
         run_process(&disk, &small(), async |storage, _, _| {
+            storage.require_level(Feature::RecordedFiles.level());
             storage.register(GROUP, Arc::new(Idle(storage.segments(GROUP))));
             let log = storage.log(GROUP).unwrap();
             files_named(&disk, part).iter().for_each(|path| may_block(|| disk.remove(path)).unwrap());
