@@ -244,6 +244,11 @@ impl<'a> Cluster<'a> {
         }
     }
 
+    /// Returns whether a node's process is not running.
+    pub(crate) fn is_down(&self, node: usize) -> bool {
+        self.down[node]
+    }
+
     /// Returns whether a node has exited too often to be restarted.
     pub fn is_broken(&self, node: usize) -> bool {
         self.restarts[node] > RESTARTS_MAX

@@ -1,4 +1,4 @@
-//! Damages, removes and temporarily hides stored files on all replicas at once, but never destroys the last copy of an event.
+//! Damages, truncates, removes and temporarily hides stored files on all replicas at once, but never destroys the last copy of an event.
 //!
 //! One of the three nodes is the **victim**, whose files suffer anything. Each batch has a **keeper** among the other two, and is
 //! corrupted elsewhere only once the keeper has checkpointed it. Segments are hidden on any node.
@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use bytes::Buf;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng};
 use weft_batch::{HEADER_BYTES, Header};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, DATA};
 use crate::disk::SimDisk;
 use crate::history::{History, HistoryEvent};
 use crate::host::NodeControl;
@@ -29,6 +30,7 @@ pub(crate) struct FileFaults {
     history: History,
     rng: StdRng,
     victim: usize,
+    was_victim_down: bool,
     now: Duration,
     next: Duration,
 }
@@ -56,16 +58,22 @@ impl FileFaults {
         let mut rng = StdRng::seed_from_u64(plan.seed ^ 0xF11E);
         let victim = rng.random_range(0..3);
         let now = cluster.sim.elapsed();
-        FileFaults { nodes: cluster.controls.clone(), history: history.clone(), rng, victim, now, next: now }
+        FileFaults { nodes: cluster.controls.clone(), history: history.clone(), rng, victim, was_victim_down: false, now, next: now }
     }
 
     /// Strikes all nodes, if that is due.
-    pub(crate) fn tick(&mut self, now: Duration) {
-        if now < self.next {
+    pub(crate) fn tick(&mut self, cluster: &Cluster<'_>) {
+        self.now = cluster.sim.elapsed();
+        let is_victim_down = cluster.is_down(self.victim);
+        if is_victim_down && !self.was_victim_down {
+            self.strike_stopped_victim();
+        }
+        self.was_victim_down = is_victim_down;
+        if self.now < self.next {
             return;
         }
-        self.now = now;
-        self.next = now + Duration::from_millis(self.rng.random_range(500..3_000));
+
+        self.next = self.now + Duration::from_millis(self.rng.random_range(500..3_000));
         self.reveal();
         for node in 0..self.nodes.len() {
             for (path, bytes) in self.nodes[node].disk.files() {
@@ -109,17 +117,40 @@ impl FileFaults {
 
     /// The victim never has the only copy: another node has each committed event too, and keeps it until its keeper has it.
     fn strike_victim(&mut self, path: &Path, bytes: u64) {
-        // A node that loses the end of its journal unnoticed forgets its votes, which `Fault::OldDisk` covers.
         let is_journal = path.extension().is_some_and(|it| it == "wal");
         let at = self.rng.random_range(0..bytes);
         match self.rng.random_range(0..3) {
             0 if !is_journal => self.hide(self.victim, path),
-            1 if !is_journal => {
-                self.nodes[self.victim].disk.clear(path);
-                self.note(self.victim, path, "is removed");
-            }
+            1 => self.remove(path),
             _ => self.flip(self.victim, path, at),
         }
+    }
+
+    /// Truncates or removes the newest journal file, or any other file, as a repair of the file system does after a crash.
+    fn strike_stopped_victim(&mut self) {
+        let disk = &self.nodes[self.victim].disk;
+        let files = disk.files().into_iter().filter(|(path, bytes)| path.starts_with(DATA) && *bytes > 0);
+        // A node does not start without its identity, and an earlier fault may have hit the other copy.
+        let paths: Vec<_> = files.map(|(path, _)| path).filter(|path| !path.ends_with("FORMAT")).collect();
+        let chosen = match self.rng.random() {
+            true => newest_journal_file(disk),
+            false => paths.choose(&mut self.rng).cloned(),
+        };
+        let Some(path) = chosen else { return };
+        if self.rng.random() {
+            return self.remove(&path);
+        }
+
+        let contents = disk.contents(&path).expect("it was listed");
+        let used = contents.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        let kept = self.rng.random_range(0..=used);
+        disk.place(&path, &contents[..kept]).expect("its directory exists");
+        self.note(self.victim, &path, &format!("is truncated to {kept} bytes"));
+    }
+
+    fn remove(&self, path: &Path) {
+        self.nodes[self.victim].disk.clear(path);
+        self.note(self.victim, path, "is removed");
     }
 
     fn corrupt_batch(&mut self, node: usize, path: &Path) {
@@ -141,6 +172,13 @@ impl FileFaults {
             None => self.flip(node, path, (batch.header_at + byte) as u64),
         }
     }
+}
+
+/// Returns the journal file that starts with the latest frame.
+pub fn newest_journal_file(disk: &SimDisk) -> Option<PathBuf> {
+    let paths = disk.files().into_iter().map(|(path, _)| path);
+    let first_stamp = |path: &PathBuf| disk.contents(path).ok()?.as_slice().try_get_u64_le().ok();
+    paths.filter(|path| path.extension().is_some_and(|it| it == "wal")).max_by_key(first_stamp)
 }
 
 /// Returns the log index of a shard's oldest state file.

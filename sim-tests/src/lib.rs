@@ -23,7 +23,7 @@
 pub mod cluster;
 pub mod disk;
 pub mod entropy;
-mod file_faults;
+pub mod file_faults;
 pub mod guarantees;
 pub mod history;
 pub mod host;

@@ -148,7 +148,7 @@ fn run_storm(plan: &Plan, cluster: &mut Cluster<'_>, shared: &WorkloadContext) -
     while cluster.sim.elapsed() < end || is_in_maintenance(plan, shared) {
         tick(cluster, shared, true)?;
         if let Some(files) = &mut files {
-            files.tick(cluster.sim.elapsed());
+            files.tick(cluster);
         }
         ensure!(cluster.sim.elapsed() < end + MAINTENANCE_MAX, "stuck: a restart or a drain does not finish");
     }

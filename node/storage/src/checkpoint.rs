@@ -390,6 +390,7 @@ fn record(group: &StoredReplica) -> GroupRecord {
         purged: log.purged.map(meta::pack),
         checkpoint: log.checkpoint.clone(),
         fenced: if log.is_fence_provisional { None } else { log.fenced.clone() },
+        fence_cause: log.fence_cause,
     }
 }
 

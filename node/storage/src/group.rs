@@ -15,7 +15,7 @@ use weft_batch::Header;
 use super::envelope::invalid;
 use super::frame::{JournalPosition, Kind, Record, SOME, VOTE_COMMITTED, VOTED_FOR};
 use super::journal::Item;
-use super::meta::MetaRef;
+use super::meta::{FenceCause, MetaRef};
 use super::recovery::LoadedEntry;
 use super::segments::ShardFiles;
 use super::split_entry::{EntryBodies, LargeBody};
@@ -49,6 +49,7 @@ pub(super) struct Log {
     /// The last durable checkpoint.
     pub(super) checkpoint: Option<MetaRef>,
     pub(super) fenced: Option<String>,
+    pub(super) fence_cause: FenceCause,
     /// Whether the manifest omits the fence, so that the next start checks again.
     pub(super) is_fence_provisional: bool,
     /// The journal keeps a fenced group's frames from this LSN on.
@@ -436,11 +437,10 @@ impl StoredReplica {
             };
             inner.metrics.entries_read.inc();
             let slots = &inner.journal.slots;
-            let read = match large {
-                None => slots.read(&position, bytes, crc),
-                Some(large) => slots
-                    .read(&position, large.record_bytes(bytes), crc)
-                    .and_then(|payload| large.join(&payload, &inner.files)),
+            let record_bytes = large.as_ref().map_or(bytes, |large| large.record_bytes(bytes));
+            let (read, cause) = match (slots.read(&position, record_bytes, crc), large) {
+                (Ok(payload), Some(large)) => (large.join(&payload, &inner.files), FenceCause::ReplicaFile),
+                (read, _) => (read, FenceCause::Log),
             };
             match read {
                 Ok(payload) => {
@@ -460,7 +460,7 @@ impl StoredReplica {
                     if is_covered && !super::is_full(&error) {
                         self.unreadable.send_modify(|last| *last = Some(index).max(*last));
                     } else if error.kind() == io::ErrorKind::InvalidData {
-                        self.fence(&mut log, inner, error.to_string());
+                        self.fence(&mut log, inner, cause, error.to_string());
                     }
                     return Err(error);
                 }
@@ -475,11 +475,12 @@ impl StoredReplica {
     }
 
     /// Marks the group as corrupt. All further reads and writes of its log fail.
-    pub(super) fn fence(&self, log: &mut Log, inner: &Inner, reason: String) {
+    pub(super) fn fence(&self, log: &mut Log, inner: &Inner, cause: FenceCause, reason: String) {
         if log.fenced.is_none() {
             tracing::error!(group = %self.id, reason, "a Raft group is fenced: its data failed an integrity check");
             inner.metrics.groups_fenced.inc();
             log.fenced = Some(reason);
+            log.fence_cause = cause;
         }
     }
 

@@ -325,10 +325,10 @@ impl Storage {
         self.inner.has_lost_frames
     }
 
-    /// Marks a group as corrupt. All further reads and writes of its log fail.
+    /// Marks a group as corrupt, permanently. All further reads and writes of its log fail.
     pub fn fence(&self, group: RaftGroup, reason: &str) {
         if let Some(group) = self.inner.group(group) {
-            group.fence(&mut group.log.lock(), &self.inner, reason.to_owned());
+            group.fence(&mut group.log.lock(), &self.inner, meta::FenceCause::Log, reason.to_owned());
         }
     }
 

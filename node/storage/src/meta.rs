@@ -104,6 +104,31 @@ pub(super) struct GroupRecord {
     pub(super) purged: Option<(u64, u64)>,
     pub(super) checkpoint: Option<MetaRef>,
     pub(super) fenced: Option<String>,
+    /// Stored after the manifest's other content, where earlier releases ignore it.
+    #[serde(skip)]
+    pub(super) fence_cause: FenceCause,
+}
+
+/// The kind of damage that has fenced a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum FenceCause {
+    /// The log has lost entries, or cannot be trusted. The fence is permanent.
+    #[default]
+    Log,
+    /// A state file or a body file cannot be read. Each start checks again, while the journal has the end of the log.
+    ReplicaFile,
+}
+
+impl GroupRecord {
+    /// Classifies a fence of release 0.6 or earlier, which stored only its text. The text of a fence from a file names the replica's
+    /// directory, or a system error.
+    fn fence_cause_from_text(&self) -> FenceCause {
+        let replica_dir = format!("{}/", group_dir(Path::new(""), RaftGroup(self.group), self.replica).display());
+        match &self.fenced {
+            Some(reason) if reason.contains(&replica_dir) || reason.contains("(os error") => FenceCause::ReplicaFile,
+            _ => FenceCause::Log,
+        }
+    }
 }
 
 /// MANIFEST-<number>.
@@ -269,7 +294,11 @@ fn manifest_path(dir: &Path, number: u64) -> PathBuf {
 
 /// Writes MANIFEST-<number> and points CURRENT at it; durable on return.
 pub(super) fn write_manifest(disk: &dyn Disk, dir: &Path, manifest: &Manifest, with_copy: bool) -> io::Result<()> {
-    let bytes = envelope::seal(MANIFEST_MAGIC, VERSION, manifest)?;
+    let causes: Vec<_> = manifest.groups.iter().map(|group| group.fence_cause).collect();
+    let bytes = match manifest.groups.iter().any(|group| group.fenced.is_some()) {
+        true => envelope::seal(MANIFEST_MAGIC, VERSION, &(manifest, causes))?,
+        false => envelope::seal(MANIFEST_MAGIC, VERSION, manifest)?,
+    };
     let path = manifest_path(dir, manifest.number);
     envelope::replace(disk, &path, &bytes)?;
     if with_copy {
@@ -289,7 +318,16 @@ fn manifest_number(name: &Path) -> Option<u64> {
 }
 
 fn read_manifest(disk: &dyn Disk, path: &Path, number: u64) -> io::Result<Manifest> {
-    let manifest: Manifest = envelope::unseal(path, MANIFEST_MAGIC, VERSION, &envelope::read_file(disk, path)?)?;
+    let bytes = envelope::read_file(disk, path)?;
+    let (mut manifest, causes): (Manifest, Vec<FenceCause>) =
+        match envelope::unseal(path, MANIFEST_MAGIC, VERSION, &bytes) {
+            Ok(with_causes) => with_causes,
+            Err(_) => (envelope::unseal(path, MANIFEST_MAGIC, VERSION, &bytes)?, Vec::new()),
+        };
+    for (index, group) in manifest.groups.iter_mut().enumerate() {
+        group.fence_cause = causes.get(index).copied().unwrap_or_else(|| group.fence_cause_from_text());
+    }
+
     if manifest.number != number {
         return Err(envelope::invalid(format!("{} has the contents of manifest {}", path.display(), manifest.number)));
     }

@@ -14,7 +14,7 @@ use super::group::{Log, StoredReplica};
 use super::identity::{self, Identity};
 use super::index_sections::derived_paths;
 use super::journal_head::{Head, HeadFiles};
-use super::meta::{group_dir, group_of_dir, meta_number};
+use super::meta::{FenceCause, group_dir, group_of_dir, meta_number};
 use super::recovery::{self, GENERATION_SHIFT, LoadedDirectory, LoadedGroup};
 use super::scrub_progress::{ScrubProgress, SegmentKey};
 use super::segment::Segment;
@@ -188,6 +188,7 @@ fn log_of(found: LoadedGroup, shard: &ShardFiles) -> Log {
         let applied = log.checkpoint.as_ref().map(|checkpoint| checkpoint.index);
         log.remains = found.entries.clone().split_off(&applied.map_or(0, |index| index + 1));
         log.is_fence_provisional = found.is_fence_provisional;
+        log.fence_cause = if found.is_fence_provisional { FenceCause::ReplicaFile } else { FenceCause::Log };
         let reserved = if found.is_fence_provisional { &found.entries } else { &log.remains };
         log.reserved_from_lsn = reserved.values().map(|entry| entry.position.lsn).min();
     }

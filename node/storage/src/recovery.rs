@@ -10,7 +10,7 @@ use super::StoredVote;
 use super::body_files::body_path;
 use super::frame::{Frame, JournalPosition, Kind, Record, RecordPayload, SOME, VOTE_COMMITTED, VOTED_FOR};
 use super::journal_head::{self, Head};
-use super::meta::{self, GroupRecord, Manifest, Meta, MetaRef, Switch};
+use super::meta::{self, FenceCause, GroupRecord, Manifest, Meta, MetaRef, Switch};
 use super::scan::{self, Scan, ScannedFrame};
 use super::slots::file_name;
 use super::split_entry::BodyRow;
@@ -323,18 +323,17 @@ impl LoadedDirectory {
 
 impl LoadedGroup {
     fn of(record: &GroupRecord) -> LoadedGroup {
-        // The manifest has only the reason's text. That of a fence from a file names the replica's directory, or a system error.
-        let replica_dir =
-            format!("{}/", meta::group_dir(Path::new(""), RaftGroup(record.group), record.replica).display());
-        let stored_file_fence =
-            record.fenced.clone().filter(|reason| reason.contains(&replica_dir) || reason.contains("(os error"));
+        let (fenced, stored_file_fence) = match record.fence_cause {
+            FenceCause::Log => (record.fenced.clone(), None),
+            FenceCause::ReplicaFile => (None, record.fenced.clone()),
+        };
         LoadedGroup {
             replica: record.replica,
             vote: record.vote.map(meta::unpack_vote),
             committed: record.committed.map(meta::unpack),
             purged: record.purged.map(meta::unpack),
             checkpoint: record.checkpoint.clone(),
-            fenced: record.fenced.clone().filter(|_| stored_file_fence.is_none()),
+            fenced,
             stored_file_fence,
             ..LoadedGroup::default()
         }

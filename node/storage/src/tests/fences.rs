@@ -47,14 +47,28 @@ fn an_unreadable_manifest_fails_the_start_and_a_missing_current_file_is_harmless
 }
 
 #[test]
-fn a_stored_fence_is_lifted_only_if_a_file_caused_it() {
+fn the_text_of_a_stored_fence_decides_only_if_an_earlier_release_stored_it() {
     let of_file = "open /old/shard-2/r1/t5-p4/00000000000000000000.seg: Permission denied";
-    for (reason, stays) in [(of_file, false), ("the leader's entry 3.4 contradicts the log", true)] {
+    let cases = [
+        (of_file, true, false),
+        ("Input/output error (os error 5)", true, false),
+        ("the leader's entry 3.4 contradicts the log", true, true),
+        (of_file, false, true),
+        ("Input/output error (os error 5)", false, true),
+    ];
+    for (reason, is_earlier, stays) in cases {
         let disk = filled_disk();
         run_process(&disk, &small(), async |storage, _, _| {
             storage.fence(GROUP, reason);
             storage.checkpoint().await.unwrap();
         });
+        if is_earlier {
+            for path in files_named(&disk, "MANIFEST") {
+                let manifest: meta::Manifest =
+                    envelope::unseal(&path, b"WEFTMANI", 1, &disk.bytes(&path).unwrap()).unwrap();
+                missing::place(&disk, &path, &envelope::seal(b"WEFTMANI", 1, &manifest).unwrap());
+            }
+        }
         assert_eq!(run_busy(&disk, &small()), stays, "{reason}");
     }
 }

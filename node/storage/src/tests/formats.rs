@@ -6,7 +6,7 @@ use weft_fuzz::golden;
 
 use super::*;
 use crate::frame::{Encoder, Kind, Record, VOTED_FOR};
-use crate::meta::{FileRecord, GroupRecord, Manifest, Meta, MetaRef};
+use crate::meta::{FenceCause, FileRecord, GroupRecord, Manifest, Meta, MetaRef};
 
 #[test]
 fn journal_frames_do_not_change() {
@@ -42,9 +42,23 @@ fn the_files_of_a_checkpoint_do_not_change() {
             purged: Some((6, 11)),
             checkpoint: Some(checkpoint),
             fenced: Some("why".into()),
+            fence_cause: FenceCause::ReplicaFile,
         }],
     };
     golden("manifest", &envelope::seal(b"WEFTMANI", 1, &manifest).unwrap());
+
+    let disk = MemoryDisk::default();
+    let (read, _) = may_block(|| {
+        disk.create_dir_all(Path::new(DIR)).unwrap();
+        meta::write_manifest(&disk, Path::new(DIR), &manifest, false).unwrap();
+        meta::read_manifests(&disk, Path::new(DIR)).unwrap()
+    });
+    assert_eq!(read[0].groups[0].fence_cause, FenceCause::ReplicaFile);
+    let bytes = disk.bytes(&Path::new(DIR).join("MANIFEST-12")).unwrap();
+    golden("manifest-fence-causes", &bytes);
+    let earlier: Manifest = envelope::unseal(Path::new("MANIFEST-12"), b"WEFTMANI", 1, &bytes).unwrap();
+    assert_eq!(earlier.groups[0].fenced.as_deref(), Some("why"), "earlier releases ignore the causes");
+
     let file =
         FileRecord { topic: 1, index: 2, base: 1_000, version: 3, bytes: 4_096, crc: 6, end: 1_050, bodies: None };
     let meta = Meta { group: 5, replica: 2, term: 7, index: 41, files: vec![file], state: b"state".to_vec() };

@@ -320,6 +320,23 @@ fn damage_to_a_body_of_the_log_fences_the_group() {
 }
 
 #[test]
+fn a_fence_from_a_body_file_ends_once_the_file_is_intact() {
+    let disk = MemoryDisk::default();
+    four_entries(&disk);
+    let path = &files_with(&disk, "bodies")[0];
+    let flip = || disk.corrupt(path, |bytes| *bytes.last_mut().unwrap() ^= 1);
+    run_process(&disk, &config(), async |storage, _, _| {
+        flip();
+        assert!(storage.log(GROUP).unwrap().read(3..4, usize::MAX).await.is_err());
+        storage.checkpoint().await.unwrap();
+    });
+    let report = may_block(|| meta::read_manifests(&disk, Path::new(DIR))).unwrap();
+    assert!(report.0[0].groups[0].fenced.is_some());
+    flip();
+    assert_eq!(run_process(&disk, &config(), async |_, recovered, _| recovered[0].fenced.clone()), None);
+}
+
+#[test]
 fn no_flipped_bit_in_a_segment_or_its_bodies_is_served() {
     for (extension, step) in [("seg", 7), ("bodies", 301)] {
         for byte in

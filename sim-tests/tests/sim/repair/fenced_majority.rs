@@ -6,6 +6,7 @@ use std::ops::Range;
 use weft_host::{Host, Tasks};
 use weft_node::recover;
 use weft_sim::cluster::DATA;
+use weft_sim::file_faults::newest_journal_file;
 use weft_sim::host::SimHost;
 use weft_storage::{Storage, StorageConfig};
 
@@ -135,6 +136,39 @@ fn journals_with_different_checkpoints_lose_nothing() {
         }
         damage_different_entries(bench).await
     });
+}
+
+/// Only n1 and n2 have the recent events. If n2 voted with what is left of its journal, n3 could lead without them.
+#[test]
+fn a_journal_that_has_lost_its_end_does_not_overrule_the_intact_one() {
+    async fn scenario<const IS_DELETED: bool>(mut bench: Bench) -> turmoil::Result {
+        transfer_leadership(&bench.client, TOPIC, "n1").await;
+        bench.inject(Fault::Kill { node: 2, away: ms(12_000) });
+        sleep(ms(3_000)).await;
+        bench.publish(RECENT).await;
+        bench.inject(Fault::Kill { node: 0, away: ms(DOWNTIME_MS) });
+        bench.kill(&[1]).await;
+
+        let disk = &bench.nodes[1].disk;
+        let path = newest_journal_file(disk).expect("a journal file");
+        match IS_DELETED {
+            true => disk.clear(&path),
+            false => disk.place(&path, &disk.contents(&path)?[..4096])?,
+        }
+        sleep(ms(DOWNTIME_MS)).await;
+        bench.client = bench.shared.connect_with_retry(0).await;
+        bench.expect_repaired(0..RECENT.end).await;
+        Ok(())
+    }
+
+    // The newest file holds everything since the last checkpoint.
+    let plan = |seed| {
+        let mut plan = without_checkpoints(seed);
+        plan.settings.extend(settings(&[("storage.journal_slot_bytes", "16 MiB")]));
+        plan
+    };
+    run(plan(7604), scenario::<true>);
+    run(plan(7605), scenario::<false>);
 }
 
 #[test]
