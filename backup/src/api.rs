@@ -1,4 +1,4 @@
-//! The methods of `weft.v1.Backups` that require feature level 5 and permission to administer the cluster.
+//! The methods of `weft.v1.Backups` that require permission to administer the cluster.
 //!
 //! `backups.proto` describes their limits and errors.
 
@@ -57,7 +57,7 @@ pub(crate) async fn restore_histories(client: &Client, histories: v1::RestoreHis
         .map(drop)
 }
 
-/// Creates topics with their histories, all or none. Requires feature level 6.
+/// Creates topics with their histories, all or none.
 pub(crate) async fn restore_topics(client: &Client, topics: Vec<v1::RestoredTopic>) -> Result<(), Error> {
     let request = v1::RestoreTopicsRequest { topics };
     client
@@ -85,7 +85,7 @@ pub(crate) async fn restore_tokens(client: &Client, request: v1::SavedTokens) ->
         .map(drop)
 }
 
-/// Records that a full backup has just been completed. Requires feature level 6.
+/// Records that a full backup has just been completed.
 pub(crate) async fn record_backup(client: &Client) -> Result<(), Error> {
     let request = v1::RecordBackupRequest {};
     client
@@ -127,7 +127,7 @@ pub(crate) async fn set_write_mode(
     send_write_mode(client, request).await
 }
 
-/// Makes a cluster that a switch has sealed send its clients to the standby. Requires feature level 6.
+/// Makes a cluster that a switch has sealed send its clients to the standby.
 pub(crate) async fn set_redirect(client: &Client, switch: &v1::SwitchId, to: v1::ClusterRedirect) -> Result<(), Error> {
     let mode = v1::WriteMode::Sealed.into();
     send_write_mode(client, v1::SetWriteModeRequest { mode, switch_id: Some(switch.clone()), redirect: Some(to) }).await
@@ -141,7 +141,7 @@ async fn send_write_mode(client: &Client, request: v1::SetWriteModeRequest) -> R
         .map(drop)
 }
 
-/// Returns the page of named producers that follows a name. Requires feature level 6.
+/// Returns the page of named producers that follows a name.
 pub(crate) async fn export_producers(client: &Client, after_name: String) -> Result<v1::NamedProducers, Error> {
     let request = v1::ExportProducersRequest { after_name };
     client
@@ -150,7 +150,7 @@ pub(crate) async fn export_producers(client: &Client, after_name: String) -> Res
         .await
 }
 
-/// Stores Kafka's transactional IDs during the promotion of a switch. Requires feature level 6.
+/// Stores Kafka's transactional IDs during the promotion of a switch.
 pub(crate) async fn restore_transactional_ids(
     client: &Client,
     request: v1::RestoreTransactionalIdsRequest,

@@ -14,7 +14,7 @@
 //!
 //! An interrupted backup has no manifest, so it is never listed. The next backup reuses its events and writes only new
 //! ones. An interrupted restore can be repeated, and stores no event twice.
-//! From feature level 5, a backup holds a consistent cut. [`prune()`] deletes old backups.
+//! A backup holds a consistent cut. [`prune()`] deletes old backups.
 //!
 //! A [`mirror`] copies cuts continuously into another cluster.
 //!

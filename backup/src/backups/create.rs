@@ -5,7 +5,6 @@ use std::time::SystemTime;
 
 use futures::StreamExt;
 use tokio_util::task::AbortOnDropHandle;
-use weft_common::Feature;
 use weft_proto::v1::MirrorPhase;
 use weft_sdk::{Client, ErrorCode};
 
@@ -18,7 +17,6 @@ use crate::format::manifest::{BackupSummary, Manifest, Partition, Topic};
 use crate::ids::{new_id, unix_ms};
 use crate::source::cut::ConsistentCut;
 use crate::source::definitions::{self, TopicSnapshot};
-use crate::source::export::Pending;
 use crate::source::reader::PartitionReader;
 use crate::source::retention_hold::RetentionHold;
 use crate::store::location::BackupLocation;
@@ -52,7 +50,7 @@ const NOT_CONSISTENT: &str =
 
 /// Creates a backup, which has every event that was committed before the call. Publishers are not blocked.
 ///
-/// From feature level 5, an administrator's backup is a consistent cut unless it has a warning. Kafka transactions that are open at
+/// An administrator's backup is a consistent cut unless it has a warning. Kafka transactions that are open at
 /// the start are waited for, and so is a running prune.
 ///
 /// # Errors
@@ -74,7 +72,6 @@ pub async fn create(
         progress,
         on_wait,
         cluster: format!("{:016x}", status.cluster_id),
-        level: status.feature_level,
         overtaken: Vec::new(),
         warnings: Vec::new(),
         snapshot_ms: 0,
@@ -85,7 +82,6 @@ pub async fn create(
 
     let mut report = report?;
     if options.topics.is_empty()
-        && status.feature_level >= Feature::BackupTimes.level()
         && let Err(error) = api::record_backup(client).await
     {
         report
@@ -109,7 +105,6 @@ struct BackupRun<'a> {
     progress: Progress,
     on_wait: WaitNotice,
     cluster: String,
-    level: u32,
     /// The topic at which each earlier cut failed. These are copied first.
     overtaken: Vec<String>,
     warnings: Vec<String>,
@@ -137,9 +132,6 @@ impl BackupRun<'_> {
 
     /// Returns `None` if the backup has to do without a cut.
     async fn copy_consistent(&mut self) -> Result<Option<Manifest>, Error> {
-        if self.level < Feature::ConsistentCuts.level() {
-            return Ok(None);
-        }
         let topics = self.options.topics.len();
         let cause = loop {
             let (hold, released) = match RetentionHold::begin(self.client).await {
@@ -173,23 +165,13 @@ impl BackupRun<'_> {
 
     async fn copy(&mut self, cut: Option<ConsistentCut>, hold: Option<RetentionHold>) -> Result<Manifest, Error> {
         let BackupOptions { topics, no_credentials } = self.options;
-        let has_credentials = !no_credentials && self.level >= Feature::ConsistentCuts.level();
         let cluster =
-            if topics.is_empty() { Some(definitions::cluster(self.client, has_credentials).await?) } else { None };
-        let exports = self.level >= Feature::Backups.level();
-        let mut described =
-            definitions::topics(self.client, topics, exports, cut.is_some(), &mut self.warnings).await?;
+            if topics.is_empty() { Some(definitions::cluster(self.client, !no_credentials).await?) } else { None };
+        let mut described = definitions::topics(self.client, topics, cut.is_some(), &mut self.warnings).await?;
         if let Some(mut cut) = cut {
             described.iter_mut().try_for_each(|snapshot| cut.rewind(snapshot))?;
         }
         self.snapshot_ms = unix_ms(SystemTime::now());
-        let delayed: u64 = described.iter().flat_map(|topic| &topic.pending).map(|pending| pending.delayed).sum();
-        self.warnings.extend((!exports && delayed > 0).then(|| {
-            format!(
-                "delayed events that are not yet due were omitted ({delayed}): backing them up requires feature level {}",
-                Feature::Backups.level()
-            )
-        }));
 
         let mut copies = self.plan(&described, hold).await?;
         // Data that can disappear comes first. Open transactions can end while the other partitions are copied.
@@ -238,12 +220,7 @@ impl BackupRun<'_> {
                     is_transactional: offsets.stable_offset.is_some(),
                     gaps: offsets.gaps.clone(),
                     compacted: retention.compacted(),
-                    allows_gaps: self.level >= Feature::SparseBackups.level(),
-                    pending: if self.level >= Feature::Backups.level() {
-                        pending[partition]
-                    } else {
-                        Pending::default()
-                    },
+                    pending: pending[partition],
                     cut: cuts.get(partition).cloned(),
                     hold: hold.clone().filter(|_| retention.compacted() || retention.acked()),
                     existing: there.remove(&offsets.partition).unwrap_or_default(),

@@ -34,8 +34,6 @@ pub(crate) struct PartitionBackup {
     pub(crate) compacted: bool,
     /// Whether Kafka transactions use the partition, so that its last offsets can be aborted.
     pub(crate) is_transactional: bool,
-    /// Whether an object can have gaps.
-    pub(crate) allows_gaps: bool,
     /// The delayed events and redeliveries to export in addition to the events.
     pub(crate) pending: Pending,
     /// With a cut, `end` is never extended.
@@ -139,9 +137,7 @@ impl PartitionBackup {
             let next = match observer.next_batch().await {
                 Ok(next) => next,
                 Err(error) => {
-                    let Some(lost) =
-                        lost_range(&error, "offsets ").filter(|it| self.allows_gaps && (it.end > at || last.is_some()))
-                    else {
+                    let Some(lost) = lost_range(&error, "offsets ").filter(|it| it.end > at || last.is_some()) else {
                         return Err(error.into());
                     };
                     // The reused objects may have the only copy of these events, so they stay without that check.
@@ -206,7 +202,7 @@ impl PartitionBackup {
                 at = header.end_offset();
                 continue;
             }
-            if !writer.takes(&stored.batch, self.allows_gaps) {
+            if !writer.takes(&stored.batch) {
                 objects.extend(self.write(&mut writer, self.directory.clone()).await?);
             }
             gaps |= at < header.base_offset;

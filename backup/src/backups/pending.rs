@@ -24,7 +24,7 @@ impl PartitionBackup {
         let mut lost_tickets = BTreeMap::new();
         while is_needed && let Some(page) = export.next_intact_page(&mut lost_tickets, needs_redeliveries).await? {
             for batch in page {
-                if !writer.takes(&batch, false) {
+                if !writer.takes(&batch) {
                     delayed.extend(self.write(&mut writer, paths::delayed(&self.directory)).await?);
                 }
                 writer.push(&batch);

@@ -4,7 +4,7 @@
 //!
 //! - A backup holds only verifiers, such as hashes, and never a secret with which a client can log in.
 //! - Only a full backup has them, and only a full restore applies them. `--no-credentials` omits them from either.
-//! - Reading and restoring them requires permission to administer the cluster, and feature level 5.
+//! - Reading and restoring them requires permission to administer the cluster.
 //! - A restore never replaces a credential that the cluster has, and does not bring back a token that is known to be revoked.
 
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Reads the credentials of a cluster at feature level 5.
+    /// Reads the credentials of a cluster.
     pub(crate) async fn read(client: &Client) -> Result<Credentials, Error> {
         let exported = api::export_tokens(client).await?;
         Ok(Credentials {
@@ -48,7 +48,7 @@ impl Credentials {
         self.scram.update_from(later.scram);
     }
 
-    /// Restores the credentials in a cluster at feature level 5, and returns the rejections. A mirror `replaces` changed passwords.
+    /// Restores the credentials in a cluster, and returns the rejections. A mirror `replaces` changed passwords.
     pub(crate) async fn restore(&self, client: &Client, replaces: bool) -> Result<Vec<String>, Error> {
         for revoked in self.revoked_tokens.chunks(TOKENS_PER_REQUEST) {
             api::restore_tokens(client, SavedTokens { revoked: revoked.to_vec(), ..SavedTokens::default() }).await?;

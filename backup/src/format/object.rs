@@ -109,12 +109,9 @@ pub(crate) struct ObjectWriter {
 }
 
 impl ObjectWriter {
-    /// Returns whether a batch fits in this object, and continues it without a gap unless `allows_gaps` is set.
-    pub(crate) fn takes(&self, batch: &Batch, allows_gaps: bool) -> bool {
-        self.last.is_none_or(|last| {
-            let follows = allows_gaps || last.end_offset() == batch.header().base_offset;
-            follows && self.bytes.len() + batch.bytes().len() <= OBJECT_BYTES
-        })
+    /// Returns whether a batch fits in this object.
+    pub(crate) fn takes(&self, batch: &Batch) -> bool {
+        self.last.is_none() || self.bytes.len() + batch.bytes().len() <= OBJECT_BYTES
     }
 
     pub(crate) fn push(&mut self, batch: &Batch) {
@@ -210,7 +207,7 @@ mod tests {
         let mut writer = ObjectWriter::default();
         for base_offset in (0..1_000).map(|index| 5 + index * 3) {
             let batch = batch(base_offset, 2);
-            assert!(writer.takes(&batch, true));
+            assert!(writer.takes(&batch));
             writer.push(&batch);
         }
         let (object, bytes) = writer.finish().expect("it has batches");
@@ -235,14 +232,12 @@ mod tests {
     fn batches_round_trip_through_an_object() {
         let one = batch(7, 3);
         let two = batch(10, 2);
-        let late = batch(13, 1);
         let mut writer = ObjectWriter::default();
         assert!(writer.finish().is_none());
         for batch in [&one, &two] {
-            assert!(writer.takes(batch, false));
+            assert!(writer.takes(batch));
             writer.push(batch);
         }
-        assert!(!writer.takes(&late, false), "gaps are not allowed");
         let (object, bytes) = writer.finish().expect("it has batches");
         assert_eq!((object.first, object.end, object.term, object.index), (7, 12, 3, 10));
         assert_eq!(object.check(&bytes), Ok(()));

@@ -90,7 +90,7 @@ impl DescribedCut {
 impl Definitions {
     async fn read(client: &Client, registry_index: u64) -> Result<Definitions, Error> {
         let cluster = definitions::cluster(client, true).await?;
-        let mut topics = Box::pin(definitions::topics(client, &[], true, true, &mut Vec::new())).await?;
+        let mut topics = Box::pin(definitions::topics(client, &[], true, &mut Vec::new())).await?;
         topics.sort_by_key(|snapshot| snapshot.topic.id);
         let all = client.in_namespace("*").topics().list().await?;
         let checkpoint_topics =

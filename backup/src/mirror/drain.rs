@@ -21,13 +21,13 @@ pub(super) const POLL_PAUSE: Duration = Duration::from_millis(200);
 const COMMIT_WAIT_PERCENT: u32 = 55;
 
 /// Waits up to `drain` for durable calls, open transactions and the acks of consumer groups, and then for the commits of Kafka's
-/// consumers. Without a `switch`, the cluster is below feature level 6, and cannot hold back new transactions.
+/// consumers.
 ///
 /// # Errors
 /// A request fails, a call would lose its response, or a transaction its acknowledged records.
 pub(super) async fn stop_writes(
     client: &Client,
-    switch: Option<&SwitchId>,
+    switch: &SwitchId,
     drain: Duration,
     calls: &mut RunningCalls,
     on_notice: &WaitNotice,
@@ -35,18 +35,16 @@ pub(super) async fn stop_writes(
     // If an earlier attempt has sealed the cluster, nothing more can be acked.
     if client.cluster().status().await?.write_mode() != WriteMode::Sealed {
         // Consumers may still publish, because their work can depend on it.
-        api::set_write_mode(client, WriteMode::Draining, switch).await?;
+        api::set_write_mode(client, WriteMode::Draining, Some(switch)).await?;
         let acked = wait_until(drain, async || are_deliveries_acked(client).await);
-        let decided = wait_until(drain, async || Ok(switch.is_none() || undecided(client).await?.is_empty()));
+        let decided = wait_until(drain, async || Ok(undecided(client).await?.is_empty()));
         let (is_acked, _, ended) = futures::join!(acked, decided, calls.wait(drain));
         ended?;
-        if switch.is_some() {
-            check_all_decided(client, drain).await?;
-        }
+        check_all_decided(client, drain).await?;
         if !is_acked {
             on_notice(&format!("some deliveries were not acked within {drain:?}; the standby will repeat them"));
         }
-        api::set_write_mode(client, WriteMode::ReadOnly, switch).await?;
+        api::set_write_mode(client, WriteMode::ReadOnly, Some(switch)).await?;
         let limit = drain / 100 * COMMIT_WAIT_PERCENT;
         if !wait_until(limit, async || has_kafka_committed(client).await).await {
             on_notice(&format!(
@@ -54,18 +52,10 @@ pub(super) async fn stop_writes(
             ));
         }
     }
-    api::set_write_mode(client, WriteMode::Sealed, switch).await?;
+    api::set_write_mode(client, WriteMode::Sealed, Some(switch)).await?;
     // A cut fails until all shards have adopted the mode.
     sleep(POLL_PAUSE).await;
-
-    if switch.is_some() {
-        return check_all_decided(client, drain).await;
-    }
-    // These can no longer commit. If an abort fails, the last round waits for the transaction's timeout.
-    for open in undecided(client).await.unwrap_or_default() {
-        let _ = client.in_namespace(&open.namespace).kafka_transactions().abort(&open.transactional_id).await;
-    }
-    Ok(())
+    check_all_decided(client, drain).await
 }
 
 async fn undecided(client: &Client) -> Result<Vec<KafkaTransaction>, Error> {

@@ -210,13 +210,7 @@ impl<'a> MirrorProcess<'a> {
         self.copy_until(CompletedCut::Own, source).await?;
         source.confirm_stopped(&switch).await?;
         if let Some(source) = source.as_weft() {
-            if source.supports_redirects() && self.open_session().supports_redirects() {
-                producers::copy_names(&source.client, &self.mirror).await?;
-            } else {
-                (self.options.on_notice)(
-                    "clients will not follow the switch, because a cluster is below feature level 6",
-                );
-            }
+            producers::copy_names(&source.client, &self.mirror).await?;
         }
         check_can_promote(&self.mirror.client, &self.open_session().revealed).await?;
         self.mirror.change(Change::Promote(MirrorPromotion::Planned.into())).await.map(drop)

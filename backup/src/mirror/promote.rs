@@ -1,6 +1,5 @@
 //! Promotes a standby. Each step can be repeated, and nothing is delivered or published until the last.
 
-use weft_common::Feature;
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{
     self, CutSchedule, MirrorBounds, MirrorFence, MirrorPartitionRequest, MirrorPhase, MirrorPromotion, MirrorStatus,
@@ -74,27 +73,12 @@ pub async fn promote(target: &Client, name: &str, options: PromoteOptions) -> Re
         (false, false) => MirrorPromotion::LastCut,
     };
     let mirror = MirrorHandle::new(target, name);
-    if options.partial || options.fence {
-        check_is_supported(&mirror, options).await?;
+    if options.fence && mirror.status().await?.is_some_and(|status| !status.source.starts_with(IDENTITY_PREFIX)) {
+        return Err(Error::Refused(
+            "only a Weft source can be fenced; revoke write access in Kafka, and promote without --fence".into(),
+        ));
     }
     Box::pin(complete(&mirror, promotion, options)).await
-}
-
-/// Older nodes would ignore a change that they do not know.
-async fn check_is_supported(mirror: &MirrorHandle, options: PromoteOptions) -> Result<(), Error> {
-    let level = mirror.client.cluster().status().await?.feature_level;
-    let needed = Feature::PartialCuts.level();
-    if level < needed {
-        return Err(Error::Refused(format!(
-            "the standby runs at feature level {level}, and --partial and --fence need {needed}; promote it without them"
-        )));
-    }
-    match mirror.status().await? {
-        Some(status) if options.fence && !status.source.starts_with(IDENTITY_PREFIX) => Err(Error::Refused(
-            "only a Weft source can be fenced; revoke write access in Kafka, and promote without --fence".into(),
-        )),
-        _ => Ok(()),
-    }
 }
 
 pub(super) async fn complete(
@@ -162,9 +146,7 @@ async fn restore(
     let targets: Vec<TopicRestore> = checkpoint.topics.values().map(|topic| target(client, topic)).collect();
     let positions: Vec<Vec<Positions>> = checkpoint.topics.values().map(positions).collect::<Result<_, _>>()?;
     report.refused.extend(groups(&targets, &positions).await?.into_iter().flatten());
-    if standby.supports(Feature::Redirects) {
-        try_all(checkpoint.topics.iter().map(|(id, topic)| group_ids::restore(standby, *id, &topic.saved))).await?;
-    }
+    try_all(checkpoint.topics.iter().map(|(id, topic)| group_ids::restore(standby, *id, &topic.saved))).await?;
     let kafka = targets.iter().zip(&positions).map(|(target, positions)| restore_kafka_groups(target, positions));
     report.refused.extend(try_all(kafka).await?.into_iter().flatten());
     let timers = checkpoint.topics.iter().map(|(id, topic)| restore_timers(standby, *id, topic));
@@ -183,7 +165,6 @@ async fn match_topics(
     checkpoint: &mut Checkpoint,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<v1::Topic>, Error> {
-    standby.read_feature_level().await?;
     deleted_topics::restore_names(standby, checkpoint).await?;
     let topics = standby.topics().await?;
     let mut unlisted = std::mem::take(&mut checkpoint.topics);

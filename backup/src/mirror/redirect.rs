@@ -8,14 +8,11 @@ use super::{MirrorHandle, MirrorSource};
 use crate::api;
 use crate::error::Error;
 
-/// Records the standby's addresses at a Weft source, and returns whether both clusters support that. Idempotent.
+/// Records the standby's addresses at the source, and returns whether that is a Weft cluster. Idempotent.
 ///
 /// The promotion must be complete. A Kafka consumer that joined its group earlier would keep it from getting its offsets.
 pub(super) async fn redirect_clients(mirror: &MirrorHandle, source: &mut impl MirrorSource) -> Result<bool, Error> {
     let Some(source) = source.as_weft() else { return Ok(false) };
-    if !source.supports_redirects() || describe(&mirror.client).await?.redirect.is_none() {
-        return Ok(false);
-    }
     let broker_ids = describe(&source.client).await?.broker_ids.unwrap_or_default();
     let response = mirror.change(Change::AvoidBrokerIds(broker_ids)).await?;
     let status = response.mirror.unwrap_or_default();

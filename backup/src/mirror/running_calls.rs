@@ -9,13 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use tokio::time::{Instant, sleep};
-use weft_common::Feature;
 use weft_common::call_topics::{KEYS_PREFIX, is_call_topic};
 use weft_proto::internal::v1::KeyedCallRecord;
 use weft_proto::v1::{CallState, Topic};
 use weft_sdk::{Client, StartAt, SubscriberBuilder};
 
-use crate::callbacks::WaitNotice;
 use crate::concurrent::try_all;
 use crate::error::Error;
 use crate::source::reader::describe_fully;
@@ -30,9 +28,6 @@ pub(super) struct RunningCalls {
     client: Client,
     /// Topics that are not copied, as `NAMESPACE/NAME`.
     excluded: BTreeSet<String>,
-    /// Whether all nodes stop starting calls when the source drains. If they do not, a busy source always has running calls.
-    can_drain: bool,
-    on_notice: WaitNotice,
     /// By topic ID.
     services: BTreeMap<u32, ServiceClaims>,
     /// Whether `wait` has seen the end of all calls.
@@ -51,17 +46,10 @@ struct ServiceClaims {
 }
 
 impl RunningCalls {
-    pub(super) fn new(
-        client: &Client,
-        excluded: &BTreeSet<String>,
-        feature_level: u32,
-        on_notice: &WaitNotice,
-    ) -> RunningCalls {
+    pub(super) fn new(client: &Client, excluded: &BTreeSet<String>) -> RunningCalls {
         RunningCalls {
             client: client.clone(),
             excluded: excluded.clone(),
-            can_drain: feature_level >= Feature::WriteModeOwner.level(),
-            on_notice: on_notice.clone(),
             services: BTreeMap::new(),
             is_drained: false,
         }
@@ -84,7 +72,11 @@ impl RunningCalls {
                 service.claims.retain(|_, seen| read_at.duration_since(*seen) < CLAIM_LEASE);
             }
             if let Some(service) = self.service_with(|seen| seen.duration_since(began) > drain) {
-                return self.report(&format!("is still running after {drain:?}"), service, "pass a longer --drain");
+                return Err(lost_response(
+                    service,
+                    &format!("is still running after {drain:?}"),
+                    "pass a longer --drain",
+                ));
             }
         }
         self.is_drained = true;
@@ -98,7 +90,7 @@ impl RunningCalls {
         }
         self.read().await?;
         match self.service_with(|_| true) {
-            Some(service) => self.report("has started during the switch", service, "repeat the switch"),
+            Some(service) => Err(lost_response(service, "has started during the switch", "repeat the switch")),
             None => Ok(()),
         }
     }
@@ -107,15 +99,6 @@ impl RunningCalls {
     fn service_with(&self, is_match: impl Fn(Instant) -> bool) -> Option<&str> {
         let found = self.services.values().find(|service| service.claims.values().copied().any(&is_match));
         found.map(|service| service.service.as_str())
-    }
-
-    fn report(&self, state: &str, service: &str, remedy: &str) -> Result<(), Error> {
-        let problem = format!("a keyed or queued call of service {service} {state}");
-        if self.can_drain {
-            return Err(Error::Refused(format!("{problem}, and would lose its response; {remedy}")));
-        }
-        (self.on_notice)(&format!("{problem}; the standby may report its outcome as unknown"));
-        Ok(())
     }
 
     async fn read(&mut self) -> Result<(), Error> {
@@ -136,6 +119,12 @@ impl RunningCalls {
         self.services = topics.iter().map(|topic| topic.id).zip(services).collect();
         Ok(())
     }
+}
+
+fn lost_response(service: &str, state: &str, remedy: &str) -> Error {
+    Error::Refused(format!(
+        "a keyed or queued call of service {service} {state}, and would lose its response; {remedy}"
+    ))
 }
 
 impl ServiceClaims {

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_common::Feature;
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{self, MirrorCheckpoint, MirrorReport, MirrorRound, MirrorStatus, MirrorTopicState};
 
@@ -65,10 +64,6 @@ impl MirrorSession {
         self.standby.epoch
     }
 
-    pub(super) fn supports_redirects(&self) -> bool {
-        self.standby.supports(Feature::Redirects)
-    }
-
     /// Returns the mirror's problem after a round, or an empty text.
     pub(super) fn problem(&self, result: &RoundResult) -> String {
         let mut problems = self.refused.clone();
@@ -110,17 +105,12 @@ impl MirrorSession {
         let result = RoundResult { completed, missing: cut.missing };
         let mut partial = self.with_older_states(cut.checkpoint, &result, earlier.as_ref(), present);
         let round = self.describe(&result, &partial, present);
-        let is_stored = self.standby.supports_partial_cuts();
-        if is_stored || earlier.is_some() {
-            self.commit(earlier.as_mut(), is_stored.then_some(&mut partial), round, &result).await?;
-        }
+        self.commit(earlier.as_mut(), Some(&mut partial), round, &result).await?;
 
-        if let Some(newest) = if is_stored { Some(&partial) } else { earlier.as_ref() } {
-            self.remember(newest);
-        }
+        self.remember(&partial);
         if let Some(earlier) = earlier {
             self.reveal_earlier(earlier).await?;
-        } else if is_stored && self.reveals_partial_cuts {
+        } else if self.reveals_partial_cuts {
             if has_older_pending && let Some(pending) = &mut self.pending {
                 pending.is_superseded = true;
             }
@@ -225,7 +215,7 @@ impl MirrorSession {
         }
 
         report.problem = Vec::from_iter(self.refused.iter().cloned().chain(result.problem(&status))).join("; ");
-        report.round = self.standby.supports_partial_cuts().then_some(round);
+        report.round = Some(round);
         let expected = (status.checkpoint, round_position(report.round.as_ref()));
         let status = self.standby.mirror.change(Change::Report(report)).await?.mirror.unwrap_or_default();
         if (status.checkpoint, round_position(status.round.as_ref())) != expected {

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weft_common::Feature;
 use weft_common::call_topics::{CHECKPOINTS_PREFIX, SET_ASIDE_PREFIX};
 use weft_proto::v1::change_mirror_request::Change;
 use weft_proto::v1::{
@@ -93,7 +92,6 @@ pub(super) struct KnownState {
     status: MirrorStatus,
     status_read_at: Instant,
     round_began: Instant,
-    feature_level: u32,
 }
 
 impl Standby {
@@ -109,7 +107,6 @@ impl Standby {
             status,
             status_read_at: Instant::now(),
             round_began: Instant::now(),
-            feature_level: 0,
         };
         Standby { mirror, epoch, log: Arc::default(), options: Arc::new(options), known: Arc::new(Mutex::new(known)) }
     }
@@ -158,26 +155,8 @@ impl Standby {
         known.status_read_at = Instant::now();
     }
 
-    /// Whether the standby had a feature at the last [`Self::read_feature_level`].
-    pub(super) fn supports(&self, feature: Feature) -> bool {
-        self.known().feature_level >= feature.level()
-    }
-
-    pub(super) fn supports_partial_cuts(&self) -> bool {
-        self.supports(Feature::PartialCuts)
-    }
-
-    pub(super) async fn read_feature_level(&self) -> Result<(), Error> {
-        if !self.supports_partial_cuts() {
-            let level = self.client().cluster().status().await?.feature_level;
-            self.known().feature_level = level;
-        }
-        Ok(())
-    }
-
     /// Returns the mirror's topics. Any that an operator has deleted are created again.
     pub(super) async fn begin_round(&self) -> Result<Vec<v1::Topic>, Error> {
-        self.read_feature_level().await?;
         let present = self.topics().await?;
         let ids = BTreeSet::from_iter(present.iter().map(|topic| topic.id));
         let mut known = self.known();
@@ -269,9 +248,6 @@ impl Standby {
     }
 
     async fn set_aside(&self, topic: &StandbyTopic, cause: &str) -> Result<(), Error> {
-        if !self.supports_partial_cuts() {
-            return Err(Error::Stopped(format!("{cause}; delete the topic on the standby to copy it again")));
-        }
         self.rename(topic.id, "").await?;
         let StandbyTopic { id, namespace, name } = topic;
         self.known().topics.remove(&(namespace.clone(), name.clone()));
@@ -297,11 +273,8 @@ impl Standby {
             "the source deleted offsets {start} to {} of partition {partition} of topic {topic} before they were copied",
             end - 1
         ));
-        if self.supports_partial_cuts() {
-            let gap = MirrorGap { topic, partition, start_offset: start, end_offset: end, found_ms: 0 };
-            self.mirror.change(Change::RecordGap(gap)).await?;
-        }
-        Ok(())
+        let gap = MirrorGap { topic, partition, start_offset: start, end_offset: end, found_ms: 0 };
+        self.mirror.change(Change::RecordGap(gap)).await.map(drop)
     }
 
     /// Returns a writer at a partition's end. A partition can have one at a time.

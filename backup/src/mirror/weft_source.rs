@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
-use weft_common::Feature;
 use weft_proto::v1::{MirrorPhase, SwitchId, TopicOrigin, WriteMode};
 use weft_sdk::{Client, ErrorCode};
 
@@ -27,14 +26,13 @@ use crate::source::retention_hold::RetentionHold;
 pub(super) const IDENTITY_PREFIX: &str = "weft:";
 const STILL_WRITABLE: &str = "a shard of the source still accepts writes";
 
-/// Copies all topics and definitions of a cluster at feature level 5.
+/// Copies all topics and definitions of a cluster.
 pub struct WeftSource {
     pub(super) client: Client,
     /// As `NAMESPACE/NAME`.
     pub(super) excluded: BTreeSet<String>,
     on_notice: WaitNotice,
     cluster_id: u64,
-    feature_level: u32,
     /// Those of the last round, if it has succeeded.
     definitions: Option<Definitions>,
     /// The standby's IDs of the topics that ran out of time in the last round.
@@ -53,17 +51,8 @@ pub(super) fn identity_of(cluster_id: u64) -> String {
 
 impl MirrorSource for WeftSource {
     async fn identity(&mut self) -> Result<String, Error> {
-        let status = self.client.cluster().status().await?;
-        let needed = Feature::Mirrors.level();
-        if status.feature_level < needed {
-            return Err(Error::Stopped(format!(
-                "the source runs at feature level {}, and a mirror needs {needed}; see `weft cluster upgrade finalize`",
-                status.feature_level
-            )));
-        }
-        self.cluster_id = status.cluster_id;
-        self.feature_level = status.feature_level;
-        Ok(identity_of(status.cluster_id))
+        self.cluster_id = self.client.cluster().status().await?.cluster_id;
+        Ok(identity_of(self.cluster_id))
     }
 
     async fn state(&mut self) -> Result<SourceState, Error> {
@@ -82,8 +71,7 @@ impl MirrorSource for WeftSource {
 
     async fn stop_writes(&mut self, switch: &SwitchId, drain: Duration) -> Result<(), Error> {
         self.is_stopped = true;
-        let mut calls = RunningCalls::new(&self.client, &self.excluded, self.feature_level, &self.on_notice);
-        let switch = self.if_supported(Some(switch));
+        let mut calls = RunningCalls::new(&self.client, &self.excluded);
         Box::pin(drain::stop_writes(&self.client, switch, drain, &mut calls, &self.on_notice)).await?;
         self.calls = Some(calls);
         Ok(())
@@ -93,10 +81,8 @@ impl MirrorSource for WeftSource {
         if !is_read_only(&self.client).await? {
             return Err(Error::Refused("the source was made writable during the switch".into()));
         }
-        if let Some(switch) = self.if_supported(Some(switch)) {
-            // This fails if the source was made writable, and another switch has stopped it again.
-            api::set_write_mode(&self.client, WriteMode::Sealed, Some(switch)).await?;
-        }
+        // This fails if the source was made writable, and another switch has stopped it again.
+        api::set_write_mode(&self.client, WriteMode::Sealed, Some(switch)).await?;
         if let Some(calls) = self.calls.take() {
             Box::pin(calls.confirm_ended()).await?;
         }
@@ -104,7 +90,7 @@ impl MirrorSource for WeftSource {
     }
 
     async fn fence(&mut self, switch: &SwitchId) -> Result<(), Error> {
-        api::set_write_mode(&self.client, WriteMode::Sealed, self.if_supported(Some(switch))).await?;
+        api::set_write_mode(&self.client, WriteMode::Sealed, Some(switch)).await?;
         // The pause lets the shards adopt the mode.
         tokio::time::sleep(drain::POLL_PAUSE).await;
         if !ConsistentCut::take(&self.client).await?.is_sealed {
@@ -115,7 +101,7 @@ impl MirrorSource for WeftSource {
 
     async fn resume_writes(&mut self, switch: Option<&SwitchId>) -> Result<(), Error> {
         self.is_stopped = false;
-        Ok(api::set_write_mode(&self.client, WriteMode::Unspecified, self.if_supported(switch)).await?)
+        Ok(api::set_write_mode(&self.client, WriteMode::Unspecified, switch).await?)
     }
 
     fn as_weft(&mut self) -> Option<&mut WeftSource> {
@@ -134,7 +120,6 @@ impl WeftSource {
             excluded,
             on_notice,
             cluster_id: 0,
-            feature_level: 0,
             definitions: None,
             behind: BTreeSet::new(),
             hold: None,
@@ -149,15 +134,6 @@ impl WeftSource {
     /// The cluster does not respond.
     pub async fn is_standby(&self) -> Result<bool, Error> {
         Ok(self.client.cluster().status().await?.mirrors.iter().any(|mirror| mirror.phase() != MirrorPhase::Promoted))
-    }
-
-    /// Whether the source had [`Feature::Redirects`] at the last [`MirrorSource::identity`].
-    pub(super) fn supports_redirects(&self) -> bool {
-        self.feature_level >= Feature::Redirects.level()
-    }
-
-    fn if_supported<'a>(&self, switch: Option<&'a SwitchId>) -> Option<&'a SwitchId> {
-        if self.feature_level >= Feature::WriteModeOwner.level() { switch } else { None }
     }
 
     async fn hold_and_copy(&mut self, standby: &Standby) -> Result<CopiedCut, Error> {
@@ -211,7 +187,7 @@ impl WeftSource {
                 Err(error) => copied.add_error(&topic.snapshot.topic.full_name(), error)?,
             }
         }
-        if self.is_stopped && self.supports_redirects() && standby.supports(Feature::Redirects) {
+        if self.is_stopped {
             copied.checkpoint.producers = producers::save(standby, cut.producers, &topic_ids).await?;
         }
         copied.excluded = self.excluded.clone();

@@ -22,11 +22,6 @@ pub(crate) async fn restore(
     for (group, saved) in &target.source.kafka_groups {
         let Err(error) = restore_group(target, positions, group, saved).await else { continue };
         match error.code() {
-            ErrorCode::FeatureLevel => {
-                let remedy = "they require feature level 3; upgrade the cluster and repeat the restore";
-                restored.warnings.push(format!("the Kafka groups of topic {topic} were not restored: {remedy}"));
-                return;
-            }
             // The group is still consuming the original topic.
             ErrorCode::FailedPrecondition if is_copy => {
                 restored

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_common::Feature;
 use weft_proto::v1;
 use weft_sdk::{Client, ErrorCode, TopicDescription};
 
@@ -29,8 +28,6 @@ pub(super) struct RestorePlan {
     pub(super) backup: String,
     /// The backup's ID, with the time of `--until`. Only a restore with the same identity can resume this one.
     pub(super) identity: String,
-    /// The cluster's feature level.
-    pub(super) level: u32,
     pub(super) targets: Vec<TopicRestore>,
     /// The metadata that belongs to no topic, if it is to be restored.
     pub(super) cluster: Option<Cluster>,
@@ -102,26 +99,21 @@ impl RestorePlan {
             Err(error) if error.code() == ErrorCode::PermissionDenied => None,
             quotas => Some(quotas?),
         };
-        let level = status.feature_level;
-        let method = choose_method(level, options, quotas.is_some(), &mut warnings);
+        let method = choose_method(options, quotas.is_some(), &mut warnings);
         if let Some(cluster) = &mut cluster
             && let Some(mut credentials) =
                 cluster.credentials.take().filter(|it| !options.no_credentials && *it != Default::default())
         {
-            if level >= Feature::ConsistentCuts.level() && quotas.is_some() {
+            if quotas.is_some() {
                 add_later_revocations(&mut credentials, location, &head).await?;
                 cluster.credentials = Some(credentials);
             } else {
-                warnings
-                    .push("credentials were not restored: that requires feature level 5 and the admin role".to_owned());
+                warnings.push("credentials were not restored: that requires the admin role".to_owned());
             }
         }
 
         let mut targets = Vec::new();
-        for ((namespace, name), mut source) in topics {
-            if level < Feature::ConsistentCuts.level() {
-                source.partitions.iter_mut().for_each(|partition| partition.log_end = None);
-            }
+        for ((namespace, name), source) in topics {
             let directory = paths::topic(&head.cluster, source.id);
             let mut settings: v1::Topic = read(&source.settings).map_err(Error::Damaged)?;
             settings.retention = settings.retention.filter(|_| !options.no_retention);
@@ -151,7 +143,7 @@ impl RestorePlan {
             }
         }
         within_quotas(client, quotas.unwrap_or_default(), &new).await?;
-        Ok(RestorePlan { backup, identity, level, targets, cluster, paused, warnings })
+        Ok(RestorePlan { backup, identity, targets, cluster, paused, warnings })
     }
 
     /// Reads and checks every object that will be restored.
@@ -172,23 +164,16 @@ impl RestorePlan {
     }
 }
 
-/// Returns the best method that the cluster and the caller's permissions allow, and warns if offsets cannot be kept.
-fn choose_method(level: u32, options: &RestoreOptions, is_admin: bool, warnings: &mut Vec<String>) -> Method {
+/// Returns the best method that the caller's permissions allow, and warns if offsets cannot be kept.
+fn choose_method(options: &RestoreOptions, is_admin: bool, warnings: &mut Vec<String>) -> Method {
     if options.append {
         return Method::Republish;
     }
-    let needed = if level < Feature::Backups.level() {
-        format!(
-            "feature level {}, and the cluster runs at {level} (see `weft cluster upgrade finalize`)",
-            Feature::Backups.level()
-        )
-    } else if !is_admin {
-        "the admin role".to_owned()
-    } else {
-        return Method::Exact;
-    };
-    warnings.push(format!("each topic {NOT_KEPT}: keeping them requires {needed}"));
-    Method::Republish
+    if !is_admin {
+        warnings.push(format!("each topic {NOT_KEPT}: keeping them requires the admin role"));
+        return Method::Republish;
+    }
+    Method::Exact
 }
 
 fn source_id(backup: &str, directory: &str) -> u64 {

@@ -1,16 +1,8 @@
 //! Restores the settings of a service, which usually has no instances yet.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use weft_common::Feature;
 use weft_proto::v1;
-use weft_sdk::{Client, Error as Refusal, ErrorCode, Services};
-
-/// The address of a placeholder instance. Below feature level 3, only a registration creates a service.
-const PLACEHOLDER: &str = "127.0.0.1:1";
-/// The placeholder's lease, which removes it if the restore is interrupted.
-const PLACEHOLDER_TTL: Duration = Duration::from_secs(5);
+use weft_sdk::{Client, Error as Refusal, Services};
 
 /// Sets a service to its state in the backup, and creates it if necessary.
 pub(super) async fn set_service(
@@ -22,30 +14,8 @@ pub(super) async fn set_service(
         // Its instances create it again.
         return Ok(());
     }
-    let services = client.services();
-    let service = &with_original_defaults(client, service).await?;
-    let request = request(service, descriptors);
-    match create(&services, service, request.clone()).await {
-        // Older clusters can store all other settings.
-        Err(error) if error.code() == ErrorCode::FeatureLevel && service.policies.is_empty() && !service.retained => {}
-        created => return created,
-    }
-    match services.update(request.clone()).await {
-        Err(error) if error.code() == ErrorCode::UnknownService => {}
-        configured => return configured.map(drop),
-    }
-
-    let mut instance = services.instance(&service.name, PLACEHOLDER).ttl(PLACEHOLDER_TTL);
-    if !service.grpc_services.is_empty() {
-        instance = instance.grpc_services(service.grpc_services.clone());
-    }
-    if let Some(format) = placeholder_format(&service.name) {
-        instance = instance.thrift(format);
-    }
-    instance.register_once().await?;
-    let configured = services.update(request).await;
-    services.deregister(&service.name, PLACEHOLDER).await?;
-    configured.map(drop)
+    let service = &with_original_defaults(service);
+    create(&client.services(), service, request(service, descriptors)).await
 }
 
 /// Returns a service as it is if it was only registered. Any field that is not named here counts as a setting.
@@ -113,40 +83,15 @@ async fn create(
 
 /// A split that was stored before `split_fallback` existed has no fallback, but a new cluster would give it one. The same holds
 /// for an idempotency window and its `not_run_statuses`.
-async fn with_original_defaults(client: &Client, service: &v1::Service) -> Result<v1::Service, Refusal> {
+fn with_original_defaults(service: &v1::Service) -> v1::Service {
     let mut service = service.clone();
-    for policy in service.policies.iter_mut().filter(|it| !it.split.is_empty() && it.split_fallback.is_none()) {
-        policy.split_fallback =
-            (client.cluster().status().await?.feature_level >= Feature::CallIsolation.level()).then_some(false);
+    for policy in service.policies.iter_mut().filter(|it| !it.split.is_empty()) {
+        policy.split_fallback.get_or_insert(false);
     }
     for durable in service.policies.iter_mut().filter_map(|policy| policy.durable.as_mut()) {
-        if durable.not_run_statuses.is_empty()
-            && client.cluster().status().await?.feature_level >= Feature::DurableCallRules.level()
-        {
+        if durable.not_run_statuses.is_empty() {
             durable.not_run_statuses = vec!["none".into()];
         }
     }
-    Ok(service)
-}
-
-/// Returns the format of a Thrift placeholder. Without one, a node would try to detect it, and nothing responds.
-fn placeholder_format(service: &str) -> Option<v1::ThriftInstance> {
-    service.starts_with("thrift:").then(|| v1::ThriftInstance {
-        protocol: v1::ThriftProtocol::Binary.into(),
-        transport: v1::ThriftTransport::Framed.into(),
-        ..v1::ThriftInstance::default()
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn thrift_placeholder_needs_no_protocol_detection() {
-        let format = placeholder_format("thrift:Cart").expect("it is of Thrift");
-        assert_ne!(format.protocol(), v1::ThriftProtocol::Unspecified);
-        assert_ne!(format.transport(), v1::ThriftTransport::Unspecified);
-        assert_eq!((placeholder_format("shop.Cart"), placeholder_format("http:shop")), (None, None));
-    }
+    service
 }

@@ -1,7 +1,6 @@
 //! Creates the topics whose events keep their offsets, with their IDs and their histories of Kafka offsets.
 
 use prost::Message;
-use weft_common::Feature;
 use weft_proto::v1::{RestoreHistoriesRequest, RestoreTopicRequest, RestoredTopic};
 use weft_sdk::{Client, ErrorCode};
 
@@ -31,22 +30,18 @@ pub(super) async fn create(client: &Client, plan: &RestorePlan) -> Result<Vec<St
     targets.sort_by_key(|target| (Some(target.source.id) <= highest, target.source.id));
     let (missing, mut without_histories): (Vec<_>, Vec<_>) = targets.into_iter().partition(|target| !target.exists);
 
-    let has_batches = plan.level >= Feature::BatchedRestores.level();
     let mut rest = &missing[..];
     while !rest.is_empty() {
         let batch = next_batch(rest)?;
         let batched;
         (batched, rest) = rest.split_at(batch.len());
         // Single requests tell which topic is at fault, and whether that matters.
-        if !has_batches || api::restore_topics(client, batch).await.is_err() {
+        if api::restore_topics(client, batch).await.is_err() {
             for target in batched {
                 create_one(target).await?;
             }
             without_histories.extend(batched);
         }
-    }
-    if plan.level < Feature::ConsistentCuts.level() {
-        return Ok(Vec::new());
     }
     Ok(try_all(without_histories.into_iter().map(restore_histories)).await?.into_iter().flatten().collect())
 }

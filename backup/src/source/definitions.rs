@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 use weft_common::call_topics::CHECKPOINTS_PREFIX;
 use weft_proto::v1::{
-    ConfigureServiceRequest, Handler, PartitionDescription, PartitionExport, Retention, Schedule, Schema, Topic,
-    TopicOrigin,
+    ConfigureServiceRequest, Handler, PartitionDescription, Retention, Schedule, Schema, Topic, TopicOrigin,
 };
 use weft_sdk::{Client, ErrorCode};
 
@@ -43,12 +42,11 @@ pub(crate) struct TopicSnapshot {
     pub(crate) cuts: Vec<PartitionCut>,
 }
 
-/// Reads the named topics, or those of all namespaces if `named` is empty. `exports` is whether the cluster can export
-/// partitions. Without a cut, positions are read in an order that can repeat work, but loses none.
+/// Reads the named topics, or those of all namespaces if `named` is empty. Without a cut, positions are read in an order
+/// that can repeat work, but loses none.
 pub(crate) async fn topics(
     client: &Client,
     named: &[String],
-    exports: bool,
     has_cut: bool,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<TopicSnapshot>, Error> {
@@ -67,8 +65,7 @@ pub(crate) async fn topics(
     let mut cursors = SettledCursors::new();
     if !has_cut {
         kafka_offsets = KafkaOffsetsByTopic::read(client, &found, warnings).await?;
-        let consumed =
-            found.iter().filter(|topic| exports && namespaces[&topic.namespace].consumed_topics.contains(&topic.name));
+        let consumed = found.iter().filter(|topic| namespaces[&topic.namespace].consumed_topics.contains(&topic.name));
         cursors = settled_cursors(client, consumed.collect()).await?;
     }
     if named.is_empty() && !cursors.is_empty() {
@@ -85,7 +82,7 @@ pub(crate) async fn topics(
 
     let snapshot = async |topic: &Topic| {
         let client = client.in_namespace(&topic.namespace);
-        match describe(&client, topic, &namespaces[&topic.namespace], &cursors, exports).await {
+        match describe(&client, topic, &namespaces[&topic.namespace], &cursors).await {
             // It was deleted since it was listed.
             Err(Error::Cluster(error)) if named.is_empty() && error.code() == ErrorCode::UnknownTopic => Ok(None),
             snapshot => snapshot.map(Some),
@@ -180,7 +177,6 @@ async fn describe(
     topic: &Topic,
     listed: &NamespaceResources,
     cursors: &SettledCursors,
-    exports: bool,
 ) -> Result<TopicSnapshot, Error> {
     let mut schemas = Vec::new();
     if let Some(newest) = listed.schemas.get(&topic.name) {
@@ -204,10 +200,7 @@ async fn describe(
     // Read after the end offsets, so that a restored schedule never repeats the number of a restored tick.
     let ticks = try_all(schedules.iter().map(|schedule| ticks_of(client, &schedule.name))).await?;
     let ticks = schedules.iter().zip(ticks).filter_map(|(schedule, ticks)| Some((schedule.name.clone(), ticks?)));
-    let export = match exports {
-        true => client.backups().export_partition(&topic.name, 0, u64::MAX).await?,
-        false => PartitionExport::default(),
-    };
+    let export = client.backups().export_partition(&topic.name, 0, u64::MAX).await?;
     Ok(TopicSnapshot {
         partitions: answered.partitions.clone(),
         pending: Pending::of(&answered),

@@ -26,11 +26,7 @@ impl KafkaOffsetsByTopic {
         warnings: &mut Vec<String>,
     ) -> Result<KafkaOffsetsByTopic, Error> {
         let wanted: BTreeSet<(&str, &str)> = topics.iter().map(|topic| (&*topic.namespace, &*topic.name)).collect();
-        let mut groups = match client.in_namespace("*").kafka_groups().list().await {
-            // Such a cluster cannot have Kafka groups.
-            Err(error) if error.code() == ErrorCode::FeatureLevel => Vec::new(),
-            groups => groups?,
-        };
+        let mut groups = client.in_namespace("*").kafka_groups().list().await?;
         groups.retain(|group| group.topics.iter().any(|topic| wanted.contains(&(&*group.namespace, &**topic))));
 
         let describe = |group: KafkaGroupSummary| async move {

@@ -3,7 +3,7 @@
 use weft_cli_base::failure::Failure;
 use weft_cluster_base::kafka_offsets::{KafkaNumbering, check_outside_gaps};
 use weft_proto::v1::OffsetHistory;
-use weft_sdk::{Client, ErrorCode};
+use weft_sdk::Client;
 
 /// Returns Weft's offset for one that Kafka clients see. `partition` may be omitted if the topic has only one.
 pub(crate) async fn from_kafka(
@@ -35,10 +35,5 @@ pub(crate) async fn check(client: &Client, topic: &str, partition: Option<u32>, 
 
 async fn histories(client: &Client, topic: &str, partition: u32) -> Result<Vec<OffsetHistory>, Failure> {
     // From the largest ticket, the export has no delayed events.
-    match client.backups().export_partition(topic, partition, u64::MAX).await {
-        Ok(export) => Ok(export.histories),
-        // A cluster that cannot export has no histories either.
-        Err(error) if error.code() == ErrorCode::FeatureLevel => Ok(Vec::new()),
-        Err(error) => Err(error.into()),
-    }
+    Ok(client.backups().export_partition(topic, partition, u64::MAX).await?.histories)
 }

@@ -36,7 +36,6 @@ use weft_cli_base::output::Output;
 use weft_cli_base::server::Target;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::registry::State;
-use weft_common::Feature;
 use weft_sdk::Client;
 
 pub use self::export::run as export;
@@ -67,8 +66,7 @@ pub async fn run(args: Apply, flag: Option<&str>, target: &Target, output: &mut 
     if args.prune {
         let consumed_groups = consumed_groups(&client, &manifest, &snapshot.registry).await?;
         let deletes_topics = args.delete_topics;
-        let has_kafka_groups = deletes_topics && snapshot.registry.supports(Feature::Kafka);
-        let kafka_topics = if has_kafka_groups { kafka_topics(&client, &manifest).await? } else { BTreeSet::new() };
+        let kafka_topics = if deletes_topics { kafka_topics(&client, &manifest).await? } else { BTreeSet::new() };
         prune = Some(PruneRules {
             deletes_topics,
             includes_roles: flag.is_none(),

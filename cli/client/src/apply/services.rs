@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use weft_cluster_registry::policy::released_mirror_warning;
 use weft_cluster_registry::registry::{Service, State, names};
-use weft_common::Feature;
 use weft_declarative::syntax::{List, Optional, Text};
 use weft_declarative::{Entries, Fields, Section, ServiceSettings, check_descriptors, write_section};
 use weft_proto::internal::v1::registry_command::Command;
@@ -95,8 +94,7 @@ impl Resource for ServiceEntry {
         let descriptors = self.checked_descriptors(context, current)?.filter(|wanted| *wanted != current.descriptors);
         let added = self.grpc_services.iter().filter(|name| !current.grpc_services.contains(name));
         let command = ConfigureService {
-            // Below this level, only services that have instances or settings can be configured.
-            create: service.is_none() || context.registry.supports(Feature::DeclaredServices),
+            create: true,
             allow_empty_subsets: context.allow_empty_subsets,
             grpc_services: added.cloned().collect(),
             set_routes: self.routes.is_some(),

@@ -5,7 +5,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use weft_cli_base::failure::Failure;
 use weft_cluster_registry::registry::{ADMIN, State, is_call_topic, names};
-use weft_common::Feature;
 use weft_declarative::handler_record;
 use weft_proto::internal::v1::{
     GroupRecord, InstanceRecord, QuotaRecord, RegistryState, ScheduleRecord, SchemaRecord, SchemaVersion,
@@ -134,7 +133,7 @@ type TopicIds = BTreeMap<String, u32>;
 
 impl Loader<'_> {
     fn reads(&self, kind: &str) -> bool {
-        self.scope.kinds.contains(kind) && self.state.level >= Feature::DeclarativeObjects.level()
+        self.scope.kinds.contains(kind)
     }
 
     /// Returns `None` if the caller may not read a kind that is not required.

@@ -175,22 +175,6 @@ fn errors_name_the_line_the_field_and_the_remedy() {
 }
 
 #[test]
-fn a_change_needs_only_its_own_feature_level() {
-    let mut cluster = Cluster::with("[[services]]\nname = 'shop.Cart'\ntimeout = '1s'");
-    let state = weft_proto::internal::v1::RegistryState { level: 2, ..cluster.registry.to_proto() };
-    cluster.registry = State::from_proto(state).unwrap();
-    assert!(cluster.apply("[[services]]\nname = 'shop.Cart'\ntimeout = '2s'\nidempotent_methods = 'Get'").is_ok());
-    let message = cluster.apply("[[services]]\nname = 'shop.Cart'\ncircuit_breaker = true").unwrap_err();
-    assert!(message.contains("feature level 3"), "{message}");
-
-    let mut oldest = Cluster::at_level(1);
-    let text = "[[topics]]\nname = 'a'\n[[groups]]\ntopic = 'a'\nname = 'g'";
-    assert!(oldest.apply(text).is_ok());
-    assert_eq!(oldest.apply(text), Ok(String::new()));
-    assert!(oldest.apply("[[topics]]\nname = 'a'\ndedup_window = '1m'").unwrap_err().contains("feature level 2"));
-}
-
-#[test]
 fn the_query_of_a_webhook_is_never_printed() {
     let mut cluster = Cluster::at_level(6);
     cluster.variable = None;

@@ -132,7 +132,6 @@ impl Resource for TopicEntry {
         if self.partitioner.is_some_and(|partitioner| partitioner != current.partitioner) {
             return Err(invalid("partitioner cannot be changed; remove the setting, or create another topic"));
         }
-        // Below feature level 4, the registry would only advise an upgrade, which does not help.
         if let Some(partitions) = self.partitions.filter(|partitions| *partitions < current.partitions) {
             let count = current.partitions;
             return Err(invalid(format!(

@@ -78,7 +78,6 @@ pub async fn collect_findings(
     for listen in nodes {
         let pages = async {
             let port = AdminPort::open(*listen, target, Some(status.cluster_id)).await?;
-            // A node of an older version does not have the second page.
             Ok((port.page("/metrics").await?, port.page("/debug/network-policies").await.unwrap_or_default()))
         };
         match pages.await {
@@ -97,7 +96,7 @@ pub async fn collect_findings(
     (found, unseen)
 }
 
-/// Checks the recent calls and the slots of all namespaces. A node of an older version has neither, and gives no finding.
+/// Checks the recent calls and the slots of all namespaces.
 async fn services(target: &Target) -> Vec<Finding> {
     let Ok(client) = target.connect().await else { return Vec::new() };
     let request = GetTrafficRequest { namespace: ALL_NAMESPACES.to_owned(), ..GetTrafficRequest::default() };

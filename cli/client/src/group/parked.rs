@@ -27,7 +27,7 @@ pub(super) async fn run(command: Command, client: &Client, output: &mut Output) 
             }
             output.flush()?;
             Err(Failure::failed(format!(
-                "cannot retry {} no longer stored in topic {}: delivery from {dead_letters} needs feature level 3 and a \
+                "cannot retry {} no longer stored in topic {}: delivery from {dead_letters} needs a \
                  copy of at most 3 MiB; the copies remain listed",
                 plural(left, "event"),
                 which.topic

@@ -15,7 +15,6 @@ use serde_json::Value as Json;
 use weft_cli_base::failure::Failure;
 use weft_cluster_base::ids::TopicId;
 use weft_cluster_registry::registry::State;
-use weft_common::Feature;
 use weft_declarative::{ServiceSettings, rehearse};
 use weft_proto::internal::v1::registry_command::Command;
 use weft_sdk::Client;
@@ -107,9 +106,7 @@ impl ObjectSet<'_> {
         let deletable = self.deletable(&manifest, &snapshot.registry, &mut Vec::new());
         if deletable.iter().any(|id| [TOPICS, GROUPS].contains(&id.kind)) {
             consumers.consumed_groups = consumed_groups(client, &manifest, &snapshot.registry).await?;
-            if snapshot.registry.supports(Feature::Kafka) {
-                consumers.kafka_topics = kafka_topics(client, &manifest).await?;
-            }
+            consumers.kafka_topics = kafka_topics(client, &manifest).await?;
         }
         self.plan_with(document, snapshot, consumers)
     }

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 use weft_cli_base::failure::Failure;
 use weft_cli_base::output::Output;
+use weft_sdk::Client;
 use weft_sdk::kafka_groups::KafkaGroupSummary;
-use weft_sdk::{Client, ErrorCode};
 
 use super::{number_or_unknown, state_name, total_lag};
 
@@ -43,8 +43,8 @@ pub(super) async fn run(client: &Client, topic: Option<&str>, output: &mut Outpu
     output.line(Value::from_iter(groups.iter().map(object)))
 }
 
-/// Prints the Kafka groups of a topic, or of the namespace, below another command's text. Prints nothing if there are none, if
-/// the cluster does not support them, or with `--json`.
+/// Prints the Kafka groups of a topic, or of the namespace, below another command's text. Prints nothing if there are none,
+/// or with `--json`.
 pub(crate) async fn append_table(client: &Client, topic: Option<&str>, output: &mut Output) -> Result<(), Failure> {
     if output.json {
         return Ok(());
@@ -53,7 +53,6 @@ pub(crate) async fn append_table(client: &Client, topic: Option<&str>, output: &
     let deadline = Instant::now() + APPENDIX_TIMEOUT;
     let groups = match timeout_at(deadline, client.kafka_groups().list()).await {
         Ok(Ok(groups)) => with_lag(client, groups, topic, deadline).await,
-        Ok(Err(error)) if error.code() == ErrorCode::FeatureLevel => return Ok(()),
         _ => {
             eprintln!("weft: warning: cannot list Kafka groups now; `weft group kafka list` reports the reason");
             return Ok(());
