@@ -102,8 +102,13 @@ impl InputError {
 
 impl From<io::Error> for InputError {
     fn from(error: io::Error) -> InputError {
-        InputError::new(None, error.to_string())
+        InputError { row: None, failure: read_failure(&error) }
     }
+}
+
+fn read_failure(error: &io::Error) -> Failure {
+    let failure = Failure::invalid(error.to_string());
+    if error.kind() == io::ErrorKind::InvalidData { failure.and(ENCODING_HINT) } else { failure }
 }
 
 /// Chunks of rows, or why reading ended early.
@@ -180,7 +185,7 @@ impl Source {
 
     /// Passes each row from `from_row` on to `sink`.
     fn scan(&self, file: &File, warns: bool, sink: RowSink<'_>) -> Result<(), InputError> {
-        let text = text_reader(file, self.encoding)?;
+        let text = text_reader(file, self.encoding);
         let rows = match &self.format {
             Format::Csv(options) => csv_rows::scan(text, options, self, warns, sink)?,
             Format::JsonLines => self.scan_lines(text, b'\n', sink, |line| json_lines::parse(line, &self.defaults))?,
@@ -217,14 +222,13 @@ impl Source {
                 failure: failure.context(&format!("line {number}")),
             };
             bytes.clear();
-            if text.read_until(line_end, &mut bytes).map_err(|error| at_line(error.into()))? == 0 {
+            if text.read_until(line_end, &mut bytes).map_err(|error| at_line(read_failure(&error)))? == 0 {
                 return Ok(number - 1);
             }
             if number < self.from_row {
                 continue;
             }
-            let line = std::str::from_utf8(&bytes);
-            let line = line.map_err(|_| at_line(Failure::invalid("not UTF-8").and(ENCODING_HINT)))?;
+            let line = std::str::from_utf8(&bytes).expect("decoded text is split only at ASCII characters");
             let line = line.strip_suffix('\n').unwrap_or(line);
             let line = line.strip_suffix('\r').unwrap_or(line);
             if !line.trim().is_empty() {

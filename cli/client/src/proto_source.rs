@@ -30,11 +30,9 @@ impl FileResolver for SourceDirectory {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         let path = self.0.join(name);
         match std::fs::read(&path) {
-            // Every byte order mark begins with a byte that is not ASCII.
-            Ok(bytes) if bytes.first().is_some_and(|first| !first.is_ascii()) => {
-                File::from_source(name, &weft_common::text::decode(&bytes).map_err(protox::Error::new)?)
-            }
-            _ => File::open(name, &path),
+            Ok(bytes) => File::from_source(name, &weft_common::text::decode(&bytes).map_err(protox::Error::new)?),
+            // The next resolver is tried only after protox's own error for a missing file.
+            Err(_) => File::open(name, &path),
         }
     }
 }

@@ -137,7 +137,7 @@ fn check_delay(publish: &Publish) -> Result<(), Failure> {
 /// Returns the topic's JSON Schema, if it has one. Should the request fail, the node rejects rows that need the schema's types.
 async fn json_schema(client: &Client, topic: &str) -> Option<Value> {
     match client.schemas().describe(topic, None).await.ok()?.definition?.kind? {
-        Kind::JsonSchema(text) => serde_json::from_str(text.trim_start_matches('\u{feff}')).ok(),
+        Kind::JsonSchema(text) => crate::schema::parse_stored(&text),
         Kind::Protobuf(_) | Kind::Thrift(_) => None,
     }
 }

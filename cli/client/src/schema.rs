@@ -16,8 +16,6 @@ use weft_sdk::{Compatibility, Event, ProtobufSchema, Schema, SchemaDefinition, T
 
 use super::{proto_source, thrift};
 
-const BYTE_ORDER_MARK: char = '\u{FEFF}';
-
 pub async fn run(command: Command, target: &Target, output: &mut Output) -> Result<(), Failure> {
     let client = target.connect().await?;
     let schemas = client.schemas();
@@ -140,6 +138,11 @@ fn kind(schema: &Schema) -> Option<&Kind> {
     schema.definition.as_ref()?.kind.as_ref()
 }
 
+/// Parses the JSON of a stored schema, which keeps the byte order mark that its client has sent.
+pub(super) fn parse_stored(text: &str) -> Option<Value> {
+    serde_json::from_slice(weft_common::text::without_bom(text.as_bytes())).ok()
+}
+
 fn schema_json(schema: &Schema) -> Value {
     let mut object = json!({
         "topic": schema.topic, "version": schema.version, "first_version": schema.first_version,
@@ -149,8 +152,7 @@ fn schema_json(schema: &Schema) -> Value {
         Some(Kind::JsonSchema(text)) => {
             object["type"] = json!("json-schema");
             if !text.is_empty() {
-                object["schema"] =
-                    serde_json::from_str(text.trim_start_matches(BYTE_ORDER_MARK)).unwrap_or_else(|_| json!(text));
+                object["schema"] = parse_stored(text).unwrap_or_else(|| json!(text));
             }
         }
         Some(Kind::Protobuf(schema)) => {
@@ -164,8 +166,7 @@ fn schema_json(schema: &Schema) -> Value {
             object["type"] = json!("thrift");
             object["struct"] = json!(schema.name);
             if !schema.description.is_empty() {
-                object["description"] =
-                    serde_json::from_str(schema.description.trim_start_matches(BYTE_ORDER_MARK)).unwrap_or_default();
+                object["description"] = parse_stored(&schema.description).unwrap_or_default();
             }
         }
         None => {}
@@ -252,6 +253,13 @@ mod tests {
         }
         let Ok(descriptors) = descriptors(&directory.path().join("order.proto")) else { panic!("it does not compile") };
         assert!(DescriptorPool::decode(&descriptors[..]).unwrap().get_message_by_name("Item").is_some());
+    }
+
+    #[test]
+    fn shows_a_stored_schema_with_a_byte_order_mark() {
+        let kind = Some(Kind::JsonSchema("\u{FEFF}{\"type\": \"object\"}".into()));
+        let stored = Schema { definition: Some(SchemaDefinition { kind }), ..Schema::default() };
+        assert_eq!(schema_json(&stored)["schema"], json!({"type": "object"}));
     }
 
     #[test]

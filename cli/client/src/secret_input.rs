@@ -16,8 +16,8 @@ pub(crate) async fn read_secret(kind: &str, owner: &str) -> Result<String, Failu
         }
         false => None,
     };
-    let line = tokio::task::spawn_blocking(|| text_reader(io::stdin(), None).map(|text| text.lines().next())).await;
-    let line = line.map_err(|error| Failure::failed(error.to_string()))??.transpose()?;
+    let line = tokio::task::spawn_blocking(|| text_reader(io::stdin(), None).lines().next()).await;
+    let line = line.map_err(|error| Failure::failed(error.to_string()))?.transpose()?;
     line.filter(|line| !line.is_empty())
         .ok_or_else(|| Failure::invalid(format!("no {kind} was provided; type it at the prompt or pipe it to stdin")))
 }

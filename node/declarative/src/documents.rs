@@ -9,12 +9,9 @@ pub struct Document<'a> {
     pub text: &'a str,
 }
 
-const BYTE_ORDER_MARK: &str = "\u{feff}";
-
 /// Returns the documents of a text with LF line endings, without those that are blank.
 ///
-/// A document ends at a line `---` outside strings, and a JSON object also where it closes. A byte order mark at the start of a
-/// line separates documents too, because that is where a concatenated file begins.
+/// A document ends at a line `---` outside strings, and a JSON object also where it closes.
 pub fn split_documents(text: &str) -> Vec<Document<'_>> {
     let mut documents = Vec::new();
     let mut first_line = 1;
@@ -56,9 +53,6 @@ fn first_document(text: &str) -> (usize, usize) {
 }
 
 fn separator_length(text: &str) -> Option<usize> {
-    if text.starts_with(BYTE_ORDER_MARK) {
-        return Some(BYTE_ORDER_MARK.len());
-    }
     let line = text.split_inclusive('\n').next()?;
     let after = line.strip_prefix("---")?.trim();
     (after.is_empty() || after.starts_with('#')).then_some(line.len())

@@ -58,7 +58,7 @@ fn documents_end_at_separators_and_after_json_objects() {
     let split = |text| split_documents(text).iter().map(|it| (it.first_line, it.text.trim())).collect::<Vec<_>>();
     assert_eq!(split("---\na = 1 # it's\n--- # next\n\n---\nb = 2"), [(2, "a = 1 # it's"), (6, "b = 2")]);
     assert_eq!(split("{\"a\": {\"b\": \"}\"}}{}\na = { b = 1 }\nc = 2").len(), 3);
-    assert_eq!(split("a = 1\n\u{feff}b = 2\n----\n"), [(1, "a = 1"), (2, "b = 2\n----")]);
+    assert_eq!(split("b = 2\n----\n"), [(1, "b = 2\n----")]);
     assert_eq!(split("a = \"\"\"\\\"\"\"\n---\n\"\"\"\"\n---\nb = 'x\n---\nc = \"\\é").len(), 3);
 }
 

@@ -3,31 +3,48 @@
 use std::borrow::Cow;
 use std::fmt::Write;
 
-/// The contents of a file are not text in a supported encoding.
+/// The reason why bytes are not text. Lines are numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the file is not valid {encoding}; save it as UTF-8")]
-pub struct EncodingError {
-    encoding: &'static str,
+pub enum EncodingError {
+    /// A byte sequence is invalid.
+    #[error("the file is not valid {encoding} in line {line}; save it as UTF-8")]
+    Malformed {
+        /// The name of the encoding.
+        encoding: &'static str,
+        /// The line of the first invalid sequence.
+        line: usize,
+    },
+    /// Binary data and other encodings can be valid UTF-8, but have NUL characters.
+    #[error("the file has a NUL character in line {line}; save it as UTF-8 text")]
+    Nul {
+        /// The line of the first one.
+        line: usize,
+    },
 }
 
 /// Decodes a text file as UTF-8, or as UTF-16 if it starts with that byte order mark (BOM). The BOM is removed.
 ///
 /// # Errors
-/// Returns an error if the bytes are invalid in that encoding.
+/// Returns an error if the bytes are invalid in that encoding, or if the text has a NUL character.
 pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
-            std::str::from_utf8(rest).map(str::to_owned).map_err(|_| EncodingError { encoding: "UTF-8" })
-        }
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if is_malformed {
+        let line = line_of(&text, char::REPLACEMENT_CHARACTER);
+        return Err(EncodingError::Malformed { encoding: encoding.name(), line });
     }
+    if text.contains('\0') {
+        return Err(EncodingError::Nul { line: line_of(&text, '\0') });
+    }
+    Ok(text.into_owned())
 }
 
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text = char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<String, _>>();
-    text.ok().filter(|_| rest.is_empty()).ok_or(EncodingError { encoding: "UTF-16" })
+fn line_of(text: &str, character: char) -> usize {
+    text.lines().take_while(|line| !line.contains(character)).count() + 1
+}
+
+/// Removes a leading UTF-8 byte order mark from JSON that is not read from a file: a request, an event or a stored schema.
+pub fn without_bom(json: &[u8]) -> &[u8] {
+    json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json)
 }
 
 /// Returns whether a character can control a terminal or rearrange the text around it.
@@ -78,16 +95,19 @@ mod tests {
     }
 
     #[test]
-    fn invalid_bytes_are_rejected() {
-        for bytes in [&b"caf\xe9"[..], b"\xff\xfea", b"\xff\xfe\x00\xd8"] {
-            assert!(decode(bytes).is_err(), "{bytes:?}");
-        }
+    fn errors_name_the_cause_and_the_line() {
+        let malformed = |encoding, line| Err(EncodingError::Malformed { encoding, line });
+        assert_eq!(decode(b"tea\r\ncaf\xe9"), malformed("UTF-8", 2));
+        assert_eq!(decode(b"\xff\xfea"), malformed("UTF-16LE", 1));
+        assert_eq!(decode(b"\xff\xfe\x00\xd8"), malformed("UTF-16LE", 1));
+        assert_eq!(decode(b"a\0b\0"), Err(EncodingError::Nul { line: 1 }), "UTF-16 without a BOM");
+        assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0"), Err(EncodingError::Nul { line: 1 }), "UTF-32");
     }
 
     proptest! {
         #[test]
         fn every_encoding_with_a_bom_gives_the_same_text(characters: Vec<char>) {
-            let text = String::from_iter(characters);
+            let text = String::from_iter(characters).replace('\0', "");
             let marked = format!("\u{feff}{text}");
             let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
             let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();

@@ -6,11 +6,6 @@ pub mod cloudevents;
 pub mod convert;
 mod media;
 
-/// Removes the byte order mark that some editors write at the start of UTF-8 text.
-pub(crate) fn strip_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(text)
-}
-
 /// Truncates and escapes client-supplied text for use in a one-line error message.
 pub(crate) fn excerpt(text: &str) -> String {
     const CHARACTERS_MAX: usize = 64;

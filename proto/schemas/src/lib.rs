@@ -19,6 +19,7 @@ pub use json::{ALTERNATIVES_MAX, PATTERNS_BYTES_MAX, STEPS_MIN, STEPS_PER_BYTE, 
 pub use prost_reflect::MessageDescriptor;
 pub use protobuf::NAME_BYTES_MAX;
 use serde::de::IgnoredAny;
+use weft_common::text::without_bom;
 pub use weft_transcode::FieldError;
 
 /// Maximum size of the data to validate. Validation needs many times that much memory.
@@ -55,7 +56,7 @@ impl Schema {
     /// The text is not a valid schema, refers to another document, or has patterns or references that are too
     /// expensive.
     pub fn json(text: &[u8], origin: Origin) -> Result<Schema, FieldError> {
-        json::Json::new(strip_bom(text), origin).map(|schema| Schema(Kind::Json(schema)))
+        json::Json::new(without_bom(text), origin).map(|schema| Schema(Kind::Json(schema)))
     }
 
     /// Compiles a protobuf schema. `descriptors` is an encoded `google.protobuf.FileDescriptorSet` with all imports,
@@ -122,7 +123,7 @@ impl Schema {
         };
         *allowance = allowance.checked_sub(steps_per_byte * (1 + data.len() as u64))?;
         match &self.0 {
-            Kind::Json(schema) => schema.check(content_type, strip_bom(data), allowance),
+            Kind::Json(schema) => schema.check(content_type, without_bom(data), allowance),
             Kind::Protobuf(schema) => Some(schema.check(content_type, data)),
             Kind::Thrift(schema) => Some(schema.check(content_type, data)),
         }
@@ -160,12 +161,7 @@ impl Schema {
 
 /// Returns `application/json` if `data` is JSON.
 pub fn json_content_type(data: &[u8]) -> Option<&'static str> {
-    serde_json::from_slice::<IgnoredAny>(strip_bom(data)).is_ok().then_some("application/json")
-}
-
-/// Removes the byte order mark that some editors write at the start of UTF-8 text.
-fn strip_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(text)
+    serde_json::from_slice::<IgnoredAny>(without_bom(data)).is_ok().then_some("application/json")
 }
 
 /// The remaining steps of a comparison. Two recursive schemas can pair each type of one with each type of the other.

@@ -10,10 +10,11 @@ use std::collections::BTreeSet;
 use prost::Message;
 use prost_reflect::prost_types::FileDescriptorSet;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
+use weft_common::text::without_bom;
 
 use self::fields::{FieldRules, Required};
 pub use self::names::NAME_BYTES_MAX;
-use crate::{Compatibility, FieldError, Origin, at, essence, excerpt, fault, is_json, pool, strip_bom};
+use crate::{Compatibility, FieldError, Origin, at, essence, excerpt, fault, is_json, pool};
 
 /// A hint for invalid data without a content type, which is most often JSON.
 const UNTYPED: &str = "it has no datacontenttype, so it was read as a protobuf message; for JSON, set application/json, as with \
@@ -71,7 +72,7 @@ impl Protobuf {
     pub(crate) fn check(&self, content_type: &str, data: &[u8]) -> Result<(), FieldError> {
         match essence(content_type).as_str() {
             json if is_json(json) => {
-                self.rules.check(&weft_transcode::read(&self.message, strip_bom(data))?, Required::Enforce)
+                self.rules.check(&weft_transcode::read(&self.message, without_bom(data))?, Required::Enforce)
             }
             "" => self
                 .check_binary(data, Required::Enforce)

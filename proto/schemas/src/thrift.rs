@@ -6,10 +6,11 @@ mod description;
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use weft_common::text::without_bom;
 use weft_thrift_wire::{Limits, Protocol, Tree};
 
 use self::description::{Description, Struct, Type};
-use crate::{Compatibility, FieldError, at, essence, excerpt, fault, is_json, strip_bom};
+use crate::{Compatibility, FieldError, at, essence, excerpt, fault, is_json};
 
 /// The protocols that data may be in, each with its media type.
 const FORMS: [(Protocol, &str); 2] = [
@@ -26,7 +27,7 @@ pub(crate) struct Thrift {
 
 impl Thrift {
     pub(crate) fn new(description: &[u8], name: &str) -> Result<Thrift, FieldError> {
-        let description = Description::read(strip_bom(description))?;
+        let description = Description::read(without_bom(description))?;
         if description.find(name).is_none() {
             let names: Vec<&str> = description.names().collect();
             return Err(fault(format!(
@@ -50,7 +51,7 @@ impl Thrift {
         }
         match essence.as_str() {
             json if is_json(json) => {
-                let json: Value = serde_json::from_slice(strip_bom(data))
+                let json: Value = serde_json::from_slice(without_bom(data))
                     .map_err(|wrong| fault(format!("it is not valid JSON: {wrong}")))?;
                 self.check_json(&Type::Struct(self.name.clone()), &json).map_err(whole)
             }

@@ -10,12 +10,11 @@ pub const DEPTH_MAX: usize = 64;
 
 type Parsed<T> = Result<T, SyntaxError>;
 
-/// Parses the text of one `.thrift` file. A leading byte order mark is skipped.
+/// Parses the text of one `.thrift` file.
 ///
 /// # Errors
 /// Returns the first syntax error, with its line and column. Nesting deeper than [`DEPTH_MAX`] is an error.
 pub fn parse(source: &str) -> Result<Document, SyntaxError> {
-    let source = source.strip_prefix('\u{feff}').unwrap_or(source);
     let mut parser = Parser { source, tokens: tokenize(source)?, next: 0, depth: 0 };
     let mut document = Document::default();
     while *parser.peek(0) != Token::End {

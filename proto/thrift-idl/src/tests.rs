@@ -70,8 +70,8 @@ fn parses_every_production() {
 }
 
 #[test]
-fn skips_a_byte_order_mark_and_carriage_returns() {
-    let windows = format!("\u{feff}{}", SHOP.replace('\n', "\r\n"));
+fn skips_carriage_returns() {
+    let windows = SHOP.replace('\n', "\r\n");
     assert_eq!(parse(&windows).expect("valid IDL"), parse(SHOP).expect("valid IDL"));
 }
 

@@ -9,7 +9,7 @@ use weft_sdk::Event;
 
 use super::cell_types::{CellType, DecimalMark};
 use super::csv_dialect::{self, filled_fields, is_numeric};
-use super::{ENCODING_HINT, InputError, Row, RowSink, Source, csv_filter};
+use super::{InputError, Row, RowSink, Source, csv_filter, read_failure};
 use crate::failure::Failure;
 use crate::output::plural;
 
@@ -55,7 +55,6 @@ pub(super) fn scan(
 ) -> Result<u64, InputError> {
     let dialect = csv_dialect::detect(&mut text, options)?;
     let mut parser = csv_filter::parser(Cursor::new(dialect.sample).chain(text), dialect.separator);
-    let unreadable = |error: csv::Error| InputError::new(None, error.to_string());
     let unclosed = || Failure::invalid("a quote is not closed before the end of the file");
     let warn = |warning: &str| {
         if warns {
@@ -65,7 +64,7 @@ pub(super) fn scan(
 
     let mut row = ByteRecord::new();
     while filled_fields(&row) == 0 {
-        if !parser.read_byte_record(&mut row).map_err(unreadable)? {
+        if !parser.read_byte_record(&mut row).map_err(|error| unreadable(&error, None))? {
             return Ok(0);
         }
     }
@@ -91,7 +90,7 @@ pub(super) fn scan(
     template.datacontenttype = "application/json".into();
     let mut number = 0;
     let mut ends_with_totals = false;
-    while parser.read_byte_record(&mut row).map_err(unreadable)? {
+    while parser.read_byte_record(&mut row).map_err(|error| unreadable(&error, Some(number + 1)))? {
         number += 1;
         let at_row = |failure: Failure| {
             let line = dialect.skipped_lines + row.position().map_or(0, csv::Position::line);
@@ -112,9 +111,20 @@ pub(super) fn scan(
     Ok(number)
 }
 
+fn unreadable(error: &csv::Error, row: Option<u64>) -> InputError {
+    let failure = match error.kind() {
+        csv::ErrorKind::Io(error) => read_failure(error),
+        _ => Failure::invalid(error.to_string()),
+    };
+    match row {
+        Some(number) => InputError { row, failure: failure.context(&format!("row {number}")) },
+        None => InputError { row, failure },
+    }
+}
+
 fn field_text(row: &ByteRecord, index: usize) -> Result<&str, Failure> {
     let text = std::str::from_utf8(row.get(index).unwrap_or_default());
-    text.map_err(|_| Failure::invalid(format!("field {} is not UTF-8; {ENCODING_HINT}", index + 1)))
+    text.map_err(|_| Failure::invalid(format!("the delimiter splits a character in field {}", index + 1)))
 }
 
 impl Header {

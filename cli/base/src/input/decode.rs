@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 use crate::failure::Failure;
 
@@ -16,81 +16,63 @@ pub fn read_text(path: &Path) -> Result<String, Failure> {
     weft_common::text::decode(&bytes).map_err(|error| unreadable(&error))
 }
 
-/// Returns a reader of `input` as UTF-8, without its BOM. A BOM overrides `encoding`.
+/// Returns a reader of `input` as UTF-8, without its BOM. A BOM overrides `encoding`, which defaults to UTF-8.
 ///
-/// UTF-8 is passed through without validation, so that the caller can report the position of an invalid byte.
-pub fn text_reader<'a>(
-    mut input: impl Read + 'a,
-    encoding: Option<&'static Encoding>,
-) -> io::Result<Box<dyn BufRead + 'a>> {
-    // Stops at a newline, so that a short line from a terminal or a pipe is not held back.
-    let mut start = Vec::new();
-    while start.len() < 4 && start.last() != Some(&b'\n') && input.by_ref().take(1).read_to_end(&mut start)? > 0 {}
-
-    let unsupported = |message| Err(io::Error::new(io::ErrorKind::InvalidData, message));
-    let (encoding, bom_bytes) = match (start.as_slice(), encoding) {
-        (b"\xff\xfe\0\0" | b"\0\0\xfe\xff", _) => return unsupported("the input is UTF-32; save it as UTF-8"),
-        (b"PK\x03\x04" | b"\xd0\xcf\x11\xe0", _) => {
-            return unsupported("the input is a spreadsheet or an archive, not text; export it as CSV or unpack it");
-        }
-        ([0x1f, 0x8b, ..], _) => return unsupported("the input is compressed with gzip; decompress it first"),
-        // UTF-16 without a BOM, if it starts with ASCII.
-        ([1..=0x7f, 0, 1..=0x7f, 0], None) => (UTF_16LE, 0),
-        ([0, 1..=0x7f, 0, 1..=0x7f], None) => (UTF_16BE, 0),
-        (start, encoding) => Encoding::for_bom(start).unwrap_or((encoding.unwrap_or(UTF_8), 0)),
-    };
-    let input = BufReader::with_capacity(BUFFER_BYTES, Cursor::new(start.split_off(bom_bytes)).chain(input));
-    if encoding == UTF_8 {
-        return Ok(Box::new(input));
-    }
-    let decoder = encoding.new_decoder_without_bom_handling();
-    let transcoder = Transcoder { input, decoder, decoded: Cursor::default(), state: TranscoderState::Reading };
-    Ok(Box::new(BufReader::new(transcoder)))
+/// The reader returns the text before the first invalid byte or NUL character, and then an error of kind `InvalidData`.
+pub fn text_reader(input: impl Read, encoding: Option<&'static Encoding>) -> impl BufRead {
+    BufReader::new(TextReader {
+        input: BufReader::with_capacity(BUFFER_BYTES, input),
+        decoder: encoding.unwrap_or(UTF_8).new_decoder(),
+        decoded: Cursor::default(),
+        state: InputState::Reading,
+    })
 }
 
-struct Transcoder<R> {
+struct TextReader<R> {
     input: R,
     decoder: Decoder,
     decoded: Cursor<Vec<u8>>,
     /// The state of the input after `decoded`.
-    state: TranscoderState,
+    state: InputState,
 }
 
-enum TranscoderState {
+enum InputState {
     Reading,
     Ended,
-    Malformed,
+    Invalid(String),
 }
 
-impl<R: BufRead> Transcoder<R> {
+impl<R: BufRead> TextReader<R> {
     fn refill(&mut self) -> io::Result<()> {
         let bytes = self.input.fill_buf()?;
         let is_last = bytes.is_empty();
-        let capacity = self.decoder.max_utf8_buffer_length_without_replacement(bytes.len());
-        let mut decoded = vec![0; capacity.unwrap_or(BUFFER_BYTES)];
-        let (result, read, written) = self.decoder.decode_to_utf8_without_replacement(bytes, &mut decoded, is_last);
+        let mut decoded = String::with_capacity(BUFFER_BYTES);
+        let (result, read) = self.decoder.decode_to_string_without_replacement(bytes, &mut decoded, is_last);
         self.input.consume(read);
-        decoded.truncate(written);
-        self.decoded = Cursor::new(decoded);
-        self.state = match result {
-            DecoderResult::Malformed(..) => TranscoderState::Malformed,
-            DecoderResult::InputEmpty if is_last => TranscoderState::Ended,
-            DecoderResult::InputEmpty | DecoderResult::OutputFull => TranscoderState::Reading,
+
+        self.state = match (decoded.find('\0'), result) {
+            (Some(nul), _) => {
+                decoded.truncate(nul);
+                InputState::Invalid("the input has a NUL character, so it is not text".into())
+            }
+            (None, DecoderResult::Malformed(..)) => {
+                InputState::Invalid(format!("the input is not valid {}", self.decoder.encoding().name()))
+            }
+            (None, DecoderResult::InputEmpty) if is_last => InputState::Ended,
+            (None, _) => InputState::Reading,
         };
+        self.decoded = Cursor::new(decoded.into_bytes());
         Ok(())
     }
 }
 
-impl<R: BufRead> Read for Transcoder<R> {
+impl<R: BufRead> Read for TextReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.decoded.fill_buf()?.is_empty() {
-            match self.state {
-                TranscoderState::Reading => self.refill()?,
-                TranscoderState::Ended => break,
-                TranscoderState::Malformed => {
-                    let message = format!("the input is not valid {}", self.decoder.encoding().name());
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-                }
+            match &self.state {
+                InputState::Reading => self.refill()?,
+                InputState::Ended => break,
+                InputState::Invalid(cause) => return Err(io::Error::new(io::ErrorKind::InvalidData, cause.clone())),
             }
         }
         self.decoded.read(buffer)

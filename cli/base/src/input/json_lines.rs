@@ -11,8 +11,6 @@ const LINES_HINT: &str = "to publish each line as an event's data, use --lines F
 
 /// Converts a line to an event. Data that is not a string is published byte for byte.
 pub(super) fn parse(line: &str, defaults: &Defaults) -> Result<Event, Failure> {
-    // Concatenated files have a byte order mark at the start of each.
-    let line = line.trim_start_matches('\u{feff}');
     let members = members::of(line).map_err(|reason| explain(line.trim(), reason))?;
     if !members.iter().any(|(name, _)| name == "data" || name == "data_base64") {
         return Err(Failure::invalid("`data` is missing").and(LINES_HINT));
@@ -113,6 +111,7 @@ fn explain(line: &str, reason: String) -> Failure {
         [b'{', .., b',', b'}'] => "remove the comma after the last member",
         [b'{', ..] if line.contains("NaN") || line.contains("Infinity") => "JSON has no NaN or Infinity; use null",
         [b'{', ..] => return Failure::invalid(reason),
+        _ if line.starts_with('\u{feff}') => "a byte order mark is inside the input; publish each file separately",
         [b'#', ..] | [b'/', b'/', ..] => "JSON Lines has no comments",
         [b'`', b'`', b'`', ..] => "remove the Markdown code fence",
         _ => "to publish each line as an event's data, use --lines",

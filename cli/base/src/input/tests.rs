@@ -112,7 +112,8 @@ fn csv_errors_name_their_cause_before_any_row() {
         (late_error.as_bytes(), "row 1001 (line 1002): 1 field, but the header has 2"),
         (b"id,name\n1,a\n2,caf\xe9\n", "--encoding"),
         (b"\xff\xfea\0\n\0\x00\xd8\n\0", "not valid UTF-16LE"),
-        (b"PK\x03\x04", "spreadsheet"),
+        (b"PK\x03\x04\x14\0", "NUL character"),
+        (b"a\0\n\x001\0\n\0", "NUL character"),
     ] {
         let error = error_of(bytes, csv());
         assert!(error.contains(cause), "{cause}: {error}");
@@ -138,10 +139,11 @@ fn csv_options_override_detection() {
 #[test]
 fn other_encodings_are_converted() {
     let expected = [r#"{"id":"1","name":"café"}"#];
-    for text in ["\u{feff}id\tname\r\n1\tcafé\r\n", "id,name\n1,café"] {
-        assert_eq!(data_of(utf16(text, u16::to_le_bytes), csv()), expected);
-        assert_eq!(data_of(utf16(text, u16::to_be_bytes), csv()), expected);
+    for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+        assert_eq!(data_of(utf16("\u{feff}id\tname\r\n1\tcafé\r\n", unit), csv()), expected);
     }
+    let unmarked = |path| Source { encoding: Some(encoding_rs::UTF_16LE), ..source(path, csv()) };
+    assert_eq!(data(read_file(utf16("id,name\n1,café", u16::to_le_bytes), unmarked)), expected);
     let western = |path| Source { encoding: Some(encoding_rs::WINDOWS_1252), ..source(path, csv()) };
     assert_eq!(data(read_file(b"id,name\n1,caf\xe9\n", western)), expected);
     assert_eq!(data_of(utf16("\u{feff}{\"data\":\"é\"}\r\n", u16::to_le_bytes), Format::JsonLines), ["é"]);
@@ -168,7 +170,7 @@ fn json_lines_become_events() {
     let event = parse(r#"{"key":7,"id":12345678901234567890123,"type":null,"data":1}"#);
     assert_eq!((&event.key[..], &*event.id, &*event.r#type), (&b"7"[..], "12345678901234567890123", "t"));
     for data in [r#"{"b":1.10,"a":1e400}"#, "12345678901234567890123", "[ 1,  2 ]", "null"] {
-        assert_eq!(parse(&format!("\u{feff}{{\"key\":\"k\",\"data\": {data} }}")).data, data.as_bytes());
+        assert_eq!(parse(&format!("{{\"key\":\"k\",\"data\": {data} }}")).data, data.as_bytes());
     }
 }
 
@@ -181,6 +183,7 @@ fn json_lines_errors_name_their_cause_before_any_row() {
         ("{\n  \"data\": 1\n}\n", "must be on one line"),
         ("{\"data\":1},\n", "remove the comma"),
         (r#"{"data":1,}"#, "remove the comma"),
+        ("\u{feff}{\"data\":1}\n\u{feff}{\"data\":2}\n", "a byte order mark is inside"),
         (r#"{"data":NaN}"#, "no NaN"),
         ("{\"data\":1}\r{\"data\":2}\r", "carriage return"),
         ("{\"data\":1}\n\n[1]\n", "line 3: not an object"),
@@ -206,6 +209,19 @@ fn a_pipe_is_published_up_to_its_first_invalid_row() {
 }
 
 #[test]
+fn a_pipe_is_published_up_to_its_first_invalid_byte() {
+    for (format, header) in [(csv(), "name\n"), (Format::Lines { key: None }, "")] {
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all(&[header.as_bytes(), "tea\n".repeat(500).as_bytes(), b"caf\xe9\n"].concat()).unwrap();
+        drop(writer);
+        let (rows, error) = drain(source(format!("/dev/fd/{}", reader.as_raw_fd()).into(), format));
+        let error = error.unwrap();
+        assert_eq!((rows.len(), error.row), (500, Some(501)));
+        assert!(error.failure.message.contains("501: the input is not valid UTF-8; save"), "{error:?}");
+    }
+}
+
+#[test]
 fn from_row_skips_earlier_rows_even_if_they_are_invalid() {
     let from = |from_row| read_file("a,b\n1\n,\n3,4\n", |path| Source { from_row, ..source(path, csv()) });
     assert_eq!(from(2).unwrap().iter().map(|row| row.number).collect::<Vec<_>>(), [3]);
@@ -223,7 +239,7 @@ fn fuzz_csv_and_json_lines() {
     let source = source(PathBuf::new(), csv());
     weft_fuzz::run(&[json, quoted, annotated, utf16("\u{feff}id\n1\n", u16::to_le_bytes)], |input| {
         let _ = json_lines::parse(&String::from_utf8_lossy(input), &Defaults::default());
-        let Ok(text) = text_reader(input, None) else { return };
+        let text = text_reader(input, None);
         let _ = csv_rows::scan(text, &options, &source, false, &mut |row| {
             serde_json::from_slice::<serde::de::IgnoredAny>(&row.event.data).expect("the data is JSON");
             Ok(())

@@ -6,7 +6,6 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use weft_cli_base::failure::Failure;
-use weft_cli_base::input::text_reader;
 use weft_declarative::{Value, parse_document, split_documents};
 
 use super::resource::kind_keys;
@@ -115,7 +114,7 @@ fn is_other_json(text: &str) -> bool {
     split_documents(text).iter().all(|document| has_no_kinds(document.text))
 }
 
-/// Reads text of limited size in UTF-8 or UTF-16, and converts its line endings to LF.
+/// Reads text of limited size. CRLF becomes LF, so that multi-line strings have the same value on every platform.
 pub(super) fn read_text(input: impl Read) -> io::Result<String> {
     let mut raw = Vec::new();
     input.take(INPUT_BYTES_MAX + 1).read_to_end(&mut raw)?;
@@ -125,12 +124,5 @@ pub(super) fn read_text(input: impl Read) -> io::Result<String> {
             INPUT_BYTES_MAX >> 20
         )));
     }
-    let mut bytes = Vec::new();
-    text_reader(&raw[..], None)?.read_to_end(&mut bytes)?;
-    let text = String::from_utf8(bytes).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
-        io::Error::other(format!("line {line} is not valid UTF-8; save the file as UTF-8"))
-    })?;
-    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(weft_common::text::decode(&raw).map_err(io::Error::other)?.replace("\r\n", "\n"))
 }

@@ -269,7 +269,7 @@ async fn feed(
                 }
                 continue;
             }
-            for (number, line) in weft_cli_base::input::text_reader(std::io::stdin(), None)?.lines().enumerate() {
+            for (number, line) in weft_cli_base::input::text_reader(std::io::stdin(), None).lines().enumerate() {
                 let line = line?;
                 empty &= line.trim().is_empty();
                 if !send(&line, &format!("line {} of stdin", number + 1))? {

@@ -40,11 +40,7 @@ fn mechanism(sasl: KafkaSasl) -> SaslMechanism {
 
 fn password(file: Option<&Path>) -> Result<String, Failure> {
     let text = match file {
-        Some(file) => {
-            let unreadable = |error: &dyn std::fmt::Display| Failure::invalid(format!("{}: {error}", file.display()));
-            let bytes = std::fs::read(file).map_err(|error| unreadable(&error))?;
-            weft_common::text::decode(&bytes).map_err(|error| unreadable(&error))?
-        }
+        Some(file) => weft_cli_base::input::read_text(file)?,
         None => std::env::var(PASSWORD_VARIABLE).unwrap_or_default(),
     };
     let password = text.lines().next().filter(|line| !line.is_empty()).map(str::to_owned);

@@ -83,8 +83,7 @@ impl Idl {
             return Ok(known);
         }
         let bytes = std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        // Apache Thrift accepts any encoding in comments and strings.
-        let text = weft_common::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+        let text = weft_common::text::decode(&bytes).map_err(|error| format!("{}: {error}", path.display()))?;
         let document = weft_thrift_idl::parse(&text);
         let document = document.map_err(|error| format!("{}:{error}", path.display()))?;
         let included = document.includes.clone();

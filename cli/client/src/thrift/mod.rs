@@ -56,9 +56,9 @@ async fn make_call(call: &ThriftCall, target: &Target, output: &mut Output) -> R
             return Err(Failure::invalid("the arguments are given by both --data and --json; use only --data"));
         }
         Some("-") => {
-            let text = std::io::read_to_string(std::io::stdin());
+            let text = std::io::read_to_string(weft_cli_base::input::text_reader(std::io::stdin(), None));
             let text = text.map_err(|error| Failure::failed(format!("cannot read stdin: {error}")))?;
-            parse_arguments(&idl, &method, text.trim_start_matches('\u{feff}'), "--data")?
+            parse_arguments(&idl, &method, &text, "--data")?
         }
         Some(text) => parse_arguments(&idl, &method, text, "--data")?,
         None => arguments(&idl, &method, &call.json)?,

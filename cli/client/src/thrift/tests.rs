@@ -105,8 +105,7 @@ fn read(text: &[u8]) -> Result<Idl, String> {
 
 #[test]
 fn reads_files_written_for_older_thrift_versions() {
-    let idl = read(b"// Latin-1: \xe4\ntypedef string uuid\nservice Old { void put(uuid id, i16 count) }")
-        .expect("valid IDL");
+    let idl = read(b"typedef string uuid\nservice Old { void put(uuid id, i16 count) }").expect("valid IDL");
     let method = idl.method("Old", "put").expect("it is defined");
     let tree = arguments(&idl, &method, &[json!({"id": "a", "count": 2}).to_string()]).expect("valid arguments");
     assert_eq!(tree, Tree::Struct(vec![(-1, Tree::Bytes("a".into())), (-2, Tree::I16(2))]));
@@ -114,6 +113,8 @@ fn reads_files_written_for_older_thrift_versions() {
 
 #[test]
 fn rejects_invalid_files() {
+    let error = read(b"// Latin-1: \xe4\nstruct Item {}").err().expect("an encoding error");
+    assert!(error.ends_with("old.thrift: the file is not valid UTF-8 in line 1; save it as UTF-8"), "{error}");
     let error = read(b"struct Item {\n  1 i32 id }").err().expect("a syntax error");
     assert!(error.ends_with("old.thrift:2:5: expected `:`, found `i32`"), "{error}");
     let idl = read(b"typedef list<Tree> Tree struct Item { 1: Tree tree }").expect("valid syntax");

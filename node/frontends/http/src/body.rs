@@ -71,11 +71,6 @@ pub(crate) async fn read(memory: &MemoryBudget, bytes_max: u64, mut body: Body) 
     Ok(BufferedBody { bytes: bytes.freeze(), _grant: grant })
 }
 
-/// Removes a leading UTF-8 byte order mark, which Windows tools write and JSON parsers reject.
-pub(crate) fn without_bom(text: Bytes) -> Bytes {
-    text.strip_prefix("\u{feff}".as_bytes()).map_or_else(|| text.clone(), |rest| text.slice_ref(rest))
-}
-
 fn check(bytes: u64, bytes_max: u64) -> Result<(), Problem> {
     if bytes <= bytes_max {
         return Ok(());

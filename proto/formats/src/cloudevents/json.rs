@@ -10,24 +10,25 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use weft_batch::HEADERS_MAX;
+use weft_common::text::without_bom;
 use weft_proto::v1::Event;
 
 use super::attributes::{AttributeError, EventBuilder, OPAQUE_DATA, PARSED_HEADERS_MAX, for_each_attribute};
 use super::{CloudEventError, DeliveredEvent, EVENTS_MAX};
-use crate::{excerpt, media, strip_bom};
+use crate::{excerpt, media};
 
 /// Maximum number of JSON members in one event: the extensions plus the standard attributes.
 const MEMBERS_MAX: usize = PARSED_HEADERS_MAX + 20;
 
 pub(super) fn read(body: &Bytes) -> Result<Event, CloudEventError> {
-    let members = serde_json::from_slice(strip_bom(body))
+    let members = serde_json::from_slice(without_bom(body))
         .map_err(|error| CloudEventError::Document { expected: "a CloudEvent in JSON", wrong: error.to_string() })?;
     event(members, body).map_err(|wrong| wrong.of(None))
 }
 
 pub(super) fn read_batch(body: &Bytes) -> Result<Vec<Event>, CloudEventError> {
     let wrong = |wrong| CloudEventError::Document { expected: "an array of CloudEvents in JSON", wrong };
-    let Documents(documents) = serde_json::from_slice(strip_bom(body)).map_err(|error| wrong(error.to_string()))?;
+    let Documents(documents) = serde_json::from_slice(without_bom(body)).map_err(|error| wrong(error.to_string()))?;
     if documents.len() > EVENTS_MAX {
         return Err(CloudEventError::TooMany);
     }
@@ -252,7 +253,7 @@ fn data_representation(event: &Event) -> (&str, Data<'_>) {
     // Without a content type, " 12 " is more likely text than a padded number.
     let looks_like_json = |json: &str| json.len() == data.len() || json.starts_with(['{', '[']);
     if (content_type.is_empty() || media::is_json(content_type))
-        && let Ok(json) = serde_json::from_slice::<&RawValue>(strip_bom(data))
+        && let Ok(json) = serde_json::from_slice::<&RawValue>(without_bom(data))
         && (!content_type.is_empty() || looks_like_json(json.get()))
         && depth(data) <= DEPTH_MAX
     {

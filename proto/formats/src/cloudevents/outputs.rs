@@ -6,10 +6,11 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, SeqAccess, Visitor};
 use serde_json::value::RawValue;
+use weft_common::text::without_bom;
 use weft_proto::v1::Output;
 
 use super::{CloudEventError, EVENTS_MAX, json};
-use crate::{media, strip_bom};
+use crate::media;
 
 /// The content type of a webhook's response with outputs.
 pub const CONTENT_TYPE: &str = "application/vnd.weft.outputs+json";
@@ -72,7 +73,7 @@ pub fn read_response(body: &[u8]) -> Result<Vec<Output>, CloudEventError> {
         publish: Outputs,
     }
     let expected = r#"{"publish": [{"topic": "...", "event": {...}}]}"#;
-    let response: Response = serde_json::from_slice(strip_bom(body))
+    let response: Response = serde_json::from_slice(without_bom(body))
         .map_err(|error| CloudEventError::Document { expected, wrong: error.to_string() })?;
     Ok(response.publish.0)
 }

@@ -5,18 +5,19 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeSeed;
 use serde::ser::{Error, Serialize, SerializeMap, Serializer};
 use serde_json::value::RawValue;
+use weft_common::text::without_bom;
 
 use super::number::fits_64_bits;
 use super::value::{Value, ValueBudget, ValueSeed, name};
 use super::{Output, Unconvertible};
-use crate::{excerpt, strip_bom};
+use crate::excerpt;
 
 pub(super) fn is(data: &[u8]) -> bool {
-    serde_json::from_slice::<&RawValue>(strip_bom(data)).is_ok()
+    serde_json::from_slice::<&RawValue>(without_bom(data)).is_ok()
 }
 
 pub(super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
-    let mut json = serde_json::Deserializer::from_slice(strip_bom(data));
+    let mut json = serde_json::Deserializer::from_slice(without_bom(data));
     let budget = ValueBudget::new();
     let value = ValueSeed { budget: &budget, depth: 0 }.deserialize(&mut json).map_err(Unconvertible::new)?;
     json.end().map_err(Unconvertible::new)?;

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use referencing::Draft;
 use serde_json::Value;
+use weft_common::text::without_bom;
 
 use super::shape::SchemaGraph;
-use crate::{excerpt, strip_bom};
+use crate::excerpt;
 
 const WARNINGS_MAX: usize = 20;
 /// Keywords that describe a schema and never affect validation.
@@ -26,7 +27,7 @@ const ANNOTATIONS: [&str; 11] = [
 
 /// Returns one sentence for each keyword of a JSON Schema that validation ignores. An invalid schema has none.
 pub fn json_schema_warnings(text: &[u8]) -> Vec<String> {
-    let Ok(source) = serde_json::from_slice::<Value>(strip_bom(text)) else { return Vec::new() };
+    let Ok(source) = serde_json::from_slice::<Value>(without_bom(text)) else { return Vec::new() };
     let Ok(graph) = SchemaGraph::new(&source) else { return Vec::new() };
     let keywords = graph.subschemas.iter().filter_map(|schema| schema.as_object()).flat_map(|schema| schema.keys());
     let keywords: BTreeSet<&str> = keywords.map(String::as_str).collect();

@@ -19,15 +19,13 @@ fn objects(text: &str, rules: NamespaceRules<'_>) -> Result<String, String> {
 #[test]
 fn each_document_has_its_own_namespace() {
     let json = r#"{"namespace": "bank", "topics": [{"name": "b"}]}"#;
-    for text in [
-        format!("---\n{SHOP}---\n{BANK}---\n{UNNAMED}"),
-        format!("{SHOP}---\n{json}\n{UNNAMED}"),
-        format!("{SHOP}\u{feff}{BANK}\u{feff}{UNNAMED}"),
-    ] {
+    for text in [format!("---\n{SHOP}---\n{BANK}---\n{UNNAMED}"), format!("{SHOP}---\n{json}\n{UNNAMED}")] {
         assert_eq!(objects(&text, RULES).unwrap(), "topic a in shop, topic b in bank, topic c", "{text}");
     }
     let error = objects(&format!("{SHOP}---\n{UNNAMED}partitions = 'x'"), RULES).unwrap_err();
     assert!(error.starts_with("f:8: topics.partitions"), "{error}");
+    let error = objects(&format!("{SHOP}\u{feff}{BANK}"), RULES).unwrap_err();
+    assert!(error.starts_with("f:5: "), "{error}");
     let error = objects(&format!("{SHOP}---\n{SHOP}"), RULES).unwrap_err();
     assert!(error.starts_with("f:8: topic a in shop: it is also defined at f:3"), "{error}");
 }

@@ -29,7 +29,7 @@ use weft_proto::v1::{Delivery, Error, ExtendFrame, NackFrame, OffsetRange, Start
 use super::accept::DataFormat;
 use super::observe::ENCODED_BYTES_MAX;
 use super::{EventsState, json_body};
-use crate::body::{with_reservation, without_bom};
+use crate::body::with_reservation;
 use crate::cors::check_get;
 use crate::request::{RequestContext, invalid};
 
@@ -313,7 +313,7 @@ async fn settle(
 
 async fn read<T: DeserializeOwned>(node: &EventsState, body: Body, form: &str) -> Result<T, Problem> {
     let body = node.read(body).await?;
-    serde_json::from_slice(&without_bom(body.bytes.clone()))
+    serde_json::from_slice(weft_common::text::without_bom(&body.bytes))
         .map_err(|error| invalid(format!("the body is not {form}: {error}")))
 }
 

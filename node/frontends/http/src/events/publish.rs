@@ -19,7 +19,6 @@ use weft_formats::cloudevents::{self, CloudEventError, JSON_BATCH};
 use weft_proto::v1::{Ack, ErrorCode, Event, Handled, HandledAs, PublishRequest, Receipt, publish_result};
 
 use super::{EventsState, json_of, keys};
-use crate::body::without_bom;
 use crate::request::{RequestContext, invalid};
 
 /// The longest that a client may have its request wait.
@@ -41,7 +40,8 @@ pub(super) async fn publish(
     let media_type = context.header(CONTENT_TYPE).split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     let is_batch = media_type == JSON_BATCH;
     let is_json = media_type.ends_with("/json") || media_type.ends_with("+json");
-    let bytes = if is_json { without_bom(body.bytes.clone()) } else { body.bytes.clone() };
+    let bytes =
+        if is_json { body.bytes.slice_ref(weft_common::text::without_bom(&body.bytes)) } else { body.bytes.clone() };
     let mut events = cloudevents::read(&context.headers, bytes).map_err(unreadable)?;
     fill_from_headers(&context.headers, &mut events)?;
 

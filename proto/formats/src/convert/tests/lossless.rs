@@ -61,6 +61,7 @@ fn preserves_representable_values() {
     let floats = to(JSON, "[0.10000000000000001,2.50000000000000000000,0.0e-999,5e-324,-1.5E+3]", CBOR);
     assert_eq!(text(to(CBOR, floats.expect("each is a float"), JSON)), "[0.1,2.5,0.0,5e-324,-1500.0]");
     assert_eq!(text(to(XML, "<a b=\"1\">\u{A0}</a>", JSON)), "{\"a\":{\"@b\":\"1\",\"#text\":\"\u{A0}\"}}");
+    assert_eq!(to(XML, "\u{FEFF}<a>1</a>", JSON), Ok(to(XML, "<a>1</a>", JSON).expect("it is XML")));
     assert_eq!(to(JSON, "\u{FEFF}[1]", CBOR), Ok(b"\x81\x01".to_vec()));
 }
 

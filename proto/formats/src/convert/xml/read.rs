@@ -18,7 +18,7 @@ const ATTRIBUTES_MAX: usize = 256;
 
 pub(in super::super) fn read(data: &[u8]) -> Result<Value, Unconvertible> {
     let document = std::str::from_utf8(data).map_err(|_| Unconvertible::new("it is not in UTF-8"))?;
-    let mut reader = Reader::from_str(document.trim_start_matches('\u{FEFF}'));
+    let mut reader = Reader::from_str(document);
     reader.config_mut().expand_empty_elements = true;
     let budget = ValueBudget::new();
     let mut open: Vec<Element> = Vec::new();
