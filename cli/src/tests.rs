@@ -1,9 +1,9 @@
 //! Tests of command-line parsing.
 
 mod chart;
-mod compatibility;
 mod help;
 mod reference;
+mod startup;
 
 use clap::{CommandFactory, Parser};
 
@@ -203,7 +203,6 @@ fn usage_errors_are_one_line() {
         ("weft publish flights --csv f --key k", "cannot be used with"),
         ("weft publish flights --csv f --content-type text/csv", "cannot be used with"),
         ("weft publish flights --data d --from-row 2", "cannot be used with"),
-        ("weft publish flights --data d --timeout 1s --patience 1s", "cannot be used with"),
         ("weft publish flights --data d --timeout soon", "5s, 500ms or 1m"),
         ("weft publish flights --data d --timeout 18446744073709551615", "100 years"),
         ("weft request prices --data d --timeout soon", "5s, 500ms or 1m"),

@@ -27,11 +27,7 @@ const RECEIPTS_WAITING_MAX: usize = 65_536;
 const RETRY_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub async fn run(publish: Publish, target: &Target, output: &mut Output) -> Result<(), Failure> {
-    // With `--json`, programs parse all of stderr as one error object.
-    if publish.patience.is_some() && !output.json {
-        eprintln!("weft: warning: --patience is deprecated; use --timeout");
-    }
-    let timeout = publish.retry_timeout();
+    let timeout = publish.timeout;
     let csv_flags = [
         ("--key-column", publish.key_column.is_some()),
         ("--id-column", publish.id_column.is_some()),

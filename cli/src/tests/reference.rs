@@ -22,7 +22,6 @@ same text in a terminal. [Command line](../clients/cli.md) explains contexts and
 | Durations | A number and a unit, such as `500ms`, `30s`, `2h` or `7d`. |
 | Times | RFC 3339, such as `2035-03-01T08:00:00Z` or `2035-03-01T10:00:00+02:00`. A time without an offset is in UTC. |
 | Sizes | Bytes, or a number and a unit, such as `64KiB` or `50MB`. |
-| Deprecated options | `weft publish --patience` is an alias of `--timeout`. |
 "#;
 
 fn page() -> String {

@@ -152,11 +152,6 @@ impl ListenerMetrics {
             self.http1_connections.clone(),
         );
         registry.register(
-            "weft_api_pages",
-            "Number of HTTP/1.1 client connections accepted (deprecated: use weft_api_http1_connections_total)",
-            self.http1_connections.clone(),
-        );
-        registry.register(
             "weft_shard_slow_consumers",
             "Number of gRPC subscriptions closed because the client read nothing for api.stream_write_timeout",
             self.slow_consumers.clone(),

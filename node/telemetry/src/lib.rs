@@ -18,7 +18,6 @@ mod labels;
 mod log;
 mod log_escape;
 mod log_limit;
-mod log_targets;
 mod log_writer;
 mod process;
 mod resource;

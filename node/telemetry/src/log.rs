@@ -8,7 +8,6 @@ use tracing_subscriber::{EnvFilter, Registry, reload};
 use super::config::{LogConfig, LogFormat};
 use super::log_escape::EscapedFields;
 use super::log_limit::LogRateLimiter;
-use super::log_targets::with_current_targets;
 use super::log_writer::LogWriter;
 
 /// The reason why the logger cannot be installed or a filter cannot be used.
@@ -73,7 +72,7 @@ pub fn check_filter(text: &str) -> Result<(), LogError> {
 const QUIET: &str = "h2::proto::ping_pong=error";
 
 fn filter(text: &str) -> Result<EnvFilter, LogError> {
-    EnvFilter::try_new(format!("{QUIET},{}", with_current_targets(text))).map_err(|error| {
+    EnvFilter::try_new(format!("{QUIET},{text}")).map_err(|error| {
         LogError(format!("log.filter: `{text}` is invalid ({error}); use levels like `info` or `info,weft_raft=debug`"))
     })
 }
@@ -97,29 +96,6 @@ mod tests {
         assert_eq!(enabled("info"), (false, true));
         assert_eq!(enabled("debug,h2=debug"), (false, true));
         assert_eq!(enabled("info,h2::proto::ping_pong=debug"), (true, true));
-    }
-
-    #[test]
-    fn filters_of_earlier_releases_select_the_moved_code() {
-        use tracing::Level;
-        use tracing_subscriber::prelude::*;
-        let enabled = |text: &str| {
-            let filter = filter(text).expect("a valid filter");
-            tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
-                [
-                    tracing::enabled!(target: "weft_mesh::relay", Level::DEBUG),
-                    tracing::enabled!(target: "weft_frontend_grpc::proxy", Level::DEBUG),
-                    tracing::enabled!(target: "weft_raft::group", Level::DEBUG),
-                ]
-            })
-        };
-        assert_eq!(enabled("info,weft_node=debug"), [true, true, false]);
-        assert_eq!(enabled("info,weft_node::calls=debug"), [true, false, false]);
-        assert_eq!(enabled("info,weft_node::calls::relay=debug"), [true, false, false]);
-        assert_eq!(enabled("info,weft_node::calls::remote=debug"), [false, false, false]);
-        assert_eq!(enabled("info,weft_node::doors=debug"), [false, true, false]);
-        assert_eq!(enabled("weft_node::calls=info,weft_node=debug"), [false, true, false]);
-        assert_eq!(enabled("weft_mesh=info,weft_node=debug"), [false, true, false]);
     }
 
     #[test]

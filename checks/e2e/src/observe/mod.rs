@@ -209,7 +209,7 @@ fn values<'a>(
 fn check_commands(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let node = &cluster.addresses()[0];
     let admin = cluster.admin_addresses().join(",");
-    let output = weft(&["--server", node, "top", "--once", "--json", "--interval", "1s", "--admin-listen", &admin])?;
+    let output = weft(&["--server", node, "top", "--once", "--json", "--interval", "1s"])?;
     let snapshot: serde_json::Value = serde_json::from_str(&output).context("parse the output of weft top")?;
     report.check(snapshot["topics"][0]["events"] == 1, || format!("weft top shows a wrong event count: {output}"));
     let directory = TempDir::with_prefix("weft-e2e-bundle-")?;

@@ -46,17 +46,6 @@ pub struct Top {
     /// Refresh interval, at least 200ms. Event rates are averaged over it, and calls over the last 10s.
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_time)]
     pub interval: Duration,
-    /// The nodes that `calls_per_s`, `failed_per_s` and `call_ms` cover with `--json`.
-    #[arg(
-        long,
-        value_name = "ADDR",
-        env = "WEFT_NODE__ADMIN_LISTEN",
-        value_delimiter = ',',
-        value_parser = parse_listen,
-        default_value = "127.0.0.1:7403",
-        hide = true
-    )]
-    pub admin_listen: Vec<SocketAddr>,
 }
 
 #[derive(Debug, Args)]

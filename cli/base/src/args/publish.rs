@@ -130,20 +130,10 @@ pub struct Publish {
     /// Maximum time to retry an event before reporting a failure.
     #[arg(long, default_value = "2m", value_name = "TIME", value_parser = parse_time)]
     pub timeout: Duration,
-    /// Deprecated alias of --timeout.
-    #[arg(long, hide = true, value_name = "TIME", value_parser = parse_time, conflicts_with = "timeout")]
-    pub patience: Option<Duration>,
     /// Start at this row of --csv (1 is the row after the header) or this line of --json-lines or --lines. Use it to
     /// resume after a failure.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), conflicts_with_all = ["data", "file"])]
     pub from_row: u64,
-}
-
-impl Publish {
-    /// The value of `--timeout`, or of its deprecated alias.
-    pub fn retry_timeout(&self) -> Duration {
-        self.patience.unwrap_or(self.timeout)
-    }
 }
 
 fn parse_delimiter(text: &str) -> Result<u8, &'static str> {

@@ -6,8 +6,6 @@ use tokio::time::Instant;
 use weft_cluster_base::history::GAP_OFFSETS_MIN;
 use weft_sdk::TopicDescription;
 
-use super::node_calls::NodeCalls;
-
 /// A topic's totals: events ever published, and bytes stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct TopicTotals {
@@ -30,8 +28,6 @@ impl TopicTotals {
 pub(super) struct Counts {
     pub(super) at: Instant,
     pub(super) topics: BTreeMap<String, TopicTotals>,
-    /// Empty without `--json`.
-    pub(super) calls: NodeCalls,
 }
 
 impl Counts {
@@ -53,11 +49,7 @@ mod tests {
     use super::*;
 
     fn counts(at: Instant, events: u64) -> Counts {
-        Counts {
-            at,
-            topics: [("orders".to_owned(), TopicTotals { events, bytes: 0 })].into(),
-            calls: NodeCalls::default(),
-        }
+        Counts { at, topics: [("orders".to_owned(), TopicTotals { events, bytes: 0 })].into() }
     }
 
     #[test]

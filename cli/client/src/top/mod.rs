@@ -3,7 +3,6 @@
 
 mod counts;
 mod keys;
-mod node_calls;
 mod screen;
 mod services;
 mod terminal;
@@ -15,7 +14,6 @@ use std::time::Duration;
 
 use counts::{Counts, TopicTotals};
 use futures::future::join_all;
-use node_calls::NodeCalls;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -83,17 +81,14 @@ pub async fn run(top: Top, target: &Target, output: &mut Output) -> Result<(), F
             never = refresh_loop(&client, first.counts, interval, &view_sender) => match never {},
         };
     }
-    let nodes = if output.json { &top.admin_listen[..] } else { &[] };
     let mut before = first.counts;
-    before.calls = NodeCalls::fetch(nodes, target, first.status.cluster_id).await;
     loop {
         tokio::select! {
             () = sleep(interval) => {}
             _ = tokio::signal::ctrl_c() => return Ok(()),
             () = Output::stdout_closed() => return Ok(()),
         }
-        let mut snapshot = fetch_snapshot(&client).await?;
-        snapshot.counts.calls = NodeCalls::fetch(nodes, target, snapshot.status.cluster_id).await;
+        let snapshot = fetch_snapshot(&client).await?;
         print(&snapshot, &before, output)?;
         output.flush()?;
         if top.once {
@@ -146,7 +141,7 @@ async fn fetch_snapshot(client: &Client) -> Result<Snapshot, Failure> {
         flows.extend(groups.into_iter().map(|flow| (topic.clone(), flow)));
         stored.insert(topic, of_topic);
     }
-    let counts = Counts { at: Instant::now(), topics: stored, calls: NodeCalls::default() };
+    let counts = Counts { at: Instant::now(), topics: stored };
     let services = client.services().list().await?;
     let calls = CallReport::request(client, GetTrafficRequest { details: true, ..GetTrafficRequest::default() }).await;
     Ok(Snapshot { status, members, flows, services, calls, counts })
@@ -212,10 +207,7 @@ fn snapshot_json(snapshot: &Snapshot, before: &Counts) -> Value {
             "consumed_per_s": flow.consumed_per_s, "waiting": flow.waiting, "consumers": flow.consumers,
         })
     });
-    let services = snapshot.services.iter().map(|service| {
-        let rates = counts.calls.rates(&before.calls, counts.at.saturating_duration_since(before.at), &service.name);
-        services::json(service, &snapshot.calls, rates)
-    });
+    let services = snapshot.services.iter().map(|service| services::json(service, &snapshot.calls));
     json!({
         "nodes": Value::from_iter(snapshot.members.iter().map(cluster::member_json)),
         "topics": Value::from_iter(topics), "groups": Value::from_iter(groups), "services": Value::from_iter(services),

@@ -5,7 +5,6 @@ use weft_cli_base::output::plural;
 use weft_sdk::Service;
 use weft_sdk::traffic::{InstanceTraffic, TrafficStats};
 
-use super::node_calls::CallRates;
 use crate::call_stats::{CallReport, SUMMARY_COLUMNS, cells, ranked};
 
 pub(super) const COLUMNS: &[&str] =
@@ -37,10 +36,9 @@ fn state(instance: &InstanceTraffic) -> &'static str {
     }
 }
 
-pub(super) fn json(service: &Service, calls: &CallReport, rates: Option<CallRates>) -> Value {
+pub(super) fn json(service: &Service, calls: &CallReport) -> Value {
     json!({
         "name": service.name, "instances": service.instances, "healthy": service.instances_healthy,
-        "calls_per_s": rates.map(|rates| rates.calls_per_s), "failed_per_s": rates.map(|rates| rates.failed_per_s),
-        "call_ms": rates.map(|rates| rates.mean_ms), "traffic": calls.json(&service.name),
+        "traffic": calls.json(&service.name),
     })
 }

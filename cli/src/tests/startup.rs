@@ -1,20 +1,9 @@
-//! Behaviour that scripts written for earlier releases depend on.
+//! Commands that run right after a node was started.
 
 use std::time::Duration;
 
-use weft_cli_base::args::{Command, TargetFlags};
+use weft_cli_base::args::TargetFlags;
 use weft_cli_base::server::Target;
-
-use super::parse;
-
-#[test]
-fn patience_is_an_alias_of_timeout() {
-    for (flags, seconds) in [("--patience 7s", 7), ("--patience 8", 8), ("--timeout 9s", 9), ("", 120)] {
-        let cli = parse(&format!("weft publish orders --data x {flags}")).expect("it parses");
-        let Command::Publish(publish) = cli.command else { panic!("not a publish") };
-        assert_eq!(publish.retry_timeout(), Duration::from_secs(seconds), "{flags}");
-    }
-}
 
 #[tokio::test]
 async fn a_command_waits_for_a_node_that_is_still_starting() {
