@@ -63,6 +63,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .build_client(grpc)
         .bytes(".")
         .btree_map(".")
+        // Errors are part of most results, so a rare detail must not enlarge them.
+        .boxed(".weft.v1.Error.lost")
         .skip_debug([".weft.internal.v1.SigningKeys"])
         .compile_fds(descriptors)?;
     Ok(())

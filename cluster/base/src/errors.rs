@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use weft_batch::codes::{TABLE, code_of, reason, retry_name, retry_of, row_of};
+pub use weft_batch::codes::{TABLE, code_of, lost_metadata, lost_of, reason, retry_name, retry_of, row_of};
 use weft_proto::v1::{Error, ErrorCode};
 
 use crate::ids::{NodeId, PartitionId};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
-use weft_cluster_base::errors::{code_of, error, reason, retry_name, retry_of, row_of};
+use weft_cluster_base::errors::{code_of, error, lost_metadata, lost_of, reason, retry_name, retry_of, row_of};
 use weft_proto::v1::{Error, ErrorCode, Retry};
 
 /// The domain of every google.rpc.ErrorInfo that Weft sends.
@@ -27,7 +27,7 @@ pub(super) fn retry_after(error: &Error) -> Duration {
 ///
 /// The details hold an `ErrorInfo` with the code's name as its reason, the domain `weft`, and the metadata `retry`
 /// (`NEVER`, `SAME` or `IF_IDEMPOTENT`). If they are known, the metadata also has `owner` (a node ID in hexadecimal),
-/// and `limit` and `limit_max` (the exceeded limit's name and value). Retry class `SAME` adds a `RetryInfo`.
+/// and `limit` and `limit_max` (the exceeded limit's name and value), and any lost events. Retry class `SAME` adds a `RetryInfo`.
 ///
 /// The trailers `weft-code`, `weft-retry`, `weft-limit`, `weft-limit-max` and `weft-retry-after-ms` repeat these values
 /// for clients that do not decode details.
@@ -47,6 +47,7 @@ pub fn status(error: Error) -> Status {
         metadata.insert("limit".into(), error.limit);
         metadata.insert("limit_max".into(), error.limit_max.to_string());
     }
+    metadata.extend(error.lost.iter().flat_map(|lost| lost_metadata(lost)));
     let mut details = ErrorDetails::with_error_info(reason(row.code), DOMAIN, metadata);
     if retry == Retry::Same {
         details.set_retry_info(Some(after));
@@ -93,6 +94,7 @@ pub fn from_status(status: &Status) -> Error {
     found.owner = info.metadata.get("owner").and_then(|id| u64::from_str_radix(id, 16).ok()).unwrap_or(0);
     found.limit = info.metadata.get("limit").cloned().unwrap_or_default();
     found.limit_max = info.metadata.get("limit_max").and_then(|max| max.parse().ok()).unwrap_or(0);
+    found.lost = lost_of(&info.metadata).map(Box::new);
     let after = status.get_details_retry_info().and_then(|info| info.retry_delay).filter(|after| *after != RETRY_AFTER);
     found.retry_after_ms = after.map_or(0, |after| u32::try_from(after.as_millis()).unwrap_or(u32::MAX));
     found
@@ -124,6 +126,11 @@ mod tests {
             sent.owner = if row.code == ErrorCode::NotOwner { 0xabc } else { 0 };
             if row.code == ErrorCode::Overloaded {
                 (sent.limit, sent.limit_max, sent.retry_after_ms) = ("events.publish_bytes_max".into(), 7, 94_001);
+            }
+            if row.code == ErrorCode::Corrupt {
+                let lost =
+                    weft_proto::v1::LostEvents { partition: 3, first: 40, last: 42, next_page_token: "3/43".into() };
+                sent.lost = Some(lost.into());
             }
             let status = status(sent.clone());
             assert_eq!(status.code() as i32, row.grpc as i32);

@@ -1,7 +1,9 @@
 //! Maps each error code to its gRPC status, HTTP status and retry rule. Nodes, the SDK and the manual all use this
 //! table. The meanings of the codes are in `errors.proto`.
 
-use weft_proto::v1::{ErrorCode, Retry, error_meaning};
+use std::collections::HashMap;
+
+use weft_proto::v1::{ErrorCode, LostEvents, Retry, error_meaning};
 
 /// A gRPC status code, defined here because neither this crate nor the state machines depend on tonic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,9 +122,38 @@ pub fn retry_of(name: &str) -> Option<Retry> {
     [Retry::Never, Retry::Same, Retry::IfIdempotent].into_iter().find(|retry| retry_name(*retry) == name)
 }
 
+/// Returns the entries for lost events in the metadata of a `google.rpc.ErrorInfo`.
+pub fn lost_metadata(lost: &LostEvents) -> [(String, String); 4] {
+    [
+        ("lost_partition".into(), lost.partition.to_string()),
+        ("lost_first".into(), lost.first.to_string()),
+        ("lost_last".into(), lost.last.to_string()),
+        ("next_page_token".into(), lost.next_page_token.clone()),
+    ]
+}
+
+/// The inverse of [`lost_metadata`].
+pub fn lost_of(metadata: &HashMap<String, String>) -> Option<LostEvents> {
+    Some(LostEvents {
+        partition: metadata.get("lost_partition")?.parse().ok()?,
+        first: metadata.get("lost_first")?.parse().ok()?,
+        last: metadata.get("lost_last")?.parse().ok()?,
+        next_page_token: metadata.get("next_page_token")?.clone(),
+    })
+}
+
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+
     use super::*;
+
+    #[test]
+    fn lost_events_have_a_fixed_form() {
+        let lost = LostEvents { partition: 3, first: 40, last: 42, next_page_token: "3/43".into() };
+        let error = weft_proto::v1::Error { lost: Some(lost.into()), ..Default::default() };
+        weft_fuzz::golden("error-lost-events", &error.encode_to_vec());
+    }
 
     #[test]
     fn every_code_has_one_row_and_a_meaning() {

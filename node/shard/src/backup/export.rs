@@ -14,7 +14,7 @@ use weft_proto::internal::v1::ExportQuery;
 use weft_proto::v1::{Error, PartitionExport};
 
 use crate::ShardManager;
-use crate::repair::missing_range;
+use crate::repair::{lost_events, missing_range};
 use crate::replica::ShardReplica;
 
 /// A page ends with the batch that reaches this size.
@@ -86,17 +86,18 @@ async fn read_page(
     Ok((batches, None))
 }
 
-/// Converts the failure to read ticket `first` to the error for a client. Backups parse the lost tickets from its message.
+/// Converts the failure to read ticket `first` to the error for a client. The CLI of 0.6 parses its message.
 fn read_failure(replica: &ShardReplica, id: PartitionId, first: u64, error: &io::Error) -> Error {
     match missing_range(error) {
         Some(missing) if missing.cause == MissingCause::Lost && missing.offsets.contains(&first) => {
             let last = replica.state().shard.delayed().waiting_in(id, first..missing.offsets.end).last();
-            rejections::lost(format!(
-                "the delayed events with tickets {first} to {} of partition {} are damaged, and no replica has an intact copy; \
+            let last = last.map_or(first, |due| due.ticket);
+            let message = format!(
+                "the delayed events with tickets {first} to {last} of partition {} are damaged, and no replica has an intact copy; \
                  see `weft cluster status`",
-                last.map_or(first, |due| due.ticket),
                 id.index
-            ))
+            );
+            lost_events(id, first, last, message)
         }
         Some(_) => unreadable(id, format_args!("ticket {first} is damaged, and not repaired yet")),
         None => unreadable(id, error),

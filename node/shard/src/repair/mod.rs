@@ -16,7 +16,7 @@ use weft_cluster_membership::range_repair::{MissingCause, MissingRange, RepairFa
 use weft_storage::{DamagedSegment, SegmentReplacement};
 
 pub(super) use loss::{accept_loss, salvage};
-pub(super) use reads::{missing_range, unreadable};
+pub(super) use reads::{loss_of, lost_events, missing_range, unreadable};
 use search::{RangeSearch, Trust};
 pub(super) use source::serve;
 

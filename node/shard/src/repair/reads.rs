@@ -7,7 +7,7 @@ use bytes::Bytes;
 use weft_cluster_base::ids::{Offset, PartitionId};
 use weft_cluster_events::rejections;
 use weft_cluster_membership::range_repair::{MissingCause, MissingRange};
-use weft_proto::v1::Error;
+use weft_proto::v1::{Error, LostEvents};
 
 use super::search::RangeSearch;
 use crate::replica::ShardReplica;
@@ -88,11 +88,23 @@ pub(crate) fn missing_range(error: &io::Error) -> Option<&MissingRange> {
     error.get_ref()?.downcast_ref::<UnreadableEvents>().map(|events| &events.missing)
 }
 
+/// Returns the error for the offsets or tickets from `first` to `last`, of which no replica has an intact copy.
+pub(crate) fn lost_events(partition: PartitionId, first: u64, last: u64, message: String) -> Error {
+    let lost = LostEvents { partition: partition.index, first, last, ..LostEvents::default() };
+    Error { lost: Some(lost.into()), ..rejections::lost(message) }
+}
+
+/// Returns the error for a client if a read failed because its events are lost.
+pub(crate) fn loss_of(error: &io::Error) -> Option<Error> {
+    let UnreadableEvents { partition, missing } = error.get_ref()?.downcast_ref::<UnreadableEvents>()?;
+    let MissingRange { offsets, cause } = missing;
+    (*cause == MissingCause::Lost).then(|| lost_events(*partition, offsets.start, offsets.end - 1, error.to_string()))
+}
+
 /// Converts the failure of a read to the error for its client.
 pub(crate) fn unreadable(partition: PartitionId, error: &io::Error) -> Error {
     match missing_range(error) {
-        Some(missing) if missing.cause == MissingCause::Lost => rejections::lost(error.to_string()),
-        Some(_) => rejections::corrupt(error.to_string()),
+        Some(_) => loss_of(error).unwrap_or_else(|| rejections::corrupt(error.to_string())),
         None => {
             tracing::error!(%partition, %error, "cannot read a segment");
             rejections::corrupt(format!("cannot read partition {partition} on this node; see its log"))

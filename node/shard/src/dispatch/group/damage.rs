@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_cluster_base::ids::PartitionId;
-use weft_cluster_events::rejections;
-use weft_cluster_membership::range_repair::MissingCause;
 
 use super::DispatchTask;
-use crate::repair::missing_range;
+use crate::repair::{loss_of, missing_range};
 
 /// The pause between two attempts to read damaged events.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -47,8 +45,8 @@ impl DispatchTask {
 
     /// Ends the consumers' subscriptions with `error`, if it names lost events.
     pub(super) fn report_loss(&self, error: &io::Error) {
-        if missing_range(error).is_some_and(|missing| missing.cause == MissingCause::Lost) {
-            self.consumers.values().for_each(|frames| drop(frames.send(Err(rejections::lost(error.to_string())))));
+        if let Some(loss) = loss_of(error) {
+            self.consumers.values().for_each(|frames| drop(frames.send(Err(loss.clone()))));
         }
     }
 }
